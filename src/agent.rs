@@ -72,8 +72,8 @@ use crate::cores::ledger::Stage;
 use crate::io::arena::Arena;
 use crate::io::config::{AgentConfig, ArenaConfig, Config};
 use crate::io::metrics::Metrics;
-use actors::handles::{Answering, Links};
-use actors::ledger::Past;
+use actors::handles::{Cores, RpcHandler};
+use actors::ledger::LeaseMarker;
 use actors::mesh::MeshHandle;
 use actors::owner::Owner;
 pub use actors::{journal, mesh};
@@ -88,21 +88,21 @@ use folder::{Folder, HeldFile};
 pub use gateway::REQUEST_LOG;
 use parts::Parts;
 use server::ApiServer;
-use service::{Agency, Holders, Service};
+use service::{Holders, Service, ServiceInner};
 use start::{
-    host_record, identity, keep, moved, node_record, prepare_journal, random, serve_api, start_cores, start_gateway,
-    start_mesh,
+    address_publisher, host_record, identity, node_record, prepare_journal, random, serve_api, start_cores,
+    start_gateway, start_mesh, supervise,
 };
 use traffic::transfer::Transfers;
 use traffic::{probe, rails, transfer};
 
 /// Timeout for releasing leases during shutdown.
-const HAND_BACK_LIMIT: Duration = Duration::from_secs(2);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Shutdown's timeout for outgoing transfers, and for incoming ones that have a lease.
-const DRAIN_LIMIT: Duration = Duration::from_secs(5);
+const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for flushing the journal during shutdown.
-const JOURNAL_LIMIT: Duration = Duration::from_secs(5);
+const JOURNAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A running agent.
 pub struct Agent {
@@ -143,7 +143,7 @@ impl Agent {
             let (supervisor, ended) = supervisor::start().await?;
             let agent = Self::assemble(Arc::new(config), parts.clone(), supervisor.clone(), ended).await;
             if agent.is_err() {
-                take_down(&parts, &supervisor).await;
+                stop_parts(&parts, &supervisor).await;
             }
             agent
         })
@@ -155,7 +155,7 @@ impl Agent {
         supervisor: ActorRef<supervisor::Message>,
         supervisor_ended: JoinHandle<()>,
     ) -> Result<Self, StartError> {
-        let (node, links) = (config.node.name.clone(), parts.links.clone());
+        let (node, cores) = (config.node.name.clone(), parts.cores.clone());
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let hold = || Folder::hold("node.data_dir", &config.node.data_dir, &node);
         let data_dir = (!config.fallbacks.no_data_dir).then(hold).transpose()?;
@@ -169,25 +169,25 @@ impl Agent {
             None => Arc::new(Arena::anonymous(PAGE_BYTES)?),
         };
         let (running, current) = watch::channel(config.clone());
-        links.metrics.configured(config.policy.profile.as_str(), &config.hash());
+        cores.metrics.configured(config.policy.profile.as_str(), &config.hash());
         let mut tasks = JoinSet::new();
         tasks.spawn(supervisor::vital("lateness", parts.traffic.lateness.clone().watch(!config.rails.is_empty())));
 
-        let (events, heard) = mpsc::channel(MAX_EVENTS);
-        let kept = prepare_journal(&config, current.clone(), &links, data_dir.as_ref())?;
-        let told = Addresses::of(&config, &addresses::System).await?;
-        let mesh = start_mesh(&config, told.mesh, &identity, &links, events, kept).await?;
+        let (events, event_receiver) = mpsc::channel(MAX_EVENTS);
+        let prepared = prepare_journal(&config, current.clone(), &cores, data_dir.as_ref())?;
+        let advertised = Addresses::resolve(&config, &addresses::System).await?;
+        let mesh = start_mesh(&config, advertised.mesh, &identity, &cores, events, prepared).await?;
         let generation = mesh.generation();
-        let _ = links.mesh.set(mesh);
-        let rails = rails::start(&config, &identity, &arena, &links, &parts.inbound, &parts.traffic.lateness)?;
+        let _ = cores.mesh.set(mesh);
+        let rails = rails::start(&config, &identity, &arena, &cores, &parts.inbound, &parts.traffic.lateness)?;
         let _ = parts.traffic.rails.set(rails.clone());
         if let Some(hosted) = engine::HostedEngines::new(&config)? {
             let _ = parts.hosted.set(hosted);
         }
-        let records = rails::records(&config, &rails, &told);
+        let records = rails::records(&config, &rails, &advertised);
         let own_record = node_record(&config, &identity, records.clone());
         let executor = Arc::new(Executor::new(
-            links.clone(),
+            cores.clone(),
             parts.store.clone(),
             parts.console.clone(),
             parts.inbound.clone(),
@@ -196,10 +196,10 @@ impl Agent {
         start_cores(&config, &parts, &executor, generation, &own_record, &supervisor).await?;
 
         let rails = settings::own(&config, &records).rails;
-        let directory = Directory::new(node.clone(), rails, links.ledger.get().is_some());
-        tasks.spawn(supervisor::vital("directory", steps::follow(executor, directory, heard)));
+        let directory = Directory::new(node.clone(), rails, cores.ledger.get().is_some());
+        tasks.spawn(supervisor::vital("directory", steps::follow(executor, directory, event_receiver)));
         let transfers = Transfers::default();
-        keep(
+        supervise(
             &supervisor,
             "transfer",
             transfer::starter(transfers.clone(), parts.traffic.clone(), parts.store.clone()),
@@ -207,15 +207,15 @@ impl Agent {
         let _ = parts.traffic.transfers.set(transfers);
         let hosted = parts.hosted.get().cloned();
         let prober = probe::Settings { config: current.clone(), seed: random()?, has_hosted_engines: hosted.is_some() };
-        keep(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
-        tasks.spawn(supervisor::vital("gauges", gauges::keep(parts.clone(), node.clone())));
-        let _ = links.own_record.set(own_record.clone().into());
-        let moved = moved(parts.clone(), config.clone());
-        let follow = addresses::follow(Arc::new(config.base.clone()), told, addresses::System, moved);
+        supervise(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
+        tasks.spawn(supervisor::vital("gauges", gauges::run(parts.clone(), node.clone())));
+        let _ = cores.own_record.set(own_record.clone().into());
+        let address_publisher = address_publisher(parts.clone(), config.clone());
+        let follow = addresses::follow(Arc::new(config.base.clone()), advertised, addresses::System, address_publisher);
         tasks.spawn(supervisor::vital("addresses", follow));
-        if let Some(mesh) = links.mesh.get() {
+        if let Some(mesh) = cores.mesh.get() {
             mesh.publish_node(own_record.clone());
-            if links.ledger.get().is_none() {
+            if cores.ledger.get().is_none() {
                 // With a ledger, its first output publishes the host record, including the recovery state.
                 mesh.publish_host(host_record(&parts));
             }
@@ -224,15 +224,15 @@ impl Agent {
         let reloads = Arc::new(AtomicU64::new(0));
         let engine_admin = EngineAdmin { direct: parts.direct.clone(), config: current.clone() };
         let order_applier = Arc::new(OrderApplier {
-            links: links.clone(),
+            cores: cores.clone(),
             console: parts.console.clone(),
             config: current.clone(),
             node: node.clone(),
             generation,
         });
-        let agency = Arc::new(Agency {
+        let inner = Arc::new(ServiceInner {
             parts: parts.clone(),
-            links: links.clone(),
+            cores: cores.clone(),
             engine_admin: engine_admin.clone(),
             order_applier: order_applier.clone(),
             arena_bytes: config.arena.as_ref().map(|_| arena.size()),
@@ -241,21 +241,21 @@ impl Agent {
             generation,
             started: Instant::now(),
             closing: AtomicBool::new(false),
-            made_up_ids: AtomicU64::new(1),
+            generated_ids: AtomicU64::new(1),
             holders: Holders::default(),
             config: current.clone(),
             reloads: reloads.clone(),
         });
-        // Weak, to avoid a cycle: `Agency` holds the links.
-        let answering: Weak<dyn Answering> = Arc::downgrade(&agency) as Weak<dyn Answering>;
-        let _ = links.answering.set(answering);
-        parts.console.memory.note(&node, Kind::Start, format!("{node} started"));
+        // Weak, to avoid a cycle: `ServiceInner` holds the cores.
+        let rpc_handler: Weak<dyn RpcHandler> = Arc::downgrade(&inner) as Weak<dyn RpcHandler>;
+        let _ = cores.rpc_handler.set(rpc_handler);
+        parts.console.history.record(&node, Kind::Start, format!("{node} started"));
         tasks.spawn(supervisor::vital("console", order_applier.run()));
-        let service = Service::of(agency);
-        links.router.configure(&config);
+        let service = Service::new(inner);
+        cores.router.configure(&config);
         if let Some(hosted) = hosted.clone() {
-            let memory = parts.console.memory.clone();
-            let watch = engine::hosted::watch(links.clone(), hosted, memory, generation, current.clone());
+            let history = parts.console.history.clone();
+            let watch = engine::hosted::watch(cores.clone(), hosted, history, generation, current.clone());
             tasks.spawn(supervisor::vital("engine", watch));
         }
         let has_gateway = config.gateway.is_some();
@@ -265,22 +265,22 @@ impl Agent {
             tasks.spawn(supervisor::vital("discovery", engine::discovery::run(parts.direct.clone())));
         }
         if hosted.is_some() || has_gateway {
-            let trials = engine::trial::schedule::run(links.clone(), hosted.clone(), current.clone());
+            let trials = engine::trial::schedule::run(cores.clone(), hosted.clone(), current.clone());
             tasks.spawn(supervisor::vital("trials", trials));
         }
         if has_gateway || config.has_role(Role::Router) {
-            tasks.spawn(supervisor::vital("hosts", gateway::follow(links.clone(), hosted, node.clone(), has_gateway)));
+            tasks.spawn(supervisor::vital("hosts", gateway::follow(cores.clone(), hosted, node.clone(), has_gateway)));
         }
         let gateway = match &config.gateway {
             Some(gateway) => Some(start_gateway(gateway, current, &parts, engine_admin, generation).await?),
             None => None,
         };
         let metrics = match config.metrics.bind {
-            Some(bind) => Some(api::serve_metrics(bind, links.metrics.clone()).await?),
+            Some(bind) => Some(api::serve_metrics(bind, cores.metrics.clone()).await?),
             None => None,
         };
-        let api = serve_api(&config, &service, &links.metrics).await?;
-        let watch = tasks.spawn(supervisor::watch(supervisor_ended, links.clone()));
+        let api = serve_api(&config, &service, &cores.metrics).await?;
+        let watch = tasks.spawn(supervisor::watch(supervisor_ended, cores.clone()));
         tracing::info!(%node, generation, api = %api.address(), config = %config.hash(), "started");
         Ok(Self {
             node,
@@ -326,13 +326,13 @@ impl Agent {
     /// The address at which peers reach the mesh endpoint.
     #[must_use]
     pub fn mesh_addr(&self) -> Option<SocketAddr> {
-        self.parts.links.mesh.get().map(MeshHandle::addr)
+        self.parts.cores.mesh.get().map(MeshHandle::addr)
     }
 
     /// The agent's metrics.
     #[must_use]
     pub fn metrics(&self) -> &Metrics {
-        &self.parts.links.metrics
+        &self.parts.cores.metrics
     }
 
     /// The API's operations, callable without HTTP.
@@ -344,8 +344,8 @@ impl Agent {
     /// Shuts down gracefully: refuses new work, waits for transfers, releases leases and leaves the mesh.
     pub async fn shutdown(mut self) {
         if let Some(gateway) = self.gateway.take() {
-            if let Some(link) = self.parts.gateway.get() {
-                link.mark_stopping();
+            if let Some(handle) = self.parts.gateway.get() {
+                handle.mark_stopping();
             }
             // Keep serving for the notice period, so that load balancers see the shutdown first.
             let notice = self.config.borrow().gateway.as_ref().map(|gateway| gateway.notice);
@@ -353,9 +353,9 @@ impl Agent {
             gateway.shutdown().await;
         }
         self.service.close();
-        self.parts.links.doors.leave(|word| self.parts.links.tell_own_ledger(word));
-        let ended = Instant::now() + DRAIN_LIMIT;
-        while awaits_bytes(&self.parts).await && Instant::now() < ended {
+        self.parts.cores.drain.set_leaving(|input| self.parts.cores.send_to_own_ledger(input));
+        let deadline = Instant::now() + TRANSFER_DRAIN_TIMEOUT;
+        while has_transfers(&self.parts).await && Instant::now() < deadline {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
         self.api.shutdown().await;
@@ -363,58 +363,59 @@ impl Agent {
             metrics.shutdown().await;
         }
         // Leases that are not released in time expire by their TTL.
-        let _ = tokio::time::timeout(HAND_BACK_LIMIT, hand_back(&self.parts.links, &self.service, &self.node)).await;
+        let _ =
+            tokio::time::timeout(RELEASE_TIMEOUT, release_leases(&self.parts.cores, &self.service, &self.node)).await;
         self.watch.abort();
         if let Some(rails) = self.parts.traffic.rails.get() {
             rails.close().await;
         }
-        let past = start::past(&self.config.borrow());
-        end_life(&self.parts.links, &past).await;
+        let marker = start::lease_marker(&self.config.borrow());
+        remove_unneeded_marker(&self.parts.cores, &marker).await;
         self.tasks.shutdown().await;
-        take_down(&self.parts, &self.supervisor).await;
+        stop_parts(&self.parts, &self.supervisor).await;
     }
 
     /// Liveness check: whether every core still takes steps. The caller must apply a timeout.
     pub async fn alive(&self) -> bool {
-        let Links { health, policy, ledger, .. } = &*self.parts.links;
-        let health = async { OptionFuture::from(health.get().map(Owner::turn)).await != Some(false) };
-        let policy = async { OptionFuture::from(policy.get().map(Owner::turn)).await != Some(false) };
-        let ledger = async { OptionFuture::from(ledger.get().map(Owner::turn)).await != Some(false) };
+        let Cores { health, policy, ledger, .. } = &*self.parts.cores;
+        let health = async { OptionFuture::from(health.get().map(Owner::ping)).await != Some(false) };
+        let policy = async { OptionFuture::from(policy.get().map(Owner::ping)).await != Some(false) };
+        let ledger = async { OptionFuture::from(ledger.get().map(Owner::ping)).await != Some(false) };
         let (health, policy, ledger) = tokio::join!(health, policy, ledger);
         health && policy && ledger
     }
 }
 
 /// Whether an outgoing transfer is in flight, or an incoming one is in flight or may start.
-async fn awaits_bytes(parts: &Parts) -> bool {
+async fn has_transfers(parts: &Parts) -> bool {
     if parts.traffic.transfers.get().is_some_and(|transfers| transfers.running() > 0) {
         return true;
     }
-    let Some(ledger) = parts.links.ledger.get() else { return false };
+    let Some(ledger) = parts.cores.ledger.get() else { return false };
     let granted = ledger.read(|ledger, _| ledger.held().any(|held| held.stage == Stage::Granted)).await;
     matches!(granted, Ok(Some(true)))
 }
 
 /// Removes the lease marker if no lease outlives this incarnation. Call it after all streams have stopped writing.
-async fn end_life(links: &Links, past: &Past) {
-    let Some(ledger) = links.ledger.get() else { return };
+async fn remove_unneeded_marker(cores: &Cores, marker: &LeaseMarker) {
+    let Some(ledger) = cores.ledger.get() else { return };
     if let Ok(Some(true)) = ledger.read(|ledger, _| ledger.leaves_nothing()).await {
-        past.forget();
+        marker.remove();
     }
 }
 
 /// Stops whatever has been started.
-async fn take_down(parts: &Parts, supervisor: &ActorRef<supervisor::Message>) {
-    let links = &parts.links;
+async fn stop_parts(parts: &Parts, supervisor: &ActorRef<supervisor::Message>) {
+    let cores = &parts.cores;
     if let Some(rails) = parts.traffic.rails.get() {
         rails.close().await;
     }
-    if let Some(mesh) = links.mesh.get() {
+    if let Some(mesh) = cores.mesh.get() {
         mesh.leave().await;
     }
     supervisor.stop(None);
-    if let Some(journal) = links.journal.get().cloned() {
-        let closed = tokio::task::spawn_blocking(move || journal.close(JOURNAL_LIMIT)).await;
+    if let Some(journal) = cores.journal.get().cloned() {
+        let closed = tokio::task::spawn_blocking(move || journal.close(JOURNAL_TIMEOUT)).await;
         if !matches!(closed, Ok(true)) {
             tracing::error!("journal close failed: timeout");
         }
@@ -422,9 +423,9 @@ async fn take_down(parts: &Parts, supervisor: &ActorRef<supervisor::Message>) {
 }
 
 /// Releases every lease that this node holds on others, all at once.
-async fn hand_back(links: &Arc<Links>, service: &Service, node: &NodeName) {
+async fn release_leases(cores: &Arc<Cores>, service: &Service, node: &NodeName) {
     let Ok(leases) = service.leases().await else { return };
     let held = leases.into_iter().map(|lease| lease.id).filter(|lease| lease.node != *node);
-    let each = held.map(async |lease| lease_calls::hand_back(links, lease).await);
+    let each = held.map(async |lease| lease_calls::release(cores, lease).await);
     futures_util::future::join_all(each).await;
 }

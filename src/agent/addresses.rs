@@ -13,13 +13,13 @@ use crate::io::config::Config;
 use crate::io::net::{Advertised, reaches};
 
 /// Timeout of one lookup.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Total timeout for resolving the names at startup.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between attempts at startup.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval between lookups in a running agent.
-const EVERY: Duration = Duration::from_secs(30);
+const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The advertised addresses, where they differ from the listen addresses. Port 0 means the bound port.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -47,10 +47,10 @@ pub(crate) struct System;
 
 impl Resolver for System {
     async fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String> {
-        match timeout(PATIENCE, tokio::net::lookup_host((host, 0))).await {
+        match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await {
             Ok(Ok(found)) => Ok(found.map(|found| found.ip().to_canonical()).collect()),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("timeout after {} s", PATIENCE.as_secs())),
+            Err(_) => Err(format!("timeout after {} s", LOOKUP_TIMEOUT.as_secs())),
         }
     }
 }
@@ -59,16 +59,16 @@ impl Addresses {
     /// Resolves the advertised addresses at startup.
     ///
     /// # Errors
-    /// A name still does not resolve after `START_PATIENCE`.
-    pub(crate) async fn of(config: &Config, resolver: &impl Resolver) -> Result<Self, NoAddress> {
+    /// A name still does not resolve after `STARTUP_TIMEOUT`.
+    pub(crate) async fn resolve(config: &Config, resolver: &impl Resolver) -> Result<Self, NoAddress> {
         let (started, mut warned) = (Instant::now(), false);
         loop {
             match Self::look_up(config, &Self::default(), resolver).await {
-                Err(error) if started.elapsed() < START_PATIENCE => {
+                Err(error) if started.elapsed() < STARTUP_TIMEOUT => {
                     if !std::mem::replace(&mut warned, true) {
-                        tracing::warn!("DNS lookup failed: {error}; retrying for {} s", START_PATIENCE.as_secs());
+                        tracing::warn!("DNS lookup failed: {error}; retrying for {} s", STARTUP_TIMEOUT.as_secs());
                     }
-                    sleep(RETRY).await;
+                    sleep(RETRY_PAUSE).await;
                 }
                 result => return result,
             }
@@ -77,16 +77,16 @@ impl Addresses {
 
     async fn look_up(config: &Config, before: &Self, resolver: &impl Resolver) -> Result<Self, NoAddress> {
         let mut found = Self::default();
-        if let Some(told) = &config.mesh.advertise {
+        if let Some(advertised) = &config.mesh.advertise {
             let before = before.mesh.map(|addr| addr.ip());
-            found.mesh = Some(address("mesh.advertise", told, config.mesh.bind.ip(), before, resolver).await?);
+            found.mesh = Some(address("mesh.advertise", advertised, config.mesh.bind.ip(), before, resolver).await?);
         }
         for (index, rail) in config.rails.iter().enumerate() {
-            let Some(told) = config.rail_advertise(rail) else { continue };
+            let Some(advertised) = config.rail_advertise(rail) else { continue };
             // A rail without its own `advertise` prefers the mesh's address.
             let before = if rail.advertise.is_some() { before.rails.get(&rail.name) } else { found.mesh.as_ref() };
             let (key, before) = (format!("rails[{index}].advertise"), before.map(SocketAddr::ip));
-            found.rails.insert(rail.name.clone(), address(&key, &told, rail.bind.ip(), before, resolver).await?);
+            found.rails.insert(rail.name.clone(), address(&key, &advertised, rail.bind.ip(), before, resolver).await?);
         }
         Ok(found)
     }
@@ -94,20 +94,20 @@ impl Addresses {
 
 async fn address(
     key: &str,
-    told: &Advertised,
+    advertised: &Advertised,
     bind: IpAddr,
     before: Option<IpAddr>,
     resolver: &impl Resolver,
 ) -> Result<SocketAddr, NoAddress> {
-    let at = |ip| SocketAddr::new(ip, told.port.unwrap_or(0));
-    if let Some(ip) = told.ip() {
+    let at = |ip| SocketAddr::new(ip, advertised.port.unwrap_or(0));
+    if let Some(ip) = advertised.ip() {
         return Ok(at(ip));
     }
-    let no_address = |detail| NoAddress { key: key.to_owned(), host: told.host.clone(), detail };
-    let found = resolver.look_up(&told.host).await.map_err(no_address)?;
+    let no_address = |detail| NoAddress { key: key.to_owned(), host: advertised.host.clone(), detail };
+    let found = resolver.look_up(&advertised.host).await.map_err(no_address)?;
     let ip = choose(&found, bind, before).ok_or_else(|| no_address("the DNS response is empty".to_owned()))?;
     if before.is_none() && ip.is_loopback() && !bind.is_loopback() {
-        tracing::warn!("{key}: {} resolves to {ip}, which other hosts cannot reach; check /etc/hosts", told.host);
+        tracing::warn!("{key}: {} resolves to {ip}, which other hosts cannot reach; check /etc/hosts", advertised.host);
     }
     Ok(at(ip))
 }
@@ -116,33 +116,33 @@ async fn address(
 /// name servers rotate their records.
 pub(crate) fn choose(found: &[IpAddr], bind: IpAddr, before: Option<IpAddr>) -> Option<IpAddr> {
     // Many systems resolve their own name to a loopback address, which peers cannot use.
-    let is_astray = |ip: &IpAddr| ip.is_loopback() != bind.is_loopback();
+    let is_wrong_scope = |ip: &IpAddr| ip.is_loopback() != bind.is_loopback();
     let kept = before.filter(|before| found.contains(before));
-    kept.or_else(|| found.iter().copied().min_by_key(|ip| (is_astray(ip), !reaches(bind, *ip))))
+    kept.or_else(|| found.iter().copied().min_by_key(|ip| (is_wrong_scope(ip), !reaches(bind, *ip))))
 }
 
-/// Resolves the names periodically, and calls `tell` when an address changes. Returns at once if there are no names.
+/// Resolves the names periodically, and calls `notify` when an address changes. Returns at once if there are no names.
 pub(crate) async fn follow(
     config: Arc<Config>,
-    mut told: Addresses,
+    mut advertised: Addresses,
     resolver: impl Resolver,
-    tell: impl Fn(&Addresses),
+    notify: impl Fn(&Addresses),
 ) {
-    let is_name = |told: Option<Advertised>| told.is_some_and(|told| told.ip().is_none());
+    let is_name = |advertised: Option<Advertised>| advertised.is_some_and(|advertised| advertised.ip().is_none());
     let has_rails_of_name = config.rails.iter().any(|rail| is_name(config.rail_advertise(rail)));
     if !is_name(config.mesh.advertise.clone()) && !has_rails_of_name {
         return;
     }
     let mut warned = false;
     loop {
-        sleep(EVERY).await;
-        match Addresses::look_up(&config, &told, &resolver).await {
+        sleep(REFRESH_INTERVAL).await;
+        match Addresses::look_up(&config, &advertised, &resolver).await {
             Ok(found) => {
                 warned = false;
-                if found != told {
-                    tracing::info!(before = ?told, now = ?found, "advertised addresses changed; notifying peers");
-                    tell(&found);
-                    told = found;
+                if found != advertised {
+                    tracing::info!(before = ?advertised, now = ?found, "advertised addresses changed; notifying peers");
+                    notify(&found);
+                    advertised = found;
                 }
             }
             Err(error) if !std::mem::replace(&mut warned, true) => {

@@ -15,43 +15,43 @@ const MAX_BEHIND: usize = 4_096;
 pub(crate) struct Arrivals {
     readers: broadcast::Sender<Arc<Arrival>>,
     /// Bounded: an entry is removed when its lease ends.
-    unheard: Mutex<BTreeSet<LeaseId>>,
+    undelivered: Mutex<BTreeSet<LeaseId>>,
 }
 
 impl Default for Arrivals {
     fn default() -> Self {
-        Self { readers: broadcast::channel(MAX_BEHIND).0, unheard: Mutex::default() }
+        Self { readers: broadcast::channel(MAX_BEHIND).0, undelivered: Mutex::default() }
     }
 }
 
 impl Arrivals {
     /// Broadcasts an arrival, or keeps it if there is no subscriber.
-    pub(crate) fn tell(&self, arrival: Arrival) {
+    pub(crate) fn publish(&self, arrival: Arrival) {
         let lease = arrival.lease.clone();
         // Hold the lock while sending, so that a new subscriber gets the arrival from either the channel or the set.
-        let mut unheard = self.unheard();
+        let mut undelivered = self.undelivered();
         if self.readers.send(Arc::new(arrival)).is_err() {
-            unheard.insert(lease);
+            undelivered.insert(lease);
         }
     }
 
     /// Subscribes to later arrivals.
-    pub(crate) fn listen(&self) -> broadcast::Receiver<Arc<Arrival>> {
+    pub(crate) fn subscribe(&self) -> broadcast::Receiver<Arc<Arrival>> {
         self.readers.subscribe()
     }
 
     /// Takes the leases whose arrival no subscriber has received.
-    pub(crate) fn take_unheard(&self) -> BTreeSet<LeaseId> {
-        std::mem::take(&mut *self.unheard())
+    pub(crate) fn take_undelivered(&self) -> BTreeSet<LeaseId> {
+        std::mem::take(&mut *self.undelivered())
     }
 
     /// Forgets a lease that has ended.
-    pub(crate) fn ended(&self, lease: &LeaseId) {
-        self.unheard().remove(lease);
+    pub(crate) fn forget(&self, lease: &LeaseId) {
+        self.undelivered().remove(lease);
     }
 
-    fn unheard(&self) -> MutexGuard<'_, BTreeSet<LeaseId>> {
-        self.unheard.lock().unwrap_or_else(PoisonError::into_inner)
+    fn undelivered(&self) -> MutexGuard<'_, BTreeSet<LeaseId>> {
+        self.undelivered.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -70,13 +70,13 @@ mod tests {
             hash: String::new(),
         };
         let arrivals = Arrivals::default();
-        (1..=3).for_each(|number| arrivals.tell(arrival(number)));
-        arrivals.ended(&arrival(2).lease);
-        let mut reader = arrivals.listen();
-        arrivals.tell(arrival(4));
+        (1..=3).for_each(|number| arrivals.publish(arrival(number)));
+        arrivals.forget(&arrival(2).lease);
+        let mut reader = arrivals.subscribe();
+        arrivals.publish(arrival(4));
         assert_eq!(reader.try_recv().unwrap().lease, arrival(4).lease);
-        let unheard: Vec<u64> = arrivals.take_unheard().iter().map(|lease| lease.number).collect();
-        assert_eq!(unheard, [1, 3]);
-        assert!(arrivals.take_unheard().is_empty(), "each is returned once");
+        let undelivered: Vec<u64> = arrivals.take_undelivered().iter().map(|lease| lease.number).collect();
+        assert_eq!(undelivered, [1, 3]);
+        assert!(arrivals.take_undelivered().is_empty(), "each is returned once");
     }
 }

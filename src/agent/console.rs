@@ -1,8 +1,8 @@
 //! The agent's side of the [console](crate::cores::console): it keeps the last hour's events, stores and applies
 //! orders, and caches the overview. None of this is on the request path.
 
-mod memory;
-mod obey;
+mod apply;
+mod history;
 mod orders;
 
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use std::time::Duration;
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use crate::agent::actors::handles::Links;
-pub(crate) use memory::Memory;
-pub(crate) use obey::OrderApplier;
+use crate::agent::actors::handles::Cores;
+pub(crate) use apply::OrderApplier;
+pub(crate) use history::History;
 use orders::Orders;
 
 /// An agent's console state.
 pub(crate) struct Console {
-    pub(crate) memory: Arc<Memory>,
+    pub(crate) history: Arc<History>,
     pub(crate) orders: Orders,
     /// The newest overview, shared by all viewers.
     pub(crate) seen: Mutex<Option<Seen>>,
@@ -27,10 +27,10 @@ pub(crate) struct Console {
 }
 
 impl Console {
-    pub(crate) fn new(links: Arc<Links>) -> Self {
-        let memory = Arc::new(Memory::default());
-        let orders = Orders::new(links, memory.clone());
-        Self { memory, orders, seen: Mutex::default(), given: watch::Sender::default() }
+    pub(crate) fn new(cores: Arc<Cores>) -> Self {
+        let history = Arc::new(History::default());
+        let orders = Orders::new(cores, history.clone());
+        Self { history, orders, seen: Mutex::default(), given: watch::Sender::default() }
     }
 }
 

@@ -59,7 +59,7 @@ pub(crate) async fn resolve(url: &EngineUrl) -> Address {
 }
 
 /// Whether a new status deserves a log line. Details that count seconds change on every poll, and do not.
-fn is_news(old: &EngineStatus, new: &EngineStatus) -> bool {
+fn is_worth_logging(old: &EngineStatus, new: &EngineStatus) -> bool {
     let ranks_differ = !old.ranks.iter().map(|rank| rank.state).eq(new.ranks.iter().map(|rank| rank.state));
     old.state != new.state || ranks_differ || new.state == State::Dead && old.detail != new.detail
 }

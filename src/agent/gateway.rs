@@ -44,7 +44,7 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use tokio::sync::{Semaphore, mpsc, watch};
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::Engines;
 use crate::agent::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
@@ -64,7 +64,7 @@ const MAX_BODIES_KIB: usize = 4 << 20;
 
 /// What a gateway shares with the rest of its agent.
 pub(crate) struct Dependencies {
-    pub(crate) links: Arc<Links>,
+    pub(crate) cores: Arc<Cores>,
     pub(crate) handle: Arc<GatewayHandle>,
     pub(crate) log: Arc<Log>,
     pub(crate) engines: EngineAdmin,
@@ -77,16 +77,16 @@ pub(crate) struct Dependencies {
 pub(crate) async fn start(
     gateway: &GatewayConfig,
     config: watch::Receiver<Arc<AgentConfig>>,
-    Dependencies { links, handle, log, engines }: Dependencies,
+    Dependencies { cores, handle, log, engines }: Dependencies,
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
     let current = config.borrow().clone();
     let protocols = handle.protocols();
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
-        leases: Arc::new(leases::Leases::start(links.clone(), node.clone(), generation)),
+        leases: Arc::new(leases::Leases::start(cores.clone(), node.clone(), generation)),
         transfers: Mutex::default(),
-        links: links.clone(),
+        cores: cores.clone(),
         engines,
         log,
         name_prefix: format!("{node}.{generation}.g"),
@@ -108,7 +108,7 @@ pub(crate) async fn start(
     let head_timeout = current.gateway_options.idle_timeout();
     let limits = Limits { connections: 16_384, head_timeout, grace: gateway.drain, ..Limits::default() };
     let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
-    let state = ServerState::new(links.metrics.clone(), limits, Access::default());
+    let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
     let server = sockets.serve(service, state, protocols, "gateway_connections");
     tracing::info!(address = %server.address(), "gateway is listening");
     Ok(server)

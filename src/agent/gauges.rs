@@ -9,12 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::parts::Parts;
 use crate::base::model::{NodeName, PathId, PathState};
 use crate::cores::console::unknown::known_kv_bytes;
 use crate::cores::ledger::Stage;
-use counters::Counted;
+use counters::Totals;
 
 /// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -22,37 +22,37 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const UPKEEP_INTERVALS: u32 = 5;
 
 /// Sets the gauges until it is dropped.
-pub(crate) async fn keep(parts: Arc<Parts>, node: NodeName) {
-    let links = &parts.links;
+pub(crate) async fn run(parts: Arc<Parts>, node: NodeName) {
+    let cores = &parts.cores;
     let mut interval = tokio::time::interval(INTERVAL);
     interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let (mut counted, mut told) = (Counted::default(), rails::Told::default());
+    let (mut totals, mut exported) = (Totals::default(), rails::Exported::default());
     let mut refused_paths = 0;
     let mut previous = engines::Previous::default();
-    let mut beyond = BTreeSet::new();
+    let mut over_limit = BTreeSet::new();
     for round in 0u32.. {
         interval.tick().await;
-        paths_and_pools(links, &node, &mut refused_paths, &mut beyond).await;
-        leases(links).await;
-        mesh::keep(links, &mut counted).await;
+        paths_and_pools(cores, &node, &mut refused_paths, &mut over_limit).await;
+        leases(cores).await;
+        mesh::update(cores, &mut totals).await;
         engines::update(&parts, INTERVAL, &mut previous);
         if let Some(gateway) = parts.gateway.get() {
             for (phase, requests) in gateway.requests_by_phase() {
-                links.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);
+                cores.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);
             }
         }
         if let Some(rails) = parts.traffic.rails.get() {
-            rails::keep(&links.metrics, rails, &mut told);
+            rails::update(&cores.metrics, rails, &mut exported);
         }
-        links.metrics.set("seam_node_late_ratio", &[], parts.traffic.lateness.take_ratio());
+        cores.metrics.set("seam_node_late_ratio", &[], parts.traffic.lateness.take_ratio());
         if round % UPKEEP_INTERVALS == 0 {
-            links.metrics.run_upkeep();
+            cores.metrics.run_upkeep();
         }
     }
 }
 
 /// One path as the gauges need it.
-struct Line {
+struct PathGauges {
     path: PathId,
     pool: String,
     state: PathState,
@@ -61,14 +61,14 @@ struct Line {
     on_trial: bool,
 }
 
-async fn paths_and_pools(links: &Links, node: &NodeName, refused_paths: &mut u64, beyond: &mut BTreeSet<String>) {
-    let Some(policy) = links.policy.get() else { return };
+async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64, over_limit: &mut BTreeSet<String>) {
+    let Some(policy) = cores.policy.get() else { return };
     let own = node.clone();
     let read = policy.read(move |core, now| {
-        let lines: Vec<Line> = core
+        let lines: Vec<PathGauges> = core
             .view()
             .paths(now)
-            .map(|path| Line {
+            .map(|path| PathGauges {
                 pool: path.target.pool.as_str().to_owned(),
                 state: path.health.state,
                 gfs: path.health.gfs,
@@ -94,22 +94,22 @@ async fn paths_and_pools(links: &Links, node: &NodeName, refused_paths: &mut u64
     });
     let Ok(Some((lines, loads, held, observers, (refused, share)))) = read.await else { return };
     if refused > *refused_paths {
-        links.metrics.dropped_many("paths", refused - std::mem::replace(refused_paths, refused));
+        cores.metrics.dropped_many("paths", refused - std::mem::replace(refused_paths, refused));
     }
     for &state in PathState::ALL {
         let paths = lines.iter().filter(|line| line.state == state).count();
-        links.metrics.set("seam_paths", &[state.as_str()], paths as f64);
+        cores.metrics.set("seam_paths", &[state.as_str()], paths as f64);
     }
     let scores = [("source", weighted_mean(&lines, &held)), ("destination", median(observers))];
     let scores = scores.into_iter().filter_map(|(perspective, gfs)| Some((vec![perspective.to_owned()], gfs?)));
-    links.metrics.replace("seam_node_gfs", scores);
-    excluded(links, &lines, share, beyond);
-    headroom(links, &loads);
+    cores.metrics.replace("seam_node_gfs", scores);
+    excluded(cores, &lines, share, over_limit);
+    headroom(cores, &loads);
 }
 
 /// A source's GFS: the mean over its paths, weighted by this node's sessions on each, or unweighted if it has none.
-fn weighted_mean(lines: &[Line], held: &BTreeMap<NodeName, u32>) -> Option<f64> {
-    let sessions = |line: &Line| f64::from(held.get(&line.path.destination).copied().unwrap_or(0));
+fn weighted_mean(lines: &[PathGauges], held: &BTreeMap<NodeName, u32>) -> Option<f64> {
+    let sessions = |line: &PathGauges| f64::from(held.get(&line.path.destination).copied().unwrap_or(0));
     let total: f64 = lines.iter().map(sessions).sum();
     if lines.is_empty() {
         None
@@ -131,7 +131,7 @@ fn median(mut values: Vec<f64>) -> Option<f64> {
 }
 
 /// Exports each pool's excluded fraction. Logs once when a pool exceeds the limit `share`, and once when it recovers.
-fn excluded(links: &Links, lines: &[Line], share: f64, beyond: &mut BTreeSet<String>) {
+fn excluded(cores: &Cores, lines: &[PathGauges], share: f64, over_limit: &mut BTreeSet<String>) {
     let mut pools: BTreeMap<&str, (u32, u32, u32)> = BTreeMap::new();
     for line in lines {
         let (excluded, tried, all) = pools.entry(&line.pool).or_default();
@@ -139,18 +139,18 @@ fn excluded(links: &Links, lines: &[Line], share: f64, beyond: &mut BTreeSet<Str
         *excluded += u32::from(!line.state.carries());
         *tried += u32::from(!line.state.carries() && line.on_trial);
     }
-    links.metrics.clear("seam_excluded_fraction");
-    beyond.retain(|pool| {
+    cores.metrics.clear("seam_excluded_fraction");
+    over_limit.retain(|pool| {
         let stays =
-            pools.get(pool.as_str()).is_some_and(|(excluded, tried, all)| is_beyond(excluded - tried, *all, share));
+            pools.get(pool.as_str()).is_some_and(|(excluded, tried, all)| is_over_limit(excluded - tried, *all, share));
         if !stays {
             tracing::info!(pool, "pool exclusion is back within max_excluded_fraction");
         }
         stays
     });
     for (pool, (excluded, tried, all)) in pools {
-        links.metrics.set("seam_excluded_fraction", &[pool], f64::from(excluded) / f64::from(all));
-        if is_beyond(excluded - tried, all, share) && beyond.insert(pool.to_owned()) {
+        cores.metrics.set("seam_excluded_fraction", &[pool], f64::from(excluded) / f64::from(all));
+        if is_over_limit(excluded - tried, all, share) && over_limit.insert(pool.to_owned()) {
             tracing::warn!(
                 pool,
                 excluded,
@@ -163,33 +163,33 @@ fn excluded(links: &Links, lines: &[Line], share: f64, beyond: &mut BTreeSet<Str
 }
 
 /// One path of a pool may always be excluded.
-fn is_beyond(excluded: u32, all: u32, share: f64) -> bool {
+fn is_over_limit(excluded: u32, all: u32, share: f64) -> bool {
     excluded > 1 && f64::from(excluded) > f64::from(all) * share
 }
 
 /// A pool with a host of unknown KV capacity has no series for its KV bytes.
-fn headroom(links: &Links, loads: &[(NodeName, u32, Option<u64>)]) {
+fn headroom(cores: &Cores, loads: &[(NodeName, u32, Option<u64>)]) {
     let mut pools: BTreeMap<String, (u64, Option<u64>)> = BTreeMap::new();
     for (node, sessions, kv_bytes) in loads {
-        if let Some(pool) = links.pool_of(node) {
+        if let Some(pool) = cores.pool_of(node) {
             let sum = pools.entry(pool.as_str().to_owned()).or_insert((0, Some(0)));
             *sum = (sum.0 + u64::from(*sessions), sum.1.zip(*kv_bytes).map(|(sum, bytes)| sum.saturating_add(bytes)));
         }
     }
-    links.metrics.clear("seam_headroom_sessions");
-    links.metrics.clear("seam_headroom_kv_bytes");
+    cores.metrics.clear("seam_headroom_sessions");
+    cores.metrics.clear("seam_headroom_kv_bytes");
     for (pool, (sessions, kv_bytes)) in pools {
-        links.metrics.set("seam_headroom_sessions", &[&pool], sessions as f64);
+        cores.metrics.set("seam_headroom_sessions", &[&pool], sessions as f64);
         if let Some(kv_bytes) = kv_bytes {
-            links.metrics.set("seam_headroom_kv_bytes", &[&pool], kv_bytes as f64);
+            cores.metrics.set("seam_headroom_kv_bytes", &[&pool], kv_bytes as f64);
         }
     }
 }
 
-async fn leases(links: &Links) {
+async fn leases(cores: &Cores) {
     let mut states: BTreeMap<&'static str, u32> =
         ["granted", "delivered", "fenced", "held"].into_iter().map(|state| (state, 0)).collect();
-    if let Some(ledger) = links.ledger.get()
+    if let Some(ledger) = cores.ledger.get()
         && let Ok(Some((stages, recovering, silent_ms))) = ledger
             .read(|core, now| {
                 let stages: Vec<Stage> = core.held().map(|held| held.stage).collect();
@@ -197,19 +197,19 @@ async fn leases(links: &Links) {
             })
             .await
     {
-        links.metrics.set("seam_engine_silent_seconds", &[], silent_ms.unwrap_or(0) as f64 / 1_000.0);
-        links.metrics.set("seam_recovering", &[], f64::from(u8::from(recovering)));
+        cores.metrics.set("seam_engine_silent_seconds", &[], silent_ms.unwrap_or(0) as f64 / 1_000.0);
+        cores.metrics.set("seam_recovering", &[], f64::from(u8::from(recovering)));
         for stage in stages {
             *states.entry(stage.as_str()).or_default() += 1;
         }
     }
-    if let Some(policy) = links.policy.get()
+    if let Some(policy) = cores.policy.get()
         && let Ok(Some(held)) = policy.read(|core, _| core.leases_held()).await
     {
         states.insert("held", u32::try_from(held).unwrap_or(u32::MAX));
     }
     for (state, leases) in states {
-        links.metrics.set("seam_leases", &[state], f64::from(leases));
+        cores.metrics.set("seam_leases", &[state], f64::from(leases));
     }
 }
 
@@ -217,8 +217,8 @@ async fn leases(links: &Links) {
 mod tests {
     use super::*;
 
-    fn line(to: &str, gfs: f64) -> Line {
-        Line {
+    fn line(to: &str, gfs: f64) -> PathGauges {
+        PathGauges {
             path: format!("p0>{to}/r0/quic").parse().unwrap(),
             pool: "pool".to_owned(),
             state: PathState::Healthy,

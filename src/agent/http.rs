@@ -19,16 +19,16 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::cores::routing::Pieces;
 use crate::engines::Secret;
-pub(crate) use pool::Answer;
 use pool::Pool;
+pub(crate) use pool::ResponseBody;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The idle time after which TCP keepalive probes start.
-const SILENCE: Duration = Duration::from_secs(15);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 
 /// Maximum number of CA sets with a connection pool.
-const MAX_AUTHORITIES: usize = 256;
+const MAX_CA_POOLS: usize = 256;
 
 /// The HTTP client for engines. An engine is verified only against the CAs that its own agent names, so each set of CAs
 /// has its own pool.
@@ -41,7 +41,7 @@ pub(crate) struct Engines {
 /// A request that got no response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{how}")]
-pub(crate) struct Unanswered {
+pub(crate) struct SendError {
     pub(crate) how: String,
     pub(crate) reach: Reach,
 }
@@ -77,16 +77,16 @@ impl Engines {
         &self,
         request: Request<Full<Pieces>>,
         ca: Option<&Secret>,
-    ) -> Result<Response<Answer>, Unanswered> {
+    ) -> Result<Response<ResponseBody>, SendError> {
         let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(ca));
-        let known = known.transpose().map_err(|how| Unanswered { how, reach: Reach::Unreached })?;
+        let known = known.transpose().map_err(|how| SendError { how, reach: Reach::Unreached })?;
         known.as_ref().unwrap_or(&self.open).send(request).await
     }
 
     fn known(&self, ca: Option<&Secret>) -> Result<Pool, String> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let ca = ca.cloned();
-        if known.len() >= MAX_AUTHORITIES && !known.contains_key(&ca) {
+        if known.len() >= MAX_CA_POOLS && !known.contains_key(&ca) {
             // Requests in flight continue; later ones open new connections.
             known.clear();
         }
@@ -132,10 +132,10 @@ fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(connect_timeout));
     // A host that loses power or its network sends no reset, so detect it with keepalives.
-    connector.set_keepalive(Some(SILENCE));
-    connector.set_keepalive_interval(Some(SILENCE / 3));
+    connector.set_keepalive(Some(KEEPALIVE_IDLE));
+    connector.set_keepalive_interval(Some(KEEPALIVE_IDLE / 3));
     connector.set_keepalive_retries(Some(3));
-    connector.set_tcp_user_timeout(Some(2 * SILENCE));
+    connector.set_tcp_user_timeout(Some(2 * KEEPALIVE_IDLE));
     let connector =
         HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1().wrap_connector(connector);
     Pool::new(connector)
@@ -145,13 +145,13 @@ fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
 pub(crate) const NAMES_GATEWAY: &str = "that address is a Seam gateway: point engine.url at the engine itself";
 
 /// Whether a response body is a Seam gateway's error for a route that only engines have.
-pub(crate) fn is_gateway(answer: &[u8]) -> bool {
-    memchr::memmem::find(answer, b"unknown_url").is_some() && memchr::memmem::find(answer, b"api.bind").is_some()
+pub(crate) fn is_gateway(body: &[u8]) -> bool {
+    memchr::memmem::find(body, b"unknown_url").is_some() && memchr::memmem::find(body, b"api.bind").is_some()
 }
 
 /// The reason a request got no complete response.
 #[derive(Clone, Debug, thiserror::Error)]
-pub(crate) enum NoAnswer {
+pub(crate) enum NoResponse {
     /// The connection failed or was cut off.
     #[error("{0}")]
     Broken(String),
@@ -176,8 +176,8 @@ pub(crate) async fn ask(
     request: Result<Request<Full<Pieces>>, hyper::http::Error>,
     limit: usize,
     time: Duration,
-) -> Result<(StatusCode, Bytes), NoAnswer> {
-    let answer = async {
+) -> Result<(StatusCode, Bytes), NoResponse> {
+    let exchange = async {
         let mut request = request.map_err(|error| error.to_string())?;
         let mut response = engines.send(request.clone(), ca).await;
         if request.method() == Method::GET && response.as_ref().is_err_and(|error| error.reach == Reach::Stale) {
@@ -189,6 +189,6 @@ pub(crate) async fn ask(
         let body = Limited::new(response.into_body(), limit).collect().await.map_err(|error| error.to_string())?;
         Ok((status, body.to_bytes()))
     };
-    let answer = tokio::time::timeout(time, answer).await.map_err(|_| NoAnswer::Late(time))?;
-    answer.map_err(NoAnswer::Broken)
+    let exchange = tokio::time::timeout(time, exchange).await.map_err(|_| NoResponse::Late(time))?;
+    exchange.map_err(NoResponse::Broken)
 }

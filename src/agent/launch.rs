@@ -33,12 +33,12 @@ pub fn shutdown_timeout(agent: &Agent) -> Duration {
     agent.config.borrow().gateway.as_ref().map_or(MARGIN, |gateway| gateway.notice + gateway.drain + MARGIN)
 }
 
-/// The gateway's engines, once each that it watches itself has been polled, or after `timeout`. Their first statuses are
-/// not logged until this returns, so that the caller can print them.
+/// The gateway's engines, once each that it watches itself has been polled, or after `timeout`. Their first statuses
+/// are not logged until this returns, so that the caller can print them.
 pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView> {
-    let (parts, links) = (&agent.parts, &agent.parts.links);
-    let views = || links.router.read(|fleet, now| fleet.views(now));
-    let mut changes = links.router.subscribe();
+    let (parts, cores) = (&agent.parts, &agent.parts.cores);
+    let views = || cores.router.read(|fleet, now| fleet.views(now));
+    let mut changes = cores.router.subscribe();
     let is_pending = |engine: &EngineView| engine.agent.is_none() && engine.state == State::Unknown;
     let all_polled = async {
         parts.direct.discovery.first_result().await;

@@ -3,7 +3,7 @@
 
 use std::sync::{Arc, OnceLock};
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::ledger::Inbound;
 use crate::agent::console::Console;
 use crate::agent::engine::drain::DrainTimers;
@@ -15,7 +15,7 @@ use crate::cores::console::found::Found;
 use crate::io::metrics::Metrics;
 
 pub(crate) struct Parts {
-    pub(crate) links: Arc<Links>,
+    pub(crate) cores: Arc<Cores>,
     pub(crate) store: Arc<Store>,
     pub(crate) console: Arc<Console>,
     pub(crate) traffic: Arc<TrafficState>,
@@ -33,18 +33,18 @@ pub(crate) struct Parts {
 impl Parts {
     /// Creates the state of each part, and starts nothing.
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
-        let links = Arc::new(Links::new(metrics));
-        let console = Arc::new(Console::new(links.clone()));
+        let cores = Arc::new(Cores::new(metrics));
+        let console = Arc::new(Console::new(cores.clone()));
         Self {
             store: Arc::default(),
-            traffic: Arc::new(TrafficState::new(links.clone())),
+            traffic: Arc::new(TrafficState::new(cores.clone())),
             inbound: Arc::default(),
             hosted: OnceLock::new(),
-            direct: Arc::new(DirectEngines::new(links.clone(), console.clone())),
+            direct: Arc::new(DirectEngines::new(cores.clone(), console.clone())),
             drain_timers: DrainTimers::default(),
             gateway: OnceLock::new(),
             gateway_log: Arc::default(),
-            links,
+            cores,
             console,
         }
     }

@@ -53,17 +53,20 @@ impl Agent {
     }
 
     pub(super) async fn reload_from(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
-        let result = self.take(source).await;
+        let result = self.apply(source).await;
         match &result {
             Ok(reloaded) => {
                 for key in &reloaded.at_next_start {
                     tracing::warn!(%key, "this change takes effect at the next start");
                 }
                 let config = self.config.borrow().hash();
-                tracing::info!(changed = ?reloaded.changed, %config, "reloaded the configuration and the files that it names");
-                self.parts.links.metrics.reloaded("ok");
+                tracing::info!(
+                    changed = ?reloaded.changed, %config,
+                    "reloaded the configuration and the files that it names"
+                );
+                self.parts.cores.metrics.reloaded("ok");
                 let changed = if reloaded.changed.is_empty() { "no key".to_owned() } else { names(&reloaded.changed) };
-                self.parts.console.memory.note(
+                self.parts.console.history.record(
                     &self.node,
                     Kind::Reload,
                     format!("{} reloaded: {changed} changed", self.node),
@@ -71,14 +74,14 @@ impl Agent {
             }
             Err(error) => {
                 tracing::error!(%error, "reload failed; keeping the old configuration");
-                self.parts.links.metrics.reloaded("refused");
-                self.parts.console.memory.note(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
+                self.parts.cores.metrics.reloaded("refused");
+                self.parts.console.history.record(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
             }
         }
         result
     }
 
-    async fn take(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
+    async fn apply(&self, source: ConfigSource) -> Result<Reloaded, ReloadError> {
         let old = self.config.borrow().clone();
         let (was, presented) = (old.clone(), self.identity());
         let read = read_files(move || {
@@ -111,27 +114,29 @@ impl Agent {
         let reloaded = Reloaded { changed: differences(&old, &config), at_next_start: differences(&config, &new) };
         // Before the cores get it, so that no decision carries a hash that the status does not show yet.
         let config = Arc::new(config);
-        self.parts.links.metrics.configured(config.policy.profile.as_str(), &config.hash());
+        self.parts.cores.metrics.configured(config.policy.profile.as_str(), &config.hash());
         self.config.send_replace(config.clone());
-        self.parts.links.router.configure(&config);
-        self.parts.links.tell_health(health::Input::Configure(settings::health(&config)));
+        self.parts.cores.router.configure(&config);
+        self.parts.cores.send_to_health(health::Input::Configure(settings::health(&config)));
         self.parts
-            .links
-            .tell_policy(policy::Input::Configure(Box::new(self.parts.console.orders.policy_settings(&config))));
-        if let Some(terms) = hosted.map_or_else(|| settings::ledger(&config, None), |it| it.ledger_settings(&config)) {
-            self.parts.links.tell_ledger(ledger::Input::Configure(Box::new(terms)));
+            .cores
+            .send_to_policy(policy::Input::Configure(Box::new(self.parts.console.orders.policy_settings(&config))));
+        if let Some(ledger_settings) =
+            hosted.map_or_else(|| settings::ledger(&config, None), |it| it.ledger_settings(&config))
+        {
+            self.parts.cores.send_to_ledger(ledger::Input::Configure(Box::new(ledger_settings)));
         }
         self.reloads.fetch_add(1, Ordering::Relaxed);
         Ok(reloaded)
     }
 
     fn identity(&self) -> Option<NodeIdentity> {
-        self.parts.links.mesh.get().map(MeshHandle::identity)
+        self.parts.cores.mesh.get().map(MeshHandle::identity)
     }
 
     fn set_identity(&self, identity: &NodeIdentity) -> Result<(), RenewError> {
         let before = self.identity();
-        if let Some(mesh) = self.parts.links.mesh.get() {
+        if let Some(mesh) = self.parts.cores.mesh.get() {
             mesh.set_identity(identity)?;
         }
         if let Some(rails) = self.parts.traffic.rails.get() {
@@ -155,9 +160,9 @@ async fn read_files<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static
 
 /// The configuration in effect after reloading `new` over `old`.
 fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
-    let mut whole = old.clone();
-    whole.reload_added(new);
-    let config = &mut whole.base;
+    let mut merged = old.clone();
+    merged.reload_added(new);
+    let config = &mut merged.base;
     config.policy = new.policy.clone();
     config.probe = new.probe.clone();
     config.transfer = TransferConfig { mover: old.transfer.mover, ..new.transfer.clone() };
@@ -184,7 +189,7 @@ fn running(old: &AgentConfig, new: &AgentConfig) -> AgentConfig {
         decode.soft_fraction = new.soft_fraction;
         decode.kv_bytes = new.kv_bytes;
     }
-    whole
+    merged
 }
 
 /// The keys in which two configurations differ.
@@ -201,7 +206,7 @@ fn leaves(config: &AgentConfig) -> BTreeMap<String, toml::Value> {
         match value {
             toml::Value::Table(table) => table.into_iter().for_each(|(name, value)| walk(below(&name), value, found)),
             toml::Value::Array(list) if list.iter().any(toml::Value::is_table) => {
-                list.into_iter().enumerate().for_each(|(place, value)| walk(format!("{key}[{place}]"), value, found));
+                list.into_iter().enumerate().for_each(|(index, value)| walk(format!("{key}[{index}]"), value, found));
             }
             value => drop(found.insert(key, value)),
         }

@@ -23,30 +23,30 @@ pub(crate) const HEARTBEAT: Duration = Duration::from_secs(2);
 /// An RPC request. Each variant names its response type.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(tag = "ask", rename_all = "snake_case")]
-pub(crate) enum Question {
+pub(crate) enum Rpc {
     /// The status of the agent's engines: an [`EngineReport`](super::engine::EngineReport), at once and at each change.
     Engine,
-    /// Chooses a decode host for a request of this prefill host: [`Routed`].
-    Route(RouteQuestion),
-    /// Renews leases that this prefill host holds: [`Heard`].
+    /// Chooses a decode host for a request of this prefill host: [`RouteResponse`].
+    Route(RouteRpc),
+    /// Renews leases that this prefill host holds: [`Ack`].
     Renew { leases: Vec<LeaseId>, ttl_ms: u64 },
-    /// Releases leases that this host holds or has granted: [`Heard`].
+    /// Releases leases that this host holds or has granted: [`Ack`].
     Release { leases: Vec<LeaseId> },
-    /// Cancels a request that this prefill host decided: [`Heard`].
+    /// Cancels a request that this prefill host decided: [`Ack`].
     Cancel { request_id: RequestId },
-    /// The requests of these leases have reached this decode host's engine: [`Heard`].
+    /// The requests of these leases have reached this decode host's engine: [`Ack`].
     Begun { leases: Vec<LeaseId> },
-    /// Timings of KV transfers from this prefill host to decode hosts: [`Heard`].
+    /// Timings of KV transfers from this prefill host to decode hosts: [`Ack`].
     Handovers { to: Vec<(NodeName, Handover)> },
     /// Samples of fetches from this prefill host, by an engine whose steps take `step_ms`: a
     /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
-    /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent has no
-    /// gateway.
+    /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent
+    /// has no gateway.
     News,
     /// This gateway's prefix index of the engine named `node`, which has one rank: each block with its tokens.
     Cached { node: NodeName },
-    /// The same for one of several ranks. Gateways of 0.2 have no such index, and do not know this question.
+    /// The same for one of several ranks. Gateways of 0.2 have no such index, and do not know this RPC.
     CachedOnRank { node: NodeName, rank: u16 },
     /// Looks up requests by request id or attempt name: [`Found`](crate::base::api::Found).
     Requests { names: Vec<String> },
@@ -56,17 +56,17 @@ pub(crate) enum Question {
     Paths { to: Option<NodeName> },
     /// Its newest decisions: a [`Decided`](crate::cores::console::Decided) for each.
     Decisions(DecisionFilter),
-    /// An order that the calling agent has issued: [`Heard`], once it is applied.
+    /// An order that the calling agent has issued: [`Ack`], once it is applied.
     Order { order: Order, left_ms: u64 },
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
 }
 
-impl Question {
+impl Rpc {
     /// Whether the RPC has a single short response, and so causes no head-of-line blocking on a shared stream.
     pub(crate) fn is_brief(&self) -> bool {
         match self {
-            Self::Route(question) => !question.with_record,
+            Self::Route(rpc) => !rpc.with_record,
             Self::Renew { .. }
             | Self::Release { .. }
             | Self::Cancel { .. }
@@ -87,9 +87,9 @@ impl Question {
     }
 }
 
-/// See [`Question::Route`].
+/// See [`Rpc::Route`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RouteQuestion {
+pub(crate) struct RouteRpc {
     pub(crate) workload: WorkloadName,
     pub(crate) kv_bytes: u64,
     pub(crate) request_id: RequestId,
@@ -114,10 +114,10 @@ pub(crate) struct RouteQuestion {
     pub(crate) costs: Costs,
 }
 
-/// The response to [`Question::Route`].
+/// The response to [`Rpc::Route`].
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Routed {
+pub(crate) struct RouteResponse {
     pub(crate) decision: Option<DecisionId>,
     pub(crate) outcome: Option<Outcome>,
     pub(crate) node: Option<NodeName>,
@@ -126,13 +126,13 @@ pub(crate) struct Routed {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) record: Option<Arc<DecisionRecord>>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub(crate) error: Option<Refused>,
+    pub(crate) error: Option<RouteError>,
 }
 
 /// The error of a failed route RPC.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Refused {
+pub(crate) struct RouteError {
     pub(crate) field: Option<String>,
     pub(crate) detail: String,
     /// The request itself is valid, so the caller may retry on another host.
@@ -142,16 +142,16 @@ pub(crate) struct Refused {
 /// An acknowledgement.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Heard {
+pub(crate) struct Ack {
     /// The number of leases, requests or orders affected.
     pub(crate) changed: usize,
 }
 
 /// Sends one response. Returns false if the caller has disconnected.
-pub(crate) async fn say(answers: &mpsc::Sender<Vec<u8>>, answer: &impl Serialize) -> bool {
+pub(crate) async fn respond(responses: &mpsc::Sender<Vec<u8>>, response: &impl Serialize) -> bool {
     // Serialisation cannot fail, since all maps have string keys.
-    match serde_json::to_vec(answer) {
-        Ok(bytes) => answers.send(bytes).await.is_ok(),
+    match serde_json::to_vec(response) {
+        Ok(bytes) => responses.send(bytes).await.is_ok(),
         Err(_) => false,
     }
 }
@@ -164,7 +164,7 @@ mod tests {
     fn costs_are_optional_and_unknown_fields_are_skipped() {
         let again = |more: &str| {
             let text = format!(r#"{{"ask":"route","workload":"batch","kv_bytes":1,"request_id":"r"{more}}}"#);
-            (serde_json::to_string(&serde_json::from_str::<Question>(&text).unwrap()).unwrap(), text)
+            (serde_json::to_string(&serde_json::from_str::<Rpc>(&text).unwrap()).unwrap(), text)
         };
         for more in ["", r#","costs":[["d0",80],["d1",50]]"#] {
             let (written, read) = again(more);

@@ -2,12 +2,12 @@
 //! graceful shutdown. It knows no routes.
 
 mod access;
-mod caller;
 mod error;
 mod http2;
 mod limits;
 mod listen;
 mod origin;
+mod socket;
 mod state;
 mod token;
 
@@ -22,7 +22,7 @@ pub use access::Access;
 pub(in crate::agent) use access::gateway_acceptor;
 pub use error::ApiError;
 pub use limits::Limits;
-pub(in crate::agent) use listen::{Answers, Protocols};
+pub(in crate::agent) use listen::{HttpService, Protocols};
 pub(in crate::agent) use origin::refuse_foreign_pages;
 pub(in crate::agent) use state::ServerState;
 pub(in crate::agent) use token::bearer;
@@ -53,7 +53,7 @@ impl Sockets {
     /// Starts to accept connections. Rejected ones are counted under the metric label `queue`.
     pub(in crate::agent) fn serve(
         self,
-        service: impl Answers,
+        service: impl HttpService,
         state: Arc<ServerState>,
         protocols: Protocols,
         queue: &'static str,

@@ -2,13 +2,13 @@
 //! here, on their way to the policy and ledger cores.
 
 mod capacity;
-mod elsewhere;
 pub(crate) mod engines;
+mod forward;
 mod holders;
-mod knowledge;
 mod mesh;
 mod orders;
 mod overrides;
+mod queries;
 mod report;
 mod requests;
 mod rpc_handler;
@@ -22,13 +22,13 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 use tokio::time::Instant;
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::owner::Full;
 use crate::agent::actors::responses::{LedgerResponse, PolicyResponse};
 use crate::agent::console::OrderApplier;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::parts::Parts;
-use crate::agent::rpc::Question;
+use crate::agent::rpc::Rpc;
 use crate::base::api::{Done, RouteRequest};
 use crate::base::codec::whole_numbers;
 use crate::base::model::{
@@ -51,13 +51,13 @@ const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A handle to the operations of one agent.
 #[derive(Clone)]
-pub struct Service(Option<Arc<Agency>>);
+pub struct Service(Option<Arc<ServiceInner>>);
 
 /// The state shared by the service's operations.
-pub(crate) struct Agency {
+pub(crate) struct ServiceInner {
     pub(crate) parts: Arc<Parts>,
     /// The same as in `parts`. Nearly every operation uses it.
-    pub(crate) links: Arc<Links>,
+    pub(crate) cores: Arc<Cores>,
     pub(crate) engine_admin: EngineAdmin,
     pub(crate) order_applier: Arc<OrderApplier>,
     /// The current configuration.
@@ -72,14 +72,14 @@ pub(crate) struct Agency {
     pub(crate) started: Instant,
     /// Set during shutdown, to reject new routes.
     pub(crate) closing: AtomicBool,
-    pub(crate) made_up_ids: AtomicU64,
+    pub(crate) generated_ids: AtomicU64,
     pub(crate) holders: Holders,
 }
 
 impl Service {
     /// The service of a running agent.
-    pub(crate) fn of(agency: Arc<Agency>) -> Self {
-        Self(Some(agency))
+    pub(crate) fn new(inner: Arc<ServiceInner>) -> Self {
+        Self(Some(inner))
     }
 
     /// The service of a stopped agent: every call fails with [`ServiceError::ShuttingDown`].
@@ -88,7 +88,7 @@ impl Service {
         Self(None)
     }
 
-    fn agency(&self) -> Result<&Agency, ServiceError> {
+    fn inner(&self) -> Result<&ServiceInner, ServiceError> {
         self.0.as_deref().ok_or(ServiceError::ShuttingDown)
     }
 
@@ -111,11 +111,11 @@ impl Service {
         request: RouteRequest,
         traceparent: Option<Arc<str>>,
     ) -> Result<Arc<DecisionRecord>, ServiceError> {
-        let agency = self.agency()?;
-        if agency.passed_on(&request) {
-            return self.decide_elsewhere(request, traceparent).await;
+        let inner = self.inner()?;
+        if inner.should_forward(&request) {
+            return self.forward_decision(request, traceparent).await;
         }
-        agency.sends_kv(&request)?;
+        inner.check_sends_kv(&request)?;
         self.decide_here(request, traceparent, false, Costs::default()).await
     }
 
@@ -128,26 +128,26 @@ impl Service {
         in_any_case: bool,
         costs: Costs,
     ) -> Result<Arc<DecisionRecord>, ServiceError> {
-        let agency = self.agency()?;
-        if agency.closing.load(Ordering::Acquire) {
+        let inner = self.inner()?;
+        if inner.closing.load(Ordering::Acquire) {
             return Err(ServiceError::ShuttingDown);
         }
         let begun = Instant::now();
         let request_id = match &request.request_id {
             Some(id) => id.clone(),
-            None => agency.make_up_id()?,
+            None => inner.generate_id()?,
         };
-        let question = move |key| {
+        let make_input = move |key| {
             let input = match in_any_case {
                 true => policy::Input::Serve { key, request_id, request, traceparent },
                 false => policy::Input::Route { key, request_id, request, traceparent },
             };
             CostedInput { input, costs }
         };
-        let policy = agency.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        let answer = agency.answer_of_policy(policy.ask_for(question).await)?;
-        agency.links.metrics.route_took(begun.elapsed());
-        match answer {
+        let policy = inner.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let response = inner.policy_response(policy.request_cancellable(make_input).await)?;
+        inner.cores.metrics.route_took(begun.elapsed());
+        match response {
             PolicyResponse::Route(result) => result.map_err(ServiceError::from),
             PolicyResponse::Plan(_) | PolicyResponse::Done(_) => Err(ServiceError::ShuttingDown),
         }
@@ -159,8 +159,8 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down. An unknown lease is not an error.
     pub async fn release_lease(&self, lease: LeaseId) -> Result<Done, ServiceError> {
-        let question = Question::Release { leases: vec![lease.clone()] };
-        match self.agency()?.tell_holder(&lease, question).await {
+        let rpc = Rpc::Release { leases: vec![lease.clone()] };
+        match self.inner()?.call_lease_holder(&lease, rpc).await {
             Some(changed) => Ok(released(changed?, &lease)),
             None => self.release_here(lease).await,
         }
@@ -168,12 +168,12 @@ impl Service {
 
     /// Like [`release_lease`](Self::release_lease), for a lease that this host granted or holds.
     pub(crate) async fn release_here(&self, lease: LeaseId) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let id = lease.clone();
-        let changed = if lease.node == agency.node {
-            agency.ask_ledger(move |key| ledger::Input::EngineRelease { key, lease: id }).await?
+        let changed = if lease.node == inner.node {
+            inner.request_ledger(move |key| ledger::Input::EngineRelease { key, lease: id }).await?
         } else {
-            agency.ask_policy_done(move |key| policy::Input::Release { key, lease: id }).await?
+            inner.request_policy_change(move |key| policy::Input::Release { key, lease: id }).await?
         };
         Ok(released(changed, &lease))
     }
@@ -184,19 +184,19 @@ impl Service {
     /// # Errors
     /// Bad input, the lease is no longer waiting for its transfer, or its host does not respond.
     pub async fn renew_lease(&self, lease: LeaseId, ttl_ms: Option<u64>) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
-        let ttl_ms = ttl_ms.unwrap_or(millis(agency.config.borrow().transfer.lease_ttl));
+        let inner = self.inner()?;
+        let ttl_ms = ttl_ms.unwrap_or(millis(inner.config.borrow().transfer.lease_ttl));
         if !(1..=crate::agent::settings::MAX_LEASE_TTL_MS).contains(&ttl_ms) {
             return Err(ServiceError::BadInput {
                 field: "ttl_ms",
                 detail: format!("found {ttl_ms}, allowed 1 to {}", crate::agent::settings::MAX_LEASE_TTL_MS),
             });
         }
-        let question = Question::Renew { leases: vec![lease.clone()], ttl_ms };
-        if lease.node == agency.node {
-            return agency.renew_by_holder(&lease, question).await.map(|()| renewed(&lease, ttl_ms));
+        let rpc = Rpc::Renew { leases: vec![lease.clone()], ttl_ms };
+        if lease.node == inner.node {
+            return inner.renew_by_holder(&lease, rpc).await.map(|()| renewed(&lease, ttl_ms));
         }
-        match agency.tell_holder(&lease, question).await {
+        match inner.call_lease_holder(&lease, rpc).await {
             Some(Ok(true)) => Ok(renewed(&lease, ttl_ms)),
             Some(_) | None => self.renew_here(lease, ttl_ms).await,
         }
@@ -204,12 +204,12 @@ impl Service {
 
     /// Like [`renew_lease`](Self::renew_lease), for a lease that this host holds.
     pub(crate) async fn renew_here(&self, lease: LeaseId, ttl_ms: u64) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
-        let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
+        let inner = self.inner()?;
+        let mesh = inner.cores.mesh.get().ok_or(ServiceError::ShuttingDown)?;
         let call = LeaseCall::Renew { lease: lease.clone(), ttl_ms };
         match mesh.call_lease(&lease.node, call, RENEW_TIMEOUT).await {
             Some(LeaseCallReply::Changed(true)) => {
-                agency.links.tell_policy(policy::Input::Renewed { lease: lease.clone(), ttl_ms });
+                inner.cores.send_to_policy(policy::Input::Renewed { lease: lease.clone(), ttl_ms });
                 Ok(renewed(&lease, ttl_ms))
             }
             Some(_) => Err(ServiceError::Conflict(format!(
@@ -224,7 +224,7 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down. An unknown request is not an error.
     pub async fn cancel_request(&self, request_id: RequestId) -> Result<Done, ServiceError> {
-        match self.agency()?.cancel_elsewhere(&request_id).await {
+        match self.inner()?.forward_cancel(&request_id).await {
             Some(changed) => Ok(cancelled(changed?, &request_id)),
             None => self.cancel_here(request_id).await,
         }
@@ -233,15 +233,16 @@ impl Service {
     /// Like [`cancel_request`](Self::cancel_request), for a request that was decided here.
     pub(crate) async fn cancel_here(&self, request_id: RequestId) -> Result<Done, ServiceError> {
         let id = request_id.clone();
-        let changed = self.agency()?.ask_policy_done(move |key| policy::Input::Cancel { key, request_id: id }).await?;
+        let changed =
+            self.inner()?.request_policy_change(move |key| policy::Input::Cancel { key, request_id: id }).await?;
         Ok(cancelled(changed, &request_id))
     }
 
     /// Subscribes to this node's events.
     #[must_use]
     pub fn events(&self) -> broadcast::Receiver<EventJson> {
-        match self.agency() {
-            Ok(agency) => agency.parts.store.subscribe(),
+        match self.inner() {
+            Ok(inner) => inner.parts.store.subscribe(),
             Err(_) => broadcast::channel(1).1,
         }
     }
@@ -251,18 +252,18 @@ impl Service {
     /// # Errors
     /// This node is none of these.
     pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
-        let Agency { links, node, generation, .. } = agency;
-        let is_decode = links.ledger.get().is_some();
-        if !is_decode && agency.parts.hosted.get().is_none() && agency.parts.gateway.get().is_none() {
+        let inner = self.inner()?;
+        let ServiceInner { cores, node, generation, .. } = inner;
+        let is_decode = cores.ledger.get().is_some();
+        if !is_decode && inner.parts.hosted.get().is_none() && inner.parts.gateway.get().is_none() {
             return Err(not_decode());
         }
-        let mut changed = links.doors.operator(on, |word| links.tell_own_ledger(word));
+        let mut changed = cores.drain.set_operator(on, |input| cores.send_to_own_ledger(input));
         if changed {
             let text = if on { format!("{node} is drained") } else { format!("{node} is not drained") };
-            agency.parts.console.memory.note(node, Kind::Order, text);
+            inner.parts.console.history.record(node, Kind::Order, text);
         }
-        if !on && agency.parts.console.orders.book().drains(links.clock.now().mono, node, *generation) {
+        if !on && inner.parts.console.orders.book().drains(cores.clock.now().mono, node, *generation) {
             self.order(OrderRequest { host: Some(node.clone()), ..OrderRequest::of(Action::Undrain) }).await?;
             changed = true;
         }
@@ -274,7 +275,7 @@ impl Service {
             }
             (false, false) => "requests are accepted again",
         };
-        let engines = agency.engine_views();
+        let engines = inner.engine_views();
         let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
         let detail = match drained.map(|engine| &engine.name) {
             Some(first) => format!("{detail}, except on drained engines: name each, as in `seamctl undrain {first}`"),
@@ -285,8 +286,8 @@ impl Service {
 
     /// Rejects new routes from here on.
     pub(crate) fn close(&self) {
-        if let Ok(agency) = self.agency() {
-            agency.closing.store(true, Ordering::Release);
+        if let Ok(inner) = self.inner() {
+            inner.closing.store(true, Ordering::Release);
         }
     }
 
@@ -296,8 +297,8 @@ impl Service {
     /// # Errors
     /// Bad input, or the rail does not allow faults.
     pub async fn set_faults(&self, mut body: serde_json::Value) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
-        let rails = agency.parts.traffic.rails.get().ok_or(ServiceError::ShuttingDown)?;
+        let inner = self.inner()?;
+        let rails = inner.parts.traffic.rails.get().ok_or(ServiceError::ShuttingDown)?;
         let bad = |field, detail: String| ServiceError::BadInput { field, detail };
         let fields =
             body.as_object_mut().ok_or_else(|| bad("body", "found a non-object, allowed a JSON object".to_owned()))?;
@@ -324,61 +325,61 @@ impl Service {
     /// This agent's metrics in the Prometheus text format.
     #[must_use]
     pub fn metrics_text(&self) -> String {
-        self.agency().map(|agency| agency.links.metrics.render()).unwrap_or_default()
+        self.inner().map(|inner| inner.cores.metrics.render()).unwrap_or_default()
     }
 
     /// Whether the agent has joined the mesh and can accept work.
     #[must_use]
     pub fn ready(&self) -> bool {
-        self.agency()
-            .is_ok_and(|agency| agency.links.mesh.get().is_some_and(crate::agent::actors::mesh::MeshHandle::joined))
+        self.inner()
+            .is_ok_and(|inner| inner.cores.mesh.get().is_some_and(crate::agent::actors::mesh::MeshHandle::joined))
     }
 }
 
-impl Agency {
-    fn make_up_id(&self) -> Result<RequestId, ServiceError> {
-        let number = self.made_up_ids.fetch_add(1, Ordering::Relaxed);
+impl ServiceInner {
+    fn generate_id(&self) -> Result<RequestId, ServiceError> {
+        let number = self.generated_ids.fetch_add(1, Ordering::Relaxed);
         RequestId::new(&format!("{}.{}.{number}", self.node, self.generation))
             .map_err(|invalid| ServiceError::BadInput { field: "request_id", detail: invalid.to_string() })
     }
 
-    async fn ask_policy(
+    async fn request_policy(
         &self,
-        question: impl FnOnce(u64) -> policy::Input + Send + 'static,
+        make_input: impl FnOnce(u64) -> policy::Input + Send + 'static,
     ) -> Result<PolicyResponse, ServiceError> {
-        let policy = self.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        self.answer_of_policy(policy.ask(move |key| question(key).into()).await)
+        let policy = self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        self.policy_response(policy.request(move |key| make_input(key).into()).await)
     }
 
-    fn answer_of_policy(&self, answer: Result<Option<PolicyResponse>, Full>) -> Result<PolicyResponse, ServiceError> {
-        answer
+    fn policy_response(&self, response: Result<Option<PolicyResponse>, Full>) -> Result<PolicyResponse, ServiceError> {
+        response
             .map_err(|full| {
-                self.links.metrics.dropped("policy");
+                self.cores.metrics.dropped("policy");
                 overloaded("policy", full)
             })?
             .ok_or(ServiceError::ShuttingDown)
     }
 
-    async fn ask_policy_done(
+    async fn request_policy_change(
         &self,
-        question: impl FnOnce(u64) -> policy::Input + Send + 'static,
+        make_input: impl FnOnce(u64) -> policy::Input + Send + 'static,
     ) -> Result<bool, ServiceError> {
-        match self.ask_policy(question).await? {
+        match self.request_policy(make_input).await? {
             PolicyResponse::Done(changed) => Ok(changed),
             PolicyResponse::Route(_) | PolicyResponse::Plan(_) => Err(ServiceError::ShuttingDown),
         }
     }
 
-    async fn ask_ledger(
+    async fn request_ledger(
         &self,
-        question: impl FnOnce(u64) -> ledger::Input + Send + 'static,
+        make_input: impl FnOnce(u64) -> ledger::Input + Send + 'static,
     ) -> Result<bool, ServiceError> {
-        let ledger = self.links.ledger.get().ok_or_else(not_decode)?;
-        match ledger.ask(question).await {
+        let ledger = self.cores.ledger.get().ok_or_else(not_decode)?;
+        match ledger.request(make_input).await {
             Ok(Some(LedgerResponse::Call(LeaseCallReply::Changed(changed)))) => Ok(changed),
             Ok(_) => Err(ServiceError::ShuttingDown),
             Err(full) => {
-                self.links.metrics.dropped("ledger");
+                self.cores.metrics.dropped("ledger");
                 Err(overloaded("ledger", full))
             }
         }

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use ractor::ActorRef;
 use tokio::sync::{mpsc, watch};
 
-use super::actors::handles::Links;
+use super::actors::handles::Cores;
 use super::actors::journal::{self, Prepared};
-use super::actors::ledger::{LedgerDoor, Past};
+use super::actors::ledger::{LeaseMarker, LedgerServer};
 use super::actors::mesh::{Life, MeshHandle, MeshSettings};
 use super::actors::owner::Owner;
 use super::addresses::Addresses;
@@ -36,12 +36,12 @@ use crate::io::metrics::Metrics;
 use crate::io::net::{NodeIdentity, ResetSecret, TlsError};
 
 /// Mailbox capacity of one core, including requests that await a response.
-const MAX_WAITING: usize = 16_384;
+const MAILBOX_CAPACITY: usize = 16_384;
 
 pub(super) fn prepare_journal(
     config: &Config,
     current: watch::Receiver<Arc<AgentConfig>>,
-    links: &Links,
+    cores: &Cores,
     data_dir: Option<&Folder>,
 ) -> Result<Option<Prepared>, FolderError> {
     let settings = journal::Settings {
@@ -50,7 +50,7 @@ pub(super) fn prepare_journal(
         records: config.records.clone(),
         config_hash: Box::new(move || current.borrow().hash()),
     };
-    journal::prepare_with(settings, links.metrics.clone(), links.clock, data_dir)
+    journal::prepare_with(settings, cores.metrics.clone(), cores.clock, data_dir)
 }
 
 /// Without a configured address, a second gateway on one machine takes any free port.
@@ -95,9 +95,9 @@ pub(super) async fn start_mesh(
     config: &AgentConfig,
     advertise: Option<SocketAddr>,
     identity: &Arc<NodeIdentity>,
-    links: &Arc<Links>,
+    cores: &Arc<Cores>,
     events: mpsc::Sender<crate::cores::mesh::MeshEvent>,
-    kept: Option<Prepared>,
+    prepared: Option<Prepared>,
 ) -> Result<MeshHandle, StartError> {
     let settings = MeshSettings {
         node: config.node.name.clone(),
@@ -109,24 +109,24 @@ pub(super) async fn start_mesh(
         data_dir: config.node.data_dir.clone(),
         seed: random()?,
     };
-    let metrics = links.metrics.clone();
-    let hear = move |event| {
+    let metrics = cores.metrics.clone();
+    let on_event = move |event| {
         if events.try_send(event).is_err() {
             metrics.dropped("mesh_events");
         }
     };
-    let door = Arc::new(LedgerDoor(links.clone()));
-    let shared = links.clone();
+    let server = Arc::new(LedgerServer(cores.clone()));
+    let shared = cores.clone();
     let tape = move |generation| {
-        let Some(kept) = kept else { return Ok(None) };
-        let journal = kept.begin(generation)?;
+        let Some(prepared) = prepared else { return Ok(None) };
+        let journal = prepared.begin(generation)?;
         let tape = journal.tape();
         // Set once: this is called once.
         let _ = shared.journal.set(journal);
         Ok(tape)
     };
-    let life = Life { clock: links.clock, is_stored: !config.fallbacks.no_data_dir, tape: Box::new(tape) };
-    Ok(MeshHandle::start_life(settings, identity.clone(), Arc::new(hear), door, life).await?)
+    let life = Life { clock: cores.clock, is_stored: !config.fallbacks.no_data_dir, tape: Box::new(tape) };
+    Ok(MeshHandle::start_life(settings, identity.clone(), Arc::new(on_event), server, life).await?)
 }
 
 pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<RailRecord>) -> NodeRecord {
@@ -144,13 +144,13 @@ pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<R
 }
 
 /// Returns a callback that publishes changed addresses.
-pub(super) fn moved(parts: Arc<Parts>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
-    move |told| {
-        let (Some(mesh), Some(rails)) = (parts.links.mesh.get(), parts.traffic.rails.get()) else { return };
-        if let Some(addr) = told.mesh {
+pub(super) fn address_publisher(parts: Arc<Parts>, config: Arc<AgentConfig>) -> impl Fn(&Addresses) {
+    move |advertised| {
+        let (Some(mesh), Some(rails)) = (parts.cores.mesh.get(), parts.traffic.rails.get()) else { return };
+        if let Some(addr) = advertised.mesh {
             mesh.set_addr(addr);
         }
-        parts.links.update_own_record(|record| record.rails = rails::records(&config, rails, told));
+        parts.cores.update_own_record(|record| record.rails = rails::records(&config, rails, advertised));
     }
 }
 
@@ -164,8 +164,8 @@ pub(super) fn host_record(parts: &Parts) -> HostRecord {
 }
 
 /// The lease marker, which the next incarnation reads.
-pub(super) fn past(config: &AgentConfig) -> Past {
-    if config.fallbacks.no_data_dir { Past::default() } else { Past::of(&config.node.data_dir) }
+pub(super) fn lease_marker(config: &AgentConfig) -> LeaseMarker {
+    if config.fallbacks.no_data_dir { LeaseMarker::default() } else { LeaseMarker::in_dir(&config.node.data_dir) }
 }
 
 pub(super) async fn start_cores(
@@ -176,44 +176,45 @@ pub(super) async fn start_cores(
     own: &NodeRecord,
     supervisor: &ActorRef<supervisor::Message>,
 ) -> Result<(), StartError> {
-    let links = &parts.links;
-    let (clock, cell) = (links.clock, supervisor.get_cell());
+    let cores = &parts.cores;
+    let (clock, cell) = (cores.clock, supervisor.get_cell());
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
-    let tape = links.journal.get().and_then(journal::Journal::policy_tape);
+    let tape = cores.journal.get().and_then(journal::Journal::policy_tape);
     let policy = Owner::spawn(
         cell.clone(),
         clock,
         (CostedPolicy(policy), tape),
         PolicyEffects::new(executor.clone()),
-        MAX_WAITING,
+        MAILBOX_CAPACITY,
     )
     .await?;
-    policy.tell(crate::cores::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
-    let _ = links.policy.set(policy);
-    if let Some(terms) = settings::ledger(config, None) {
-        let ledger = Ledger::new(config.node.name.clone(), generation, terms);
-        let past = past(config);
-        let lost = past.longest_lease();
+    policy.send(crate::cores::policy::Input::Peer { generation, record: Arc::new(own.clone()) }.into());
+    let _ = cores.policy.set(policy);
+    if let Some(ledger_settings) = settings::ledger(config, None) {
+        let ledger = Ledger::new(config.node.name.clone(), generation, ledger_settings);
+        let marker = lease_marker(config);
+        let previous_lease = marker.longest_lease();
         let headroom = Headroom::new(config.node.name.clone(), generation, host_record(parts));
-        let effects = LedgerEffects::new(executor.clone(), headroom, past);
-        let ledger = Owner::spawn(cell.clone(), clock, (ledger, links.tape()), effects, MAX_WAITING).await?;
-        if let Some(longest) = lost {
+        let effects = LedgerEffects::new(executor.clone(), headroom, marker);
+        let ledger = Owner::spawn(cell.clone(), clock, (ledger, cores.input_log()), effects, MAILBOX_CAPACITY).await?;
+        if let Some(longest) = previous_lease {
             tracing::warn!(
                 "the last run did not end cleanly; granting no leases until the engine reports or the old leases expire"
             );
-            ledger.tell(crate::cores::ledger::Input::Recover(longest));
+            ledger.send(crate::cores::ledger::Input::Recover(longest));
         }
         // The first step publishes the load to the mesh.
-        ledger.tell(crate::cores::ledger::Input::Tick);
-        let _ = links.ledger.set(ledger);
+        ledger.send(crate::cores::ledger::Input::Tick);
+        let _ = cores.ledger.set(ledger);
         // Drain until the engine reports that it is ready.
-        links.doors.engine(config.engine.is_some(), |word| links.tell_own_ledger(word));
+        cores.drain.set_engine(config.engine.is_some(), |input| cores.send_to_own_ledger(input));
     }
     let mut health = HealthCore::default();
-    health.step(links.clock.now(), crate::cores::health::Input::Configure(settings::health(config)), &mut Vec::new());
+    health.step(cores.clock.now(), crate::cores::health::Input::Configure(settings::health(config)), &mut Vec::new());
     let health =
-        Owner::spawn(cell, clock, (health, links.tape()), HealthEffects::new(executor.clone()), MAX_WAITING).await?;
-    let _ = links.health.set(health);
+        Owner::spawn(cell, clock, (health, cores.input_log()), HealthEffects::new(executor.clone()), MAILBOX_CAPACITY)
+            .await?;
+    let _ = cores.health.set(health);
     Ok(())
 }
 
@@ -228,17 +229,17 @@ pub(super) async fn start_gateway(
     let agent = current.borrow().clone();
     let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&agent)?));
     let _ = parts.gateway.set(handle.clone());
-    let dependencies = Dependencies { links: parts.links.clone(), handle, log: parts.gateway_log.clone(), engines };
+    let dependencies = Dependencies { cores: parts.cores.clone(), handle, log: parts.gateway_log.clone(), engines };
     gateway::start(config, current, dependencies, (agent.node.name.clone(), generation)).await
 }
 
-pub(super) fn keep(
+pub(super) fn supervise(
     supervisor: &ActorRef<supervisor::Message>,
     name: &'static str,
     starter: supervisor::Starter,
 ) -> Result<(), StartError> {
     supervisor
-        .send_message(supervisor::Message::Keep(name, starter))
+        .send_message(supervisor::Message::Supervise(name, starter))
         .map_err(|error| StartError::Actor(ractor::SpawnErr::StartupFailed(error.to_string().into())))
 }
 

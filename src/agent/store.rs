@@ -133,8 +133,8 @@ impl Default for Store {
 
 impl Store {
     /// Stores a record, evicting the oldest when full.
-    pub(crate) fn keep(&self, record: Arc<DecisionRecord>) {
-        self.tell(&Event::Decision { record: &record });
+    pub(crate) fn insert(&self, record: Arc<DecisionRecord>) {
+        self.publish(&Event::Decision { record: &record });
         let mut records = self.records();
         records.total += 1;
         if record.outcome == Outcome::NoAdmissiblePool {
@@ -142,19 +142,19 @@ impl Store {
         }
         records.candidates += record.candidates.len();
         records.newest_last.push_back(record);
-        let mut forgotten = Vec::new();
+        let mut evicted = Vec::new();
         while records.newest_last.len() > MAX_RECORDS || records.candidates > MAX_CANDIDATES {
             let Some(oldest) = records.newest_last.pop_front() else { break };
             records.candidates -= oldest.candidates.len();
-            forgotten.push(oldest);
+            evicted.push(oldest);
         }
         // Free the evicted records outside the lock.
         drop(records);
-        drop(forgotten);
+        drop(evicted);
     }
 
     /// Broadcasts an event to all subscribers.
-    pub(crate) fn tell(&self, event: &Event<'_>) {
+    pub(crate) fn publish(&self, event: &Event<'_>) {
         if self.events.receiver_count() == 0 {
             return;
         }
@@ -186,11 +186,11 @@ impl Store {
     pub(crate) fn named(&self, names: &[String]) -> Vec<Arc<DecisionRecord>> {
         let records = self.records();
         let ids: Vec<DecisionId> = names.iter().filter_map(|name| name.parse().ok()).collect();
-        let meant = |record: &&Arc<DecisionRecord>| {
+        let matches = |record: &&Arc<DecisionRecord>| {
             let request = record.request_id.as_ref().map(crate::base::model::RequestId::as_str);
             ids.contains(&record.id) || names.iter().any(|name| request == Some(name.as_str()))
         };
-        let mut found: Vec<_> = records.newest_last.iter().rev().filter(meant).take(100).cloned().collect();
+        let mut found: Vec<_> = records.newest_last.iter().rev().filter(matches).take(100).cloned().collect();
         found.reverse();
         found
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use ractor::concurrency::JoinHandle;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::journal;
 use crate::agent::exit::exit;
 use crate::io::transport::BoxFuture;
@@ -16,10 +16,10 @@ use crate::io::transport::BoxFuture;
 /// The exit status of a process whose core has failed.
 const CORE_FAILED: i32 = 70;
 /// The exit status when an older process with the same node name is a mesh member.
-const NOT_WANTED: i32 = 1;
+const DUPLICATE_NODE: i32 = 1;
 
 /// Timeout for flushing the journal before a fatal exit.
-const FLUSH_LIMIT: Duration = Duration::from_secs(2);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Delay before a restart, so that a crash loop does not saturate a CPU.
 const RESTART_PAUSE: Duration = Duration::from_millis(100);
@@ -33,7 +33,7 @@ pub(crate) type Starter = Arc<dyn Fn(ActorCell) -> BoxFuture<'static, Result<Act
 /// A message to the supervisor.
 pub(crate) enum Message {
     /// Start this actor, and restart it whenever it fails.
-    Keep(&'static str, Starter),
+    Supervise(&'static str, Starter),
     /// The same, after this many failed attempts.
     Retry(&'static str, Starter, u32),
 }
@@ -59,15 +59,15 @@ impl Actor for Supervisor {
         &self,
         myself: ActorRef<Message>,
         message: Message,
-        kept: &mut Self::State,
+        supervised: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         let (name, starter, failures) = match message {
-            Message::Keep(name, starter) => (name, starter, 0),
+            Message::Supervise(name, starter) => (name, starter, 0),
             Message::Retry(name, starter, failures) => (name, starter, failures),
         };
         match starter(myself.get_cell()).await {
             Ok(actor) => {
-                kept.insert(actor.get_id(), (name, starter));
+                supervised.insert(actor.get_id(), (name, starter));
             }
             Err(error) => match retry_pause(failures + 1) {
                 Some(pause) => {
@@ -87,13 +87,13 @@ impl Actor for Supervisor {
         &self,
         myself: ActorRef<Message>,
         event: SupervisionEvent,
-        kept: &mut Self::State,
+        supervised: &mut Self::State,
     ) -> Result<(), ActorProcessingErr> {
         match event {
-            SupervisionEvent::ActorFailed(actor, reason) => match kept.remove(&actor.get_id()) {
+            SupervisionEvent::ActorFailed(actor, reason) => match supervised.remove(&actor.get_id()) {
                 Some((name, starter)) => {
                     tracing::error!(actor = name, %reason, "I/O actor failed; restarting it");
-                    myself.send_after(RESTART_PAUSE, move || Message::Keep(name, starter));
+                    myself.send_after(RESTART_PAUSE, move || Message::Supervise(name, starter));
                 }
                 None => {
                     core_failed(&reason.to_string());
@@ -101,7 +101,7 @@ impl Actor for Supervisor {
             },
             // Shutdown stops the supervisor first, so this stop is unexpected.
             SupervisionEvent::ActorTerminated(actor, _, reason) => {
-                let name = kept.remove(&actor.get_id()).map(|(name, _)| name);
+                let name = supervised.remove(&actor.get_id()).map(|(name, _)| name);
                 tracing::error!(
                     actor = name, id = %actor.get_id(), reason,
                     "actor failed: it stopped unexpectedly and will not be restarted"
@@ -114,15 +114,15 @@ impl Actor for Supervisor {
 }
 
 /// Exits the process if the supervisor or the mesh's thread stops. Both must live as long as the agent.
-pub(crate) async fn watch(supervisor: JoinHandle<()>, links: Arc<Links>) {
-    let Some(mesh) = links.mesh.get() else { return };
+pub(crate) async fn watch(supervisor: JoinHandle<()>, cores: Arc<Cores>) {
+    let Some(mesh) = cores.mesh.get() else { return };
     tokio::select! {
         _ = supervisor => core_failed("the supervisor ended"),
         () = mesh.ended() => match mesh.fault() {
             Some(reason) => {
                 tracing::error!(%reason, "mesh failed; exiting");
-                journal::flush_all(FLUSH_LIMIT);
-                exit(NOT_WANTED);
+                journal::flush_all(FLUSH_TIMEOUT);
+                exit(DUPLICATE_NODE);
             }
             None => core_failed("the mesh ended"),
         },
@@ -131,15 +131,15 @@ pub(crate) async fn watch(supervisor: JoinHandle<()>, links: Arc<Links>) {
 
 /// Runs an essential task. If it panics, the process exits.
 pub(crate) async fn vital(name: &'static str, task: impl Future<Output = ()>) {
-    struct EndsTheProcess(&'static str);
-    impl Drop for EndsTheProcess {
+    struct ExitOnPanic(&'static str);
+    impl Drop for ExitOnPanic {
         fn drop(&mut self) {
             if std::thread::panicking() {
                 core_failed(&format!("{} panicked", self.0));
             }
         }
     }
-    let _guard = EndsTheProcess(name);
+    let _guard = ExitOnPanic(name);
     task.await;
 }
 
@@ -150,7 +150,7 @@ fn core_failed(reason: &str) -> ! {
 
 /// Flushes the journal and exits.
 fn end_process() -> ! {
-    journal::flush_all(FLUSH_LIMIT);
+    journal::flush_all(FLUSH_TIMEOUT);
     exit(CORE_FAILED);
 }
 

@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
-use super::doors::Doors;
+use super::drain::DrainState;
 use super::journal::{Journal, Recorded, TapeOf};
 use super::mesh::MeshHandle;
 use super::owner::{Owned, Owner};
@@ -26,38 +26,38 @@ use crate::cores::{health, ledger, policy};
 use crate::io::metrics::Metrics;
 
 /// The owner of a core, once it has started.
-type Link<C, A> = OnceLock<Owner<C, A>>;
+type OwnerSlot<C, A> = OnceLock<Owner<C, A>>;
 
 /// Handles JSON requests from other agents.
-pub(crate) trait Answering: Send + Sync {
+pub(crate) trait RpcHandler: Send + Sync {
     /// Handles one request, with one response or a stream of them.
-    fn answer(self: Arc<Self>, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()>;
+    fn handle(self: Arc<Self>, request: Vec<u8>, responses: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()>;
 }
 
 /// The cores of one agent, its view of the mesh, and the clock, metrics and journal that they use. It refers to no part
 /// that is built on the cores, so every such part can hold it.
-pub(crate) struct Links {
+pub(crate) struct Cores {
     /// The agent's main runtime. The mesh has its own.
     pub(crate) runtime: Handle,
     pub(crate) clock: Clock,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) journal: OnceLock<Journal>,
-    pub(crate) health: Link<HealthCore, Infallible>,
-    pub(crate) policy: Link<CostedPolicy, PolicyResponse>,
-    pub(crate) ledger: Link<Ledger, LedgerResponse>,
+    pub(crate) health: OwnerSlot<HealthCore, Infallible>,
+    pub(crate) policy: OwnerSlot<CostedPolicy, PolicyResponse>,
+    pub(crate) ledger: OwnerSlot<Ledger, LedgerResponse>,
     /// Empty unless this agent has a gateway or the role `router`.
     pub(crate) router: RouterHandle,
-    pub(crate) doors: Doors,
+    pub(crate) drain: DrainState,
     pub(crate) mesh: OnceLock<MeshHandle>,
     /// The other members that are alive, and the paths to them.
     pub(crate) directory: OnceLock<RwLock<Directory>>,
     /// This node's published record.
     pub(crate) own_record: OnceLock<Mutex<NodeRecord>>,
     /// The handler for other agents' requests.
-    pub(crate) answering: OnceLock<Weak<dyn Answering>>,
+    pub(crate) rpc_handler: OnceLock<Weak<dyn RpcHandler>>,
 }
 
-impl Links {
+impl Cores {
     pub(crate) fn new(metrics: Arc<Metrics>) -> Self {
         let clock = Clock::start();
         Self {
@@ -69,21 +69,21 @@ impl Links {
             policy: OnceLock::new(),
             ledger: OnceLock::new(),
             router: RouterHandle::new(clock),
-            doors: Doors::default(),
+            drain: DrainState::default(),
             mesh: OnceLock::new(),
             directory: OnceLock::new(),
             own_record: OnceLock::new(),
-            answering: OnceLock::new(),
+            rpc_handler: OnceLock::new(),
         }
     }
 
     /// The input log for one core, if the journal is enabled.
-    pub(crate) fn tape<C: Recorded>(&self) -> TapeOf<C> {
+    pub(crate) fn input_log<C: Recorded>(&self) -> TapeOf<C> {
         self.journal.get().and_then(Journal::tape)
     }
 
     pub(crate) fn pool_of(&self, node: &NodeName) -> Option<PoolName> {
-        self.known(|directory| directory.peers().get(node)?.record.pool.clone())
+        self.read_directory(|directory| directory.peers().get(node)?.record.pool.clone())
     }
 
     pub(crate) fn own_pool(&self) -> Option<PoolName> {
@@ -104,10 +104,10 @@ impl Links {
         Some(changed)
     }
 
-    /// The other members that match `like`, with their generations.
-    pub(crate) fn hosts(&self, like: impl Fn(&NodeRecord) -> bool) -> BTreeMap<NodeName, Generation> {
-        self.known(|directory| {
-            let peers = directory.peers().iter().filter(|(_, peer)| like(&peer.record));
+    /// The other members that match `filter`, with their generations.
+    pub(crate) fn hosts(&self, filter: impl Fn(&NodeRecord) -> bool) -> BTreeMap<NodeName, Generation> {
+        self.read_directory(|directory| {
+            let peers = directory.peers().iter().filter(|(_, peer)| filter(&peer.record));
             peers.map(|(node, peer)| (node.clone(), peer.generation)).collect()
         })
     }
@@ -118,59 +118,64 @@ impl Links {
     }
 
     /// Reads the directory, or returns the default before it exists.
-    pub(crate) fn known<T: Default>(&self, read: impl FnOnce(&Directory) -> T) -> T {
-        let directory = self.directory.get().map(|known| known.read().unwrap_or_else(PoisonError::into_inner));
+    pub(crate) fn read_directory<T: Default>(&self, read: impl FnOnce(&Directory) -> T) -> T {
+        let directory = self.directory.get().map(|lock| lock.read().unwrap_or_else(PoisonError::into_inner));
         directory.map_or_else(T::default, |directory| read(&directory))
     }
 
     /// Records an external event, if the journal is enabled.
-    pub(crate) fn heard(&self, heard: impl FnOnce() -> Heard) {
+    pub(crate) fn record_event(&self, event: impl FnOnce() -> Heard) {
         if let Some(journal) = self.journal.get() {
-            journal.heard(self.clock.now(), heard);
+            journal.heard(self.clock.now(), event);
         }
     }
 
     /// Sends the health core an input that must not be dropped.
-    pub(crate) fn tell_health(&self, input: health::Input) {
-        tell("health", &self.metrics, &self.health, input);
+    pub(crate) fn send_to_health(&self, input: health::Input) {
+        send("health", &self.metrics, &self.health, input);
     }
 
     /// Sends the health core an input such as a sample, which is dropped and counted if the mailbox is full.
-    pub(crate) fn offer_health(&self, input: health::Input) {
+    pub(crate) fn offer_to_health(&self, input: health::Input) {
         offer("health", &self.metrics, &self.health, input);
     }
 
     /// Sends the policy an input that must not be dropped.
-    pub(crate) fn tell_policy(&self, input: policy::Input) {
-        tell("policy", &self.metrics, &self.policy, input.into());
+    pub(crate) fn send_to_policy(&self, input: policy::Input) {
+        send("policy", &self.metrics, &self.policy, input.into());
     }
 
     /// Sends the policy a report, which may be dropped because the next one repeats it.
-    pub(crate) fn offer_policy(&self, input: policy::Input) {
+    pub(crate) fn offer_to_policy(&self, input: policy::Input) {
         offer("policy", &self.metrics, &self.policy, input.into());
     }
 
-    /// As [`tell_ledger`](Self::tell_ledger), if this host has one.
-    pub(crate) fn tell_own_ledger(&self, input: ledger::Input) {
+    /// As [`send_to_ledger`](Self::send_to_ledger), if this host has one.
+    pub(crate) fn send_to_own_ledger(&self, input: ledger::Input) {
         if self.ledger.get().is_some() {
-            self.tell_ledger(input);
+            self.send_to_ledger(input);
         }
     }
 
     /// Sends the ledger an input that must not be dropped.
-    pub(crate) fn tell_ledger(&self, input: ledger::Input) {
-        tell("ledger", &self.metrics, &self.ledger, input);
+    pub(crate) fn send_to_ledger(&self, input: ledger::Input) {
+        send("ledger", &self.metrics, &self.ledger, input);
     }
 }
 
-fn tell<C: Owned, A: Send + 'static>(queue: &'static str, metrics: &Metrics, owner: &Link<C, A>, input: C::Input) {
+fn send<C: Owned, A: Send + 'static>(queue: &'static str, metrics: &Metrics, owner: &OwnerSlot<C, A>, input: C::Input) {
     match owner.get() {
-        Some(owner) => owner.tell(input),
+        Some(owner) => owner.send(input),
         None => metrics.dropped(queue),
     }
 }
 
-fn offer<C: Owned, A: Send + 'static>(queue: &'static str, metrics: &Metrics, owner: &Link<C, A>, input: C::Input) {
+fn offer<C: Owned, A: Send + 'static>(
+    queue: &'static str,
+    metrics: &Metrics,
+    owner: &OwnerSlot<C, A>,
+    input: C::Input,
+) {
     if owner.get().is_none_or(|owner| owner.offer(input).is_err()) {
         metrics.dropped(queue);
     }

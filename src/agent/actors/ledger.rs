@@ -1,7 +1,7 @@
 //! The ledger's two entry points: lease RPCs from other agents, and the transfer backends.
 
 mod landings;
-mod past;
+mod marker;
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::mesh::LeaseServer;
 use crate::agent::actors::responses::LedgerResponse;
 use crate::agent::arrivals::Arrivals;
@@ -19,7 +19,7 @@ use crate::cores::ledger::{Arrived, Input, Landed};
 use crate::io::metrics::Direction;
 use crate::io::transport::{BoxFuture, Landing};
 use landings::Landings;
-pub(crate) use past::Past;
+pub(crate) use marker::LeaseMarker;
 
 /// The transfers into this host's leases.
 #[derive(Default)]
@@ -44,19 +44,19 @@ impl From<(&LeaseId, Arrived, Landed)> for Arrival {
 }
 
 /// Serves other agents' RPCs. A node without a ledger refuses lease calls.
-pub(crate) struct LedgerDoor(pub(crate) Arc<Links>);
+pub(crate) struct LedgerServer(pub(crate) Arc<Cores>);
 
-impl LeaseServer for LedgerDoor {
+impl LeaseServer for LedgerServer {
     fn call<'a>(&'a self, from: &'a NodeName, call: LeaseCall) -> BoxFuture<'a, LeaseCallReply> {
         Box::pin(async move {
-            let asks = matches!(call, LeaseCall::Ask(_));
-            let refused = |refusal| match asks {
+            let is_lease_request = matches!(call, LeaseCall::Ask(_));
+            let refused = |refusal| match is_lease_request {
                 true => LeaseCallReply::Lease(LeaseReply::Refused { refusal, quote: None }),
                 false => LeaseCallReply::Changed(false),
             };
             let Some(ledger) = self.0.ledger.get() else { return refused(LeaseRefusal::NotDecode) };
             let from = from.clone();
-            match ledger.ask(move |key| Input::Call { key, from, call }).await {
+            match ledger.request(move |key| Input::Call { key, from, call }).await {
                 Ok(Some(LedgerResponse::Call(reply))) => reply,
                 Ok(_) => refused(LeaseRefusal::Unreachable),
                 Err(_) => {
@@ -67,21 +67,21 @@ impl LeaseServer for LedgerDoor {
         })
     }
 
-    fn answer<'a>(&'a self, _: &'a NodeName, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'a, ()> {
+    fn answer<'a>(&'a self, _: &'a NodeName, request: Vec<u8>, responses: mpsc::Sender<Vec<u8>>) -> BoxFuture<'a, ()> {
         // There is no handler before startup completes or after shutdown.
-        let Some(answering) = self.0.answering.get().and_then(Weak::upgrade) else {
+        let Some(rpc_handler) = self.0.rpc_handler.get().and_then(Weak::upgrade) else {
             return Box::pin(std::future::ready(()));
         };
-        let answering = self.0.runtime.spawn(async move { answering.answer(question, answers).await });
+        let task = self.0.runtime.spawn(async move { rpc_handler.handle(request, responses).await });
         // The task is aborted if the caller goes away. A panic ends the responses.
-        let answering = AbortOnDropHandle::new(answering);
-        Box::pin(async move { _ = answering.await })
+        let task = AbortOnDropHandle::new(task);
+        Box::pin(async move { _ = task.await })
     }
 }
 
 /// The ledger as one rail's backend sees it.
 pub(crate) struct LedgerLanding {
-    pub(crate) links: Arc<Links>,
+    pub(crate) cores: Arc<Cores>,
     pub(crate) inbound: Arc<Inbound>,
     pub(crate) backend: BackendKind,
     /// The longest time in which a sender that is gone may still write.
@@ -89,13 +89,13 @@ pub(crate) struct LedgerLanding {
 }
 
 impl LedgerLanding {
-    async fn ask(&self, question: impl FnOnce(u64) -> Input + Send + 'static) -> Result<LedgerResponse, String> {
-        let ledger = self.links.ledger.get().ok_or("this node is not a decode host")?;
-        match ledger.ask(question).await {
-            Ok(Some(answer)) => Ok(answer),
+    async fn request(&self, make_input: impl FnOnce(u64) -> Input + Send + 'static) -> Result<LedgerResponse, String> {
+        let ledger = self.cores.ledger.get().ok_or("this node is not a decode host")?;
+        match ledger.request(make_input).await {
+            Ok(Some(response)) => Ok(response),
             Ok(None) => Err("this node is shutting down".to_owned()),
             Err(full) => {
-                self.links.metrics.dropped("ledger");
+                self.cores.metrics.dropped("ledger");
                 Err(format!("the ledger's queue is full: {} waiting", full.limit))
             }
         }
@@ -111,7 +111,7 @@ impl Landing for LedgerLanding {
     ) -> BoxFuture<'a, Result<Vec<Extent>, String>> {
         Box::pin(async move {
             let (id, sender) = (lease.clone(), sender.clone());
-            match self.ask(move |key| Input::Open { key, lease: id, sender, bytes }).await? {
+            match self.request(move |key| Input::Open { key, lease: id, sender, bytes }).await? {
                 LedgerResponse::Opened(result) => result.map_err(|refusal| refusal.to_string()),
                 LedgerResponse::Call(_) | LedgerResponse::Accepted(_) => {
                     Err("unexpected response from the ledger".to_owned())
@@ -123,15 +123,15 @@ impl Landing for LedgerLanding {
     fn delivered<'a>(&'a self, lease: &'a LeaseId, bytes: u64, hash: [u8; 32]) -> BoxFuture<'a, Result<(), String>> {
         Box::pin(async move {
             let id = lease.clone();
-            let arrived = match self.ask(move |key| Input::Delivered { key, lease: id, bytes, hash }).await? {
+            let arrived = match self.request(move |key| Input::Delivered { key, lease: id, bytes, hash }).await? {
                 LedgerResponse::Accepted(result) => result.map_err(|refusal| refusal.to_string())?,
                 LedgerResponse::Call(_) | LedgerResponse::Opened(_) => {
                     return Err("unexpected response from the ledger".to_owned());
                 }
             };
             let arrival = Arrival::from((lease, arrived, Landed { bytes, hash }));
-            self.links.metrics.moved(self.backend, Direction::Received, bytes);
-            self.inbound.arrivals.tell(arrival);
+            self.cores.metrics.moved(self.backend, Direction::Received, bytes);
+            self.inbound.arrivals.publish(arrival);
             Ok(())
         })
     }
@@ -155,7 +155,7 @@ impl Landing for LedgerLanding {
     fn quiet<'a>(&'a self, lease: &'a LeaseId) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             self.inbound.landings.end(lease);
-            self.links.tell_ledger(Input::Quiet { lease: lease.clone() });
+            self.cores.send_to_ledger(Input::Quiet { lease: lease.clone() });
         })
     }
 }

@@ -1,7 +1,7 @@
 //! The actor that owns one core. It is the only caller of `step`, and journals inputs in mailbox order.
 //!
 //! ```text
-//! tell, ask, read ──permit──▶ mailbox ──▶ Now::read ──▶ core.step ──▶ tape ──▶ effects.perform (each output)
+//! send, request, read ──────▶ mailbox ──▶ Now::read ──▶ core.step ──▶ journal ──▶ effects.perform (each output)
 //!                                ▲                          │
 //!                                └── Tick ◀── alarm ◀── deadline
 //! ```
@@ -24,17 +24,17 @@ use crate::base::core::{Core, Mono, Now};
 pub(crate) trait Effects: Send + 'static {
     /// The core.
     type Core: Owned;
-    /// The response to a request made with [`Owner::ask`].
-    type Answer: Send + 'static;
+    /// The response to a request made with [`Owner::request`].
+    type Response: Send + 'static;
 
     /// The input for a timer tick.
     fn tick() -> <Self::Core as Core>::Input;
 
     /// Reports the duration of a step, before its outputs are performed.
-    fn took(&mut self, _: Duration) {}
+    fn step_took(&mut self, _: Duration) {}
 
     /// Handles a response whose caller has gone away.
-    fn unheard(&mut self, _: Self::Answer) {}
+    fn undelivered(&mut self, _: Self::Response) {}
 
     /// Performs one output. If it is the response to a request, returns it with the request's key.
     fn perform(
@@ -42,7 +42,7 @@ pub(crate) trait Effects: Send + 'static {
         core: &Self::Core,
         now: Now,
         output: <Self::Core as Core>::Output,
-    ) -> Option<(u64, Self::Answer)>;
+    ) -> Option<(u64, Self::Response)>;
 }
 
 /// A core that an actor can own.
@@ -50,18 +50,18 @@ pub(crate) trait Owned: Core<Input: Send + 'static, Output: Send + 'static> + Se
 
 impl<C: Core<Input: Send + 'static, Output: Send + 'static> + Send + 'static> Owned for C {}
 
-type Question<C> = Box<dyn FnOnce(u64) -> <C as Core>::Input + Send>;
-type Hearing<C> = Box<dyn FnOnce(&[<C as Core>::Output]) + Send>;
-type Reading<C> = Box<dyn FnOnce(&C, Now) + Send>;
+type MakeInput<C> = Box<dyn FnOnce(u64) -> <C as Core>::Input + Send>;
+type Observer<C> = Box<dyn FnOnce(&[<C as Core>::Output]) + Send>;
+type Reader<C> = Box<dyn FnOnce(&C, Now) + Send>;
 
 /// A message to the actor.
 pub(crate) enum Message<C: Owned, A> {
-    Tell(C::Input),
-    Hear(C::Input, Hearing<C>),
-    Ask(Question<C>, oneshot::Sender<A>),
-    AskFor(Question<C>, oneshot::Sender<A>),
-    Unheard(A),
-    Read(Reading<C>),
+    Input(C::Input),
+    Observe(C::Input, Observer<C>),
+    Request(MakeInput<C>, oneshot::Sender<A>),
+    CancellableRequest(MakeInput<C>, oneshot::Sender<A>),
+    Undelivered(A),
+    Read(Reader<C>),
     Tick,
 }
 
@@ -85,22 +85,22 @@ impl<C: Owned, A: Send + 'static> Clone for Owner<C, A> {
 }
 
 impl<C: Owned, A: Send + 'static> Owner<C, A> {
-    /// Starts the actor under `supervisor`, with a mailbox of `limit` messages. Each step is recorded on `tape`.
-    pub(crate) async fn spawn<E: Effects<Core = C, Answer = A>>(
+    /// Starts the actor under `supervisor`, with a mailbox of `limit` messages. Each step is recorded on `input_log`.
+    pub(crate) async fn spawn<E: Effects<Core = C, Response = A>>(
         supervisor: ActorCell,
         clock: Clock,
-        (core, tape): (C, TapeOf<C>),
+        (core, input_log): (C, TapeOf<C>),
         effects: E,
         limit: usize,
     ) -> Result<Self, ractor::SpawnErr> {
         let waiting = Arc::new(AtomicUsize::new(0));
         let start = State {
             core,
-            tape,
+            input_log,
             effects,
             clock,
             waiting: waiting.clone(),
-            asked: HashMap::new(),
+            pending: HashMap::new(),
             next_key: 0,
             out: Vec::new(),
             alarm: watch::channel(None).0,
@@ -111,64 +111,67 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
 
     /// Sends an input that must not be dropped. It bypasses the mailbox limit, because its sources (leases, transfers,
     /// members) are bounded themselves.
-    pub(crate) fn tell(&self, input: C::Input) {
+    pub(crate) fn send(&self, input: C::Input) {
         self.waiting.fetch_add(1, Ordering::Relaxed);
-        self.deliver(Message::Tell(input));
+        self.deliver(Message::Input(input));
     }
 
     /// Sends an input that may be dropped. Fails if the mailbox is full.
     pub(crate) fn offer(&self, input: C::Input) -> Result<(), Full> {
-        self.send(Message::Tell(input))
+        self.admit(Message::Input(input))
     }
 
-    /// Offers an input and passes its step's outputs to `hearing`. Returns `None` if the actor has stopped.
-    pub(crate) async fn hear<T: Send + 'static>(
+    /// Offers an input and passes its step's outputs to `observer`. Returns `None` if the actor has stopped.
+    pub(crate) async fn observe<T: Send + 'static>(
         &self,
         input: C::Input,
-        hearing: impl FnOnce(&[C::Output]) -> T + Send + 'static,
+        observer: impl FnOnce(&[C::Output]) -> T + Send + 'static,
     ) -> Result<Option<T>, Full> {
         let (sender, receiver) = oneshot::channel();
-        let hearing = move |said: &[C::Output]| {
+        let observer = move |outputs: &[C::Output]| {
             // The caller may have gone away.
-            let _ = sender.send(hearing(said));
+            let _ = sender.send(observer(outputs));
         };
-        self.send(Message::Hear(input, Box::new(hearing)))?;
+        self.admit(Message::Observe(input, Box::new(observer)))?;
         Ok(receiver.await.ok())
     }
 
     /// Sends a request and waits for its response. Returns `None` if the actor has stopped.
-    pub(crate) async fn ask(&self, question: impl FnOnce(u64) -> C::Input + Send + 'static) -> Result<Option<A>, Full> {
+    pub(crate) async fn request(
+        &self,
+        make_input: impl FnOnce(u64) -> C::Input + Send + 'static,
+    ) -> Result<Option<A>, Full> {
         let (sender, receiver) = oneshot::channel();
-        self.send(Message::Ask(Box::new(question), sender))?;
+        self.admit(Message::Request(Box::new(make_input), sender))?;
         Ok(receiver.await.ok())
     }
 
-    /// As [`ask`](Self::ask), but the request is skipped if the caller goes away while it is queued.
-    pub(crate) async fn ask_for(
+    /// As [`request`](Self::request), but the request is skipped if the caller goes away while it is queued.
+    pub(crate) async fn request_cancellable(
         &self,
-        question: impl FnOnce(u64) -> C::Input + Send + 'static,
+        make_input: impl FnOnce(u64) -> C::Input + Send + 'static,
     ) -> Result<Option<A>, Full> {
         let (sender, receiver) = oneshot::channel();
-        self.send(Message::AskFor(Box::new(question), sender))?;
-        let mut awaited = Awaited { owner: self.clone(), receiver };
+        self.admit(Message::CancellableRequest(Box::new(make_input), sender))?;
+        let mut awaited = PendingResponse { owner: self.clone(), receiver };
         Ok((&mut awaited.receiver).await.ok())
     }
 
     /// Reads the core between two steps.
     pub(crate) async fn read<T: Send + 'static>(
         &self,
-        reading: impl FnOnce(&C, Now) -> T + Send + 'static,
+        reader: impl FnOnce(&C, Now) -> T + Send + 'static,
     ) -> Result<Option<T>, Full> {
         let (sender, receiver) = oneshot::channel();
-        self.send(Message::Read(Box::new(move |core, now| {
-            let _ = sender.send(reading(core, now));
+        self.admit(Message::Read(Box::new(move |core, now| {
+            let _ = sender.send(reader(core, now));
         })))?;
         Ok(receiver.await.ok())
     }
 
     /// Waits until the actor has processed the messages queued so far. Returns false if it has stopped. This bypasses
     /// the mailbox limit, so use one caller at a time.
-    pub(crate) async fn turn(&self) -> bool {
+    pub(crate) async fn ping(&self) -> bool {
         let (sender, receiver) = oneshot::channel();
         self.waiting.fetch_add(1, Ordering::Relaxed);
         self.deliver(Message::Read(Box::new(move |_, _| {
@@ -177,7 +180,7 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
         receiver.await.is_ok()
     }
 
-    fn send(&self, message: Message<C, A>) -> Result<(), Full> {
+    fn admit(&self, message: Message<C, A>) -> Result<(), Full> {
         if self.waiting.fetch_add(1, Ordering::Relaxed) >= self.limit {
             self.waiting.fetch_sub(1, Ordering::Relaxed);
             return Err(Full { limit: self.limit });
@@ -194,18 +197,18 @@ impl<C: Owned, A: Send + 'static> Owner<C, A> {
     }
 }
 
-/// A pending response. If it is dropped with the response unread, the response goes to `Effects::unheard`.
-struct Awaited<C: Owned, A: Send + 'static> {
+/// A pending response. If it is dropped with the response unread, the response goes to `Effects::undelivered`.
+struct PendingResponse<C: Owned, A: Send + 'static> {
     owner: Owner<C, A>,
     receiver: oneshot::Receiver<A>,
 }
 
-impl<C: Owned, A: Send + 'static> Drop for Awaited<C, A> {
+impl<C: Owned, A: Send + 'static> Drop for PendingResponse<C, A> {
     fn drop(&mut self) {
         self.receiver.close();
-        if let Ok(answer) = self.receiver.try_recv() {
+        if let Ok(response) = self.receiver.try_recv() {
             self.owner.waiting.fetch_add(1, Ordering::Relaxed);
-            self.owner.deliver(Message::Unheard(answer));
+            self.owner.deliver(Message::Undelivered(response));
         }
     }
 }
@@ -214,68 +217,68 @@ struct CoreActor<E>(PhantomData<fn() -> E>);
 
 struct State<E: Effects> {
     core: E::Core,
-    tape: TapeOf<E::Core>,
+    input_log: TapeOf<E::Core>,
     effects: E,
     clock: Clock,
     waiting: Arc<AtomicUsize>,
-    asked: HashMap<u64, oneshot::Sender<E::Answer>>,
+    pending: HashMap<u64, oneshot::Sender<E::Response>>,
     next_key: u64,
     out: Vec<<E::Core as Core>::Output>,
     alarm: watch::Sender<Option<Instant>>,
 }
 
 impl<E: Effects> Actor for CoreActor<E> {
-    type Msg = Message<E::Core, E::Answer>;
+    type Msg = Message<E::Core, E::Response>;
     type State = State<E>;
     type Arguments = State<E>;
 
     async fn pre_start(
         &self,
-        myself: ActorRef<Message<E::Core, E::Answer>>,
+        myself: ActorRef<Message<E::Core, E::Response>>,
         state: State<E>,
     ) -> Result<State<E>, ActorProcessingErr> {
-        tokio::spawn(ring(myself, state.alarm.subscribe()));
+        tokio::spawn(tick_on_alarm(myself, state.alarm.subscribe()));
         state.arm();
         Ok(state)
     }
 
     async fn handle(
         &self,
-        _: ActorRef<Message<E::Core, E::Answer>>,
-        message: Message<E::Core, E::Answer>,
+        _: ActorRef<Message<E::Core, E::Response>>,
+        message: Message<E::Core, E::Response>,
         state: &mut State<E>,
     ) -> Result<(), ActorProcessingErr> {
         let now = state.clock.now();
         match message {
-            Message::Tell(input) => {
+            Message::Input(input) => {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
-                state.turn(now, input, None);
+                state.step(now, input, None);
             }
-            Message::Hear(input, hearing) => {
+            Message::Observe(input, observer) => {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
-                state.turn(now, input, Some(hearing));
+                state.step(now, input, Some(observer));
             }
-            Message::AskFor(_, sender) if sender.is_closed() => {
+            Message::CancellableRequest(_, sender) if sender.is_closed() => {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
             }
-            Message::Ask(question, sender) | Message::AskFor(question, sender) => {
+            Message::Request(make_input, sender) | Message::CancellableRequest(make_input, sender) => {
                 // A request counts until its response, so that open requests are bounded too.
                 state.next_key += 1;
-                state.asked.insert(state.next_key, sender);
-                state.turn(now, question(state.next_key), None);
+                state.pending.insert(state.next_key, sender);
+                state.step(now, make_input(state.next_key), None);
             }
-            Message::Unheard(answer) => {
+            Message::Undelivered(response) => {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
-                state.effects.unheard(answer);
+                state.effects.undelivered(response);
             }
-            Message::Read(reading) => {
+            Message::Read(reader) => {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
-                reading(&state.core, now);
+                reader(&state.core, now);
             }
             Message::Tick => {
                 // The alarm has fired, so it must be armed again even for the same deadline.
                 state.alarm.send_replace(None);
-                state.turn(now, E::tick(), None);
+                state.step(now, E::tick(), None);
             }
         }
         Ok(())
@@ -283,23 +286,23 @@ impl<E: Effects> Actor for CoreActor<E> {
 }
 
 impl<E: Effects> State<E> {
-    fn turn(&mut self, now: Now, input: <E::Core as Core>::Input, hearing: Option<Hearing<E::Core>>) {
+    fn step(&mut self, now: Now, input: <E::Core as Core>::Input, observer: Option<Observer<E::Core>>) {
         let mut out = std::mem::take(&mut self.out);
-        let turn = Turn::begin(&mut self.tape, &self.core, now, &input);
+        let turn = Turn::begin(&mut self.input_log, &self.core, now, &input);
         let start = std::time::Instant::now();
         self.core.step(now, input, &mut out);
-        self.effects.took(start.elapsed());
+        self.effects.step_took(start.elapsed());
         turn.end(&out);
-        if let Some(hearing) = hearing {
-            hearing(&out);
+        if let Some(observer) = observer {
+            observer(&out);
         }
         for output in out.drain(..) {
-            if let Some((key, answer)) = self.effects.perform(&self.core, now, output)
-                && let Some(sender) = self.asked.remove(&key)
+            if let Some((key, response)) = self.effects.perform(&self.core, now, output)
+                && let Some(sender) = self.pending.remove(&key)
             {
                 self.waiting.fetch_sub(1, Ordering::Relaxed);
-                if let Err(answer) = sender.send(answer) {
-                    self.effects.unheard(answer);
+                if let Err(response) = sender.send(response) {
+                    self.effects.undelivered(response);
                 }
             }
         }
@@ -322,7 +325,7 @@ impl<E: Effects> State<E> {
 }
 
 /// Sends a tick when the alarm fires.
-async fn ring<C: Owned, A: Send + 'static>(
+async fn tick_on_alarm<C: Owned, A: Send + 'static>(
     actor: ActorRef<Message<C, A>>,
     mut alarm: watch::Receiver<Option<Instant>>,
 ) {

@@ -7,19 +7,19 @@ struct Zone(Mutex<Vec<Result<Vec<IpAddr>, String>>>);
 
 impl Zone {
     /// The last response repeats.
-    fn of(answers: &[&[&str]]) -> Self {
-        let answer = |ips: &&[&str]| match ips {
+    fn new(responses: &[&[&str]]) -> Self {
+        let response = |ips: &&[&str]| match ips {
             [] => Err("no such name".to_owned()),
             ips => Ok(ips.iter().map(|ip| ip.parse().unwrap()).collect()),
         };
-        Self(Mutex::new(answers.iter().rev().map(answer).collect()))
+        Self(Mutex::new(responses.iter().rev().map(response).collect()))
     }
 }
 
 impl Resolver for Zone {
     async fn look_up(&self, _: &str) -> Result<Vec<IpAddr>, String> {
-        let mut answers = self.0.lock().unwrap();
-        if answers.len() > 1 { answers.pop().unwrap() } else { answers[0].clone() }
+        let mut responses = self.0.lock().unwrap();
+        if responses.len() > 1 { responses.pop().unwrap() } else { responses[0].clone() }
     }
 }
 
@@ -52,35 +52,37 @@ const EVERYWHERE: &str = "bind = \"0.0.0.0:7981\"\nadvertise = \"p0.example:1798
 async fn advertised_name_is_resolved_and_shared_by_a_wildcard_rail() {
     let at = |text: &str| text.parse::<SocketAddr>().unwrap();
     // The name has no address at first, and then several: the bound address family wins.
-    let zone = Zone::of(&[&[], &[], &["127.0.1.1", "2001:db8::7", "10.0.0.7"]]);
-    let told = Addresses::of(&config(EVERYWHERE, "bind = \"0.0.0.0:7982\""), &zone).await.unwrap();
-    assert_eq!(told.mesh, Some(at("10.0.0.7:17981")));
-    assert_eq!(told.rails.values().copied().collect::<Vec<_>>(), [at("10.0.0.7:0")]);
+    let zone = Zone::new(&[&[], &[], &["127.0.1.1", "2001:db8::7", "10.0.0.7"]]);
+    let advertised = Addresses::resolve(&config(EVERYWHERE, "bind = \"0.0.0.0:7982\""), &zone).await.unwrap();
+    assert_eq!(advertised.mesh, Some(at("10.0.0.7:17981")));
+    assert_eq!(advertised.rails.values().copied().collect::<Vec<_>>(), [at("10.0.0.7:0")]);
 
-    let nowhere = Addresses::of(&config(EVERYWHERE, "bind = \"10.0.0.5:7982\""), &Zone::of(&[&[]])).await;
+    let nowhere = Addresses::resolve(&config(EVERYWHERE, "bind = \"10.0.0.5:7982\""), &Zone::new(&[&[]])).await;
     assert_eq!(nowhere.unwrap_err().to_string(), "mesh.advertise: p0.example has no address: no such name");
 }
 
 #[tokio::test(start_paused = true)]
 async fn literal_or_missing_advertise_needs_no_lookup() {
     let rail = "bind = \"10.0.0.5:7982\"";
-    let no_names = Zone::of(&[&[]]);
-    let told = Addresses::of(&config("bind = \"10.0.0.5:7981\"", rail), &no_names).await.unwrap();
-    assert_eq!(told, Addresses::default());
+    let no_names = Zone::new(&[&[]]);
+    let advertised = Addresses::resolve(&config("bind = \"10.0.0.5:7981\"", rail), &no_names).await.unwrap();
+    assert_eq!(advertised, Addresses::default());
     let mapped = format!("{rail}\nadvertise = \"192.0.2.10:30982\"");
-    let told = Addresses::of(&config("bind = \"10.0.0.5:7981\"", &mapped), &no_names).await.unwrap();
-    assert_eq!(told.rails.values().copied().collect::<Vec<_>>(), ["192.0.2.10:30982".parse().unwrap()]);
+    let advertised = Addresses::resolve(&config("bind = \"10.0.0.5:7981\"", &mapped), &no_names).await.unwrap();
+    assert_eq!(advertised.rails.values().copied().collect::<Vec<_>>(), ["192.0.2.10:30982".parse().unwrap()]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn peers_are_notified_of_a_new_address_but_not_of_a_failed_lookup() {
-    let zone = Zone::of(&[&["10.0.0.7"], &["10.0.0.7"], &[], &["10.0.0.7", "10.0.0.8"], &["10.0.0.8"]]);
+    let zone = Zone::new(&[&["10.0.0.7"], &["10.0.0.7"], &[], &["10.0.0.7", "10.0.0.8"], &["10.0.0.8"]]);
     let config = Arc::new(config(EVERYWHERE, "bind = \"10.0.0.5:7982\""));
-    let told = Addresses::of(&config, &zone).await.unwrap();
-    let (started, said) = (Instant::now(), Mutex::new(Vec::new()));
-    let tell = |told: &Addresses| said.lock().unwrap().push((started.elapsed(), told.mesh.unwrap().to_string()));
-    let _ = timeout(10 * EVERY, follow(config, told, zone, tell)).await;
-    assert_eq!(*said.lock().unwrap(), [(4 * EVERY, "10.0.0.8:17981".to_owned())]);
+    let advertised = Addresses::resolve(&config, &zone).await.unwrap();
+    let (started, notifications) = (Instant::now(), Mutex::new(Vec::new()));
+    let notify = |advertised: &Addresses| {
+        notifications.lock().unwrap().push((started.elapsed(), advertised.mesh.unwrap().to_string()))
+    };
+    let _ = timeout(10 * REFRESH_INTERVAL, follow(config, advertised, zone, notify)).await;
+    assert_eq!(*notifications.lock().unwrap(), [(4 * REFRESH_INTERVAL, "10.0.0.8:17981".to_owned())]);
 }
 
 #[test]

@@ -35,7 +35,7 @@ pub(super) async fn optional_json<T: DeserializeOwned + Default>(
 
 /// A large JSON body. A semaphore limits how many are in memory.
 pub(super) async fn large_json<T: DeserializeOwned>(api: &Arc<ApiState>, request: Request) -> Result<T, Refusal> {
-    let Ok(_place) = api.large_bodies.try_acquire() else {
+    let Ok(_permit) = api.large_bodies.try_acquire() else {
         api.server.metrics.dropped("api_large_bodies");
         return Err(Refusal::overloaded("large bodies", api.server.limits.large_bodies));
     };
@@ -107,7 +107,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     }
     let bytes = &*whole_numbers(bytes);
     serde_json::from_slice(bytes).map_err(|first| {
-        let place = format!("line {} column {}", first.line(), first.column());
+        let position = format!("line {} column {}", first.line(), first.column());
         let deserializer = &mut serde_json::Deserializer::from_slice(bytes);
         let (path, message) = match serde_path_to_error::deserialize::<_, T>(deserializer) {
             Err(error) => (error.path().to_string(), error.inner().to_string()),
@@ -116,7 +116,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
         let message = message.split(" at line ").next().unwrap_or(&message);
         let path = Some(path).filter(|path| path != "." && path != "?");
         if let Some((field, detail)) = unknown(message) {
-            return Refusal::bad_input(Some(path.unwrap_or(field)), format!("{detail}, {place}"));
+            return Refusal::bad_input(Some(path.unwrap_or(field)), format!("{detail}, {position}"));
         }
         let message = fraction(message).unwrap_or_else(|| message.to_owned());
         let missing = message.strip_prefix("missing field `").and_then(|rest| rest.strip_suffix('`'));
@@ -125,7 +125,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
             (path, missing) => path.or_else(|| missing.map(str::to_owned)),
         };
         let named = field.as_ref().filter(|_| missing.is_none()).map(|field| format!("{field}: ")).unwrap_or_default();
-        Refusal::bad_input(field, format!("{named}{message}, {place}"))
+        Refusal::bad_input(field, format!("{named}{message}, {position}"))
     })
 }
 

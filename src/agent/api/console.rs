@@ -42,7 +42,8 @@ pub(super) async fn page() -> Result<Response, Refusal> {
          img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
     );
     let parts = format!(
-        "<style nonce=\"{nonce}\">\n{STYLE}</style>\n<script type=\"module\" nonce=\"{nonce}\">\n{SCRIPT}</script>\n</head>"
+        "<style nonce=\"{nonce}\">\n{STYLE}</style>\n\
+         <script type=\"module\" nonce=\"{nonce}\">\n{SCRIPT}</script>\n</head>"
     );
     let headers = [(CONTENT_SECURITY_POLICY, &*policy), (CACHE_CONTROL, "no-store"), (REFERRER_POLICY, "same-origin")];
     Ok((headers, Html(PAGE.replacen("</head>", &parts, 1))).into_response())
@@ -55,13 +56,13 @@ pub(super) async fn overview(State(api): Api) -> Result<impl IntoResponse, Refus
 /// The query of `GET /v1/mesh/paths`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Between {
+struct PathsQuery {
     from: Option<NodeName>,
     to: Option<NodeName>,
 }
 
 pub(super) async fn paths(State(api): Api, uri: Uri) -> Result<Json<Paths>, Refusal> {
-    let Between { from, to } = query(&uri)?;
+    let PathsQuery { from, to } = query(&uri)?;
     Ok(Json(api.service.all_paths(from, to).await?))
 }
 
@@ -72,12 +73,12 @@ pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Json<Decision
 /// The query of `GET /v1/mesh/why`: browsers would rewrite some ids in a path.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Which {
+struct WhyQuery {
     id: String,
 }
 
 pub(super) async fn why(State(api): Api, uri: Uri) -> Result<Json<Why>, Refusal> {
-    let Which { id } = query(&uri)?;
+    let WhyQuery { id } = query(&uri)?;
     let found = api.service.request(id.trim()).await?;
     Why::of(id.trim(), &found).map(Json).map_err(Refusal::not_found)
 }
@@ -87,11 +88,11 @@ pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<Orde
 }
 
 pub(super) async fn runbook(Path(alert): Path<String>) -> Result<&'static str, Refusal> {
-    what_to_do(&alert).ok_or_else(|| Refusal::not_found("no alert has this name; alert names look like SeamPathGray"))
+    runbook_of(&alert).ok_or_else(|| Refusal::not_found("no alert has this name; alert names look like SeamPathGray"))
 }
 
 /// An alert's runbook: the text under its heading in docs/operations.md.
-fn what_to_do(alert: &str) -> Option<&'static str> {
+fn runbook_of(alert: &str) -> Option<&'static str> {
     let (_, from) = MANUAL.split_once(&format!("\n### {alert}\n"))?;
     from.split("\n#").next().map(str::trim)
 }
@@ -108,7 +109,7 @@ mod tests {
         let alerts: Vec<&str> = words.filter(|word| word.len() > 4 && word.starts_with("Seam")).collect();
         assert!(alerts.len() > 30);
         for alert in alerts {
-            assert!(what_to_do(alert).is_some_and(|text| text.len() > 80), "{alert}");
+            assert!(runbook_of(alert).is_some_and(|text| text.len() > 80), "{alert}");
         }
     }
 }

@@ -14,12 +14,12 @@ use crate::agent::server::refuse_foreign_pages;
 
 /// Runs around every handler but those of `/`, `/healthz` and `/readyz`.
 pub(super) async fn guard(State(api): State<Arc<ApiState>>, request: Request, next: Next) -> Result<Response, Refusal> {
-    let _place = let_in(&api, request.headers())?;
+    let _permit = admit(&api, request.headers())?;
     Ok(next.run(request).await)
 }
 
 /// Runs the checks, and returns the request's concurrency permit.
-pub(super) fn let_in<'a>(api: &'a ApiState, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
+pub(super) fn admit<'a>(api: &'a ApiState, headers: &HeaderMap) -> Result<SemaphorePermit<'a>, Refusal> {
     let access = api.server.access();
     refuse_foreign_pages(headers, access.requires_token()).map_err(Refusal::forbidden)?;
     if access.requires_token() && !access.has_token_in(headers) {

@@ -20,7 +20,7 @@ use crate::base::api::{
 use crate::base::model::{DecisionId, Outcome, WorkloadName};
 
 type Api = State<Arc<ApiState>>;
-type Answer<T> = Result<Json<T>, Refusal>;
+type JsonResult<T> = Result<Json<T>, Refusal>;
 
 /// The default number of decisions in a response.
 const DECISIONS: usize = 100;
@@ -64,10 +64,10 @@ fn with_candidates(uri: &Uri) -> Result<bool, Refusal> {
     let mut pairs = uri.query().unwrap_or_default().split('&');
     match pairs.find_map(|pair| pair.strip_prefix("candidates=")) {
         None => Ok(true),
-        Some(said) if said.eq_ignore_ascii_case("true") || said == "1" => Ok(true),
-        Some(said) if said.eq_ignore_ascii_case("false") || said == "0" => Ok(false),
-        Some(said) => {
-            let found: String = said.chars().take(40).collect();
+        Some(value) if value.eq_ignore_ascii_case("true") || value == "1" => Ok(true),
+        Some(value) if value.eq_ignore_ascii_case("false") || value == "0" => Ok(false),
+        Some(value) => {
+            let found: String = value.chars().take(40).collect();
             let detail = format!("candidates: found {found:?}, allowed true or false");
             Err(Refusal::bad_input(Some("candidates".to_owned()), detail))
         }
@@ -83,7 +83,7 @@ fn traceparent(headers: &HeaderMap) -> Option<Arc<str>> {
     (lengths == [2, 32, 16, 2] && parts.iter().all(hex)).then(|| text.into())
 }
 
-pub(super) async fn release_lease(State(api): Api, Path(id): Path<String>) -> Answer<impl Serialize> {
+pub(super) async fn release_lease(State(api): Api, Path(id): Path<String>) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.release_lease(segment("lease", &id)?).await?))
 }
 
@@ -95,17 +95,21 @@ pub(super) struct Renewal {
     ttl_ms: Option<u64>,
 }
 
-pub(super) async fn renew_lease(State(api): Api, Path(id): Path<String>, request: Request) -> Answer<impl Serialize> {
+pub(super) async fn renew_lease(
+    State(api): Api,
+    Path(id): Path<String>,
+    request: Request,
+) -> JsonResult<impl Serialize> {
     let id = segment("lease", &id)?;
     let Renewal { ttl_ms } = optional_json(&api, request).await?;
     Ok(Json(api.service.renew_lease(id, ttl_ms).await?))
 }
 
-pub(super) async fn cancel_request(State(api): Api, Path(id): Path<String>) -> Answer<impl Serialize> {
+pub(super) async fn cancel_request(State(api): Api, Path(id): Path<String>) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.cancel_request(segment("request_id", &id)?).await?))
 }
 
-pub(super) async fn request(State(api): Api, Path(id): Path<String>) -> Answer<impl Serialize> {
+pub(super) async fn request(State(api): Api, Path(id): Path<String>) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.request(&id).await?))
 }
 
@@ -118,36 +122,36 @@ pub(super) async fn transfer(State(api): Api, request: Request) -> Result<Respon
     })
 }
 
-pub(super) async fn transfer_report(State(api): Api, Path(id): Path<String>) -> Answer<impl Serialize> {
+pub(super) async fn transfer_report(State(api): Api, Path(id): Path<String>) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.transfer_report(segment("id", &id)?).await?))
 }
 
-pub(super) async fn samples(State(api): Api, request: Request) -> Answer<impl Serialize> {
+pub(super) async fn samples(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
     let samples: Vec<SampleReport> = large_json(&api, request).await?;
     at_most("samples", samples.len(), api.server.limits.samples)?;
     Ok(Json(api.service.samples(samples).await?))
 }
 
-pub(super) async fn capacity(State(api): Api, request: Request) -> Answer<impl Serialize> {
+pub(super) async fn capacity(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
     let report: CapacityReport = json(&api, request).await?;
     at_most("adopted", report.adopted.as_ref().map_or(0, Vec::len), api.server.limits.samples)?;
     Ok(Json(api.service.capacity(report).await?))
 }
 
-pub(super) async fn drain(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn drain(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.drain(true).await?))
 }
 
-pub(super) async fn undrain(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn undrain(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.drain(false).await?))
 }
 
-pub(super) async fn set_faults(State(api): Api, request: Request) -> Answer<impl Serialize> {
+pub(super) async fn set_faults(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
     let body: serde_json::Value = json(&api, request).await?;
     Ok(Json(api.service.set_faults(body).await?))
 }
 
-pub(super) async fn set_override(State(api): Api, request: Request) -> Answer<impl Serialize> {
+pub(super) async fn set_override(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
     let request: OverrideRequest = json(&api, request).await?;
     Ok(Json(api.service.set_override(request).await?))
 }
@@ -159,45 +163,45 @@ struct OverrideQuery {
     target: String,
 }
 
-pub(super) async fn withdraw_override(State(api): Api, uri: Uri) -> Answer<impl Serialize> {
+pub(super) async fn withdraw_override(State(api): Api, uri: Uri) -> JsonResult<impl Serialize> {
     let OverrideQuery { target } = query(&uri)?;
     Ok(Json(api.service.withdraw_override(&target).await?))
 }
 
-pub(super) async fn overrides(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn overrides(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.overrides().await?))
 }
 
-pub(super) async fn status(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn status(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.status().await?))
 }
 
-pub(super) async fn members(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn members(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.members().await?))
 }
 
-pub(super) async fn engines(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn engines(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.engines()?))
 }
 
-pub(super) async fn add_engine(State(api): Api, request: Request) -> Answer<impl Serialize> {
+pub(super) async fn add_engine(State(api): Api, request: Request) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.add_engine(json(&api, request).await?).await?))
 }
 
-pub(super) async fn remove_engine(State(api): Api, Path(name): Path<String>) -> Answer<impl Serialize> {
+pub(super) async fn remove_engine(State(api): Api, Path(name): Path<String>) -> JsonResult<impl Serialize> {
     let name = api.service.remove_engine(&name)?;
     Ok(Json(Done { changed: true, detail: format!("engine {name} gets no new requests") }))
 }
 
-pub(super) async fn paths(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn paths(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.paths().await?))
 }
 
-pub(super) async fn leases(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn leases(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.leases().await?))
 }
 
-pub(super) async fn records(State(api): Api) -> Answer<impl Serialize> {
+pub(super) async fn records(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.records().await?))
 }
 

@@ -15,11 +15,11 @@ use hyper::body::Incoming;
 use hyper::service::service_fn;
 use tower::ServiceExt as _;
 
-use super::guard::{guard, let_in};
+use super::guard::{admit, guard};
 use super::problem::{no_such_method, no_such_path};
 use super::state::ApiState;
 use super::{console, handlers, stream};
-use crate::agent::server::Answers;
+use crate::agent::server::HttpService;
 
 /// All methods and paths, as written in the OpenAPI document.
 #[must_use]
@@ -31,32 +31,32 @@ pub fn route_list() -> Vec<(&'static str, &'static str)> {
 
 /// The API's HTTP service. The two per-request calls (route and lease release) bypass axum's router, which would add a
 /// tenth to their cost.
-pub(super) fn service(api: Arc<ApiState>) -> impl Answers {
+pub(super) fn service(api: Arc<ApiState>) -> impl HttpService {
     let router = router(Arc::clone(&api));
     service_fn(move |request: Request<Incoming>| -> BoxFuture<'static, Result<Response, Infallible>> {
         let request = request.map(Body::new);
         let lease =
             request.uri().path().strip_prefix("/v1/leases/").filter(|id| !id.is_empty() && !id.contains(['/', '%']));
         match (request.method(), lease) {
-            (&Method::POST, _) if request.uri().path() == "/v1/route" => past_router(&api, request, handlers::route),
+            (&Method::POST, _) if request.uri().path() == "/v1/route" => bypass_router(&api, request, handlers::route),
             (&Method::DELETE, Some(lease)) => {
                 let lease = Path(lease.to_owned());
-                past_router(&api, request, |api, _| handlers::release_lease(api, lease))
+                bypass_router(&api, request, |api, _| handlers::release_lease(api, lease))
             }
             _ => Box::pin(router.clone().oneshot(request)),
         }
     })
 }
 
-fn past_router<F: Future<Output: IntoResponse> + Send>(
+fn bypass_router<F: Future<Output: IntoResponse> + Send>(
     api: &Arc<ApiState>,
     request: Request,
     handler: impl FnOnce(State<Arc<ApiState>>, Request) -> F + Send + 'static,
 ) -> BoxFuture<'static, Result<Response, Infallible>> {
     let api = Arc::clone(api);
     Box::pin(async move {
-        Ok(match let_in(&api, request.headers()) {
-            Ok(_place) => handler(State(Arc::clone(&api)), request).await.into_response(),
+        Ok(match admit(&api, request.headers()) {
+            Ok(_permit) => handler(State(Arc::clone(&api)), request).await.into_response(),
             Err(refusal) => refusal.into_response(),
         })
     })

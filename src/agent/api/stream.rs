@@ -23,28 +23,28 @@ use crate::base::model::LeaseId;
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
 
 pub(super) async fn events(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
-    let place = place(&api)?;
-    Ok(stream(&api, place, BroadcastStream::new(api.service.events()), |event| event.to_string()))
+    let permit = acquire_permit(&api)?;
+    Ok(stream(&api, permit, BroadcastStream::new(api.service.events()), |event| event.to_string()))
 }
 
 pub(super) async fn overviews(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
-    let place = place(&api)?;
-    Ok(stream(&api, place, api.service.overviews().map(Ok), |seen| seen.json.to_string()))
+    let permit = acquire_permit(&api)?;
+    Ok(stream(&api, permit, api.service.overviews().map(Ok), |seen| seen.json.to_string()))
 }
 
 /// Starts with the arrivals that still await the engine, so that a reader that connects late misses none.
 pub(super) async fn arrivals(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
-    let place = place(&api)?;
+    let permit = acquire_permit(&api)?;
     let (landed, receiver) = api.service.landed_and_arrivals().await?;
     let known: HashSet<LeaseId> = landed.iter().map(|arrival| arrival.lease.clone()).collect();
     let later = BroadcastStream::new(receiver)
         .filter(move |received| ready(received.as_ref().map_or(true, |arrival| !known.contains(&arrival.lease))));
     let events = futures_util::stream::iter(landed.into_iter().map(Ok)).chain(later);
-    Ok(stream(&api, place, events, |arrival| serde_json::to_string(arrival.as_ref()).unwrap_or_default()))
+    Ok(stream(&api, permit, events, |arrival| serde_json::to_string(arrival.as_ref()).unwrap_or_default()))
 }
 
 /// Acquires a permit for one stream.
-fn place(api: &ApiState) -> Result<OwnedSemaphorePermit, Refusal> {
+fn acquire_permit(api: &ApiState) -> Result<OwnedSemaphorePermit, Refusal> {
     Arc::clone(&api.streams).try_acquire_owned().map_err(|_| {
         api.server.metrics.dropped("api_streams");
         Refusal::overloaded("event streams", api.server.limits.streams)
@@ -53,7 +53,7 @@ fn place(api: &ApiState) -> Result<OwnedSemaphorePermit, Refusal> {
 
 fn stream<T: Send + 'static>(
     api: &ApiState,
-    place: OwnedSemaphorePermit,
+    permit: OwnedSemaphorePermit,
     events: impl Stream<Item = Result<T, BroadcastStreamRecvError>> + Send + 'static,
     text: impl Fn(&T) -> String + Send + 'static,
 ) -> Response {
@@ -61,7 +61,7 @@ fn stream<T: Send + 'static>(
     let events = events
         .map(move |received| {
             // The permit is released when the stream is dropped.
-            let _held = &place;
+            let _held = &permit;
             Ok::<_, Infallible>(match received {
                 Ok(event) => Event::default().data(text(&event)),
                 Err(BroadcastStreamRecvError::Lagged(missed)) => {
@@ -97,14 +97,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_reader_that_falls_behind_is_told_how_much_it_missed() {
+    async fn a_reader_that_falls_behind_learns_how_much_it_missed() {
         let api = api(1);
         let (sender, receiver) = broadcast::channel(2);
         for number in 0..5 {
             sender.send(number).unwrap();
         }
         drop(sender);
-        let response = stream(&api, place(&api).unwrap(), BroadcastStream::new(receiver), u32::to_string);
+        let response = stream(&api, acquire_permit(&api).unwrap(), BroadcastStream::new(receiver), u32::to_string);
         let text = text(response.into_body()).await;
         assert_eq!(text, "event: lagged\ndata: {\"kind\":\"lagged\",\"missed\":3}\n\ndata: 3\n\ndata: 4\n\n");
         assert!(api.server.metrics.render().contains("seam_queue_dropped_total{queue=\"event_stream\"} 1"));
@@ -114,18 +114,18 @@ mod tests {
     async fn streams_past_the_limit_are_refused_until_one_ends() {
         let api = api(1);
         let (sender, _) = broadcast::channel::<u32>(2);
-        let place = place(&api).unwrap();
-        let first = stream(&api, place, BroadcastStream::new(sender.subscribe()), u32::to_string);
-        assert!(super::place(&api).is_err());
+        let permit = acquire_permit(&api).unwrap();
+        let first = stream(&api, permit, BroadcastStream::new(sender.subscribe()), u32::to_string);
+        assert!(super::acquire_permit(&api).is_err());
         drop(first);
-        assert!(super::place(&api).is_ok());
+        assert!(super::acquire_permit(&api).is_ok());
     }
 
     #[tokio::test]
     async fn a_stream_ends_when_the_server_shuts_down() {
         let api = api(1);
         let (sender, receiver) = broadcast::channel::<u32>(2);
-        let response = stream(&api, place(&api).unwrap(), BroadcastStream::new(receiver), u32::to_string);
+        let response = stream(&api, acquire_permit(&api).unwrap(), BroadcastStream::new(receiver), u32::to_string);
         api.server.closing.cancel();
         assert_eq!(text(response.into_body()).await, "");
         drop(sender);

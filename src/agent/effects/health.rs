@@ -17,14 +17,14 @@ const LATE_INTERVAL_MS: u64 = 60_000;
 pub(crate) struct HealthEffects {
     executor: Arc<Executor>,
     reports: Reports,
-    late: Late,
+    late: LatenessLog,
 }
 
 /// Rate limiter for log lines about this host's scheduling lateness.
 #[derive(Default)]
-struct Late {
+struct LatenessLog {
     /// Time of the last warning.
-    said: Option<Mono>,
+    warned_at: Option<Mono>,
     /// Times that this host became late since that warning.
     times: u64,
     /// Start of the current late period, if any.
@@ -33,13 +33,13 @@ struct Late {
 
 impl HealthEffects {
     pub(crate) fn new(executor: Arc<Executor>) -> Self {
-        Self { executor, reports: Reports::default(), late: Late::default() }
+        Self { executor, reports: Reports::default(), late: LatenessLog::default() }
     }
 }
 
-impl Late {
+impl LatenessLog {
     /// Warns at most once per interval, and logs recovery only after a late period of at least that length.
-    fn says(&mut self, now: Now, frozen: bool) {
+    fn update(&mut self, now: Now, frozen: bool) {
         if !frozen {
             let ms = self.since.take().map_or(0, |since| now.mono.ms_since(since));
             if ms >= LATE_INTERVAL_MS {
@@ -52,52 +52,52 @@ impl Late {
         }
         self.since = Some(now.mono);
         self.times += 1;
-        if self.said.is_none_or(|said| now.mono >= said.plus_ms(LATE_INTERVAL_MS)) {
+        if self.warned_at.is_none_or(|warned_at| now.mono >= warned_at.plus_ms(LATE_INTERVAL_MS)) {
             tracing::warn!(
                 times = self.times,
                 "this host has high scheduling delay; path states are frozen unless a path stops responding \
                  (seam_node_frozen)"
             );
-            (self.said, self.times) = (Some(now.mono), 0);
+            (self.warned_at, self.times) = (Some(now.mono), 0);
         }
     }
 }
 
 impl Effects for HealthEffects {
     type Core = HealthCore;
-    type Answer = std::convert::Infallible;
+    type Response = std::convert::Infallible;
 
     fn tick() -> Input {
         Input::Tick
     }
 
-    fn perform(&mut self, core: &HealthCore, now: Now, output: Output) -> Option<(u64, Self::Answer)> {
+    fn perform(&mut self, core: &HealthCore, now: Now, output: Output) -> Option<(u64, Self::Response)> {
         match &output {
             Output::Report(report) => {
-                let pool = self.executor.links.pool_of(&report.path.destination);
-                self.executor.links.metrics.path(&report.path, pool.as_ref(), PathSeries { health: report.health });
+                let pool = self.executor.cores.pool_of(&report.path.destination);
+                self.executor.cores.metrics.path(&report.path, pool.as_ref(), PathSeries { health: report.health });
             }
             Output::Transition { path, from, to } => {
-                self.executor.links.metrics.transition(*from, *to);
-                self.executor.store.tell(&Event::transition(now.wall_ms, path, *from, *to));
-                self.executor.console.memory.transition(now.wall_ms, path, *from, *to);
+                self.executor.cores.metrics.transition(*from, *to);
+                self.executor.store.publish(&Event::transition(now.wall_ms, path, *from, *to));
+                self.executor.console.history.record_transition(now.wall_ms, path, *from, *to);
                 tracing::info!(%path, %from, %to, "path state");
             }
             Output::Gone(path) => {
-                self.executor.links.metrics.path_gone(path);
-                self.executor.console.memory.path_gone(path);
+                self.executor.cores.metrics.path_gone(path);
+                self.executor.console.history.forget_path(path);
             }
-            Output::Discarded { reason, .. } => self.executor.links.metrics.discarded(*reason),
+            Output::Discarded { reason, .. } => self.executor.cores.metrics.discarded(*reason),
             Output::Frozen(frozen) => {
-                self.executor.links.metrics.set("seam_node_frozen", &[], f64::from(u8::from(*frozen)));
-                self.late.says(now, *frozen);
+                self.executor.cores.metrics.set("seam_node_frozen", &[], f64::from(u8::from(*frozen)));
+                self.late.update(now, *frozen);
             }
             Output::Refused(invalid) => tracing::error!(%invalid, "health settings update failed"),
             Output::Canary(_) => {}
         }
         let mut steps = Vec::new();
         self.reports.health_said(core, now, output, &mut steps);
-        self.executor.carry_out(steps.into_iter());
+        self.executor.execute(steps.into_iter());
         None
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::steps::Executor;
-use crate::agent::actors::ledger::Past;
+use crate::agent::actors::ledger::LeaseMarker;
 use crate::agent::actors::owner::Effects;
 use crate::agent::actors::responses::LedgerResponse;
 use crate::agent::store::Event;
@@ -15,18 +15,18 @@ use crate::cores::ledger::{Input, Ledger, Output, Stage};
 pub(crate) struct LedgerEffects {
     executor: Arc<Executor>,
     headroom: Headroom,
-    past: Past,
+    marker: LeaseMarker,
 }
 
 impl LedgerEffects {
-    pub(crate) fn new(executor: Arc<Executor>, headroom: Headroom, past: Past) -> Self {
-        Self { executor, headroom, past }
+    pub(crate) fn new(executor: Arc<Executor>, headroom: Headroom, marker: LeaseMarker) -> Self {
+        Self { executor, headroom, marker }
     }
 }
 
 impl Effects for LedgerEffects {
     type Core = Ledger;
-    type Answer = LedgerResponse;
+    type Response = LedgerResponse;
 
     fn tick() -> Input {
         Input::Tick
@@ -43,18 +43,23 @@ impl Effects for LedgerEffects {
                 return Some((key, LedgerResponse::Opened(result)));
             }
             Output::Accepted { key, result } => return Some((key, LedgerResponse::Accepted(result))),
-            Output::Longest(longest) => self.past.note(longest),
+            Output::Longest(longest) => self.marker.write(longest),
             other => {
                 if let Output::Staged { lease, from, to } = &other {
                     if to.is_none() {
-                        self.executor.inbound.arrivals.ended(lease);
+                        self.executor.inbound.arrivals.forget(lease);
                     }
-                    let word = |stage: &Option<Stage>| stage.map(Stage::as_str);
-                    self.executor.store.tell(&Event::Lease { ts: now.wall_ms, lease, from: word(from), to: word(to) });
+                    let label = |stage: &Option<Stage>| stage.map(Stage::as_str);
+                    self.executor.store.publish(&Event::Lease {
+                        ts: now.wall_ms,
+                        lease,
+                        from: label(from),
+                        to: label(to),
+                    });
                 }
                 let mut steps = Vec::new();
                 self.headroom.ledger_said(ledger, other, &mut steps);
-                self.executor.carry_out(steps.into_iter());
+                self.executor.execute(steps.into_iter());
             }
         }
         None

@@ -15,55 +15,55 @@ use crate::cores::policy::{CostedInput, CostedPolicy, Input, Output};
 /// Performs the policy's outputs.
 pub(crate) struct PolicyEffects {
     executor: Arc<Executor>,
-    turn_took: Duration,
+    step_duration: Duration,
 }
 
 impl PolicyEffects {
     pub(crate) fn new(executor: Arc<Executor>) -> Self {
-        Self { executor, turn_took: Duration::ZERO }
+        Self { executor, step_duration: Duration::ZERO }
     }
 
-    fn keep(&self, record: &Arc<DecisionRecord>) {
-        self.executor.links.metrics.decision_took(self.turn_took);
-        let workload = self.executor.links.metrics.workload(&record.workload.name);
+    fn record_decision(&self, record: &Arc<DecisionRecord>) {
+        self.executor.cores.metrics.decision_took(self.step_duration);
+        let workload = self.executor.cores.metrics.workload(&record.workload.name);
         workload.decided(record.outcome);
-        self.executor.links.metrics.decided(record.outcome);
+        self.executor.cores.metrics.decided(record.outcome);
         for candidate in record.candidates.iter().filter(|candidate| !candidate.admissible) {
             workload.rejected(candidate.code);
         }
-        if let Some(journal) = self.executor.links.journal.get() {
+        if let Some(journal) = self.executor.cores.journal.get() {
             journal.decided(record);
         }
-        self.executor.store.keep(record.clone());
+        self.executor.store.insert(record.clone());
     }
 }
 
 impl Effects for PolicyEffects {
     type Core = CostedPolicy;
-    type Answer = PolicyResponse;
+    type Response = PolicyResponse;
 
     fn tick() -> CostedInput {
         Input::Tick.into()
     }
 
-    fn took(&mut self, elapsed: Duration) {
-        self.turn_took = elapsed;
+    fn step_took(&mut self, elapsed: Duration) {
+        self.step_duration = elapsed;
     }
 
-    fn unheard(&mut self, answer: PolicyResponse) {
-        if let PolicyResponse::Route(Ok(record)) = answer
-            && let Some(told) = unheard(&record)
+    fn undelivered(&mut self, response: PolicyResponse) {
+        if let PolicyResponse::Route(Ok(record)) = response
+            && let Some(input) = unheard(&record)
         {
-            self.executor.links.tell_policy(told);
+            self.executor.cores.send_to_policy(input);
         }
     }
 
     fn perform(&mut self, _: &CostedPolicy, now: Now, output: Output) -> Option<(u64, PolicyResponse)> {
         match &output {
-            Output::Decided(record) => self.keep(record),
+            Output::Decided(record) => self.record_decision(record),
             Output::OverrideEnded(target) => {
                 tracing::info!(%target, "override ended");
-                self.executor.store.tell(&Event::Override { ts: now.wall_ms, target, state: None, reason: None });
+                self.executor.store.publish(&Event::Override { ts: now.wall_ms, target, state: None, reason: None });
             }
             _ => {}
         }
@@ -74,7 +74,7 @@ impl Effects for PolicyEffects {
             other => {
                 let mut steps = Vec::new();
                 policy_said(other, &mut steps);
-                self.executor.carry_out(steps.into_iter());
+                self.executor.execute(steps.into_iter());
             }
         }
         None

@@ -5,7 +5,7 @@ use std::sync::{Arc, PoisonError};
 use tokio::sync::{Semaphore, mpsc};
 
 use super::lease_calls;
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::ledger::Inbound;
 use crate::agent::clock::wall_ms;
 use crate::agent::console::Console;
@@ -23,20 +23,20 @@ const MAX_CALLS_IN_BACKOFF: usize = 1_024;
 
 /// Applies mesh events to the directory until the mesh stops.
 pub(crate) async fn follow(executor: Arc<Executor>, directory: Directory, mut events: mpsc::Receiver<MeshEvent>) {
-    let known = executor.links.directory.get_or_init(|| directory.into());
+    let shared = executor.cores.directory.get_or_init(|| directory.into());
     let mut steps = Vec::new();
     while let Some(event) = events.recv().await {
         if let MeshEvent::Host { node, record, .. } = &event {
-            executor.console.orders.read_orders(node, &record.orders);
+            executor.console.orders.insert_published(node, &record.orders);
         }
-        known.write().unwrap_or_else(PoisonError::into_inner).mesh_said(event, &mut steps);
-        executor.carry_out(steps.drain(..));
+        shared.write().unwrap_or_else(PoisonError::into_inner).mesh_said(event, &mut steps);
+        executor.execute(steps.drain(..));
     }
 }
 
 /// Everything that a step can act on.
 pub(crate) struct Executor {
-    pub(super) links: Arc<Links>,
+    pub(super) cores: Arc<Cores>,
     pub(super) store: Arc<Store>,
     pub(super) console: Arc<Console>,
     pub(super) inbound: Arc<Inbound>,
@@ -47,24 +47,24 @@ pub(crate) struct Executor {
 
 impl Executor {
     pub(crate) fn new(
-        links: Arc<Links>,
+        cores: Arc<Cores>,
         store: Arc<Store>,
         console: Arc<Console>,
         inbound: Arc<Inbound>,
         traffic: Arc<TrafficState>,
     ) -> Self {
         let backoff_permits = Arc::new(Semaphore::new(MAX_CALLS_IN_BACKOFF));
-        Self { links, store, console, inbound, traffic, backoff_permits }
+        Self { cores, store, console, inbound, traffic, backoff_permits }
     }
 
     /// Performs the steps in order. Lease calls are spawned.
-    pub(crate) fn carry_out(&self, steps: impl Iterator<Item = Step>) {
+    pub(crate) fn execute(&self, steps: impl Iterator<Item = Step>) {
         for step in steps {
             match step {
-                Step::Tell(told) => self.tell(told),
-                Step::Offer(input) => self.links.offer_policy(input),
+                Step::Tell(message) => self.deliver(message),
+                Step::Offer(input) => self.cores.offer_to_policy(input),
                 Step::Call(call) => {
-                    _ = tokio::spawn(lease_calls::make(self.links.clone(), self.backoff_permits.clone(), call))
+                    _ = tokio::spawn(lease_calls::run(self.cores.clone(), self.backoff_permits.clone(), call))
                 }
                 Step::Stop { transfer, lease, cancelled } => {
                     if let Some(transfers) = self.traffic.transfers.get() {
@@ -81,11 +81,11 @@ impl Executor {
                 }
                 Step::Used(path) => self.traffic.path_used(&path),
                 Step::Member { node, generation, alive } => {
-                    let (state, left) = if alive { ("alive", false) } else { ("down", self.links.has_left(&node)) };
-                    self.store.tell(&Event::Member { ts: wall_ms(), node: &node, generation, state, left });
+                    let (state, left) = if alive { ("alive", false) } else { ("down", self.cores.has_left(&node)) };
+                    self.store.publish(&Event::Member { ts: wall_ms(), node: &node, generation, state, left });
                     if !alive {
                         let how = if left { "left" } else { "went" };
-                        self.console.memory.saw(&node, Kind::Gone, format!("{node} {how}"));
+                        self.console.history.record_shared(&node, Kind::Gone, format!("{node} {how}"));
                         self.traffic.closed_ports.forget(&node);
                     }
                     if let Some(rails) = self.traffic.rails.get() {
@@ -96,13 +96,13 @@ impl Executor {
         }
     }
 
-    fn tell(&self, told: Told) {
-        match told {
-            Told::Health(input) => self.links.tell_health(input),
-            Told::Policy(input) => self.links.tell_policy(input),
-            Told::Ledger(input) => self.links.tell_ledger(input),
+    fn deliver(&self, message: Told) {
+        match message {
+            Told::Health(input) => self.cores.send_to_health(input),
+            Told::Policy(input) => self.cores.send_to_policy(input),
+            Told::Ledger(input) => self.cores.send_to_ledger(input),
             Told::Mesh(input) => {
-                if let Some(mesh) = self.links.mesh.get() {
+                if let Some(mesh) = self.cores.mesh.get() {
                     mesh.publish(input);
                 }
             }

@@ -46,15 +46,15 @@ impl EngineAdmin {
         if !self.has_gateway() && !self.config.borrow().has_role(Role::Router) {
             return Err(no_gateway());
         }
-        Ok(self.direct.links.router.read(|fleet, now| fleet.views(now)))
+        Ok(self.direct.cores.router.read(|fleet, now| fleet.views(now)))
     }
 
     /// The engine with this name or URL.
     pub(crate) fn find(&self, name_or_url: &str) -> Result<EngineView, ServiceError> {
-        let links = &self.direct.links;
+        let cores = &self.direct.cores;
         // An agent that has taken over an engine has its own name for it.
         let direct = self.direct.find(name_or_url);
-        let current = direct.and_then(|name| links.router.read(|fleet, _| Some(fleet.contact(&name)?.name.clone())));
+        let current = direct.and_then(|name| cores.router.read(|fleet, _| Some(fleet.contact(&name)?.name.clone())));
         let url = name_or_url.parse::<EngineUrl>().map(String::from).ok();
         let is_meant = |engine: &EngineView| {
             current.as_ref().map_or(engine.name.as_str() == name_or_url || url.as_ref() == Some(&engine.url), |it| {
@@ -88,11 +88,11 @@ impl EngineAdmin {
         self.direct.add(spec, crate::engines::Credentials { key, ..loaded }).await.map_err(|error| match error {
             AddError::Duplicate(_) => ServiceError::Conflict(error.to_string()),
             AddError::Full => {
-                self.direct.links.metrics.dropped("gateway_engines");
+                self.direct.cores.metrics.dropped("gateway_engines");
                 ServiceError::Overloaded { what: "the list of engines", limit: MAX_ENGINES }
             }
         })?;
-        self.direct.console.memory.saw(&name, Kind::Engine, format!("{name}: engine added"));
+        self.direct.console.history.record_shared(&name, Kind::Engine, format!("{name}: engine added"));
         self.find(name.as_str())
     }
 
@@ -111,7 +111,11 @@ impl EngineAdmin {
         }
         self.direct.remove(&engine.name);
         tracing::info!(engine = %engine.name, url = engine.url, "engine removed");
-        self.direct.console.memory.saw(&engine.name, Kind::Engine, format!("{}: engine removed", engine.name));
+        self.direct.console.history.record_shared(
+            &engine.name,
+            Kind::Engine,
+            format!("{}: engine removed", engine.name),
+        );
         Ok(engine.name)
     }
 }

@@ -8,7 +8,7 @@ use http_body_util::Full;
 use hyper::{Method, StatusCode};
 
 use super::MAX_RESPONSE_BYTES;
-use crate::agent::http::{self, Engines, NoAnswer};
+use crate::agent::http::{self, Engines, NoResponse};
 use crate::engines::adapter::Responses;
 use crate::engines::{Credentials, Health};
 
@@ -33,7 +33,7 @@ pub(crate) enum StatusError {
     #[error("GET {0}: {1}")]
     Status(String, StatusCode),
     #[error("GET {0}: {1}")]
-    NoResponse(String, NoAnswer),
+    NoResponse(String, NoResponse),
 }
 
 impl StatusClient<'_> {
@@ -76,7 +76,7 @@ impl StatusError {
     /// What this failure says about the engine. `note` is appended to the message.
     pub(crate) fn health(&self, note: &str) -> Health {
         let message = format!("{self}{note}");
-        if matches!(self, Self::NoResponse(_, NoAnswer::Late(_))) {
+        if matches!(self, Self::NoResponse(_, NoResponse::Late(_))) {
             Health::Late(message)
         } else {
             Health::Broken(message)

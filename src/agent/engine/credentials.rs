@@ -17,7 +17,7 @@ const END: &str = "-----END CERTIFICATE-----";
 pub(crate) fn load(entry: &EngineEntry) -> Result<Credentials, ApiError> {
     Ok(Credentials {
         key: entry.token_file.as_deref().map(|path| read_key("engine.token_file", path, MAX_KEY)).transpose()?,
-        ca: entry.ca.as_deref().map(|path| authorities("engine.ca", path)).transpose()?,
+        ca: entry.ca.as_deref().map(|path| read_ca("engine.ca", path)).transpose()?,
         is_untrusted: false,
     })
 }
@@ -48,7 +48,7 @@ pub(super) fn read_key(key: &'static str, path: &Path, max_bytes: usize) -> Resu
 }
 
 /// The CA certificates from the file that the configuration's `key` names.
-pub(super) fn authorities(key: &'static str, path: &Path) -> Result<Secret, ApiError> {
+pub(super) fn read_ca(key: &'static str, path: &Path) -> Result<Secret, ApiError> {
     let unusable = |detail: String| ApiError::File { key, path: path.to_owned(), detail };
     let text = read(key, path)?;
     if text.len() > MAX_CA {
@@ -82,12 +82,12 @@ mod tests {
         let (certificate, key) = (read(crate::io::net::certs::CA_CERT), read("ca-key.pem"));
         let path = dir.path().join("engine.pem");
         std::fs::write(&path, format!("a note\n{key}{certificate}{certificate}")).unwrap();
-        let Secret(shared) = authorities("engine.ca", &path).unwrap();
+        let Secret(shared) = read_ca("engine.ca", &path).unwrap();
         assert!(!shared.contains("PRIVATE") && !shared.contains("note"), "{shared}");
         assert_eq!(shared.matches(BEGIN).count(), 2);
         for (text, words) in [(key, "found no certificate"), (format!("{BEGIN}\nAAAA\n{END}\n"), "engine.ca")] {
             std::fs::write(&path, text).unwrap();
-            let error = authorities("engine.ca", &path).unwrap_err().to_string();
+            let error = read_ca("engine.ca", &path).unwrap_err().to_string();
             assert!(error.contains(words), "{error}");
         }
     }

@@ -4,7 +4,7 @@ use hyper::StatusCode;
 
 use super::client::{StatusClient, StatusError};
 use crate::agent::clock::wall_ms;
-use crate::agent::http::NoAnswer;
+use crate::agent::http::NoResponse;
 use crate::engines::adapter::Mode;
 use crate::engines::{EngineKind, Health, Model, parse_models};
 
@@ -36,7 +36,7 @@ fn why_undetected(errors: &[&StatusError]) -> Health {
             "it is still loading, or the URL is wrong"
         };
         let message = format!("{cause}; {hint}");
-        if matches!(cause, NoAnswer::Late(_)) { Health::Late(message) } else { Health::Broken(message) }
+        if matches!(cause, NoResponse::Late(_)) { Health::Late(message) } else { Health::Broken(message) }
     } else {
         let kinds: Vec<_> = EngineKind::ALL.iter().map(|kind| kind.as_str()).collect();
         Health::Broken(format!("wrong URL: the server there is not an engine of a known kind ({})", kinds.join(", ")))

@@ -12,8 +12,8 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::discovery::{Discovery, Guard, PodEngine, Settings};
 use super::poller::initial_status;
-use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_news, log_status, resolve, unresolved};
-use crate::agent::actors::handles::Links;
+use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_worth_logging, log_status, resolve, unresolved};
+use crate::agent::actors::handles::Cores;
 use crate::agent::console::Console;
 use crate::agent::server::ApiError;
 use crate::base::model::NodeName;
@@ -31,7 +31,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The engines that the gateway is to watch whenever no agent does.
 pub(crate) struct DirectEngines {
-    pub(super) links: Arc<Links>,
+    pub(super) cores: Arc<Cores>,
     pub(super) console: Arc<Console>,
     engines: watch::Sender<BTreeMap<NodeName, Arc<DirectEngine>>>,
     added: AtomicU64,
@@ -94,9 +94,9 @@ pub(crate) enum AddError {
 }
 
 impl DirectEngines {
-    pub(crate) fn new(links: Arc<Links>, console: Arc<Console>) -> Self {
+    pub(crate) fn new(cores: Arc<Cores>, console: Arc<Console>) -> Self {
         Self {
-            links,
+            cores,
             console,
             engines: watch::Sender::default(),
             added: AtomicU64::new(0),
@@ -121,7 +121,7 @@ impl DirectEngines {
                 let address = address.unwrap_or_else(|| unresolved(&spec.entry.url));
                 let engine = self.create(Origin::Configured, address, spec, credentials);
                 self.engines.send_modify(|engines| {
-                    self.links.router.report(engine.update(initial_status(&engine.spec)));
+                    self.cores.router.report(engine.update(initial_status(&engine.spec)));
                     engines.insert(engine.spec.name.clone(), engine);
                 });
             }
@@ -143,7 +143,7 @@ impl DirectEngines {
                 None if engines.len() >= MAX_ENGINES => Err(AddError::Full),
                 None => {
                     tracing::info!(engine = %engine.spec.name, url = %engine.spec.address, "engine added");
-                    self.links.router.report(engine.update(initial_status(&engine.spec)));
+                    self.cores.router.report(engine.update(initial_status(&engine.spec)));
                     engines.insert(engine.spec.name.clone(), engine);
                     Ok(())
                 }
@@ -162,13 +162,13 @@ impl DirectEngines {
                 let stays = engine.pod().is_none_or(|pod| wanted.get(name) == Some(&pod));
                 if !stays {
                     tracing::info!(engine = %name, "its pod is no longer ready; the engine gets no new requests");
-                    self.console.memory.saw(name, Kind::Engine, format!("{name}: engine removed"));
-                    self.links.router.report(Input::EngineRemoved(name.clone()));
+                    self.console.history.record_shared(name, Kind::Engine, format!("{name}: engine removed"));
+                    self.cores.router.report(Input::EngineRemoved(name.clone()));
                 }
                 stays
             });
             for socket in gone {
-                self.links.router.report(Input::PodGone(*socket));
+                self.cores.router.report(Input::PodGone(*socket));
             }
             let listed = Vec::from_iter(engines.values().filter(|it| it.pod().is_none()).map(|it| it.address()));
             for (pod, spec, credentials) in found {
@@ -181,15 +181,15 @@ impl DirectEngines {
                 }
                 if current.is_none() {
                     if engines.len() >= MAX_ENGINES {
-                        self.links.metrics.dropped("gateway_engines");
+                        self.cores.metrics.dropped("gateway_engines");
                         continue;
                     }
                     let (name, role) = (&spec.name, spec.entry.role);
                     tracing::info!(engine = %name, url = %spec.address, %role, "engine discovered");
-                    self.console.memory.saw(name, Kind::Engine, format!("{name}: engine discovered"));
+                    self.console.history.record_shared(name, Kind::Engine, format!("{name}: engine discovered"));
                 }
                 let engine = self.create(Origin::Discovered(pod), address, spec, credentials);
-                self.links.router.report(engine.update(initial_status(&engine.spec)));
+                self.cores.router.report(engine.update(initial_status(&engine.spec)));
                 engines.insert(engine.spec.name.clone(), engine);
             }
         });
@@ -215,7 +215,7 @@ impl DirectEngines {
         self.engines.send_if_modified(|engines| {
             let was_known = engines.remove(name).is_some();
             if was_known {
-                self.links.router.report(Input::EngineRemoved(name.clone()));
+                self.cores.router.report(Input::EngineRemoved(name.clone()));
             }
             was_known
         })
@@ -238,9 +238,9 @@ impl DirectEngines {
         // Held, so that a status cannot bring back an engine that is being removed.
         let engines = self.engines.borrow();
         match engines.get(&engine.spec.name) {
-            Some(current) if Arc::ptr_eq(current, engine) => self.links.router.report(engine.update(status)),
+            Some(current) if Arc::ptr_eq(current, engine) => self.cores.router.report(engine.update(status)),
             Some(_) => None,
-            None => self.links.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
+            None => self.cores.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
         };
     }
 
@@ -304,7 +304,7 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
     let (mut poller, mut last) = (Poller::new(spec), initial_status(spec));
     let (mut resolve_at, mut former_agent) = (Instant::now(), None);
     let mut guard = engine.pod().map(|pod| Guard::new(pod.clone(), spec));
-    while direct.has(&engine) || direct.links.router.read(|fleet, _| fleet.is_finishing(name)) {
+    while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.is_finishing(name)) {
         if guard.is_none() && Instant::now() >= resolve_at && direct.has(&engine) {
             direct.resolve(&engine).await;
             resolve_at = Instant::now() + RESOLVE_INTERVAL;
@@ -312,19 +312,20 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
         if let Some(agent) = wait_while_agent_watches(&direct, &engine).await {
             (poller, former_agent) = (Poller::new(spec), Some(agent));
             if let Some(guard) = &mut guard {
-                guard.take_over(&direct.links, spec);
+                guard.take_over(&direct.cores, spec);
             }
             continue;
         }
-        // The drain of a host outlasts its agent, which is stopped next. An engine is no member, so it has no generation.
+        // The drain of a host outlasts its agent, which is stopped next. An engine is no member, so it has no
+        // generation.
         let is_drained = || {
-            let (book, now) = (direct.console.orders.book(), direct.links.clock.now().mono);
+            let (book, now) = (direct.console.orders.book(), direct.cores.clock.now().mono);
             former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
         };
         let started = Instant::now();
         let mut status = match &mut guard {
-            Some(guard) => guard.poll(&direct.links, &direct.discovery, &mut poller, spec, &engine.credentials).await,
-            None => poller.poll(spec, &engine.credentials, || direct.links.clock.now()).await.status,
+            Some(guard) => guard.poll(&direct.cores, &direct.discovery, &mut poller, spec, &engine.credentials).await,
+            None => poller.poll(spec, &engine.credentials, || direct.cores.clock.now()).await.status,
         };
         status.draining = is_drained();
         if direct.has(&engine) {
@@ -345,7 +346,7 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
 /// Returns the host of the agent, if there was one to wait for.
 async fn wait_while_agent_watches(direct: &DirectEngines, entry: &Arc<DirectEngine>) -> Option<NodeName> {
     let engine = &entry.spec.name;
-    let agent = || direct.links.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
+    let agent = || direct.cores.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
     let host = agent()?;
     tracing::info!(%engine, agent = %host, "an agent watches the engine now");
     while direct.has(entry) {
@@ -363,15 +364,15 @@ fn may_skip_poll(direct: &DirectEngines, engine: &NodeName, last: &EngineStatus)
     is_large_fleet
         && last.state == State::Up
         && last.load.requests() == 0
-        && !direct.links.router.read(|fleet, _| fleet.was_chosen_since_status(engine))
+        && !direct.cores.router.read(|fleet, _| fleet.was_chosen_since_status(engine))
 }
 
 fn announce(direct: &DirectEngines, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
     let is_first = old.state == State::Unknown;
-    if is_news(old, new) && (!is_first || direct.logs_first_status.load(Ordering::Relaxed)) {
+    if is_worth_logging(old, new) && (!is_first || direct.logs_first_status.load(Ordering::Relaxed)) {
         log_status(engine, new);
     }
     if new.state != old.state && !(is_first && new.state == State::Up) {
-        direct.console.memory.saw(engine, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+        direct.console.history.record_shared(engine, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
     }
 }

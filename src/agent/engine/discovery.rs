@@ -34,7 +34,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(5);
 
 /// Keeps the discovered engines current; never returns.
 pub(crate) async fn run(direct: Arc<DirectEngines>) {
-    let (links, discovery) = (&direct.links, &direct.discovery);
+    let (cores, discovery) = (&direct.cores, &direct.discovery);
     let (mut changes, mut served) = (discovery.settings.subscribe(), Served::default());
     loop {
         let settings = changes.borrow_and_update().clone();
@@ -47,9 +47,9 @@ pub(crate) async fn run(direct: Arc<DirectEngines>) {
             }
         } else {
             direct.discover(Vec::new(), &std::mem::take(&mut served).into_sockets());
-            links.router.report(Input::UnreadyPods(Default::default()));
+            cores.router.report(Input::UnreadyPods(Default::default()));
             discovery.notes.send_replace(None);
-            ["seam_discovery_up", "seam_discovery_pods"].into_iter().for_each(|name| links.metrics.clear(name));
+            ["seam_discovery_up", "seam_discovery_pods"].into_iter().for_each(|name| cores.metrics.clear(name));
             let _ = changes.changed().await;
         }
     }
@@ -94,7 +94,7 @@ impl Watcher<'_> {
 
     /// Returns when the API server ends the watch.
     async fn list_and_watch(&mut self, must_list: &mut bool) -> Result<(), Error> {
-        let (Settings { api, config, .. }, links) = (self.settings, &self.direct.links);
+        let (Settings { api, config, .. }, cores) = (self.settings, &self.direct.cores);
         let (http, selector) = (&self.direct.discovery.http, config.common_selector());
         if *must_list {
             let mut pods = Pods::default();
@@ -107,7 +107,7 @@ impl Watcher<'_> {
         if self.failure.take().is_some() {
             tracing::info!("{NOTE_PREFIX}the watch of pods works again");
         }
-        links.metrics.set("seam_discovery_up", &[], 1.0);
+        cores.metrics.set("seam_discovery_up", &[], 1.0);
         // This also adds the engines whose name or address was taken until now.
         self.publish();
         while let Some(event) = watch.next().await? {
@@ -119,11 +119,11 @@ impl Watcher<'_> {
     }
 
     fn fail(&mut self, error: &Error) {
-        self.direct.links.metrics.discovery_failed(error.reason());
+        self.direct.cores.metrics.discovery_failed(error.reason());
         if matches!(error, Error::Expired) {
             return tracing::info!("{NOTE_PREFIX}{error}; listing the pods again");
         }
-        self.direct.links.metrics.set("seam_discovery_up", &[], 0.0);
+        self.direct.cores.metrics.set("seam_discovery_up", &[], 0.0);
         let url = &self.settings.api.url;
         self.failure = Some(format!("watching pods at {url} failed: {error}; retrying, and keeping the known engines"));
         self.publish_notes();
@@ -131,14 +131,14 @@ impl Watcher<'_> {
 
     /// Makes the ready pods the gateway's engines.
     fn publish(&mut self) {
-        let (Settings { config, template, credentials, .. }, links) = (self.settings, &self.direct.links);
+        let (Settings { config, template, credentials, .. }, cores) = (self.settings, &self.direct.cores);
         let Some(pods) = &mut self.pods else { return };
         for _ in 0..pods.take_overflow() {
-            links.metrics.dropped("gateway_engines");
+            cores.metrics.dropped("gateway_engines");
         }
         let ready = pods.ready();
         let gone = self.served.update(pods, &ready);
-        links.router.report(Input::UnreadyPods(pods.unready(&ready)));
+        cores.router.report(Input::UnreadyPods(pods.unready(&ready)));
         let engines = ready.into_values().filter_map(|engine| {
             let spec = template.for_pod(engine.name.clone(), engine.role, engine.socket, engine.bootstrap_port)?;
             Some((engine.clone(), spec, credentials.clone()))
@@ -148,7 +148,7 @@ impl Watcher<'_> {
         let counts = series.map(|(role, state)| {
             (vec![role.as_str().to_owned(), state.as_str().to_owned()], pods.count(role, state) as f64)
         });
-        links.metrics.replace("seam_discovery_pods", counts);
+        cores.metrics.replace("seam_discovery_pods", counts);
         self.publish_notes();
     }
 

@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::hosted::HostedEngines;
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::settings::millis;
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
@@ -103,13 +103,13 @@ pub(crate) struct DrainTimers(Mutex<Timers>);
 
 impl DrainTimers {
     /// Runs once a second. `views` are the router's engines.
-    pub(crate) fn update(&self, links: &Links, hosted: Option<&HostedEngines>, views: &[EngineView]) {
-        let (report, is_draining) = (hosted.map(HostedEngines::report), links.doors.is_draining());
+    pub(crate) fn update(&self, cores: &Cores, hosted: Option<&HostedEngines>, views: &[EngineView]) {
+        let (report, is_draining) = (hosted.map(HostedEngines::report), cores.drain.is_draining());
         let hosted = report.iter().flat_map(|report| report.engines());
         let hosted = hosted.filter_map(|it| Some((it.name.clone()?, EngineWork::of_hosted(&it.status, is_draining))));
         let direct = views.iter().filter(|engine| engine.agent.is_none() && engine.draining);
         let direct = direct.map(|engine| (engine.name.clone(), EngineWork::of_direct(engine)));
-        self.replace(hosted.chain(direct), links.clock.now().mono);
+        self.replace(hosted.chain(direct), cores.clock.now().mono);
     }
 
     fn replace(&self, engines: impl Iterator<Item = (NodeName, EngineWork)>, now: Mono) {

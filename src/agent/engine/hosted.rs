@@ -9,9 +9,9 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
 use super::poller::{Polled, initial_status, session_limit};
-use super::{POLL_INTERVAL, Poller, credentials, is_news, log_status, pool};
-use crate::agent::actors::handles::Links;
-use crate::agent::console::Memory;
+use super::{POLL_INTERVAL, Poller, credentials, is_worth_logging, log_status, pool};
+use crate::agent::actors::handles::Cores;
+use crate::agent::console::History;
 use crate::agent::server::ApiError;
 use crate::agent::settings;
 use crate::base::model::{Generation, LeaseId, NodeName, Role};
@@ -122,11 +122,11 @@ impl HostedEngines {
     }
 
     /// The requests of these leases have been sent to an engine. Call it after telling the ledger.
-    pub(crate) fn add_unpolled(&self, links: &Links, leases: Vec<LeaseId>) {
+    pub(crate) fn add_unpolled(&self, cores: &Cores, leases: Vec<LeaseId>) {
         let unpolled = &mut self.shared().unpolled_leases;
         let free = MAX_UNPOLLED_LEASES.saturating_sub(unpolled.len());
         if leases.len() > free {
-            links.metrics.dropped_many("engine_leases", (leases.len() - free) as u64);
+            cores.metrics.dropped_many("engine_leases", (leases.len() - free) as u64);
         }
         unpolled.extend(leases.into_iter().take(free));
     }
@@ -135,7 +135,7 @@ impl HostedEngines {
     /// whose load was not read counts as empty.
     fn update_ledger(
         &self,
-        links: &Links,
+        cores: &Cores,
         config: &AgentConfig,
         decodes: &[(&EngineSpec, EngineStatus)],
         polled_leases: Vec<LeaseId>,
@@ -156,17 +156,17 @@ impl HostedEngines {
         if previous != capacity
             && let Some(settings) = self.ledger_settings(config)
         {
-            links.tell_ledger(Input::Configure(Box::new(settings)));
+            cores.send_to_ledger(Input::Configure(Box::new(settings)));
         }
         let load = total_load(serving());
-        let word = EngineWord {
+        let reading = EngineWord {
             active_sessions: load.requests(),
             kv_bytes_free: (load.kv_tokens > 0).then(|| bytes(|load| load.kv_tokens_free)),
             max_sessions: Some(load.max_sessions).filter(|max| (1..limit).contains(max)),
             token_time_ms: load.token_time_ms,
             ..EngineWord::default()
         };
-        links.tell_ledger(Input::Read { word, contained: polled_leases });
+        cores.send_to_ledger(Input::Read { word: reading, contained: polled_leases });
     }
 }
 
@@ -205,19 +205,19 @@ impl LedgerFeed {
     /// `leases` are those whose requests were sent before the poll began.
     async fn update(
         &mut self,
-        (links, hosted): (&Links, &HostedEngines),
+        (cores, hosted): (&Cores, &HostedEngines),
         config: &AgentConfig,
         engines: impl Iterator<Item = (&EngineSpec, &Polled)>,
         leases: Vec<LeaseId>,
     ) {
-        let Some(ledger) = links.ledger.get() else { return };
+        let Some(ledger) = cores.ledger.get() else { return };
         // An engine that has never had metrics says all that it can by passing its health check.
         let has_reported =
             |it: &Polled| it.health == Health::Well && (it.status.load.is_read || it.status.ranks.is_empty());
         let decodes: Vec<_> = engines.filter(|(spec, _)| spec.roles.contains(&Role::Decode)).collect();
         let is_overdue = decodes.iter().any(|(_, it)| !has_reported(it) && it.status.state != State::Dead);
         if is_overdue && self.updated_at.elapsed() < MAX_LEASE_WAIT && leases.len() < MAX_UNPOLLED_LEASES / 2 {
-            return hosted.add_unpolled(links, leases);
+            return hosted.add_unpolled(cores, leases);
         }
         self.updated_at = Instant::now();
         let is_blank = !decodes.iter().any(|(_, it)| has_reported(it));
@@ -226,26 +226,26 @@ impl LedgerFeed {
             let mut failed = Vec::new();
             for lease in leases {
                 let id = lease.clone();
-                if ledger.ask(move |key| Input::EngineRelease { key, lease: id }).await.is_err() {
+                if ledger.request(move |key| Input::EngineRelease { key, lease: id }).await.is_err() {
                     failed.push(lease);
                 }
             }
-            return hosted.add_unpolled(links, failed);
+            return hosted.add_unpolled(cores, failed);
         }
         let status = |it: &Polled| {
             let load = Load { is_read: it.status.load.is_read && has_reported(it), ..it.status.load.clone() };
             EngineStatus { load, ..it.status.clone() }
         };
         let statuses: Vec<_> = decodes.iter().map(|(spec, it)| (*spec, status(it))).collect();
-        hosted.update_ledger(links, config, &statuses, leases);
+        hosted.update_ledger(cores, config, &statuses, leases);
     }
 }
 
 /// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
 pub(crate) async fn watch(
-    links: Arc<Links>,
+    cores: Arc<Cores>,
     hosted: Arc<HostedEngines>,
-    memory: Arc<Memory>,
+    history: Arc<History>,
     generation: Generation,
     config: watch::Receiver<Arc<AgentConfig>>,
 ) {
@@ -262,23 +262,23 @@ pub(crate) async fn watch(
         let credentials = hosted.shared().credentials.clone();
         let polls = pollers.iter_mut().zip(&specs).zip(&credentials);
         let mut polled =
-            join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || links.clock.now()))).await;
+            join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || cores.clock.now()))).await;
         for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
-            status.draining = links.doors.operator_closed();
-            announce(&memory, &config.node.name, &spec.name, &old.status, status);
+            status.draining = cores.drain.is_operator_drained();
+            announce(&history, &config.node.name, &spec.name, &old.status, status);
         }
-        if !config.has_pool && links.ledger.get().is_some() {
-            pool::follow_models(&links, generation, polled.iter().map(|polled| &polled.status));
+        if !config.has_pool && cores.ledger.get().is_some() {
+            pool::follow_models(&cores, generation, polled.iter().map(|polled| &polled.status));
         }
         // A decode host takes leases only for a decode engine.
-        let counts = |spec: &EngineSpec| links.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
+        let counts = |spec: &EngineSpec| cores.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
         let is_serving = specs.iter().zip(&polled).any(|(spec, it)| counts(spec) && it.status.state == State::Up);
         // The ledger closes before it learns that a dead engine is empty, and opens after it has a live one's load.
         if !is_serving {
-            links.doors.engine(true, |input| links.tell_own_ledger(input));
+            cores.drain.set_engine(true, |input| cores.send_to_own_ledger(input));
         }
-        feed.update((&*links, &*hosted), &config, specs.iter().zip(&polled), leases).await;
-        links.doors.engine(!is_serving, |input| links.tell_own_ledger(input));
+        feed.update((&*cores, &*hosted), &config, specs.iter().zip(&polled), leases).await;
+        cores.drain.set_engine(!is_serving, |input| cores.send_to_own_ledger(input));
         let engines = specs.into_iter().zip(polled).zip(credentials);
         let report =
             EngineReport::of(engines.map(|((spec, polled), credentials)| (spec.name, polled.status, credentials)));
@@ -289,12 +289,12 @@ pub(crate) async fn watch(
 }
 
 /// Logs a change of status, and adds it to the console's history.
-fn announce(memory: &Memory, host: &NodeName, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
-    if is_news(old, new) {
+fn announce(history: &History, host: &NodeName, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
+    if is_worth_logging(old, new) {
         log_status(engine, new);
     }
     // Being found up at the start is no change.
     if new.state != old.state && (old.state, new.state) != (State::Unknown, State::Up) {
-        memory.note(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+        history.record(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
     }
 }

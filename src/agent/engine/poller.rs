@@ -25,7 +25,7 @@ use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 /// The timeout of each status request of a poll.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
 /// That of a patient fetch, in multiples of `engine.stuck_after`.
-const PATIENCE: u32 = 4;
+const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 /// Settings change only when an engine restarts, so they are fetched after a failed poll and after this many others.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
@@ -131,8 +131,11 @@ impl Poller {
 
     fn start_patient_fetch(&mut self, spec: EngineSpec, credentials: Credentials) {
         let mut fetcher = self.fetcher.clone();
-        let effort =
-            Effort { timeout: spec.entry.stuck_after * PATIENCE, detects: !self.has_settings, reads_settings: true };
+        let effort = Effort {
+            timeout: spec.entry.stuck_after * PATIENT_TIMEOUT_FACTOR,
+            detects: !self.has_settings,
+            reads_settings: true,
+        };
         let task = tokio::spawn(async move {
             let poll = fetcher.fetch(&spec, &credentials, effort).await;
             (fetcher, poll)

@@ -4,21 +4,21 @@
 
 use std::collections::BTreeSet;
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::base::model::{Generation, NodeName, PoolName, Role};
 use crate::cores::policy;
 use crate::engines::EngineStatus;
 
 /// Moves this host to the pool of the models that its engines serve. While none is known it stays where it is.
 pub(super) fn follow_models<'a>(
-    links: &Links,
+    cores: &Cores,
     generation: Generation,
     engines: impl Iterator<Item = &'a EngineStatus>,
 ) {
     let Some(pool) = of_models(engines) else { return };
-    if let Some(record) = links.update_own_record(|record| record.pool = Some(pool.clone())) {
+    if let Some(record) = cores.update_own_record(|record| record.pool = Some(pool.clone())) {
         tracing::info!(%pool, "joined the pool of the engine's model");
-        links.tell_policy(policy::Input::Peer { generation, record: record.into() });
+        cores.send_to_policy(policy::Input::Peer { generation, record: record.into() });
     }
 }
 

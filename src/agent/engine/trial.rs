@@ -12,7 +12,7 @@ use hyper::header::CONTENT_TYPE;
 
 use super::MAX_RESPONSE_BYTES;
 use crate::agent::clock::wall_ms;
-use crate::agent::http::{self, Engines, NoAnswer};
+use crate::agent::http::{self, Engines, NoResponse};
 use crate::cores::routing::Route;
 use crate::engines::Credentials;
 use crate::engines::adapter::RankSelector;
@@ -65,7 +65,7 @@ impl Trial {
         tracing::debug!(url, result, "sent a trial request");
         match response {
             Ok((status, _)) => status.is_success().then_some(true),
-            Err(error) => matches!(error, NoAnswer::Late(_)).then_some(false),
+            Err(error) => matches!(error, NoResponse::Late(_)).then_some(false),
         }
     }
 }

@@ -109,7 +109,7 @@ impl Accounting {
             total_ms: None,
             tries: Vec::new(),
         });
-        let arrived = gateway.links.clock.instant(caller.arrived.mono);
+        let arrived = gateway.cores.clock.instant(caller.arrived.mono);
         Self {
             gateway: gateway.clone(),
             entry,
@@ -157,7 +157,7 @@ impl Accounting {
         }
         let (elapsed, mut record) = (self.arrived.elapsed(), self.record());
         (record.status, record.first_byte_ms) = (status.as_u16(), Some(millis(elapsed)));
-        let metrics = &self.gateway.links.metrics;
+        let metrics = &self.gateway.cores.metrics;
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
         if status.is_success() {
             metrics.gateway_first_token(&record.workload, elapsed);
@@ -173,7 +173,7 @@ impl Accounting {
         if self.choice.is_some() || record.ended.is_some() {
             return;
         }
-        let (elapsed, metrics) = (self.arrived.elapsed(), &self.gateway.links.metrics);
+        let (elapsed, metrics) = (self.arrived.elapsed(), &self.gateway.cores.metrics);
         metrics.gateway_took(&record.workload, elapsed);
         if ending.is_broken() {
             metrics.gateway_unfinished(&record.workload, "broken");
@@ -221,7 +221,7 @@ impl Drop for Accounting {
 
 /// Responds to a request that was not routed, and keeps a record of it. `client` is the name of its key.
 pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
-    gateway.links.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
+    gateway.cores.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
     gateway.log.count_rejected(error.status.as_u16(), &error.message);
     tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
     refuse_uncounted(gateway, id, sender, error)
@@ -237,7 +237,7 @@ pub(super) fn refuse_uncounted(
     let status = error.status.as_u16();
     gateway.log.add(RequestRecord {
         request_id: id.to_owned(),
-        ts: gateway.links.clock.now().wall_ms,
+        ts: gateway.cores.clock.now().wall_ms,
         gateway: gateway.node.clone(),
         client,
         route: path.chars().take(MAX_PATH_CHARS).collect(),

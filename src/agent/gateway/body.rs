@@ -107,7 +107,7 @@ fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
             GatewayError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message)
         }
         BodyError::NoMemory => {
-            gateway.links.metrics.dropped("gateway_bodies");
+            gateway.cores.metrics.dropped("gateway_bodies");
             let message = "the request bodies in flight exceed the memory limit; retry later, or add a gateway";
             GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
         }

@@ -160,7 +160,7 @@ impl Choices {
 
     fn begin(&mut self, index: usize) -> Result<(), GatewayError> {
         let (mut request, sender) = (self.parts.part(index)?, self.sender.clone());
-        self.gateway.links.router.read(|fleet, _| fleet.prepare(&mut request.demand));
+        self.gateway.cores.router.read(|fleet, _| fleet.prepare(&mut request.demand));
         // Each has a copy of its prompt.
         self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
         let (permit, accounting) = (body::permit(&self.gateway, request.len())?, self.accounting.for_choice(index));

@@ -154,11 +154,11 @@ fn ok() -> Response {
 }
 
 fn readiness(gateway: &Gateway) -> Response {
-    if gateway.handle.is_stopping() || gateway.links.doors.operator_closed() {
+    if gateway.handle.is_stopping() || gateway.cores.drain.is_operator_drained() {
         let message = "this gateway is draining; send requests to another one";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
     }
-    if gateway.links.router.read_router(Router::is_ready) {
+    if gateway.cores.router.read_router(Router::is_ready) {
         return ok();
     }
     let message = "no engine, or pair of engines, is up; `seamctl engines` shows why";
@@ -175,14 +175,14 @@ async fn models(gateway: &Gateway, id: Option<&str>, client: &HeaderMap) -> Resp
     }
     // Without keys of its own, the gateway lets an engine check the client's key.
     let has_keys = gateway.handle.access().keys.is_some();
-    if !has_keys && !gateway.links.router.read(|fleet, _| fleet.are_models_public()) {
+    if !has_keys && !gateway.cores.router.read(|fleet, _| fleet.are_models_public()) {
         let checked = pass_to_any_engine(gateway, Method::GET, "/v1/models", client).await;
         if !checked.status().is_success() {
             return checked;
         }
     }
     let mut all =
-        gateway.links.router.read(|fleet, _| fleet.models()).into_iter().map(|model| Entry { object: "model", model });
+        gateway.cores.router.read(|fleet, _| fleet.models()).into_iter().map(|model| Entry { object: "model", model });
     let Some(id) = id.map(decode) else {
         return json(StatusCode::OK, &serde_json::json!({"object": "list", "data": all.collect::<Vec<_>>()}));
     };
@@ -209,7 +209,7 @@ async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, r
 
 /// Any engine's response to a request without a body.
 async fn pass_to_any_engine(gateway: &Gateway, method: Method, path: &str, client: &HeaderMap) -> Response {
-    let Some(engine) = gateway.links.router.read(|fleet, _| fleet.any_engine().cloned()) else {
+    let Some(engine) = gateway.cores.router.read(|fleet, _| fleet.any_engine().cloned()) else {
         return readiness(gateway);
     };
     let response = async {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::mesh::MeshHandle;
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::routing::{Input, Proof};
@@ -20,13 +20,13 @@ pub(super) struct LastRecords(BTreeMap<NodeName, Arc<NodeRecord>>);
 
 impl LastRecords {
     /// Call it before checks of new orphans start, so that none is proven in between.
-    pub(super) fn abandon_untrusted_orphans(&mut self, links: &Links) {
-        let identity = links.mesh.get().map(MeshHandle::identity);
+    pub(super) fn abandon_untrusted_orphans(&mut self, cores: &Cores) {
+        let identity = cores.mesh.get().map(MeshHandle::identity);
         let Some(identity) = identity.filter(|identity| identity.secrets().is_some()) else { return };
-        let mut records: BTreeMap<_, _> = links.known(|directory| {
+        let mut records: BTreeMap<_, _> = cores.read_directory(|directory| {
             directory.peers().iter().map(|(node, peer)| (node.clone(), peer.record.clone())).collect()
         });
-        let (orphans, hosts) = links.router.read(|fleet, _| {
+        let (orphans, hosts) = cores.router.read(|fleet, _| {
             let orphans = Vec::from_iter(fleet.provable_orphans_with_hosts().map(|(id, host)| (id, host.clone())));
             (orphans, BTreeSet::from_iter(fleet.agent_hosts().cloned()))
         });
@@ -38,7 +38,7 @@ impl LastRecords {
         for (id, host) in orphans {
             if !records.get(&host).is_some_and(|record| identity.accepts_secret_of(&record.certificate)) {
                 tracing::warn!(agent = %host, "an engine gets no more requests: its agent {WHY}");
-                links.router.report(Input::Proof(id, Proof::Refuted(WHY.to_owned())));
+                cores.router.report(Input::Proof(id, Proof::Refuted(WHY.to_owned())));
             }
         }
         self.0 = records;

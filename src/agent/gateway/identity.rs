@@ -22,7 +22,7 @@ pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), F
     if engine.agent.as_ref().is_none_or(|host| *host == gateway.node) {
         return Ok(());
     }
-    let router = &gateway.links.router;
+    let router = &gateway.cores.router;
     let Some((id, expected)) = router.read(|fleet, now| fleet.unconfirmed_process(now, &engine.name)) else {
         return Ok(());
     };

@@ -37,11 +37,11 @@ pub(super) async fn serve(
         Err(error) => return accounting::refuse(&gateway, id, (route.path(), client), error),
     };
     let span = traces::begin(&gateway, &mut caller.headers);
-    let is_known_model = gateway.links.router.read_router(|router| router.fleet().prepare(&mut request.demand));
+    let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
     let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
     let parts = request.parts().filter(|parts| {
         gateway
-            .links
+            .cores
             .router
             .read_router(|router| router.rules().serves_in_parts(router.fleet(), &request.demand, parts))
     });
@@ -72,7 +72,7 @@ async fn accept(
     name: Option<String>,
     request: HttpRequest,
 ) -> Result<(Caller, Request, OwnedSemaphorePermit), GatewayError> {
-    let arrived = gateway.links.clock.now();
+    let arrived = gateway.cores.clock.now();
     let (head, body) = request.into_parts();
     let mut headers = head.headers;
     let (body, permit) = body::read(gateway, &mut headers, body).await?;
@@ -118,9 +118,9 @@ fn class(
         let usual = rules().next().map_or(&config.workload, |rule| &rule.workload);
         let mut class = find(named.map_or(usual.as_str().as_bytes(), HeaderValue::as_bytes))?;
         if let Some(rule) = rules().find(|rule| rule.client.is_some()) {
-            let most = find(rule.workload.as_str().as_bytes())?;
-            if class.effective_criticality() > most.effective_criticality() {
-                class = most;
+            let ceiling = find(rule.workload.as_str().as_bytes())?;
+            if class.effective_criticality() > ceiling.effective_criticality() {
+                class = ceiling;
             }
         }
         Ok((class.name.clone(), Class::of(class, &all, &config.reserve)))

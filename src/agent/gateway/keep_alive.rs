@@ -49,7 +49,8 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new(route: Route, interval: Duration, client: &HeaderMap) -> Self {
-        // aiohttp has no parser for events, and its users, such as SGLang's benchmark, take each line with text for JSON.
+        // aiohttp has no parser for events, and its users, such as SGLang's benchmark, take each line with text for
+        // JSON.
         let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
         let text = if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n\n" };
         Self { route, interval, text, calls: EngineCalls::default(), has_begun: Arc::default() }

@@ -48,14 +48,14 @@ impl Keys {
         let mut keys = Self { key, names: BTreeMap::new() };
         let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
         let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#') && !line.starts_with("sep="));
-        for (place, (number, line)) in lines.enumerate() {
+        for (index, (number, line)) in lines.enumerate() {
             // What follows a key after a space and a # is a comment.
             let line = line.split(" #").next().unwrap_or(line).trim_end();
             let refuse = |found: &str| Err(format!("line {}: {found}, allowed a name and a key", number + 1));
             let Some((name, secret)) = parts(line) else {
                 return refuse("found one word");
             };
-            if place == 0 && ["key", "token"].contains(&secret.to_lowercase().as_str()) {
+            if index == 0 && ["key", "token"].contains(&secret.to_lowercase().as_str()) {
                 // A header row.
                 continue;
             }

@@ -120,9 +120,9 @@ impl Drop for HeldKv {
         let Some(offer) = self.offer.take() else { return };
         let (gateway, request, caller) = (self.gateway.clone(), self.request.clone(), self.caller.clone());
         let (prefill, attempt) = (self.prefill.clone(), format!("{}.0", self.attempt));
-        self.gateway.links.runtime.spawn(async move {
+        self.gateway.cores.runtime.spawn(async move {
             let target =
-                gateway.links.router.read(|fleet, now| fleet.discarder(now, &request.demand, prefill.endpoint.engine));
+                gateway.cores.router.read(|fleet, now| fleet.discarder(now, &request.demand, prefill.endpoint.engine));
             let is_reachable =
                 |target: &Target| offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_none();
             let Some(target) = target.filter(is_reachable) else { return };

@@ -1,5 +1,5 @@
-//! Leases on decode hosts with agents. For a split request the prefill host's agent takes one, because only it knows its
-//! paths. For an aggregated request the gateway asks the decode host itself.
+//! Leases on decode hosts with agents. For a split request the prefill host's agent takes one, because only it knows
+//! its paths. For an aggregated request the gateway asks the decode host itself.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -9,11 +9,11 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::actors::handles::Links;
-use crate::agent::actors::ledger::LedgerDoor;
+use crate::agent::actors::handles::Cores;
+use crate::agent::actors::ledger::LedgerServer;
 use crate::agent::actors::mesh::LeaseServer as _;
-use crate::agent::rpc::client::ask;
-use crate::agent::rpc::{Heard, Question, RouteQuestion, Routed};
+use crate::agent::rpc::client::call_one;
+use crate::agent::rpc::{Ack, RouteResponse, RouteRpc, Rpc};
 use crate::base::model::{
     Generation, LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, RequestId,
 };
@@ -30,7 +30,7 @@ const POLLED_AFTER: Duration = Duration::from_secs(3);
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const MAX_BATCH: usize = 1_024;
 /// The policy on the same host numbers its lease requests from 1, so the gateway's start here.
-const FIRST_ASK: u64 = 1 << 62;
+const FIRST_LEASE_REQUEST: u64 = 1 << 62;
 
 /// A placement whose lease a prefill host holds. If it is dropped unused, the lease is released.
 pub(super) struct HeldPlacement {
@@ -45,7 +45,7 @@ impl HeldPlacement {
     pub(super) fn renew(&self) {
         if let Some(lease) = self.placement.lease.clone() {
             let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(TTL_MS);
-            self.leases.notify(self.holder.clone(), Question::Renew { leases: vec![lease], ttl_ms });
+            self.leases.notify(self.holder.clone(), Rpc::Renew { leases: vec![lease], ttl_ms });
         }
     }
 
@@ -58,7 +58,7 @@ impl HeldPlacement {
 impl Drop for HeldPlacement {
     fn drop(&mut self) {
         if let Some(lease) = self.placement.lease.take() {
-            self.leases.notify(self.holder.clone(), Question::Release { leases: vec![lease] });
+            self.leases.notify(self.holder.clone(), Rpc::Release { leases: vec![lease] });
         }
     }
 }
@@ -87,27 +87,27 @@ enum Notice {
 }
 
 pub(super) struct Leases {
-    links: Arc<Links>,
+    cores: Arc<Cores>,
     node: NodeName,
     generation: Generation,
-    next_ask: AtomicU64,
+    next_lease_request: AtomicU64,
     notices: mpsc::Sender<Notice>,
 }
 
 impl Leases {
-    pub(super) fn start(links: Arc<Links>, node: NodeName, generation: Generation) -> Self {
+    pub(super) fn start(cores: Arc<Cores>, node: NodeName, generation: Generation) -> Self {
         let (notices, unsent) = mpsc::channel(MAX_UNSENT);
-        tokio::spawn(send_notices(links.clone(), node.clone(), unsent));
-        Self { links, node, generation, next_ask: AtomicU64::new(FIRST_ASK), notices }
+        tokio::spawn(send_notices(cores.clone(), node.clone(), unsent));
+        Self { cores, node, generation, next_lease_request: AtomicU64::new(FIRST_LEASE_REQUEST), notices }
     }
 
     /// Asks the agent on `prefill` for a decode host.
     pub(super) async fn place(
         self: &Arc<Self>,
         prefill: &NodeName,
-        question: RouteQuestion,
+        rpc: RouteRpc,
     ) -> Result<HeldPlacement, NoPlacement> {
-        let response: Option<Routed> = ask(&self.links, &self.node, prefill, &Question::Route(question)).await;
+        let response: Option<RouteResponse> = call_one(&self.cores, &self.node, prefill, &Rpc::Route(rpc)).await;
         let routed = response.ok_or(NoPlacement::Silent)?;
         if let Some(error) = routed.error {
             // Without a field at fault, the agent is shutting down or overloaded, and has decided nothing.
@@ -126,9 +126,9 @@ impl Leases {
     }
 
     /// If the message is lost, the lease expires.
-    fn notify(&self, node: NodeName, question: Question) {
-        let (links, own) = (self.links.clone(), self.node.clone());
-        self.links.runtime.spawn(async move { ask::<Heard>(&links, &own, &node, &question).await });
+    fn notify(&self, node: NodeName, rpc: Rpc) {
+        let (cores, own) = (self.cores.clone(), self.node.clone());
+        self.cores.runtime.spawn(async move { call_one::<Ack>(&cores, &own, &node, &rpc).await });
     }
 
     /// Asks a decode host for a lease for an aggregated request. `Ok(None)` if its agent does not respond, or grants no
@@ -143,14 +143,14 @@ impl Leases {
         let call = LeaseCall::Ask(LeaseAsk {
             holder: self.node.clone(),
             holder_generation: self.generation,
-            ask: self.next_ask.fetch_add(1, Ordering::Relaxed),
+            ask: self.next_lease_request.fetch_add(1, Ordering::Relaxed),
             request_id,
             kv_bytes,
             ttl_ms: TTL_MS,
             model: None,
         });
-        let reply = match self.links.mesh.get() {
-            _ if *host == self.node => Some(LedgerDoor(self.links.clone()).call(&self.node, call).await),
+        let reply = match self.cores.mesh.get() {
+            _ if *host == self.node => Some(LedgerServer(self.cores.clone()).call(&self.node, call).await),
             Some(mesh) => mesh.call_lease(host, call, LEASE_TIMEOUT).await,
             None => None,
         };
@@ -169,7 +169,7 @@ impl Leases {
 
     fn activate(&self, lease: LeaseId) -> ActiveLease {
         if self.notices.try_send(Notice::Sent(lease.clone())).is_err() {
-            self.links.metrics.dropped("gateway_begun");
+            self.cores.metrics.dropped("gateway_begun");
         }
         ActiveLease { notices: self.notices.clone(), lease, since: Instant::now() }
     }
@@ -178,7 +178,7 @@ impl Leases {
 type ByHost = BTreeMap<NodeName, BTreeSet<LeaseId>>;
 
 /// Tells decode hosts which requests were sent and which have ended, in batches.
-async fn send_notices(links: Arc<Links>, own: NodeName, mut unsent: mpsc::Receiver<Notice>) {
+async fn send_notices(cores: Arc<Cores>, own: NodeName, mut unsent: mpsc::Receiver<Notice>) {
     let mut notices = Vec::with_capacity(MAX_BATCH);
     while unsent.recv_many(&mut notices, MAX_BATCH).await > 0 {
         let (mut sent, mut ended) = (ByHost::new(), ByHost::new());
@@ -194,13 +194,12 @@ async fn send_notices(links: Arc<Links>, own: NodeName, mut unsent: mpsc::Receiv
             }
         }
         sent.retain(|_, leases| !leases.is_empty());
-        let sent = sent.into_iter().map(|(host, leases)| (host, Question::Begun { leases: Vec::from_iter(leases) }));
-        let ended =
-            ended.into_iter().map(|(host, leases)| (host, Question::Release { leases: Vec::from_iter(leases) }));
-        for (host, question) in sent.chain(ended) {
-            let (links, own) = (links.clone(), own.clone());
+        let sent = sent.into_iter().map(|(host, leases)| (host, Rpc::Begun { leases: Vec::from_iter(leases) }));
+        let ended = ended.into_iter().map(|(host, leases)| (host, Rpc::Release { leases: Vec::from_iter(leases) }));
+        for (host, rpc) in sent.chain(ended) {
+            let (cores, own) = (cores.clone(), own.clone());
             // A host that does not respond must not delay the others.
-            tokio::spawn(async move { ask::<Heard>(&links, &own, &host, &question).await });
+            tokio::spawn(async move { call_one::<Ack>(&cores, &own, &host, &rpc).await });
         }
         sleep(BATCH_WINDOW).await;
     }

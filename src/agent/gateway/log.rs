@@ -1,4 +1,5 @@
-//! The records of the newest requests, for `seamctl explain`, and the failures of the last minute, for `seamctl status`.
+//! The records of the newest requests, for `seamctl explain`, and the failures of the last minute, for `seamctl
+//! status`.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -9,9 +9,9 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::dropped_secrets::LastRecords;
 use super::{orphans, peers};
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
-use crate::agent::rpc::Question;
+use crate::agent::rpc::Rpc;
 use crate::base::model::{Generation, NodeName, Role};
 use crate::cores::routing::{Address, Input, StatusUpdate};
 
@@ -27,11 +27,11 @@ const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
 const MAX_FAILURES: u32 = 3;
 
 /// Keeps the router's view of the mesh current; never returns.
-pub(crate) async fn follow(links: Arc<Links>, hosted: Option<Arc<HostedEngines>>, node: NodeName, has_gateway: bool) {
+pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>, node: NodeName, has_gateway: bool) {
     let mut tasks = JoinSet::new();
     let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
     if let Some(hosted) = &hosted {
-        let (mut reports, mut forwarder) = (hosted.subscribe(), Forwarder::new(links.clone(), node.clone()));
+        let (mut reports, mut forwarder) = (hosted.subscribe(), Forwarder::new(cores.clone(), node.clone()));
         tasks.spawn(async move {
             loop {
                 let report = reports.borrow_and_update().clone();
@@ -49,53 +49,53 @@ pub(crate) async fn follow(links: Arc<Links>, hosted: Option<Arc<HostedEngines>>
     for round in (1..=ROUNDS_PER_BLAME).cycle() {
         rounds.tick().await;
         while tasks.try_join_next().is_some() {}
-        let hosts = links.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
+        let hosts = cores.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
         engine_hosts.keep_only(&hosts);
         // This also catches a last report that arrived while its task was being aborted.
         let is_gone = |host: &&NodeName| **host != node && !engine_hosts.0.contains_key(*host);
-        let gone = links.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned()));
+        let gone = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned()));
         // That a member has left may become known after it has been declared down.
-        let lost = links.router.read(|fleet, _| BTreeSet::from_iter(fleet.lost_hosts().cloned()));
+        let lost = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.lost_hosts().cloned()));
         for host in gone.union(&lost) {
-            if links.has_left(host) {
-                links.router.report(Input::AgentLeft(host.clone()));
+            if cores.has_left(host) {
+                cores.router.report(Input::AgentLeft(host.clone()));
             } else if gone.contains(host) {
-                links.router.report(Input::AgentGone(host.clone()));
+                cores.router.report(Input::AgentGone(host.clone()));
             }
         }
-        last_records.abandon_untrusted_orphans(&links);
-        checks.start_missing(&links);
-        let decoding = BTreeSet::from_iter(links.hosts(|record| record.has_role(Role::Decode)).into_keys());
+        last_records.abandon_untrusted_orphans(&cores);
+        checks.start_missing(&cores);
+        let decoding = BTreeSet::from_iter(cores.hosts(|record| record.has_role(Role::Decode)).into_keys());
         if decoding != decode_hosts {
-            links.router.step(Input::DecodeHosts(decoding.clone()));
+            cores.router.step(Input::DecodeHosts(decoding.clone()));
             decode_hosts = decoding;
         }
         if round == ROUNDS_PER_BLAME {
-            links.router.step(Input::MemberModels(awaited_models(&links)));
+            cores.router.step(Input::MemberModels(awaited_models(&cores)));
         }
-        links.router.step(Input::Tick);
-        engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(links.clone(), host))));
+        cores.router.step(Input::Tick);
+        engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(cores.clone(), host))));
         if has_gateway {
             // Any agent may have a gateway, and no record says so.
-            let members = links.hosts(|_| true);
+            let members = cores.hosts(|_| true);
             gateways.keep_only(&members);
-            gateways.add_missing(members, |member| tasks.spawn(peers::subscribe(links.clone(), node.clone(), member)));
+            gateways.add_missing(members, |member| tasks.spawn(peers::subscribe(cores.clone(), node.clone(), member)));
         }
         if round == ROUNDS_PER_BLAME
-            && let Some(policy) = links.policy.get()
+            && let Some(policy) = cores.policy.get()
             && let Ok(Some(hosts)) = policy.read(|core, _| core.view().blamed_sources()).await
             && !(hosts.is_empty() && blamed.is_empty())
         {
             blamed.clone_from(&hosts);
-            links.router.step(Input::Blamed(hosts));
+            cores.router.step(Input::Blamed(hosts));
         }
     }
 }
 
 /// The `node.model` of each member whose engine is not up.
-fn awaited_models(links: &Links) -> BTreeSet<String> {
-    let up = links.router.read(|fleet, _| fleet.hosts_up());
-    links.known(|directory| {
+fn awaited_models(cores: &Cores) -> BTreeSet<String> {
+    let up = cores.router.read(|fleet, _| fleet.hosts_up());
+    cores.read_directory(|directory| {
         let down = directory.peers().iter().filter(|(node, _)| !up.contains(*node)).map(|(_, peer)| &peer.record);
         let hosts = down.filter(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
         hosts.filter_map(|record| Some(record.model.as_ref()?.to_string())).collect()
@@ -126,7 +126,7 @@ impl Subscriptions {
 
 /// Passes one agent's reports to the router.
 struct Forwarder {
-    links: Arc<Links>,
+    cores: Arc<Cores>,
     host: NodeName,
     /// The URL of each of its engines, and what that resolved to.
     addresses: Vec<(String, Address)>,
@@ -134,8 +134,8 @@ struct Forwarder {
 }
 
 impl Forwarder {
-    fn new(links: Arc<Links>, host: NodeName) -> Self {
-        Self { links, host, addresses: Vec::new(), resolved_at: Instant::now() }
+    fn new(cores: Arc<Cores>, host: NodeName) -> Self {
+        Self { cores, host, addresses: Vec::new(), resolved_at: Instant::now() }
     }
 
     async fn forward(&mut self, report: &EngineReport) {
@@ -153,18 +153,18 @@ impl Forwarder {
             let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
             let update =
                 StatusUpdate { name, agent, address, status: status.clone(), credentials: credentials.clone() };
-            self.links.router.report(Input::Status(Box::new(update)));
+            self.cores.router.report(Input::Status(Box::new(update)));
         }
     }
 }
 
 /// Subscribes again whenever the stream ends, with exponential backoff.
 async fn subscribe(mut forwarder: Forwarder) {
-    let (links, host) = (forwarder.links.clone(), forwarder.host.clone());
-    let (Ok(question), Some(mesh)) = (serde_json::to_vec(&Question::Engine), links.mesh.get()) else { return };
+    let (cores, host) = (forwarder.cores.clone(), forwarder.host.clone());
+    let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::Engine), cores.mesh.get()) else { return };
     let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
     loop {
-        if let Some(mut messages) = mesh.ask(&host, &question).await {
+        if let Some(mut messages) = mesh.ask(&host, &rpc).await {
             while let Some(message) = messages.next().await {
                 if let Ok(report) = serde_json::from_slice(&message) {
                     forwarder.forward(&report).await;
@@ -176,7 +176,7 @@ async fn subscribe(mut forwarder: Forwarder) {
         failures = failures.saturating_add(1);
         if has_engine && failures == MAX_FAILURES {
             // It may still be a member for others, but its last report is stale.
-            links.router.report(Input::AgentGone(host.clone()));
+            cores.router.report(Input::AgentGone(host.clone()));
         }
         backoff = (backoff * 2).min(if has_engine { MAX_BACKOFF_WITH_ENGINE } else { MAX_BACKOFF });
     }

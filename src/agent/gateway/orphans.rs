@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::read_incarnation;
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::engine::{StatusClient, list_models};
 use crate::agent::http::Engines;
 use crate::cores::routing::{Contact, EngineId, Input, Proof};
@@ -26,18 +26,18 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    pub(super) fn start_missing(&mut self, links: &Arc<Links>) {
+    pub(super) fn start_missing(&mut self, cores: &Arc<Cores>) {
         self.tasks.retain(|_, task| !task.is_finished());
-        for id in links.router.read(|fleet, _| Vec::from_iter(fleet.provable_orphans())) {
-            let start = || AbortOnDropHandle::new(tokio::spawn(keep_checking(links.clone(), self.pool.clone(), id)));
+        for id in cores.router.read(|fleet, _| Vec::from_iter(fleet.provable_orphans())) {
+            let start = || AbortOnDropHandle::new(tokio::spawn(keep_checking(cores.clone(), self.pool.clone(), id)));
             self.tasks.entry(id).or_insert_with(start);
         }
     }
 }
 
-async fn keep_checking(links: Arc<Links>, pool: Arc<Engines>, id: EngineId) {
+async fn keep_checking(cores: Arc<Cores>, pool: Arc<Engines>, id: EngineId) {
     let mut has_served = false;
-    while let Some((contact, expected)) = links.router.read(|fleet, _| fleet.expected_process(id)) {
+    while let Some((contact, expected)) = cores.router.read(|fleet, _| fleet.expected_process(id)) {
         let (engine, url) = (&contact.name, &contact.url);
         let proof = check(&pool, &contact, expected).await;
         match &proof {
@@ -47,7 +47,7 @@ async fn keep_checking(links: Arc<Links>, pool: Arc<Engines>, id: EngineId) {
             Proof::Refuted(why) => tracing::info!(%engine, %url, "the engine's agent is gone, and {why}"),
             Proof::Shown { .. } | Proof::Missing => {}
         }
-        links.router.report(Input::Proof(id, proof));
+        cores.router.report(Input::Proof(id, proof));
         sleep(INTERVAL).await;
     }
 }

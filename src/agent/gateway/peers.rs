@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use crate::agent::actors::handles::Links;
-use crate::agent::rpc::client::ask;
-use crate::agent::rpc::{HEARTBEAT, Question, say};
+use crate::agent::actors::handles::Cores;
+use crate::agent::rpc::client::call_one;
+use crate::agent::rpc::{HEARTBEAT, Rpc, respond};
 use crate::base::model::NodeName;
 use crate::cores::routing::{Input, PeerUpdate};
 
@@ -19,15 +19,15 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Sends updates to another gateway for as long as it listens.
-pub(crate) async fn stream_updates(links: &Links, stream: mpsc::Sender<Vec<u8>>) {
+pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
     loop {
-        let (update, missed) = links.router.read(|fleet, _| fleet.peer_update(&mut cursor));
+        let (update, missed) = cores.router.read(|fleet, _| fleet.peer_update(&mut cursor));
         if missed > 0 {
-            links.metrics.dropped_many("gateway_news", missed as u64);
+            cores.metrics.dropped_many("gateway_news", missed as u64);
         }
         if last.as_ref().is_none_or(|(last, at)| *last != update || at.elapsed() >= HEARTBEAT) {
-            if !say(&stream, &update).await {
+            if !respond(&stream, &update).await {
                 return;
             }
             last = Some((update, Instant::now()));
@@ -37,16 +37,16 @@ pub(crate) async fn stream_updates(links: &Links, stream: mpsc::Sender<Vec<u8>>)
 }
 
 /// Receives a member's updates. Returns only if it says that it has no gateway.
-pub(super) async fn subscribe(links: Arc<Links>, own: NodeName, member: NodeName) {
-    let (Ok(question), Some(mesh)) = (serde_json::to_vec(&Question::News), links.mesh.get()) else { return };
+pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName) {
+    let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::News), cores.mesh.get()) else { return };
     let mut backoff = FIRST_BACKOFF;
     loop {
-        if let Some(mut messages) = mesh.ask(&member, &question).await
+        if let Some(mut messages) = mesh.ask(&member, &rpc).await
             && let Some(first) = messages.next().await
         {
             let Ok(Some(first)) = serde_json::from_slice::<Option<PeerUpdate>>(&first) else { return };
             backoff = FIRST_BACKOFF;
-            let peer = Peer { links: &links, gateway: &member };
+            let peer = Peer { cores: &cores, gateway: &member };
             peer.apply(first);
             let rest = async {
                 while let Some(message) = messages.next().await {
@@ -55,7 +55,7 @@ pub(super) async fn subscribe(links: Arc<Links>, own: NodeName, member: NodeName
             };
             tokio::select! {
                 () = rest => {}
-                () = inherit_prefixes(&links, &own, &member) => {}
+                () = inherit_prefixes(&cores, &own, &member) => {}
             }
         }
         sleep(backoff).await;
@@ -64,10 +64,10 @@ pub(super) async fn subscribe(links: Arc<Links>, own: NodeName, member: NodeName
 }
 
 /// Asks a peer once for each endpoint which prompts went there before this subscription; never returns.
-async fn inherit_prefixes(links: &Arc<Links>, own: &NodeName, gateway: &NodeName) {
+async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName) {
     let mut inherited = BTreeSet::<(NodeName, u16)>::new();
     loop {
-        let endpoints: BTreeSet<_> = links.router.read(|fleet, _| {
+        let endpoints: BTreeSet<_> = cores.router.read(|fleet, _| {
             // Not again for an engine that restarts: it has lost its cache, and the peer may not know that yet.
             inherited.retain(|(engine, _)| fleet.contact(engine).is_some());
             fleet
@@ -77,9 +77,9 @@ async fn inherit_prefixes(links: &Arc<Links>, own: &NodeName, gateway: &NodeName
         });
         for (engine, rank) in &endpoints - &inherited {
             let (node, has_siblings) = (engine.clone(), endpoints.contains(&(engine.clone(), 1)));
-            let question = if has_siblings { Question::CachedOnRank { node, rank } } else { Question::Cached { node } };
-            match ask(links, own, gateway, &question).await {
-                Some(blocks) => _ = links.router.step(Input::PeerPrefixes(engine.clone(), rank, blocks)),
+            let rpc = if has_siblings { Rpc::CachedOnRank { node, rank } } else { Rpc::Cached { node } };
+            match call_one(cores, own, gateway, &rpc).await {
+                Some(blocks) => _ = cores.router.step(Input::PeerPrefixes(engine.clone(), rank, blocks)),
                 // A gateway of 0.2 will never answer that.
                 None if has_siblings => {}
                 None => continue,
@@ -92,13 +92,13 @@ async fn inherit_prefixes(links: &Arc<Links>, own: &NodeName, gateway: &NodeName
 
 /// A gateway that is subscribed to. When this is dropped, its requests no longer count.
 struct Peer<'a> {
-    links: &'a Links,
+    cores: &'a Cores,
     gateway: &'a NodeName,
 }
 
 impl Peer<'_> {
     fn apply(&self, update: PeerUpdate) {
-        self.links.router.report(Input::Peer(self.gateway.clone(), update));
+        self.cores.router.report(Input::Peer(self.gateway.clone(), update));
     }
 }
 

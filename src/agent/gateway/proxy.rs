@@ -22,7 +22,7 @@ use super::kv::HeldKv;
 use super::leases::{ActiveLease, HeldPlacement};
 use super::relay::Relay;
 use super::state::{FromEngine, Gateway};
-use crate::agent::rpc::RouteQuestion;
+use crate::agent::rpc::RouteRpc;
 use crate::base::core::Mono;
 use crate::base::model::RequestId;
 use crate::cores::routing::{
@@ -87,7 +87,7 @@ impl Proxy {
         let ((id, mut name), request) = (gateway.next_request(), Arc::new(request));
         // After the unique part, so that no client can make its id a prefix of another's: engines abort by prefix.
         name.extend(caller.id.iter().flat_map(|id| ["-", id]));
-        let mut changes = gateway.links.router.subscribe();
+        let mut changes = gateway.cores.router.subscribe();
         let mut demand = request.demand.clone();
         demand.identify(headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
         let mut input = Input::Begin { request: id, name, demand, class: caller.class, deadline: caller.deadline };
@@ -109,14 +109,14 @@ impl Proxy {
             needs_new_connection: false,
             is_over: false,
         });
-        let limit = proxy.gateway.links.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
+        let limit = proxy.gateway.cores.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
         if let Some(rejection) = request.reject_if_longer_than(limit) {
             return proxy.reject(rejection);
         }
         loop {
             // Only changes after this step end a wait.
             changes.mark_unchanged();
-            let Some(Output::Step { attempt, step, .. }) = proxy.gateway.links.router.step(input) else {
+            let Some(Output::Step { attempt, step, .. }) = proxy.gateway.cores.router.step(input) else {
                 let message = "internal error: the router has lost the request".to_owned();
                 return proxy.reject(Rejection { reason: RejectReason::Internal, message });
             };
@@ -142,16 +142,19 @@ impl Proxy {
             let result = match next {
                 Next::Relay(started) => return proxy.relay(started),
                 Next::ClientError(response) => {
-                    proxy.gateway.links.router.step(Input::Invalid(id));
+                    proxy.gateway.cores.router.step(Input::Invalid(id));
                     return proxy.respond(call::to_client(*response), Ending::Complete);
                 }
                 Next::Report(result) => result,
             };
             if let Some((target, failure)) = step.failure(&result) {
-                proxy.gateway.links.metrics.gateway_retried(failure.cause.label());
+                proxy.gateway.cores.metrics.gateway_retried(failure.cause.label());
                 proxy.needs_new_connection |= failure.cause == Cause::StaleConnection;
                 if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported | Cause::NoModel | Cause::TooLong) {
-                    tracing::warn!(request_id = attempt.name, engine = %target, %failure, "request to an engine failed");
+                    tracing::warn!(
+                        request_id = attempt.name, engine = %target, %failure,
+                        "request to an engine failed"
+                    );
                 }
             }
             input = Input::Result(id, result);
@@ -195,7 +198,7 @@ impl Proxy {
         query: PlacementQuery,
     ) -> Result<HeldPlacement, NoPlacement> {
         let host = prefill.engine.agent.as_ref().ok_or(NoPlacement::Silent)?;
-        let question = RouteQuestion {
+        let rpc = RouteRpc {
             workload: self.caller.workload.clone(),
             kv_bytes: query.kv_bytes,
             request_id: RequestId::new(attempt.name).map_err(|error| NoPlacement::Refused(error.to_string()))?,
@@ -208,7 +211,7 @@ impl Proxy {
             with_record: false,
             costs: query.costs.into(),
         };
-        self.gateway.leases.place(host, question).await
+        self.gateway.leases.place(host, rpc).await
     }
 
     /// Keeps a placement's lease for this attempt.
@@ -224,7 +227,7 @@ impl Proxy {
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
         self.set_phase(Some(Phase::Answering));
         if let Some(host) = &target.engine.agent {
-            let kv_bytes = self.gateway.links.router.read(|fleet, _| fleet.kv_bytes(&attempt.request.demand));
+            let kv_bytes = self.gateway.cores.router.read(|fleet, _| fleet.kv_bytes(&attempt.request.demand));
             match Box::pin(self.gateway.leases.acquire(host, attempt.name, kv_bytes)).await {
                 Ok(lease) => self.lease = lease,
                 Err(message) => return Next::Report(StepResult::LeaseRefused(message)),
@@ -236,9 +239,9 @@ impl Proxy {
 
     async fn wait(&mut self, until: Mono, changes: &mut watch::Receiver<()>) -> Next {
         self.set_phase(Some(Phase::Waiting));
-        let until = self.gateway.links.clock.instant(until).min(Instant::now() + MAX_POLL_INTERVAL);
+        let until = self.gateway.cores.clock.instant(until).min(Instant::now() + MAX_POLL_INTERVAL);
         let _ = tokio::time::timeout_at(until, changes.changed()).await;
-        let pause_ms = self.gateway.links.router.read_router(|router| router.pause_ms(self.id));
+        let pause_ms = self.gateway.cores.router.read_router(|router| router.pause_ms(self.id));
         tokio::time::sleep(Duration::from_millis(pause_ms)).await;
         Next::Report(StepResult::Waited)
     }
@@ -265,15 +268,15 @@ impl Proxy {
         headers::to_client(&mut parts.headers);
         parts.extensions.insert(FromEngine);
         if !parts.status.is_success() {
-            self.gateway.links.router.step(Input::Invalid(self.id));
+            self.gateway.cores.router.step(Input::Invalid(self.id));
         }
-        if let Some(Output::Routed(_, trace)) = self.gateway.links.router.step(Input::FirstByte(self.id)) {
+        if let Some(Output::Routed(_, trace)) = self.gateway.cores.router.step(Input::FirstByte(self.id)) {
             self.accounting.add_trace(trace);
         }
         if let Some(start) = first.as_ref().and_then(Frame::data_ref).filter(|_| parts.status.is_success()) {
             self.read_usage(start);
             if let Some(key) = (self.route == Route::Responses).then(|| response_key(start)).flatten() {
-                self.gateway.links.router.step(Input::Stored(self.id, key));
+                self.gateway.cores.router.step(Input::Stored(self.id, key));
             }
         }
         self.accounting.first_byte(parts.status);
@@ -290,7 +293,7 @@ impl Proxy {
     pub(super) fn read_usage(&mut self, part: &[u8]) {
         if let Some(usage) = self.awaits_usage.then(|| Usage::find(self.route, part)).flatten() {
             self.awaits_usage = false;
-            self.gateway.links.router.step(Input::Usage(self.id, usage));
+            self.gateway.cores.router.step(Input::Usage(self.id, usage));
         }
     }
 
@@ -299,7 +302,7 @@ impl Proxy {
             (RejectReason::EnginesFailed | RejectReason::NoEngine, Some(response)) => {
                 return self.respond(call::to_client(*response), Ending::Complete);
             }
-            (RejectReason::QueueFull, _) => self.gateway.links.metrics.dropped("gateway_waiting"),
+            (RejectReason::QueueFull, _) => self.gateway.cores.metrics.dropped("gateway_waiting"),
             _ => {}
         }
         let message = rejection.message.clone();
@@ -317,14 +320,14 @@ impl Proxy {
     /// Why a response that has stalled will not continue, if that is known.
     pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
         let (endpoint, is_pinned) = self.responder?;
-        self.gateway.links.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
+        self.gateway.cores.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
     }
 
     /// The response has ended. Only the first call counts.
     pub(super) fn end(&mut self, ending: Ending<'_>) {
         if ending != Ending::Complete && !self.is_over {
             let cause = if ending == Ending::EngineDisconnected { Cause::Disconnected } else { Cause::ServerError };
-            self.gateway.links.router.step(Input::Broken(self.id, cause));
+            self.gateway.cores.router.step(Input::Broken(self.id, cause));
         }
         self.release(Input::End(self.id));
         self.accounting.close(ending);
@@ -336,7 +339,7 @@ impl Proxy {
         }
         (self.placement, self.kv, self.lease) = (None, None, None);
         self.set_phase(None);
-        if let Some(Output::Routed(_, trace)) = self.gateway.links.router.report(last_input) {
+        if let Some(Output::Routed(_, trace)) = self.gateway.cores.router.report(last_input) {
             self.accounting.add_trace(trace);
         }
     }

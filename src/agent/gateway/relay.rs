@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::accounting::Ending;
 use super::proxy::Proxy;
 use super::stream_start::{ABORTED, is_error_event, was_aborted};
-use crate::agent::http::Answer;
+use crate::agent::http::ResponseBody;
 
 /// After this long without a byte, the engine's status is checked. It is the least `engine.stuck_after`.
 const STALL: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ const STALL: Duration = Duration::from_secs(1);
 pub(super) struct Relay {
     /// What was read to know that the response has begun.
     first: Option<Frame<Bytes>>,
-    rest: Answer,
+    rest: ResponseBody,
     proxy: Box<Proxy>,
     last_frame_at: Instant,
     /// When to check for a stall; `None` until the body first has to wait.
@@ -30,7 +30,7 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn body(first: Option<Frame<Bytes>>, rest: Answer, proxy: Box<Proxy>) -> Body {
+    pub(super) fn body(first: Option<Frame<Bytes>>, rest: ResponseBody, proxy: Box<Proxy>) -> Body {
         Body::new(Self { first, rest, proxy, last_frame_at: Instant::now(), stall_check: None })
     }
 

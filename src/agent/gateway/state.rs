@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 use super::handles::GatewayHandle;
 use super::leases::Leases;
 use super::log::Log;
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::Engines;
 use crate::base::model::{NodeName, Workload, WorkloadName};
@@ -17,7 +17,7 @@ use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
 
 /// A running gateway.
 pub(super) struct Gateway {
-    pub(super) links: Arc<Links>,
+    pub(super) cores: Arc<Cores>,
     pub(super) engines: EngineAdmin,
     pub(super) log: Arc<Log>,
     pub(super) node: NodeName,

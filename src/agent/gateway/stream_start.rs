@@ -97,10 +97,12 @@ mod tests {
     fn a_stream_starts_with_content_or_an_error() {
         let of = |text: &str| stream_start(text.as_bytes());
         for stream in [
-            "event: response.created\ndata: {}\n\nevent: response.failed\ndata: {\"response\": {\"error\": {\"code\": 400}}}\n\n",
+            "event: response.created\ndata: {}\n\n\
+             event: response.failed\ndata: {\"response\": {\"error\": {\"code\": 400}}}\n\n",
             "data: {\"error\": {\"code\": 400}}\n\ndata: [DONE]\n\n",
             ": keep-alive\n\ndata: {\"error\": {\"code\": 400}}\r\n\r\n",
-            "event: message_start\ndata: {}\n\nevent: error\ndata: {\"type\": \"error\", \"error\": {\"code\": 400}}\n\n",
+            "event: message_start\ndata: {}\n\n\
+             event: error\ndata: {\"type\": \"error\", \"error\": {\"code\": 400}}\n\n",
         ] {
             let StreamStart::Error(event) = of(stream) else { panic!("{stream}") };
             assert_eq!(crate::engines::errors::status_of(&event), 400, "{stream}");

@@ -39,7 +39,7 @@ pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> 
 /// Finishes a request's span and queues it for export.
 pub(super) fn end(gateway: &Gateway, span: Span, request: &RequestRecord) {
     if gateway.spans.try_send((span, request.clone())).is_err() {
-        gateway.links.metrics.dropped("gateway_spans");
+        gateway.cores.metrics.dropped("gateway_spans");
     }
 }
 
@@ -52,7 +52,7 @@ pub(super) async fn export(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(S
         let Some(gateway) = gateway.upgrade() else { return };
         let sent = post(&gateway, &spans).await;
         if let Err(error) = &sent {
-            gateway.links.metrics.dropped_many("gateway_spans", count as u64);
+            gateway.cores.metrics.dropped_many("gateway_spans", count as u64);
             if !has_warned {
                 tracing::warn!(
                     error,

@@ -1,13 +1,13 @@
-//! Times the KV transfers between engines, and reports each to the router, for the cost of its pair. If both engines have
-//! agents, the prefill host's agent gets it too, because that one judges the path.
+//! Times the KV transfers between engines, and reports each to the router, for the cost of its pair. If both engines
+//! have agents, the prefill host's agent gets it too, because that one judges the path.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use super::state::Gateway;
-use crate::agent::rpc::client::ask;
-use crate::agent::rpc::{Heard, Question};
+use crate::agent::rpc::client::call_one;
+use crate::agent::rpc::{Ack, Rpc};
 use crate::base::model::NodeName;
 use crate::cores::health::Handover;
 use crate::cores::routing::{Input, PendingTransfer, Transfer, TransferTimer};
@@ -24,13 +24,13 @@ pub(super) struct TimedTransfer<'a> {
 
 impl<'a> TimedTransfer<'a> {
     pub(super) fn begin(gateway: &'a Gateway, transfer: Transfer) -> Self {
-        Self { gateway, pending: Some(timer(gateway).begin(gateway.links.clock.now().mono, transfer)) }
+        Self { gateway, pending: Some(timer(gateway).begin(gateway.cores.clock.now().mono, transfer)) }
     }
 
     /// The response has begun with this many tokens, if that is known.
     pub(super) fn end(&mut self, tokens: Option<u64>) {
         if let Some(pending) = self.pending.take() {
-            timer(self.gateway).end(self.gateway.links.clock.now().mono, pending, tokens);
+            timer(self.gateway).end(self.gateway.cores.clock.now().mono, pending, tokens);
         }
     }
 }
@@ -47,7 +47,7 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         tokio::time::sleep(REPORT_INTERVAL).await;
         let Some(gateway) = gateway.upgrade() else { return };
         let (mut for_agents, mut for_router) = (BTreeMap::<NodeName, Vec<_>>::new(), Vec::new());
-        gateway.links.router.read(|fleet, now| {
+        gateway.cores.router.read(|fleet, now| {
             let agent = |engine: &NodeName| fleet.contact(engine)?.agent.clone();
             for (prefill, samples) in timer(&gateway).due(now, |engine| fleet.load(engine)) {
                 for (decode, handover) in samples {
@@ -58,7 +58,7 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
                 }
             }
         });
-        for_router.into_iter().for_each(|input| _ = gateway.links.router.step(input));
+        for_router.into_iter().for_each(|input| _ = gateway.cores.router.step(input));
         for (host, samples) in for_agents {
             // An agent that does not respond must not delay the others.
             tokio::spawn(send(gateway.clone(), host, samples));
@@ -68,7 +68,7 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
 
 async fn send(gateway: Arc<Gateway>, host: NodeName, samples: Vec<(NodeName, Handover)>) {
     for batch in samples.chunks(MAX_BATCH) {
-        ask::<Heard>(&gateway.links, &gateway.node, &host, &Question::Handovers { to: batch.to_vec() }).await;
+        call_one::<Ack>(&gateway.cores, &gateway.node, &host, &Rpc::Handovers { to: batch.to_vec() }).await;
     }
 }
 

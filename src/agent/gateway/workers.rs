@@ -57,7 +57,7 @@ fn worker(engine: &EngineView) -> Value {
 
 /// Launch scripts wait until the counts reach the size of their fleet, so only healthy engines count.
 pub(super) fn list(gateway: &Gateway) -> Response {
-    let engines = gateway.links.router.read(|fleet, now| fleet.views(now));
+    let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
     let count = |role| engines.iter().filter(|engine| engine.role == role && is_healthy(engine)).count();
     let stats = json!({
         "prefill_count": count(EngineRole::Prefill),

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::engine::HostedEngines;
 use crate::agent::parts::Parts;
 use crate::base::model::NodeName;
@@ -23,49 +23,49 @@ pub(super) struct Previous {
 
 /// `interval` is the time between two calls.
 pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous) {
-    let (links, hosted) = (&parts.links, parts.hosted.get().map(Arc::as_ref));
-    let (engines, unreported) = links.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
-    set_engine_up(links, hosted, &engines);
-    parts.drain_timers.update(links, hosted, &engines);
+    let (cores, hosted) = (&parts.cores, parts.hosted.get().map(Arc::as_ref));
+    let (engines, unreported) = cores.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
+    set_engine_up(cores, hosted, &engines);
+    parts.drain_timers.update(cores, hosted, &engines);
     if parts.gateway.get().is_none() {
         return;
     }
     for state in State::ALL {
         let count = engines.iter().filter(|engine| engine.state == state).count();
         let count = count + if state == State::Unknown { unreported } else { 0 };
-        links.metrics.set("seam_gateway_engines", &[state.as_str()], count as f64);
+        cores.metrics.set("seam_gateway_engines", &[state.as_str()], count as f64);
     }
     for condition in RankView::CONDITIONS {
         let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
-        links.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
+        cores.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
-    update_models(links, interval);
+    update_models(cores, interval);
     let forgotten =
-        links.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
+        cores.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
     let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
     for ((queue, count), before) in
         queues.into_iter().zip(forgotten).zip(std::mem::replace(&mut previous.forgotten, forgotten))
     {
         if count > before {
-            links.metrics.dropped_many(queue, count - before);
+            cores.metrics.dropped_many(queue, count - before);
         }
     }
     log_changes(&engines, &mut previous.avoided);
 }
 
-fn update_models(links: &Links, interval: Duration) {
-    let (waiting, demand, served) = links.router.read(|fleet, _| {
+fn update_models(cores: &Cores, interval: Duration) {
+    let (waiting, demand, served) = cores.router.read(|fleet, _| {
         let demand = fleet.demand().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
         (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.served_models())
     });
     let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
-    links.metrics.replace("seam_gateway_model_waiting", waiting);
-    links.metrics.replace("seam_gateway_demand", demand);
-    links.metrics.expire_models(interval, |model| served.contains(model));
+    cores.metrics.replace("seam_gateway_model_waiting", waiting);
+    cores.metrics.replace("seam_gateway_demand", demand);
+    cores.metrics.expire_models(interval, |model| served.contains(model));
 }
 
 /// For the engines that this agent polls, for the mesh or for its own gateway.
-fn set_engine_up(links: &Links, hosted: Option<&HostedEngines>, engines: &[EngineView]) {
+fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[EngineView]) {
     let report = hosted.map(HostedEngines::report);
     let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));
     let direct = engines.iter().filter(|engine| engine.agent.is_none()).map(|engine| (&engine.kind, engine.state));
@@ -73,9 +73,9 @@ fn set_engine_up(links: &Links, hosted: Option<&HostedEngines>, engines: &[Engin
     for (kind, state) in hosted.chain(direct).filter(|(_, state)| *state != State::Unknown) {
         *kinds.entry(if kind.is_empty() { "unknown" } else { kind }).or_insert(true) &= state == State::Up;
     }
-    links.metrics.clear("seam_engine_up");
+    cores.metrics.clear("seam_engine_up");
     for (kind, is_up) in kinds {
-        links.metrics.set("seam_engine_up", &[kind], u8::from(is_up).into());
+        cores.metrics.set("seam_engine_up", &[kind], u8::from(is_up).into());
     }
 }
 
@@ -87,7 +87,10 @@ fn log_changes(engines: &[EngineView], avoided: &mut Avoided) {
         if view.state == State::Up && (view.ejected || view.slow.is_some()) {
             avoided.insert((engine.clone(), rank), condition);
             if previous != Some(&condition) {
-                tracing::warn!(%engine, rank, token_time_ms = view.token_time_ms, "endpoint is {condition}; avoiding it");
+                tracing::warn!(
+                    %engine, rank, token_time_ms = view.token_time_ms,
+                    "endpoint is {condition}; avoiding it"
+                );
             }
         } else if view.state == State::Up && previous.is_some() {
             tracing::info!(%engine, rank, "endpoint gets requests again");

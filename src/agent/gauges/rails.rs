@@ -1,26 +1,26 @@
 //! Exports the rails' refusal and device error counters as metrics.
 
-use super::counters::Counted;
+use super::counters::Totals;
 use crate::agent::traffic::rails::Rails;
 use crate::base::model::RailName;
 use crate::io::metrics::Metrics;
 
 /// The totals already exported.
 #[derive(Default)]
-pub(super) struct Told {
-    refused: Counted<(RailName, &'static str)>,
-    errors: Counted<(RailName, &'static str)>,
+pub(super) struct Exported {
+    refused: Totals<(RailName, &'static str)>,
+    errors: Totals<(RailName, &'static str)>,
 }
 
-pub(super) fn keep(metrics: &Metrics, rails: &Rails, told: &mut Told) {
+pub(super) fn update(metrics: &Metrics, rails: &Rails, exported: &mut Exported) {
     for (name, rail) in rails.0.iter() {
         for (reason, total) in rail.backend.refusals() {
-            if let Some(count) = told.refused.news((name.clone(), reason), total) {
+            if let Some(count) = exported.refused.increase((name.clone(), reason), total) {
                 metrics.rail_refused(name, reason, count);
             }
         }
         for (counter, total) in rail.backend.device_errors() {
-            if let Some(count) = told.errors.news((name.clone(), counter), total) {
+            if let Some(count) = exported.errors.increase((name.clone(), counter), total) {
                 metrics.rail_device_errors(name, counter, count);
             }
         }
@@ -73,10 +73,10 @@ mod tests {
         let rail = Rail::new(BackendKind::Quic, Arc::new(Refusing(Arc::clone(&refused))), None, None);
         let rails = [(RailName::new("r0").unwrap(), rail)];
         let rails = Rails(Arc::new(rails.into_iter().collect()));
-        let mut told = Told::default();
+        let mut exported = Exported::default();
         for total in [0, 2, 2, 5] {
             refused.store(total, Ordering::Relaxed);
-            keep(&metrics, &rails, &mut told);
+            update(&metrics, &rails, &mut exported);
         }
         let text = metrics.render();
         assert!(text.contains("seam_rail_refused_total{rail=\"r0\",reason=\"malformed\"} 5"), "{text}");

@@ -21,12 +21,12 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use tokio::time::{Instant, sleep};
 use tower::ServiceExt as _;
 
-use super::{NewConnection, Reach, Unanswered};
+use super::{NewConnection, Reach, SendError};
 use crate::base::causes::with_causes;
 use crate::cores::routing::Pieces;
 
 /// The idle timeout. vLLM and SGLang close an idle connection after 5 s, and a request that races with that would fail.
-const KEPT_IDLE: Duration = Duration::from_secs(3);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A reused connection that ends this soon after a request was probably closed before the request arrived.
 const STALE_WITHIN: Duration = Duration::from_secs(1);
@@ -35,7 +35,7 @@ type Sender = SendRequest<Full<Pieces>>;
 type Origins = Mutex<BTreeMap<Box<str>, Arc<Origin>>>;
 
 /// The connections of one scheme that trust the same CAs. Clones share them. Their number never exceeds the peak of
-/// requests in flight within [`KEPT_IDLE`].
+/// requests in flight within [`IDLE_TIMEOUT`].
 #[derive(Clone)]
 pub(super) struct Pool {
     connector: Arc<HttpsConnector<HttpConnector>>,
@@ -57,14 +57,14 @@ impl Pool {
 
     /// Sends a request to the host in its URI. If a reused connection fails before the request is written, tries
     /// another.
-    pub(super) async fn send(&self, mut request: Request<Full<Pieces>>) -> Result<Response<Answer>, Unanswered> {
+    pub(super) async fn send(&self, mut request: Request<Full<Pieces>>) -> Result<Response<ResponseBody>, SendError> {
         let path = request.uri().path_and_query().cloned().map_or_else(Uri::default, Uri::from);
         let uri = std::mem::replace(request.uri_mut(), path);
         let origin = self.origin(&uri).ok_or_else(|| unreached(format!("{uri} names no host")))?;
         request.headers_mut().insert(HOST, origin.host.clone());
         let may_reuse = request.extensions().get::<NewConnection>().is_none();
         loop {
-            let (mut sender, was_kept) = match may_reuse.then(|| origin.take()).flatten() {
+            let (mut sender, is_reused) = match may_reuse.then(|| origin.take()).flatten() {
                 Some(sender) => (sender, true),
                 // Boxed so that this rare branch does not enlarge every request's future.
                 None => (Box::pin(self.connect(uri.clone())).await?, false),
@@ -72,24 +72,24 @@ impl Pool {
             let sent = Instant::now();
             let mut error = match sender.try_send_request(request).await {
                 Ok(response) => {
-                    return Ok(response.map(|body| Answer {
+                    return Ok(response.map(|body| ResponseBody {
                         body,
                         awaited: Instant::now(),
-                        lent: Some((sender, origin)),
+                        connection: Some((sender, origin)),
                     }));
                 }
                 Err(error) => error,
             };
             match error.take_message() {
-                Some(unsent) if was_kept => request = unsent,
+                Some(unsent) if is_reused => request = unsent,
                 _ => {
-                    let is_stale = was_kept && (sent.elapsed() < STALE_WITHIN || was_unread(error.error()));
+                    let is_stale = is_reused && (sent.elapsed() < STALE_WITHIN || was_unread(error.error()));
                     if is_stale {
                         // The others have been idle for longer.
                         lock(&origin.idle).clear();
                     }
                     let reach = if is_stale { Reach::Stale } else { Reach::Sent };
-                    return Err(Unanswered { how: with_causes(error.error()), reach });
+                    return Err(SendError { how: with_causes(error.error()), reach });
                 }
             }
         }
@@ -111,7 +111,7 @@ impl Pool {
         Some(origin)
     }
 
-    async fn connect(&self, uri: Uri) -> Result<Sender, Unanswered> {
+    async fn connect(&self, uri: Uri) -> Result<Sender, SendError> {
         let stream = HttpsConnector::clone(&self.connector).oneshot(uri).await;
         let stream = stream.map_err(|error| unreached(with_causes(&*error)))?;
         let (sender, connection) = handshake(stream).await.map_err(|error| unreached(with_causes(&error)))?;
@@ -129,19 +129,19 @@ impl Origin {
             idle.pop_back();
         }
         let newest = idle.iter().rposition(|(_, sender)| sender.is_ready())?;
-        idle.remove(newest).filter(|(since, _)| since.elapsed() < KEPT_IDLE).map(|(_, sender)| sender)
+        idle.remove(newest).filter(|(since, _)| since.elapsed() < IDLE_TIMEOUT).map(|(_, sender)| sender)
     }
 }
 
 /// Closes expired idle connections, and exits when the pool is empty.
 async fn sweep(origins: Weak<Origins>) {
     loop {
-        sleep(KEPT_IDLE / 3).await;
+        sleep(IDLE_TIMEOUT / 3).await;
         let Some(origins) = origins.upgrade() else { return };
         let mut origins = lock(&origins);
         origins.retain(|_, origin| {
             let mut idle = lock(&origin.idle);
-            idle.retain(|(since, sender)| since.elapsed() < KEPT_IDLE && !sender.is_closed());
+            idle.retain(|(since, sender)| since.elapsed() < IDLE_TIMEOUT && !sender.is_closed());
             !idle.is_empty() || Arc::strong_count(origin) > 1
         });
         if origins.is_empty() {
@@ -152,15 +152,15 @@ async fn sweep(origins: Weak<Origins>) {
 
 /// An engine's response body. Dropping it after its end returns the connection to the pool; dropping it earlier closes
 /// the connection, which aborts the request.
-pub(crate) struct Answer {
+pub(crate) struct ResponseBody {
     body: Incoming,
     /// The last time that the reader had to wait for data. The engine's idle timer cannot have started earlier, however
     /// slowly the body was read.
     awaited: Instant,
-    lent: Option<(Sender, Arc<Origin>)>,
+    connection: Option<(Sender, Arc<Origin>)>,
 }
 
-impl Body for Answer {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = hyper::Error;
 
@@ -181,10 +181,10 @@ impl Body for Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for ResponseBody {
     fn drop(&mut self) {
         // If the body was incomplete, hyper closes the connection and it never becomes ready again.
-        if let Some((sender, origin)) = self.lent.take() {
+        if let Some((sender, origin)) = self.connection.take() {
             lock(&origin.idle).push_back((self.awaited, sender));
         }
     }
@@ -196,8 +196,8 @@ fn was_unread(error: &hyper::Error) -> bool {
     matches!(kind, Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))
 }
 
-fn unreached(how: String) -> Unanswered {
-    Unanswered { how, reach: Reach::Unreached }
+fn unreached(how: String) -> SendError {
+    SendError { how, reach: Reach::Unreached }
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

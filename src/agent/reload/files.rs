@@ -1,5 +1,5 @@
-//! Keeps a running agent's certificates current: reloads their files when they change, and renews the one that it issued
-//! to itself.
+//! Keeps a running agent's certificates current: reloads their files when they change, and renews the one that it
+//! issued to itself.
 //!
 //! It polls contents, because Kubernetes replaces files by swapping a symlink above them, and network file systems send
 //! no notifications. A poll goes by the configuration in effect, and never reads the configuration file.
@@ -96,7 +96,8 @@ impl Versions {
 #[derive(Debug)]
 pub struct FileWatcher {
     groups: [(Group, Versions); 2],
-    /// Each group's read, while it is in flight. A file system that hangs must not hold up renewal, or take more threads.
+    /// Each group's read, while it is in flight. A file system that hangs must not hold up renewal, or take more
+    /// threads.
     reads: [Option<JoinHandle<blake3::Hash>>; 2],
     renewal_failed: bool,
 }
@@ -132,16 +133,16 @@ impl FileWatcher {
                 Ok(()) => {
                     versions.loaded = digest;
                     tracing::info!("reloaded {what} after a change on disk");
-                    agent.parts.links.metrics.reloaded("ok");
-                    agent.parts.console.memory.note(node, Kind::Reload, format!("{node} reloaded {what}"));
+                    agent.parts.cores.metrics.reloaded("ok");
+                    agent.parts.console.history.record(node, Kind::Reload, format!("{node} reloaded {what}"));
                 }
                 // It is retried all the same: a certificate can become valid, and a token file be repaired.
                 Err(_) if versions.failed == Some(digest) => {}
                 Err(error) => {
                     versions.failed = Some(digest);
                     tracing::error!(%error, "failed to reload {what}; keeping the previous ones and retrying");
-                    agent.parts.links.metrics.reloaded("refused");
-                    agent.parts.console.memory.note(node, Kind::Reload, format!("{node} failed to reload {what}"));
+                    agent.parts.cores.metrics.reloaded("refused");
+                    agent.parts.console.history.record(node, Kind::Reload, format!("{node} failed to reload {what}"));
                 }
             }
         }
@@ -177,7 +178,8 @@ fn digest(paths: &[PathBuf]) -> blake3::Hash {
     let mut all = blake3::Hasher::new();
     for path in paths {
         let mut bytes = Vec::new();
-        // Reading a pipe, such as `<(command)`, would consume it. An unreadable file counts as empty: loading reports why.
+        // Reading a pipe, such as `<(command)`, would consume it. An unreadable file counts as empty: loading reports
+        // why.
         if path.is_file() {
             let _ = File::open(path).and_then(|file| file.take(MAX_FILE_BYTES).read_to_end(&mut bytes));
         }

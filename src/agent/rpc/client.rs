@@ -9,72 +9,75 @@ use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
-use super::Question;
-use crate::agent::actors::handles::Links;
+use super::Rpc;
+use crate::agent::actors::handles::Cores;
 use crate::base::model::NodeName;
 
 /// The timeout of a call to an agent. One decision may ask eight hosts in turn.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The members' deadline, chosen so that the caller waits less than a second in total.
-const PATIENCE: Duration = Duration::from_millis(850);
+const FAN_OUT_TIMEOUT: Duration = Duration::from_millis(850);
 
 /// The result of an RPC to one member.
-pub(crate) enum Said<T> {
-    Answer(T),
+pub(crate) enum RpcResult<T> {
+    Response(T),
     /// The member closed the stream without a valid response, as a version that lacks the RPC does.
     Declined,
     /// The member was unreachable, or timed out.
-    Nothing,
+    Unreachable,
 }
 
 /// One call with one response, to another agent or to this one.
 pub(crate) async fn ask<T: DeserializeOwned>(
-    links: &Arc<Links>,
+    cores: &Arc<Cores>,
     own: &NodeName,
     node: &NodeName,
-    question: &Question,
+    rpc: &Rpc,
 ) -> Option<T> {
-    let (is_brief, question) = (question.is_brief(), serde_json::to_vec(question).ok()?);
+    let (is_brief, rpc) = (rpc.is_brief(), serde_json::to_vec(rpc).ok()?);
     let response = async {
         if node == own {
             let (sender, mut receiver) = mpsc::channel(1);
-            let (response, ()) =
-                tokio::join!(receiver.recv(), links.answering.get()?.upgrade()?.answer(question, sender));
+            let (response, ()) = tokio::join!(receiver.recv(), cores.rpc_handler.get()?.upgrade()?.handle(rpc, sender));
             return response;
         }
-        let mesh = links.mesh.get()?;
+        let mesh = cores.mesh.get()?;
         if is_brief {
-            return mesh.ask_briefly(node, &question).await;
+            return mesh.ask_briefly(node, &rpc).await;
         }
         // Boxed, because this rare branch would make the future of every call as large.
-        Box::pin(async { mesh.ask(node, &question).await?.next().await }).await
+        Box::pin(async { mesh.ask(node, &rpc).await?.next().await }).await
     };
     let response = tokio::time::timeout(CALL_TIMEOUT, response).await.ok()??;
     serde_json::from_slice(&response).inspect_err(|error| tracing::debug!(%node, %error, "invalid response")).ok()
 }
 
-/// Sends `question` to `hosts`, which may include the local agent `own`.
-pub(crate) async fn ask_all<T: DeserializeOwned>(
-    links: &Arc<Links>,
+/// Sends `rpc` to `hosts`, which may include the local agent `own`.
+pub(crate) async fn call_all<T: DeserializeOwned>(
+    cores: &Arc<Cores>,
     own: &NodeName,
     hosts: impl IntoIterator<Item = NodeName>,
-    question: &Question,
-) -> Vec<(NodeName, Said<T>)> {
-    let (ends, bytes) = (Instant::now() + PATIENCE, serde_json::to_vec(question).unwrap_or_default());
+    rpc: &Rpc,
+) -> Vec<(NodeName, RpcResult<T>)> {
+    let (deadline, bytes) = (Instant::now() + FAN_OUT_TIMEOUT, serde_json::to_vec(rpc).unwrap_or_default());
     let one = async |host: &NodeName| {
         if host == own {
-            return ask(links, own, host, question).await.map(Said::Answer);
+            return call_one(cores, own, host, rpc).await.map(RpcResult::Response);
         }
-        let answer = links.mesh.get()?.ask(host, &bytes).await?.next().await;
-        Some(answer.and_then(|answer| serde_json::from_slice(&answer).ok()).map_or(Said::Declined, Said::Answer))
+        let response = cores.mesh.get()?.ask(host, &bytes).await?.next().await;
+        Some(
+            response
+                .and_then(|response| serde_json::from_slice(&response).ok())
+                .map_or(RpcResult::Declined, RpcResult::Response),
+        )
     };
-    let mut asking = Vec::new();
+    let mut calls = Vec::new();
     for host in hosts {
         let one = &one;
-        asking.push(async move {
-            let said = timeout_at(ends, one(&host)).await.ok().flatten();
-            (host, said.unwrap_or(Said::Nothing))
+        calls.push(async move {
+            let result = timeout_at(deadline, one(&host)).await.ok().flatten();
+            (host, result.unwrap_or(RpcResult::Unreachable))
         });
     }
-    join_all(asking).await
+    join_all(calls).await
 }

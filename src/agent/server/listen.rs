@@ -22,9 +22,9 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
-use super::caller::Caller;
 use super::http2;
 use super::limits::{Admission, DEAD_PEER, HEAD_BYTES};
+use super::socket::EagerEof;
 use super::state::ServerState;
 
 /// The first byte of a TLS connection.
@@ -35,7 +35,7 @@ const NEEDS_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\
     content-length: 37\r\n\r\nthis port uses TLS: call it by https\n";
 
 /// The HTTP service that handles a connection's requests.
-pub(crate) trait Answers:
+pub(crate) trait HttpService:
     Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
     + Clone
     + Send
@@ -44,7 +44,7 @@ pub(crate) trait Answers:
 {
 }
 
-impl<S> Answers for S where
+impl<S> HttpService for S where
     S: Service<Request<Incoming>, Response = Response, Error = Infallible, Future: Send + 'static>
         + Clone
         + Send
@@ -77,13 +77,14 @@ pub(super) struct Connections<S> {
     admission: Admission,
 }
 
-impl<S: Answers> Connections<S> {
+impl<S: HttpService> Connections<S> {
     pub(super) fn new(service: S, server: Arc<ServerState>, protocols: Protocols, queue: &'static str) -> Self {
         let admission = Admission::new(server.limits.connections, server.metrics.clone(), queue);
         Self { service, server, protocols, admission }
     }
 
-    /// Chooses the protocol by the first bytes. The rarer ones are boxed, because a task is as large as its largest branch.
+    /// Chooses the protocol by the first bytes. The rarer ones are boxed, because a task is as large as its largest
+    /// branch.
     async fn serve_tcp(self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let mut start = [0; HTTP2_PREFACE.len()];
         let peeked = tokio::select! {
@@ -95,13 +96,13 @@ impl<S: Answers> Connections<S> {
         match (self.protocols.tls)() {
             Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => Box::pin(self.serve_tls(tls, stream, permit)).await,
             Some(_) => _ = Box::pin(timeout(Duration::from_secs(1), refuse_plain(stream))).await,
-            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(Caller(stream)))).await,
-            None => self.serve_http1(Caller(stream), permit).await,
+            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(EagerEof(stream)))).await,
+            None => self.serve_http1(EagerEof(stream), permit).await,
         }
     }
 
     async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, permit: OwnedSemaphorePermit) {
-        let handshake = timeout(self.server.limits.body_timeout, tls.accept(Caller(stream)));
+        let handshake = timeout(self.server.limits.body_timeout, tls.accept(EagerEof(stream)));
         let stream: TlsStream<_> = match self.server.closing.run_until_cancelled(handshake).await {
             Some(Ok(Ok(stream))) => stream,
             Some(Ok(Err(error))) => return tracing::debug!(%error, "TLS handshake failed"),
@@ -147,7 +148,7 @@ async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
 }
 
 /// Accepts until the server shuts down, then waits for the connections.
-pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<impl Answers>) {
+pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<impl HttpService>) {
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
@@ -163,12 +164,12 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
 }
 
 /// Like [`accept_tcp`], for a Unix socket.
-pub(super) async fn accept_unix(listener: UnixListener, connections: Connections<impl Answers>) {
+pub(super) async fn accept_unix(listener: UnixListener, connections: Connections<impl HttpService>) {
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: UnixStream = stream;
         let Some(permit) = connections.admission.admit() else { continue };
-        tasks.spawn(connections.clone().serve_http1(Caller(stream), permit));
+        tasks.spawn(connections.clone().serve_http1(EagerEof(stream), permit));
     }
     // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
@@ -177,7 +178,7 @@ pub(super) async fn accept_unix(listener: UnixListener, connections: Connections
 
 /// The next accepted stream; `None` once the server shuts down. Reaps finished connection tasks while it waits.
 async fn next<S, A, F>(
-    connections: &Connections<impl Answers>,
+    connections: &Connections<impl HttpService>,
     tasks: &mut JoinSet<()>,
     mut accept: impl FnMut() -> F,
 ) -> Option<S>

@@ -43,7 +43,7 @@ fn is_loopback(host: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn is_let_in(headers: &str, has_token: bool) -> bool {
+    fn is_admitted(headers: &str, has_token: bool) -> bool {
         let pairs = headers.split(", ").map(|pair| pair.split_once(' ').unwrap());
         refuse_foreign_pages(
             &pairs.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap())).collect(),
@@ -70,7 +70,11 @@ mod tests {
             ("host 127.0.0.1:7980, origin http://127.0.0.1:8000, sec-fetch-site same-site", false, false),
             ("host 127.0.0.1:7980, sec-fetch-site cross-site", false, false),
         ] {
-            assert_eq!([false, true].map(|token| is_let_in(headers, token)), [without_token, with_token], "{headers}");
+            assert_eq!(
+                [false, true].map(|token| is_admitted(headers, token)),
+                [without_token, with_token],
+                "{headers}"
+            );
         }
     }
 }

@@ -35,7 +35,8 @@ impl Token {
     fn new(token: &str) -> Result<Self, String> {
         if token.len() < MIN_TOKEN_BYTES || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err(format!(
-                "found a token of {} bytes, allowed at least {MIN_TOKEN_BYTES} printable ASCII characters without space",
+                "found a token of {} bytes, allowed at least {MIN_TOKEN_BYTES} printable ASCII characters \
+                 without space",
                 token.len()
             ));
         }

@@ -13,8 +13,8 @@ impl Service {
     /// # Errors
     /// Bad input, or this node is not a decode host.
     pub async fn capacity(&self, report: CapacityReport) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
-        if agency.parts.hosted.get().is_some() {
+        let inner = self.inner()?;
+        if inner.parts.hosted.get().is_some() {
             let why = "[engine] is configured: this agent polls the engine itself and accepts no capacity reports";
             return Err(ServiceError::Conflict(why.to_owned()));
         }
@@ -38,7 +38,7 @@ impl Service {
             let detail = format!("found {as_of}, allowed milliseconds since the Unix epoch, not in the future");
             return Err(ServiceError::BadInput { field: "as_of", detail });
         }
-        if agency.config.borrow().decode.as_ref().is_some_and(|decode| decode.engine.kind == EngineKind::Static) {
+        if inner.config.borrow().decode.as_ref().is_some_and(|decode| decode.engine.kind == EngineKind::Static) {
             let why = "decode.engine.kind is \"static\": leases count as sessions, and no reports are accepted";
             return Err(ServiceError::Conflict(why.to_owned()));
         }
@@ -51,7 +51,7 @@ impl Service {
             as_of_ms: report.as_of,
             started_ms: report.started,
         };
-        let changed = agency.ask_ledger(move |key| ledger::Input::Engine { key, word }).await?;
+        let changed = inner.request_ledger(move |key| ledger::Input::Engine { key, word }).await?;
         Ok(done(changed, "accepted".to_owned(), "ignored: a later report was already accepted".to_owned()))
     }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Agency, Service, ServiceError};
+use super::{Service, ServiceError, ServiceInner};
 pub use crate::agent::engine::admin::NewEngine;
 use crate::agent::engine::drain::EngineWork;
 use crate::base::api::{EngineLine, MemberLine};
@@ -17,17 +17,17 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 impl Service {
     /// The engines that this agent's router knows.
     pub(crate) fn engines(&self) -> Result<Vec<EngineView>, ServiceError> {
-        self.agency()?.engine_admin.list()
+        self.inner()?.engine_admin.list()
     }
 
     /// Adds an engine until the gateway restarts.
     pub(crate) async fn add_engine(&self, new: NewEngine) -> Result<EngineView, ServiceError> {
-        self.agency()?.engine_admin.add(new).await
+        self.inner()?.engine_admin.add(new).await
     }
 
     /// Sends an engine no new requests, and returns its name.
     pub(crate) fn remove_engine(&self, name_or_url: &str) -> Result<NodeName, ServiceError> {
-        self.agency()?.engine_admin.remove(name_or_url)
+        self.inner()?.engine_admin.remove(name_or_url)
     }
 }
 
@@ -43,14 +43,14 @@ impl From<&EngineView> for EngineLine {
     }
 }
 
-impl Agency {
+impl ServiceInner {
     pub(super) fn engine_views(&self) -> Vec<EngineView> {
-        self.links.router.read(|fleet, now| fleet.views(now))
+        self.cores.router.read(|fleet, now| fleet.views(now))
     }
 
     /// Waits until the watcher of an engine has applied an order, which it does at its next poll.
     pub(super) async fn await_draining(&self, engine: &NodeName, is_draining: bool) -> bool {
-        let mut changes = self.links.router.subscribe();
+        let mut changes = self.cores.router.subscribe();
         let is_applied = || self.engine_views().iter().any(|it| it.name == *engine && it.draining == is_draining);
         let applied = async { while !is_applied() && changes.changed().await.is_ok() {} };
         tokio::time::timeout(ORDER_TIMEOUT, applied).await.is_ok()
@@ -58,7 +58,7 @@ impl Agency {
 
     /// The engines that the gateway watches, each as the member that its agent would be.
     pub(super) fn direct_members(&self) -> Vec<(MemberLine, Report)> {
-        let (now_ms, orders) = (self.links.clock.now().wall_ms, self.parts.console.orders.shared());
+        let (now_ms, orders) = (self.cores.clock.now().wall_ms, self.parts.console.orders.shared());
         let direct = self.engine_views().into_iter().filter(|engine| engine.agent.is_none());
         let member = |engine: EngineView| {
             let sum = |of: fn(&crate::cores::routing::RankView) -> u64| {
@@ -119,14 +119,14 @@ impl Agency {
     /// What a drain of an engine without an agent still waits for.
     fn direct_busy(&self, engine: &EngineView) -> Vec<String> {
         let Some(stuck_after) = self.parts.direct.stuck_after(&engine.name) else { return Vec::new() };
-        let (work, now) = (EngineWork::of_direct(engine), self.links.clock.now().mono);
+        let (work, now) = (EngineWork::of_direct(engine), self.cores.clock.now().mono);
         let pending = self.parts.drain_timers.pending(&engine.name, work, now, stuck_after);
         pending.describe().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{what}: {count}")).collect()
     }
 
     /// Problems that only the router knows of, and that no host's condition shows.
     pub(super) fn routing_notes(&self) -> Vec<String> {
-        let mut notes = self.links.router.read(|fleet, now| {
+        let mut notes = self.cores.router.read(|fleet, now| {
             let slow = fleet.slow_pairs().map(|(prefill, decode)| {
                 format!(
                     "KV transfers from {prefill} to {decode} are slow, so requests avoid that pair: check their network"

@@ -9,16 +9,16 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::report::HostReport;
-use super::{Agency, DecisionFilter, Service, ServiceError};
+use super::{DecisionFilter, Service, ServiceError, ServiceInner};
 use crate::agent::console::Seen;
-use crate::agent::rpc::Question;
-use crate::agent::rpc::client::{Said, ask_all};
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::console::unknown::AssumedGbps;
 use crate::cores::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
 
 /// The time for which a cached overview is reused.
-const FRESH: Duration = Duration::from_millis(200);
+const CACHE_TTL: Duration = Duration::from_millis(200);
 /// The interval between a stream's overviews: per member, per cell, and the minimum. The first two are a few hundred
 /// times the cost of collection.
 const PACE: (Duration, Duration, Duration) =
@@ -39,14 +39,14 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn overview(&self) -> Result<Seen, ServiceError> {
-        self.seen(|_| FRESH).await
+        self.seen(|_| CACHE_TTL).await
     }
 
     /// Streams overviews, the first immediately, until the agent shuts down.
     pub fn overviews(&self) -> impl Stream<Item = Seen> + Send + use<> {
         futures_util::stream::unfold((self.clone(), None), async |(service, last): (Self, Option<Seen>)| {
             if let Some(last) = last {
-                let mut given = service.agency().ok()?.parts.console.given.subscribe();
+                let mut given = service.inner().ok()?.parts.console.given.subscribe();
                 let _ = tokio::time::timeout_at(last.at + last.pace, given.wait_for(|at| *at > Some(last.begun))).await;
             }
             let seen = service.seen(|seen| seen.pace).await.ok()?;
@@ -55,9 +55,9 @@ impl Service {
     }
 
     async fn seen(&self, max_age: fn(&Seen) -> Duration) -> Result<Seen, ServiceError> {
-        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
-        let mut newest = agency.parts.console.seen.lock().await;
-        let (begun, given) = (Instant::now(), *agency.parts.console.given.borrow());
+        let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
+        let mut newest = inner.parts.console.seen.lock().await;
+        let (begun, given) = (Instant::now(), *inner.parts.console.given.borrow());
         if let Some(seen) =
             newest.as_ref().filter(|seen| seen.at.elapsed() < max_age(seen) && given <= Some(seen.begun))
         {
@@ -65,30 +65,30 @@ impl Service {
         }
         let members = self.members().await?;
         let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
-        let mut said =
-            BTreeMap::from_iter(ask_all::<Box<HostReport>>(links, &agency.node, alive, &Question::Report).await);
+        let mut results =
+            BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
         let (mut failures, mut assumed_gbps) = (BTreeMap::new(), AssumedGbps::new());
         let members = members.into_iter().map(|member| {
-            let heard = match said.remove(&member.node) {
-                Some(Said::Answer(host)) => {
+            let outcome = match results.remove(&member.node) {
+                Some(RpcResult::Response(host)) => {
                     let HostReport { report, failures: failed, assumed_gbps: rails } = *host;
                     failures.extend(failed.map(|failed| (member.node.clone(), failed)));
                     assumed_gbps.extend((!rails.is_empty()).then(|| (member.node.clone(), rails)));
                     Heard::Report(Box::new(report))
                 }
-                Some(Said::Declined) if member.version.as_deref() != Some(crate::BUILD) => Heard::Older,
+                Some(RpcResult::Declined) if member.version.as_deref() != Some(crate::BUILD) => Heard::Older,
                 _ => Heard::Nothing,
             };
-            (member, heard)
+            (member, outcome)
         });
-        let direct = agency.direct_members().into_iter();
+        let direct = inner.direct_members().into_iter();
         let members = members.chain(direct.map(|(member, report)| (member, Heard::Report(Box::new(report)))));
         let members = members.collect();
-        let now_ms = links.clock.now().wall_ms;
-        let orders = OrderLine::all(&agency.parts.console.orders.shared(), now_ms);
-        let history = agency.parts.console.memory.shared();
-        let mut mesh = Overview::with_failures((agency.node.clone(), now_ms), members, &failures, orders, history);
-        agency.add_routing_state(&mut mesh.hosts);
+        let now_ms = cores.clock.now().wall_ms;
+        let orders = OrderLine::all(&inner.parts.console.orders.shared(), now_ms);
+        let history = inner.parts.console.history.shared();
+        let mut mesh = Overview::with_failures((inner.node.clone(), now_ms), members, &failures, orders, history);
+        inner.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
@@ -103,8 +103,8 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
-        let is_meant = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
-        let (mut paths, not_asked) = self.agency()?.collect::<PathDetail>(is_meant, &Question::Paths { to }).await;
+        let is_match = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
+        let (mut paths, not_asked) = self.inner()?.collect::<PathDetail>(is_match, &Rpc::Paths { to }).await;
         paths.sort_by(|one, other| one.path.cmp(&other.path));
         Ok(Paths { paths, not_asked })
     }
@@ -115,29 +115,28 @@ impl Service {
     /// The agent is shutting down.
     pub async fn all_decisions(&self, filter: DecisionFilter) -> Result<Decisions, ServiceError> {
         let limit = filter.limit;
-        let (mut decisions, not_asked) =
-            self.agency()?.collect::<Decided>(|_| true, &Question::Decisions(filter)).await;
+        let (mut decisions, not_asked) = self.inner()?.collect::<Decided>(|_| true, &Rpc::Decisions(filter)).await;
         decisions.sort_by_key(|decided| std::cmp::Reverse(decided.ts));
         decisions.truncate(limit);
         Ok(Decisions { decisions, not_asked })
     }
 }
 
-impl Agency {
-    /// Queries every member that matches `like`, including this one. Returns the joined lists and the members that sent
-    /// none.
+impl ServiceInner {
+    /// Queries every member that matches `filter`, including this one. Returns the joined lists and the members that
+    /// sent none.
     async fn collect<T: DeserializeOwned>(
         &self,
-        like: impl Fn(&NodeRecord) -> bool,
-        question: &Question,
+        filter: impl Fn(&NodeRecord) -> bool,
+        rpc: &Rpc,
     ) -> (Vec<T>, Vec<NodeName>) {
-        let own = like(&self.record).then(|| self.node.clone());
-        let hosts: Vec<_> = self.links.hosts(like).into_keys().chain(own).collect();
+        let own = filter(&self.record).then(|| self.node.clone());
+        let hosts: Vec<_> = self.cores.hosts(filter).into_keys().chain(own).collect();
         let (mut all, mut not_asked) = (Vec::new(), Vec::new());
-        for (host, said) in ask_all::<Vec<T>>(&self.links, &self.node, hosts, question).await {
-            match said {
-                Said::Answer(list) => all.extend(list),
-                Said::Declined | Said::Nothing => not_asked.push(host),
+        for (host, result) in call_all::<Vec<T>>(&self.cores, &self.node, hosts, rpc).await {
+            match result {
+                RpcResult::Response(list) => all.extend(list),
+                RpcResult::Declined | RpcResult::Unreachable => not_asked.push(host),
             }
         }
         (all, not_asked)

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use tokio::time::Instant;
 
-use super::{Agency, Service, ServiceError, millis};
-use crate::agent::rpc::client::{Said, ask_all};
-use crate::agent::rpc::{Heard, Question};
+use super::{Service, ServiceError, ServiceInner, millis};
+use crate::agent::rpc::client::{RpcResult, call_all};
+use crate::agent::rpc::{Ack, Rpc};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Order, Role, WorkloadName};
 use crate::cores::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
@@ -23,57 +23,58 @@ impl Service {
     /// # Errors
     /// Bad input, an unknown host or class, or too many orders in effect.
     pub async fn order(&self, request: OrderRequest) -> Result<Ordered, ServiceError> {
-        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let ttl = request.ttl.as_deref().map(parse_duration).transpose();
         let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
-        let now = links.clock.now();
-        let order = request.order(&agency.node, now, ttl.map(millis), &agency.parts.console.orders.book());
+        let now = cores.clock.now();
+        let order = request.order(&inner.node, now, ttl.map(millis), &inner.parts.console.orders.book());
         let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
         // An engine that this gateway watches can be drained like the host that it stands for.
         let is_drain = matches!(order.action, Action::Drain | Action::Undrain);
-        let direct = agency.direct_members().into_iter().map(|(member, _)| member).filter(|_| is_drain);
+        let direct = inner.direct_members().into_iter().map(|(member, _)| member).filter(|_| is_drain);
         let mut members: Vec<_> = direct.collect();
         let is_direct = members.iter().any(|member| order.host.as_ref() == Some(&member.node));
         members.extend(self.members().await?);
-        if !order.action.is_end() || !agency.parts.console.orders.shared().iter().any(|(known, _)| order.covers(known))
-        {
-            agency.check_names(&mut order, &members)?;
+        if !order.action.is_end() || !inner.parts.console.orders.shared().iter().any(|(known, _)| order.covers(known)) {
+            inner.check_names(&mut order, &members)?;
         }
-        let kept = agency.parts.console.orders.shared().into_iter().map(|(known, _)| known);
-        let given: Vec<Order> = kept.filter(|known| known.by == agency.node && !order.covers(known)).collect();
+        let kept = inner.parts.console.orders.shared().into_iter().map(|(known, _)| known);
+        let given: Vec<Order> = kept.filter(|known| known.by == inner.node && !order.covers(known)).collect();
         let bytes = serde_json::to_vec(&(&given, &order)).map_or(usize::MAX, |json| json.len());
         if bytes > MAX_GIVEN_BYTES + if order.action.is_end() { ENDS_BYTES } else { 0 } {
-            links.metrics.dropped("orders");
+            cores.metrics.dropped("orders");
             let why = format!(
                 "{} has given {} orders, which is its limit: send this one to another agent",
-                agency.node,
+                inner.node,
                 given.len()
             );
             return Err(ServiceError::Conflict(why));
         }
-        if !agency.parts.console.orders.hear_order(&order, order.for_ms) {
+        if !inner.parts.console.orders.insert(&order, order.for_ms) {
             return Err(ServiceError::Overloaded { what: "the table of orders", limit: MAX_ORDERS });
         }
-        let is_obeyed = agency.order_applier.take_order(&order, order.for_ms).await;
-        let question = Question::Order { order: order.clone(), left_ms: order.for_ms };
-        let answers = ask_all::<Heard>(links, &agency.node, links.hosts(|_| true).into_keys(), &question).await;
-        let answers =
-            answers.into_iter().map(|(host, said)| (host, matches!(said, Said::Answer(Heard { changed: 1.. }))));
-        let mut obeys: BTreeMap<_, _> = answers.chain([(agency.node.clone(), is_obeyed)]).collect();
+        let is_applied = inner.order_applier.accept(&order, order.for_ms).await;
+        let rpc = Rpc::Order { order: order.clone(), left_ms: order.for_ms };
+        let responses = call_all::<Ack>(cores, &inner.node, cores.hosts(|_| true).into_keys(), &rpc).await;
+        let responses = responses
+            .into_iter()
+            .map(|(host, result)| (host, matches!(result, RpcResult::Response(Ack { changed: 1.. }))));
+        let mut confirmed: BTreeMap<_, _> = responses.chain([(inner.node.clone(), is_applied)]).collect();
         if let Some(host) = &order.host {
-            let is_obeyed = match is_direct {
-                true => agency.await_draining(host, order.action == Action::Drain).await,
-                false => obeys.get(host) == Some(&true),
+            let is_applied = match is_direct {
+                true => inner.await_draining(host, order.action == Action::Drain).await,
+                false => confirmed.get(host) == Some(&true),
             };
-            obeys = [(host.clone(), is_obeyed)].into();
+            confirmed = [(host.clone(), is_applied)].into();
         }
-        let unconfirmed = obeys.into_iter().filter(|(_, obeys)| !obeys).map(|(host, _)| host).collect();
-        agency.parts.console.given.send_replace(Some(Instant::now()));
+        let unconfirmed =
+            confirmed.into_iter().filter(|(_, is_confirmed)| !is_confirmed).map(|(host, _)| host).collect();
+        inner.parts.console.given.send_replace(Some(Instant::now()));
         Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed })
     }
 }
 
-impl Agency {
+impl ServiceInner {
     /// Rejects unknown names, since such an order would appear to be in effect. Pins a drain to the host's incarnation.
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
@@ -91,7 +92,7 @@ impl Agency {
             (Some(source), Some(to)) => {
                 find("path", source, "a prefill host before the >", &|it| it.roles.contains(&Role::Prefill))?;
                 find("path", to, "a decode host after the >", &|it| it.roles.contains(&Role::Decode))?;
-                let rails = self.links.known(|known| Some(known.peers().get(source)?.record.rails.clone()));
+                let rails = self.cores.read_directory(|known| Some(known.peers().get(source)?.record.rails.clone()));
                 let own = || self.config.borrow().rails.iter().map(|rail| rail.name.clone()).collect();
                 let rails: Vec<_> = rails.map_or_else(own, |rails| rails.into_iter().map(|rail| rail.name).collect());
                 if let Some(rail) = order.rail.as_ref().filter(|rail| !rails.is_empty() && !rails.contains(rail)) {

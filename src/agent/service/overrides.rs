@@ -18,7 +18,7 @@ impl Service {
     /// # Errors
     /// Bad input, a path that an order has taken out, or too many overrides.
     pub async fn set_override(&self, request: OverrideRequest) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let target = target_of(&request.target)?;
         let ttl_ms = match parse_duration(&request.ttl) {
             Ok(ttl) => u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX),
@@ -35,32 +35,32 @@ impl Service {
             return Err(ServiceError::BadInput { field: "reason", detail });
         }
         if let OverrideTarget::Path(path) = &target
-            && let Some((order, _)) = agency.parts.console.orders.book().takes_out(agency.links.clock.now().mono, path)
+            && let Some((order, _)) = inner.parts.console.orders.book().takes_out(inner.cores.clock.now().mono, path)
         {
             return Err(ServiceError::Conflict(format!(
                 "{order} by an order: cancel it first with `seamctl put-back`"
             )));
         }
         let said = Override { target: target.clone(), state: request.state, reason: reason.clone() };
-        if !agency.ask_policy_done(move |key| policy::Input::Override { key, said, ttl_ms }).await? {
-            agency.links.metrics.dropped("overrides");
+        if !inner.request_policy_change(move |key| policy::Input::Override { key, said, ttl_ms }).await? {
+            inner.cores.metrics.dropped("overrides");
             return Err(ServiceError::Overloaded { what: "the table of overrides", limit: MAX_OVERRIDES });
         }
         let (ts, state) = (wall_ms(), Some(request.state));
-        agency.parts.store.tell(&Event::Override { ts, target: &target, state, reason: Some(&reason) });
+        inner.parts.store.publish(&Event::Override { ts, target: &target, state, reason: Some(&reason) });
         let text = format!(
             "{target} counts as {} on {}: {}",
             request.state,
-            agency.node,
+            inner.node,
             reason.replace(char::is_control, " ")
         );
-        agency.parts.console.memory.note(&agency.node, Kind::Order, text);
+        inner.parts.console.history.record(&inner.node, Kind::Order, text);
         tracing::warn!(%target, state = %request.state, ttl_ms, %reason, "override");
-        let meets = match &target {
+        let matches_a_path = match &target {
             OverrideTarget::Path(path) => self.paths().await?.iter().any(|line| line.path == *path),
             OverrideTarget::Node(node) => self.paths().await?.iter().any(|line| line.path.destination == *node),
         };
-        let unmet = if meets { "" } else { "; it matches no known path of this node" };
+        let unmet = if matches_a_path { "" } else { "; it matches no known path of this node" };
         Ok(Done { changed: true, detail: format!("{target} counts as {} for {ttl_ms} ms{unmet}", request.state) })
     }
 
@@ -69,15 +69,16 @@ impl Service {
     /// # Errors
     /// Bad input. A missing override is not an error.
     pub async fn withdraw_override(&self, target: &str) -> Result<Done, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let target = target_of(target)?;
-        let asked = target.clone();
-        let changed = agency.ask_policy_done(move |key| policy::Input::Withdraw { key, target: asked }).await?;
+        let withdrawn = target.clone();
+        let changed =
+            inner.request_policy_change(move |key| policy::Input::Withdraw { key, target: withdrawn }).await?;
         if changed {
             let event = Event::Override { ts: wall_ms(), target: &target, state: None, reason: None };
-            agency.parts.store.tell(&event);
-            let text = format!("{target} is measured again on {}", agency.node);
-            agency.parts.console.memory.note(&agency.node, Kind::Order, text);
+            inner.parts.store.publish(&event);
+            let text = format!("{target} is measured again on {}", inner.node);
+            inner.parts.console.history.record(&inner.node, Kind::Order, text);
             tracing::warn!(%target, "override withdrawn");
         }
         Ok(done(changed, format!("{target} is measured again"), format!("{target} was not overridden")))
@@ -88,7 +89,7 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn overrides(&self) -> Result<Vec<OverrideLine>, ServiceError> {
-        let policy = self.agency()?.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let policy = self.inner()?.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let read =
             policy.read(move |core, now| core.overrides().list(now.mono).map(OverrideLine::from).collect()).await;
         read.map_err(|full| overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)
@@ -97,8 +98,8 @@ impl Service {
 
 /// Converts an override and its remaining milliseconds.
 impl From<(Override, u64)> for OverrideLine {
-    fn from((said, expires_in_ms): (Override, u64)) -> Self {
-        Self { target: said.target.to_string(), state: said.state, reason: said.reason, expires_in_ms }
+    fn from((entry, expires_in_ms): (Override, u64)) -> Self {
+        Self { target: entry.target.to_string(), state: entry.state, reason: entry.reason, expires_in_ms }
     }
 }
 

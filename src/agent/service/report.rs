@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Agency, DecisionFilter, Service, ServiceError, overloaded};
+use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
 use crate::base::api::{EngineLine, OverrideLine};
 use crate::base::model::{NodeName, RailName, Reason};
 use crate::cores::console::failures::Failures;
@@ -31,31 +31,31 @@ pub(crate) struct HostReport {
 
 impl Service {
     pub(crate) async fn report(&self) -> Result<HostReport, ServiceError> {
-        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
-        let (now_ms, memory) = (links.clock.now().wall_ms, &agency.parts.console.memory);
+        let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
+        let (now_ms, history) = (cores.clock.now().wall_ms, &inner.parts.console.history);
         let mut report = Report {
             now_ms,
-            draining_since_ms: links.doors.draining_since_ms(),
-            notes: agency.setup_notes(),
-            cells: Cell::all(&agency.path_details(None).await?),
-            traffic: memory.last_minute(links.metrics.traffic()),
-            refusal: agency.parts.store.last_refusal().and_then(|(record, is_newest)| {
+            draining_since_ms: cores.drain.draining_since_ms(),
+            notes: inner.setup_notes(),
+            cells: Cell::all(&inner.path_details(None).await?),
+            traffic: history.last_minute(cores.metrics.traffic()),
+            refusal: inner.parts.store.last_refusal().and_then(|(record, is_newest)| {
                 let age_ms = now_ms.saturating_sub(record.ts?);
                 (age_ms < MINUTE_MS).then(|| Refusal::of(&record, is_newest || age_ms < REFUSED_FOR_MS))
             }),
-            history: memory.own(now_ms),
+            history: history.own(now_ms),
             ..Report::default()
         };
         if report.draining_since_ms.is_some() {
-            report.busy = agency.busy(&self.leases().await?);
+            report.busy = inner.busy(&self.leases().await?);
         }
-        if let Some(health) = links.health.get() {
+        if let Some(health) = cores.health.get() {
             report.frozen = health.read(|core, _| core.frozen()).await == Ok(Some(true));
         }
-        if let Some(policy) = links.policy.get() {
+        if let Some(policy) = cores.policy.get() {
             report.slow_times = policy.read(|core, _| core.own_slowness()).await.ok().flatten().flatten();
         }
-        if let Some(ledger) = links.ledger.get() {
+        if let Some(ledger) = cores.ledger.get() {
             let read = ledger
                 .read(|core, now| (core.quote(), core.kv_used(), core.is_recovering(), core.engine_silent_ms(now)));
             let read = read.await.map_err(|full| overloaded("ledger", full))?;
@@ -64,9 +64,9 @@ impl Service {
             (report.token_time_ms, report.recovering) = (quote.token_time_ms, recovering);
             report.silent_since_ms = silent_ms.map(|ms| now_ms.saturating_sub(ms));
         }
-        if let Some(status) = agency.parts.hosted.get().map(|hosted| hosted.summary()) {
+        if let Some(status) = inner.parts.hosted.get().map(|hosted| hosted.summary()) {
             let load = &status.load;
-            (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), memory.engine_since_ms());
+            (report.engine, report.engine_since_ms) = (Some(EngineLine::from(&status)), history.engine_since_ms());
             (report.waiting, report.token_time_ms) = (load.is_read.then_some(load.waiting), load.token_time_ms);
             report.kv_used =
                 (load.is_read && load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
@@ -74,23 +74,23 @@ impl Service {
                 report.notes.push(format!("the engine is up: {}", status.detail));
             }
         }
-        let config = agency.config.borrow().clone();
+        let config = inner.config.borrow().clone();
         let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
         Ok(HostReport {
             report,
-            failures: agency.parts.gateway.get().map(|_| agency.parts.gateway_log.failures()),
+            failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
         })
     }
 
     /// This host's paths. With `to`, only those to that host, with their samples and rules.
     pub(crate) async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
-        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
-        let mut paths = agency.path_details(to.clone()).await?;
-        let (Some(health), Some(_)) = (links.health.get(), to) else { return Ok(paths) };
-        let config = agency.config.borrow().clone();
+        let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
+        let mut paths = inner.path_details(to.clone()).await?;
+        let (Some(health), Some(_)) = (cores.health.get(), to) else { return Ok(paths) };
+        let config = inner.config.borrow().clone();
         let newest =
-            |class| agency.parts.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
+            |class| inner.parts.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
         let decisions: Vec<_> = config.workloads().into_iter().flat_map(|class| newest(class.name)).collect();
         for detail in &mut paths {
             let path = detail.path.clone();
@@ -105,9 +105,9 @@ impl Service {
     }
 }
 
-impl Agency {
+impl ServiceInner {
     async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
-        let policy = self.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let policy = self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let read = policy.read(move |core, now| {
             let meant =
                 core.view().paths(now).filter(|path| to.as_ref().is_none_or(|to| *to == path.spec.id.destination));
@@ -127,7 +127,7 @@ impl Agency {
             details.collect::<Vec<_>>()
         });
         let mut paths = read.await.map_err(|full| overloaded("policy", full))?.ok_or(ServiceError::ShuttingDown)?;
-        paths.iter_mut().for_each(|detail| detail.since_ms = self.parts.console.memory.since_ms(&detail.path));
+        paths.iter_mut().for_each(|detail| detail.since_ms = self.parts.console.history.since_ms(&detail.path));
         Ok(paths)
     }
 }

@@ -1,8 +1,8 @@
 //! Looks up a request across the mesh: its gateway has the attempts, and each attempt's prefill host has the decision.
 
 use super::{Service, ServiceError};
-use crate::agent::rpc::Question;
-use crate::agent::rpc::client::{Said, ask_all};
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::cores::console::found::Found;
 
 impl Service {
@@ -12,24 +12,23 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn request(&self, name: &str) -> Result<Found, ServiceError> {
-        let (agency, links) = self.agency().map(|agency| (agency, &agency.links))?;
+        let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let mut found = Found::default();
         let mut known: Vec<String> = Vec::new();
-        let mut asked = vec![name.to_owned()];
+        let mut pending = vec![name.to_owned()];
         // Gateways return the attempt names, under which prefill hosts store the decisions.
-        while !asked.is_empty() {
-            found.merge(agency.parts.find_requests(&asked));
-            let hosts = links.hosts(|record| !found.not_asked.contains(&record.node)).into_keys();
-            for (host, said) in ask_all(links, &agency.node, hosts, &Question::Requests { names: asked.clone() }).await
-            {
-                match said {
-                    Said::Answer(answer) => found.merge(answer),
-                    Said::Declined | Said::Nothing => found.not_asked.push(host),
+        while !pending.is_empty() {
+            found.merge(inner.parts.find_requests(&pending));
+            let hosts = cores.hosts(|record| !found.not_asked.contains(&record.node)).into_keys();
+            for (host, result) in call_all(cores, &inner.node, hosts, &Rpc::Requests { names: pending.clone() }).await {
+                match result {
+                    RpcResult::Response(response) => found.merge(response),
+                    RpcResult::Declined | RpcResult::Unreachable => found.not_asked.push(host),
                 }
             }
-            known.append(&mut asked);
-            let tries = found.requests.iter().flat_map(|request| &request.tries).map(|this| &this.name);
-            asked = tries.filter(|name| !known.contains(name)).cloned().collect();
+            known.append(&mut pending);
+            let attempts = found.requests.iter().flat_map(|request| &request.tries).map(|attempt| &attempt.name);
+            pending = attempts.filter(|name| !known.contains(name)).cloned().collect();
         }
         found.not_asked.sort();
         Ok(found)

@@ -7,11 +7,11 @@ use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use super::{Agency, Service, ServiceError};
-use crate::agent::actors::handles::{Answering, Links};
+use super::{Service, ServiceError, ServiceInner};
+use crate::agent::actors::handles::{Cores, RpcHandler};
 use crate::agent::gateway;
 use crate::agent::parts::Parts;
-use crate::agent::rpc::{Heard, Question, Refused, RouteQuestion, Routed, say};
+use crate::agent::rpc::{Ack, RouteError, RouteResponse, RouteRpc, Rpc, respond};
 use crate::base::api::RouteRequest;
 use crate::base::model::{LeaseId, NodeName};
 use crate::cores::console::Decided;
@@ -24,102 +24,102 @@ const SPACING: Duration = Duration::from_millis(250);
 /// Below `REPORT_VALID_MS` in `routing/fleet/orphans.rs`, after which gateways check the engine themselves.
 const ENGINE_HEARTBEAT: Duration = Duration::from_secs(1);
 
-impl Answering for Agency {
-    fn answer(self: Arc<Self>, question: Vec<u8>, answers: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()> {
-        Box::pin(async move { answer(self, &question, answers).await })
+impl RpcHandler for ServiceInner {
+    fn handle(self: Arc<Self>, rpc: Vec<u8>, responses: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()> {
+        Box::pin(async move { serve(self, &rpc, responses).await })
     }
 }
 
 /// Serves one RPC, ignoring unknown ones. The caller may have disconnected by the time of the response.
-async fn answer(agency: Arc<Agency>, question: &[u8], answers: mpsc::Sender<Vec<u8>>) {
-    let Ok(question) = serde_json::from_slice::<Question>(question) else { return };
-    let has_gateway = agency.config.borrow().gateway.is_some();
-    let (parts, links, service) = (&agency.parts, &agency.links, Service::of(agency.clone()));
-    let prefixes = |engine: &NodeName, rank| links.router.read(|fleet, _| fleet.prefixes(engine, rank));
-    match question {
-        Question::Engine => stream_engine_reports(parts, answers).await,
-        Question::Route(question) => _ = say(&answers, &route(&service, question).await).await,
-        Question::Renew { leases, ttl_ms } => {
+async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec<u8>>) {
+    let Ok(rpc) = serde_json::from_slice::<Rpc>(rpc) else { return };
+    let has_gateway = inner.config.borrow().gateway.is_some();
+    let (parts, cores, service) = (&inner.parts, &inner.cores, Service::new(inner.clone()));
+    let prefixes = |engine: &NodeName, rank| cores.router.read(|fleet, _| fleet.prefixes(engine, rank));
+    match rpc {
+        Rpc::Engine => stream_engine_reports(parts, responses).await,
+        Rpc::Route(rpc) => _ = respond(&responses, &route(&service, rpc).await).await,
+        Rpc::Renew { leases, ttl_ms } => {
             let mut changed = 0;
             for lease in leases {
                 changed += usize::from(service.renew_here(lease, ttl_ms).await.is_ok_and(|done| done.changed));
             }
-            let _ = say(&answers, &Heard { changed }).await;
+            let _ = respond(&responses, &Ack { changed }).await;
         }
-        Question::Release { leases } => {
+        Rpc::Release { leases } => {
             let mut changed = 0;
             for lease in leases {
                 changed += usize::from(service.release_here(lease).await.is_ok_and(|done| done.changed));
             }
-            let _ = say(&answers, &Heard { changed }).await;
+            let _ = respond(&responses, &Ack { changed }).await;
         }
-        Question::Cancel { request_id } => {
+        Rpc::Cancel { request_id } => {
             let done = service.cancel_here(request_id).await;
-            let _ = say(&answers, &Heard { changed: usize::from(done.is_ok_and(|done| done.changed)) }).await;
+            let _ = respond(&responses, &Ack { changed: usize::from(done.is_ok_and(|done| done.changed)) }).await;
         }
-        Question::Begun { leases } => {
+        Rpc::Begun { leases } => {
             let changed = leases.len();
-            begun(parts, leases);
-            let _ = say(&answers, &Heard { changed }).await;
+            mark_begun(parts, leases);
+            let _ = respond(&responses, &Ack { changed }).await;
         }
-        Question::Handovers { to } => {
-            to.iter().for_each(|(decode, handover)| handed_over(links, decode, *handover));
-            let _ = say(&answers, &Heard::default()).await;
+        Rpc::Handovers { to } => {
+            to.iter().for_each(|(decode, handover)| record_handover(cores, decode, *handover));
+            let _ = respond(&responses, &Ack::default()).await;
         }
-        Question::Pulls { reports, step_ms } => {
+        Rpc::Pulls { reports, step_ms } => {
             if let Ok(verdicts) = service.pulls(&reports, step_ms).await {
-                let _ = say(&answers, &verdicts).await;
+                let _ = respond(&responses, &verdicts).await;
             }
         }
-        Question::News if has_gateway => gateway::stream_updates(links, answers).await,
-        Question::News => _ = say(&answers, &()).await,
-        Question::Cached { node } => _ = say(&answers, &prefixes(&node, 0)).await,
-        Question::CachedOnRank { node, rank } => _ = say(&answers, &prefixes(&node, rank)).await,
-        Question::Requests { names } => _ = say(&answers, &parts.find_requests(&names)).await,
+        Rpc::News if has_gateway => gateway::stream_updates(cores, responses).await,
+        Rpc::News => _ = respond(&responses, &()).await,
+        Rpc::Cached { node } => _ = respond(&responses, &prefixes(&node, 0)).await,
+        Rpc::CachedOnRank { node, rank } => _ = respond(&responses, &prefixes(&node, rank)).await,
+        Rpc::Requests { names } => _ = respond(&responses, &parts.find_requests(&names)).await,
         // Boxed so that these rare RPCs do not enlarge the future of every RPC.
-        Question::Report => {
+        Rpc::Report => {
             if let Ok(report) = Box::pin(service.report()).await {
-                let _ = say(&answers, &report).await;
+                let _ = respond(&responses, &report).await;
             }
         }
-        Question::Paths { to } => {
+        Rpc::Paths { to } => {
             if let Ok(paths) = Box::pin(service.path_details(to)).await {
-                let _ = say(&answers, &paths).await;
+                let _ = respond(&responses, &paths).await;
             }
         }
-        Question::Decisions(filter) => {
+        Rpc::Decisions(filter) => {
             let found: Vec<_> = parts.store.find(&filter).iter().map(|record| Decided::from(&**record)).collect();
-            let _ = say(&answers, &found).await;
+            let _ = respond(&responses, &found).await;
         }
-        Question::Order { order, left_ms } => {
-            let changed = usize::from(agency.order_applier.take_order(&order, left_ms).await);
-            let _ = say(&answers, &Heard { changed }).await;
+        Rpc::Order { order, left_ms } => {
+            let changed = usize::from(inner.order_applier.accept(&order, left_ms).await);
+            let _ = respond(&responses, &Ack { changed }).await;
         }
-        Question::Orders => _ = say(&answers, &parts.console.orders.shared()).await,
+        Rpc::Orders => _ = respond(&responses, &parts.console.orders.shared()).await,
     }
 }
 
 /// Records that the requests of these leases have reached this host's engine.
-fn begun(parts: &Parts, leases: Vec<LeaseId>) {
+fn mark_begun(parts: &Parts, leases: Vec<LeaseId>) {
     let Some(hosted) = parts.hosted.get() else { return };
-    parts.links.tell_ledger(ledger::Input::Begun(leases.clone()));
-    hosted.add_unpolled(&parts.links, leases);
+    parts.cores.send_to_ledger(ledger::Input::Begun(leases.clone()));
+    hosted.add_unpolled(&parts.cores, leases);
 }
 
 /// Engines choose their own rail, so a handover counts for every path to that host.
-fn handed_over(links: &Links, decode: &NodeName, handover: Handover) {
-    links.known(|directory| {
+fn record_handover(cores: &Cores, decode: &NodeName, handover: Handover) {
+    cores.read_directory(|directory| {
         for path in directory.paths().filter(|path| path.id.destination == *decode) {
-            links.offer_health(health::Input::Handover { path: path.id.clone(), handover });
+            cores.offer_to_health(health::Input::Handover { path: path.id.clone(), handover });
         }
     });
 }
 
-async fn stream_engine_reports(parts: &Parts, answers: mpsc::Sender<Vec<u8>>) {
+async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) {
     let Some(mut reports) = parts.hosted.get().map(|hosted| hosted.subscribe()) else { return };
     loop {
         let now = reports.borrow_and_update().clone();
-        if !say(&answers, &*now).await {
+        if !respond(&responses, &*now).await {
             return;
         }
         sleep(SPACING).await;
@@ -130,10 +130,10 @@ async fn stream_engine_reports(parts: &Parts, answers: mpsc::Sender<Vec<u8>>) {
     }
 }
 
-async fn route(service: &Service, question: RouteQuestion) -> Routed {
-    let with_record = question.with_record;
-    match decide(service, question).await {
-        Ok(record) => Routed {
+async fn route(service: &Service, rpc: RouteRpc) -> RouteResponse {
+    let with_record = rpc.with_record;
+    match decide(service, rpc).await {
+        Ok(record) => RouteResponse {
             decision: Some(record.id.clone()),
             outcome: Some(record.outcome),
             node: record.chosen.as_ref().and_then(|chosen| chosen.node.clone()),
@@ -148,22 +148,25 @@ async fn route(service: &Service, question: RouteQuestion) -> Routed {
                 _ => None,
             };
             let ask_another = matches!(error, ServiceError::Overloaded { .. } | ServiceError::ShuttingDown);
-            Routed { error: Some(Refused { field, detail: error.to_string(), ask_another }), ..Routed::default() }
+            RouteResponse {
+                error: Some(RouteError { field, detail: error.to_string(), ask_another }),
+                ..RouteResponse::default()
+            }
         }
     }
 }
 
-async fn decide(service: &Service, question: RouteQuestion) -> Result<Arc<DecisionRecord>, ServiceError> {
-    let RouteQuestion { traceparent, in_any_case, costs, .. } = question;
+async fn decide(service: &Service, rpc: RouteRpc) -> Result<Arc<DecisionRecord>, ServiceError> {
+    let RouteRpc { traceparent, in_any_case, costs, .. } = rpc;
     let request = RouteRequest {
-        workload: question.workload,
-        kv_bytes: question.kv_bytes,
-        request_id: Some(question.request_id),
-        model: question.model,
+        workload: rpc.workload,
+        kv_bytes: rpc.kv_bytes,
+        request_id: Some(rpc.request_id),
+        model: rpc.model,
         source: None,
-        exclude: question.exclude,
-        transfer_budget_ms: question.transfer_budget_ms,
-        dry_run: question.dry_run,
+        exclude: rpc.exclude,
+        transfer_budget_ms: rpc.transfer_budget_ms,
+        dry_run: rpc.dry_run,
     };
     service.decide_here(request, traceparent, in_any_case, costs).await
 }

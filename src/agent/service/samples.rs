@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use super::{Agency, Service, ServiceError};
-use crate::agent::rpc::Question;
-use crate::agent::rpc::client::ask;
+use super::{Service, ServiceError, ServiceInner};
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::call_one;
 use crate::base::api::{ReportedOutcome, SampleReport, SampleVerdict};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, PathSpec};
 use crate::cores::health::{Discard, Handover, Input, Output, Sample, SampleKind, SampleOutcome};
 
 /// Maximum number of fetches per RPC, well within the RPC size limit.
-const AT_ONCE: usize = 200;
+const MAX_BATCH: usize = 200;
 
 impl Service {
     /// Submits the valid samples, oldest first, and returns whether the health core accepted each. Samples of fetches
@@ -20,12 +20,12 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn samples(&self, samples: Vec<SampleReport>) -> Result<Vec<SampleVerdict>, ServiceError> {
-        let agency = self.agency()?;
-        let now = agency.links.clock.now().mono;
+        let inner = self.inner()?;
+        let now = inner.cores.clock.now().mono;
         let mut verdicts: Vec<Result<(), String>> = Vec::with_capacity(samples.len());
         let mut found = Vec::new();
         for (at, report) in samples.iter().enumerate() {
-            let sample = agency.sample(now, report);
+            let sample = inner.sample(now, report);
             verdicts.push(sample.as_ref().map(|_| ()).map_err(Clone::clone));
             found.extend(sample.ok().map(|(path, sample)| (at, path, sample)));
         }
@@ -33,11 +33,11 @@ impl Service {
         found.sort_by_key(|(_, _, sample)| sample.taken.unwrap_or(Mono(u64::MAX)));
         for (at, path, sample) in found {
             if let Some(verdict) = verdicts.get_mut(at) {
-                *verdict = agency.take(&path, sample).await;
+                *verdict = inner.take(&path, sample).await;
             }
         }
         let mut verdicts: Vec<SampleVerdict> = verdicts.into_iter().map(verdict).collect();
-        agency.pass_on(&samples, &mut verdicts).await;
+        inner.forward_fetches(&samples, &mut verdicts).await;
         Ok(verdicts)
     }
 
@@ -48,16 +48,16 @@ impl Service {
         reports: &[SampleReport],
         step_ms: f64,
     ) -> Result<Vec<SampleVerdict>, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let take = async |report: &SampleReport| {
-            let (path, sample) = agency.sample(agency.links.clock.now().mono, report)?;
+            let (path, sample) = inner.sample(inner.cores.clock.now().mono, report)?;
             let Sample { outcome: SampleOutcome::Ok, elapsed_ms, bytes, inflight_bytes, .. } = sample else {
-                return agency.take(&path, sample).await;
+                return inner.take(&path, sample).await;
             };
             let least_ms = (elapsed_ms - 2.0 * step_ms).max(0.0);
             let handover =
                 Handover { least_ms, most_ms: elapsed_ms, bytes, new_bytes: bytes, beside_bytes: inflight_bytes };
-            agency.offer(&path, Input::Handover { path: path.id.clone(), handover }, elapsed_ms, bytes).await
+            inner.offer(&path, Input::Handover { path: path.id.clone(), handover }, elapsed_ms, bytes).await
         };
         let mut verdicts = Vec::with_capacity(reports.len());
         for report in reports {
@@ -71,9 +71,9 @@ fn verdict(taken: Result<(), String>) -> SampleVerdict {
     SampleVerdict { accepted: taken.is_ok(), reason: taken.err() }
 }
 
-impl Agency {
+impl ServiceInner {
     /// Forwards samples of this engine's fetches to their prefill hosts, and stores the results in `verdicts`.
-    async fn pass_on(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
+    async fn forward_fetches(&self, reports: &[SampleReport], verdicts: &mut [SampleVerdict]) {
         let Some(hosted) = self.parts.hosted.get() else { return };
         let step_ms = hosted.summary().load.token_time_ms.unwrap_or(0.0);
         let mut by_source = BTreeMap::<&NodeName, Vec<_>>::new();
@@ -83,13 +83,13 @@ impl Agency {
             }
         }
         for (source, mut all) in by_source {
-            for some in all.chunks_mut(AT_ONCE) {
+            for some in all.chunks_mut(MAX_BATCH) {
                 let reports = some.iter().map(|(report, _)| (*report).clone()).collect();
-                let said: Option<Vec<_>> =
-                    ask(&self.links, &self.node, source, &Question::Pulls { reports, step_ms }).await;
-                let mut said = said.into_iter().flatten();
-                let silent = || verdict(Err(format!("source: found {source}, allowed a member that answers")));
-                some.iter_mut().for_each(|(_, verdict)| **verdict = said.next().unwrap_or_else(silent));
+                let responses: Option<Vec<_>> =
+                    call_one(&self.cores, &self.node, source, &Rpc::Pulls { reports, step_ms }).await;
+                let mut responses = responses.into_iter().flatten();
+                let no_response = || verdict(Err(format!("source: found {source}, allowed a member that answers")));
+                some.iter_mut().for_each(|(_, verdict)| **verdict = responses.next().unwrap_or_else(no_response));
             }
         }
     }
@@ -102,13 +102,15 @@ impl Agency {
                 self.node
             ));
         }
-        let meets = |path: &&PathSpec| {
+        let is_match = |path: &&PathSpec| {
             path.id.destination == report.destination && report.rail.as_ref().is_none_or(|rail| path.id.rail == *rail)
         };
         let path =
-            self.links.known(|directory| directory.paths().find(meets).cloned()).ok_or_else(|| match &report.rail {
-                Some(rail) => format!("rail: no path to {} on rail {rail}", report.destination),
-                None => format!("destination: no path to {}", report.destination),
+            self.cores.read_directory(|directory| directory.paths().find(is_match).cloned()).ok_or_else(|| {
+                match &report.rail {
+                    Some(rail) => format!("rail: no path to {} on rail {rail}", report.destination),
+                    None => format!("destination: no path to {}", report.destination),
+                }
             })?;
         let outcome = match report.outcome {
             ReportedOutcome::Ok => SampleOutcome::Ok,
@@ -143,9 +145,9 @@ impl Agency {
     }
 
     async fn offer(&self, path: &PathSpec, input: Input, duration_ms: f64, bytes: u64) -> Result<(), String> {
-        let health = self.links.health.get().ok_or("the agent is shutting down")?;
-        let discard = |said: &[Output]| {
-            said.iter().find_map(|output| match output {
+        let health = self.cores.health.get().ok_or("the agent is shutting down")?;
+        let discard = |outputs: &[Output]| {
+            outputs.iter().find_map(|output| match output {
                 Output::Discarded { reason, .. } => Some(*reason),
                 Output::Report(_)
                 | Output::Transition { .. }
@@ -155,22 +157,22 @@ impl Agency {
                 | Output::Frozen(_) => None,
             })
         };
-        let heard = health.hear(input, discard).await.map_err(|full| {
-            self.links.metrics.dropped("health");
+        let discarded = health.observe(input, discard).await.map_err(|full| {
+            self.cores.metrics.dropped("health");
             format!("the sample queue is full: {} waiting", full.limit)
         })?;
-        match heard.ok_or("the agent is shutting down")? {
+        match discarded.ok_or("the agent is shutting down")? {
             None => {
                 self.parts.traffic.path_used(&path.id);
                 Ok(())
             }
-            Some(discard) => Err(why(discard, duration_ms, bytes, path.bandwidth_gbps)),
+            Some(discard) => Err(explain_discard(discard, duration_ms, bytes, path.bandwidth_gbps)),
         }
     }
 }
 
 /// Describes why the health core discarded a sample, naming the field at fault.
-fn why(discard: Discard, duration_ms: f64, bytes: u64, gbps: f64) -> String {
+fn explain_discard(discard: Discard, duration_ms: f64, bytes: u64, gbps: f64) -> String {
     match discard {
         Discard::Invalid => format!("duration_ms: found {duration_ms}, allowed a finite number of at least 0"),
         Discard::Implausible => format!(

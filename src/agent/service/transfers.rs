@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio::sync::broadcast;
 
-use super::{Agency, Service, ServiceError, overloaded};
+use super::{Service, ServiceError, ServiceInner, overloaded};
 use crate::agent::traffic::transfer::check_blocks;
 use crate::base::api::{Arrival, Chunk, TransferAnswer, TransferReport, TransferRequest};
 use crate::base::model::LeaseId;
@@ -17,16 +17,16 @@ impl Service {
     /// Bad input, an unusable lease, or too many transfers in flight. A transfer that starts and then fails is
     /// described in the report; it is not an error.
     pub async fn transfer(&self, request: TransferRequest) -> Result<TransferAnswer, ServiceError> {
-        let agency = self.agency()?;
-        let Some(arena_bytes) = agency.arena_bytes else {
+        let inner = self.inner()?;
+        let Some(arena_bytes) = inner.arena_bytes else {
             return Err(ServiceError::Conflict("this node has no arena: its engine moves the bytes".to_owned()));
         };
         let bytes = check_blocks(&request.blocks, request.chunk, arena_bytes)?;
         if let Some(Chunk { index: 0, is_final: true }) = request.chunk {
-            agency.holds_all(&request.lease, bytes).await?;
+            inner.check_covers_lease(&request.lease, bytes).await?;
         }
-        let silence_max = agency.config.borrow().transfer.lease_ttl;
-        agency.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?.start(request, silence_max).await
+        let chunk_timeout = inner.config.borrow().transfer.lease_ttl;
+        inner.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?.start(request, chunk_timeout).await
     }
 
     /// The report of a finished transfer.
@@ -34,7 +34,7 @@ impl Service {
     /// # Errors
     /// No such transfer is known.
     pub async fn transfer_report(&self, id: LeaseId) -> Result<TransferReport, ServiceError> {
-        let transfers = self.agency()?.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?;
+        let transfers = self.inner()?.parts.traffic.transfers.get().ok_or(ServiceError::ShuttingDown)?;
         let found = transfers.find(id.clone()).await;
         found.ok_or_else(|| ServiceError::NotFound(format!("no finished transfer {id} is known here")))
     }
@@ -42,7 +42,7 @@ impl Service {
     /// Subscribes to transfers that arrive on this decode host.
     #[must_use]
     pub fn arrivals(&self) -> broadcast::Receiver<Arc<Arrival>> {
-        self.agency().map_or_else(|_| broadcast::channel(1).1, |agency| agency.parts.inbound.arrivals.listen())
+        self.inner().map_or_else(|_| broadcast::channel(1).1, |inner| inner.parts.inbound.arrivals.subscribe())
     }
 
     /// Returns the transfers that have arrived and await adoption by the engine, oldest first, and a subscription to
@@ -54,26 +54,26 @@ impl Service {
     pub async fn landed_and_arrivals(
         &self,
     ) -> Result<(Vec<Arc<Arrival>>, broadcast::Receiver<Arc<Arrival>>), ServiceError> {
-        let agency = self.agency()?;
-        let landing = agency.parts.inbound.arrivals.listen();
-        let Some(ledger) = agency.links.ledger.get() else { return Ok((Vec::new(), landing)) };
+        let inner = self.inner()?;
+        let later = inner.parts.inbound.arrivals.subscribe();
+        let Some(ledger) = inner.cores.ledger.get() else { return Ok((Vec::new(), later)) };
         let read = ledger.read(|ledger, _| {
             let landed: Vec<_> = ledger.landed().map(Arrival::from).map(Arc::new).collect();
             (landed, ledger.engine_tells_its_lives())
         });
         let read = read.await.map_err(|full| overloaded("ledger", full))?;
-        let (mut landed, again) = read.ok_or(ServiceError::ShuttingDown)?;
+        let (mut landed, may_repeat) = read.ok_or(ServiceError::ShuttingDown)?;
         // Taken last, so that a call that fails earlier consumes no arrivals.
-        let unheard = agency.parts.inbound.arrivals.take_unheard();
-        landed.retain(|arrival| again || unheard.contains(&arrival.lease));
-        Ok((landed, landing))
+        let undelivered = inner.parts.inbound.arrivals.take_undelivered();
+        landed.retain(|arrival| may_repeat || undelivered.contains(&arrival.lease));
+        Ok((landed, later))
     }
 }
 
-impl Agency {
+impl ServiceInner {
     /// Checks that a single-chunk transfer covers the lease's whole size, as multi-chunk transfers must.
-    async fn holds_all(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
-        let (policy, id) = (self.links.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
+    async fn check_covers_lease(&self, lease: &LeaseId, bytes: u64) -> Result<(), ServiceError> {
+        let (policy, id) = (self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?, lease.clone());
         let kv_bytes = policy.read(move |core, _| {
             core.leases().find(|(_, lease, _)| lease.id == id).map(|(_, lease, _)| lease.kv_bytes)
         });

@@ -34,7 +34,7 @@ struct Nothing;
 
 impl Effects for Nothing {
     type Core = Ledger;
-    type Answer = Infallible;
+    type Response = Infallible;
 
     fn tick() -> Input {
         Input::Tick
@@ -82,9 +82,9 @@ async fn life(dir: PathBuf) {
     let (supervisor, _) = start().await.unwrap();
     let owner = Owner::spawn(supervisor.get_cell(), clock, (wrong(), journal.tape()), Nothing, 8).await.unwrap();
     // In recovery, the ledger reports no free capacity until the engine reports.
-    owner.tell(Input::Recover(LongestLease { ttl_ms: 600_000, fence_max_ms: 5_000 }));
-    (1..SOUND).for_each(|_| owner.tell(Input::Tick));
-    owner.tell(Input::Engine { key: 1, word: EngineWord::default() });
+    owner.send(Input::Recover(LongestLease { ttl_ms: 600_000, fence_max_ms: 5_000 }));
+    (1..SOUND).for_each(|_| owner.send(Input::Tick));
+    owner.send(Input::Engine { key: 1, word: EngineWord::default() });
     // Bounded, so that the parent does not hang if the exit never happens.
     tokio::time::sleep(Duration::from_secs(60)).await;
 }
@@ -150,7 +150,7 @@ async fn failed_actor_start_is_retried_with_backoff() {
             started
         })
     });
-    supervisor.send_message(Message::Keep("idle", starter)).unwrap();
+    supervisor.send_message(Message::Supervise("idle", starter)).unwrap();
     for expected in [false, false, true] {
         assert_eq!(attempts.recv().await, Some(expected));
     }

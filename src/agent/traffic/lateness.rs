@@ -21,11 +21,11 @@ const GRAIN: Duration = Duration::from_millis(2);
 pub(crate) struct Lateness {
     /// The origin of the monotonic times.
     origin: Instant,
-    seen: Arc<Mutex<Seen>>,
+    seen: Arc<Mutex<Beats>>,
 }
 
 #[derive(Default)]
-struct Seen {
+struct Beats {
     /// When the next beat is due.
     due: Option<Instant>,
     stalls: Stalls,
@@ -77,7 +77,7 @@ impl Lateness {
         ratio
     }
 
-    fn seen(&self) -> std::sync::MutexGuard<'_, Seen> {
+    fn seen(&self) -> std::sync::MutexGuard<'_, Beats> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

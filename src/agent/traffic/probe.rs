@@ -1,5 +1,5 @@
-//! The probe actor. It sends the probes that [`host::probes`](crate::cores::host::probes) schedules, each over the backend
-//! that would carry a transfer, and passes the results to the health core.
+//! The probe actor. It sends the probes that [`host::probes`](crate::cores::host::probes) schedules, each over the
+//! backend that would carry a transfer, and passes the results to the health core.
 
 mod closed;
 
@@ -50,11 +50,11 @@ struct ProbeActor;
 enum Message {
     /// Check which paths are due.
     Round,
-    Ended(Box<(Probe, Seen)>),
+    Ended(Box<(Probe, Observation)>),
 }
 
 /// A probe's result.
-enum Seen {
+enum Observation {
     /// With what the responder reported of its own load.
     Measured(Measured, Interference),
     /// No probe on this path has ever had a response, so the mesh connection's round-trip time is used.
@@ -82,7 +82,7 @@ impl Actor for ProbeActor {
         myself.send_message(Message::Round)?;
         let Settings { config, seed, .. } = &mut settings;
         let config = config.borrow_and_update().clone();
-        let mut prober = Prober::new(settings::probe(&config, *seed), traffic.links.clock.now().mono);
+        let mut prober = Prober::new(settings::probe(&config, *seed), traffic.cores.clock.now().mono);
         prober.confirm_for(&settings::health(&config));
         Ok(State { traffic, settings, prober, followed: None })
     }
@@ -108,13 +108,13 @@ impl State {
     /// Sends the probes that are due, and returns the time until the next round.
     fn round(&mut self, myself: &ActorRef<Message>) -> Duration {
         let Self { traffic, settings: Settings { config, seed, has_hosted_engines }, prober, followed } = self;
-        let now = traffic.links.clock.now().mono;
+        let now = traffic.cores.clock.now().mono;
         if config.has_changed().unwrap_or(false) {
             let config = config.borrow_and_update().clone();
             prober.configure(settings::probe(&config, *seed), now);
             prober.confirm_for(&settings::health(&config));
         }
-        traffic.links.known(|directory| {
+        traffic.cores.read_directory(|directory| {
             if followed.replace(directory.version()) != Some(directory.version()) {
                 prober.follow(directory.paths(), now);
             }
@@ -123,7 +123,7 @@ impl State {
             prober.read(now, &mut traffic.hints.lock().unwrap_or_else(PoisonError::into_inner));
             let (due, skipped) = prober.due(now);
             if let Some(rail) = skipped.and_then(|rail| rails.get(&rail)) {
-                traffic.links.metrics.probed(rail.kind, ProbeResult::Skipped, None);
+                traffic.cores.metrics.probed(rail.kind, ProbeResult::Skipped, None);
             }
             for probe in due {
                 tokio::spawn(send(traffic.clone(), probe, *has_hosted_engines, myself.clone()));
@@ -132,10 +132,10 @@ impl State {
         Duration::from_secs_f64(prober.rest_ms(now) / 1e3)
     }
 
-    fn ended(&mut self, probe: &Probe, seen: &Seen, myself: ActorRef<Message>) {
-        let now = self.traffic.links.clock.now().mono;
-        let probed = match seen {
-            Seen::Measured(measured, remote) => match self.prober.conclude(probe, *measured, *remote) {
+    fn ended(&mut self, probe: &Probe, observation: &Observation, myself: ActorRef<Message>) {
+        let now = self.traffic.cores.clock.now().mono;
+        let probed = match observation {
+            Observation::Measured(measured, remote) => match self.prober.conclude(probe, *measured, *remote) {
                 Verdict::Report(probed) => Some(probed),
                 Verdict::Repeat { probe, at } => {
                     let (traffic, pause) = (self.traffic.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
@@ -148,12 +148,14 @@ impl State {
                 }
                 Verdict::Withhold => None,
             },
-            Seen::ByMesh(round_trip) => self.prober.measured_otherwise(probe, round_trip.as_secs_f64() * 1e3, now),
+            Observation::ByMesh(round_trip) => {
+                self.prober.measured_otherwise(probe, round_trip.as_secs_f64() * 1e3, now)
+            }
         };
         let Some(probed) = probed else { return };
-        self.traffic.links.heard(|| Heard::Probed(probed.clone()));
+        self.traffic.cores.record_event(|| Heard::Probed(probed.clone()));
         if let Some(sample) = probed.sample() {
-            self.traffic.links.offer_health(Input::Sample(sample));
+            self.traffic.cores.offer_to_health(Input::Sample(sample));
         }
     }
 }
@@ -162,9 +164,9 @@ impl State {
 async fn send(traffic: Arc<TrafficState>, probe: Probe, has_hosted_engines: bool, actor: ActorRef<Message>) {
     let (task, sent) = (traffic.clone(), probe.clone());
     // A separate task catches a panic, which would otherwise leave the path waiting for ever.
-    let seen =
+    let observation =
         tokio::spawn(async move { measure(&task, &sent, has_hosted_engines).await }).await.unwrap_or_else(|_| {
-            let at = traffic.links.clock.now().mono;
+            let at = traffic.cores.clock.now().mono;
             let measured = Measured {
                 ended: Ended::Local,
                 elapsed_ms: 0.0,
@@ -174,13 +176,13 @@ async fn send(traffic: Arc<TrafficState>, probe: Probe, has_hosted_engines: bool
                 late_ms: 0.0,
                 at,
             };
-            Seen::Measured(measured, Interference::default())
+            Observation::Measured(measured, Interference::default())
         });
     // Fails if the actor has restarted, and the new one does not know this probe.
-    let _ = actor.send_message(Message::Ended(Box::new((probe, seen))));
+    let _ = actor.send_message(Message::Ended(Box::new((probe, observation))));
 }
 
-async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool) -> Seen {
+async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool) -> Observation {
     let small = probe.kind == SampleKind::Probe;
     let bytes = u64::from(probe.bytes);
     let start = Instant::now();
@@ -191,10 +193,10 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
         shared_here,
         shared_there: 0,
         late_ms: traffic.lateness.since(start),
-        at: traffic.links.clock.now().mono,
+        at: traffic.cores.clock.now().mono,
     };
     let Some(rail) = traffic.rails.get().and_then(|rails| rails.get(&probe.path.id.rail)) else {
-        return Seen::Measured(measured(Ended::Local, Duration::ZERO, 0), Interference::default());
+        return Observation::Measured(measured(Ended::Local, Duration::ZERO, 0), Interference::default());
     };
     let before = rail.in_flight_bytes();
     // A bulk probe counts as load for concurrent small probes.
@@ -210,20 +212,20 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
         Some(SampleOutcome::Failed) => ProbeResult::Failed,
         None => ProbeResult::Skipped,
     };
-    traffic.links.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
+    traffic.cores.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
     // Only for a path that has never responded: later losses are real.
     if small && !probe.warm && result == ProbeResult::Lost {
         // Only with a hosted engine: if Seam moves the data itself, it needs this port.
-        if let Some(mesh) = traffic.links.mesh.get().filter(|_| has_hosted_engines)
+        if let Some(mesh) = traffic.cores.mesh.get().filter(|_| has_hosted_engines)
             && let Some(round_trip) = traffic.closed_ports.round_trip(mesh, &probe.path).await
         {
-            return Seen::ByMesh(round_trip);
+            return Observation::ByMesh(round_trip);
         }
     } else if !small && result != ProbeResult::Skipped {
-        traffic.links.metrics.bulk_probed(rail.kind, bytes);
+        traffic.cores.metrics.bulk_probed(rail.kind, bytes);
     }
     if !probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured)) {
-        return Seen::Measured(measured, Interference::default());
+        return Observation::Measured(measured, Interference::default());
     }
     // A path that has gone silent must not delay its own report.
     let round_trip = if measured.ended == Ended::TimedOut { Duration::ZERO } else { elapsed };
@@ -237,7 +239,7 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
         responder_had_bulk_probe = remote.has_bulk_probe,
         "probe was slower than usual"
     );
-    Seen::Measured(measured, remote)
+    Observation::Measured(measured, remote)
 }
 
 /// Asks the responder of a probe that was sent at `start` whether it was stalled or busy.

@@ -6,14 +6,14 @@ use super::lateness::Lateness;
 use super::probe::ClosedPorts;
 use super::rails::Rails;
 use super::transfer::Transfers;
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::base::core::Mono;
 use crate::base::model::PathId;
 use crate::cores::host::probes::Hints;
 
 /// Outlives restarts of the probe and transfer actors.
 pub(crate) struct TrafficState {
-    pub(super) links: Arc<Links>,
+    pub(super) cores: Arc<Cores>,
     pub(crate) lateness: Lateness,
     /// Hints for the prober.
     pub(super) hints: Mutex<Hints>,
@@ -25,9 +25,9 @@ pub(crate) struct TrafficState {
 }
 
 impl TrafficState {
-    pub(crate) fn new(links: Arc<Links>) -> Self {
+    pub(crate) fn new(cores: Arc<Cores>) -> Self {
         Self {
-            links,
+            cores,
             lateness: Lateness::default(),
             hints: Mutex::default(),
             closed_ports: ClosedPorts::default(),
@@ -43,8 +43,8 @@ impl TrafficState {
 
     /// Gives the prober a hint, or counts it as dropped if there are too many.
     pub(crate) fn hint(&self, note: impl FnOnce(&mut Hints, Mono) -> bool) {
-        if !note(&mut self.hints.lock().unwrap_or_else(PoisonError::into_inner), self.links.clock.now().mono) {
-            self.links.metrics.dropped("probe_hints");
+        if !note(&mut self.hints.lock().unwrap_or_else(PoisonError::into_inner), self.cores.clock.now().mono) {
+            self.cores.metrics.dropped("probe_hints");
         }
     }
 }

@@ -22,7 +22,7 @@ use crate::cores::policy::TransferProblem;
 use crate::io::transport::Feed;
 use chunks::Chunks;
 pub(crate) use handle::Transfers;
-use handle::{Asked, Message, Move, Reply};
+use handle::{Job, Message, Reply, TransferKey};
 
 /// Maximum reports of finished transfers; the oldest are evicted.
 const MAX_REPORTS: usize = 10_000;
@@ -47,10 +47,10 @@ struct State {
     store: Arc<Store>,
     handle: Transfers,
     /// Running transfers, each with the caller that waits for its end or for its first chunk to start.
-    running: BTreeMap<Asked, (Control, Option<Reply>)>,
+    running: BTreeMap<TransferKey, (Control, Option<Reply>)>,
     /// Transfers that accept further chunks.
-    chunks: BTreeMap<LeaseId, (Asked, Chunks)>,
-    asked: u64,
+    chunks: BTreeMap<LeaseId, (TransferKey, Chunks)>,
+    sequence: u64,
     reports: BTreeMap<LeaseId, TransferReport>,
     oldest_first: VecDeque<LeaseId>,
 }
@@ -70,7 +70,7 @@ impl Actor for TransferActor {
         (traffic, store, handle): Self::Arguments,
     ) -> Result<State, ActorProcessingErr> {
         let (running, chunks, reports) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
-        Ok(State { traffic, store, handle, running, chunks, asked: 0, reports, oldest_first: VecDeque::new() })
+        Ok(State { traffic, store, handle, running, chunks, sequence: 0, reports, oldest_first: VecDeque::new() })
     }
 
     async fn handle(
@@ -80,8 +80,8 @@ impl Actor for TransferActor {
         state: &mut State,
     ) -> Result<(), ActorProcessingErr> {
         match message {
-            Message::Start(moves, permit, reply) => state.start(moves, permit, reply),
-            Message::Begun { asked, kv_bytes, feed, first } => state.begun(asked, kv_bytes, feed, first),
+            Message::Start(job, permit, reply) => state.start(job, permit, reply),
+            Message::Begun { key, kv_bytes, feed, first } => state.begun(key, kv_bytes, feed, first),
             Message::Chunk(lease, chunk, blocks, reply) => state.chunk(&lease, chunk, blocks, reply),
             Message::Stop { transfer, lease, cancelled } => {
                 // Transfers that the policy has refused, or will refuse, ignore this.
@@ -100,20 +100,20 @@ impl Actor for TransferActor {
 }
 
 impl State {
-    fn start(&mut self, moves: Move, permit: OwnedSemaphorePermit, reply: Reply) {
-        if moves.chunks.is_some() && self.chunks.contains_key(&moves.lease) {
+    fn start(&mut self, job: Job, permit: OwnedSemaphorePermit, reply: Reply) {
+        if job.chunks.is_some() && self.chunks.contains_key(&job.lease) {
             let first = Chunk { index: 0, is_final: false };
-            return self.chunk(&moves.lease, first, moves.blocks, reply);
+            return self.chunk(&job.lease, first, job.blocks, reply);
         }
-        self.asked += 1;
-        let id = (moves.lease.clone(), self.asked);
-        let moves = Move { asked: self.asked, ..moves };
+        self.sequence += 1;
+        let id = (job.lease.clone(), self.sequence);
+        let job = Job { sequence: self.sequence, ..job };
         let (control, stop) = watch::channel(None);
         self.running.insert(id.clone(), (control, Some(reply)));
         let (traffic, handle) = (self.traffic.clone(), self.handle.clone());
         tokio::spawn(async move {
             // A separate task, so that the caller gets a response even after a panic.
-            let run = tokio::spawn(async move { run::run(&traffic, moves, stop).await });
+            let run = tokio::spawn(async move { run::run(&traffic, job, stop).await });
             let panicked =
                 |_| Err(ServiceError::Conflict("the transfer failed inside this agent; see its log".to_owned()));
             let result = run.await.unwrap_or_else(panicked);
@@ -122,22 +122,22 @@ impl State {
         });
     }
 
-    fn begun(&mut self, asked: Asked, kv_bytes: u64, feed: Feed, first: Vec<Extent>) {
-        let Some((_, reply)) = self.running.get_mut(&asked) else { return };
-        let chunks = Chunks::begun(asked.0.clone(), kv_bytes, feed, first);
+    fn begun(&mut self, key: TransferKey, kv_bytes: u64, feed: Feed, first: Vec<Extent>) {
+        let Some((_, reply)) = self.running.get_mut(&key) else { return };
+        let chunks = Chunks::begun(key.0.clone(), kv_bytes, feed, first);
         if let Some(reply) = reply.take() {
             // The caller may have gone away; the next chunk's timeout detects that.
             let _ = reply.send(Ok(TransferAnswer::Taken(chunks.so_far())));
         }
-        self.chunks.insert(asked.0.clone(), (asked, chunks));
+        self.chunks.insert(key.0.clone(), (key, chunks));
     }
 
     fn chunk(&mut self, lease: &LeaseId, chunk: Chunk, blocks: Vec<Extent>, reply: Reply) {
         let all: usize = self.chunks.values().map(|(_, chunks)| chunks.blocks()).sum();
-        let answer = match self.chunks.get_mut(lease) {
-            Some((asked, chunks)) => match chunks.take(chunk, blocks, all - chunks.blocks()) {
+        let response = match self.chunks.get_mut(lease) {
+            Some((key, chunks)) => match chunks.take(chunk, blocks, all - chunks.blocks()) {
                 Ok(()) if chunk.is_final => {
-                    if let Some((_, waits)) = self.running.get_mut(asked)
+                    if let Some((_, waits)) = self.running.get_mut(key)
                         && let Some(before) = waits.replace(reply)
                     {
                         let detail = format!(
@@ -152,7 +152,7 @@ impl State {
                 Ok(()) => Ok(TransferAnswer::Taken(chunks.so_far())),
                 Err(error) => {
                     if matches!(error, ServiceError::Overloaded { .. }) {
-                        self.traffic.links.metrics.dropped("transfer_blocks");
+                        self.traffic.cores.metrics.dropped("transfer_blocks");
                     }
                     Err(error)
                 }
@@ -166,24 +166,24 @@ impl State {
             },
         };
         // The caller may have gone away.
-        let _ = reply.send(answer);
+        let _ = reply.send(response);
     }
 
-    fn ended(&mut self, asked: Asked, result: Result<TransferReport, ServiceError>) {
+    fn ended(&mut self, key: TransferKey, result: Result<TransferReport, ServiceError>) {
         if let Ok(report) = &result {
-            self.store.tell(&Event::Transfer { ts: wall_ms(), report });
+            self.store.publish(&Event::Transfer { ts: wall_ms(), report });
             if self.oldest_first.len() == MAX_REPORTS
                 && let Some(oldest) = self.oldest_first.pop_front()
             {
                 self.reports.remove(&oldest);
             }
-            self.oldest_first.push_back(asked.0.clone());
-            self.reports.insert(asked.0.clone(), report.clone());
+            self.oldest_first.push_back(key.0.clone());
+            self.reports.insert(key.0.clone(), report.clone());
         }
-        if self.chunks.get(&asked.0).is_some_and(|(whose, _)| *whose == asked) {
-            self.chunks.remove(&asked.0);
+        if self.chunks.get(&key.0).is_some_and(|(whose, _)| *whose == key) {
+            self.chunks.remove(&key.0);
         }
-        if let Some((_, Some(reply))) = self.running.remove(&asked) {
+        if let Some((_, Some(reply))) = self.running.remove(&key) {
             // The caller may have gone away.
             let _ = reply.send(result.map(TransferAnswer::Ended));
         }

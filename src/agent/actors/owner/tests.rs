@@ -63,17 +63,17 @@ impl Core for Bell {
 
 /// The times of the rings, and the responses that no caller received.
 #[derive(Clone, Default)]
-struct Heard(Arc<Mutex<Vec<Mono>>>, Arc<Mutex<Vec<u32>>>);
+struct Recorded(Arc<Mutex<Vec<Mono>>>, Arc<Mutex<Vec<u32>>>);
 
-impl Effects for Heard {
+impl Effects for Recorded {
     type Core = Bell;
-    type Answer = u32;
+    type Response = u32;
 
     fn tick() -> Input {
         Input::Tick
     }
 
-    fn unheard(&mut self, rung: u32) {
+    fn undelivered(&mut self, rung: u32) {
         self.1.lock().unwrap().push(rung);
     }
 
@@ -140,71 +140,76 @@ impl Tape<Bell> for Written {
     }
 }
 
-async fn owner(limit: usize) -> (Owner<Bell, u32>, Heard, Clock) {
-    let (clock, heard) = (Clock::start(), Heard::default());
+async fn owner(limit: usize) -> (Owner<Bell, u32>, Recorded, Clock) {
+    let (clock, recorded) = (Clock::start(), Recorded::default());
     let (supervisor, _) = supervisor::start().await.unwrap();
     let owner =
-        Owner::spawn(supervisor.get_cell(), clock, (Bell::default(), None), heard.clone(), limit).await.unwrap();
-    (owner, heard, clock)
+        Owner::spawn(supervisor.get_cell(), clock, (Bell::default(), None), recorded.clone(), limit).await.unwrap();
+    (owner, recorded, clock)
 }
 
 #[tokio::test(start_paused = true)]
 async fn deadline_fires_on_time_after_moving_later_and_earlier() {
-    let (owner, heard, clock) = owner(10).await;
-    let asked = clock.now().mono;
+    let (owner, recorded, clock) = owner(10).await;
+    let started = clock.now().mono;
     for ms in [100, 500, 200] {
-        owner.ask(move |key| Input::RingIn { key, ms }).await.unwrap().unwrap();
+        owner.request(move |key| Input::RingIn { key, ms }).await.unwrap().unwrap();
     }
     tokio::time::sleep(Duration::from_millis(199)).await;
-    assert!(heard.0.lock().unwrap().is_empty(), "the alarm that was set for 100 ms is no deadline any more");
+    assert!(recorded.0.lock().unwrap().is_empty(), "the alarm that was set for 100 ms is no deadline any more");
     tokio::time::sleep(Duration::from_millis(2)).await;
-    let late_ms = heard.0.lock().unwrap()[0].ms_since(asked.plus_ms(200));
+    let late_ms = recorded.0.lock().unwrap()[0].ms_since(started.plus_ms(200));
     assert_eq!(late_ms, 0);
-    assert_eq!(owner.ask(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(1)));
+    assert_eq!(owner.request(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(1)));
 }
 
 #[tokio::test(start_paused = true)]
-async fn hear_returns_the_outputs_and_fails_on_a_full_mailbox() {
+async fn observe_returns_the_outputs_and_fails_on_a_full_mailbox() {
     let (owner, _, _) = owner(1).await;
-    let said = owner.hear(Input::RingIn { key: 7, ms: 1 }, <[Output]>::to_vec).await;
-    assert_eq!(said, Ok(Some(vec![Output::Answer { key: 7, rung: 0 }])));
-    let asking = owner.clone();
-    let waiting = tokio::spawn(async move { asking.ask(|key| Input::Silent { key }).await });
+    let outputs = owner.observe(Input::RingIn { key: 7, ms: 1 }, <[Output]>::to_vec).await;
+    assert_eq!(outputs, Ok(Some(vec![Output::Answer { key: 7, rung: 0 }])));
+    let requester = owner.clone();
+    let waiting = tokio::spawn(async move { requester.request(|key| Input::Silent { key }).await });
     tokio::task::yield_now().await;
-    assert_eq!(owner.hear(Input::Tick, <[Output]>::len).await, Err(Full { limit: 1 }));
+    assert_eq!(owner.observe(Input::Tick, <[Output]>::len).await, Err(Full { limit: 1 }));
     waiting.abort();
 }
 
 #[tokio::test(start_paused = true)]
 async fn abandoned_request_is_skipped_and_unread_response_is_reported() {
-    let (owner, heard, _) = owner(1).await;
-    let mut asking = Box::pin(owner.ask_for(|key| Input::RingIn { key, ms: 1_000 }));
-    assert!(futures_util::poll!(&mut asking).is_pending());
-    owner.turn().await;
-    drop(asking);
-    owner.turn().await;
-    assert_eq!(*heard.1.lock().unwrap(), [0], "answered, and nobody took the answer");
+    let (owner, recorded, _) = owner(1).await;
+    let mut requester = Box::pin(owner.request_cancellable(|key| Input::RingIn { key, ms: 1_000 }));
+    assert!(futures_util::poll!(&mut requester).is_pending());
+    owner.ping().await;
+    drop(requester);
+    owner.ping().await;
+    assert_eq!(*recorded.1.lock().unwrap(), [0], "answered, and nobody took the answer");
 
-    let mut asking = Box::pin(owner.ask_for(|_| Input::Break));
-    assert!(futures_util::poll!(&mut asking).is_pending());
-    drop(asking);
-    assert!(owner.turn().await, "the request must be skipped");
-    assert_eq!(owner.ask_for(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)), "its slot must be free");
-    assert_eq!(heard.1.lock().unwrap().len(), 1);
+    let mut requester = Box::pin(owner.request_cancellable(|_| Input::Break));
+    assert!(futures_util::poll!(&mut requester).is_pending());
+    drop(requester);
+    assert!(owner.ping().await, "the request must be skipped");
+    assert_eq!(
+        owner.request_cancellable(|key| Input::RingIn { key, ms: 1 }).await,
+        Ok(Some(0)),
+        "its slot must be free"
+    );
+    assert_eq!(recorded.1.lock().unwrap().len(), 1);
 }
 
 #[tokio::test(start_paused = true)]
-async fn open_requests_count_towards_the_limit_and_tell_bypasses_it() {
+async fn open_requests_count_towards_the_limit_and_send_bypasses_it() {
     let (owner, _, _) = owner(2).await;
-    let silent = |owner: Owner<Bell, u32>| tokio::spawn(async move { owner.ask(|key| Input::Silent { key }).await });
+    let silent =
+        |owner: Owner<Bell, u32>| tokio::spawn(async move { owner.request(|key| Input::Silent { key }).await });
     let waiting = [silent(owner.clone()), silent(owner.clone())];
     tokio::task::yield_now().await;
-    assert_eq!(owner.ask(|key| Input::RingIn { key, ms: 1 }).await, Err(Full { limit: 2 }));
+    assert_eq!(owner.request(|key| Input::RingIn { key, ms: 1 }).await, Err(Full { limit: 2 }));
     assert_eq!(owner.offer(Input::Tick), Err(Full { limit: 2 }));
-    owner.tell(Input::Tick);
-    assert!(owner.turn().await, "the liveness check bypasses the limit");
-    for question in waiting {
-        question.abort();
+    owner.send(Input::Tick);
+    assert!(owner.ping().await, "the liveness check bypasses the limit");
+    for request in waiting {
+        request.abort();
     }
 }
 
@@ -212,11 +217,11 @@ async fn open_requests_count_towards_the_limit_and_tell_bypasses_it() {
 async fn every_step_is_recorded_including_a_panic() {
     let (supervisor, written) = (Failures::start().await, Written::default());
     let core = (Bell::default(), Some(Box::new(written.clone()) as Box<dyn Tape<Bell>>));
-    let owner = Owner::spawn(supervisor.get_cell(), Clock::start(), core, Heard::default(), 10).await.unwrap();
-    assert_eq!(owner.ask(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)));
+    let owner = Owner::spawn(supervisor.get_cell(), Clock::start(), core, Recorded::default(), 10).await.unwrap();
+    assert_eq!(owner.request(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)));
     tokio::time::sleep(Duration::from_millis(5)).await;
-    owner.tell(Input::Break);
-    assert!(!owner.turn().await, "a core that has panicked takes no turn");
+    owner.send(Input::Break);
+    assert!(!owner.ping().await, "a core that has panicked takes no turn");
     let expected =
         ["0 rung, RingIn { key: 1, ms: 1 }", "1 outputs", "0 rung, Tick", "1 outputs", "1 rung, Break", "panicked"];
     assert_eq!(*written.0.lock().unwrap(), expected);

@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::objects::{Event, Pod, PodList, Status};
 use crate::agent::engine::credentials;
-use crate::agent::http::{self, Answer, Engines, NewConnection};
+use crate::agent::http::{self, Engines, NewConnection, ResponseBody};
 use crate::agent::server::ApiError;
 use crate::base::causes::with_causes;
 use crate::engines::Secret;
@@ -153,7 +153,7 @@ impl ApiServer {
     /// The token and the CA. They are read for each request, because the kubelet rotates them.
     fn read_credentials(&self) -> Result<(Option<Secret>, Option<Secret>), ApiError> {
         let token = |path| credentials::read_key("gateway.discovery.token_file", path, MAX_TOKEN_BYTES);
-        let ca = |path| credentials::authorities("gateway.discovery.ca", path);
+        let ca = |path| credentials::read_ca("gateway.discovery.ca", path);
         Ok((self.token_file.as_deref().map(token).transpose()?, self.ca.as_deref().map(ca).transpose()?))
     }
 
@@ -209,7 +209,7 @@ impl ApiServer {
     }
 
     /// The body of a successful response. `suffix` follows the URL of the namespace's pods.
-    async fn open(&self, http: &Engines, suffix: &str) -> Result<Answer, Error> {
+    async fn open(&self, http: &Engines, suffix: &str) -> Result<ResponseBody, Error> {
         let server = self.clone();
         // A disk that hangs must not stop the runtime, which may have one thread.
         let read = tokio::task::spawn_blocking(move || server.read_credentials()).await;
@@ -255,7 +255,7 @@ fn parse<T: DeserializeOwned>(json: &[u8]) -> Result<T, Error> {
 
 /// An open watch.
 pub(super) struct Watch {
-    body: Answer,
+    body: ResponseBody,
     lines: Lines,
     deadline: Instant,
 }

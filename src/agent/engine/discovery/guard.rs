@@ -9,7 +9,7 @@ use super::api::Error;
 use super::identity::{Doubt, Identity, Process};
 use super::pods::{Pod, PodEngine};
 use super::state::Discovery;
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::clock::wall_ms;
 use crate::agent::engine::poller::{Polled, Poller, initial_status};
 use crate::engines::{Credentials, EngineStatus, Health, State};
@@ -19,8 +19,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The least time between two requests for one pod to the API server.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
-const REPLACED: &str = "another process answers at its address; waiting until Kubernetes reports a restart, or has kept \
-    the pod ready for a minute";
+const REPLACED: &str = "another process answers at its address; waiting until Kubernetes reports a restart, or has \
+    kept the pod ready for a minute";
 
 pub(crate) struct Guard {
     pod: PodEngine,
@@ -37,16 +37,16 @@ impl Guard {
     }
 
     /// Continues from the last report of the agent that has watched the engine.
-    pub(crate) fn take_over(&mut self, links: &Links, spec: &EngineSpec) {
-        let reported = links.router.read(|fleet, _| fleet.status_of_direct(&spec.name).map(Process::of));
-        self.identity = Identity::inherited(links.clock.now().mono, reported.unwrap_or_default());
+    pub(crate) fn take_over(&mut self, cores: &Cores, spec: &EngineSpec) {
+        let reported = cores.router.read(|fleet, _| fleet.status_of_direct(&spec.name).map(Process::of));
+        self.identity = Identity::inherited(cores.clock.now().mono, reported.unwrap_or_default());
         self.last = initial_status(spec);
     }
 
     /// As [`Poller::poll`], but the status is dead while there is a doubt.
     pub(crate) async fn poll(
         &mut self,
-        links: &Links,
+        cores: &Cores,
         discovery: &Discovery,
         poller: &mut Poller,
         spec: &EngineSpec,
@@ -54,12 +54,12 @@ impl Guard {
     ) -> EngineStatus {
         // A late engine may only be busy. Then its kernel still accepts connections.
         if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
-            self.verify(links, discovery, spec, credentials).await;
+            self.verify(cores, discovery, spec, credentials).await;
         }
         if self.identity.doubt().is_none() {
-            let Polled { status, health } = poller.poll(spec, credentials, || links.clock.now()).await;
+            let Polled { status, health } = poller.poll(spec, credentials, || cores.clock.now()).await;
             if health == Health::Well {
-                self.identity.observe(links.clock.now().mono, Process::of(&status));
+                self.identity.observe(cores.clock.now().mono, Process::of(&status));
             }
             match self.identity.doubt() {
                 Some(_) => self.withhold(REPLACED.to_owned()),
@@ -90,26 +90,26 @@ impl Guard {
 
     /// Tries to settle a doubt about what listens at the address. The API server is asked last, because its response
     /// says nothing about a process that appears later.
-    async fn verify(&mut self, links: &Links, discovery: &Discovery, spec: &EngineSpec, credentials: &Credentials) {
+    async fn verify(&mut self, cores: &Cores, discovery: &Discovery, spec: &EngineSpec, credentials: &Credentials) {
         if Instant::now() < self.confirm_at {
             return;
         }
         if matches!(self.identity.doubt(), Some(Doubt::Unwatched | Doubt::Unreachable)) {
             let keyless = Credentials { key: None, ..credentials.clone() };
-            let polled = Poller::new(spec).poll(spec, &keyless, || links.clock.now()).await;
-            self.identity.observe(links.clock.now().mono, Process::of(&polled.status));
+            let polled = Poller::new(spec).poll(spec, &keyless, || cores.clock.now()).await;
+            self.identity.observe(cores.clock.now().mono, Process::of(&polled.status));
         }
         if self.identity.doubt().is_none() {
             return;
         }
-        if !self.identity.may_confirm(links.clock.now().mono) {
+        if !self.identity.may_confirm(cores.clock.now().mono) {
             return self.withhold(REPLACED.to_owned());
         }
-        match self.ask_api_server(discovery).await {
+        match self.confirm_with_api_server(discovery).await {
             Ok(true) => self.identity.confirm(),
             Ok(false) => self.withhold("its pod is no longer ready at this address".to_owned()),
             Err(error) => {
-                links.metrics.discovery_failed(error.reason());
+                cores.metrics.discovery_failed(error.reason());
                 let doubt = "its address may be another pod's by now, and the API server has not confirmed the pod";
                 self.withhold(format!("{doubt}: {error}"));
             }
@@ -117,7 +117,7 @@ impl Guard {
         self.confirm_at = Instant::now() + CONFIRM_INTERVAL;
     }
 
-    async fn ask_api_server(&self, discovery: &Discovery) -> Result<bool, Error> {
+    async fn confirm_with_api_server(&self, discovery: &Discovery) -> Result<bool, Error> {
         let Some(settings) = discovery.settings.borrow().clone() else { return Ok(false) };
         match settings.api.get(&discovery.http, &self.pod.pod).await {
             Ok(object) => Ok(Pod::select(&settings.config, &object).is_some_and(|pod| pod.serves(&self.pod))),

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 
 use super::{INTERVAL, Trial};
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::engine::hosted::HostedEngines;
 use crate::agent::http::Engines;
 use crate::cores::routing::Input;
@@ -16,7 +16,7 @@ use crate::io::config::AgentConfig;
 /// Tries the endpoints that this agent's policy or its router avoids; never returns. The speed shows in the engines'
 /// metrics.
 pub(crate) async fn run(
-    links: Arc<Links>,
+    cores: Arc<Cores>,
     hosted: Option<Arc<HostedEngines>>,
     config: watch::Receiver<Arc<AgentConfig>>,
 ) {
@@ -24,10 +24,10 @@ pub(crate) async fn run(
     loop {
         tokio::time::sleep(INTERVAL).await;
         let config = config.borrow().clone();
-        let own = of_hosted(&links, hosted.as_deref(), &config).await;
+        let own = of_hosted(&cores, hosted.as_deref(), &config).await;
         let mut trials = Vec::from_iter(own.into_iter().map(|trial| (None, trial)));
         if config.gateway.is_some() {
-            trials.extend(links.router.read(|fleet, _| fleet.ranks_to_try()).into_iter().map(
+            trials.extend(cores.router.read(|fleet, _| fleet.ranks_to_try()).into_iter().map(
                 |(endpoint, engine, rank, model)| {
                     let rank = engine.kind.map(|kind: EngineKind| kind.adapter().rank_selector).zip(rank);
                     (
@@ -39,7 +39,7 @@ pub(crate) async fn run(
         }
         join_all(trials.iter().map(|(endpoint, trial)| async {
             if let Some((endpoint, is_answered)) = endpoint.zip(trial.send(&pool).await) {
-                links.router.report(Input::Trial { endpoint, is_answered });
+                cores.router.report(Input::Trial { endpoint, is_answered });
             }
         }))
         .await;
@@ -47,8 +47,8 @@ pub(crate) async fn run(
 }
 
 /// A trial for each idle hosted engine, if the policy avoids this host as slow.
-async fn of_hosted(links: &Links, hosted: Option<&HostedEngines>, config: &AgentConfig) -> Vec<Trial> {
-    let (Some(hosted), Some(policy)) = (hosted, links.policy.get()) else { return Vec::new() };
+async fn of_hosted(cores: &Cores, hosted: Option<&HostedEngines>, config: &AgentConfig) -> Vec<Trial> {
+    let (Some(hosted), Some(policy)) = (hosted, cores.policy.get()) else { return Vec::new() };
     let report = hosted.report();
     let idle = config.hosted_engines().into_iter().zip(report.engines()).filter_map(|(spec, engine)| {
         let status = &engine.status;

@@ -78,7 +78,7 @@ impl Pair {
 
     /// Has some decode engine fetch the KV cache, only to free it.
     async fn discard(&self) {
-        let (router, prefill) = (&self.gateway.links.router, self.prefill.endpoint.engine);
+        let (router, prefill) = (&self.gateway.cores.router, self.prefill.endpoint.engine);
         let Some(target) = router.read(|fleet, now| fleet.discarder(now, &self.request.demand, prefill)) else {
             return;
         };
@@ -111,7 +111,7 @@ impl Drop for PrefillLeg {
     fn drop(&mut self) {
         let (pair, running, cleanup) = (self.pair.clone(), self.running.take(), self.cleanup);
         if cleanup == Cleanup::FinishAndDiscard || cleanup == Cleanup::Finish && running.is_some() {
-            self.pair.gateway.links.runtime.spawn(async move {
+            self.pair.gateway.cores.runtime.spawn(async move {
                 let has_kv = match running {
                     Some(running) => running.await.is_ok(),
                     None => true,
@@ -156,7 +156,7 @@ impl Proxy {
                 let response = running.await;
                 leg.running = None;
                 response.inspect(|_| {
-                    pair.gateway.links.router.step(Input::PrefillDone(self.id));
+                    pair.gateway.cores.router.step(Input::PrefillDone(self.id));
                     self.set_phase(Some(Phase::Answering));
                 })
             };

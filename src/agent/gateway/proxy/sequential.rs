@@ -97,7 +97,7 @@ impl Proxy {
             Some(offer) => Leg::Decode { parameters: &offer.parameters, tokens: offer.tokens.as_deref() },
             None => Leg::Aggregated,
         };
-        let (router, demand) = (&self.gateway.links.router, &attempt.request.demand);
+        let (router, demand) = (&self.gateway.cores.router, &attempt.request.demand);
         let transfer = router.read_router(|router| router.fleet().transfer(demand, prefill, &decode.engine.name));
         let mut timed = TimedTransfer::begin(&self.gateway, transfer);
         let outcome = self.call(attempt, decode).start(leg).await;

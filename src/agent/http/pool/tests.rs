@@ -5,7 +5,7 @@ use tokio::net::{TcpListener, TcpStream};
 use super::super::Engines;
 use super::*;
 
-const WHOLE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
+const COMPLETE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
 struct Engine {
     listener: TcpListener,
@@ -17,16 +17,16 @@ impl Engine {
         Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), engines: Engines::default() }
     }
 
-    async fn send(&self) -> Result<Response<Answer>, Unanswered> {
+    async fn send(&self) -> Result<Response<ResponseBody>, SendError> {
         let url = format!("http://{}/v1/models?a=1", self.listener.local_addr().unwrap());
         self.engines.send(Request::get(url).body(Full::default()).unwrap(), None).await
     }
 
     /// Sends a request that must arrive on a new connection, and responds with the given text.
-    async fn first(&self, answer: &str) -> (Answer, TcpStream) {
+    async fn first(&self, text: &str) -> (ResponseBody, TcpStream) {
         let serve = async {
             let (mut stream, _) = self.listener.accept().await.unwrap();
-            let head = answer_on(&mut stream, answer).await;
+            let head = respond_on(&mut stream, text).await;
             let host = self.listener.local_addr().unwrap();
             assert_eq!(head, format!("GET /v1/models?a=1 HTTP/1.1\r\nhost: {host}\r\n\r\n"));
             stream
@@ -36,12 +36,12 @@ impl Engine {
     }
 }
 
-async fn answer_on(stream: &mut TcpStream, answer: &str) -> String {
+async fn respond_on(stream: &mut TcpStream, text: &str) -> String {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await.unwrap());
     }
-    stream.write_all(answer.as_bytes()).await.unwrap();
+    stream.write_all(text.as_bytes()).await.unwrap();
     String::from_utf8(head).unwrap()
 }
 
@@ -52,9 +52,9 @@ async fn is_closed(stream: &mut TcpStream) -> bool {
 #[tokio::test]
 async fn a_connection_is_reused_and_closed_after_the_idle_timeout() {
     let engine = Engine::start().await;
-    let (body, mut stream) = engine.first(WHOLE).await;
+    let (body, mut stream) = engine.first(COMPLETE).await;
     assert_eq!(body.collect().await.unwrap().to_bytes(), "ok");
-    let (again, _) = tokio::join!(engine.send(), answer_on(&mut stream, WHOLE));
+    let (again, _) = tokio::join!(engine.send(), respond_on(&mut stream, COMPLETE));
     assert_eq!(again.unwrap().into_body().collect().await.unwrap().to_bytes(), "ok");
     tokio::time::pause();
     assert!(is_closed(&mut stream).await);
@@ -67,7 +67,7 @@ async fn dropping_a_partial_response_closes_its_connection() {
     let (mut body, mut stream) = engine.first("HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await;
     body.frame().await.unwrap().unwrap();
     drop(body);
-    let (next, _) = engine.first(WHOLE).await;
+    let (next, _) = engine.first(COMPLETE).await;
     assert_eq!(next.collect().await.unwrap().to_bytes(), "ok");
     assert!(is_closed(&mut stream).await);
 }
@@ -75,17 +75,17 @@ async fn dropping_a_partial_response_closes_its_connection() {
 #[tokio::test]
 async fn a_connection_that_the_engine_has_closed_is_not_used() {
     let engine = Engine::start().await;
-    let (body, mut stream) = engine.first(WHOLE).await;
+    let (body, mut stream) = engine.first(COMPLETE).await;
     body.collect().await.unwrap();
     stream.shutdown().await.unwrap();
     assert!(is_closed(&mut stream).await);
-    assert_eq!(engine.first(WHOLE).await.0.collect().await.unwrap().to_bytes(), "ok");
+    assert_eq!(engine.first(COMPLETE).await.0.collect().await.unwrap().to_bytes(), "ok");
 }
 
 #[tokio::test]
 async fn only_a_request_that_got_no_connection_counts_as_unseen() {
     let engine = Engine::start().await;
-    let hang_up = async { answer_on(&mut engine.listener.accept().await.unwrap().0, "").await };
+    let hang_up = async { respond_on(&mut engine.listener.accept().await.unwrap().0, "").await };
     let (broken, _) = tokio::join!(engine.send(), hang_up);
     assert_eq!(broken.err().unwrap().reach, Reach::Sent);
 
@@ -100,7 +100,7 @@ async fn only_a_request_that_got_no_connection_counts_as_unseen() {
 #[tokio::test]
 async fn a_reset_of_a_reused_connection_is_stale_and_clears_the_pool() {
     let engine = Engine::start().await;
-    let ((first, mut older), (second, newer)) = (engine.first(WHOLE).await, engine.first(WHOLE).await);
+    let ((first, mut older), (second, newer)) = (engine.first(COMPLETE).await, engine.first(COMPLETE).await);
     for body in [first, second] {
         body.collect().await.unwrap();
     }

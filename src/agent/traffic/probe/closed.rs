@@ -52,7 +52,7 @@ impl ClosedPorts {
     }
 
     /// Hosts whose port was recently closed, with its address.
-    pub(crate) fn lately(&self) -> Vec<(NodeName, String)> {
+    pub(crate) fn recent(&self) -> Vec<(NodeName, String)> {
         let hosts = self.lock();
         let closed = hosts.iter().filter(|(_, (_, at))| at.elapsed() < CLOSED_FOR);
         closed.map(|(node, (address, _))| (node.clone(), address.clone())).collect()

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{Rail, Rails};
-use crate::agent::actors::handles::Links;
+use crate::agent::actors::handles::Cores;
 use crate::agent::actors::ledger::{Inbound, LedgerLanding};
 use crate::agent::addresses::Addresses;
 use crate::agent::errors::StartError;
@@ -28,7 +28,7 @@ pub(crate) fn start(
     config: &Config,
     identity: &NodeIdentity,
     arena: &Arc<Arena>,
-    links: &Arc<Links>,
+    cores: &Arc<Cores>,
     inbound: &Arc<Inbound>,
     lateness: &Lateness,
 ) -> Result<Rails, StartError> {
@@ -37,7 +37,7 @@ pub(crate) fn start(
         let name = rail.name.as_str().to_owned();
         let fence_max = config.transfer.fence_max;
         let landing = Arc::new(LedgerLanding {
-            links: links.clone(),
+            cores: cores.clone(),
             inbound: inbound.clone(),
             backend: rail.backend,
             fence_max,
@@ -130,10 +130,10 @@ fn with_faults(
 }
 
 /// The records to publish for the rails that started.
-pub(crate) fn records(config: &Config, rails: &Rails, told: &Addresses) -> Vec<RailRecord> {
+pub(crate) fn records(config: &Config, rails: &Rails, advertised: &Addresses) -> Vec<RailRecord> {
     let record = |rail: &RailConfig| {
         let started = rails.get(&rail.name)?;
-        let address = told.rails.get(&rail.name).map(|addr| {
+        let address = advertised.rails.get(&rail.name).map(|addr| {
             let bound = || started.endpoint.as_ref().map_or(0, |endpoint| endpoint.local_addr().port());
             SocketAddr::new(addr.ip(), if addr.port() == 0 { bound() } else { addr.port() }).to_string()
         });

@@ -18,10 +18,10 @@ pub(super) type Reply = oneshot::Sender<Result<TransferAnswer, ServiceError>>;
 
 /// A message to the actor.
 pub(crate) enum Message {
-    Start(Move, OwnedSemaphorePermit, Reply),
+    Start(Job, OwnedSemaphorePermit, Reply),
     /// The first chunk of a transfer is in flight.
     Begun {
-        asked: Asked,
+        key: TransferKey,
         kv_bytes: u64,
         feed: Feed,
         first: Vec<Extent>,
@@ -34,44 +34,44 @@ pub(crate) enum Message {
         cancelled: bool,
     },
     Find(LeaseId, oneshot::Sender<Option<TransferReport>>),
-    Ended(Asked, Box<Result<TransferReport, ServiceError>>),
+    Ended(TransferKey, Box<Result<TransferReport, ServiceError>>),
 }
 
 /// The key of one transfer request. Several may name the same lease; the policy decides which one runs.
-pub(super) type Asked = (LeaseId, u64);
+pub(super) type TransferKey = (LeaseId, u64);
 
 /// A handle on the actor that outlives its restarts.
 #[derive(Clone)]
 pub(crate) struct Transfers {
     pub(super) actor: Arc<RwLock<Option<ActorRef<Message>>>>,
     /// One permit per transfer, held while its task runs.
-    room: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Default for Transfers {
     fn default() -> Self {
-        Self { actor: Arc::default(), room: Arc::new(Semaphore::new(MAX_RUNNING)) }
+        Self { actor: Arc::default(), permits: Arc::new(Semaphore::new(MAX_RUNNING)) }
     }
 }
 
 impl Transfers {
     /// Runs a transfer and returns its report. The transfer continues if the caller goes away. A non-final chunk
-    /// returns as soon as it is accepted. `silence_max` is the timeout for the next chunk.
+    /// returns as soon as it is accepted. `chunk_timeout` is the timeout for the next chunk.
     pub(crate) async fn start(
         &self,
         request: TransferRequest,
-        silence_max: Duration,
+        chunk_timeout: Duration,
     ) -> Result<TransferAnswer, ServiceError> {
         let TransferRequest { lease, blocks, chunk } = request;
         let (sender, receiver) = oneshot::channel();
         let message = match chunk {
             Some(chunk) if chunk.index > 0 => Message::Chunk(lease, chunk, blocks, sender),
             _ => {
-                let Ok(permit) = self.room.clone().try_acquire_owned() else {
+                let Ok(permit) = self.permits.clone().try_acquire_owned() else {
                     return Err(ServiceError::Overloaded { what: "transfers", limit: MAX_RUNNING });
                 };
                 let chunks = chunk.filter(|chunk| !chunk.is_final).map(|_| self.clone());
-                Message::Start(Move { lease, blocks, chunks, silence_max, asked: 0 }, permit, sender)
+                Message::Start(Job { lease, blocks, chunks, chunk_timeout, sequence: 0 }, permit, sender)
             }
         };
         self.send(message);
@@ -90,7 +90,7 @@ impl Transfers {
     }
 
     pub(crate) fn running(&self) -> usize {
-        MAX_RUNNING - self.room.available_permits().min(MAX_RUNNING)
+        MAX_RUNNING - self.permits.available_permits().min(MAX_RUNNING)
     }
 
     /// If the actor has stopped, the caller sees its response channel close.
@@ -103,17 +103,17 @@ impl Transfers {
 }
 
 /// A transfer request.
-pub(crate) struct Move {
+pub(crate) struct Job {
     pub(super) lease: LeaseId,
     pub(super) blocks: Vec<Extent>,
     /// The actor that receives further chunks, if the transfer is chunked.
     pub(super) chunks: Option<Transfers>,
-    pub(super) silence_max: Duration,
+    pub(super) chunk_timeout: Duration,
     /// The request's sequence number, which tells requests for one lease apart.
-    pub(super) asked: u64,
+    pub(super) sequence: u64,
 }
 
-impl Move {
+impl Job {
     /// Bytes of the blocks supplied so far.
     pub(super) fn bytes(&self) -> u64 {
         self.blocks.iter().map(|block| block.bytes).sum()
@@ -123,8 +123,8 @@ impl Move {
     pub(super) fn blocks(self, lease: &Lease) -> Blocks {
         let Some(actor) = self.chunks else { return self.blocks.into() };
         let (feed, blocks) = Blocks::coming(lease.kv_bytes, self.blocks.clone());
-        let (asked, kv_bytes) = ((self.lease, self.asked), lease.kv_bytes);
-        actor.send(Message::Begun { asked, kv_bytes, feed, first: self.blocks });
+        let (key, kv_bytes) = ((self.lease, self.sequence), lease.kv_bytes);
+        actor.send(Message::Begun { key, kv_bytes, feed, first: self.blocks });
         blocks
     }
 }

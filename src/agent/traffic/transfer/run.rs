@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
-use super::handle::Move;
+use super::handle::Job;
 use crate::agent::actors::responses::PolicyResponse;
 use crate::agent::errors::ServiceError;
 use crate::agent::traffic::rails::{Rail, peer};
@@ -21,12 +21,12 @@ use crate::io::metrics::{Direction, MoveResult};
 use crate::io::transport::{Blocks, PathError, Write, ended};
 
 /// Interval for telling the policy that a transfer is waiting for chunks, short enough that no lease expires meanwhile.
-const WAITS_TOLD: Duration = Duration::from_millis(500);
+const WAIT_REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Waits for a stop signal for the attempt on `lease`. Returns whether the request is cancelled.
 async fn stopped(stop: &mut watch::Receiver<Option<(LeaseId, bool)>>, lease: &LeaseId) -> bool {
-    let told = stop.wait_for(|stop| stop.as_ref().is_some_and(|(stopped, _)| stopped == lease)).await;
-    let cancelled = told.map(|stop| stop.as_ref().is_some_and(|(_, cancelled)| *cancelled)).ok();
+    let signal = stop.wait_for(|stop| stop.as_ref().is_some_and(|(stopped, _)| stopped == lease)).await;
+    let cancelled = signal.map(|stop| stop.as_ref().is_some_and(|(_, cancelled)| *cancelled)).ok();
     match cancelled {
         Some(cancelled) => cancelled,
         // The sender is gone, so no signal can come.
@@ -36,14 +36,14 @@ async fn stopped(stop: &mut watch::Receiver<Option<(LeaseId, bool)>>, lease: &Le
 
 pub(super) async fn run(
     traffic: &TrafficState,
-    moves: Move,
+    job: Job,
     mut stop: watch::Receiver<Option<(LeaseId, bool)>>,
 ) -> Result<TransferReport, ServiceError> {
     let begun = Instant::now();
-    let (id, lease, bytes) = (moves.lease.clone(), moves.lease.clone(), moves.bytes());
-    let mut plan = ask(traffic, move |key| Input::TransferStart { key, lease, bytes }).await??;
-    let silence_max = moves.silence_max;
-    let source = Source { silence_max, blocks: moves.blocks(&plan.lease), told_ms: AtomicU64::new(0) };
+    let (id, lease, bytes) = (job.lease.clone(), job.lease.clone(), job.bytes());
+    let mut plan = request_plan(traffic, move |key| Input::TransferStart { key, lease, bytes }).await??;
+    let chunk_timeout = job.chunk_timeout;
+    let source = Source { chunk_timeout, blocks: job.blocks(&plan.lease), reported_ms: AtomicU64::new(0) };
     let bytes = source.blocks.bytes();
     let mut attempts = Vec::new();
     let report = |plan: &Plan, attempts: Vec<TransferAttempt>, result: TransferResult, hash: Option<[u8; 32]>| {
@@ -75,18 +75,18 @@ pub(super) async fn run(
             error: (!tried.detail.is_empty()).then(|| tried.detail.to_string()),
             elapsed_ms: millis(start.elapsed()),
         });
-        traffic.links.heard(|| Heard::Tried(tried.clone()));
+        traffic.cores.record_event(|| Heard::Tried(tried.clone()));
         if let Some(sample) = tried.sample() {
-            traffic.links.offer_health(health::Input::Sample(sample));
+            traffic.cores.offer_to_health(health::Input::Sample(sample));
         }
         let (lease, detail) = match tried.next() {
-            Next::Over(told) => {
-                traffic.links.tell_policy(told);
+            Next::Over(input) => {
+                traffic.cores.send_to_policy(input);
                 return Ok(report(&plan, attempts, result, hash));
             }
             Next::Again { lease, detail } => (lease, detail),
         };
-        let next = match ask(traffic, move |key| Input::TransferFailed { key, lease, detail }).await {
+        let next = match request_plan(traffic, move |key| Input::TransferFailed { key, lease, detail }).await {
             Ok(next) => next,
             // The policy is unavailable; still report the attempts so far.
             Err(error) => Err(TransferProblem::Exhausted(error.to_string())),
@@ -110,43 +110,43 @@ pub(super) async fn run(
 struct Source {
     blocks: Blocks,
     /// Timeout for each chunk.
-    silence_max: Duration,
+    chunk_timeout: Duration,
     /// Milliseconds of waiting already reported to the policy.
-    told_ms: AtomicU64,
+    reported_ms: AtomicU64,
 }
 
 impl Source {
     /// Counts the bytes in flight on the rail, and reports time spent waiting for chunks to the policy. Returns only if
     /// a chunk times out.
-    async fn attend(&self, traffic: &TrafficState, lease: &LeaseId, rail: &Rail) {
+    async fn track(&self, traffic: &TrafficState, lease: &LeaseId, rail: &Rail) {
         let Some(mut waits) = self.blocks.waits() else {
-            let _on_their_way = rail.sending(self.blocks.bytes());
+            let _in_flight = rail.sending(self.blocks.bytes());
             return std::future::pending().await;
         };
-        let (mut arrived, mut on_its_way) = (0, None);
+        let (mut arrived, mut in_flight) = (0, None);
         loop {
             let given = self.blocks.bytes_so_far();
             match self.blocks.waiting() {
-                Some(waiting) if waiting >= self.silence_max => return,
+                Some(waiting) if waiting >= self.chunk_timeout => return,
                 // Waiting starts only once all supplied blocks have arrived.
                 Some(_) => {
                     arrived = given;
-                    on_its_way = None;
+                    in_flight = None;
                 }
-                None => drop(on_its_way.replace(rail.sending(given - arrived))),
+                None => drop(in_flight.replace(rail.sending(given - arrived))),
             }
             // A timeout only means that the next report is due.
-            let _ = timeout(WAITS_TOLD, waits.changed()).await;
-            self.tell(traffic, lease);
+            let _ = timeout(WAIT_REPORT_INTERVAL, waits.changed()).await;
+            self.report_waiting(traffic, lease);
         }
     }
 
     /// Reports the waiting time since the last report, which does not count as transfer time.
-    fn tell(&self, traffic: &TrafficState, lease: &LeaseId) {
+    fn report_waiting(&self, traffic: &TrafficState, lease: &LeaseId) {
         let waited_ms = u64::try_from(self.blocks.waited().as_millis()).unwrap_or(u64::MAX);
-        let ms = waited_ms.saturating_sub(self.told_ms.swap(waited_ms, Ordering::Relaxed));
+        let ms = waited_ms.saturating_sub(self.reported_ms.swap(waited_ms, Ordering::Relaxed));
         if ms > 0 {
-            traffic.links.tell_policy(Input::TransferWaited { lease: lease.clone(), ms });
+            traffic.cores.send_to_policy(Input::TransferWaited { lease: lease.clone(), ms });
         }
     }
 }
@@ -171,7 +171,7 @@ async fn attempt(
             shared_here,
             shared_there,
             late_ms: traffic.lateness.since(start),
-            at: traffic.links.clock.now().mono,
+            at: traffic.cores.clock.now().mono,
         },
         detail: detail.into(),
     };
@@ -184,7 +184,7 @@ async fn attempt(
     let to = peer(&plan.path);
     traffic.path_used(&plan.path.id);
     let given_up = |ended, detail| {
-        traffic.links.metrics.transfer_ended(rail.kind, move_result(ended), start.elapsed());
+        traffic.cores.metrics.transfer_ended(rail.kind, move_result(ended), start.elapsed());
         (tried(ended, start.elapsed(), detail, 0, 0), None)
     };
     let result = tokio::select! {
@@ -193,19 +193,19 @@ async fn attempt(
             true => return given_up(Ended::Cancelled, String::new()),
             false => Err(PathError::PeerGone { peer: to.node.clone(), detail: "it left the mesh".to_owned() }),
         },
-        () = source.attend(traffic, &plan.lease.id, rail) => {
-            let silence = humantime::format_duration(source.silence_max);
+        () = source.track(traffic, &plan.lease.id, rail) => {
+            let silence = humantime::format_duration(source.chunk_timeout);
             let detail = format!("the next chunk did not come within transfer.lease_ttl, {silence}");
             return given_up(Ended::Silent, detail);
         }
         result = rail.backend.write(&to, write) => result,
     };
-    source.tell(traffic, &plan.lease.id);
+    source.report_waiting(traffic, &plan.lease.id);
     let spent = || start.elapsed().saturating_sub(source.blocks.waited().saturating_sub(waited_before));
     let elapsed = result.as_ref().map_or_else(|_| spent(), |written| written.elapsed);
-    traffic.links.metrics.transfer_ended(rail.kind, move_result(ended(&result)), elapsed);
+    traffic.cores.metrics.transfer_ended(rail.kind, move_result(ended(&result)), elapsed);
     if result.is_ok() {
-        traffic.links.metrics.moved(rail.kind, Direction::Sent, bytes);
+        traffic.cores.metrics.moved(rail.kind, Direction::Sent, bytes);
     }
     // Count short transfers that ran entirely within this one, except for the share while it waited for chunks.
     let meanwhile = rail.landed(if result.is_ok() { bytes } else { 0 }).wrapping_sub(landed_before);
@@ -230,16 +230,16 @@ fn move_result(ended: Ended) -> MoveResult {
 }
 
 /// Asks the policy for a plan.
-async fn ask(
+async fn request_plan(
     traffic: &TrafficState,
-    question: impl FnOnce(u64) -> Input + Send + 'static,
+    make_input: impl FnOnce(u64) -> Input + Send + 'static,
 ) -> Result<Result<Plan, TransferProblem>, ServiceError> {
-    let policy = traffic.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-    let asked = policy.ask(move |key| question(key).into()).await.map_err(|full| {
-        traffic.links.metrics.dropped("policy");
+    let policy = traffic.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
+    let response = policy.request(move |key| make_input(key).into()).await.map_err(|full| {
+        traffic.cores.metrics.dropped("policy");
         ServiceError::Overloaded { what: "policy", limit: full.limit }
     });
-    match asked? {
+    match response? {
         Some(PolicyResponse::Plan(plan)) => Ok(plan),
         Some(PolicyResponse::Route(_) | PolicyResponse::Done(_)) | None => Err(ServiceError::ShuttingDown),
     }

@@ -4,23 +4,23 @@
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
-use super::{Agency, Service, ServiceError, not_decode, overloaded};
-use crate::agent::rpc::client::ask;
-use crate::agent::rpc::{Heard, Question, RouteQuestion, Routed};
+use super::{Service, ServiceError, ServiceInner, not_decode, overloaded};
+use crate::agent::rpc::client::call_one;
+use crate::agent::rpc::{Ack, RouteResponse, RouteRpc, Rpc};
 use crate::base::api::RouteRequest;
 use crate::base::model::{LeaseId, NodeName, RequestId, Role};
 use crate::cores::policy::Costs;
 use crate::cores::policy::record::DecisionRecord;
 
 /// Maximum number of prefill hosts tried for one request.
-const MAX_ASKED: usize = 3;
+const MAX_ATTEMPTS: usize = 3;
 /// Maximum number of prefill hosts listed in the error for a route request sent to a decode host.
 const MAX_NAMED: usize = 8;
 
-impl Agency {
+impl ServiceInner {
     /// Whether to forward the request: the caller names another source, or this node only routes, has no KV cache to
     /// send, and knows a prefill host.
-    pub(super) fn passed_on(&self, request: &RouteRequest) -> bool {
+    pub(super) fn should_forward(&self, request: &RouteRequest) -> bool {
         let roles = &self.config.borrow().node.roles;
         if !roles.contains(&Role::Router) {
             return false;
@@ -32,11 +32,11 @@ impl Agency {
     }
 
     /// Rejects a route request on a decode-only host: a route starts where the KV cache is sent from.
-    pub(super) fn sends_kv(&self, request: &RouteRequest) -> Result<(), ServiceError> {
+    pub(super) fn check_sends_kv(&self, request: &RouteRequest) -> Result<(), ServiceError> {
         if request.source.is_some() || self.config.borrow().node.roles != [Role::Decode] {
             return Ok(());
         }
-        let hosts = self.links.hosts(|record| record.has_role(Role::Prefill)).into_keys();
+        let hosts = self.cores.hosts(|record| record.has_role(Role::Prefill)).into_keys();
         let named: Vec<_> = hosts.take(MAX_NAMED).map(|host| host.to_string()).collect();
         let named = if named.is_empty() { "none is known here yet".to_owned() } else { named.join(", ") };
         let node = &self.node;
@@ -46,76 +46,76 @@ impl Agency {
     }
 
     fn has_prefill_hosts(&self) -> bool {
-        !self.links.hosts(|record| record.has_role(Role::Prefill)).is_empty()
+        !self.cores.hosts(|record| record.has_role(Role::Prefill)).is_empty()
     }
 
     /// The prefill hosts, those with a healthy engine first. The list is rotated by a hash of the request id, so that a
     /// retry reaches the same host.
     fn prefill_hosts(&self, request: &RequestId) -> Vec<NodeName> {
-        let mut hosts: Vec<NodeName> = self.links.hosts(|record| record.has_role(Role::Prefill)).into_keys().collect();
+        let mut hosts: Vec<NodeName> = self.cores.hosts(|record| record.has_role(Role::Prefill)).into_keys().collect();
         if !hosts.is_empty() {
-            let mut turn = DefaultHasher::new();
-            request.hash(&mut turn);
-            let turn = turn.finish() % hosts.len() as u64;
-            hosts.rotate_left(usize::try_from(turn).unwrap_or_default());
+            let mut rotation = DefaultHasher::new();
+            request.hash(&mut rotation);
+            let rotation = rotation.finish() % hosts.len() as u64;
+            hosts.rotate_left(usize::try_from(rotation).unwrap_or_default());
         }
-        let hosts_up = self.links.router.read(|fleet, _| fleet.hosts_up());
+        let hosts_up = self.cores.router.read(|fleet, _| fleet.hosts_up());
         hosts.sort_by_key(|host| !hosts_up.contains(host));
         hosts
     }
 
-    /// Sends `question` to the holder of a forwarded lease, and returns whether it changed anything. `None` if the
+    /// Sends `rpc` to the holder of a forwarded lease, and returns whether it changed anything. `None` if the
     /// lease was not forwarded.
-    pub(super) async fn tell_holder(&self, lease: &LeaseId, question: Question) -> Option<Result<bool, ServiceError>> {
-        Some(self.tell(self.holders.leases.get(lease)?, question).await)
+    pub(super) async fn call_lease_holder(&self, lease: &LeaseId, rpc: Rpc) -> Option<Result<bool, ServiceError>> {
+        Some(self.call_holder(self.holders.leases.get(lease)?, rpc).await)
     }
 
     /// Asks the holder to renew a lease that this host granted.
-    pub(super) async fn renew_by_holder(&self, lease: &LeaseId, question: Question) -> Result<(), ServiceError> {
+    pub(super) async fn renew_by_holder(&self, lease: &LeaseId, rpc: Rpc) -> Result<(), ServiceError> {
         let cannot = |why: &str| Err(ServiceError::Conflict(format!("lease {lease} cannot be renewed: {why}")));
-        let (ledger, id) = (self.links.ledger.get().ok_or_else(not_decode)?, lease.clone());
+        let (ledger, id) = (self.cores.ledger.get().ok_or_else(not_decode)?, lease.clone());
         let holder = ledger.read(move |ledger, _| ledger.holder_of(&id).cloned()).await;
         let Some(holder) = holder.map_err(|full| overloaded("ledger", full))?.flatten() else {
             return cannot("it is not known here, or is no longer waiting for its transfer");
         };
-        match self.tell(holder.clone(), question).await? {
+        match self.call_holder(holder.clone(), rpc).await? {
             true => Ok(()),
             false => cannot(&format!("{holder}, which holds it, no longer needs it")),
         }
     }
 
     /// Cancels a request on the host that decided it; `None` if it was not forwarded.
-    pub(super) async fn cancel_elsewhere(&self, request_id: &RequestId) -> Option<Result<bool, ServiceError>> {
-        let question = Question::Cancel { request_id: request_id.clone() };
-        Some(self.tell(self.holders.requests.get(request_id)?, question).await)
+    pub(super) async fn forward_cancel(&self, request_id: &RequestId) -> Option<Result<bool, ServiceError>> {
+        let rpc = Rpc::Cancel { request_id: request_id.clone() };
+        Some(self.call_holder(self.holders.requests.get(request_id)?, rpc).await)
     }
 
-    pub(super) async fn tell(&self, holder: NodeName, question: Question) -> Result<bool, ServiceError> {
-        let heard: Option<Heard> = ask(&self.links, &self.node, &holder, &question).await;
-        let silent =
+    pub(super) async fn call_holder(&self, holder: NodeName, rpc: Rpc) -> Result<bool, ServiceError> {
+        let ack: Option<Ack> = call_one(&self.cores, &self.node, &holder, &rpc).await;
+        let no_response =
             || ServiceError::Conflict(format!("{holder}, which decided it, does not answer, or is not a member"));
-        heard.map(|heard| heard.changed > 0).ok_or_else(silent)
+        ack.map(|ack| ack.changed > 0).ok_or_else(no_response)
     }
 }
 
 impl Service {
     /// Forwards the decision to the prefill host that the caller names, or else to the first that responds. If the
     /// caller names none and none responds, decides among this host's own paths, as version 0.1 does.
-    pub(super) async fn decide_elsewhere(
+    pub(super) async fn forward_decision(
         &self,
         mut request: RouteRequest,
         traceparent: Option<Arc<str>>,
     ) -> Result<Arc<DecisionRecord>, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let request_id = match &request.request_id {
             Some(id) => id.clone(),
-            None => agency.make_up_id()?,
+            None => inner.generate_id()?,
         };
         let named = request.source.take();
-        let hosts = named.clone().map_or_else(|| agency.prefill_hosts(&request_id), |source| vec![source]);
-        for host in hosts.into_iter().take(MAX_ASKED) {
-            let question = question(&request, request_id.clone(), traceparent.clone());
-            let routed: Option<Routed> = ask(&agency.links, &agency.node, &host, &Question::Route(question)).await;
+        let hosts = named.clone().map_or_else(|| inner.prefill_hosts(&request_id), |source| vec![source]);
+        for host in hosts.into_iter().take(MAX_ATTEMPTS) {
+            let rpc = route_rpc(&request, request_id.clone(), traceparent.clone());
+            let routed: Option<RouteResponse> = call_one(&inner.cores, &inner.node, &host, &Rpc::Route(rpc)).await;
             let Some(routed) = routed else { continue };
             if routed.error.as_ref().is_some_and(|refused| refused.ask_another) {
                 continue;
@@ -132,8 +132,8 @@ impl Service {
             }
             if let Some(record) = routed.record {
                 if let Some(lease) = &record.lease {
-                    agency.holders.leases.insert(&lease.id, host.clone());
-                    agency.holders.requests.insert(&request_id, host);
+                    inner.holders.leases.insert(&lease.id, host.clone());
+                    inner.holders.requests.insert(&request_id, host);
                 }
                 return Ok(record);
             }
@@ -151,8 +151,8 @@ impl Service {
     }
 }
 
-fn question(request: &RouteRequest, request_id: RequestId, traceparent: Option<Arc<str>>) -> RouteQuestion {
-    RouteQuestion {
+fn route_rpc(request: &RouteRequest, request_id: RequestId, traceparent: Option<Arc<str>>) -> RouteRpc {
+    RouteRpc {
         workload: request.workload.clone(),
         kv_bytes: request.kv_bytes,
         request_id,

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
-pub(super) struct Caller<S>(pub(super) S);
+pub(super) struct EagerEof<S>(pub(super) S);
 
 /// The operations common to TCP and Unix streams.
 pub(super) trait Socket: AsyncWrite + Unpin {
@@ -35,7 +35,7 @@ macro_rules! socket {
 
 socket!(TcpStream, UnixStream);
 
-impl<S: Socket> AsyncRead for Caller<S> {
+impl<S: Socket> AsyncRead for EagerEof<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         loop {
             ready!(self.0.poll_readable(cx))?;
@@ -48,7 +48,7 @@ impl<S: Socket> AsyncRead for Caller<S> {
     }
 }
 
-impl<S: Socket> AsyncWrite for Caller<S> {
+impl<S: Socket> AsyncWrite for EagerEof<S> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.0).poll_write(cx, bytes)
     }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
-use super::{Agency, DecisionFilter, Service, ServiceError, json, millis};
+use super::{DecisionFilter, Service, ServiceError, ServiceInner, json, millis};
 use crate::agent::engine::drain::{EngineWork, Pending};
 use crate::base::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 use crate::base::model::{DecisionId, NodeName, PathState};
@@ -20,42 +20,42 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn status(&self) -> Result<Status, ServiceError> {
-        let agency = self.agency()?;
-        let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
-        let config = agency.config.borrow().clone();
+        let inner = self.inner()?;
+        let mesh = inner.cores.mesh.get().ok_or(ServiceError::ShuttingDown)?;
+        let config = inner.config.borrow().clone();
         let paths = self.paths().await?;
         let in_state = |state: PathState| paths.iter().filter(|path| path.health.state == state).count();
         let states = PathState::ALL.iter().map(|&state| (state.as_str().to_owned(), count(in_state(state))));
         let leases = self.leases().await?;
         let members = mesh.members().await;
-        let recovering = match agency.links.ledger.get() {
+        let recovering = match inner.cores.ledger.get() {
             Some(ledger) => ledger.read(|ledger, _| ledger.is_recovering()).await,
             None => Ok(Some(false)),
         };
         Ok(Status {
-            node: agency.node.clone(),
+            node: inner.node.clone(),
             cluster: config.node.cluster.clone(),
-            generation: agency.generation,
+            generation: inner.generation,
             roles: config.node.roles.clone(),
-            pool: agency.links.own_pool(),
+            pool: inner.cores.own_pool(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             profile: config.policy.profile.as_str().to_owned(),
             mover: config.transfer.mover.as_str().to_owned(),
             config_hash: config.hash(),
-            config_reloads: agency.reloads.load(Ordering::Relaxed),
-            uptime_ms: millis(agency.started.elapsed()),
-            draining: agency.links.doors.is_draining(),
+            config_reloads: inner.reloads.load(Ordering::Relaxed),
+            uptime_ms: millis(inner.started.elapsed()),
+            draining: inner.cores.drain.is_draining(),
             recovering: recovering.map_err(|full| super::overloaded("ledger", full))?.unwrap_or(false),
             ready: self.ready(),
             mesh_addr: mesh.addr().to_string(),
             arena: config.arena.as_ref().map(|arena| (arena.path.display().to_string(), arena.size)),
             members_alive: count(members.iter().filter(|member| member.state == "alive").count()),
             paths: states.filter(|(_, paths)| *paths > 0).collect(),
-            decisions: agency.parts.store.total(),
-            leases_granted: count(leases.iter().filter(|lease| lease.id.node == agency.node).count()),
-            leases_held: count(leases.iter().filter(|lease| lease.id.node != agency.node).count()),
-            busy: agency.busy(&leases),
-            notes: agency.notes().await?,
+            decisions: inner.parts.store.total(),
+            leases_granted: count(leases.iter().filter(|lease| lease.id.node == inner.node).count()),
+            leases_held: count(leases.iter().filter(|lease| lease.id.node != inner.node).count()),
+            busy: inner.busy(&leases),
+            notes: inner.notes().await?,
         })
     }
 
@@ -64,10 +64,10 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn members(&self) -> Result<Vec<MemberLine>, ServiceError> {
-        let agency = self.agency()?;
-        let mesh = agency.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
+        let inner = self.inner()?;
+        let mesh = inner.cores.mesh.get().ok_or(ServiceError::ShuttingDown)?;
         let mut members = mesh.members().await;
-        let engines = agency.engines();
+        let engines = inner.engines();
         for member in &mut members {
             member.engine = engines.get(&member.node).cloned();
             member.kv_bytes_free = member.kv_bytes_free.and_then(known_kv_bytes);
@@ -83,7 +83,7 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn paths(&self) -> Result<Vec<PathLine>, ServiceError> {
-        let policy = self.agency()?.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let policy = self.inner()?.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let line = |path: crate::cores::policy::view::ViewedPath| PathLine {
             path: path.spec.id,
             pool: Some(path.target.pool.clone()),
@@ -100,9 +100,9 @@ impl Service {
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn leases(&self) -> Result<Vec<LeaseLine>, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let mut lines = Vec::new();
-        if let Some(ledger) = agency.links.ledger.get() {
+        if let Some(ledger) = inner.cores.ledger.get() {
             let granted = ledger.read(|core, now| {
                 let line = |held: &crate::cores::ledger::Held| LeaseLine {
                     id: held.lease.id.clone(),
@@ -117,8 +117,8 @@ impl Service {
             });
             lines.extend(granted.await.map_err(|full| super::overloaded("ledger", full))?.unwrap_or_default());
         }
-        let policy = agency.links.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        let holder = agency.node.clone();
+        let policy = inner.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let holder = inner.node.clone();
         let held = policy.read(move |core, now| {
             let line =
                 |(request_id, lease, until): (&_, &crate::base::model::Lease, crate::base::core::Mono)| LeaseLine {
@@ -141,7 +141,7 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn records(&self) -> Result<Vec<serde_json::Value>, ServiceError> {
-        let mesh = self.agency()?.links.mesh.get().ok_or(ServiceError::ShuttingDown)?;
+        let mesh = self.inner()?.cores.mesh.get().ok_or(ServiceError::ShuttingDown)?;
         Ok(mesh.records().await)
     }
 
@@ -150,7 +150,7 @@ impl Service {
     /// # Errors
     /// The agent is shutting down.
     pub async fn decisions(&self, filter: DecisionFilter) -> Result<Vec<String>, ServiceError> {
-        self.agency()?.parts.store.find(&filter).iter().map(|record| json(record)).collect()
+        self.inner()?.parts.store.find(&filter).iter().map(|record| json(record)).collect()
     }
 
     /// One decision record as JSON.
@@ -158,12 +158,12 @@ impl Service {
     /// # Errors
     /// The id is invalid, or the decision is not in the store.
     pub async fn decision(&self, id: String) -> Result<String, ServiceError> {
-        let agency = self.agency()?;
+        let inner = self.inner()?;
         let id: DecisionId = id.parse().map_err(|invalid: crate::base::model::InvalidName| ServiceError::BadInput {
             field: "id",
             detail: invalid.to_string(),
         })?;
-        let found = agency.parts.store.get(&id);
+        let found = inner.parts.store.get(&id);
         let record =
             found.ok_or_else(|| ServiceError::NotFound(format!("no decision {id} is stored on this agent")))?;
         json(&record)
@@ -174,7 +174,7 @@ fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
-impl Agency {
+impl ServiceInner {
     /// Each member's engine, as far as known. For a member with several, one that is up, with the sum of their
     /// requests.
     fn engines(&self) -> BTreeMap<NodeName, EngineLine> {
@@ -190,10 +190,10 @@ impl Agency {
     }
 
     /// Warnings about engines that several agents report, which would be counted twice.
-    fn named_twice(&self) -> Vec<String> {
+    fn shared_engine_notes(&self) -> Vec<String> {
         let mut at: BTreeMap<String, BTreeSet<NodeName>> = BTreeMap::new();
         // The engine of a host that has left may have another agent now.
-        let members = self.links.hosts(|_| true);
+        let members = self.cores.hosts(|_| true);
         for engine in self.engine_views() {
             at.entry(engine.url).or_default().extend(engine.agent.filter(|host| members.contains_key(host)));
         }
@@ -214,9 +214,9 @@ impl Agency {
 
     /// Warnings about the hosts' configuration.
     pub(super) fn setup_notes(&self) -> Vec<String> {
-        let mut notes = self.named_twice();
+        let mut notes = self.shared_engine_notes();
         notes.extend(self.routing_notes());
-        notes.extend(self.parts.traffic.closed_ports.lately().into_iter().map(|(node, at)| {
+        notes.extend(self.parts.traffic.closed_ports.recent().into_iter().map(|(node, at)| {
             format!(
                 "no probe reaches {node} at {at}, though the mesh does: the port seems blocked, so its paths are \
                  measured only over the mesh connection. Allow UDP to that host's `rails.bind`"
@@ -234,7 +234,7 @@ impl Agency {
         {
             notes.push(format!("the engine is {}: {}", status.state.as_str(), status.detail));
         }
-        if let Some(ledger) = self.links.ledger.get()
+        if let Some(ledger) = self.cores.ledger.get()
             && let Ok(Some(Some(silent_ms))) = ledger.read(|core, now| core.engine_silent_ms(now)).await
         {
             let how = if self.parts.hosted.get().is_some() { "its GET /metrics" } else { "PUT /v1/capacity" };
@@ -248,7 +248,7 @@ impl Agency {
             notes.push(format!("the engine {} is {}: {}", engine.name, engine.state.as_str(), engine.detail));
         }
         notes.extend(self.setup_notes());
-        let Some(policy) = self.links.policy.get() else { return Ok(notes) };
+        let Some(policy) = self.cores.policy.get() else { return Ok(notes) };
         let unreached = policy.read(|core, now| {
             let mut hosts: BTreeMap<NodeName, (bool, String)> = BTreeMap::new();
             for path in core.view().paths(now) {
@@ -281,10 +281,10 @@ impl Agency {
             "transfers in flight",
         );
         if let Some(hosted) = self.parts.hosted.get() {
-            let (report, now) = (hosted.report(), self.links.clock.now().mono);
+            let (report, now) = (hosted.report(), self.cores.clock.now().mono);
             let specs = self.config.borrow().hosted_engines();
             let pending = specs.iter().zip(report.engines()).map(|(spec, engine)| {
-                let work = EngineWork::of_hosted(&engine.status, self.links.doors.is_draining());
+                let work = EngineWork::of_hosted(&engine.status, self.cores.drain.is_draining());
                 self.parts.drain_timers.pending(&spec.name, work, now, spec.entry.stuck_after)
             });
             pending.fold(Pending::default(), Pending::plus).describe().for_each(|(count, what)| note(count, what));

@@ -15,13 +15,13 @@ const FILE: &str = "leases";
 
 /// The lease marker file.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Past {
+pub(crate) struct LeaseMarker {
     /// `None` for an agent that stores nothing.
     path: Option<PathBuf>,
 }
 
-impl Past {
-    pub(crate) fn of(data_dir: &Path) -> Self {
+impl LeaseMarker {
+    pub(crate) fn in_dir(data_dir: &Path) -> Self {
         Self { path: Some(data_dir.join(FILE)) }
     }
 
@@ -49,15 +49,15 @@ impl Past {
 
     /// Writes the marker atomically. A failure is only logged: it matters only if this process also crashes, which the
     /// next incarnation would then mistake for a clean shutdown.
-    pub(crate) fn note(&self, longest: LongestLease) {
+    pub(crate) fn write(&self, longest: LongestLease) {
         let Some(path) = &self.path else { return };
-        let write = || {
+        let persist = || {
             let dir = path.parent().unwrap_or(Path::new("."));
             let mut file = tempfile::NamedTempFile::new_in(dir)?;
             writeln!(file, "{} {}", longest.ttl_ms, longest.fence_max_ms)?;
-            file.persist(path).map_err(|persist| persist.error)
+            file.persist(path).map_err(|failed| failed.error)
         };
-        if let Err(error) = write() {
+        if let Err(error) = persist() {
             tracing::error!(
                 file = %path.display(), %error,
                 "failed to write the lease marker; crash recovery may be skipped"
@@ -66,7 +66,7 @@ impl Past {
     }
 
     /// Removes the marker on a clean shutdown.
-    pub(crate) fn forget(&self) {
+    pub(crate) fn remove(&self) {
         let Some(path) = &self.path else { return };
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
@@ -89,30 +89,30 @@ mod tests {
     #[test]
     fn marker_format_matches_the_first_release() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir");
-        assert_eq!(Past::of(&stored).longest_lease(), Some(longest(16_384, 30_000)));
+        assert_eq!(LeaseMarker::in_dir(&stored).longest_lease(), Some(longest(16_384, 30_000)));
         let dir = tempfile::tempdir().unwrap();
-        Past::of(dir.path()).note(longest(16_384, 30_000));
+        LeaseMarker::in_dir(dir.path()).write(longest(16_384, 30_000));
         assert_eq!(std::fs::read(dir.path().join(FILE)).unwrap(), std::fs::read(stored.join(FILE)).unwrap());
     }
 
     #[test]
     fn no_marker_on_first_start_or_after_a_clean_shutdown() {
         let dir = tempfile::tempdir().unwrap();
-        let past = Past::of(dir.path());
-        assert_eq!(past.longest_lease(), None);
-        past.note(longest(16_384, 30_000));
-        past.note(longest(32_768, 40_000));
-        assert_eq!(past.longest_lease(), Some(longest(32_768, 40_000)));
-        past.forget();
-        past.forget();
-        assert_eq!(past.longest_lease(), None);
+        let marker = LeaseMarker::in_dir(dir.path());
+        assert_eq!(marker.longest_lease(), None);
+        marker.write(longest(16_384, 30_000));
+        marker.write(longest(32_768, 40_000));
+        assert_eq!(marker.longest_lease(), Some(longest(32_768, 40_000)));
+        marker.remove();
+        marker.remove();
+        assert_eq!(marker.longest_lease(), None);
     }
 
     #[test]
     fn marker_with_one_number_has_no_fence() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), "16384\n").unwrap();
-        assert_eq!(Past::of(dir.path()).longest_lease(), Some(longest(16_384, 0)));
+        assert_eq!(LeaseMarker::in_dir(dir.path()).longest_lease(), Some(longest(16_384, 0)));
     }
 
     #[test]
@@ -120,14 +120,14 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         for text in ["", "x", "5 x", "5 6 7", "-1", "5 -6"] {
             std::fs::write(dir.path().join(FILE), text).unwrap();
-            assert_eq!(Past::of(dir.path()).longest_lease(), Some(longest(MAX_LEASE_TTL_MS, 0)), "{text:?}");
+            assert_eq!(LeaseMarker::in_dir(dir.path()).longest_lease(), Some(longest(MAX_LEASE_TTL_MS, 0)), "{text:?}");
         }
     }
 
     #[test]
     fn unwritable_directory_is_not_fatal() {
-        let past = Past::of(Path::new("/proc/self/no-such-folder"));
-        past.note(longest(1_000, 1_000));
-        assert_eq!(past.longest_lease(), None);
+        let marker = LeaseMarker::in_dir(Path::new("/proc/self/no-such-folder"));
+        marker.write(longest(1_000, 1_000));
+        assert_eq!(marker.longest_lease(), None);
     }
 }
