@@ -8,7 +8,8 @@
 //! The unit of routing is the endpoint: one data-parallel rank of one engine. Every choice among endpoints uses one
 //! cost function (cost.rs). There is no I/O here: `agent/serve/gateway` performs each step and reports its result. If a
 //! prefill engine has an agent, that agent chooses the decode host, because only the agent knows its network paths; the
-//! router sends it each host's cost, and then chooses among the chosen host's endpoints.
+//! router sends it each host's cost, and then chooses among the chosen host's endpoints. Retries are decided in
+//! state/retry.rs.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent runs a gateway"))]
 
 mod address;

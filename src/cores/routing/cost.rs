@@ -25,7 +25,7 @@ pub(super) enum Work {
     /// Fetch the KV cache over a path that takes this long per token, and generate the response.
     Decode { transfer_us: u64 },
     /// Prefill and decode, on an aggregated engine.
-    Whole,
+    Aggregated,
     /// Prefill and decode, on a decode engine, whose streams disaggregation is meant to protect.
     Local,
 }
@@ -35,7 +35,7 @@ impl Work {
     fn stall_percent(self) -> u64 {
         match self {
             Self::Prefill | Self::Decode { .. } => 0,
-            Self::Whole => 4,
+            Self::Aggregated => 4,
             Self::Local => 100,
         }
     }
@@ -97,7 +97,7 @@ impl Quote {
             Work::Decode { transfer_us } => {
                 Cost { transfer: uncached_tokens * transfer_us, batch: batch(), session, ..Cost::default() }
             }
-            Work::Whole | Work::Local => {
+            Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
                 let stall = stalled_us.saturating_mul(self.responses * self.work.stall_percent()) / 100;
                 Cost { stall, batch: batch(), ..prompt() }
@@ -111,7 +111,7 @@ impl Quote {
         let stall = (self.pace_us * self.responses * self.work.stall_percent()).div_ceil(100);
         match self.work {
             Work::Decode { transfer_us } => transfer_us.max(1),
-            Work::Prefill | Work::Whole | Work::Local => self.pace_us + self.usual_pace_us * CACHE_WEIGHT + stall,
+            Work::Prefill | Work::Aggregated | Work::Local => self.pace_us + self.usual_pace_us * CACHE_WEIGHT + stall,
         }
     }
 }
@@ -174,7 +174,7 @@ mod tests {
         let text = |work| Quote { work, ..BUSY }.cost(1_256).to_string();
         assert_eq!(text(Work::Prefill), "823 ms = queue 70 + compute 251 + cache 502");
         assert_eq!(text(Work::Decode { transfer_us: 4 }), "155 ms = transfer 5 + batch 150");
-        assert_eq!(text(Work::Whole), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
+        assert_eq!(text(Work::Aggregated), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
         assert_eq!(text(Work::Local), "1973 ms = queue 70 + compute 251 + cache 502 + stall 1000 + batch 150");
         assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0).to_string(), "0 ms");
         assert_eq!(Quote { queue_us: 0, leaves_session: true, ..BUSY }.cost(0).to_string(), "300 ms = session 300");
@@ -184,7 +184,9 @@ mod tests {
         /// The search skips endpoints by this bound.
         #[test]
         fn cached_tokens_never_save_more_than_the_bound(
-            work in prop::sample::select(vec![Work::Prefill, Work::Decode { transfer_us: 7 }, Work::Whole, Work::Local]),
+            work in prop::sample::select(vec![
+                Work::Prefill, Work::Decode { transfer_us: 7 }, Work::Aggregated, Work::Local,
+            ]),
             (pace_us, usual_pace_us, responses) in (1..5_000_u64, 1..5_000_u64, 1..600_u64),
             (uncached, cached) in (0..100_000_u64, 0..100_000_u64),
         ) {

@@ -1,19 +1,27 @@
 //! All engines that a gateway knows, with the load and the cached prefixes of each of their ranks.
+//!
+//! The modules below are of two kinds. Those that define a part of [`Fleet`]'s state, such as `engine`, `breaker` and
+//! `queue`, know nothing of the fleet. The others, such as `membership`, `choice` and `outcomes`, add its methods.
 
 mod affinity;
 mod avoided;
 mod breaker;
+mod cache_misses;
 mod calibration;
 mod capacity;
 mod catalog;
 mod choice;
+mod demand_meter;
 mod endpoint;
 mod engine;
 mod exclusions;
 mod losses;
+mod median;
 mod membership;
+mod models;
 mod orphans;
 mod outcomes;
+mod outliers;
 mod pace;
 mod pairs;
 mod peers;
@@ -23,12 +31,14 @@ mod poison;
 mod prompts;
 mod queue;
 mod readiness;
+mod recent_prompts;
 mod reservations;
 mod retry_budget;
 mod scaling;
 mod search;
 mod silence;
 mod slowness;
+mod target;
 mod token_time;
 mod view;
 
@@ -41,28 +51,29 @@ use super::Demand;
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::health::Thresholds;
-use crate::engines::{Load, Model, State};
+use crate::engines::{Load, State};
 use affinity::Affinity;
 use breaker::Breakers;
 use catalog::Catalog;
 pub(super) use choice::{DecodeSearch, Scope};
+use demand_meter::DemandMeter;
 use endpoint::Endpoint;
 use engine::Engine;
-pub use engine::{Contact, EndpointId, EngineId, Target};
+pub use engine::EngineRole;
 pub(crate) use exclusions::Exclusions;
 pub use membership::StatusUpdate;
 pub use orphans::Proof;
 pub(super) use outcomes::Charge;
 pub use peers::PeerUpdate;
-use peers::RecentPrompts;
 use poison::Poison;
 use queue::Queues;
 pub(super) use queue::{Ticket, Waiter};
+use recent_prompts::RecentPrompts;
 pub(super) use reservations::Choice;
 use retry_budget::RetryBudget;
-use scaling::DemandMeter;
 use slowness::Slowness;
-pub use view::{EngineRole, EngineView, RankView};
+pub use target::{Contact, EndpointId, EngineId, Target};
+pub use view::{EngineView, RankView};
 
 /// All engines are expected to have reported this long after the first, in milliseconds.
 const STARTUP_MS: u64 = 10_000;
@@ -160,32 +171,10 @@ impl Fleet {
         self.engine(self.id_of(name)?)
     }
 
-    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
-    /// clients take the first.
-    pub(crate) fn models(&self) -> Vec<Model> {
-        let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
-        let engines = self.engines.iter().filter(|it| it.is_watched() || it.is_available() || it.is_awaited(self.now));
-        for model in engines.flat_map(|engine| &engine.status.models) {
-            let at = *positions.entry(&model.id).or_insert(models.len());
-            match models.get_mut(at) {
-                Some(first) => first.max_model_len = first.max_model_len.max(model.max_model_len),
-                None => models.push(model.clone()),
-            }
-        }
-        models.sort_by_key(|model| model.parent.is_some());
-        models
-    }
-
     /// An engine that is up, preferably a watched one, for requests that any engine can answer.
     pub(crate) fn any_engine(&self) -> Option<&Contact> {
         let up = self.engines.iter().filter(|engine| engine.is_up());
         up.min_by_key(|engine| (engine.contact.credentials.is_untrusted, !engine.is_watched())).map(|it| &*it.contact)
-    }
-
-    /// Whether some engine lists its models without a key, so that the gateway may do the same.
-    pub(crate) fn are_models_public(&self) -> bool {
-        let mut engines = self.engines.iter().filter(|engine| !engine.status.models.is_empty()).peekable();
-        engines.peek().is_none() || engines.any(|engine| engine.contact.credentials.key.is_none())
     }
 
     /// The health of the engine with this name.
@@ -233,13 +222,6 @@ impl Fleet {
     /// Whether an engine, up or not, has the request's model and route.
     pub(super) fn knows(&self, demand: &Demand) -> bool {
         self.engines.iter().any(|engine| engine.serves(demand))
-    }
-
-    /// The models and adapters that are configured, or that an engine lists.
-    pub(crate) fn served_models(&self) -> BTreeSet<String> {
-        let listed = self.engines.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models);
-        let names: BTreeSet<&String> = listed.map(|model| &model.id).chain(&self.catalog.configured).collect();
-        names.into_iter().cloned().collect()
     }
 
     pub(super) fn has_model(&self, model: &str) -> bool {

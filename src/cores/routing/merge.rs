@@ -172,8 +172,9 @@ mod tests {
 
     use super::*;
 
-    fn usage(prompts: u64, answers: u64) -> Value {
-        json!({"prompt_tokens": 10 * prompts, "completion_tokens": answers, "total_tokens": 10 * prompts + answers,
+    fn usage(prompts: u64, completions: u64) -> Value {
+        json!({"prompt_tokens": 10 * prompts, "completion_tokens": completions,
+            "total_tokens": 10 * prompts + completions,
             "prompt_tokens_details": {"cached_tokens": 4 * prompts}})
     }
 
@@ -193,17 +194,17 @@ mod tests {
     #[test]
     fn streams_become_one_wherever_their_bytes_are_cut() {
         let word = |id, index| json!({"id": id, "choices": [{"index": index, "text": "é"}]});
-        let last = |id, answers| json!({"id": id, "choices": [], "usage": usage(1, answers)});
+        let last = |id, completions| json!({"id": id, "choices": [], "usage": usage(1, completions)});
         let stream = |id| format!(": ping\n\ndata: {}\r\n\r\ndata: {}\n\ndata: [DONE]\n\n", word(id, 0), last(id, 1));
         let expected =
             format!("data: {}\n\ndata: {}\n\ndata: {}\n\ndata: [DONE]\n\n", word(7, 0), word(7, 1), last(7, 2));
         for size in 1..=stream(7).len() {
-            let (mut merger, mut said) = (ResponseMerger::new(2, true), String::new());
+            let (mut merger, mut merged) = (ResponseMerger::new(2, true), String::new());
             for (one, other) in stream(7).as_bytes().chunks(size).zip(stream(8).as_bytes().chunks(size)) {
-                said += &(merger.more(0, one).unwrap() + &merger.more(1, other).unwrap());
+                merged += &(merger.more(0, one).unwrap() + &merger.more(1, other).unwrap());
             }
             assert_eq!((merger.end(0), merger.end(1), merger.buffered), (Ok(()), Ok(()), 0));
-            assert_eq!(said + &merger.finish(), expected);
+            assert_eq!(merged + &merger.finish(), expected);
         }
     }
 

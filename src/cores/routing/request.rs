@@ -69,7 +69,8 @@ pub enum BadBody {
     },
     /// This field refers to state that only one engine has.
     #[error(
-        "{0}: responses stored by one engine are unknown to the others; send the whole conversation, and wait for the response"
+        "{0}: responses stored by one engine are unknown to the others; send the whole conversation, and wait for \
+         the response"
     )]
     Stored(&'static str),
 }

@@ -14,8 +14,8 @@
 //! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
 
 mod blame;
-mod failures;
 mod rejections;
+mod retry;
 mod split;
 mod waiting;
 
@@ -28,7 +28,7 @@ use super::{
 };
 use crate::base::core::Mono;
 use blame::Suspicion;
-use failures::FailedLeg;
+use retry::FailedLeg;
 pub(crate) use waiting::QUEUE_FULL;
 
 /// The most attempts kept in a request's record. One that waits for capacity may have many.
@@ -224,7 +224,7 @@ impl RequestState {
             (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
                 release_aggregated(fleet, &target);
                 fleet.mark_lease_refused(now, &target);
-                self.note(|attempt| attempt.failed = Some(message));
+                self.update_attempt(|attempt| attempt.failed = Some(message));
                 self.try_elsewhere(now, fleet, Resume::AGGREGATED)
             }
             (Stage::Waiting(resume), StepResult::Waited) => self.on_waited(now, fleet, resume),
@@ -389,7 +389,7 @@ impl RequestState {
             },
         );
         self.start_attempt();
-        self.note(|attempt| {
+        self.update_attempt(|attempt| {
             attempt.prefill_why = not_split;
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
         });
@@ -422,7 +422,7 @@ impl RequestState {
     }
 
     /// Changes the record of the current attempt.
-    fn note(&mut self, change: impl FnOnce(&mut Attempt)) {
+    fn update_attempt(&mut self, change: impl FnOnce(&mut Attempt)) {
         if let Some(attempt) = self.attempts.last_mut() {
             change(attempt);
         }

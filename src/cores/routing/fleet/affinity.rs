@@ -3,8 +3,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::search::Purpose;
-use super::{EndpointId, EngineId, Fleet, Target};
+use super::target::Purpose;
+use super::{EndpointId, EngineId};
 use crate::base::core::Mono;
 use crate::cores::routing::Demand;
 use crate::cores::routing::recent::Recent;
@@ -39,6 +39,15 @@ impl Affinity {
         self.sessions.insert(now, key, session);
     }
 
+    pub(super) fn record_response(&mut self, now: Mono, key: u64, engine: EngineId) {
+        self.responses.insert(now, key, engine);
+    }
+
+    /// The sessions and responses that were evicted for lack of space, since the start.
+    pub(super) fn dropped(&self) -> u64 {
+        self.sessions.dropped_early() + self.responses.dropped_early()
+    }
+
     /// The engine that has the response which the request continues, if that is known.
     pub(super) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
         self.responses.get(demand.previous_response?)
@@ -68,16 +77,4 @@ pub(super) enum PrefixUse {
     Waited { last_block: u64, us: u64 },
     /// The prefix was hot, so another endpoint computes it too.
     Spread { last_block: u64 },
-}
-
-impl Fleet {
-    /// Records that `target` has generated, and perhaps stored, the response with this key.
-    pub(in crate::cores::routing) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
-        self.affinity.responses.insert(now, key, target.endpoint.engine);
-    }
-
-    /// The sessions and responses that were forgotten for lack of space, since the start.
-    pub(crate) fn forgotten_sessions(&self) -> u64 {
-        self.affinity.sessions.dropped_early() + self.affinity.responses.dropped_early()
-    }
 }

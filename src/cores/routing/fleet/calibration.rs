@@ -1,11 +1,15 @@
-//! Corrects the gateway's estimates by the usage that engines report: the size of prompts, and what is cached.
+//! Corrects the estimates of the cost function by measurements: the size of prompts and what is cached, from the usage
+//! that engines report, and each endpoint's prefill speed.
 
+use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
-use serde::{Deserialize, Serialize};
-
-use super::{Fleet, Target};
+use super::median::lower_median;
+use super::{Endpoint, Engine, Fleet, Target};
+use crate::base::core::Mono;
+use crate::base::model::Role;
 use crate::cores::routing::{Demand, Usage};
+use crate::engines::Priority;
 
 /// The tokens of a shorter prompt are mostly those of its template.
 const MIN_SIZE_TOKENS: u64 = 256;
@@ -15,33 +19,6 @@ const WEIGHT: f64 = 0.125;
 const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 /// A shorter prefix may be missing only because the engine's blocks are larger.
 const MIN_MISS_TOKENS: u64 = 512;
-
-/// One miss may be due to its request, such as one for the logprobs of its prompt.
-const MIN_MISSES: u8 = 3;
-
-/// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
-/// so it has nothing older either.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Misses {
-    count: u8,
-    /// The last use of the oldest missed prefix.
-    oldest: u64,
-}
-
-impl Misses {
-    /// Returns the use through which the index is to be evicted, once enough misses agree.
-    fn record(&mut self, last_use: u64, is_hit: bool) -> Option<u64> {
-        if !is_hit {
-            *self = Self {
-                count: self.count + 1,
-                oldest: if self.count == 0 { last_use } else { self.oldest.min(last_use) },
-            };
-        } else if last_use <= self.oldest {
-            *self = Self::default();
-        }
-        (self.count >= MIN_MISSES).then(|| std::mem::take(self).oldest)
-    }
-}
 
 impl Fleet {
     /// Scales the size of a text prompt by what its model's engines have counted. Calling it again has no effect.
@@ -85,5 +62,40 @@ impl Fleet {
         let mut ratios = std::mem::take(&mut self.token_ratios);
         ratios.retain(|model, _| model.is_empty() || self.has_model(model));
         self.token_ratios = ratios;
+    }
+
+    /// Sets each endpoint's pace: the usual one of its model, scaled if its own samples clearly differ.
+    pub(super) fn refresh_paces(&mut self, now: Mono) {
+        let mut by_model: BTreeMap<&str, (Vec<f64>, Vec<f64>)> = BTreeMap::new();
+        for (engine, model) in self.engines.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
+            let (means, current) = by_model.entry(model).or_default();
+            means.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.mean_us()));
+            current.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.current_us(now)));
+        }
+        let medians: BTreeMap<&str, _> = by_model
+            .into_iter()
+            .map(|(model, (means, now))| (model, (lower_median(means), lower_median(now))))
+            .collect();
+        let medians: Vec<_> = self.engines.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
+        for (engine, medians) in self.engines.iter_mut().zip(medians) {
+            let (usual, current) = medians.unwrap_or_default();
+            for Endpoint { pace, prompts, .. } in &mut engine.endpoints {
+                pace.refresh(now, usual, current);
+                prompts.expire(now, pace.own_us);
+            }
+        }
+    }
+
+    /// The milliseconds until the fastest prefill endpoint could have computed a prompt; 0 if unknown.
+    pub(in crate::cores::routing) fn fastest_prefill_ms(&self, now: Mono, demand: &Demand) -> u64 {
+        let min_ms = |engine: &Engine, rank: &Endpoint| {
+            let own = demand.tokens - rank.cached_tokens(demand);
+            // One of the queued prompts may be almost done, and with a priority this one may overtake them all.
+            let queued = rank.queued_tokens() - rank.queued_tokens() / u64::from(rank.work().prefills.max(1));
+            rank.pace.min_ms(now, own + if engine.status.priority == Priority::None { queued } else { 0 })
+        };
+        let engines =
+            self.engines.iter().filter(|it| it.has_role(Role::Prefill) && it.is_available() && it.serves(demand));
+        engines.flat_map(|engine| engine.endpoints.iter().map(move |rank| min_ms(engine, rank))).min().unwrap_or(0)
     }
 }

@@ -58,7 +58,7 @@ impl Fleet {
             engines.extend(self.engines.iter().filter(|it| it.can_decode(demand) && it.status.serves_aggregated()));
         }
         let ranks: Vec<&Endpoint> = self.usable_ranks(now, engines.iter().copied()).collect();
-        let sum = |of: &dyn Fn(&Endpoint) -> u64| ranks.iter().map(|rank| of(rank)).fold(0, u64::saturating_add);
+        let sum = |value: &dyn Fn(&Endpoint) -> u64| ranks.iter().map(|rank| value(rank)).fold(0, u64::saturating_add);
         let reserved = |total: u64| (total as f64 * class.leaves) as u64;
         let lacks_kv = sum(&|rank| rank.load.kv_tokens_free) < reserved(sum(&|rank| rank.load.kv_tokens));
         if lacks_kv && ranks.iter().any(|rank| rank.requests() > 0) {

@@ -3,7 +3,8 @@
 use super::affinity::PrefixUse;
 use super::breaker::Key;
 use super::pick::Pick;
-use super::search::{Purpose, Search, Tier};
+use super::search::{Search, Tier};
+use super::target::Purpose;
 use super::{Endpoint, EndpointId, Engine, EngineId, Exclusions, Fleet, NoEndpoint};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
@@ -203,7 +204,7 @@ impl Fleet {
         let &DecodeSearch { demand, prefill, excluded, .. } = search;
         let purpose = Purpose::Decode { prefill };
         let session = self.session_endpoint(demand, purpose);
-        let of_engine = |engine: &Engine| {
+        let host_cost = |engine: &Engine| {
             let (host, work) = (engine.live_agent()?, self.work(now, purpose, engine));
             let ranks = engine.ranks().filter(|rank| self.admits_rank(now, *rank, excluded));
             let costs = ranks.map(|(id, rank)| {
@@ -212,7 +213,7 @@ impl Fleet {
             });
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
         };
-        let mut costs: Vec<_> = self.engines.iter().filter(|it| it.can_decode(demand)).filter_map(of_engine).collect();
+        let mut costs: Vec<_> = self.engines.iter().filter(|it| it.can_decode(demand)).filter_map(host_cost).collect();
         costs.sort_unstable();
         costs.dedup_by(|later, first| later.0 == first.0);
         costs.truncate(MAX_COSTED_HOSTS);

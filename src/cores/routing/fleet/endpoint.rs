@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::EngineId;
-use super::calibration::Misses;
+use super::cache_misses::Misses;
 use super::pace::Pace;
 use super::prompts::Prompts;
 use super::silence::Silence;

@@ -1,84 +1,27 @@
 //! One engine as the router knows it: who watches it, what it can serve, and its endpoints.
 
-use std::fmt;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::orphans::Orphan;
-use super::{Endpoint, EngineRole};
+use super::{Contact, Endpoint, EndpointId, EngineId};
 use crate::base::core::Mono;
-use crate::base::model::{NodeName, Role};
+use crate::base::model::{NodeName, Role, coded};
 use crate::cores::routing::demand::key_of;
 use crate::cores::routing::{Address, Demand, Lookup, Route};
-use crate::engines::connector::Rank;
-use crate::engines::{Credentials, EngineKind, EngineStatus, Features, Pairing, Priority, State};
+use crate::engines::{EngineKind, EngineStatus, Features, State};
 
-/// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct EngineId(pub(super) u32);
-
-/// One rank of one engine: the unit of routing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct EndpointId {
-    /// The engine.
-    pub engine: EngineId,
-    /// The rank's position in that engine.
-    pub rank: u16,
-}
-
-/// What the gateway needs to send a request to an engine.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Contact {
-    /// Its name in records and logs.
-    pub name: NodeName,
-    /// The host whose agent watches it, if one does.
-    pub agent: Option<NodeName>,
-    /// Its base URL.
-    pub url: String,
-    /// `None` until it is detected, and for kinds that only later versions know.
-    pub kind: Option<EngineKind>,
-    /// How it transfers KV.
-    pub pairing: Pairing,
-    /// How it orders requests.
-    pub priority: Priority,
-    /// Passed through to the gateway, and left out of recordings.
-    #[serde(skip)]
-    pub credentials: Credentials,
-}
-
-/// An endpoint that was chosen for a leg.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Target {
-    /// Where the request is counted.
-    pub endpoint: EndpointId,
-    /// `None` if the engine reports no ranks, or chooses among them itself on this route.
-    pub rank: Option<Rank>,
-    /// Its engine, as it was when it was chosen.
-    pub engine: Arc<Contact>,
-    /// The prompt tokens that it has to compute or fetch.
-    pub(crate) uncached_tokens: u64,
-    /// The number of the choice that fell on it.
-    pub(super) choice: u64,
-    /// The last use of the cached prefix in its index, if the engine must have computed that by then.
-    pub(super) prefix_use: Option<u64>,
-}
-
-impl Target {
-    /// Whether the request selects one of several ranks.
-    pub(crate) fn has_siblings(&self) -> bool {
-        self.rank.is_some_and(|rank| rank.count > 1)
+coded!(
+    /// The legs that an engine serves.
+    EngineRole {
+        /// Computes prompts for decode engines.
+        Prefill = "prefill",
+        /// Generates responses from the KV caches of prefill engines.
+        Decode = "decode",
+        /// Serves aggregated requests.
+        Both = "both",
     }
-}
-
-impl fmt::Display for Target {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.rank.filter(|rank| rank.count > 1) {
-            Some(rank) => write!(f, "{} rank {}", self.engine.name, rank.id),
-            None => self.engine.name.fmt(f),
-        }
-    }
-}
+);
 
 /// The agent that reports an engine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -92,6 +35,22 @@ pub(super) struct AgentWatch {
     pub(super) orphan: Option<Box<Orphan>>,
     /// It is not asked for placements until then, because one timed out.
     pub(super) silent_until: Option<Mono>,
+}
+
+/// The record of an engine whose agent is gone. `orphans.rs` has the transitions.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Orphan {
+    /// The agent left the mesh cleanly.
+    pub(super) has_left: bool,
+    pub(super) standing: OrphanState,
+}
+
+/// Whether an orphan has proved to be the process that its agent last reported.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum OrphanState {
+    Unproven { since: Mono },
+    Proven { until: Mono },
+    Abandoned { since: Mono, why: String },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -197,8 +156,8 @@ impl Engine {
             .is_some_and(|(it, name)| (it.adapter().may_have_model)(name))
     }
 
-    /// Whether a prompt is still cached there afterwards. An engine that exists to compute prompts may have a cache in its
-    /// connector, even without one of its own.
+    /// Whether a prompt is still cached there afterwards. An engine that exists to compute prompts may have a cache in
+    /// its connector, even without one of its own.
     pub(super) fn keeps_prompts(&self) -> bool {
         !self.status.lacks_prefix_cache || self.status.aggregated_only || self.has_role(Role::Prefill)
     }

@@ -9,9 +9,9 @@ use crate::cores::routing::Demand;
 use crate::engines::State;
 
 /// A request that another engine could take waits on a dead engine for only `stuck_after` divided by this.
-const IMPATIENCE: u64 = 3;
+const FAILOVER_DIVISOR: u64 = 3;
 /// An engine may download media for this many times its `stuck_after`. vLLM allows 30 s for each item.
-const MEDIA_PATIENCE: u64 = 4;
+const MEDIA_TIMEOUT_FACTOR: u64 = 4;
 /// Longer than a request takes to show in the polls of an idle engine, in milliseconds.
 const MIN_LOST_AFTER_MS: u64 = 5_000;
 
@@ -30,11 +30,11 @@ impl Fleet {
         (since, fetches_media): (Mono, bool),
     ) -> Option<String> {
         let engine = self.watched(endpoint)?;
-        let (status, patience_ms) = (&engine.status, engine.status.patience_ms());
+        let (status, stuck_after_ms) = (&engine.status, engine.status.patience_ms());
         if let Some(down_since) = engine.down_since {
             let grace_ms = match status.state {
-                State::Dead if self.peers_of(engine).next().is_some() => patience_ms / IMPATIENCE,
-                State::Dead => patience_ms,
+                State::Dead if self.peers_of(engine).next().is_some() => stuck_after_ms / FAILOVER_DIVISOR,
+                State::Dead => stuck_after_ms,
                 State::Up | State::Asleep | State::Stuck | State::Unknown => 0,
             };
             let is_certain = now.ms_since(down_since) >= grace_ms;
@@ -45,9 +45,9 @@ impl Fleet {
             Some(rank) => rank.idle_since?,
             None => engine.idle_since()?,
         };
-        let since = since.plus_ms(if fetches_media { MEDIA_PATIENCE * patience_ms } else { 0 });
+        let since = since.plus_ms(if fetches_media { MEDIA_TIMEOUT_FACTOR * stuck_after_ms } else { 0 });
         let idle_ms = now.ms_since(idle_since.max(since));
-        (idle_ms >= patience_ms.max(MIN_LOST_AFTER_MS))
+        (idle_ms >= stuck_after_ms.max(MIN_LOST_AFTER_MS))
             .then(|| format!("the engine has counted no request for {} s", idle_ms / 1_000))
     }
 

@@ -1,8 +1,8 @@
 //! Engines that come and go, and who watches each.
 //!
-//! An engine has one watcher at a time. An agent is preferred, because it also has paths and leases. The gateway watches
-//! a configured engine whenever no agent does. Across a change of watcher the engine keeps its id, and with it its
-//! requests in flight and its prefix index.
+//! An engine has one watcher at a time. An agent is preferred, because it also has paths and leases. The gateway
+//! watches a configured engine whenever no agent does. Across a change of watcher the engine keeps its id, and with it
+//! its requests in flight and its prefix index.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -62,7 +62,7 @@ impl Fleet {
                 self.breakers.forget(engine.id);
             }
             if status.is_crashed() && !engine.status.is_crashed() {
-                self.poison.note_death(engine.id);
+                self.poison.record_engine_crash(engine.id);
             }
             engine.set_status(now, status);
             engine.refresh_contact(credentials);

@@ -1,7 +1,7 @@
 //! Engines whose agent is gone.
 //!
-//! Such an engine may be alive, because only its agent restarts. Its address may also belong to somebody else by now. So
-//! it gets requests only while the gateway's checks prove it to be the process that the agent last reported.
+//! Such an engine may be alive, because only its agent restarts. Its address may also belong to somebody else by now.
+//! So it gets requests only while the gateway's checks prove it to be the process that the agent last reported.
 //!
 //! ```text
 //! agent gone ──▶ UNPROVEN ◀──▶ PROVEN
@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::engine::{Orphan, OrphanState};
 use super::{Contact, Engine, EngineId, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
@@ -49,20 +50,6 @@ pub enum Proof {
     Missing,
     /// The process is gone; with the evidence.
     Refuted(String),
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Orphan {
-    /// Its agent left the mesh cleanly.
-    has_left: bool,
-    standing: Standing,
-}
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-enum Standing {
-    Unproven { since: Mono },
-    Proven { until: Mono },
-    Abandoned { since: Mono, why: String },
 }
 
 impl Fleet {
@@ -145,12 +132,12 @@ impl Fleet {
                 if engine.status.models.iter().all(|model| model.parent.is_some() || models.contains(&model.id)) {
                     engine.status.models.retain(|model| models.contains(&model.id));
                     engine.status.incarnation = incarnation;
-                    engine.set_standing(Standing::Proven { until: now.plus_ms(PROOF_VALID_MS) });
+                    engine.set_orphan_state(OrphanState::Proven { until: now.plus_ms(PROOF_VALID_MS) });
                 } else {
                     engine.abandon(now, "it serves other models now");
                 }
             }
-            Proof::Missing if engine.is_up() => engine.set_standing(Standing::Unproven { since: now }),
+            Proof::Missing if engine.is_up() => engine.set_orphan_state(OrphanState::Unproven { since: now }),
             Proof::Missing => {}
             Proof::Refuted(why) => engine.abandon(now, &why),
         }
@@ -161,7 +148,7 @@ impl Fleet {
     pub(crate) fn trust_orphan(&mut self, name: &NodeName) {
         let now = self.now;
         if let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)).filter(|it| it.is_awaited(now)) {
-            engine.set_standing(Standing::Proven { until: Mono(u64::MAX) });
+            engine.set_orphan_state(OrphanState::Proven { until: Mono(u64::MAX) });
         }
     }
 
@@ -179,15 +166,15 @@ impl Fleet {
         for engine in &mut self.engines {
             match engine.orphan().map(|orphan| &orphan.standing) {
                 None => continue,
-                Some(&Standing::Proven { until }) if until <= now => {
-                    engine.set_standing(Standing::Unproven { since: until });
+                Some(&OrphanState::Proven { until }) if until <= now => {
+                    engine.set_orphan_state(OrphanState::Unproven { since: until });
                 }
-                Some(&Standing::Unproven { since }) if now.ms_since(since) >= MAX_UNPROVEN_MS => {
+                Some(&OrphanState::Unproven { since }) if now.ms_since(since) >= MAX_UNPROVEN_MS => {
                     engine.abandon(now, "it has not proved to be the same process");
                 }
                 Some(_) => {}
             }
-            if let Some(&Orphan { has_left, standing: Standing::Abandoned { since, .. } }) = engine.orphan()
+            if let Some(&Orphan { has_left, standing: OrphanState::Abandoned { since, .. } }) = engine.orphan()
                 && (has_left || excess > 0 || now.ms_since(since) >= LISTED_MS)
                 && let Some(agent) = engine.agent.take()
             {
@@ -207,7 +194,7 @@ impl Engine {
     /// Whether it is an orphan that may serve again at any moment.
     pub(super) fn is_awaited(&self, now: Mono) -> bool {
         self.orphan().is_some_and(
-            |orphan| matches!(orphan.standing, Standing::Unproven { since } if now.ms_since(since) < AWAITED_MS),
+            |orphan| matches!(orphan.standing, OrphanState::Unproven { since } if now.ms_since(since) < AWAITED_MS),
         )
     }
 
@@ -219,30 +206,32 @@ impl Engine {
     /// What operators read about an orphan.
     pub(super) fn orphan_detail(&self) -> Option<String> {
         Some(match &self.orphan()?.standing {
-            Standing::Proven { .. } => {
+            OrphanState::Proven { .. } => {
                 "its agent is gone; it is still the same process, and the last choice".to_owned()
             }
-            Standing::Unproven { .. } => "its agent is gone, and nothing proves that it is the same process".to_owned(),
-            Standing::Abandoned { why, .. } => format!("its agent is gone, and {why}"),
+            OrphanState::Unproven { .. } => {
+                "its agent is gone, and nothing proves that it is the same process".to_owned()
+            }
+            OrphanState::Abandoned { why, .. } => format!("its agent is gone, and {why}"),
         })
     }
 
     fn is_provable(&self) -> bool {
-        let is_open = |orphan: &Orphan| !matches!(orphan.standing, Standing::Abandoned { .. });
+        let is_open = |orphan: &Orphan| !matches!(orphan.standing, OrphanState::Abandoned { .. });
         self.orphan().is_some_and(is_open) && !self.status.incarnation.is_unknown()
     }
 
     fn become_orphan(&mut self, now: Mono) {
         let standing = if self.is_available() {
-            Standing::Unproven { since: now }
+            OrphanState::Unproven { since: now }
         } else {
             let last = if self.is_up() { "draining" } else { self.status.state.as_str() };
-            Standing::Abandoned { since: now, why: format!("it was last {last}") }
+            OrphanState::Abandoned { since: now, why: format!("it was last {last}") }
         };
         if let Some(agent) = &mut self.agent {
             agent.orphan = Some(Box::new(Orphan { has_left: false, standing: standing.clone() }));
         }
-        self.set_standing(standing);
+        self.set_orphan_state(standing);
         // Nobody refreshes its load any more, so only the gateways' own counts apply.
         for endpoint in &mut self.endpoints {
             let load = &mut endpoint.load;
@@ -252,19 +241,19 @@ impl Engine {
     }
 
     fn abandon(&mut self, now: Mono, why: &str) {
-        if self.orphan().is_some_and(|orphan| !matches!(orphan.standing, Standing::Abandoned { .. })) {
-            self.set_standing(Standing::Abandoned { since: now, why: why.to_owned() });
+        if self.orphan().is_some_and(|orphan| !matches!(orphan.standing, OrphanState::Abandoned { .. })) {
+            self.set_orphan_state(OrphanState::Abandoned { since: now, why: why.to_owned() });
         }
     }
 
-    fn set_standing(&mut self, standing: Standing) {
+    fn set_orphan_state(&mut self, standing: OrphanState) {
         let Some(orphan) = self.agent.as_mut().and_then(|agent| agent.orphan.as_mut()) else { return };
         self.status.state = match standing {
-            Standing::Unproven { .. } => State::Unknown,
-            Standing::Proven { .. } => State::Up,
-            Standing::Abandoned { .. } if orphan.has_left => State::Unknown,
-            Standing::Abandoned { .. } if self.status.state.is_down() => self.status.state,
-            Standing::Abandoned { .. } => State::Dead,
+            OrphanState::Unproven { .. } => State::Unknown,
+            OrphanState::Proven { .. } => State::Up,
+            OrphanState::Abandoned { .. } if orphan.has_left => State::Unknown,
+            OrphanState::Abandoned { .. } if self.status.state.is_down() => self.status.state,
+            OrphanState::Abandoned { .. } => State::Dead,
         };
         orphan.standing = standing;
     }

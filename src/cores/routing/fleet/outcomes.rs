@@ -1,12 +1,14 @@
-//! Updates the circuit breakers and backoffs of endpoints, engines and pairs from the outcome of each leg.
+//! Records the outcome of each leg: in the circuit breakers and backoffs of endpoints, engines and pairs, and in the
+//! trackers of silence, poison requests and stored responses.
 
 use serde::{Deserialize, Serialize};
 
 use super::breaker::{Key, MAX_ERRORS};
-use super::{Engine, EngineId, Fleet, Target};
+use super::poison::Failure;
+use super::{EndpointId, Engine, EngineId, Fleet, Target};
 use crate::base::core::Mono;
 use crate::cores::routing::{Cause, Demand};
-use crate::engines::Features;
+use crate::engines::{Features, State};
 
 /// The first backoff of an overloaded endpoint, in milliseconds.
 const BACKOFF_MS: u64 = 250;
@@ -30,13 +32,32 @@ impl Fleet {
     pub(in crate::cores::routing) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
         let now = self.now;
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
-            endpoint.silence.answer(now, target.choice);
+            endpoint.silence.record_response(now, target.choice);
             endpoint.backoffs = 0;
         }
         self.breakers.close(Key::Engine(target.endpoint.engine));
         self.breakers.close(Key::Rank(target.endpoint));
         if let Some(prefill) = source {
             self.breakers.close(Key::pair(prefill, target));
+        }
+    }
+
+    /// Records that `target` has generated, and perhaps stored, the response with this key.
+    pub(in crate::cores::routing) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
+        self.affinity.record_response(now, key, target.endpoint.engine);
+    }
+
+    /// Counts a client disconnect against the endpoint, if the request was overdue.
+    pub(in crate::cores::routing) fn record_abandoned(&mut self, now: Mono, target: &Target) {
+        if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
+            endpoint.silence.record_abandoned(now, target.choice);
+        }
+    }
+
+    /// Records the result of a trial request that the gateway sent to a silent or slow endpoint.
+    pub(in crate::cores::routing) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
+        if let Some(endpoint) = self.endpoint_mut(id) {
+            endpoint.silence.record_trial(now, has_succeeded);
         }
     }
 
@@ -88,8 +109,30 @@ impl Fleet {
         Key::all(target, source).any(|key| self.breakers.has_trial(key))
     }
 
+    /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
+    /// `partner` had the request in flight at the same time. The record expires at `until`.
+    pub(in crate::cores::routing) fn record_crash(
+        &mut self,
+        now: Mono,
+        (fingerprint, until): (u64, Mono),
+        (target, is_crash): (&Target, bool),
+        partner: Option<&Target>,
+    ) {
+        if !self.poison.admit(fingerprint, target.choice) {
+            return;
+        }
+        for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
+            let engine = target.endpoint.engine;
+            let status = self.engine(engine).map(|engine| &engine.status);
+            let is_crash = is_crash || status.is_some_and(|it| it.is_crashed() || it.state == State::Stuck);
+            let has_recovered = !self.breakers.has_errors(Key::Engine(engine));
+            let failure = Failure { engine, at: now, choices: self.choices, is_crash, until };
+            self.poison.record(fingerprint, failure, has_recovered);
+        }
+    }
+
     /// Records that a request has failed with the same error on two engines.
-    pub(in crate::cores::routing) fn note_faulty_request(&mut self, now: Mono) {
+    pub(in crate::cores::routing) fn record_faulty_request(&mut self, now: Mono) {
         self.faulty_requests_until = now.plus_ms(FAULTY_REQUESTS_MS);
     }
 

@@ -1,16 +1,11 @@
 //! Estimates each endpoint's prefill speed (its pace) from recent prompts, for the cost function.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
 use super::prompts::Run;
-use super::slowness::lower_median;
-use super::{Endpoint, Engine, Fleet};
 use crate::base::core::Mono;
-use crate::base::model::Role;
-use crate::cores::routing::Demand;
-use crate::engines::Priority;
 
 /// The pace before any measurement, in microseconds per token: 10,000 tokens a second.
 const DEFAULT_US: u64 = 100;
@@ -69,6 +64,14 @@ impl Pace {
         }
     }
 
+    /// Sets the pace from the medians of `mean_us` and `current_us` over all endpoints with the same model.
+    pub(super) fn refresh(&mut self, now: Mono, usual_us: Option<f64>, current_us: Option<f64>) {
+        let usual = usual_us.unwrap_or(DEFAULT_US as f64);
+        let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);
+        let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
+        [self.own_us, self.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
+    }
+
     /// An engine that has just started is slower than it will be, by an unknown factor.
     pub(super) fn is_warming_up(&self) -> bool {
         self.prompts < WARM_UP_PROMPTS
@@ -78,20 +81,20 @@ impl Pace {
         self.samples.iter().take_while(move |sample| now.ms_since(sample.at) < SAMPLE_EXPIRY_MS)
     }
 
-    fn mean_us(&self) -> Option<f64> {
+    pub(super) fn mean_us(&self) -> Option<f64> {
         let (ms, tokens) = self.samples.iter().fold((0, 0), |(ms, tokens), it| (ms + it.ms, tokens + it.tokens));
         (tokens > 0).then(|| ms as f64 * 1e3 / tokens as f64)
     }
 
     /// The median of the newest three comparable samples: a single one may be a prompt wrongly assumed to be cached.
-    fn current_us(&self, now: Mono) -> Option<f64> {
+    pub(super) fn current_us(&self, now: Mono) -> Option<f64> {
         let mut long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS).map(Sample::us_per_token);
         let (first, second) = (long.next()?, long.next()?);
         Some(long.next().unwrap_or(0.0).clamp(first.min(second), first.max(second)))
     }
 
     /// The milliseconds for this many tokens at the best recent rate; 0 with too few samples.
-    fn min_ms(&self, now: Mono, tokens: u64) -> u64 {
+    pub(super) fn min_ms(&self, now: Mono, tokens: u64) -> u64 {
         if self.fresh(now).count() < MIN_SAMPLES {
             return 0;
         }
@@ -99,45 +102,5 @@ impl Pace {
         let max_tokens = self.fresh(now).map(|sample| sample.tokens.saturating_mul(2)).max().unwrap_or(0);
         (tokens.min(max_tokens) as f64 * self.fresh(now).map(Sample::us_per_token).fold(f64::MAX, f64::min) / 1e3)
             as u64
-    }
-}
-
-impl Fleet {
-    /// Sets each endpoint's pace: the usual one of its model, scaled if its own samples clearly differ.
-    pub(super) fn refresh_paces(&mut self, now: Mono) {
-        let mut by_model: BTreeMap<&str, (Vec<f64>, Vec<f64>)> = BTreeMap::new();
-        for (engine, model) in self.engines.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
-            let (means, current) = by_model.entry(model).or_default();
-            means.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.mean_us()));
-            current.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.current_us(now)));
-        }
-        let medians: BTreeMap<&str, _> = by_model
-            .into_iter()
-            .map(|(model, (means, now))| (model, (lower_median(means), lower_median(now))))
-            .collect();
-        let medians: Vec<_> = self.engines.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
-        for (engine, medians) in self.engines.iter_mut().zip(medians) {
-            let (usual, current) = medians.unwrap_or_default();
-            for Endpoint { pace, prompts, .. } in &mut engine.endpoints {
-                let usual = usual.unwrap_or(DEFAULT_US as f64);
-                let ratio = pace.current_us(now).zip(current).map(|(own, median)| own / median);
-                let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
-                [pace.own_us, pace.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
-                prompts.expire(now, pace.own_us);
-            }
-        }
-    }
-
-    /// The milliseconds until the fastest prefill endpoint could have computed a prompt; 0 if unknown.
-    pub(in crate::cores::routing) fn fastest_prefill_ms(&self, now: Mono, demand: &Demand) -> u64 {
-        let min_ms = |engine: &Engine, rank: &Endpoint| {
-            let own = demand.tokens - rank.cached_tokens(demand);
-            // One of the queued prompts may be almost done, and with a priority this one may overtake them all.
-            let queued = rank.queued_tokens() - rank.queued_tokens() / u64::from(rank.work().prefills.max(1));
-            rank.pace.min_ms(now, own + if engine.status.priority == Priority::None { queued } else { 0 })
-        };
-        let engines =
-            self.engines.iter().filter(|it| it.has_role(Role::Prefill) && it.is_available() && it.serves(demand));
-        engines.flat_map(|engine| engine.endpoints.iter().map(move |rank| min_ms(engine, rank))).min().unwrap_or(0)
     }
 }

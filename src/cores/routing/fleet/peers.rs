@@ -1,18 +1,14 @@
 //! State that gateways exchange so that several route as one: where prompts were sent, and the work in flight.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::demand_meter::Backlogs;
 use super::endpoint::Work;
-use super::scaling::Backlogs;
-use super::{Endpoint, EndpointId, Fleet, Target};
+use super::{Endpoint, EndpointId, Fleet, RecentPrompts};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::Blocks;
-
-/// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
-const MAX_BLOCKS: usize = 65_536;
-const MAX_PROMPTS: usize = 4_096;
 
 /// One gateway's update for another. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,28 +27,6 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
-}
-
-/// This gateway's newest prompts.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct RecentPrompts {
-    prompts: VecDeque<(NodeName, u16, Blocks)>,
-    blocks: usize,
-    /// The number of prompts before the first one here.
-    dropped: usize,
-}
-
-impl RecentPrompts {
-    pub(super) fn push(&mut self, target: &Target, blocks: &Blocks) {
-        self.blocks += blocks.len();
-        self.prompts.push_back((target.engine.name.clone(), target.endpoint.rank, blocks.clone()));
-        while (self.blocks > MAX_BLOCKS || self.prompts.len() > MAX_PROMPTS)
-            && let Some((.., oldest)) = self.prompts.pop_front()
-        {
-            self.blocks -= oldest.len();
-            self.dropped += 1;
-        }
-    }
 }
 
 impl Fleet {

@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 
 use super::affinity::PrefixUse;
-use super::search::{Purpose, Tier};
+use super::search::Tier;
+use super::target::Purpose;
 use super::{Endpoint, EndpointId, Engine, Fleet, Target};
 use crate::base::core::Mono;
 use crate::base::model::Role;
@@ -51,7 +52,7 @@ impl Pick<'_> {
 
     /// The reason for choosing this endpoint, for `explain`.
     pub(in crate::cores::routing) fn explain(&self, demand: &Demand) -> String {
-        let (endpoint, of, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
+        let (endpoint, count, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
         // Writing to a string cannot fail.
         let _ = match endpoint.global_rank.filter(|_| self.engine.endpoints.len() > 1) {
             Some(rank) if self.engine.obeys_rank(demand) => write!(text, "rank {rank}, "),
@@ -59,8 +60,8 @@ impl Pick<'_> {
             None => Ok(()),
         };
         let _ = match self.policy {
-            Policy::RoundRobin => write!(text, "round robin among {of}"),
-            Policy::Random => write!(text, "random among {of}"),
+            Policy::RoundRobin => write!(text, "round robin among {count}"),
+            Policy::Random => write!(text, "random among {count}"),
             Policy::Seam => self.write_cost(demand, &mut text),
         };
         if let Some(ms) = endpoint.load.token_time_ms.filter(|_| self.purpose != Purpose::Prefill) {

@@ -7,10 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::breaker::Key;
-use super::{EngineId, Fleet, Target};
+use super::EngineId;
 use crate::base::core::Mono;
-use crate::engines::State;
 
 const MAX_CRASHES: usize = 2;
 /// More than the requests that several engines run at once.
@@ -20,14 +18,15 @@ const MAX_FAILURES: usize = 8;
 /// A failure was a crash if its engine is found dead within this many milliseconds.
 const NOTICED_WITHIN_MS: u64 = 5_000;
 
+/// One failure of a request on an engine.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Failure {
-    engine: EngineId,
-    at: Mono,
+pub(super) struct Failure {
+    pub(super) engine: EngineId,
+    pub(super) at: Mono,
     /// The fleet's count of choices at that time.
-    choices: u64,
-    is_crash: bool,
-    until: Mono,
+    pub(super) choices: u64,
+    pub(super) is_crash: bool,
+    pub(super) until: Mono,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -44,12 +43,38 @@ impl Poison {
         crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
     }
 
+    /// Whether to record a failure of the request that was routed as choice number `choice`. Counts it as dropped if
+    /// the table is full.
+    pub(super) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {
+        match self.by_fingerprint.get(&fingerprint) {
+            // Identical requests that were in flight together count as one outage, however many engines failed.
+            Some(known) => !known.iter().any(|it| it.is_crash && it.choices >= choice),
+            None if self.by_fingerprint.len() >= MAX_FINGERPRINTS => {
+                self.dropped += 1;
+                false
+            }
+            None => true,
+        }
+    }
+
+    /// Records an admitted failure. `has_recovered` means that the engine has served or restarted since its last error.
+    pub(super) fn record(&mut self, fingerprint: u64, failure: Failure, has_recovered: bool) {
+        let Failure { engine, is_crash, .. } = failure;
+        let failures = self.by_fingerprint.entry(fingerprint).or_default();
+        // An engine can crash a second time only after it has served or restarted.
+        failures.retain(|it| it.engine != engine || it.is_crash && (has_recovered || !is_crash));
+        let is_known = !is_crash && !has_recovered && failures.iter().any(|it| it.engine == engine);
+        if !is_known && failures.len() < MAX_FAILURES {
+            failures.push(failure);
+        }
+    }
+
     /// Clears a fingerprint after an engine has served the request to completion.
-    pub(in crate::cores::routing) fn acquit(&mut self, fingerprint: u64) {
+    pub(in crate::cores::routing) fn clear(&mut self, fingerprint: u64) {
         self.by_fingerprint.remove(&fingerprint);
     }
 
-    pub(super) fn note_death(&mut self, engine: EngineId) {
+    pub(super) fn record_engine_crash(&mut self, engine: EngineId) {
         let failures = self.by_fingerprint.values_mut().flatten();
         failures.filter(|failure| failure.engine == engine).for_each(|failure| failure.is_crash = true);
     }
@@ -60,44 +85,8 @@ impl Poison {
             failures.iter().any(|failure| failure.until > now)
         });
     }
-}
 
-impl Fleet {
-    /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
-    /// `partner` had the request in flight at the same time. The record expires at `until`.
-    pub(in crate::cores::routing) fn record_crash(
-        &mut self,
-        now: Mono,
-        (fingerprint, until): (u64, Mono),
-        (target, is_crash): (&Target, bool),
-        partner: Option<&Target>,
-    ) {
-        let known = self.poison.by_fingerprint.get(&fingerprint);
-        // Identical requests that were in flight together count as one outage, however many engines failed.
-        if known.is_some_and(|known| known.iter().any(|it| it.is_crash && it.choices >= target.choice)) {
-            return;
-        }
-        if known.is_none() && self.poison.by_fingerprint.len() >= MAX_FINGERPRINTS {
-            self.poison.dropped += 1;
-            return;
-        }
-        for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
-            let engine = target.endpoint.engine;
-            let status = self.engine(engine).map(|engine| &engine.status);
-            let is_crash = is_crash || status.is_some_and(|it| it.is_crashed() || it.state == State::Stuck);
-            let has_recovered = !self.breakers.has_errors(Key::Engine(engine));
-            let failures = self.poison.by_fingerprint.entry(fingerprint).or_default();
-            // An engine can crash a second time only after it has served or restarted.
-            failures.retain(|it| it.engine != engine || it.is_crash && (has_recovered || !is_crash));
-            let is_known = !is_crash && !has_recovered && failures.iter().any(|it| it.engine == engine);
-            if !is_known && failures.len() < MAX_FAILURES {
-                failures.push(Failure { engine, at: now, choices: self.choices, is_crash, until });
-            }
-        }
-    }
-
-    /// The failures that were not remembered for lack of space, since the start.
-    pub(crate) fn forgotten_crashes(&self) -> u64 {
-        self.poison.dropped
+    pub(super) fn dropped(&self) -> u64 {
+        self.dropped
     }
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::EngineId;
-use super::scaling::Backlog;
+use super::demand_meter::Backlog;
 use crate::base::core::Mono;
 use crate::cores::routing::{Demand, Route};
 

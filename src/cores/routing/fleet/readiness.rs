@@ -11,7 +11,7 @@ impl Fleet {
     pub(crate) fn can_serve(&self, is_local_allowed: bool) -> bool {
         let is_serving = |engine: &&Engine| engine.is_available() || engine.is_only_late(self.now);
         let serving = || self.engines.iter().filter(is_serving).filter(|engine| !engine.status.models.is_empty());
-        let serves_alone = |engine: &Engine| {
+        let can_aggregate = |engine: &Engine| {
             let model = engine.base_model();
             let is_pool = || self.engines.iter().all(|other| other.status.is_pooled || !other.has_model(model));
             engine.status.serves_aggregated() && (is_local_allowed || is_pool())
@@ -24,6 +24,6 @@ impl Fleet {
                     && prefill.shares_default_model(decode)
             })
         };
-        serving().any(|engine| serves_alone(engine) || engine.has_role(Role::Prefill) && has_partner(engine))
+        serving().any(|engine| can_aggregate(engine) || engine.has_role(Role::Prefill) && has_partner(engine))
     }
 }

@@ -4,8 +4,8 @@ use super::affinity::PrefixUse;
 use super::breaker::Key;
 use super::pick::Pick;
 use super::prompts::Prompt;
-use super::search::Purpose;
 use super::silence::PROMPT_FACTOR;
+use super::target::Purpose;
 use super::{Endpoint, Exclusions, Fleet, NoEndpoint, Target};
 use crate::base::core::Mono;
 use crate::cores::routing::{Demand, Policy};
@@ -38,9 +38,9 @@ impl Fleet {
         excluded: &Exclusions,
     ) -> Result<(Target, String), NoEndpoint> {
         let pick = self.choose_prefill(now, demand, policy, excluded)?;
-        let (choice, why) = (pick.choice(demand), pick.explain(demand));
+        let (choice, reason) = (pick.choice(demand), pick.explain(demand));
         self.reserve(now, &choice, demand, false).ok_or(NoEndpoint::None)?.prefills += 1;
-        Ok((choice.target, why))
+        Ok((choice.target, reason))
     }
 
     /// Chooses an endpoint for an aggregated request, and returns it with the reason. Undo with
@@ -54,9 +54,9 @@ impl Fleet {
         excluded: &Exclusions,
     ) -> Result<(Target, String), NoEndpoint> {
         let pick = self.choose_aggregated(now, demand, is_long, policy, excluded)?;
-        let (choice, why) = (pick.choice(demand), pick.explain(demand));
+        let (choice, reason) = (pick.choice(demand), pick.explain(demand));
         self.reserve(now, &choice, demand, is_long).ok_or(NoEndpoint::None)?.add_response();
-        Ok((choice.target, why))
+        Ok((choice.target, reason))
     }
 
     /// Counts a decode leg on its endpoint. Undo with [`release_response`](Self::release_response).
@@ -121,7 +121,7 @@ impl Fleet {
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
             let run = endpoint.prompts.finish(now, target.choice);
             endpoint.pace.record(now, run);
-            endpoint.note_end_of_prompts(now);
+            endpoint.end_stall_if_drained(now);
         }
     }
 
@@ -131,7 +131,7 @@ impl Fleet {
         if let Some(endpoint) = self.endpoint_mut(target.endpoint) {
             endpoint.prompts.cancel(now, target.choice);
             endpoint.silence.release(target.choice);
-            endpoint.note_end_of_prompts(now);
+            endpoint.end_stall_if_drained(now);
         }
     }
 
@@ -143,7 +143,7 @@ impl Fleet {
         {
             endpoint.prefixes.undo(index_uses, new_blocks);
             endpoint.silence.release(target.choice);
-            endpoint.note_end_of_prompts(now);
+            endpoint.end_stall_if_drained(now);
         }
     }
 
@@ -175,7 +175,7 @@ impl Fleet {
 }
 
 impl Endpoint {
-    fn note_end_of_prompts(&mut self, now: Mono) {
+    fn end_stall_if_drained(&mut self, now: Mono) {
         if self.prompts.is_empty() && self.peer_tokens() == 0 {
             self.token_time.end_prompts(now);
         }

@@ -4,17 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, Serialize};
-
+use super::demand_meter::{Backlog, Backlogs};
 use super::{Endpoint, EndpointId, Engine, EngineRole, Fleet};
 use crate::base::core::Mono;
-use crate::base::model::NodeName;
 use crate::engines::State;
 
-/// The time constant of the EWMA, in milliseconds.
-const SMOOTHING_MS: f64 = 15_000.0;
-/// A demand that has decayed below this is zero, so that an autoscaler can scale to zero.
-const NEGLIGIBLE: f64 = 0.005;
 /// Queued prompts count as the number of engines that would compute them in this many microseconds.
 const BACKLOG_HORIZON_US: f64 = 5e6;
 /// The demand for a role without engines. Yields one replica at any usual autoscaler target.
@@ -25,63 +19,6 @@ const REJECTED_MS: u64 = 30_000;
 const PLATEAU_MS: u64 = 2_000;
 /// Smaller batches keep their size by chance.
 const MIN_PLATEAU: u32 = 8;
-
-/// The requests for one model that a gateway has no engine for.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub(super) struct Backlog {
-    /// The requests in its queue.
-    pub(super) requests: u64,
-    /// Their prompt tokens.
-    pub(super) tokens: u64,
-}
-
-impl Backlog {
-    fn add(&mut self, other: Self) {
-        self.requests = self.requests.saturating_add(other.requests);
-        self.tokens = self.tokens.saturating_add(other.tokens);
-    }
-}
-
-/// Backlogs by base model. An empty entry means that a request was recently rejected.
-pub(super) type Backlogs = BTreeMap<String, Backlog>;
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct DemandMeter {
-    sampled_at: Option<Mono>,
-    averages: BTreeMap<(String, EngineRole), f64>,
-    /// The time of the last rejection for each known model.
-    rejected: BTreeMap<String, Mono>,
-    /// This gateway's backlogs at the last sample.
-    pub(super) backlogs: Backlogs,
-    peer_backlogs: BTreeMap<NodeName, Backlogs>,
-    /// The size at which each rank's batch has stayed while requests waited, and since when.
-    plateaus: BTreeMap<EndpointId, (u32, Mono)>,
-}
-
-impl DemandMeter {
-    pub(super) fn set_peer_backlogs(&mut self, gateway: &NodeName, backlogs: &Backlogs) {
-        if backlogs.is_empty() {
-            self.peer_backlogs.remove(gateway);
-        } else {
-            self.peer_backlogs.insert(gateway.clone(), backlogs.clone());
-        }
-    }
-
-    fn smooth(&mut self, now: Mono, mut samples: BTreeMap<(String, EngineRole), f64>) {
-        let elapsed_ms = self.sampled_at.replace(now).map_or(0, |at| now.ms_since(at)) as f64;
-        let weight = elapsed_ms / (elapsed_ms + SMOOTHING_MS);
-        self.averages.retain(|key, average| {
-            let sample = samples.remove(key);
-            *average += weight * (sample.unwrap_or(0.0) - *average);
-            if *average < NEGLIGIBLE && sample.is_none_or(|sample| sample == 0.0) {
-                *average = 0.0;
-            }
-            sample.is_some() || *average > 0.0
-        });
-        self.averages.extend(samples.into_iter().map(|(key, sample)| (key, weight * sample)));
-    }
-}
 
 impl Fleet {
     /// The smoothed demand for each base model and role, in engines.

@@ -7,7 +7,8 @@ use foldhash::quality::FixedState;
 use super::affinity::PrefixUse;
 use super::breaker::Key;
 use super::pick::Pick;
-use super::{Endpoint, EndpointId, Engine, EngineId, Exclusions, Fleet};
+use super::target::Purpose;
+use super::{Endpoint, EndpointId, Engine, Exclusions, Fleet};
 use crate::base::core::Mono;
 use crate::cores::routing::cost::{Cost, Quote, Work};
 use crate::cores::routing::{Demand, Policy};
@@ -30,13 +31,6 @@ pub(super) struct Tier {
     pub(super) has_failed_others: bool,
     /// Another rank of the engine has just failed this request.
     pub(super) has_failed_sibling: bool,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
-    Prefill,
-    Decode { prefill: EngineId },
-    Aggregated,
 }
 
 /// The parameters of one search.
@@ -186,7 +180,7 @@ impl Fleet {
             Purpose::Decode { prefill } => {
                 Work::Decode { transfer_us: self.slowness.transfer_us(now, prefill, engine.id) }
             }
-            Purpose::Aggregated if engine.status.aggregated_only => Work::Whole,
+            Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
             Purpose::Aggregated => Work::Local,
         }
     }

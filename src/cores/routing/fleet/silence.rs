@@ -6,12 +6,11 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::slowness::lower_median;
-use super::{EndpointId, Engine, Fleet, Target};
+use super::median::lower_median;
 use crate::base::core::Mono;
 
 /// An endpoint is silent after requests were overdue there for this many milliseconds in all, and for this many times
-/// as long as its peers take to answer.
+/// as long as its peers take to respond.
 const MIN_SILENCE_MS: u64 = 2_000;
 const PEER_FACTOR: f64 = 4.0;
 /// A request is overdue after this many times the expected time of the prompts up to its own.
@@ -61,7 +60,7 @@ impl Silence {
         self.position(choice).and_then(|at| self.awaited.remove(at));
     }
 
-    pub(super) fn answer(&mut self, now: Mono, choice: u64) {
+    pub(super) fn record_response(&mut self, now: Mono, choice: u64) {
         if let Some(awaited) = self.position(choice).and_then(|at| self.awaited.remove(at)) {
             let ms = now.ms_since(awaited.sent).max(1) as f64;
             self.answer_ms = Some(self.answer_ms.map_or(ms, |mean| mean + WEIGHT * (ms - mean)));
@@ -78,7 +77,8 @@ impl Silence {
         self.awaited.binary_search_by_key(&choice, |awaited| awaited.choice).ok()
     }
 
-    fn advance(&mut self, now: Mono, since: Mono, is_generating: bool) {
+    /// Adds the overdue time between `since` and `now`.
+    pub(super) fn advance(&mut self, now: Mono, since: Mono, is_generating: bool) {
         if is_generating && self.abandoned < MAX_ABANDONED {
             (self.overdue_ms, self.first_overdue, self.until) = (0, None, None);
         } else if let Some(oldest) = self.awaited.front().filter(|oldest| oldest.due < now) {
@@ -89,48 +89,37 @@ impl Silence {
             self.overdue_ms = 0;
         }
     }
-}
 
-impl Fleet {
-    /// Updates which endpoints are silent. `since` is the time of the last call.
-    pub(super) fn refresh_silence(&mut self, now: Mono, since: Mono) {
-        for rank in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
-            rank.silence.advance(now, since, rank.is_generating);
-        }
-        let ranks = self.engines.iter().flat_map(|engine| engine.ranks().map(move |rank| (engine, rank)));
-        let suspects = ranks.filter(|(_, (_, rank))| rank.silence.overdue_ms >= MIN_SILENCE_MS);
-        let verdicts: Vec<_> =
-            suspects.map(|(engine, (id, rank))| (id, self.is_silent(engine, &rank.silence))).collect();
-        for (id, is_silent) in verdicts {
-            if let Some(Silence { until, .. }) = self.endpoint_mut(id).map(|rank| &mut rank.silence) {
-                *until = is_silent.then(|| until.unwrap_or(now.plus_ms(RETEST_MS)));
-            }
-        }
+    /// Whether requests have been overdue for long enough to compare the endpoint with its peers.
+    pub(super) fn is_suspect(&self) -> bool {
+        self.overdue_ms >= MIN_SILENCE_MS
     }
 
-    /// Compares an endpoint with the peers that have responded to a request newer than its first overdue one.
-    fn is_silent(&self, engine: &Engine, own: &Silence) -> bool {
-        let peers = self.peers_of(engine).chain([engine]).flat_map(|peer| &peer.endpoints).map(|rank| &rank.silence);
-        let is_ahead = |peer: &&Silence| {
-            peer.overdue_ms < MIN_SILENCE_MS && own.first_overdue.is_some_and(|first| peer.last_answered > first)
-        };
+    /// Compares the endpoint with the peers that have responded to a request newer than its first overdue one.
+    pub(super) fn is_silent_among<'a>(&self, peers: impl Iterator<Item = &'a Self>) -> bool {
+        let is_ahead =
+            |peer: &&Self| !peer.is_suspect() && self.first_overdue.is_some_and(|first| peer.last_answered > first);
         let usual_ms = lower_median(peers.filter(is_ahead).filter_map(|peer| peer.answer_ms).collect());
-        usual_ms.is_some_and(|usual_ms| own.is_silent() || own.overdue_ms as f64 >= PEER_FACTOR * usual_ms)
+        usual_ms.is_some_and(|usual_ms| self.is_silent() || self.overdue_ms as f64 >= PEER_FACTOR * usual_ms)
     }
 
-    /// Counts a client disconnect against the endpoint, if the request was overdue.
-    pub(in crate::cores::routing) fn record_abandoned(&mut self, now: Mono, target: &Target) {
-        let Some(silence) = self.endpoint_mut(target.endpoint).map(|rank| &mut rank.silence) else { return };
-        if silence.position(target.choice).and_then(|at| silence.awaited.get(at)).is_some_and(|it| it.due < now) {
-            silence.abandoned = silence.abandoned.saturating_add(1);
+    pub(super) fn set_silent(&mut self, now: Mono, is_silent: bool) {
+        self.until = is_silent.then(|| self.until.unwrap_or(now.plus_ms(RETEST_MS)));
+    }
+
+    /// Counts a client disconnect, if the request of this choice was overdue.
+    pub(super) fn record_abandoned(&mut self, now: Mono, choice: u64) {
+        if self.position(choice).and_then(|at| self.awaited.get(at)).is_some_and(|it| it.due < now) {
+            self.abandoned = self.abandoned.saturating_add(1);
         }
     }
 
-    pub(in crate::cores::routing) fn record_trial(&mut self, now: Mono, endpoint: EndpointId, is_answered: bool) {
-        match self.endpoint_mut(endpoint).map(|rank| &mut rank.silence) {
-            Some(silence) if is_answered => silence.clear(),
-            Some(Silence { until: Some(until), .. }) => *until = now.plus_ms(RETEST_MS),
-            _ => {}
+    /// A successful trial request ends the silence, and a failed one extends it.
+    pub(super) fn record_trial(&mut self, now: Mono, has_succeeded: bool) {
+        if has_succeeded {
+            self.clear();
+        } else if let Some(until) = &mut self.until {
+            *until = now.plus_ms(RETEST_MS);
         }
     }
 }

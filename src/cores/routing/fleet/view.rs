@@ -5,22 +5,10 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::breaker::Key;
-use super::{Engine, Fleet};
+use super::{Engine, EngineRole, Fleet};
 use crate::base::core::Mono;
-use crate::base::model::{NodeName, coded};
+use crate::base::model::NodeName;
 use crate::engines::State;
-
-coded!(
-    /// The legs that an engine serves.
-    EngineRole {
-        /// Computes prompts for decode engines.
-        Prefill = "prefill",
-        /// Generates responses from the KV caches of prefill engines.
-        Decode = "decode",
-        /// Serves aggregated requests.
-        Both = "both",
-    }
-);
 
 /// One engine that a gateway routes to.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -123,6 +111,21 @@ impl Fleet {
     /// The decode members of the mesh that have reported no engine.
     pub(crate) fn unreported_hosts(&self) -> usize {
         self.unreported_hosts.len()
+    }
+
+    /// The sessions and responses that were forgotten for lack of space, since the start.
+    pub(crate) fn forgotten_sessions(&self) -> u64 {
+        self.affinity.dropped()
+    }
+
+    /// The models that were forgotten for lack of space, since the start.
+    pub(crate) fn forgotten_models(&self) -> u64 {
+        self.catalog.dropped()
+    }
+
+    /// The failures that were not remembered for lack of space, since the start.
+    pub(crate) fn forgotten_crashes(&self) -> u64 {
+        self.poison.dropped()
     }
 
     fn view(&self, now: Mono, engine: &Engine) -> EngineView {

@@ -24,10 +24,10 @@ impl Request {
 
 /// A number is a token id, and a word has at least one token.
 fn min_tokens(prompt: &Value) -> usize {
-    let of_word = |word: &str| word.chars().filter(|c| c.is_alphanumeric()).count().div_ceil(MAX_LETTERS_PER_TOKEN);
+    let word_tokens = |word: &str| word.chars().filter(|c| c.is_alphanumeric()).count().div_ceil(MAX_LETTERS_PER_TOKEN);
     match prompt {
         Value::Number(_) => 1,
-        Value::String(text) => text.split_whitespace().map(of_word).sum(),
+        Value::String(text) => text.split_whitespace().map(word_tokens).sum(),
         Value::Array(items) => items.iter().map(min_tokens).sum(),
         Value::Object(message) => message.get("content").or(message.get("text")).map_or(0, min_tokens),
         Value::Null | Value::Bool(_) => 0,

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::failures::FailedLeg;
+use super::retry::FailedLeg;
 use super::{Outcome, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Charge, EngineId};
@@ -108,7 +108,7 @@ impl RequestState {
     /// Finishes a request whose client is still connected. A served request is cleared of suspected crashes.
     pub(in crate::cores::routing) fn complete(&self, fleet: &mut Fleet) {
         if self.outcome == Outcome::Responding {
-            fleet.poison.acquit(self.demand.fingerprint);
+            fleet.poison.clear(self.demand.fingerprint);
         } else if self.is_model_missing && self.outcome == Outcome::Pending {
             fleet.catalog.forget_adapter(&self.demand);
         }

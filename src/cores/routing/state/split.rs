@@ -46,7 +46,9 @@ impl RequestState {
         };
         self.not_split = None;
         self.start_attempt();
-        self.note(|attempt| (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why));
+        self.update_attempt(|attempt| {
+            (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why)
+        });
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
         let search = self.decode_search(&prefill, &excluded, Scope::Any);
         if self.rules.decode_policy != Policy::Seam || !fleet.defers_to_agent(now, &search) {
@@ -217,7 +219,7 @@ impl RequestState {
         let DecodeChoice { choice, why, placement } = choice;
         fleet.reserve_decode(now, &self.demand, prefill, &choice);
         let (target, is_placed) = (choice.target, placement.is_some());
-        self.note(|attempt| {
+        self.update_attempt(|attempt| {
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
             (attempt.decision, attempt.lease) = placement.map_or((None, None), |it| (it.decision, it.lease));
         });
@@ -269,7 +271,7 @@ impl RequestState {
 
     /// Waits or falls back to aggregated serving when the decode endpoints are all full, or none can be reached.
     fn on_no_decode(&mut self, now: Mono, fleet: &mut Fleet, message: String) -> Step {
-        self.note(|attempt| attempt.failed = Some(message));
+        self.update_attempt(|attempt| attempt.failed = Some(message));
         self.unplaced = if fleet.is_decode_full(now, &self.demand) { 0 } else { self.unplaced + 1 };
         if self.unplaced > if self.rules.allows_aggregated(fleet, &self.demand) { 0 } else { MAX_UNPLACED } {
             return self.aggregate(now, fleet, NotSplit::NoPath);

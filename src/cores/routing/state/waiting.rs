@@ -79,7 +79,7 @@ impl RequestState {
         if !matches!(step, Step::Wait(_) | Step::Reject(_)) && !std::mem::replace(&mut self.is_charged, true) {
             fleet.queues.charge(&self.ticket, &self.demand);
             if let Some(ms) = self.waiting_since.map(|since| now.ms_since(since)).filter(|ms| *ms > 0) {
-                self.note(|attempt| {
+                self.update_attempt(|attempt| {
                     let why =
                         if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
                     why.push_str(&format!("; after {ms} ms in the gateway's queue"));
@@ -91,7 +91,7 @@ impl RequestState {
 
     /// Records what followed from the last attempt's failure.
     fn add_to_failure(&mut self, text: &str) {
-        self.note(|attempt| attempt.failed.iter_mut().for_each(|failed| failed.extend(["; ", text])));
+        self.update_attempt(|attempt| attempt.failed.iter_mut().for_each(|failed| failed.extend(["; ", text])));
     }
 
     pub(super) fn on_waited(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {

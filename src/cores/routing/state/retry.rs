@@ -1,4 +1,5 @@
-//! Handles a failed leg: decides whether to retry, and which endpoints the retry must avoid.
+//! Decides whether a failed leg is retried, and which endpoints the retry must avoid. The limit on the retries of all
+//! requests together is in `fleet/retry_budget.rs`.
 
 use super::{RequestState, Resume};
 use crate::base::core::Mono;
@@ -55,11 +56,11 @@ impl RequestState {
             (matches!(leg, FailedLeg::Prefill { .. }), !matches!(leg, FailedLeg::Aggregated(_)));
         if let (Cause::KvUnreachable, Some(prefill)) = (failure.cause, source) {
             // Neither the decode engine nor the request is at fault.
-            self.note(|attempt| attempt.failed = Some(failure.detail.clone()));
+            self.update_attempt(|attempt| attempt.failed = Some(failure.detail.clone()));
             fleet.mark_no_kv(now, prefill, None);
             return self.resume(now, fleet, Resume::SPLIT);
         }
-        self.note(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
+        self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
         let was_trial = fleet.is_on_trial(target, source);
         // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
@@ -117,7 +118,7 @@ impl RequestState {
                         split = false;
                     }
                     Some(_) => {
-                        fleet.note_faulty_request(now);
+                        fleet.record_faulty_request(now);
                         let message = format!("the request failed alike on two engines, last on {target}: {failure}");
                         return self.reject(RejectReason::EnginesFailed, message);
                     }
@@ -188,9 +189,9 @@ impl RequestState {
         let choice = self.choose_decode(now, fleet, prefill, (Scope::Any, "")).ok()?;
         fleet.eject_engine(now, decode);
         self.failures += 1;
-        self.note(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
+        self.update_attempt(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
         self.start_attempt();
-        self.note(|attempt| {
+        self.update_attempt(|attempt| {
             attempt.prefill = Some(prefill.engine.name.clone());
             attempt.prefill_why = "it has already computed the prompt".to_owned();
         });

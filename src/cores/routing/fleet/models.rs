@@ -1,0 +1,70 @@
+//! The models that the fleet serves: lists them for clients, and looks up the model of each request.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{EngineId, Fleet, Target};
+use crate::cores::routing::demand::key_of;
+use crate::cores::routing::{Demand, Lookup};
+use crate::engines::Model;
+
+impl Fleet {
+    /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
+    /// clients take the first.
+    pub(crate) fn models(&self) -> Vec<Model> {
+        let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
+        let engines = self.engines.iter().filter(|it| it.is_watched() || it.is_available() || it.is_awaited(self.now));
+        for model in engines.flat_map(|engine| &engine.status.models) {
+            let at = *positions.entry(&model.id).or_insert(models.len());
+            match models.get_mut(at) {
+                Some(first) => first.max_model_len = first.max_model_len.max(model.max_model_len),
+                None => models.push(model.clone()),
+            }
+        }
+        models.sort_by_key(|model| model.parent.is_some());
+        models
+    }
+
+    /// Whether some engine lists its models without a key, so that the gateway may do the same.
+    pub(crate) fn are_models_public(&self) -> bool {
+        let mut engines = self.engines.iter().filter(|engine| !engine.status.models.is_empty()).peekable();
+        engines.peek().is_none() || engines.any(|engine| engine.contact.credentials.key.is_none())
+    }
+
+    /// The models and adapters that are configured, or that an engine lists.
+    pub(crate) fn served_models(&self) -> BTreeSet<String> {
+        let listed = self.engines.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models);
+        let names: BTreeSet<&String> = listed.map(|model| &model.id).chain(&self.catalog.configured).collect();
+        names.into_iter().cloned().collect()
+    }
+
+    /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
+    pub(crate) fn prepare(&self, demand: &mut Demand) -> bool {
+        self.calibrate(demand);
+        let Some(model) = demand.model.as_deref() else { return false };
+        demand.lookup = match self.catalog.base_of_adapter(model) {
+            Some(base) => Lookup::OnDemand(base),
+            None if self.has_model(model) || self.catalog.expects(model) => Lookup::Listed,
+            // The engine with this model may not have reported yet.
+            None if self.is_starting(self.now) => return false,
+            None => Lookup::Unknown,
+        };
+        demand.lookup != Lookup::Unknown
+    }
+
+    /// Records that `target` has loaded an unlisted model on demand, because it has begun to serve the request.
+    pub(in crate::cores::routing) fn record_model(&mut self, demand: &Demand, target: &Target) {
+        if demand.lookup != Lookup::Unknown {
+            return;
+        }
+        let base = self.engine(target.endpoint.engine).and_then(|engine| engine.base_model());
+        if let Some((model, base)) = demand.model.as_deref().zip(base.map(|base| key_of(base.as_bytes()))) {
+            self.catalog.add_adapter(model, base);
+        }
+    }
+
+    /// All engines with the same base model as `target`.
+    pub(in crate::cores::routing) fn engines_like(&self, target: &Target) -> impl Iterator<Item = EngineId> {
+        let base = self.engine(target.endpoint.engine).and_then(|engine| engine.base_model());
+        self.engines.iter().filter(move |engine| engine.base_model() == base).map(|engine| engine.id)
+    }
+}

@@ -1,0 +1,84 @@
+//! The ids of engines and endpoints, and the [`Target`] that a routing choice returns.
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::NodeName;
+use crate::engines::connector::Rank;
+use crate::engines::{Credentials, EngineKind, Pairing, Priority};
+
+/// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EngineId(pub(super) u32);
+
+/// One rank of one engine: the unit of routing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct EndpointId {
+    /// The engine.
+    pub engine: EngineId,
+    /// The rank's position in that engine.
+    pub rank: u16,
+}
+
+/// What the gateway needs to send a request to an engine.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Contact {
+    /// Its name in records and logs.
+    pub name: NodeName,
+    /// The host whose agent watches it, if one does.
+    pub agent: Option<NodeName>,
+    /// Its base URL.
+    pub url: String,
+    /// `None` until it is detected, and for kinds that only later versions know.
+    pub kind: Option<EngineKind>,
+    /// How it transfers KV.
+    pub pairing: Pairing,
+    /// How it orders requests.
+    pub priority: Priority,
+    /// Passed through to the gateway, and left out of recordings.
+    #[serde(skip)]
+    pub credentials: Credentials,
+}
+
+/// The leg that an endpoint is chosen for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Prefill,
+    Decode { prefill: EngineId },
+    Aggregated,
+}
+
+/// An endpoint that was chosen for a leg.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Target {
+    /// Where the request is counted.
+    pub endpoint: EndpointId,
+    /// `None` if the engine reports no ranks, or chooses among them itself on this route.
+    pub rank: Option<Rank>,
+    /// Its engine, as it was when it was chosen.
+    pub engine: Arc<Contact>,
+    /// The prompt tokens that it has to compute or fetch.
+    pub(crate) uncached_tokens: u64,
+    /// The number of the choice that fell on it.
+    pub(super) choice: u64,
+    /// The last use of the cached prefix in its index, if the engine must have computed that by then.
+    pub(super) prefix_use: Option<u64>,
+}
+
+impl Target {
+    /// Whether the request selects one of several ranks.
+    pub(crate) fn has_siblings(&self) -> bool {
+        self.rank.is_some_and(|rank| rank.count > 1)
+    }
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.rank.filter(|rank| rank.count > 1) {
+            Some(rank) => write!(f, "{} rank {}", self.engine.name, rank.id),
+            None => self.engine.name.fmt(f),
+        }
+    }
+}
