@@ -5,19 +5,22 @@
 //! ```
 //!
 //! There is no I/O here: `agent/serve/engine` fetches the routes and supplies the time. Only [`adapter`] names engine
-//! kinds, and only [`connector`] names connectors.
+//! kinds, and only [`connector`] names connectors. [`errors`] reads the error responses of all kinds.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent polls engines"))]
 
 pub(crate) mod adapter;
 pub(crate) mod connector;
 pub(crate) mod errors;
 mod feature;
+mod health;
 mod histogram;
 mod incarnation;
 mod metrics;
 #[cfg(feature = "agent")]
 pub mod mock;
+mod models;
 mod pairing;
+mod priority;
 mod rates;
 mod series;
 mod status;
@@ -28,14 +31,17 @@ pub use adapter::EngineKind;
 pub use connector::Connector;
 pub(crate) use feature::MAX_TRANSFERRED_LOGPROBS;
 pub use feature::{Feature, Features};
+pub use health::Health;
 pub use histogram::Histogram;
 pub use incarnation::Incarnation;
 pub use metrics::EngineMetrics;
+pub use models::Model;
+pub(crate) use models::parse_models;
 pub use pairing::{Facts, Pairing};
+pub use priority::Priority;
 pub use rates::TOKEN_TIME_HOLDS_MS;
-pub(crate) use status::parse_models;
-pub use status::{Credentials, EngineStatus, Load, Model, Priority, RankStatus, Secret, State};
-pub use tracker::{Health, Limits};
+pub use status::{Credentials, EngineStatus, Load, RankStatus, Secret, State};
+pub use tracker::Limits;
 pub(crate) use tracker::{Poll, StatusTracker};
 pub(crate) use version::Version;
 

@@ -3,16 +3,13 @@
 //! Other code asks the [`Adapter`] and never compares kinds, so a new kind needs only its own file and the three
 //! entries below: the variant, [`EngineKind::ALL`] and [`EngineKind::adapter`].
 
+mod interface;
 pub(crate) mod sglang;
 pub(crate) mod vllm;
 
-use std::borrow::Cow;
-
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
-use crate::base::model::Role;
+pub(crate) use interface::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
 
 /// An inference server that Seam can route to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,142 +42,11 @@ impl EngineKind {
     }
 }
 
-/// The routes, parsers and limits of one kind of engine.
-pub(crate) struct Adapter {
-    name: &'static str,
-    /// The oldest supported version. Older ones are served as far as possible, with a warning.
-    pub(crate) oldest_version: Version,
-    /// The features that a pair would serve wrongly or not at all, each with the first version that can split it, if
-    /// any.
-    split_limits: &'static [(Feature, Option<Version>)],
-    /// Whether the engine may be sent a request for a model that it does not list. If so, the engine either loads that
-    /// model or responds with 404, and never serves another in its place.
-    pub(crate) may_have_model: fn(&str) -> bool,
-    /// The message of the error that all requests get when the engine has crashed, if there is one.
-    pub(crate) crash_message: Option<&'static str>,
-    /// The header with a request's priority, for routes whose bodies have no such field.
-    pub(crate) priority_header: Option<&'static str>,
-    /// The field with the id that the engine logs, and the routes that have it; `None` if it reads `x-request-id`.
-    pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
-    /// The connector of a kind that has only one. Such a kind also reports its own priority order.
-    pub(crate) fixed_connector: Option<Connector>,
-    /// The engine's own generation route, if the gateway forwards one that other kinds lack.
-    pub(crate) native_route: Option<&'static str>,
-    pub(crate) rank_selector: RankSelector,
-    /// The routes on which the engine obeys `rank_selector`.
-    pub(crate) rank_aware_routes: &'static [&'static str],
-    /// The routes that `detect` reads.
-    pub(crate) detect_routes: &'static [&'static str],
-    /// Returns `None` unless the server is of this kind.
-    pub(crate) detect: fn(&Responses) -> Option<Mode>,
-    pub(crate) health_route: &'static str,
-    /// Whether older versions lack `health_route`.
-    pub(crate) is_health_route_optional: bool,
-    /// The routes that every poll fetches: `health_route`, and those that `read_load` reads.
-    pub(crate) load_routes: &'static [&'static str],
-    /// Returns the metrics of each rank by ascending global rank; none if they could not be read.
-    pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,
-    /// A metric whose values are fixed when the process starts, and differ between starts.
-    pub(crate) start_metric: &'static str,
-    /// The counter of prompt tokens, used instead where `start_metric` is missing.
-    pub(crate) token_counter: &'static str,
-    /// The routes that `read_settings` reads. Their responses change only when the engine restarts.
-    pub(crate) settings_routes: &'static [&'static str],
-    pub(crate) read_settings: fn(&Responses, &mut Settings) -> Result<(), Health>,
-    /// Changes an entry of `/v1/models` to the name that requests have to use.
-    pub(crate) normalize_model: fn(&mut Model),
-}
-
-impl Adapter {
-    /// The features that this version cannot split. An unknown version counts as the newest.
-    pub(crate) fn unsplittable(&self, version: Option<Version>) -> Features {
-        let mut features = Features::default();
-        for (feature, fixed_in) in self.split_limits {
-            features.add_if(*feature, fixed_in.is_none_or(|fixed| version.is_some_and(|version| version < fixed)));
-        }
-        features
-    }
-}
-
-pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;
-
-/// The header or body field by which a request selects a data-parallel rank.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RankSelector {
-    Header(&'static str),
-    BodyField(&'static str),
-}
-
-/// The disaggregation mode that an engine was started in.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Mode {
-    /// The engine does not report a mode.
-    #[default]
-    Unreported,
-    Aggregated,
-    Only(Role),
-}
-
-impl Mode {
-    /// The only leg that the engine serves, if it serves only one.
-    pub(crate) fn role(self) -> Option<Role> {
-        match self {
-            Self::Only(role) => Some(role),
-            Self::Unreported | Self::Aggregated => None,
-        }
-    }
-}
-
-/// An engine's startup settings, as far as it reports them. Kept between polls.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Settings {
-    pub(crate) facts: Facts,
-    pub(crate) mode: Mode,
-    pub(crate) priority: Option<Priority>,
-    pub(crate) bootstrap_port: Option<u16>,
-    pub(crate) max_prompt_tokens: Option<u64>,
-    pub(crate) lacks_prefix_cache: bool,
-    /// The limit on concurrent requests over all ranks.
-    pub(crate) max_sessions: Option<u32>,
-}
-
-impl Settings {
-    pub(crate) fn version(&self) -> Option<Version> {
-        Version::parse(self.facts.get("version")?)
-    }
-}
-
-/// The responses to an adapter's routes: for each, the body, or the health that its failure implies.
-#[derive(Default)]
-pub(crate) struct Responses {
-    pub(crate) base_url: String,
-    pub(crate) by_route: Vec<(&'static str, Result<Bytes, Health>)>,
-}
-
-impl Responses {
-    pub(crate) fn body(&self, route: &str) -> Result<&[u8], Health> {
-        match self.by_route.iter().find(|(fetched, _)| *fetched == route) {
-            Some((_, response)) => response.as_deref().map_err(Health::clone),
-            None => Err(self.invalid(route, "the adapter does not list this route")),
-        }
-    }
-
-    /// The body as text; empty if the request failed.
-    pub(crate) fn text(&self, route: &str) -> Cow<'_, str> {
-        let body = self.body(route).unwrap_or_default();
-        // The strict check is several times faster than the lossy conversion.
-        std::str::from_utf8(body).map_or_else(|_| String::from_utf8_lossy(body), Cow::Borrowed)
-    }
-
-    fn invalid(&self, route: &str, problem: &str) -> Health {
-        Health::Broken(format!("GET {}{route}: {problem}", self.base_url))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::engines::connector::is_reserved_field;
+    use crate::engines::{Feature, Version};
 
     #[test]
     fn every_kind_is_found_by_its_name_in_configuration() {

@@ -29,15 +29,15 @@ impl Histogram {
     /// A lower and an upper bound for all observations since `earlier`; `None` if there were none.
     pub(super) fn span_since(&self, earlier: &Self) -> Option<(f64, f64)> {
         let (count, sum) = (self.count - earlier.count, self.sum - earlier.sum);
-        let (mut least, mut most) = (if count == 1.0 { sum } else { 0.0 }, sum);
+        let (mut lower, mut upper) = (if count == 1.0 { sum } else { 0.0 }, sum);
         for ((bound, now), (_, before)) in self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten()) {
             if now - before >= count {
-                most = most.min(*bound);
+                upper = upper.min(*bound);
             } else if now == before {
-                least = least.max(*bound);
+                lower = lower.max(*bound);
             }
         }
-        (count > 0.0 && 0.0 <= least && least <= most).then_some((least, most))
+        (count > 0.0 && 0.0 <= lower && lower <= upper).then_some((lower, upper))
     }
 }
 

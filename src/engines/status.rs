@@ -7,12 +7,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EngineKind, Features, Incarnation, Pairing, Version};
+use super::{EngineKind, Features, Incarnation, Model, Pairing, Priority, Version};
 use crate::base::api::EngineLine;
 use crate::base::model::Role;
-
-/// The maximum number of models and adapters kept for one engine.
-const MAX_MODELS: usize = 1_000;
 
 /// The default of `engine.stuck_after`, for agents that do not report theirs. In milliseconds.
 const DEFAULT_STUCK_AFTER_MS: u64 = 30_000;
@@ -138,32 +135,6 @@ pub struct Credentials {
     pub is_untrusted: bool,
 }
 
-/// The order in which an engine serves values of `priority`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Priority {
-    /// The lowest number is served first.
-    LowFirst,
-    /// The highest number is served first.
-    HighFirst,
-    /// The engine serves in order of arrival, and may reject a request that has a priority.
-    #[default]
-    #[serde(other)]
-    None,
-}
-
-impl Priority {
-    /// The engine's number for an urgency of 0 to 100.
-    #[must_use]
-    pub fn of(self, urgency: u8) -> Option<u8> {
-        match self {
-            Self::LowFirst => Some(100_u8.saturating_sub(urgency)),
-            Self::HighFirst => Some(urgency),
-            Self::None => None,
-        }
-    }
-}
-
 /// A credential that is shared with mesh members and redacted in logs.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
@@ -215,37 +186,6 @@ impl State {
     }
 }
 
-/// A model or LoRA adapter, with the fields of OpenAI's model list.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Model {
-    /// The name that requests use.
-    pub id: String,
-    /// The time at which the model was first seen, in seconds since the Unix epoch.
-    pub created: u64,
-    /// The owner that the engine names.
-    pub owned_by: String,
-    /// The path or repository that the model was loaded from.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub root: Option<String>,
-    /// The base model of an adapter.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub parent: Option<String>,
-    /// The context length in tokens, prompt and output together.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_model_len: Option<u64>,
-}
-
-/// Parses a response of `/v1/models`, received at `now_s` (seconds since the Unix epoch).
-pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
-    #[derive(Deserialize)]
-    struct List {
-        data: Vec<Model>,
-    }
-    let list: List = serde_json::from_slice(body).map_err(|error| format!("not a list of models: {error}"))?;
-    Ok(list.data.into_iter().take(MAX_MODELS).map(|model| Model { created: now_s, ..model }).collect())
-}
-
 /// The load of an engine or a rank.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -293,18 +233,5 @@ mod tests {
     fn keys_are_redacted_in_debug_output() {
         let credentials = Credentials { key: Some(Secret("hidden".to_owned())), ..Credentials::default() };
         assert!(!format!("{credentials:?}").contains("hidden"));
-    }
-
-    #[test]
-    fn models_keep_the_fields_that_clients_use() {
-        let body = br#"{"object": "list", "data": [
-            {"id": "m", "object": "model", "created": 7, "owned_by": "vllm", "root": "/m", "parent": null,
-             "max_model_len": 1024, "permission": [{"id": "modelperm-1"}]},
-            {"id": "m-lora", "created": 7, "owned_by": "vllm", "parent": "m"}]}"#;
-        let found = parse_models(body, 5).unwrap();
-        let names: Vec<_> = found.iter().map(|model| (model.id.as_str(), model.created)).collect();
-        assert_eq!(names, [("m", 5), ("m-lora", 5)]);
-        assert_eq!((found[0].max_model_len, found[1].parent.as_deref()), (Some(1024), Some("m")));
-        assert!(parse_models(b"[]", 5).unwrap_err().starts_with("not a list of models"));
     }
 }

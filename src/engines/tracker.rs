@@ -1,7 +1,7 @@
 //! Turns successive polls of an engine into its status, rank by rank.
 
 use super::rates::RecentRates;
-use super::{EngineMetrics, EngineStatus, Load, Model, RankStatus, State};
+use super::{EngineMetrics, EngineStatus, Health, Load, Model, RankStatus, State};
 use crate::base::core::{Mono, Now};
 
 const NO_METRICS: &str = "GET /metrics has no request counts: start the engine without --disable-log-stats, and make \
@@ -30,17 +30,6 @@ pub struct Limits {
     pub bytes_per_token: u64,
     /// The limit on requests over all ranks; 0 means none.
     pub max_sessions: u32,
-}
-
-/// The result of an engine's health check.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Health {
-    /// The check passed.
-    Well,
-    /// The check failed, or the engine was unreachable; holds the error.
-    Broken(String),
-    /// The check timed out, which also happens to a busy engine; holds the error.
-    Late(String),
 }
 
 /// The result of one poll of an engine.

@@ -1,4 +1,4 @@
-//! Interprets a request's routing fields as each engine and connector does: its leg, its rank and its KV transfer.
+//! Interprets a request's routing fields as each engine and connector does: its rank and its KV transfer.
 
 use hyper::{HeaderMap, Uri};
 use serde_json::Value;
@@ -9,31 +9,7 @@ use super::prompt::hash_text;
 use super::rank::Rank;
 use super::request::{Request, Route, count};
 use super::transfer::{Query, Source};
-use super::{Connector, Kind, Options, Role, field};
-
-/// A request's part in prefill/decode disaggregation.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Leg {
-    /// The request computes KV for another engine.
-    Prefill,
-    /// The request starts from another engine's KV.
-    Decode,
-    /// The request needs no other engine.
-    Aggregated,
-}
-
-impl Leg {
-    pub(super) fn of(body: &Value, options: &Options) -> Self {
-        let is_set = |name| field(field(body, "kv_transfer_params"), name) == true;
-        match (options.kind, options.role) {
-            (Kind::Vllm, _) if is_set("do_remote_decode") => Self::Prefill,
-            (Kind::Vllm, _) if is_set("do_remote_prefill") => Self::Decode,
-            (Kind::Vllm, _) | (Kind::Sglang, Role::Both) => Self::Aggregated,
-            (Kind::Sglang, Role::Prefill) => Self::Prefill,
-            (Kind::Sglang, Role::Decode) => Self::Decode,
-        }
-    }
-}
+use super::{Connector, Kind, Leg, Options, Role, field};
 
 /// The local rank that a request selects, which may be out of range. A header that is not a number is ignored.
 pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, options: &Options) -> Option<i64> {
@@ -67,9 +43,14 @@ pub(super) enum Plan {
 }
 
 impl Plan {
-    pub(super) fn of(request: &Request, body: &Value, rank: &Rank, options: &Options) -> Result<Self, ApiError> {
+    pub(super) fn for_request(
+        request: &Request,
+        body: &Value,
+        rank: &Rank,
+        options: &Options,
+    ) -> Result<Self, ApiError> {
         let params = field(body, "kv_transfer_params");
-        match (options.kind, options.vllm_connector(), Leg::of(body, options)) {
+        match (options.kind, options.vllm_connector(), Leg::from_body(body, options)) {
             (_, _, Leg::Aggregated) | (Kind::Vllm, None, _) => Ok(Self::Aggregated),
             (Kind::Vllm, Some(Connector::Nixl), Leg::Prefill) => Ok(Self::NixlPrefill),
             (Kind::Vllm, Some(Connector::Nixl), Leg::Decode) => Ok(nixl_decode(request, params, options)),
@@ -79,7 +60,7 @@ impl Plan {
             )),
             (Kind::Vllm, Some(Connector::Mooncake), leg) => mooncake(leg, params),
             (Kind::Sglang, _, Leg::Prefill)
-                if request.logprobs.is_some_and(|asked| asked.top > logprobs::SGLANG_TRANSFER_MAX) =>
+                if request.logprobs.is_some_and(|wanted| wanted.top > logprobs::SGLANG_TRANSFER_MAX) =>
             {
                 Ok(Self::Crash("top_logprobs_num exceeds the disaggregation metadata capacity"))
             }

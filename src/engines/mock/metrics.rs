@@ -2,20 +2,12 @@
 
 use std::fmt::Write as _;
 
+use super::histogram::{Histogram, Histograms, REQUEST_SECONDS};
 use super::process::Connection;
 use super::rank::Stats;
 use super::{Connector, Kind, Options, Role, lock};
 
 pub(super) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-const REQUEST_SECONDS: &[f64] =
-    &[0.3, 0.5, 0.8, 1.0, 1.5, 2.0, 2.5, 5.0, 10.0, 15.0, 20.0, 30.0, 40.0, 50.0, 60.0, 120.0, 240.0, 480.0, 960.0];
-const TOKEN_SECONDS: &[f64] = &[
-    0.001, 0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.15, 0.2, 0.3, 0.4, 0.5, 0.75, 1.0, 2.5, 5.0, 10.0, 20.0, 40.0, 80.0,
-];
-const FETCH_SECONDS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 5.0];
-const FETCH_BYTES: &[f64] = &[2_048.0, 131_072.0, 2_097_152.0, 33_554_432.0, 536_870_912.0, 8_589_934_592.0];
-const MAX_BUCKETS: usize = 20;
 
 /// vLLM's families that the mock does not model. They stay at zero, and give a scrape about its real size.
 const IDLE_COUNTERS: &str = "num_preemptions corrupted_requests mm_cache_queries mm_cache_hits \
@@ -24,54 +16,6 @@ const IDLE_HISTOGRAMS: &str = "iteration_tokens_total request_prompt_tokens requ
     request_max_num_generation_tokens request_params_n request_params_max_tokens request_num_preemptions \
     request_time_per_output_token_seconds request_inference_time_seconds request_decode_time_seconds \
     request_prefill_kv_computed_tokens";
-
-#[derive(Clone, Copy)]
-pub(super) struct Histogram {
-    bounds: &'static [f64],
-    /// Not cumulative.
-    buckets: [u64; MAX_BUCKETS],
-    count: u64,
-    sum: f64,
-}
-
-impl Histogram {
-    fn new(bounds: &'static [f64]) -> Self {
-        Self { bounds, buckets: [0; MAX_BUCKETS], count: 0, sum: 0.0 }
-    }
-
-    pub(super) fn observe(&mut self, value: f64, times: u64) {
-        if let Some((bucket, _)) = self.buckets.iter_mut().zip(self.bounds).find(|(_, bound)| value <= **bound) {
-            *bucket += times;
-        }
-        self.count += times;
-        self.sum += value * times as f64;
-    }
-}
-
-#[derive(Clone, Copy)]
-pub(super) struct Histograms {
-    pub(super) queue: Histogram,
-    pub(super) prefill: Histogram,
-    pub(super) first_token: Histogram,
-    pub(super) inter_token: Histogram,
-    pub(super) end_to_end: Histogram,
-    pub(super) fetch_seconds: Histogram,
-    pub(super) fetch_bytes: Histogram,
-}
-
-impl Default for Histograms {
-    fn default() -> Self {
-        Self {
-            queue: Histogram::new(REQUEST_SECONDS),
-            prefill: Histogram::new(REQUEST_SECONDS),
-            first_token: Histogram::new(TOKEN_SECONDS),
-            inter_token: Histogram::new(TOKEN_SECONDS),
-            end_to_end: Histogram::new(REQUEST_SECONDS),
-            fetch_seconds: Histogram::new(FETCH_SECONDS),
-            fetch_bytes: Histogram::new(FETCH_BYTES),
-        }
-    }
-}
 
 /// A rank's state at one moment, with the load that faults add.
 pub(super) struct Snapshot {

@@ -9,7 +9,7 @@ use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
 use super::cache::PrefixCache;
-use super::metrics::Histograms;
+use super::histogram::Histograms;
 use super::prompt::Prompt;
 use super::{Options, lock};
 

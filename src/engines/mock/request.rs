@@ -52,7 +52,7 @@ pub(super) enum Route {
 }
 
 impl Route {
-    pub(super) fn of(kind: Kind, path: &str) -> Option<Self> {
+    pub(super) fn from_path(kind: Kind, path: &str) -> Option<Self> {
         match (path, kind) {
             ("/v1/chat/completions", _) => Some(Self::Chat),
             ("/v1/completions", _) => Some(Self::Completions),
@@ -249,7 +249,7 @@ impl Request {
             "1 validation error: stream_options requires stream to be true"
         } else if temperature == 0.0 && self.choices > 1 {
             "n must be 1 with greedy sampling"
-        } else if self.logprobs.is_some_and(|asked| asked.top > logprobs::VLLM_MAX) {
+        } else if self.logprobs.is_some_and(|wanted| wanted.top > logprobs::VLLM_MAX) {
             "more logprobs were requested than --max-logprobs allows"
         } else if has("suffix") || has("chat_template") {
             "suffix and chat_template are not supported"

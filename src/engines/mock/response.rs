@@ -151,8 +151,8 @@ impl Responder {
         if request.route == Route::Completions {
             // Only the first event of a stream has the prompt.
             let prompt = if first == 0 { self.prompt(index) } else { &[] };
-            if let Some(asked) = request.logprobs {
-                logprobs = asked.completion(prompt, sequence.tokens_from(first));
+            if let Some(wanted) = request.logprobs {
+                logprobs = wanted.completion(prompt, sequence.tokens_from(first));
             }
             if request.echo {
                 let quoted = Value::from(text_of(prompt)).to_string();
@@ -193,7 +193,7 @@ impl Responder {
         let prompt = self.prompt(index).len();
         let cached = cached_tokens.get(index / request.choices).unwrap_or(&0);
         let counts = format!(r#""prompt_tokens":{prompt},"completion_tokens":{generated},"cached_tokens":{cached}"#);
-        let logprobs = request.logprobs.map(|asked| asked.meta_info(self.prompt(index), &sequence.tokens));
+        let logprobs = request.logprobs.map(|wanted| wanted.meta_info(self.prompt(index), &sequence.tokens));
         let (head, logprobs, rank) = (&self.head, logprobs.unwrap_or_default(), rank.index);
         let meta = format!(r#"{{{head},"finish_reason":{finish},{counts}{logprobs},"dp_rank":{rank}}}"#);
         let index = if request.is_batch && request.stream { format!(r#","index":{index}"#) } else { String::new() };

@@ -19,14 +19,14 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
-use super::connector::{Leg, Plan, named_rank, rejected_source};
+use super::connector::{Plan, named_rank, rejected_source};
 use super::error::{ApiError, SCHEMA_ERROR};
 use super::generation::Generation;
 use super::process::{Connection, Process, Shared};
 use super::rank::{GaugeGuard, Rank};
 use super::request::{Request, Route, flag};
 use super::response::{Responder, error_events};
-use super::{Faults, Kind, control, field, lock, status, tokenize};
+use super::{Faults, Kind, Leg, control, field, lock, status, tokenize};
 
 pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, Infallible>>;
 
@@ -123,7 +123,7 @@ async fn handle(connection: &Arc<Connection>, request: hyper::Request<Incoming>)
     if path.starts_with("/mock/") {
         return control::handle(connection, &head, &body).await.unwrap_or_else(|error| error_response(&error));
     }
-    match Route::of(shared.options.kind, path) {
+    match Route::from_path(shared.options.kind, path) {
         Some(route) if head.method == Method::POST => generate(connection, route, &head, &body, body_bytes).await,
         route => {
             shared.wait_while(None, |faults| faults.hang).await;
@@ -179,7 +179,7 @@ async fn generate(
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).filter(|_| options.kind == Kind::Vllm).unwrap_or(bytes);
     let body: Value = serde_json::from_slice(text).unwrap_or_default();
     let rank = process.pick_rank(named_rank(route, &head.headers, &body, options), options.kind);
-    lock(&shared.log).record(head, bytes, Leg::of(&body, options), rank.as_ref().ok().map(|rank| rank.index));
+    lock(&shared.log).record(head, bytes, Leg::from_body(&body, options), rank.as_ref().ok().map(|rank| rank.index));
     shared.wait_while(rank.as_deref().ok(), |faults| faults.hang).await;
     if let Some(response) = gate(shared, head) {
         return response;
@@ -233,7 +233,7 @@ fn validate(
         return Err(ApiError::bad_request("the body must be a JSON object, with content type application/json"));
     }
     let request = Request::parse(route, body, &shared.options)?;
-    let plan = Plan::of(&request, body, rank, &shared.options)?;
+    let plan = Plan::for_request(&request, body, rank, &shared.options)?;
     Ok((request, plan))
 }
 

@@ -1,0 +1,55 @@
+//! The models and adapters that an engine lists on `/v1/models`.
+
+use serde::{Deserialize, Serialize};
+
+/// The maximum number of models and adapters kept for one engine.
+const MAX_MODELS: usize = 1_000;
+
+/// A model or LoRA adapter, with the fields of OpenAI's model list.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Model {
+    /// The name that requests use.
+    pub id: String,
+    /// The time at which the model was first seen, in seconds since the Unix epoch.
+    pub created: u64,
+    /// The owner that the engine names.
+    pub owned_by: String,
+    /// The path or repository that the model was loaded from.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub root: Option<String>,
+    /// The base model of an adapter.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub parent: Option<String>,
+    /// The context length in tokens, prompt and output together.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_model_len: Option<u64>,
+}
+
+/// Parses a response of `/v1/models`, received at `now_s` (seconds since the Unix epoch).
+pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
+    #[derive(Deserialize)]
+    struct List {
+        data: Vec<Model>,
+    }
+    let list: List = serde_json::from_slice(body).map_err(|error| format!("not a list of models: {error}"))?;
+    Ok(list.data.into_iter().take(MAX_MODELS).map(|model| Model { created: now_s, ..model }).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn models_keep_the_fields_that_clients_use() {
+        let body = br#"{"object": "list", "data": [
+            {"id": "m", "object": "model", "created": 7, "owned_by": "vllm", "root": "/m", "parent": null,
+             "max_model_len": 1024, "permission": [{"id": "modelperm-1"}]},
+            {"id": "m-lora", "created": 7, "owned_by": "vllm", "parent": "m"}]}"#;
+        let found = parse_models(body, 5).unwrap();
+        let names: Vec<_> = found.iter().map(|model| (model.id.as_str(), model.created)).collect();
+        assert_eq!(names, [("m", 5), ("m-lora", 5)]);
+        assert_eq!((found[0].max_model_len, found[1].parent.as_deref()), (Some(1024), Some("m")));
+        assert!(parse_models(b"[]", 5).unwrap_err().starts_with("not a list of models"));
+    }
+}
