@@ -5,15 +5,15 @@
 
 pub(crate) mod mooncake;
 mod nixl;
+mod protocol;
 pub(crate) mod sglang;
 mod shared_cache;
 
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
-use super::Pairing;
+pub(crate) use protocol::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory};
 
 const PROTOCOLS: &[&Protocol] = &[&nixl::PROTOCOL, &mooncake::PROTOCOL, &shared_cache::PROTOCOL, &sglang::PROTOCOL];
 
@@ -80,76 +80,6 @@ impl FromStr for Connector {
     }
 }
 
-/// The calling convention and the quirks of one connector.
-pub(crate) struct Protocol {
-    pub(crate) calls: Calls,
-    /// Request fields that locate KV, name a request inside the engine, or select a rank.
-    reserved_fields: &'static [&'static str],
-    /// Whether an engine with this connector also accepts aggregated requests.
-    pub(crate) serves_aggregated: bool,
-    /// Whether a decode engine keeps the slot of a cancelled request until the prefill engine has stopped writing.
-    pub(crate) holds_cancelled_slots: bool,
-    /// Whether a decode engine keeps the KV blocks of a cancelled request until its prefill leg has ended by itself.
-    pub(crate) prefill_must_finish: bool,
-    /// Copies the prompt logprobs from the prefill response into the decode response, if the connector allows that.
-    /// Returns `None` if the prefill response lacks them.
-    pub(crate) add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,
-    /// Whether a prefill engine counts a prompt that it is computing as a running request.
-    pub(crate) counts_running_prefills: bool,
-    /// Set if the decode leg names the prefill rank by an id from the bootstrap server. A prompt can then be split only
-    /// on routes where the gateway selects that rank.
-    pub(crate) rank_directory: Option<RankDirectory>,
-}
-
-/// The route of a bootstrap server that lists a prefill engine's ranks.
-#[derive(Clone, Copy)]
-pub(crate) struct RankDirectory {
-    pub(crate) route: &'static str,
-    pub(crate) parse: fn(&[u8]) -> Vec<(u32, String)>,
-}
-
-/// The order of a request's two legs.
-#[derive(Clone, Copy)]
-pub(crate) enum Calls {
-    /// Prefill first. Its response has the `kv_transfer_params` that decode needs.
-    SequentialWithParameters,
-    /// Prefill first. Decode finds the KV in a cache that both engines share.
-    SequentialThroughCache,
-    /// Both legs at once. The function builds them from the prefill engine's pairing, its rank if the router chose one,
-    /// and a random number unique to the attempt. Returns `None` if the prefill engine has not reported its bootstrap
-    /// address.
-    Concurrent(fn(&Pairing, Option<Rank>, u64) -> Option<ConcurrentLegs>),
-}
-
-/// One data-parallel rank of an engine.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rank {
-    /// The position among the ranks behind the engine's URL, by which requests select the rank.
-    pub index: u32,
-    /// The rank's number in the whole deployment.
-    pub id: u32,
-    /// The number of ranks behind that URL.
-    pub count: u32,
-}
-
-/// The fields that the two legs of [`Calls::Concurrent`] add to the client's request.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct ConcurrentLegs {
-    pub(crate) prefill: LegFields,
-    pub(crate) decode: LegFields,
-    /// The index of the rank that has to serve the prefill leg, if the router chose none and the connector did.
-    pub(crate) prefill_rank: Option<u32>,
-}
-
-/// Members of a JSON object, without its braces.
-#[derive(Debug, PartialEq, Eq)]
-pub enum LegFields {
-    /// Added to the request as it is.
-    Whole(String),
-    /// Added to the request after limiting it to one output token.
-    OneToken(String),
-}
-
 /// Whether only the gateway may set this request field: a wrong value can crash an engine, or return another request's
 /// text. The fields of all connectors are reserved, because the engine is chosen later and may change on a retry.
 #[inline]
@@ -157,22 +87,18 @@ pub(crate) fn is_reserved_field(name: &str) -> bool {
     PROTOCOLS.iter().any(|protocol| protocol.reserved_fields.contains(&name))
 }
 
-/// Formats a host for a URL: an IPv6 address gets brackets.
-fn url_host(host: &str) -> String {
-    if host.contains(':') { format!("[{host}]") } else { host.to_owned() }
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::engines::Pairing;
 
     const SECOND_OF_TWO: Option<Rank> = Some(Rank { index: 1, id: 5, count: 2 });
 
     fn legs(connector: Connector, pairing: &Pairing, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
         let Calls::Concurrent(build) = connector.protocol().calls else { panic!("{connector:?} is sequential") };
-        build(pairing, rank, random)
+        build(pairing.bootstrap_server()?, rank, random)
     }
 
     fn object(fields: &LegFields) -> Value {

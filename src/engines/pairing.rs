@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::Connector;
+use super::connector::BootstrapServer;
 
 /// Properties that two engines must share, by name. A property that only one engine reports is ignored.
 pub type Facts = BTreeMap<String, String>;
@@ -26,6 +27,12 @@ pub struct Pairing {
 }
 
 impl Pairing {
+    /// `None` if the engine has not reported where decode engines reach it.
+    pub(crate) fn bootstrap_server(&self) -> Option<BootstrapServer<'_>> {
+        let (host, port) = self.bootstrap.as_ref()?;
+        Some(BootstrapServer { host, port: *port, ranks: &self.ranks })
+    }
+
     /// Whether one engine can decode from the other's KV cache.
     pub(crate) fn is_compatible(&self, other: &Self) -> bool {
         self.connector == other.connector

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::{Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory, url_host};
-use crate::engines::Pairing;
+use super::protocol::url_host;
+use super::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank, RankDirectory};
 
 pub(super) const PROTOCOL: Protocol = Protocol {
     calls: Calls::Concurrent(legs),
@@ -19,8 +19,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     rank_directory: Some(RankDirectory { route: "/query", parse: parse_ranks }),
 };
 
-fn legs(prefill: &Pairing, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
-    let (host, port) = prefill.bootstrap.as_ref()?;
+fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
+    let BootstrapServer { host, port, .. } = prefill;
     let position = match rank {
         // A server for one node lists its local ranks, and one for the whole deployment the global ones.
         Some(rank) if prefill.ranks.len() == rank.count as usize => rank.index as usize,

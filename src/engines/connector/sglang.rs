@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::{Calls, ConcurrentLegs, LegFields, Protocol, Rank, url_host};
-use crate::engines::Pairing;
+use super::protocol::url_host;
+use super::{BootstrapServer, Calls, ConcurrentLegs, LegFields, Protocol, Rank};
 
 pub(super) const PROTOCOL: Protocol = Protocol {
     calls: Calls::Concurrent(legs),
@@ -24,16 +24,16 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     rank_directory: None,
 };
 
-fn legs(prefill: &Pairing, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
-    let (host, port) = prefill.bootstrap.as_ref()?;
+fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
+    let BootstrapServer { host, port, .. } = prefill;
     // A room is a signed 64-bit number, and 0 means none.
     let fields = match rank.filter(|rank| rank.count > 1) {
-        None => bootstrap_fields(host, *port, (random >> 1).max(1)),
+        None => bootstrap_fields(host, port, (random >> 1).max(1)),
         // By default the room modulo the number of ranks selects the prefill rank, and a request that names another
         // rank fails. With other load balancing methods only the field counts. So both must select the same rank.
         Some(Rank { index, count, .. }) => {
             let room = ((random >> 2) / u64::from(count) + 1) * u64::from(count) + u64::from(index);
-            format!(r#"{},"disagg_prefill_dp_rank":{index}"#, bootstrap_fields(host, *port, room))
+            format!(r#"{},"disagg_prefill_dp_rank":{index}"#, bootstrap_fields(host, port, room))
         }
     };
     Some(ConcurrentLegs {

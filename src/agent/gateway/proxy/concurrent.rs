@@ -40,7 +40,7 @@ fn served<T>(outcome: Outcome<T>) -> Result<T, Stopped> {
 /// `None` if the prefill engine has not reported where decode engines reach it.
 fn build_legs(prefill: &Target) -> Option<ConcurrentLegs> {
     let Calls::Concurrent(build) = prefill.engine.pairing.connector.protocol().calls else { return None };
-    build(&prefill.engine.pairing, prefill.rank, getrandom::u64().ok()?)
+    build(prefill.engine.pairing.bootstrap_server()?, prefill.rank, getrandom::u64().ok()?)
 }
 
 /// One attempt. It owns all that it needs, because its prefill leg may outlive the request.
