@@ -9,7 +9,7 @@ use super::live::Proven;
 use super::stall::Stall;
 use super::{
     Canary, Discard, Handover, Input, MAX_ELAPSED_MS, Output, PathReport, ProfileTrack, Sample, SampleKind,
-    SampleOutcome, Settings, sample,
+    SampleOutcome, Settings, validation,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
@@ -25,7 +25,7 @@ pub const MIN_CANARY_DEADLINE_MS: u64 = 250;
 pub struct HealthCore {
     settings: Settings,
     reports: u64,
-    paths: BTreeMap<PathId, Known>,
+    paths: BTreeMap<PathId, TrackedPath>,
     /// The bandwidth that each of this host's rails has achieved; one entry per rail and backend.
     rails: BTreeMap<(RailName, BackendKind), Proven>,
     stall: Stall,
@@ -34,7 +34,7 @@ pub struct HealthCore {
 }
 
 #[derive(Clone, Debug)]
-struct Known {
+struct TrackedPath {
     bandwidth_gbps: f64,
     /// The time at which the path was added.
     up: Mono,
@@ -72,13 +72,13 @@ pub struct PathSnapshot {
 impl HealthCore {
     /// Every known path and its health, in the order of the names.
     pub fn paths(&self) -> impl Iterator<Item = (&PathId, PathHealth)> {
-        self.paths.iter().map(|(path, known)| (path, known.track.health(&self.settings.thresholds)))
+        self.paths.iter().map(|(path, tracked)| (path, tracked.track.health(&self.settings.thresholds)))
     }
 
     /// The small samples of a path, the oldest first.
     #[must_use]
     pub fn samples(&self, path: &PathId) -> Vec<super::window::Point> {
-        match self.paths.get(path).map(|known| &known.track) {
+        match self.paths.get(path).map(|tracked| &tracked.track) {
             Some(ProfileTrack::Mesh(track)) => track.points().collect(),
             Some(ProfileTrack::Reference(track)) => track.points(),
             None => Vec::new(),
@@ -98,9 +98,9 @@ impl HealthCore {
         }
         if settings.profile != self.settings.profile {
             let tracks = std::mem::take(&mut self.paths).into_iter();
-            let moved = tracks.map(|(path, known)| {
-                let track = known.track.under(settings.profile);
-                (path, Known { track, ..known })
+            let moved = tracks.map(|(path, tracked)| {
+                let track = tracked.track.into_profile(settings.profile);
+                (path, TrackedPath { track, ..tracked })
             });
             self.paths = moved.collect();
             self.canaries.clear();
@@ -111,58 +111,58 @@ impl HealthCore {
         self.settings = settings;
     }
 
-    fn path_up(&mut self, now: Mono, spec: PathSpec, out: &mut Vec<Output>) {
+    fn on_path_up(&mut self, now: Mono, spec: PathSpec, out: &mut Vec<Output>) {
         let PathSpec { id: path, bandwidth_gbps, address: _ } = spec;
         if !(bandwidth_gbps.is_finite() && bandwidth_gbps > 0.0) {
             out.push(Output::Discarded { path, reason: Discard::Invalid });
-        } else if let Some(known) = self.paths.get_mut(&path) {
-            known.bandwidth_gbps = bandwidth_gbps;
+        } else if let Some(tracked) = self.paths.get_mut(&path) {
+            tracked.bandwidth_gbps = bandwidth_gbps;
         } else if self.paths.len() >= self.settings.max_paths {
             out.push(Output::Discarded { path, reason: Discard::TooManyPaths });
         } else {
             let track = ProfileTrack::new(self.settings.profile);
-            self.paths.insert(path, Known { bandwidth_gbps, track, up: now });
+            self.paths.insert(path, TrackedPath { bandwidth_gbps, track, up: now });
         }
     }
 
-    fn path_gone(&mut self, path: PathId, out: &mut Vec<Output>) {
-        if let Some(known) = self.paths.remove(&path) {
-            if let Some(due) = known.track.canary_due() {
+    fn on_path_gone(&mut self, path: PathId, out: &mut Vec<Output>) {
+        if let Some(tracked) = self.paths.remove(&path) {
+            if let Some(due) = tracked.track.canary_due() {
                 self.canaries.remove(&(due, path.clone()));
             }
             out.push(Output::Gone(path));
         }
     }
 
-    fn sample(&mut self, now: Mono, mut sample: Sample, out: &mut Vec<Output>) {
-        let Some(known) = self.paths.get_mut(&sample.path) else {
+    fn on_sample(&mut self, now: Mono, mut sample: Sample, out: &mut Vec<Output>) {
+        let Some(tracked) = self.paths.get_mut(&sample.path) else {
             out.push(Output::Discarded { path: sample.path, reason: Discard::UnknownPath });
             return;
         };
-        if self.settings.doubts() && sample.began(now) < known.up {
+        if self.settings.checks_timing() && sample.began(now) < tracked.up {
             out.push(Output::Discarded { path: sample.path, reason: Discard::EarlierLife });
             return;
         }
         // Engines do not report their own delay, so their samples bypass stall detection.
-        let doubts = self.settings.doubts() && sample.kind != SampleKind::Reported;
+        let checks_timing = self.settings.checks_timing() && sample.kind != SampleKind::Reported;
         let own_late_ms = sample.late_ms;
-        if doubts {
+        if checks_timing {
             sample.late_ms = self.stall.late_ms(now, &sample, self.settings.max_late_ms);
         }
-        let admitted = sample::admit(&self.settings, known.bandwidth_gbps, &sample);
-        if doubts && admitted != Err(Discard::Invalid) {
-            out.extend(self.stall.note(now, sample::is_late(&self.settings, &sample)).map(Output::Frozen));
+        let validated = validation::validate(&self.settings, tracked.bandwidth_gbps, &sample);
+        if checks_timing && validated != Err(Discard::Invalid) {
+            out.extend(self.stall.record(now, validation::is_late(&self.settings, &sample)).map(Output::Frozen));
         }
         let thresholds = &self.settings.thresholds;
-        let (from, due) = (known.track.state(), known.track.canary_due());
-        let mut taken = match admitted {
+        let (from, due) = (tracked.track.state(), tracked.track.canary_due());
+        let mut result = match validated {
             Ok(_) if self.stall.frozen() && sample.outcome != SampleOutcome::Ok => Err(Discard::Frozen),
             Ok(mut measured) => {
                 if self.stall.frozen() {
-                    measured.doubt.get_or_insert(Discard::Frozen);
+                    measured.unreliable.get_or_insert(Discard::Frozen);
                 }
                 let rail = self.rails.entry((sample.path.rail.clone(), sample.path.backend)).or_default();
-                known.track.take(&self.settings, now, &sample, &measured, rail)
+                tracked.track.add_sample(&self.settings, now, &sample, &measured, rail)
             }
             Err(reason) => Err(reason),
         };
@@ -170,28 +170,28 @@ impl HealthCore {
             // Use the probe's own delay. Long waits overlap, and with each other's delays subtracted, those for several
             // silent paths would never reach the limit.
             sample.late_ms = own_late_ms;
-            taken = known.track.heed_silence(&self.settings, now, &sample, self.stall.frozen(), taken);
+            result = tracked.track.detect_silence(&self.settings, now, &sample, self.stall.frozen(), result);
         }
-        let health = match taken {
+        let health = match result {
             Ok(health) => health,
             Err(reason) => {
                 out.push(Output::Discarded { path: sample.path.clone(), reason });
                 // While this host is frozen, keep reporting the last known health as fresh.
-                let to_blame = matches!(reason, Discard::Late | Discard::Frozen)
+                let is_due_to_freeze = matches!(reason, Discard::Late | Discard::Frozen)
                     && self.stall.frozen()
-                    && known.track.newest().is_some();
+                    && tracked.track.newest().is_some();
                 // Even with unreliable timing the bytes arrived, which may have cleared a failure.
-                if !to_blame && known.track.canary_due() == due {
+                if !is_due_to_freeze && tracked.track.canary_due() == due {
                     return;
                 }
-                known.track.health(thresholds)
+                tracked.track.health(thresholds)
             }
         };
         if health.state != from {
             out.push(Output::Transition { path: sample.path.clone(), from, to: health.state });
         }
-        let age_ms = self.stall.age_ms(now, known.track.newest());
-        let due_now = known.track.canary_due();
+        let age_ms = self.stall.age_ms(now, tracked.track.newest());
+        let due_now = tracked.track.canary_due();
         if due != due_now {
             self.canaries.extend(due_now.map(|at| (at, sample.path.clone())));
             if let Some(at) = due {
@@ -202,12 +202,12 @@ impl HealthCore {
         out.push(Output::Report(PathReport { path: sample.path, version: self.reports, age_ms, health }));
     }
 
-    fn handover(&mut self, now: Mono, path: PathId, handover: &Handover, out: &mut Vec<Output>) {
+    fn on_handover(&mut self, now: Mono, path: PathId, handover: &Handover, out: &mut Vec<Output>) {
         let is_valid = (0.0..=handover.most_ms).contains(&handover.least_ms) && handover.most_ms <= MAX_ELAPSED_MS;
         let track = match self.paths.get_mut(&path) {
             None => Err(Discard::UnknownPath),
             Some(_) if !is_valid => Err(Discard::Invalid),
-            Some(known) => Ok(&mut known.track),
+            Some(tracked) => Ok(&mut tracked.track),
         };
         let track = match track {
             Ok(track) => track,
@@ -225,16 +225,16 @@ impl HealthCore {
     }
 
     /// Emits every canary that is due.
-    fn fire(&mut self, now: Mono, out: &mut Vec<Output>) {
+    fn emit_due_canaries(&mut self, now: Mono, out: &mut Vec<Output>) {
         while let Some((at, _)) = self.canaries.first()
             && *at <= now
             && let Some((_, path)) = self.canaries.pop_first()
         {
-            let Some(known) = self.paths.get_mut(&path) else { continue };
-            let Some((bytes, base_ms)) = known.track.canary(&self.settings, now) else { continue };
-            self.canaries.extend(known.track.canary_due().map(|at| (at, path.clone())));
-            let explained_ms = sample::wire_ms(bytes as f64, known.bandwidth_gbps) + base_ms;
-            let deadline_ms = (libm::ceil(explained_ms * CANARY_SLACK) as u64).max(MIN_CANARY_DEADLINE_MS);
+            let Some(tracked) = self.paths.get_mut(&path) else { continue };
+            let Some((bytes, base_ms)) = tracked.track.start_canary(&self.settings, now) else { continue };
+            self.canaries.extend(tracked.track.canary_due().map(|at| (at, path.clone())));
+            let expected_ms = validation::wire_ms(bytes as f64, tracked.bandwidth_gbps) + base_ms;
+            let deadline_ms = (libm::ceil(expected_ms * CANARY_SLACK) as u64).max(MIN_CANARY_DEADLINE_MS);
             out.push(Output::Canary(Canary { path, bytes, deadline_ms }));
         }
     }
@@ -246,13 +246,13 @@ impl Core for HealthCore {
     type Snapshot = Snapshot;
 
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        self.fire(now.mono, out);
+        self.emit_due_canaries(now.mono, out);
         match input {
             Input::Configure(settings) => self.configure(settings, out),
-            Input::PathUp(spec) => self.path_up(now.mono, spec, out),
-            Input::PathGone(path) => self.path_gone(path, out),
-            Input::Sample(sample) => self.sample(now.mono, sample, out),
-            Input::Handover { path, handover } => self.handover(now.mono, path, &handover, out),
+            Input::PathUp(spec) => self.on_path_up(now.mono, spec, out),
+            Input::PathGone(path) => self.on_path_gone(path, out),
+            Input::Sample(sample) => self.on_sample(now.mono, sample, out),
+            Input::Handover { path, handover } => self.on_handover(now.mono, path, &handover, out),
             Input::Tick => {}
         }
     }
@@ -262,11 +262,11 @@ impl Core for HealthCore {
     }
 
     fn snapshot(&self) -> Snapshot {
-        let path = |(path, known): (&PathId, &Known)| PathSnapshot {
+        let path = |(path, tracked): (&PathId, &TrackedPath)| PathSnapshot {
             path: path.clone(),
-            bandwidth_gbps: known.bandwidth_gbps,
-            up: known.up,
-            track: known.track.clone(),
+            bandwidth_gbps: tracked.bandwidth_gbps,
+            up: tracked.up,
+            track: tracked.track.clone(),
         };
         Snapshot {
             settings: self.settings.clone(),
@@ -278,12 +278,13 @@ impl Core for HealthCore {
     }
 
     fn restore(snapshot: Snapshot) -> Self {
-        let known = |path: PathSnapshot| {
+        let tracked = |path: PathSnapshot| {
             let PathSnapshot { path, bandwidth_gbps, up, track } = path;
-            (path, Known { bandwidth_gbps, up, track })
+            (path, TrackedPath { bandwidth_gbps, up, track })
         };
-        let paths: BTreeMap<PathId, Known> = snapshot.paths.into_iter().take(super::MAX_PATHS).map(known).collect();
-        let due = |(path, known): (&PathId, &Known)| known.track.canary_due().map(|at| (at, path.clone()));
+        let paths: BTreeMap<PathId, TrackedPath> =
+            snapshot.paths.into_iter().take(super::MAX_PATHS).map(tracked).collect();
+        let due = |(path, tracked): (&PathId, &TrackedPath)| tracked.track.canary_due().map(|at| (at, path.clone()));
         Self {
             settings: snapshot.settings,
             reports: snapshot.reports,

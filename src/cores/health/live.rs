@@ -21,8 +21,8 @@ mod window;
 
 use serde::{Deserialize, Serialize};
 
-use super::sample::Measured;
 use super::score::gfs;
+use super::validation::ValidSample;
 use super::window::Point;
 use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
 use crate::base::core::Mono;
@@ -53,7 +53,7 @@ pub struct MeshTrack {
     #[serde(default)]
     handovers: BandwidthTrack,
     #[serde(default)]
-    usual: handovers::Usual,
+    usual: handovers::Baseline,
     #[serde(default)]
     silence: silence::Silence,
 }
@@ -67,51 +67,52 @@ impl MeshTrack {
     /// Adds a small, size-normalised sample and returns the resulting health. An out-of-order sample is ignored.
     pub fn feed(&mut self, settings: &Settings, taken: Mono, point: Point) -> PathHealth {
         self.newest = self.newest.max(Some(taken));
-        self.small(settings, taken, point, false);
-        self.settled(&settings.thresholds)
+        self.add_small_sample(settings, taken, point, false);
+        self.settle_tracks(&settings.thresholds)
     }
 
     /// Adds a validated sample to the track for its kind and size. A sample with unreliable timing only shows that its
     /// bytes arrived.
-    pub(super) fn take(
+    pub(super) fn add_sample(
         &mut self,
         settings: &Settings,
         now: Mono,
         sample: &Sample,
-        measured: &Measured,
+        measured: &ValidSample,
         rail: &mut Proven,
     ) -> Result<PathHealth, Discard> {
         let taken = sample.ended(now);
         if now.ms_since(taken) >= BULK_FRESH_MS {
             return Err(Discard::Reordered);
         }
-        let answers = sample.outcome == SampleOutcome::Ok && self.worked(settings, taken, measured.size_bytes);
-        if let Some(reason) = measured.doubt {
+        let clears_failure =
+            sample.outcome == SampleOutcome::Ok && self.record_success(settings, taken, measured.size_bytes);
+        if let Some(reason) = measured.unreliable {
             return Err(reason);
         }
         // Safe even if the sample is discarded below, since it is then older than a stored one.
         self.newest = self.newest.max(Some(taken));
-        let large = measured.alone_ms >= MIN_BULK_WIRE_MS;
+        let large = measured.idle_wire_ms >= MIN_BULK_WIRE_MS;
         let counts = match (sample.kind, sample.outcome) {
             (SampleKind::Probe, outcome) => {
-                self.small(settings, taken, measured.point, outcome == SampleOutcome::Failed)
+                self.add_small_sample(settings, taken, measured.point, outcome == SampleOutcome::Failed)
             }
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) if large => {
                 let base_ms = self.stats(&settings.thresholds).base_latency_ms;
-                let moving_ms = (sample.elapsed_ms - base_ms).max(measured.explained_ms);
-                let share = measured.explained_ms / moving_ms;
+                let moving_ms = (sample.elapsed_ms - base_ms).max(measured.shared_wire_ms);
+                let share = measured.shared_wire_ms / moving_ms;
                 // Only Seam's own transfers: an engine need not report its concurrent traffic.
-                if sample.kind == SampleKind::Transfer && measured.alone_ms >= LONG_WIRE_MS {
+                if sample.kind == SampleKind::Transfer && measured.idle_wire_ms >= LONG_WIRE_MS {
                     if sample.inflight_bytes == 0 && rail.share(now).is_none() {
-                        rail.note(now, share);
+                        rail.record(now, share);
                     }
-                    self.bandwidth.expect(rail.share(now));
+                    self.bandwidth.set_baseline(rail.share(now));
                     self.bandwidth.collapse(&settings.thresholds, taken, share, moving_ms);
                 }
                 self.bandwidth.add(taken, share)
             }
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) => {
-                self.small(settings, taken, measured.point, false)
+                self.add_small_sample(settings, taken, measured.point, false)
             }
             (
                 SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk,
@@ -120,66 +121,67 @@ impl MeshTrack {
                 let lost = outcome == SampleOutcome::Lost;
                 let began = Mono(taken.0.saturating_sub((sample.elapsed_ms * 1e6) as u64));
                 let bytes = measured.size_bytes.max(1);
-                let counts = self.transfers.failed(settings, transfers::Failure { began, ended: taken, bytes, lost });
+                let counts =
+                    self.transfers.record_failure(settings, transfers::Failure { began, ended: taken, bytes, lost });
                 if counts && lost && large {
                     self.bandwidth.add(taken, 0.0);
                 }
                 counts
             }
         };
-        if !(counts || answers) {
+        if !(counts || clears_failure) {
             return Err(Discard::Reordered);
         }
         if let Some(share) = self.bandwidth.achieved() {
-            rail.note(now, share);
+            rail.record(now, share);
         }
-        self.bandwidth.expect(rail.share(now));
-        Ok(self.settled(&settings.thresholds))
+        self.bandwidth.set_baseline(rail.share(now));
+        Ok(self.settle_tracks(&settings.thresholds))
     }
 
-    /// Notes whether a small probe was answered; `judged` is the result of `take`. Even a frozen host accepts a probe
+    /// Notes whether a small probe was answered; `result` comes from `add_sample`. Even a frozen host accepts a probe
     /// that shows a silence or the recovery from one.
-    pub(super) fn heed_silence(
+    pub(super) fn detect_silence(
         &mut self,
         settings: &Settings,
         now: Mono,
         probe: &Sample,
         is_frozen: bool,
-        mut judged: Result<PathHealth, Discard>,
+        mut result: Result<PathHealth, Discard>,
     ) -> Result<PathHealth, Discard> {
         let (thresholds, taken) = (&settings.thresholds, probe.ended(now));
-        if !(matches!(judged, Ok(_) | Err(Discard::Late | Discard::Frozen)) && self.silence.is_news(taken)) {
-            return judged;
+        if !(matches!(result, Ok(_) | Err(Discard::Late | Discard::Frozen)) && self.silence.advance_to(taken)) {
+            return result;
         }
         let point = |latency_ms, drop_rate| Point { latency_ms, drop_rate, bytes: probe.bytes };
         let counts = match probe.outcome {
             SampleOutcome::Ok => {
-                let timed_ms = judged.ok().and(self.window.points().next_back()).map(|point| point.latency_ms);
-                self.silence.answered(thresholds, probe, timed_ms).map(|latency_ms| point(latency_ms, 0.0))
+                let timed_ms = result.ok().and(self.window.points().next_back()).map(|point| point.latency_ms);
+                self.silence.record_response(thresholds, probe, timed_ms).map(|latency_ms| point(latency_ms, 0.0))
             }
             SampleOutcome::Lost | SampleOutcome::Failed => {
-                self.silence.unanswered(thresholds, probe, &self.window).then(|| point(probe.elapsed_ms, 1.0))
+                self.silence.record_loss(thresholds, probe, &self.window).then(|| point(probe.elapsed_ms, 1.0))
             }
         };
-        if let Some(point) = counts.filter(|_| is_frozen && judged.is_err())
-            && self.small(settings, taken, point, probe.outcome == SampleOutcome::Failed)
+        if let Some(point) = counts.filter(|_| is_frozen && result.is_err())
+            && self.add_small_sample(settings, taken, point, probe.outcome == SampleOutcome::Failed)
         {
             self.newest = self.newest.max(Some(taken));
             // Bandwidth is not settled: its samples would expire while no new one counts.
-            judged = Ok(self.health(thresholds));
+            result = Ok(self.health(thresholds));
         }
         // These two tracks need small samples to heal.
         let is_healthy = worse(self.latency.state(), self.transfers.state()) == PathState::Healthy;
         if probe.outcome == SampleOutcome::Ok && is_healthy {
-            self.silence.end();
+            self.silence.reset();
         }
-        judged
+        result
     }
 
     /// Adds a handover between engines. Returns the resulting health, or `None` if it is inconclusive.
     pub(crate) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
-        self.handovers.add(now, self.usual.judge(thresholds, now, handover)?);
-        self.handovers.expect(Some(1.0));
+        self.handovers.add(now, self.usual.relative_speed(thresholds, now, handover)?);
+        self.handovers.set_baseline(Some(1.0));
         self.handovers.settle(thresholds, now);
         Some(self.health(thresholds))
     }
@@ -232,8 +234,8 @@ impl MeshTrack {
     }
 
     /// Starts a due canary. Returns its size in bytes and the path's base latency in milliseconds.
-    pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
-        let bytes = self.transfers.canary(settings, now)?;
+    pub(super) fn start_canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
+        let bytes = self.transfers.start_canary(settings, now)?;
         Some((bytes, self.stats(&settings.thresholds).base_latency_ms))
     }
 
@@ -248,26 +250,26 @@ impl MeshTrack {
     }
 
     /// Adds a small sample. Returns false if it is out of order.
-    fn small(&mut self, settings: &Settings, taken: Mono, point: Point, failed: bool) -> bool {
+    fn add_small_sample(&mut self, settings: &Settings, taken: Mono, point: Point, failed: bool) -> bool {
         if self.window.newest().is_some_and(|newest| taken < newest) {
             return false;
         }
         self.window.push(taken, point);
         let window = self.stats(&settings.thresholds);
         self.latency.observe(&settings.thresholds, taken, &window, failed);
-        self.transfers.window(settings, taken, self.latency.is_clean());
+        self.transfers.observe_window(settings, taken, self.latency.is_clean());
         true
     }
 
-    fn worked(&mut self, settings: &Settings, taken: Mono, bytes: u64) -> bool {
-        let answers = self.transfers.worked(settings, taken, bytes);
-        if answers {
-            self.bandwidth.forgive();
+    fn record_success(&mut self, settings: &Settings, taken: Mono, bytes: u64) -> bool {
+        let clears_failure = self.transfers.record_success(settings, taken, bytes);
+        if clears_failure {
+            self.bandwidth.drop_lost_samples();
         }
-        answers
+        clears_failure
     }
 
-    fn settled(&mut self, thresholds: &Thresholds) -> PathHealth {
+    fn settle_tracks(&mut self, thresholds: &Thresholds) -> PathHealth {
         self.bandwidth.settle(thresholds, self.newest.unwrap_or_default());
         self.handovers.settle(thresholds, self.newest.unwrap_or_default());
         self.health(thresholds)

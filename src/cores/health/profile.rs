@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use super::live::Proven;
-use super::sample::{Measured, RAIL_QUEUE_BYTES};
 use super::state::StateTrack;
+use super::validation::{RAIL_QUEUE_BYTES, ValidSample};
 use super::window::Point;
 use super::{Discard, Handover, MeshTrack, Sample, SampleKind, Settings, Thresholds, Track};
 use crate::base::core::Mono;
@@ -12,7 +12,7 @@ use crate::base::model::{PathHealth, PathState, Profile};
 
 impl Settings {
     /// Whether samples are discarded if taken during a stall of this host, or for an earlier incarnation of the peer.
-    pub(super) fn doubts(&self) -> bool {
+    pub(super) fn checks_timing(&self) -> bool {
         match self.profile {
             Profile::Reference => false,
             Profile::Mesh => true,
@@ -20,7 +20,7 @@ impl Settings {
     }
 
     /// Returns the other bytes in flight that account for part of the sample's time.
-    pub(super) fn beside_bytes(&self, sample: &Sample) -> u64 {
+    pub(super) fn concurrent_bytes(&self, sample: &Sample) -> u64 {
         match (self.profile, sample.kind) {
             (Profile::Mesh, SampleKind::Probe) => sample.inflight_bytes.min(RAIL_QUEUE_BYTES),
             (Profile::Mesh, SampleKind::Bulk | SampleKind::Transfer | SampleKind::Reported)
@@ -54,11 +54,11 @@ impl ProfileTrack {
 
     /// Converts the track to `profile`, keeping its state. The reference profile also keeps the samples. The mesh
     /// profile needs their times, so the path becomes unproven.
-    pub(super) fn under(self, profile: Profile) -> Self {
+    pub(super) fn into_profile(self, profile: Profile) -> Self {
         match (self, profile) {
             (Self::Mesh(track), Profile::Reference) => {
                 let state = StateTrack { state: track.state(), ..StateTrack::default() };
-                Self::Reference(Track::resumed(track.points().collect(), state))
+                Self::Reference(Track::from_parts(track.points().collect(), state))
             }
             (Self::Reference(track), Profile::Mesh) => Self::Mesh(Box::new(MeshTrack::in_state(track.state().state))),
             (same @ Self::Reference(_), Profile::Reference) | (same @ Self::Mesh(_), Profile::Mesh) => same,
@@ -74,35 +74,35 @@ impl ProfileTrack {
     }
 
     /// Adds a validated sample, whose timing may be marked unreliable.
-    pub(super) fn take(
+    pub(super) fn add_sample(
         &mut self,
         settings: &Settings,
         now: Mono,
         sample: &Sample,
-        measured: &Measured,
+        measured: &ValidSample,
         rail: &mut Proven,
     ) -> Result<PathHealth, Discard> {
         match self {
-            Self::Reference(track) => match measured.doubt {
+            Self::Reference(track) => match measured.unreliable {
                 Some(reason) => Err(reason),
                 None => Ok(track.feed(&settings.thresholds, measured.point)),
             },
-            Self::Mesh(track) => track.take(settings, now, sample, measured, rail),
+            Self::Mesh(track) => track.add_sample(settings, now, sample, measured, rail),
         }
     }
 
-    /// Applies silence detection to a small probe; `judged` is the result of `take`.
-    pub(super) fn heed_silence(
+    /// Applies silence detection to a small probe; `result` comes from `add_sample`.
+    pub(super) fn detect_silence(
         &mut self,
         settings: &Settings,
         now: Mono,
         probe: &Sample,
         is_frozen: bool,
-        judged: Result<PathHealth, Discard>,
+        result: Result<PathHealth, Discard>,
     ) -> Result<PathHealth, Discard> {
         match self {
-            Self::Reference(_) => judged,
-            Self::Mesh(track) => track.heed_silence(settings, now, probe, is_frozen, judged),
+            Self::Reference(_) => result,
+            Self::Mesh(track) => track.detect_silence(settings, now, probe, is_frozen, result),
         }
     }
 
@@ -149,10 +149,10 @@ impl ProfileTrack {
     }
 
     /// Starts a due canary. Returns its size in bytes and the path's base latency in milliseconds.
-    pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
+    pub(super) fn start_canary(&mut self, settings: &Settings, now: Mono) -> Option<(u64, f64)> {
         match self {
             Self::Reference(_) => None,
-            Self::Mesh(track) => track.canary(settings, now),
+            Self::Mesh(track) => track.start_canary(settings, now),
         }
     }
 }

@@ -1,182 +1,106 @@
-//! Validates a raw sample and normalises its latency for size, before it reaches a track.
+//! The measurements that the health core takes in, and the reasons for which it discards one.
 
-use super::window::Point;
-use super::{Discard, Sample, SampleKind, SampleOutcome, Settings};
-use crate::base::model::BackendKind;
+use serde::{Deserialize, Serialize};
 
-/// Maximum throughput of one QUIC connection, in Gb/s, which is CPU-bound on any link. Assuming a faster link would
-/// count its transfer time as latency.
-const QUIC_GBPS: f64 = 10.0;
-/// Maximum plausible duration of a sample, in milliseconds (one day). More means a broken clock.
-pub const MAX_ELAPSED_MS: f64 = 86_400_000.0;
+use crate::base::core::Mono;
+use crate::base::model::{PathId, coded};
 
-/// Minimum wire time for checking a sample's speed, in milliseconds. Below it, measurement noise dominates.
-pub const MIN_WIRE_MS: f64 = 0.1;
-
-/// Maximum bytes that can be queued ahead of a small probe, in the sockets and the NIC. A probe has its own connection,
-/// so it waits for those queues but not for the end of a transfer in flight.
-pub const RAIL_QUEUE_BYTES: u64 = 4 * 1024 * 1024;
-
-/// A validated sample with its expected wire times.
-#[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Measured {
-    /// The sample, less the wire time of its own and concurrent bytes.
-    pub(super) point: Point,
-    /// The bytes moved or attempted, without an echo.
-    pub(super) size_bytes: u64,
-    /// Their minimum wire time on an idle rail, in milliseconds.
-    pub(super) alone_ms: f64,
-    /// Their wire time when sharing the rail with the other bytes in flight, in milliseconds.
-    pub(super) explained_ms: f64,
-    /// Set if the sample succeeded but its timing is unreliable. It then shows only that its bytes arrived.
-    pub(super) doubt: Option<Discard>,
+/// The source of a sample.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SampleKind {
+    /// A small probe sent by Seam.
+    Probe,
+    /// A transfer that Seam made.
+    Transfer,
+    /// An engine's report of a transfer that it made.
+    Reported,
+    /// A large probe sent by Seam, on a schedule or as a canary.
+    Bulk,
 }
 
-/// Validates `sample`, and subtracts from its latency the wire time of its own and concurrent bytes at
-/// `bandwidth_gbps`.
-pub(super) fn admit(settings: &Settings, bandwidth_gbps: f64, sample: &Sample) -> Result<Measured, Discard> {
-    let valid = |number: f64| number.is_finite() && number >= 0.0;
-    if !valid(sample.elapsed_ms) || !valid(sample.late_ms) {
-        return Err(Discard::Invalid);
-    }
-    if sample.elapsed_ms > MAX_ELAPSED_MS {
-        return Err(Discard::Implausible);
-    }
-    let late = is_late(settings, sample);
-    if late && sample.outcome != SampleOutcome::Ok {
-        return Err(Discard::Late);
-    }
-    let moved_ms = wire_ms(sample.bytes as f64, bandwidth_gbps);
-    // A failure can be faster than the wire, but a success cannot. Half the wire time allows for a bandwidth that is
-    // configured too low.
-    let too_fast = sample.outcome == SampleOutcome::Ok && moved_ms >= MIN_WIRE_MS && sample.elapsed_ms < moved_ms / 2.0;
-    // bytes / (bandwidth * bytes / (bytes + inflight)): at its fair share the sample takes as long
-    // as all bytes together take alone.
-    let explained_ms = wire_ms(sample.bytes as f64 + settings.beside_bytes(sample) as f64, bandwidth_gbps);
-    let size_bytes = sample.bytes.max(sample.attempted_bytes);
-    let is_over_quic = sample.path.backend == BackendKind::Quic && sample.kind != SampleKind::Reported;
-    Ok(Measured {
-        point: Point {
-            latency_ms: (sample.elapsed_ms - explained_ms).max(0.0),
-            drop_rate: match sample.outcome {
-                SampleOutcome::Ok => 0.0,
-                SampleOutcome::Lost | SampleOutcome::Failed => 1.0,
-            },
-            bytes: sample.bytes,
-        },
-        size_bytes,
-        alone_ms: wire_ms(size_bytes as f64, if is_over_quic { bandwidth_gbps.min(QUIC_GBPS) } else { bandwidth_gbps }),
-        explained_ms,
-        doubt: if late { Some(Discard::Late) } else { too_fast.then_some(Discard::Implausible) },
-    })
+/// The result of a probe or transfer, counting only failures caused by the path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SampleOutcome {
+    /// Success.
+    Ok,
+    /// Timeout.
+    Lost,
+    /// The path or the peer refused or broke the connection.
+    Failed,
 }
 
-/// Whether this host's own delay invalidates the sample. A timeout is blamed on the host only if it stalled for most of
-/// it. Otherwise a busy host, which stalls for a few milliseconds every second, would never detect a dead path.
-pub(super) fn is_late(settings: &Settings, sample: &Sample) -> bool {
-    let borne_ms = match sample.outcome {
-        SampleOutcome::Ok => settings.max_late_ms,
-        SampleOutcome::Lost | SampleOutcome::Failed => settings.max_late_ms.max(sample.elapsed_ms / 2.0),
-    };
-    sample.late_ms > borne_ms
+/// One measurement of one path.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Sample {
+    /// The path.
+    pub path: PathId,
+    /// The source of the sample.
+    pub kind: SampleKind,
+    /// The result.
+    pub outcome: SampleOutcome,
+    /// Time from the first byte sent to the response, in milliseconds, at least 0.
+    pub elapsed_ms: f64,
+    /// Bytes moved; 0 if none arrived.
+    pub bytes: u64,
+    /// Bytes attempted; equal to `bytes` on success.
+    pub attempted_bytes: u64,
+    /// Other bytes in flight on the rail at the same time, at the busier end.
+    pub inflight_bytes: u64,
+    /// This host's own scheduling delay during the measurement, in milliseconds.
+    pub late_ms: f64,
+    /// The end time on the core's clock; defaults to the time of the step.
+    pub taken: Option<Mono>,
 }
 
-/// Returns the wire time of `bytes` on an idle rail, in milliseconds.
-pub(super) fn wire_ms(bytes: f64, bandwidth_gbps: f64) -> f64 {
-    bytes * 8.0 / (bandwidth_gbps * 1e6)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::base::model::Profile;
-    use crate::cores::health::SampleKind;
-
-    fn sample(elapsed_ms: f64, bytes: u64) -> Sample {
-        Sample {
-            path: "p0>d0/r0/quic".parse().unwrap(),
-            kind: SampleKind::Probe,
-            outcome: SampleOutcome::Ok,
-            elapsed_ms,
-            bytes,
-            attempted_bytes: bytes,
-            inflight_bytes: 0,
-            late_ms: 0.0,
-            taken: None,
-        }
+impl Sample {
+    /// Returns the end time, capped at `now`.
+    pub(super) fn ended(&self, now: Mono) -> Mono {
+        self.taken.map_or(now, |taken| taken.min(now))
     }
 
-    fn point(sample: &Sample) -> Result<Point, Discard> {
-        let measured = admit(&Settings::default(), 8.0, sample)?;
-        measured.doubt.map_or(Ok(measured.point), Err)
-    }
-
-    #[test]
-    fn wire_time_is_not_counted_as_latency() {
-        // 8 Gb/s is a megabyte a millisecond.
-        assert_eq!(point(&sample(12.0, 10_000_000)).unwrap().latency_ms, 2.0);
-        assert_eq!(point(&sample(12.0, 0)).unwrap().latency_ms, 12.0);
-        assert_eq!(point(&sample(9.0, 10_000_000)).unwrap().latency_ms, 0.0);
-    }
-
-    #[test]
-    fn delay_from_other_bytes_in_flight_is_not_counted_as_latency() {
-        let shared = Sample { inflight_bytes: 10_000_000, ..sample(22.0, 10_000_000) };
-        assert_eq!(point(&shared).unwrap().latency_ms, 2.0);
-    }
-
-    #[test]
-    fn only_the_mesh_profile_caps_the_bytes_ahead_of_a_small_probe() {
-        let mesh = Settings { profile: Profile::Mesh, ..Settings::default() };
-        let probe = Sample { inflight_bytes: 1 << 30, ..sample(40.0, 64) };
-        let latency = |settings: &Settings, sample: &Sample| admit(settings, 8.0, sample).unwrap().point.latency_ms;
-        assert_eq!(latency(&Settings::default(), &probe), 0.0);
-        let queue_ms = (RAIL_QUEUE_BYTES + 64) as f64 / 1e6;
-        assert!((latency(&mesh, &probe) - (40.0 - queue_ms)).abs() < 1e-9);
-        for kind in [SampleKind::Bulk, SampleKind::Transfer, SampleKind::Reported] {
-            assert_eq!(latency(&mesh, &Sample { kind, ..probe.clone() }), 0.0, "{kind:?}");
-        }
-    }
-
-    #[test]
-    fn lost_or_failed_sample_counts_as_dropped_with_the_latency_as_measured() {
-        for outcome in [SampleOutcome::Lost, SampleOutcome::Failed] {
-            let found = point(&Sample { outcome, ..sample(250.0, 0) }).unwrap();
-            assert_eq!((found.latency_ms, found.drop_rate), (250.0, 1.0));
-        }
-    }
-
-    #[test]
-    fn invalid_implausible_and_late_samples_are_discarded() {
-        for bad in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.001] {
-            assert_eq!(point(&sample(bad, 64)), Err(Discard::Invalid));
-            assert_eq!(point(&Sample { late_ms: bad, ..sample(1.0, 64) }), Err(Discard::Invalid));
-        }
-        assert_eq!(point(&sample(86_400_001.0, 64)), Err(Discard::Implausible));
-        assert!(point(&sample(86_400_000.0, 64)).is_ok());
-        assert_eq!(point(&sample(4.9, 10_000_000)), Err(Discard::Implausible));
-        assert!(point(&sample(5.1, 10_000_000)).is_ok());
-        assert_eq!(point(&Sample { late_ms: 20.1, ..sample(1.0, 64) }), Err(Discard::Late));
-        assert!(point(&Sample { late_ms: 20.0, ..sample(1.0, 64) }).is_ok());
-    }
-
-    #[test]
-    fn a_missed_deadline_counts_unless_this_host_stalled_for_most_of_it() {
-        for outcome in [SampleOutcome::Lost, SampleOutcome::Failed] {
-            let missed = |late_ms| point(&Sample { outcome, late_ms, ..sample(700.0, 64) });
-            assert_eq!(missed(350.0).unwrap().drop_rate, 1.0);
-            assert_eq!(missed(350.1), Err(Discard::Late));
-            let refused_at_once = |late_ms| point(&Sample { outcome, late_ms, ..sample(1.0, 64) });
-            assert!(refused_at_once(20.0).is_ok());
-            assert_eq!(refused_at_once(20.1), Err(Discard::Late));
-        }
-        assert_eq!(point(&Sample { late_ms: 20.1, ..sample(700.0, 64) }), Err(Discard::Late));
-    }
-
-    #[test]
-    fn small_samples_and_failures_may_be_faster_than_the_wire() {
-        assert!(point(&sample(0.0, 64)).is_ok());
-        let refused = Sample { outcome: SampleOutcome::Failed, ..sample(0.2, 10_000_000) };
-        assert_eq!(point(&refused).unwrap().drop_rate, 1.0);
+    /// Returns the start time, given the core's time `now`.
+    pub(crate) fn began(&self, now: Mono) -> Mono {
+        let elapsed_ns = if self.elapsed_ms >= 0.0 { self.elapsed_ms * 1e6 } else { 0.0 };
+        // Saturates: a sample older than the clock began at its origin.
+        Mono(self.taken.unwrap_or(now).0.saturating_sub(elapsed_ns as u64))
     }
 }
+
+/// A KV transfer between two engines, as observed by a gateway. Its duration and size are known only within bounds.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Handover {
+    /// Lower bound of the time on the path, in milliseconds, at least 0.
+    pub least_ms: f64,
+    /// Upper bound, from `least_ms` to [`MAX_ELAPSED_MS`](super::MAX_ELAPSED_MS).
+    pub most_ms: f64,
+    /// KV bytes of the whole prompt.
+    pub bytes: u64,
+    /// The part of `bytes` that no engine is known to have cached, and that had to move.
+    pub new_bytes: u64,
+    /// Bytes of concurrent handovers, at the busier end.
+    pub beside_bytes: u64,
+}
+
+coded!(
+    /// The reason that a sample or a path was discarded.
+    Discard {
+        /// A number is NaN, infinite or negative.
+        Invalid = "invalid",
+        /// Faster than the wire, or longer than a day.
+        Implausible = "implausible",
+        /// This host itself was delayed during the measurement.
+        Late = "late",
+        /// Taken on time, but while this host is frozen.
+        Frozen = "frozen",
+        /// Older than its track's newest sample, or too old for any track.
+        Reordered = "reordered",
+        /// Started before the path was added, so it measured an earlier incarnation of the peer.
+        EarlierLife = "earlier_life",
+        /// The path is not known.
+        UnknownPath = "unknown_path",
+        /// The table of paths is full.
+        TooManyPaths = "too_many_paths",
+    }
+);

@@ -44,13 +44,13 @@ impl Stall {
     }
 
     /// Returns this host's delay during a sample, in milliseconds, including catch-up time. A delay starts a catch-up
-    /// period only if it exceeds `borne_ms` and is at least half of the sample, so the many short delays within a long
-    /// sample, such as a lost probe, do not.
-    pub(super) fn late_ms(&mut self, now: Mono, sample: &Sample, borne_ms: f64) -> f64 {
+    /// period only if it exceeds `tolerated_ms` and is at least half of the sample, so the many short delays within a
+    /// long sample, such as a lost probe, do not.
+    pub(super) fn late_ms(&mut self, now: Mono, sample: &Sample, tolerated_ms: f64) -> f64 {
         let (began, taken) = (sample.began(now), sample.ended(now));
         let behind_ms = self.behind.min(taken).0.saturating_sub(began.max(self.behind_since).0) as f64 / 1e6;
-        let stood_still = sample.late_ms > borne_ms && sample.late_ms * 2.0 >= sample.elapsed_ms;
-        if sample.late_ms.is_finite() && stood_still {
+        let was_stalled = sample.late_ms > tolerated_ms && sample.late_ms * 2.0 >= sample.elapsed_ms;
+        if sample.late_ms.is_finite() && was_stalled {
             self.behind_since = if began > self.behind { began } else { self.behind_since.min(began) };
             self.behind = self.behind.max(Mono(taken.0.saturating_add((sample.late_ms.min(CATCH_UP_MS) * 1e6) as u64)));
         }
@@ -59,7 +59,7 @@ impl Stall {
     }
 
     /// Records one sample. Returns the new frozen state if it changed.
-    pub(super) fn note(&mut self, now: Mono, late: bool) -> Option<bool> {
+    pub(super) fn record(&mut self, now: Mono, late: bool) -> Option<bool> {
         while self.newest.len() >= STALL_SAMPLES {
             self.newest.pop_front();
         }
@@ -84,7 +84,7 @@ mod tests {
         let mut stall = Stall::default();
         let mut changes = Vec::new();
         for (ms, late) in (0..60u64).map(|turn| (turn * 10, (20..45).contains(&turn))) {
-            changes.extend(stall.note(at(ms), late).map(|frozen| (ms, frozen)));
+            changes.extend(stall.record(at(ms), late).map(|frozen| (ms, frozen)));
         }
         assert_eq!(changes, [(300, true), (550, false)], "at the eleventh of twenty, either way");
     }
@@ -92,11 +92,11 @@ mod tests {
     #[test]
     fn few_or_old_late_samples_freeze_nothing() {
         let mut stall = Stall::default();
-        assert_eq!(stall.note(at(0), true), None);
-        assert_eq!(stall.note(at(1), true), None);
-        assert_eq!(stall.note(at(3001), true), None, "the first two are too old");
-        assert_eq!(stall.note(at(3002), true), None);
-        assert_eq!(stall.note(at(3003), true), Some(true));
-        assert_eq!(stall.note(at(9000), false), Some(false));
+        assert_eq!(stall.record(at(0), true), None);
+        assert_eq!(stall.record(at(1), true), None);
+        assert_eq!(stall.record(at(3001), true), None, "the first two are too old");
+        assert_eq!(stall.record(at(3002), true), None);
+        assert_eq!(stall.record(at(3003), true), Some(true));
+        assert_eq!(stall.record(at(9000), false), Some(false));
     }
 }

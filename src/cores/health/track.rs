@@ -16,7 +16,7 @@ pub struct Track {
 
 impl Track {
     /// Creates a track from a state and its samples, oldest first.
-    pub(super) fn resumed(points: Vec<Point>, state: StateTrack) -> Self {
+    pub(super) fn from_parts(points: Vec<Point>, state: StateTrack) -> Self {
         Self { window: points.into(), state }
     }
 

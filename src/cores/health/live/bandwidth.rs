@@ -108,7 +108,7 @@ impl BandwidthTrack {
     }
 
     /// Sets the baseline.
-    pub(super) fn expect(&mut self, proven: Option<f64>) {
+    pub(super) fn set_baseline(&mut self, proven: Option<f64>) {
         self.proven = proven;
     }
 
@@ -156,7 +156,7 @@ impl BandwidthTrack {
     }
 
     /// Drops the samples of lost transfers, after one of their size has succeeded.
-    pub(super) fn forgive(&mut self) {
+    pub(super) fn drop_lost_samples(&mut self) {
         self.newest.retain(|bulk| bulk.share > 0.0);
     }
 
@@ -164,23 +164,23 @@ impl BandwidthTrack {
     pub(super) fn settle(&mut self, thresholds: &Thresholds, now: Mono) {
         self.newest.retain(|bulk| now.ms_since(bulk.taken) < BULK_FRESH_MS);
         if self.state == PathState::Healthy {
-            self.flaps.forget(thresholds, now);
+            self.flaps.decay(thresholds, now);
         }
         let ratio = self.ratio();
         // A good newest sample never degrades the path: the earlier ones may have been slow because the peer stalled.
         let newest = self.newest.back().zip(self.proven).map_or(0.0, |(bulk, proven)| bulk.share / proven);
         let judged = ratio.map(|ratio| ratio.max(newest)).filter(|_| self.newest.len() >= MIN_BULK_SAMPLES);
-        let asked = judged.map_or(PathState::Healthy, |ratio| bandwidth_state(thresholds, ratio));
-        if worse(self.state, asked) != self.state {
-            return self.escalate(thresholds, now, asked);
+        let indicated = judged.map_or(PathState::Healthy, |ratio| bandwidth_state(thresholds, ratio));
+        if worse(self.state, indicated) != self.state {
+            return self.escalate(thresholds, now, indicated);
         }
         // A path without large samples recovers, since it would get none while it carries no traffic.
-        let left = ratio.map_or(PathState::Healthy, |ratio| stage(thresholds, ratio, BANDWIDTH_HYSTERESIS));
-        if now >= self.hold_until && worse(self.state, left) != left {
+        let recovered_to = ratio.map_or(PathState::Healthy, |ratio| stage(thresholds, ratio, BANDWIDTH_HYSTERESIS));
+        if now >= self.hold_until && worse(self.state, recovered_to) != recovered_to {
             self.state = one_milder(self.state);
             self.hold_until = now.plus_ms(self.hold_ms);
             if self.state == PathState::Healthy {
-                self.flaps.back(now);
+                self.flaps.record_recovery(now);
             }
         }
     }
@@ -206,7 +206,7 @@ mod tests {
     }
 
     /// A track whose baseline is the full configured bandwidth.
-    fn held_to_all() -> BandwidthTrack {
+    fn with_full_baseline() -> BandwidthTrack {
         BandwidthTrack { proven: Some(1.0), ..BandwidthTrack::default() }
     }
 
@@ -235,7 +235,7 @@ mod tests {
 
     #[test]
     fn one_slow_sample_is_no_collapse_and_two_are() {
-        let mut track = held_to_all();
+        let mut track = with_full_baseline();
         assert_eq!(feed(&mut track, 0, 0.1), Healthy);
         assert_eq!(track.ratio(), Some(0.1));
         assert_eq!(feed(&mut track, 1, 0.1), QuarantineCandidate);
@@ -243,7 +243,7 @@ mod tests {
 
     #[test]
     fn late_sample_is_inserted_in_time_order() {
-        let mut track = held_to_all();
+        let mut track = with_full_baseline();
         for s in [10, 12, 14, 16] {
             assert!(track.add(at(s), 1.0));
         }
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn recovery_is_one_stage_per_hold_with_hysteresis() {
-        let mut track = held_to_all();
+        let mut track = with_full_baseline();
         feed(&mut track, 0, 0.1);
         assert_eq!(feed(&mut track, 1, 0.1), QuarantineCandidate);
         for s in 2..=6 {
@@ -275,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_path_without_large_samples_recovers_stage_by_stage() {
-        let mut track = held_to_all();
+        let mut track = with_full_baseline();
         feed(&mut track, 0, 0.3);
         assert_eq!(feed(&mut track, 1, 0.3), DegradedRestricted);
         track.settle(&Thresholds::default(), at(60));
@@ -288,7 +288,7 @@ mod tests {
 
     #[test]
     fn a_path_whose_bandwidth_flaps_is_held_twice_as_long() {
-        let mut track = held_to_all();
+        let mut track = with_full_baseline();
         let mut start = 0;
         for hold_s in [10, 20, 40, 80] {
             for s in 0..5 {
@@ -314,7 +314,7 @@ mod tests {
         fn no_sequence_skips_a_stage_on_the_way_back(
             samples in prop::collection::vec((0u64..30, 0.0..=1.0f64), 1..200)
         ) {
-            let mut track = held_to_all();
+            let mut track = with_full_baseline();
             let mut now = 0;
             for (pause, ratio) in samples {
                 now += pause;

@@ -26,8 +26,8 @@ impl Flaps {
     }
 
     /// Expires one flap for every `flap_forget_ms` since the path recovered. Must not be called during a hold.
-    pub(super) fn forget(&mut self, thresholds: &Thresholds, now: Mono) {
-        let forget_ms = whole_ms(thresholds.flap_forget_ms).max(1);
+    pub(super) fn decay(&mut self, thresholds: &Thresholds, now: Mono) {
+        let forget_ms = ceil_ms(thresholds.flap_forget_ms).max(1);
         let forgotten = now.ms_since(self.since) / forget_ms;
         self.count = self.count.saturating_sub(u32::try_from(forgotten).unwrap_or(u32::MAX));
         self.since = self.since.plus_ms(forgotten.saturating_mul(forget_ms));
@@ -37,7 +37,7 @@ impl Flaps {
     #[must_use]
     pub(super) fn hold_ms(self, thresholds: &Thresholds, base_ms: f64) -> u64 {
         let doubled = base_ms * f64::from(1u32 << self.count.min(31));
-        whole_ms(doubled.min(thresholds.quarantine_hold_max_ms))
+        ceil_ms(doubled.min(thresholds.quarantine_hold_max_ms))
     }
 
     /// Counts a flap.
@@ -46,19 +46,19 @@ impl Flaps {
     }
 
     /// Records the path's recovery.
-    pub(super) fn back(&mut self, now: Mono) {
+    pub(super) fn record_recovery(&mut self, now: Mono) {
         self.since = now;
     }
 
     /// Scales the required number of consecutive clean windows by the flap count.
     #[must_use]
-    pub(super) fn slowed(self, windows: u32) -> u32 {
+    pub(super) fn scale_windows(self, windows: u32) -> u32 {
         windows.saturating_mul(self.count.clamp(1, MAX_SLOWDOWN))
     }
 }
 
 /// Rounds a threshold up to whole milliseconds; its range converts exactly.
-pub(super) fn whole_ms(ms: f64) -> u64 {
+pub(super) fn ceil_ms(ms: f64) -> u64 {
     libm::ceil(ms) as u64
 }
 
@@ -88,9 +88,9 @@ mod tests {
         let thresholds = Thresholds { flap_forget_ms: 1000.0, ..Thresholds::default() };
         let mut flaps = Flaps::default();
         (0..3).for_each(|_| flaps.add());
-        flaps.back(at(5000));
+        flaps.record_recovery(at(5000));
         for (ms, count) in [(5999, 3), (6000, 2), (6500, 2), (7001, 1), (20_000, 0), (30_000, 0)] {
-            flaps.forget(&thresholds, at(ms));
+            flaps.decay(&thresholds, at(ms));
             assert_eq!(flaps.count(), count, "at {ms}");
         }
     }
@@ -100,7 +100,7 @@ mod tests {
         let mut flaps = Flaps::default();
         let needed: Vec<u32> = (0..7)
             .map(|_| {
-                let needed = flaps.slowed(5);
+                let needed = flaps.scale_windows(5);
                 flaps.add();
                 needed
             })

@@ -12,11 +12,11 @@ use crate::base::core::Mono;
 use crate::cores::health::{Handover, Thresholds};
 
 /// Number of baseline handovers kept per path.
-const KEPT: usize = 32;
+const BASELINE_SIZE: usize = 32;
 /// A full baseline replaces one entry per this many milliseconds, so that growing congestion does not become normal.
 const RENEW_MS: u64 = 10_000;
 /// Number of nearest neighbours, by bytes, that give the expected time. With fewer, nothing is judged.
-const LIKE: usize = 8;
+const NEIGHBOURS: usize = 8;
 /// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;
 /// Additional tolerance, in milliseconds, because an engine polls for arrived KV once per step.
@@ -24,7 +24,7 @@ const SLACK_MS: f64 = 25.0;
 
 /// A normal handover, stored conservatively: the upper bound of its time with the lower bound of its size.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-struct Earlier {
+struct BaselineSample {
     taken: Mono,
     bytes: f64,
     /// Its own bytes plus concurrent ones.
@@ -34,17 +34,17 @@ struct Earlier {
 
 /// A path's baseline: its most recent normal handovers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Usual(VecDeque<Earlier>);
+pub(super) struct Baseline(VecDeque<BaselineSample>);
 
-impl Usual {
+impl Baseline {
     /// Returns the handover's speed as a fraction of the baseline, in (0, 1]. Returns `None` if the baseline is too
     /// small, or if the bounds allow both normal and slow.
-    pub(super) fn judge(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<f64> {
+    pub(super) fn relative_speed(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<f64> {
         self.0.retain(|earlier| now.ms_since(earlier.taken) < PROVEN_FOR_MS);
         let allowed_ms = self.allowed_ms(handover);
         let is_slow = |ms: f64| allowed_ms.is_some_and(|allowed_ms| allowed_ms < ms * thresholds.bandwidth_degraded);
         if !is_slow(handover.most_ms) {
-            self.keep(now, handover);
+            self.insert(now, handover);
         } else if !is_slow(handover.least_ms) {
             return None;
         }
@@ -54,19 +54,22 @@ impl Usual {
     fn allowed_ms(&self, handover: &Handover) -> Option<f64> {
         let bytes = handover.bytes.max(1) as f64;
         let all_bytes = bytes + handover.beside_bytes as f64;
-        let apart = |one: f64, other: f64| (one / other).max(other / one);
-        let distance = |earlier: &Earlier| apart(bytes, earlier.bytes) * apart(all_bytes, earlier.all_bytes);
-        let mut nearest: Vec<&Earlier> = self.0.iter().rev().collect();
+        let size_ratio = |one: f64, other: f64| (one / other).max(other / one);
+        let distance =
+            |earlier: &BaselineSample| size_ratio(bytes, earlier.bytes) * size_ratio(all_bytes, earlier.all_bytes);
+        let mut nearest: Vec<&BaselineSample> = self.0.iter().rev().collect();
         nearest.sort_by(|one, other| distance(one).total_cmp(&distance(other)));
         // More bytes may take longer in proportion; fewer need not be quicker.
-        let scaled = |like: &&Earlier| like.ms * (bytes / like.bytes).max(all_bytes / like.all_bytes).max(1.0);
-        let mut times: Vec<f64> = nearest.get(..LIKE)?.iter().map(scaled).collect();
+        let scaled = |neighbour: &&BaselineSample| {
+            neighbour.ms * (bytes / neighbour.bytes).max(all_bytes / neighbour.all_bytes).max(1.0)
+        };
+        let mut times: Vec<f64> = nearest.get(..NEIGHBOURS)?.iter().map(scaled).collect();
         times.sort_by(f64::total_cmp);
-        times.get(LIKE * 3 / 4 - 1).map(|usual_ms| usual_ms * MARGIN + SLACK_MS)
+        times.get(NEIGHBOURS * 3 / 4 - 1).map(|usual_ms| usual_ms * MARGIN + SLACK_MS)
     }
 
-    fn keep(&mut self, taken: Mono, handover: &Handover) {
-        let is_full = self.0.len() >= KEPT;
+    fn insert(&mut self, taken: Mono, handover: &Handover) {
+        let is_full = self.0.len() >= BASELINE_SIZE;
         let is_soon = self.0.back().is_some_and(|last| taken.ms_since(last.taken) < RENEW_MS);
         if handover.new_bytes == 0 || (is_full && is_soon) {
             return;
@@ -76,6 +79,6 @@ impl Usual {
         }
         let bytes = handover.new_bytes as f64;
         let all_bytes = bytes + handover.beside_bytes as f64;
-        self.0.push_back(Earlier { taken, bytes, all_bytes, ms: handover.most_ms });
+        self.0.push_back(BaselineSample { taken, bytes, all_bytes, ms: handover.most_ms });
     }
 }

@@ -48,7 +48,7 @@ impl Default for LatencyTrack {
 }
 
 /// The conditions that select the next state.
-struct Facts {
+struct Conditions {
     persists: bool,
     lasts: bool,
     eased: bool,
@@ -88,12 +88,12 @@ impl LatencyTrack {
     /// Counts one window and updates the state. `failed` is set if the transport refused the newest sample.
     pub(super) fn observe(&mut self, thresholds: &Thresholds, now: Mono, window: &FreshStats, failed: bool) {
         if self.state != PathState::Quarantined {
-            self.flaps.forget(thresholds, now);
+            self.flaps.decay(thresholds, now);
         }
         let band = Band::of(gfs(thresholds, &window.stats));
         self.count(band, window, failed);
         let refuses = self.failures >= thresholds.persistence_to_escalate;
-        let next = if refuses { PathState::Quarantined } else { self.next(&self.facts(thresholds, now), band) };
+        let next = if refuses { PathState::Quarantined } else { self.next(&self.conditions(thresholds, now), band) };
         self.enter(thresholds, now, next, bad(band));
     }
 
@@ -111,41 +111,41 @@ impl LatencyTrack {
         self.failures = counted(self.failures, failed);
     }
 
-    fn facts(&self, thresholds: &Thresholds, now: Mono) -> Facts {
+    fn conditions(&self, thresholds: &Thresholds, now: Mono) -> Conditions {
         let persistence = thresholds.persistence_to_escalate;
-        Facts {
+        Conditions {
             persists: self.bad_windows >= persistence,
             lasts: self.severe_windows >= persistence.saturating_mul(2),
             eased: self.eased_windows >= persistence,
-            restores: self.clean_windows >= self.flaps.slowed(thresholds.clean_to_restore),
-            heals: self.clean_windows >= self.flaps.slowed(thresholds.clean_to_healthy),
+            restores: self.clean_windows >= self.flaps.scale_windows(thresholds.clean_to_restore),
+            heals: self.clean_windows >= self.flaps.scale_windows(thresholds.clean_to_healthy),
             held: now < self.hold_until,
         }
     }
 
-    fn next(&self, facts: &Facts, band: Band) -> PathState {
+    fn next(&self, conditions: &Conditions, band: Band) -> PathState {
         use Band::{Clean, Edge, High, Mild, Severe};
         use PathState::{DegradedRestricted, DegradedUsable, Healthy, QuarantineCandidate, Quarantined, Restored};
         let on = |fact: bool, then: PathState, otherwise: PathState| if fact { then } else { otherwise };
         match (self.state, band) {
             (Quarantined, Severe | High | Mild | Edge) => Quarantined,
-            (Quarantined, Clean) => on(facts.restores && !facts.held, Restored, Quarantined),
+            (Quarantined, Clean) => on(conditions.restores && !conditions.held, Restored, Quarantined),
 
-            (QuarantineCandidate, Severe) => on(facts.lasts, Quarantined, QuarantineCandidate),
-            (QuarantineCandidate, High | Mild) => on(facts.eased, DegradedRestricted, QuarantineCandidate),
+            (QuarantineCandidate, Severe) => on(conditions.lasts, Quarantined, QuarantineCandidate),
+            (QuarantineCandidate, High | Mild) => on(conditions.eased, DegradedRestricted, QuarantineCandidate),
             (QuarantineCandidate, Edge) => QuarantineCandidate,
-            (QuarantineCandidate, Clean) => on(facts.restores, Restored, QuarantineCandidate),
+            (QuarantineCandidate, Clean) => on(conditions.restores, Restored, QuarantineCandidate),
 
             (Healthy | Restored | DegradedUsable | DegradedRestricted, Severe) => {
-                on(facts.persists, QuarantineCandidate, DegradedRestricted)
+                on(conditions.persists, QuarantineCandidate, DegradedRestricted)
             }
             (DegradedRestricted, High) => DegradedRestricted,
-            (Healthy | Restored | DegradedUsable, High) => on(facts.persists, DegradedRestricted, DegradedUsable),
-            (DegradedRestricted, Mild) => on(facts.eased, DegradedUsable, DegradedRestricted),
+            (Healthy | Restored | DegradedUsable, High) => on(conditions.persists, DegradedRestricted, DegradedUsable),
+            (DegradedRestricted, Mild) => on(conditions.eased, DegradedUsable, DegradedRestricted),
             (Healthy | Restored | DegradedUsable, Mild) => DegradedUsable,
 
-            (DegradedUsable | DegradedRestricted, Edge | Clean) => on(facts.restores, Restored, self.state),
-            (Restored, Edge | Clean) => on(facts.heals, Healthy, Restored),
+            (DegradedUsable | DegradedRestricted, Edge | Clean) => on(conditions.restores, Restored, self.state),
+            (Restored, Edge | Clean) => on(conditions.heals, Healthy, Restored),
             (Healthy, Edge | Clean) => Healthy,
         }
     }
@@ -163,7 +163,7 @@ impl LatencyTrack {
             }
             // The path never recovered, so this is not a flap: repeat the same hold.
             (true, true) if bad && now >= self.hold_until => self.hold_until = now.plus_ms(self.hold_ms),
-            (true, false) => self.flaps.back(now),
+            (true, false) => self.flaps.record_recovery(now),
             (true, true) | (false, false) => {}
         }
     }

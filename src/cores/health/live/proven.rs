@@ -19,19 +19,19 @@ pub struct Proven {
 
 impl Proven {
     /// Records that a path of the rail achieved this fraction.
-    pub(in crate::cores::health) fn note(&mut self, now: Mono, share: f64) {
-        self.pass(now);
+    pub(in crate::cores::health) fn record(&mut self, now: Mono, share: f64) {
+        self.rotate(now);
         self.best = self.best.max(share.min(1.0));
     }
 
     /// Returns the baseline at `now`, if there is one.
     pub(in crate::cores::health) fn share(&mut self, now: Mono) -> Option<f64> {
-        self.pass(now);
+        self.rotate(now);
         let share = self.best.max(self.before);
         (share > 0.0).then_some(share)
     }
 
-    fn pass(&mut self, now: Mono) {
+    fn rotate(&mut self, now: Mono) {
         match now.ms_since(self.since) / PROVEN_FOR_MS {
             0 => {}
             1 => *self = Self { best: 0.0, before: self.best, since: now },
@@ -49,14 +49,14 @@ mod tests {
         let at = |minutes: u64| Mono(0).plus_ms(minutes * 60_000);
         let mut proven = Proven::default();
         assert_eq!(proven.share(at(0)), None);
-        proven.note(at(0), 0.3);
-        proven.note(at(1), 0.2);
+        proven.record(at(0), 0.3);
+        proven.record(at(1), 0.2);
         assert_eq!(proven.share(at(59)), Some(0.3));
-        proven.note(at(61), 0.25);
+        proven.record(at(61), 0.25);
         assert_eq!(proven.share(at(119)), Some(0.3));
         assert_eq!(proven.share(at(122)), Some(0.25), "the rail is slower now");
         assert_eq!(proven.share(at(400)), None);
-        proven.note(at(400), 7.0);
+        proven.record(at(400), 7.0);
         assert_eq!(proven.share(at(400)), Some(1.0), "never more than what is configured");
     }
 }

@@ -29,14 +29,14 @@ pub(super) struct Silence {
 
 impl Silence {
     /// Records a probe's end time. Returns true if it is the newest.
-    pub(super) fn is_news(&mut self, ended: Mono) -> bool {
+    pub(super) fn advance_to(&mut self, ended: Mono) -> bool {
         self.newest = self.newest.max(ended);
         self.newest == ended
     }
 
     /// Records a lost or refused probe. Returns true if it counts even on a frozen host. It does not on a path without
     /// a measured latency, which could then not recover.
-    pub(super) fn unanswered(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
+    pub(super) fn record_loss(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
         // A single refusal may come from a connection that timed out while this host stalled.
         let is_refused = probe.outcome == SampleOutcome::Failed && probe.late_ms < SILENCE_MS;
         self.waited_ms += (probe.elapsed_ms - probe.late_ms).max(if is_refused { SILENCE_MS / 2.0 } else { 0.0 });
@@ -50,7 +50,12 @@ impl Silence {
 
     /// Records an answered probe, with its latency in milliseconds if that is reliable. If it counts towards recovery,
     /// returns that latency, or else the next stored one in rotation.
-    pub(super) fn answered(&mut self, thresholds: &Thresholds, probe: &Sample, timed_ms: Option<f64>) -> Option<f64> {
+    pub(super) fn record_response(
+        &mut self,
+        thresholds: &Thresholds,
+        probe: &Sample,
+        timed_ms: Option<f64>,
+    ) -> Option<f64> {
         self.waited_ms = 0.0;
         let oldest_ms = self.timed_ms.pop_front()?;
         let latency_ms = timed_ms.unwrap_or(oldest_ms);
@@ -61,7 +66,7 @@ impl Silence {
     }
 
     /// Resets the state once the path is healthy.
-    pub(super) fn end(&mut self) {
+    pub(super) fn reset(&mut self) {
         *self = Self { newest: self.newest, ..Self::default() };
     }
 }

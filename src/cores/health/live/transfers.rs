@@ -67,12 +67,12 @@ pub struct TransferTrack {
     trial_since: Mono,
     /// The end time of the newest failure.
     failed_at: Mono,
-    worked: Worked,
+    worked: LastSuccess,
 }
 
 /// The latest success of the largest size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Worked {
+struct LastSuccess {
     at: Mono,
     /// Capped at the canary size, since a larger success proves no more.
     bytes: u64,
@@ -105,7 +105,7 @@ impl TransferTrack {
     }
 
     /// Records a failed attempt. Returns false, ignoring it, if its size has succeeded since.
-    pub(super) fn failed(&mut self, settings: &Settings, failure: Failure) -> bool {
+    pub(super) fn record_failure(&mut self, settings: &Settings, failure: Failure) -> bool {
         let now = failure.ended;
         if now < self.worked.at && self.worked.bytes >= failure.bytes.min(settings.canary_bytes) {
             return false;
@@ -115,15 +115,15 @@ impl TransferTrack {
         self.clean_windows = 0;
         match (self.stage, failure.lost) {
             (Stage::Clear | Stage::Restored, false) => {
-                self.flaps.forget(&settings.thresholds, now);
+                self.flaps.decay(&settings.thresholds, now);
                 self.stage = Stage::Doubted;
                 self.hold_ms = self.flaps.hold_ms(&settings.thresholds, settings.thresholds.quarantine_hold_ms);
                 self.hold_until = now.plus_ms(self.hold_ms);
             }
             // One timeout is enough: the next transfer would hang for as long.
-            (Stage::Clear | Stage::Restored, true) | (Stage::Doubted, true | false) => self.hold(settings, now),
+            (Stage::Clear | Stage::Restored, true) | (Stage::Doubted, true | false) => self.start_hold(settings, now),
             (Stage::Trial, true | false) if failure.began >= self.held_since && now >= self.trial_since => {
-                self.hold(settings, now);
+                self.start_hold(settings, now);
             }
             // The attempt began before the hold or ended during it, so it adds no information.
             (Stage::Held | Stage::Trial, true | false) => {}
@@ -132,18 +132,18 @@ impl TransferTrack {
     }
 
     /// Records a successful attempt of `bytes`. Returns true if it clears the failure.
-    pub(super) fn worked(&mut self, settings: &Settings, now: Mono, bytes: u64) -> bool {
+    pub(super) fn record_success(&mut self, settings: &Settings, now: Mono, bytes: u64) -> bool {
         let bytes = bytes.min(settings.canary_bytes);
         // A later, smaller success does not replace a larger one.
         if bytes >= self.worked.bytes {
             let at = if bytes > self.worked.bytes { now } else { self.worked.at.max(now) };
-            self.worked = Worked { at, bytes };
+            self.worked = LastSuccess { at, bytes };
         }
         let covers = now >= self.failed_at && bytes >= self.failed_bytes.min(settings.canary_bytes);
         match self.stage {
             Stage::Doubted | Stage::Trial if covers && (self.stage == Stage::Doubted || now >= self.trial_since) => {
                 if self.stage == Stage::Trial {
-                    self.flaps.back(now);
+                    self.flaps.record_recovery(now);
                 }
                 self.stage = Stage::Restored;
                 self.failed_bytes = 0;
@@ -156,21 +156,21 @@ impl TransferTrack {
     }
 
     /// Counts a window of small samples towards recovery.
-    pub(super) fn window(&mut self, settings: &Settings, now: Mono, clean: bool) {
+    pub(super) fn observe_window(&mut self, settings: &Settings, now: Mono, clean: bool) {
         match self.stage {
             Stage::Restored => {
                 self.clean_windows = if clean { self.clean_windows.saturating_add(1) } else { 0 };
-                if self.clean_windows >= self.flaps.slowed(settings.thresholds.clean_to_healthy) {
+                if self.clean_windows >= self.flaps.scale_windows(settings.thresholds.clean_to_healthy) {
                     self.stage = Stage::Clear;
                 }
             }
-            Stage::Clear => self.flaps.forget(&settings.thresholds, now),
+            Stage::Clear => self.flaps.decay(&settings.thresholds, now),
             Stage::Doubted | Stage::Held | Stage::Trial => {}
         }
     }
 
     /// Starts a canary at the end of the hold, and returns its size in bytes. The next is due one hold later.
-    pub(super) fn canary(&mut self, settings: &Settings, now: Mono) -> Option<u64> {
+    pub(super) fn start_canary(&mut self, settings: &Settings, now: Mono) -> Option<u64> {
         self.stage = match self.stage {
             Stage::Clear | Stage::Restored => return None,
             Stage::Doubted => Stage::Doubted,
@@ -185,9 +185,9 @@ impl TransferTrack {
         Some(self.failed_bytes.min(settings.canary_bytes).max(1))
     }
 
-    fn hold(&mut self, settings: &Settings, now: Mono) {
+    fn start_hold(&mut self, settings: &Settings, now: Mono) {
         if !matches!(self.stage, Stage::Held | Stage::Trial) {
-            self.flaps.forget(&settings.thresholds, now);
+            self.flaps.decay(&settings.thresholds, now);
         }
         self.stage = Stage::Held;
         self.held_since = now;

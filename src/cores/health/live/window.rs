@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::flaps::whole_ms;
+use super::flaps::ceil_ms;
 use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
 use crate::cores::health::score::gfs;
@@ -53,12 +53,12 @@ impl FreshWindow {
     /// Returns the statistics of those of the newest `candidate_window` samples that were fresh at `at`. That is the
     /// time of the path's newest sample of any kind, which the path's reported age refers to.
     pub(super) fn stats(&self, thresholds: &Thresholds, at: Mono) -> FreshStats {
-        let fresh_ms = whole_ms(thresholds.fresh_ms);
+        let fresh_ms = ceil_ms(thresholds.fresh_ms);
         let window = usize::try_from(thresholds.candidate_window).unwrap_or(WINDOW_SAMPLES);
         let samples = self.samples.range(self.samples.len().saturating_sub(window)..);
         let fresh = samples.filter(|sample| at.ms_since(sample.taken) < fresh_ms.max(1));
-        let worked = fresh.clone().filter(|sample| sample.point.drop_rate < 1.0);
-        let base = worked.map(|sample| sample.point.latency_ms).reduce(f64::min);
+        let succeeded = fresh.clone().filter(|sample| sample.point.drop_rate < 1.0);
+        let base = succeeded.map(|sample| sample.point.latency_ms).reduce(f64::min);
         let points = fresh.map(|sample| (sample.point.latency_ms, sample.point.drop_rate));
         let stats = WindowStats::of(points.clone());
         FreshStats {
@@ -71,9 +71,9 @@ impl FreshWindow {
     /// Returns the latencies of the newest `candidate_window` successful samples of any age, in milliseconds, without
     /// the slowest `outliers`. Empty only if none succeeded.
     pub(super) fn usual_ms(&self, thresholds: &Thresholds) -> Vec<f64> {
-        let worked = self.points().rev().filter(|point| point.drop_rate < 1.0);
+        let succeeded = self.points().rev().filter(|point| point.drop_rate < 1.0);
         let mut usual: Vec<f64> =
-            worked.take(thresholds.candidate_window as usize).map(|point| point.latency_ms).collect();
+            succeeded.take(thresholds.candidate_window as usize).map(|point| point.latency_ms).collect();
         usual.sort_by(f64::total_cmp);
         usual.truncate(usual.len().saturating_sub(outliers(thresholds)).max(1));
         usual
@@ -97,8 +97,8 @@ fn severe(thresholds: &Thresholds, stats: &WindowStats) -> bool {
 /// Whether the (latency, drop rate) samples are severe without their worst `outliers`. One outlier makes every window
 /// that contains it severe, so persistence alone is not enough.
 fn severe_without_worst(thresholds: &Thresholds, mut samples: Vec<(f64, f64)>) -> bool {
-    let alone = |sample: &(f64, f64)| gfs(thresholds, &WindowStats::of(std::iter::once(*sample)));
-    samples.sort_by(|left, right| alone(right).total_cmp(&alone(left)));
+    let sample_gfs = |sample: &(f64, f64)| gfs(thresholds, &WindowStats::of(std::iter::once(*sample)));
+    samples.sort_by(|left, right| sample_gfs(right).total_cmp(&sample_gfs(left)));
     severe(thresholds, &WindowStats::of(samples.iter().skip(outliers(thresholds)).copied()))
 }
 

@@ -1,3 +1,5 @@
+//! Tests of the latency state machine.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -177,7 +179,7 @@ proptest! {
                 (Quarantined, to) => {
                     prop_assert_eq!(to, Restored);
                     prop_assert!(now >= before.hold_until && score <= BAD_ABOVE);
-                    prop_assert!(track.clean_windows >= track.flaps.slowed(clean_to_restore));
+                    prop_assert!(track.clean_windows >= track.flaps.scale_windows(clean_to_restore));
                 }
                 (from, Quarantined) => {
                     let refused = track.failures >= persistence_to_escalate;

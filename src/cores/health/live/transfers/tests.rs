@@ -1,3 +1,5 @@
+//! Tests of the circuit breaker for transfers.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -13,7 +15,7 @@ fn settings() -> Settings {
 }
 
 fn fail(track: &mut TransferTrack, s: u64, bytes: u64, lost: bool) {
-    let _ = track.failed(&settings(), Failure { began: at(s), ended: at(s), bytes, lost });
+    let _ = track.record_failure(&settings(), Failure { began: at(s), ended: at(s), bytes, lost });
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -21,7 +23,7 @@ enum Event {
     Failed,
     Lost,
     /// Bytes of the size that failed arrive.
-    Worked,
+    LastSuccess,
     /// Small ones do.
     Small,
     HoldOver,
@@ -31,27 +33,27 @@ enum Event {
 const TABLE: [(Stage, Event, Stage); 25] = [
     (Stage::Clear, Event::Failed, Stage::Doubted),
     (Stage::Clear, Event::Lost, Stage::Held),
-    (Stage::Clear, Event::Worked, Stage::Clear),
+    (Stage::Clear, Event::LastSuccess, Stage::Clear),
     (Stage::Clear, Event::Small, Stage::Clear),
     (Stage::Clear, Event::HoldOver, Stage::Clear),
     (Stage::Doubted, Event::Failed, Stage::Held),
     (Stage::Doubted, Event::Lost, Stage::Held),
-    (Stage::Doubted, Event::Worked, Stage::Restored),
+    (Stage::Doubted, Event::LastSuccess, Stage::Restored),
     (Stage::Doubted, Event::Small, Stage::Doubted),
     (Stage::Doubted, Event::HoldOver, Stage::Doubted),
     (Stage::Held, Event::Failed, Stage::Held),
     (Stage::Held, Event::Lost, Stage::Held),
-    (Stage::Held, Event::Worked, Stage::Held),
+    (Stage::Held, Event::LastSuccess, Stage::Held),
     (Stage::Held, Event::Small, Stage::Held),
     (Stage::Held, Event::HoldOver, Stage::Trial),
     (Stage::Trial, Event::Failed, Stage::Held),
     (Stage::Trial, Event::Lost, Stage::Held),
-    (Stage::Trial, Event::Worked, Stage::Restored),
+    (Stage::Trial, Event::LastSuccess, Stage::Restored),
     (Stage::Trial, Event::Small, Stage::Trial),
     (Stage::Trial, Event::HoldOver, Stage::Trial),
     (Stage::Restored, Event::Failed, Stage::Doubted),
     (Stage::Restored, Event::Lost, Stage::Held),
-    (Stage::Restored, Event::Worked, Stage::Restored),
+    (Stage::Restored, Event::LastSuccess, Stage::Restored),
     (Stage::Restored, Event::Small, Stage::Restored),
     (Stage::Restored, Event::HoldOver, Stage::Restored),
 ];
@@ -60,15 +62,15 @@ fn happen(track: &mut TransferTrack, s: u64, event: Event) {
     match event {
         Event::Failed => fail(track, s, 64 * MIB, false),
         Event::Lost => fail(track, s, 64 * MIB, true),
-        Event::Worked => {
-            track.worked(&settings(), at(s), 64 * MIB);
+        Event::LastSuccess => {
+            track.record_success(&settings(), at(s), 64 * MIB);
         }
         Event::Small => {
-            track.worked(&settings(), at(s), 4096);
-            track.window(&settings(), at(s), true);
+            track.record_success(&settings(), at(s), 4096);
+            track.observe_window(&settings(), at(s), true);
         }
         Event::HoldOver => {
-            track.canary(&settings(), at(s));
+            track.start_canary(&settings(), at(s));
         }
     }
 }
@@ -97,7 +99,7 @@ fn a_transfer_that_never_completes_costs_one_canary_a_hold_and_holds_double() {
             happen(&mut track, s, Event::Small);
             assert_eq!(track.state(), PathState::Quarantined, "small probes do not help");
         }
-        assert_eq!(track.canary(&settings(), due), Some(8 * MIB), "a canary is no larger than a bulk probe");
+        assert_eq!(track.start_canary(&settings(), due), Some(8 * MIB), "a canary is no larger than a bulk probe");
         fail(&mut track, now, 8 * MIB, true);
         assert_eq!(track.failed_bytes(), 64 * MIB);
     }
@@ -108,15 +110,15 @@ fn a_transfer_that_never_completes_costs_one_canary_a_hold_and_holds_double() {
 fn one_canary_that_arrives_restores_and_clean_windows_do_the_rest() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, 2 * MIB, true);
-    assert_eq!(track.canary(&settings(), at(10)), Some(2 * MIB), "no larger than what failed");
-    assert!(!track.worked(&settings(), at(11), 2 * MIB - 1));
-    assert!(track.worked(&settings(), at(11), 2 * MIB));
+    assert_eq!(track.start_canary(&settings(), at(10)), Some(2 * MIB), "no larger than what failed");
+    assert!(!track.record_success(&settings(), at(11), 2 * MIB - 1));
+    assert!(track.record_success(&settings(), at(11), 2 * MIB));
     assert_eq!((track.state(), track.failed_bytes(), track.due()), (PathState::Restored, 0, None));
     for s in 12..19 {
-        track.window(&settings(), at(s), true);
+        track.observe_window(&settings(), at(s), true);
     }
     assert_eq!(track.state(), PathState::Restored);
-    track.window(&settings(), at(19), true);
+    track.observe_window(&settings(), at(19), true);
     assert_eq!(track.state(), PathState::Healthy);
 }
 
@@ -124,10 +126,10 @@ fn one_canary_that_arrives_restores_and_clean_windows_do_the_rest() {
 fn attempts_in_flight_at_the_start_of_a_hold_are_ignored() {
     let mut track = TransferTrack::default();
     fail(&mut track, 10, MIB, true);
-    track.canary(&settings(), at(20));
-    track.failed(&settings(), Failure { began: at(9), ended: at(21), bytes: 4 * MIB, lost: true });
+    track.start_canary(&settings(), at(20));
+    track.record_failure(&settings(), Failure { began: at(9), ended: at(21), bytes: 4 * MIB, lost: true });
     assert_eq!((track.stage, track.flaps.count(), track.failed_bytes()), (Stage::Trial, 1, 4 * MIB));
-    track.failed(&settings(), Failure { began: at(20), ended: at(21), bytes: MIB, lost: true });
+    track.record_failure(&settings(), Failure { began: at(20), ended: at(21), bytes: MIB, lost: true });
     assert_eq!((track.stage, track.flaps.count()), (Stage::Held, 2));
 }
 
@@ -135,41 +137,41 @@ fn attempts_in_flight_at_the_start_of_a_hold_are_ignored() {
 fn late_reports_count_in_order_of_their_end_times() {
     let late = |ended, bytes| Failure { began: at(ended - 1), ended: at(ended), bytes, lost: true };
     let mut track = TransferTrack::default();
-    track.worked(&settings(), at(20), 4 * MIB);
-    track.worked(&settings(), at(21), 4096);
-    assert!(!track.failed(&settings(), late(19, 4 * MIB)), "its size has worked since");
-    assert!(track.failed(&settings(), late(19, 4 * MIB + 1)), "nothing of its size has");
+    track.record_success(&settings(), at(20), 4 * MIB);
+    track.record_success(&settings(), at(21), 4096);
+    assert!(!track.record_failure(&settings(), late(19, 4 * MIB)), "its size has worked since");
+    assert!(track.record_failure(&settings(), late(19, 4 * MIB + 1)), "nothing of its size has");
     assert_eq!(track.stage, Stage::Held);
 
     let mut track = TransferTrack::default();
-    track.failed(&settings(), Failure { lost: false, ..late(20, MIB) });
-    assert!(!track.worked(&settings(), at(19), MIB), "it had worked before it failed");
+    track.record_failure(&settings(), Failure { lost: false, ..late(20, MIB) });
+    assert!(!track.record_success(&settings(), at(19), MIB), "it had worked before it failed");
     assert_eq!(track.stage, Stage::Doubted);
-    assert!(track.worked(&settings(), at(20), MIB));
+    assert!(track.record_success(&settings(), at(20), MIB));
 
     let mut track = TransferTrack::default();
-    track.worked(&settings(), at(30), MIB);
-    track.worked(&settings(), at(10), 8 * MIB);
-    assert!(track.failed(&settings(), late(20, 8 * MIB)), "the larger one worked before");
+    track.record_success(&settings(), at(30), MIB);
+    track.record_success(&settings(), at(10), 8 * MIB);
+    assert!(track.record_failure(&settings(), late(20, 8 * MIB)), "the larger one worked before");
 }
 
 #[test]
 fn attempt_that_ended_during_the_hold_does_not_decide_the_trial() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, MIB, true);
-    track.canary(&settings(), at(10));
-    assert!(!track.worked(&settings(), at(9), MIB));
-    track.failed(&settings(), Failure { began: at(8), ended: at(9), bytes: MIB, lost: true });
+    track.start_canary(&settings(), at(10));
+    assert!(!track.record_success(&settings(), at(9), MIB));
+    track.record_failure(&settings(), Failure { began: at(8), ended: at(9), bytes: MIB, lost: true });
     assert_eq!((track.stage, track.flaps.count()), (Stage::Trial, 1));
-    track.canary(&settings(), at(20));
-    assert!(track.worked(&settings(), at(19), MIB), "the first canary's word, after the second was sent");
+    track.start_canary(&settings(), at(20));
+    assert!(track.record_success(&settings(), at(19), MIB), "the first canary's word, after the second was sent");
 }
 
 #[test]
 fn an_unanswered_canary_is_sent_again_a_hold_later() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, MIB, true);
-    track.canary(&settings(), at(10));
+    track.start_canary(&settings(), at(10));
     assert_eq!(track.due(), Some(at(20)));
 }
 
@@ -182,7 +184,7 @@ proptest! {
         let mut now = 0;
         for (pause, event) in events {
             now += pause;
-            let event = [Event::Failed, Event::Lost, Event::Worked, Event::Small, Event::HoldOver][event];
+            let event = [Event::Failed, Event::Lost, Event::LastSuccess, Event::Small, Event::HoldOver][event];
             let before = track;
             match event {
                 // The shell does not call before it is due.
@@ -190,7 +192,7 @@ proptest! {
                 _ => happen(&mut track, now, event),
             }
             if track.state().severity() < before.state().severity() && before.state() != PathState::Restored {
-                prop_assert!(matches!(event, Event::Worked), "{:?} led from {:?} to {:?}", event, before, track);
+                prop_assert!(matches!(event, Event::LastSuccess), "{:?} led from {:?} to {:?}", event, before, track);
                 prop_assert!(before.stage != Stage::Held);
             }
             prop_assert_eq!(track.failed_bytes > 0, track.due().is_some());
