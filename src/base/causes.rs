@@ -25,15 +25,15 @@ mod tests {
 
     #[derive(Debug, thiserror::Error)]
     #[error("{words}")]
-    struct Told {
+    struct TestError {
         words: &'static str,
-        source: Option<Box<Told>>,
+        source: Option<Box<TestError>>,
     }
 
     /// An error chain in which each message is the cause of the one before.
-    fn told(words: &[&'static str]) -> Told {
+    fn error_chain(words: &[&'static str]) -> TestError {
         let (first, rest) = words.split_first().unwrap();
-        Told { words: first, source: (!rest.is_empty()).then(|| Box::new(told(rest))) }
+        TestError { words: first, source: (!rest.is_empty()).then(|| Box::new(error_chain(rest))) }
     }
 
     #[test]
@@ -45,7 +45,7 @@ mod tests {
             (&["a: in use", "in use", "port 1"], "a: in use: port 1"),
             (&["no start", "", "in use"], "no start: in use"),
         ] {
-            assert_eq!(with_causes(&told(chain)), expected);
+            assert_eq!(with_causes(&error_chain(chain)), expected);
         }
     }
 }

@@ -115,7 +115,7 @@ pub fn decode<T: Wire>(bytes: &[u8]) -> Result<T, CodecError> {
         Some((&VERSION, value)) => value,
         Some((&found, _)) => return Err(CodecError::Version { what: T::NAME, found }),
     };
-    whole(T::NAME, value)
+    decode_exact(T::NAME, value)
 }
 
 /// Appends `value` without a version byte, for use inside a frame that has one. Nothing is appended on an error.
@@ -149,11 +149,11 @@ pub fn decode_bare<T: DeserializeOwned>(what: &'static str, limit: usize, bytes:
     if bytes.len() > limit {
         return Err(CodecError::TooLong { what, found: bytes.len(), limit });
     }
-    whole(what, bytes)
+    decode_exact(what, bytes)
 }
 
-fn whole<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, CodecError> {
-    let (value, read) = decode_some(bytes).map_err(|detail| CodecError::Malformed { what, detail })?;
+fn decode_exact<T: DeserializeOwned>(what: &'static str, bytes: &[u8]) -> Result<T, CodecError> {
+    let (value, read) = decode_prefix(bytes).map_err(|detail| CodecError::Malformed { what, detail })?;
     match bytes.len().saturating_sub(read) {
         0 => Ok(value),
         extra => Err(CodecError::Trailing { what, extra }),
@@ -169,19 +169,19 @@ fn limit_of<T: Wire>() -> usize {
 /// Decodes one value from the front of `bytes`, and returns it with its length.
 ///
 /// bincode's limit counts the memory that a value claims: eight bytes per number, and one per byte of a string.
-fn decode_some<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
-    let allowed = bytes.len().saturating_mul(8).max(LEAST_CLAIMS);
-    let spent = MOST_CLAIMS.checked_sub(allowed);
+fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
+    let allowed = bytes.len().saturating_mul(8).max(MIN_ALLOCATION_LIMIT);
+    let spent = MAX_ALLOCATION_LIMIT.checked_sub(allowed);
     let spent = spent.ok_or_else(|| format!("{} bytes are more than any message has", bytes.len()))?;
-    match bincode::borrow_decode_from_slice_with_context(bytes, CONFIG.with_limit::<MOST_CLAIMS>(), spent) {
+    match bincode::borrow_decode_from_slice_with_context(bytes, CONFIG.with_limit::<MAX_ALLOCATION_LIMIT>(), spent) {
         Ok((Bounded(value), read)) => Ok((value, read)),
         Err(error) => Err(error.to_string()),
     }
 }
 
 /// The smallest and the largest allocation limit of a message, in bytes.
-const LEAST_CLAIMS: usize = 1024;
-const MOST_CLAIMS: usize = 1 << 30;
+const MIN_ALLOCATION_LIMIT: usize = 1024;
+const MAX_ALLOCATION_LIMIT: usize = 1 << 30;
 
 /// Imposes a run-time limit by claiming the excess up front. bincode's limit is a const parameter of the decoder, so
 /// each distinct limit would compile every message's decoder again.

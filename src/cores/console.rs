@@ -8,7 +8,6 @@
 //! This module does no I/O and is off the request path: `agent/serve/console` queries the hosts and applies the orders.
 //! The web page and `seamctl` display the text built here.
 
-mod book;
 pub(crate) mod failures;
 mod findings;
 pub(crate) mod found;
@@ -17,20 +16,21 @@ mod order;
 mod overview;
 mod paths;
 mod refusals;
+mod registry;
 mod report;
+mod text;
 pub(crate) mod unknown;
 mod why;
-mod words;
 
-pub use book::{Book, MAX_ORDERS, Taken};
 pub use findings::{Finding, Level};
 pub use host::{Condition, Host};
 pub use order::{BadOrder, MAX_REASON, OrderLine, OrderRequest, Ordered};
 pub use overview::{Answer, Heard, Overview, Row};
 pub use paths::{Cell, Doubt, PathDetail, Paths, reading};
+pub use registry::{Book, MAX_ORDERS, Taken};
 pub use report::{Decided, Decisions, HISTORY_MS, Happening, Kind, Refusal, Report, Traffic};
+pub use text::{clock, names};
 pub use why::Why;
-pub use words::{clock, names};
 
 #[cfg(test)]
 mod tests;

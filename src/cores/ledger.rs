@@ -19,10 +19,10 @@
 //! After a crash, the ledger does not know which leases its previous incarnation granted. On [`Input::Recover`] it
 //! counts everything as used until its engine reports, or until the longest possible lease and its fence have expired.
 
+mod delivery;
 mod ending;
 mod engine;
 mod headroom;
-mod landing;
 mod messages;
 mod pages;
 mod recovery;
@@ -38,12 +38,12 @@ use crate::base::model::{
     Generation, Lease, LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, LoadRecord, NodeName,
 };
 
-pub use landing::Landed;
+pub use delivery::Landed;
 pub use messages::{Arrived, Input, LongestLease, OpenRefusal, Output, Stage};
 pub use pages::MAX_EXTENTS;
 use pages::Pages;
 use recovery::Recovery;
-use silence::Habit;
+use silence::ReportCadence;
 pub use terms::{EngineWord, Settings};
 
 /// One lease as the ledger keeps it.
@@ -86,7 +86,7 @@ pub struct Ledger {
     /// This host, followed by its incarnation.
     node: NodeName,
     generation: Generation,
-    /// The wall time at the monotonic clock's zero, as of the first step: see [`Ledger::evenly`].
+    /// The wall time at the monotonic clock's zero, as of the first step: see [`Ledger::steady_time`].
     #[serde(default)]
     epoch_ms: Option<u64>,
     /// The settings in effect.
@@ -95,7 +95,7 @@ pub struct Ledger {
     engine: EngineWord,
     /// The engine's reporting pattern.
     #[serde(default)]
-    habit: Habit,
+    habit: ReportCadence,
     /// The start time that the engine's previous incarnation reported.
     #[serde(default)]
     earlier_started_ms: Option<u64>,
@@ -142,44 +142,44 @@ impl Core for Ledger {
     type Snapshot = Self;
 
     fn step(&mut self, now: Now, mut input: Input, out: &mut Vec<Output>) {
-        let now = self.evenly(now, &mut input);
+        let now = self.steady_time(now, &mut input);
         self.revision += 1;
-        self.fire(now, out);
+        self.fire_deadlines(now, out);
         match input {
             Input::Call { key, from, call } => {
-                let reply = self.call(now, &from, call, out);
+                let reply = self.handle_call(now, &from, call, out);
                 self.quoted |= matches!(reply, LeaseCallReply::Lease(_));
                 out.push(Output::Reply { key, reply });
             }
             Input::Open { key, lease, sender, bytes } => {
-                let result = self.open(&lease, &sender, bytes);
+                let result = self.open_write(&lease, &sender, bytes);
                 out.push(Output::Opened { key, lease, result });
             }
             Input::Delivered { key, lease, bytes, hash } => {
-                let result = self.delivered(now, &lease, Landed { bytes, hash }, out);
+                let result = self.accept_delivery(now, &lease, Landed { bytes, hash }, out);
                 out.push(Output::Accepted { key, result });
             }
-            Input::Quiet { lease } => self.quiet(&lease, out),
+            Input::Quiet { lease } => self.on_stream_closed(&lease, out),
             Input::EngineRelease { key, lease } => {
                 let changed = self.release(now, &lease, out);
                 out.push(Output::Reply { key, reply: LeaseCallReply::Changed(changed) });
             }
             Input::Engine { key, word } => {
-                let changed = self.engine_said(now, word, out);
+                let changed = self.apply_engine_report(now, word, out);
                 out.push(Output::Reply { key, reply: LeaseCallReply::Changed(changed) });
             }
             Input::Drain(on) => self.draining = on,
             Input::Configure(settings) => self.configure(*settings, out),
             Input::Recover(longest) => self.recover(now, longest),
-            Input::HolderDown { node, generation } => self.holder_down(now, &node, generation, out),
+            Input::HolderDown { node, generation } => self.on_holder_down(now, &node, generation, out),
             Input::Tick => {}
-            Input::Begun(leases) => leases.iter().for_each(|lease| self.begun(now, lease, out)),
+            Input::Begun(leases) => leases.iter().for_each(|lease| self.mark_begun(now, lease, out)),
             Input::Read { word, contained } => {
-                self.engine_said(now, word, out);
-                contained.iter().for_each(|lease| self.contained(lease, out));
+                self.apply_engine_report(now, word, out);
+                contained.iter().for_each(|lease| self.free_counted(lease, out));
             }
         }
-        self.tell(now, out);
+        self.publish_load(now, out);
     }
 
     fn deadline(&self) -> Option<Mono> {
@@ -198,7 +198,7 @@ impl Core for Ledger {
         let granted = held.values().filter(|held| held.stage == Stage::Granted);
         Self {
             deadlines: held.iter().filter_map(|(number, held)| Some((held.until?, *number))).collect(),
-            pages: Pages::without(arena_bytes, extents),
+            pages: Pages::with_allocated(arena_bytes, extents),
             unabsorbed_sessions: u32::try_from(unabsorbed().count()).unwrap_or(u32::MAX),
             unabsorbed_bytes: unabsorbed().map(|held| held.lease.kv_bytes).sum(),
             inbound_bytes: granted.map(|held| held.lease.kv_bytes).sum(),
@@ -216,7 +216,7 @@ impl Ledger {
             generation,
             epoch_ms: None,
             engine: EngineWord::default(),
-            habit: Habit::default(),
+            habit: ReportCadence::default(),
             earlier_started_ms: None,
             draining: false,
             recovery: None,
@@ -244,7 +244,7 @@ impl Ledger {
         self.settings = Settings { max_sessions, soft_fraction, kv_bytes, fence_max_ms, ..self.settings.clone() };
         if self.noted != LongestLease::default() {
             // A longer fence also applies to existing leases.
-            self.note(0, out);
+            self.persist_longest_lease(0, out);
         }
     }
 
@@ -252,12 +252,13 @@ impl Ledger {
     /// comparison of deliveries with engine reports. Rebases a report's timestamp too, keeping its age and capping it
     /// at the present. Otherwise a clock that runs ahead would absorb leases that the engine has not seen, or block its
     /// later reports.
-    fn evenly(&mut self, now: Now, input: &mut Input) -> Now {
+    fn steady_time(&mut self, now: Now, input: &mut Input) -> Now {
         let passed_ms = now.mono.ms_since(Mono(0));
         let epoch_ms = *self.epoch_ms.get_or_insert(now.wall_ms.saturating_sub(passed_ms));
         let wall_ms = epoch_ms.saturating_add(passed_ms);
         if let Input::Engine { word, .. } | Input::Read { word, .. } = input {
-            word.as_of_ms = word.as_of_ms.map(|said| wall_ms.saturating_sub(now.wall_ms.saturating_sub(said)));
+            word.as_of_ms =
+                word.as_of_ms.map(|reported_ms| wall_ms.saturating_sub(now.wall_ms.saturating_sub(reported_ms)));
         }
         Now { wall_ms, ..now }
     }
@@ -267,9 +268,9 @@ impl Ledger {
         self.held.values()
     }
 
-    fn call(&mut self, now: Now, from: &NodeName, call: LeaseCall, out: &mut Vec<Output>) -> LeaseCallReply {
+    fn handle_call(&mut self, now: Now, from: &NodeName, call: LeaseCall, out: &mut Vec<Output>) -> LeaseCallReply {
         match call {
-            LeaseCall::Ask(ask) => LeaseCallReply::Lease(self.ask(now, from, ask, out)),
+            LeaseCall::Ask(ask) => LeaseCallReply::Lease(self.handle_lease_request(now, from, ask, out)),
             LeaseCall::Release(lease) => {
                 let ours = self.find(&lease).is_some_and(|held| held.ask.holder == *from);
                 LeaseCallReply::Changed(ours && self.release(now, &lease, out))
@@ -285,7 +286,7 @@ impl Ledger {
         }
     }
 
-    fn ask(&mut self, now: Now, from: &NodeName, ask: LeaseAsk, out: &mut Vec<Output>) -> LeaseReply {
+    fn handle_lease_request(&mut self, now: Now, from: &NodeName, ask: LeaseAsk, out: &mut Vec<Output>) -> LeaseReply {
         if ask.holder != *from {
             return LeaseReply::Refused { refusal: LeaseRefusal::NotHolder, quote: None };
         }
@@ -326,7 +327,7 @@ impl Ledger {
             return Err(LeaseRefusal::Overloaded);
         }
         let extents = match self.settings.arena_bytes {
-            Some(_) => self.pages.take(ask.kv_bytes).ok_or(LeaseRefusal::KvBytes)?,
+            Some(_) => self.pages.allocate(ask.kv_bytes).ok_or(LeaseRefusal::KvBytes)?,
             None => Vec::new(),
         };
         let number = self.next_number;
@@ -334,7 +335,7 @@ impl Ledger {
         let ttl_ms = ask.ttl_ms.clamp(1, self.settings.max_ttl_ms);
         let id = LeaseId { node: self.node.clone(), generation: self.generation, number };
         let lease = Lease { id: id.clone(), kv_bytes: ask.kv_bytes, extents, ttl_ms };
-        self.note(ttl_ms, out);
+        self.persist_longest_lease(ttl_ms, out);
         let until = now.mono.plus_ms(ttl_ms);
         self.asks.insert((ask.holder.clone(), ask.holder_generation, ask.ask), number);
         self.deadlines.insert((until, number));
@@ -375,7 +376,7 @@ impl Ledger {
                     self.deadlines.remove(&(old, lease.number));
                 }
                 self.deadlines.insert((until, lease.number));
-                self.note(ttl_ms, out);
+                self.persist_longest_lease(ttl_ms, out);
                 true
             }
             Stage::Delivered | Stage::Fenced => false,

@@ -12,7 +12,6 @@
 
 pub mod admit;
 pub mod alternates;
-mod asking;
 mod assessment;
 mod blame;
 mod candidate;
@@ -26,6 +25,7 @@ mod exclude;
 pub mod explain;
 pub mod full;
 pub mod late;
+mod lease_requests;
 mod messages;
 mod narrow;
 pub mod overrides;

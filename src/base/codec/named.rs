@@ -91,11 +91,11 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     mut skipped: impl FnMut(String),
 ) -> Result<T, CodecError> {
-    let mut tell = |path: serde_ignored::Path<'_>| skipped(path.to_string());
+    let mut on_skipped = |path: serde_ignored::Path<'_>| skipped(path.to_string());
     let mut reader = reader(bytes);
-    let telling = serde_ignored::Deserializer::new(&mut reader, &mut tell);
+    let reporting = serde_ignored::Deserializer::new(&mut reader, &mut on_skipped);
     // `serde_ignored` refuses maps with such keys, so fall back to plain decoding.
-    erased_serde::deserialize(&mut <dyn Erased>::erase(telling)).or_else(|_| decode_named_erased(what, bytes))
+    erased_serde::deserialize(&mut <dyn Erased>::erase(reporting)).or_else(|_| decode_named_erased(what, bytes))
 }
 
 /// As [`decode_named`], but type-erased: smaller and slower. A journal has hundreds of types, and a decoder compiled

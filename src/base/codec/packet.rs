@@ -5,7 +5,7 @@ use foca::{Header, Member, Message};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{CONFIG, CodecError, VERSION, decode_some};
+use super::{CONFIG, CodecError, VERSION, decode_prefix};
 
 const WHAT: &str = "membership packet";
 
@@ -31,7 +31,7 @@ impl<T: Serialize + DeserializeOwned> foca::Codec<T> for PacketCodec {
     }
 
     fn decode_member(&mut self, mut buf: impl Buf) -> Result<Member<T>, CodecError> {
-        let (member, read) = decode_some(buf.chunk()).map_err(malformed)?;
+        let (member, read) = decode_prefix(buf.chunk()).map_err(malformed)?;
         buf.advance(read);
         Ok(member)
     }
@@ -65,7 +65,7 @@ impl<'a, T: DeserializeOwned + PartialEq> PacketReader<'a, T> {
             }
         } else if header.message != Message::Broadcast && !rest.is_empty() {
             for _ in 0..take_u16(&mut rest)? {
-                let (member, read) = decode_some(rest).map_err(malformed)?;
+                let (member, read) = decode_prefix(rest).map_err(malformed)?;
                 members.push(member);
                 rest = rest.get(read..).unwrap_or_default();
             }
@@ -90,7 +90,7 @@ fn read_header<T: DeserializeOwned>(bytes: &[u8]) -> Result<(Header<T>, usize), 
     match bytes.split_first() {
         None => Err(CodecError::Empty { what: WHAT }),
         Some((&VERSION, rest)) => {
-            let (header, read) = decode_some(rest).map_err(malformed)?;
+            let (header, read) = decode_prefix(rest).map_err(malformed)?;
             Ok((header, read + 1))
         }
         Some((&found, _)) => Err(CodecError::Version { what: WHAT, found }),

@@ -1,3 +1,5 @@
+//! Tests of the bincode framing: its pinned format, limits and malformed input.
+
 use proptest::prelude::*;
 use serde::{Deserialize, Serialize};
 

@@ -96,29 +96,29 @@ macro_rules! plain {
     )+};
 }
 
-fn word(byte: u8) -> bool {
+fn is_name_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.')
 }
 
 name!(
     /// The name of one agent, unique in its cluster.
-    NodeName, "node name", MAX_NODE_NAME, "1 to 64 letters, digits, '-', '_' or '.'", word
+    NodeName, "node name", MAX_NODE_NAME, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
     /// The name of a decode resource group.
-    PoolName, "pool", 64, "1 to 64 letters, digits, '-', '_' or '.'", word
+    PoolName, "pool", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
     /// The name of one network attachment of a host.
-    RailName, "rail", 32, "1 to 32 letters, digits, '-', '_' or '.'", word
+    RailName, "rail", 32, "1 to 32 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
     /// The name of a workload class.
-    WorkloadName, "workload", 64, "1 to 64 letters, digits, '-', '_' or '.'", word
+    WorkloadName, "workload", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
     /// Hosts that fail together (a rack, a switch, a power feed).
-    RiskGroup, "risk_group", 64, "1 to 64 letters, digits, '-', '_' or '.'", word
+    RiskGroup, "risk_group", 64, "1 to 64 letters, digits, '-', '_' or '.'", is_name_byte
 );
 name!(
     /// The model that an engine serves, as its operator names it.
@@ -135,7 +135,7 @@ plain!(PoolName, RailName, WorkloadName, RiskGroup, ModelName, RequestId);
 impl FromStr for NodeName {
     type Err = InvalidName;
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        if text.is_empty() || text.len() > MAX_HOST_NAME || !text.bytes().all(word) {
+        if text.is_empty() || text.len() > MAX_HOST_NAME || !text.bytes().all(is_name_byte) {
             return Err(InvalidName::new("node name", text, "1 to 253 letters, digits, '-', '_' or '.'"));
         }
         Self::new(&stand_in(text, MAX_NODE_NAME))
@@ -145,7 +145,7 @@ impl FromStr for NodeName {
 impl NodeName {
     /// A name made from any text: characters that names cannot have become `-`, and a long one is shortened.
     pub(crate) fn sanitized(text: &str) -> Self {
-        let name: String = text.bytes().map(|byte| if word(byte) { byte.into() } else { '-' }).collect();
+        let name: String = text.bytes().map(|byte| if is_name_byte(byte) { byte.into() } else { '-' }).collect();
         Self(stand_in(if name.is_empty() { "-" } else { &name }, MAX_NODE_NAME).into())
     }
 }
@@ -159,14 +159,14 @@ impl<'de> Deserialize<'de> for NodeName {
     }
 }
 
-/// Returns `text`, shortened if it exceeds `most` bytes: a prefix, `-`, and 16 hexadecimal digits of its SHA-256.
-pub(crate) fn stand_in(text: &str, most: usize) -> Cow<'_, str> {
-    if text.len() <= most {
+/// Returns `text`, shortened if it exceeds `max_bytes` bytes: a prefix, `-`, and 16 hexadecimal digits of its SHA-256.
+pub(crate) fn stand_in(text: &str, max_bytes: usize) -> Cow<'_, str> {
+    if text.len() <= max_bytes {
         return text.into();
     }
-    let whole = digest(&SHA256, text.as_bytes());
-    let hash: String = whole.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-    let head = text.get(..most.saturating_sub(hash.len() + 1)).unwrap_or_default();
+    let full_digest = digest(&SHA256, text.as_bytes());
+    let hash: String = full_digest.as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect();
+    let head = text.get(..max_bytes.saturating_sub(hash.len() + 1)).unwrap_or_default();
     format!("{head}-{hash}").into()
 }
 
@@ -367,8 +367,8 @@ mod tests {
             let error = bad.parse::<NodeName>().unwrap_err().to_string();
             assert!(error.contains("1 to 253"), "{error}");
         }
-        let said = crate::base::codec::decode_bare::<NodeName>("name", 100, &[&[72][..], host.as_bytes()].concat());
-        assert!(said.unwrap_err().to_string().contains("1 to 64"), "agents say names as they are");
+        let decoded = crate::base::codec::decode_bare::<NodeName>("name", 100, &[&[72][..], host.as_bytes()].concat());
+        assert!(decoded.unwrap_err().to_string().contains("1 to 64"), "agents say names as they are");
     }
 
     #[test]

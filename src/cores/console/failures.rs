@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::words::{counted, names};
+use super::text::{counted, names};
 use crate::base::model::NodeName;
 
 /// One gateway's requests that ended in the last minute.

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::failures::{FailureSummary, Failures};
-use super::refusals::{causes, grouped, is_seams_own};
-use super::words::{counted, names, since};
+use super::refusals::{causes, grouped, is_refused_only_for_path_health};
+use super::text::{counted, names, since};
 use super::{Cell, Condition, Host, OrderRequest, Overview, Report};
 use crate::base::model::{Action, Blame, NodeName, Role, coded};
 
@@ -30,9 +30,9 @@ coded!(
 
 /// The subject of a finding. Findings of one level are sorted in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum About {
+pub(super) enum Subject {
     /// Path scoring keeps requests away from hosts that have capacity.
-    Judgement,
+    PathScoring,
     Admission,
     Paths,
     Host,
@@ -57,7 +57,7 @@ pub struct Finding {
 /// Collects the findings of one overview.
 pub(super) struct Findings<'a> {
     mesh: &'a Overview,
-    all: Vec<(About, Finding)>,
+    all: Vec<(Subject, Finding)>,
 }
 
 impl<'a> Findings<'a> {
@@ -65,46 +65,46 @@ impl<'a> Findings<'a> {
         mesh: &'a Overview,
         reports: &BTreeMap<&NodeName, &Report>,
         failures: &BTreeMap<NodeName, Failures>,
-    ) -> Vec<(About, Finding)> {
+    ) -> Vec<(Subject, Finding)> {
         let mut found = Self { mesh, all: Vec::new() };
         found.admission(reports);
         found.failures(reports, failures);
         found.paths(reports);
         mesh.hosts.iter().for_each(|host| found.host(host));
         found.agents(reports);
-        found.all.sort_by_key(|(about, finding)| (finding.level, *about));
+        found.all.sort_by_key(|(subject, finding)| (finding.level, *subject));
         found.all.truncate(MAX_FINDINGS);
         found.all
     }
 
-    fn add(&mut self, level: Level, about: About, alert: &str, (text, next): (String, Option<OrderRequest>)) {
-        self.all.push((about, Finding { level, text, next, alert: (!alert.is_empty()).then(|| alert.to_owned()) }));
+    fn add(&mut self, level: Level, subject: Subject, alert: &str, (text, next): (String, Option<OrderRequest>)) {
+        self.all.push((subject, Finding { level, text, next, alert: (!alert.is_empty()).then(|| alert.to_owned()) }));
     }
 
     fn admission(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let hosts = &self.mesh.hosts;
         let decodes = || hosts.iter().filter(|host| host.is(Role::Decode));
         let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
-        let most = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
+        let worst = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
         if decodes().next().is_none() {
             let text = "the mesh has no decode host: start one with a member of this mesh in mesh.seeds".to_owned();
-            self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
+            self.add(Level::Critical, Subject::Admission, "SeamNoPool", (text, None));
         } else if !decodes().any(Host::takes_work) {
             let causes = grouped(decodes().map(|host| (&host.node, host.words.as_str())));
             let drained = decodes().find(|host| matches!(host.condition, Condition::Draining | Condition::Empty));
             let next =
                 drained.map(|host| OrderRequest { host: Some(host.node.clone()), ..OrderRequest::of(Action::Undrain) });
             let text = format!("no decode host accepts requests: {causes}");
-            self.add(Level::Critical, About::Admission, "SeamHeadroomNearlyGone", (text, next));
-        } else if let Some((node, its, refusal)) = most {
+            self.add(Level::Critical, Subject::Admission, "SeamHeadroomNearlyGone", (text, next));
+        } else if let Some((node, its, refusal)) = worst {
             let (all, class, causes) = (counted(its.decisions, "request"), &refusal.class, causes(refusal, hosts));
             let text = format!("{node} could not place {} of {all} in the last minute, {class}: {causes}", its.refused);
-            if is_seams_own(refusal, hosts) {
+            if is_refused_only_for_path_health(refusal, hosts) {
                 let advise = OrderRequest { ttl: Some(ADVISE_FOR.to_owned()), ..OrderRequest::of(Action::Advise) };
                 let text = format!("{text}: switch to advise mode to use the least bad path");
-                self.add(Level::Critical, About::Judgement, "SeamNoPool", (text, Some(advise)));
+                self.add(Level::Critical, Subject::PathScoring, "SeamNoPool", (text, Some(advise)));
             } else {
-                self.add(Level::Critical, About::Admission, "SeamNoPool", (text, None));
+                self.add(Level::Critical, Subject::Admission, "SeamNoPool", (text, None));
             }
         }
     }
@@ -117,22 +117,22 @@ impl<'a> Findings<'a> {
         let all = failures.iter().chain(older.iter().map(|(node, counts)| (*node, counts)));
         let Some(FailureSummary { text, is_critical }) = FailureSummary::of(all) else { return };
         // A few failures rank below the warnings that may name their cause.
-        let (level, about) =
-            if is_critical { (Level::Critical, About::Admission) } else { (Level::Warning, About::Other) };
-        self.add(level, about, "SeamGatewayFailures", (text, None));
+        let (level, subject) =
+            if is_critical { (Level::Critical, Subject::Admission) } else { (Level::Warning, Subject::Other) };
+        self.add(level, subject, "SeamGatewayFailures", (text, None));
     }
 
     /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent cannot time
     /// its paths, so only its lossy paths count.
     fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let mesh = self.mesh;
-        let is_there = |node: &NodeName| {
+        let is_reachable = |node: &NodeName| {
             mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
         };
         let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
         let cells =
             cells.filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
-        let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_there(&cell.to)).collect();
+        let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_reachable(&cell.to)).collect();
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<&Cell>> = BTreeMap::new();
         for &(source, cell) in &bad {
             match cell.blame {
@@ -151,17 +151,17 @@ impl<'a> Findings<'a> {
             let rails: BTreeSet<_> = cells.iter().map(|cell| cell.only_rail.as_ref()).collect();
             let rail = rails.first().copied().flatten().filter(|_| rails.len() == 1);
             let since = since(cells.iter().filter_map(|cell| cell.since_ms).min(), mesh.now_ms);
-            let (level, said) = match rail {
+            let (level, advice) = match rail {
                 Some(rail) => (Level::Warning, (format!("{node} {how} on {rail}{since}: check that NIC"), None)),
                 None => self.drain(node, format!("{node} {how}{since}")),
             };
-            self.add(level, About::Paths, "SeamNodeGfsHigh", said);
+            self.add(level, Subject::Paths, "SeamNodeGfsHigh", advice);
         }
-        let is_told =
+        let is_reported =
             |source, to| [(source, Blame::Source), (to, Blame::Destination)].iter().any(|it| blamed.contains_key(it));
-        let mut alone: Vec<_> = bad.iter().filter(|(source, cell)| !is_told(*source, &cell.to)).collect();
-        alone.sort_by_key(|(_, cell)| std::cmp::Reverse(cell.state));
-        alone.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
+        let mut unattributed: Vec<_> = bad.iter().filter(|(source, cell)| !is_reported(*source, &cell.to)).collect();
+        unattributed.sort_by_key(|(_, cell)| std::cmp::Reverse(cell.state));
+        unattributed.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
     }
 
     fn path(&mut self, source: &NodeName, cell: &Cell) {
@@ -175,10 +175,10 @@ impl<'a> Findings<'a> {
             let ttl = Some(OTHERS_FOR.to_owned());
             let next = OrderRequest { path: Some(path.clone()), ttl, ..OrderRequest::of(Action::TakeOut) };
             let text = format!("{path} is gray{since}, {fault}: strict classes avoid it; take it out to stop all use");
-            self.add(Level::Warning, About::Paths, "SeamPathGray", (text, Some(next)));
+            self.add(Level::Warning, Subject::Paths, "SeamPathGray", (text, Some(next)));
         } else {
             let text = format!("{path} is unusable{since}, {fault}: check its links; it is restored automatically");
-            self.add(Level::Warning, About::Paths, "SeamPathQuarantined", (text, None));
+            self.add(Level::Warning, Subject::Paths, "SeamPathQuarantined", (text, None));
         }
     }
 
@@ -188,8 +188,8 @@ impl<'a> Findings<'a> {
         if matches!(host.condition, Condition::Draining | Condition::Empty) {
             return (Level::Notice, (format!("{why}, and is drained"), None));
         }
-        let is_like = |other: &&Host| other.node != *node && other.roles == host.roles && other.pool == host.pool;
-        if !self.mesh.hosts.iter().filter(is_like).any(Host::takes_work) {
+        let can_replace = |other: &&Host| other.node != *node && other.roles == host.roles && other.pool == host.pool;
+        if !self.mesh.hosts.iter().filter(can_replace).any(Host::takes_work) {
             return (
                 Level::Warning,
                 (format!("{why}, and no other host can take its traffic: repair it or add a host"), None),
@@ -209,8 +209,8 @@ impl<'a> Findings<'a> {
         let (level, alert, text) = match host.condition {
             Condition::Ready | Condition::Full => return,
             Condition::EngineSlow => {
-                let (level, said) = self.drain(node, format!("{node}: {words}"));
-                return self.add(level, About::Host, "", said);
+                let (level, advice) = self.drain(node, format!("{node}: {words}"));
+                return self.add(level, Subject::Host, "", advice);
             }
             Condition::EngineDown => {
                 let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
@@ -221,7 +221,7 @@ impl<'a> Findings<'a> {
             }
             Condition::Unanswered => {
                 let text = format!("{node} {words}: check whether its agent is stalled");
-                return self.add(Level::Warning, About::Agent, "SeamAgentDown", (text, None));
+                return self.add(Level::Warning, Subject::Agent, "SeamAgentDown", (text, None));
             }
             Condition::Down => {
                 (Level::Notice, "SeamMembersLost", format!("{node} is {words}: no traffic is sent to it"))
@@ -232,7 +232,7 @@ impl<'a> Findings<'a> {
             }
             Condition::Draining | Condition::Empty => (Level::Notice, "", format!("{node} is {words}")),
         };
-        self.add(level, About::Host, alert, (text, None));
+        self.add(level, Subject::Host, alert, (text, None));
     }
 
     fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
@@ -240,24 +240,24 @@ impl<'a> Findings<'a> {
         let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
         if !frozen.is_empty() {
             let text = format!("{frozen}: agent is scheduled too late to time its paths: give it more CPU");
-            self.add(Level::Warning, About::Agent, "SeamNodeFrozen", (text, None));
+            self.add(Level::Warning, Subject::Agent, "SeamNodeFrozen", (text, None));
         }
         if !dropping.is_empty() {
             let text =
                 format!("{dropping}: a full queue dropped work in the last minute: see seam_queue_dropped_total");
-            self.add(Level::Warning, About::Agent, "SeamQueueDropped", (text, None));
+            self.add(Level::Warning, Subject::Agent, "SeamQueueDropped", (text, None));
         }
         let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
         for (node, report) in reports {
             report.notes.iter().for_each(|note| notes.entry(note).or_default().push(node));
         }
         for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
-            self.add(Level::Warning, About::Other, "", (format!("{}: {note}", names(nodes)), None));
+            self.add(Level::Warning, Subject::Other, "", (format!("{}: {note}", names(nodes)), None));
         }
         if !self.mesh.older.is_empty() {
             let text =
                 format!("{}: older version, which does not report paths or accept orders", names(&self.mesh.older));
-            self.add(Level::Notice, About::Other, "", (text, None));
+            self.add(Level::Notice, Subject::Other, "", (text, None));
         }
     }
 }

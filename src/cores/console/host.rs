@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::words::since;
+use super::text::since;
 use super::{Heard, Report};
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::model::{NodeName, PoolName, Role, coded};
@@ -122,7 +122,7 @@ fn condition(report: &Report, now_ms: u64) -> (Condition, String) {
         _ if report.recovering => (Condition::Recovering, "recovering".to_owned()),
         (Some(ms), ..) => (Condition::EngineSilent, format!("engine silent{}", since(Some(ms)))),
         (_, Some(times), _) => (Condition::EngineSlow, format!("engine slow, {times:.1} times its pool's token time")),
-        (.., Some((used, most))) if used >= most => (Condition::Full, "full".to_owned()),
+        (.., Some((used, capacity))) if used >= capacity => (Condition::Full, "full".to_owned()),
         _ => (Condition::Ready, "ready".to_owned()),
     }
 }

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::Book;
-use super::words::when;
+use super::text::when;
 use crate::base::core::Now;
 use crate::base::model::{Action, InvalidName, NodeName, Order, RailName, WorkloadName};
 use crate::cores::policy::overrides::MAX_OVERRIDE_TTL_MS;
@@ -65,7 +65,7 @@ impl OrderRequest {
         let (host, to, rail) = match (end, &self.host, &self.path) {
             (Action::Unknown, ..) => return bad("action", format!("found an unknown action, allowed {ACTIONS}")),
             (Action::PutBack, None, Some(path)) => {
-                ends_of(path).map(|(from, to, rail)| (Some(from), Some(to), rail))?
+                parse_path(path).map(|(from, to, rail)| (Some(from), Some(to), rail))?
             }
             (Action::PutBack, _, None) => return bad("path", "found none, allowed source>destination".to_owned()),
             (Action::PutBack, Some(host), _) => return bad("host", format!("found {host}, allowed only `path`")),
@@ -76,9 +76,9 @@ impl OrderRequest {
         if let Some(class) = self.class.as_ref().filter(|_| end != Action::Normal) {
             return bad("class", format!("found {class}, allowed only for a mode"));
         }
-        let (length, least) = (reason.chars().count(), usize::from(!self.action.is_end()));
-        if !(least..=MAX_REASON).contains(&length) {
-            return bad("reason", format!("found {length} characters, allowed {least} to {MAX_REASON}"));
+        let (length, min_length) = (reason.chars().count(), usize::from(!self.action.is_end()));
+        if !(min_length..=MAX_REASON).contains(&length) {
+            return bad("reason", format!("found {length} characters, allowed {min_length} to {MAX_REASON}"));
         }
         if let Some(control) = reason.chars().find(|letter| letter.is_control()) {
             return bad("reason", format!("found {control:?}, allowed one line of text"));
@@ -142,7 +142,7 @@ impl OrderRequest {
 }
 
 /// Parses `source>destination[/rail[/backend]]`. The backend is ignored because a rail has only one.
-fn ends_of(path: &str) -> Result<(NodeName, NodeName, Option<RailName>), BadOrder> {
+fn parse_path(path: &str) -> Result<(NodeName, NodeName, Option<RailName>), BadOrder> {
     let ends = |(source, rest): (&str, &str)| {
         let mut parts = rest.splitn(3, '/').map(str::trim);
         let to = parts.next().unwrap_or_default().parse()?;

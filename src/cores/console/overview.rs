@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::failures::Failures;
-use super::findings::{About, Findings};
-use super::words::{clock, counted, names};
+use super::findings::{Findings, Subject};
+use super::text::{clock, counted, names};
 use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Role};
@@ -111,7 +111,7 @@ impl Overview {
         let (mut rows, mut traffic) = (Vec::new(), Traffic::default());
         for (member, heard) in &mut members {
             let Heard::Report(report) = heard else { continue };
-            **report = std::mem::take(&mut **report).by_clock(now_ms);
+            **report = std::mem::take(&mut **report).shifted_to_clock(now_ms);
             history.append(&mut report.history);
             traffic = traffic.with(report.traffic, u64::saturating_add);
             // A decode host may measure its paths to others, but sends no KV on them.
@@ -125,11 +125,14 @@ impl Overview {
                 || history.iter().find(|one| one.kind == Kind::Gone && one.node == member.node).map(|one| one.ts);
             let gone_ms = (member.state == "down").then(gone).flatten();
             let host = Host::of(member, heard, gone_ms, now_ms);
-            let is_news = gone_ms.is_some_and(|ms| now_ms.saturating_sub(ms) < GONE_FOR_MS);
-            (host.condition != Condition::Down || is_news).then_some(host)
+            let is_recent = gone_ms.is_some_and(|ms| now_ms.saturating_sub(ms) < GONE_FOR_MS);
+            (host.condition != Condition::Down || is_recent).then_some(host)
         };
-        let life = |node: &NodeName| members.iter().find(|(it, _)| it.node == *node).map(|(it, _)| it.generation);
-        orders.retain(|line| line.order.life.is_none() || line.order.life >= line.order.host.as_ref().and_then(life));
+        let generation_of =
+            |node: &NodeName| members.iter().find(|(it, _)| it.node == *node).map(|(it, _)| it.generation);
+        orders.retain(|line| {
+            line.order.life.is_none() || line.order.life >= line.order.host.as_ref().and_then(generation_of)
+        });
         let older = members.iter().filter(|(_, heard)| *heard == Heard::Older).map(|(member, _)| member.node.clone());
         let mut mesh = Self {
             by,
@@ -168,22 +171,30 @@ impl Overview {
             (Some(finding), _) => finding.text.clone(),
             (None, Some(host)) => format!("{} is {}", host.node, host.words),
             _ if requests == 0 && decisions > 0 => {
-                format!("all well: {} a minute, {refused} refused{}", counted(decisions, "decision"), self.unheard())
+                format!(
+                    "all well: {} a minute, {refused} refused{}",
+                    counted(decisions, "decision"),
+                    self.missing_reports_note()
+                )
             }
-            _ => format!("all well: {} a minute, {retried} retried{}", counted(requests, "request"), self.unheard()),
+            _ => format!(
+                "all well: {} a minute, {retried} retried{}",
+                counted(requests, "request"),
+                self.missing_reports_note()
+            ),
         }
     }
 
     /// The suffix of every all-clear: the hosts that it does not cover.
-    fn unheard(&self) -> String {
+    fn missing_reports_note(&self) -> String {
         let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
         let hosts = names(silent.chain(&self.older));
         if hosts.is_empty() { hosts } else { format!("; no report from: {hosts}") }
     }
 
-    fn answers(&self, findings: &[(About, Finding)]) -> Vec<Answer> {
-        let first = |is: &dyn Fn(About, &Finding) -> bool| {
-            let mut found = findings.iter().filter(|(about, finding)| is(*about, finding));
+    fn answers(&self, findings: &[(Subject, Finding)]) -> Vec<Answer> {
+        let first = |is: &dyn Fn(Subject, &Finding) -> bool| {
+            let mut found = findings.iter().filter(|(subject, finding)| is(*subject, finding));
             let text = &found.next()?.1.text;
             Some(match found.count() {
                 0 => text.clone(),
@@ -191,38 +202,39 @@ impl Overview {
             })
         };
         let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
-        let unheard = self.unheard();
+        let caveat = self.missing_reports_note();
         let decided = format!("{refused} of {} in the last minute found no host", counted(decisions, "decision"));
-        let seam = first(&|about, _| about == About::Judgement).map(|text| format!("yes: {text}"));
-        let seam = seam.or_else(|| first(&|about, _| about == About::Agent).map(|text| format!("possibly: {text}")));
+        let seam = first(&|subject, _| subject == Subject::PathScoring).map(|text| format!("yes: {text}"));
+        let seam =
+            seam.or_else(|| first(&|subject, _| subject == Subject::Agent).map(|text| format!("possibly: {text}")));
         let seam = seam.unwrap_or_else(|| {
             let took = route_us.checked_div(routes).map(|us| format!(", and a route takes {:.1} ms", us as f64 / 1e3));
             format!(
-                "no: path scoring is not keeping requests from hosts with capacity{}{unheard}",
+                "no: path scoring is not keeping requests from hosts with capacity{}{caveat}",
                 took.unwrap_or_default()
             )
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
-        let admitted = first(&|about, _| about <= About::Admission).unwrap_or_else(|| {
-            format!("requests are admitted: {taking} of {all} decode hosts accept requests, and {decided}{unheard}")
+        let admitted = first(&|subject, _| subject <= Subject::Admission).unwrap_or_else(|| {
+            format!("requests are admitted: {taking} of {all} decode hosts accept requests, and {decided}{caveat}")
         });
         let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
         [
             (
                 "Which path is bad, and whose fault is it?",
-                first(&|about, _| about == About::Paths).unwrap_or_else(|| self.sound() + &unheard),
+                first(&|subject, _| subject == Subject::Paths).unwrap_or_else(|| self.no_bad_path_summary() + &caveat),
             ),
             ("Is Seam the problem?", seam),
             ("Why is nothing admitted?", admitted),
-            ("Which host do I drain?", drain.unwrap_or_else(|| format!("none: no drain would help{unheard}"))),
+            ("Which host do I drain?", drain.unwrap_or_else(|| format!("none: no drain would help{caveat}"))),
             ("What changed?", self.changes()),
         ]
         .map(|(question, answer)| Answer { question: question.to_owned(), answer })
         .into()
     }
 
-    fn sound(&self) -> String {
+    fn no_bad_path_summary(&self) -> String {
         let cells = || self.rows.iter().flat_map(|row| &row.cells);
         let some = |is: fn(&Cell) -> bool, how: &str| match cells().filter(|cell| is(cell)).count() {
             0 => String::new(),
@@ -241,8 +253,8 @@ impl Overview {
         let paths = paths
             .first()
             .map(|last| format!("{} of paths, the last at {}", counted(paths.len() as u64, "change"), clock(last.ts)));
-        let said: Vec<String> = newest.chain(more).chain(paths).collect();
-        if said.is_empty() { "nothing in the last hour".to_owned() } else { said.join("; ") }
+        let parts: Vec<String> = newest.chain(more).chain(paths).collect();
+        if parts.is_empty() { "nothing in the last hour".to_owned() } else { parts.join("; ") }
     }
 }
 

@@ -80,7 +80,9 @@ pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
         failed.map(|bytes| format!("a transfer of {bytes} bytes failed, and none of that size has succeeded since")),
     );
     lines.extend(
-        path.overridden.iter().map(|word| format!("overridden to {} by an operator: {}", word.state, word.reason)),
+        path.overridden
+            .iter()
+            .map(|forced| format!("overridden to {} by an operator: {}", forced.state, forced.reason)),
     );
     lines
 }
@@ -136,10 +138,10 @@ impl Cell {
     }
 
     fn of(paths: &[&PathDetail]) -> Option<Self> {
-        let is_out = |path: &PathDetail| path.overridden.as_ref().is_some_and(|word| !word.state.carries());
+        let is_out = |path: &PathDetail| path.overridden.as_ref().is_some_and(|forced| !forced.state.carries());
         let worst = paths.iter().max_by_key(|path| (!is_out(path), path.health.state, path.doubt))?;
         let health = &worst.health;
-        let is_alone = health.state.is_degraded() && paths.iter().any(|path| !path.health.state.is_degraded());
+        let is_only_bad_rail = health.state.is_degraded() && paths.iter().any(|path| !path.health.state.is_degraded());
         Some(Self {
             to: worst.path.destination.clone(),
             state: health.state,
@@ -150,7 +152,7 @@ impl Cell {
             ratio: health.bandwidth_ratio.map(|ratio| libm::round(ratio * 100.0) / 100.0),
             lossy: health.mean_drop_rate >= LOSSY_FROM,
             taken_out: is_out(worst),
-            only_rail: is_alone.then(|| worst.path.rail.to_string()),
+            only_rail: is_only_bad_rail.then(|| worst.path.rail.to_string()),
         })
     }
 

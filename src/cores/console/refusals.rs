@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::words::names;
+use super::text::names;
 use super::{Host, Refusal};
 use crate::base::model::{NodeName, Reason};
 use crate::cores::policy::is_of_health;
@@ -16,7 +16,8 @@ pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
     let cause = |(node, reason): &(NodeName, Reason)| {
         // A decision records only that a host is unavailable; the host's own report has the cause.
         let host = hosts.binary_search_by(|host| host.node.cmp(node)).ok().and_then(|at| hosts.get(at));
-        host.filter(|host| !host.takes_work() && !is_of_health(*reason)).map_or(words(*reason), |host| &host.words)
+        host.filter(|host| !host.takes_work() && !is_of_health(*reason))
+            .map_or(describe_reason(*reason), |host| &host.words)
     };
     grouped(refusal.hosts.iter().map(|refused| (&refused.0, cause(refused))))
 }
@@ -26,7 +27,9 @@ pub(super) fn passed_over(record: &DecisionRecord) -> String {
     let sound = record.candidates.iter().filter(|one| one.chosen || (one.admissible && !one.path_state.is_degraded()));
     let sound: BTreeSet<_> = sound.filter_map(|one| one.target.node.as_ref()).collect();
     let Refusal { hosts, .. } = Refusal::of(record, false);
-    grouped(hosts.iter().filter(|(node, _)| !sound.contains(node)).map(|(node, reason)| (node, words(*reason))))
+    grouped(
+        hosts.iter().filter(|(node, _)| !sound.contains(node)).map(|(node, reason)| (node, describe_reason(*reason))),
+    )
 }
 
 /// `d0, d1 (full); d2 (recovering)`, the most frequent first.
@@ -41,12 +44,12 @@ pub(super) fn grouped<'a>(hosts: impl Iterator<Item = (&'a NodeName, &'a str)>) 
 }
 
 /// Whether a host was rejected only for the health of its path, so that advise mode would have used it.
-pub(super) fn is_seams_own(refusal: &Refusal, hosts: &[Host]) -> bool {
-    let has_room = |node: &NodeName| hosts.iter().any(|host| host.node == *node && host.takes_work());
-    refusal.hosts.iter().any(|(node, reason)| is_of_health(*reason) && has_room(node))
+pub(super) fn is_refused_only_for_path_health(refusal: &Refusal, hosts: &[Host]) -> bool {
+    let has_capacity = |node: &NodeName| hosts.iter().any(|host| host.node == *node && host.takes_work());
+    refusal.hosts.iter().any(|(node, reason)| is_of_health(*reason) && has_capacity(node))
 }
 
-fn words(reason: Reason) -> &'static str {
+fn describe_reason(reason: Reason) -> &'static str {
     match reason {
         Reason::RejectedPoolState => "its path is unusable",
         Reason::RejectedPrsTooHigh => "its path is degraded, and its risk score is too high",

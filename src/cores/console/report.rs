@@ -58,7 +58,7 @@ pub struct Report {
 
 impl Report {
     /// Shifts all timestamps to the clock that reads `now_ms`.
-    pub(super) fn by_clock(mut self, now_ms: u64) -> Self {
+    pub(super) fn shifted_to_clock(mut self, now_ms: u64) -> Self {
         let own_ms = std::mem::replace(&mut self.now_ms, now_ms);
         if own_ms.abs_diff(now_ms) > SAME_CLOCK_MS {
             let since = [&mut self.engine_since_ms, &mut self.silent_since_ms, &mut self.draining_since_ms];

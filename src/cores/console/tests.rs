@@ -1,3 +1,5 @@
+//! Tests of findings, overviews and operator orders.
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -295,7 +297,9 @@ proptest! {
     #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(21), ..ProptestConfig::default() })]
 
     #[test]
-    fn arrival_order_does_not_change_the_modes((given, heard) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))) {
+    fn arrival_order_does_not_change_the_modes(
+        (given, heard) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))
+    ) {
         let modes = |orders: &[Order]| {
             let mut book = Book::default();
             orders.iter().chain(orders).for_each(|order| _ = book.take(at(0).mono, order, order.for_ms));

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::refusals::passed_over;
-use super::words::names;
+use super::text::names;
 use crate::cores::console::found::Found;
 use crate::cores::{policy, routing};
 
@@ -32,8 +32,8 @@ impl Why {
             let others = others.map(|others| format!("; not {others}")).unwrap_or_default();
             format!("{}{others}", policy::explain::conclusion(record))
         });
-        let said: Vec<String> = request.into_iter().chain(decision).collect();
-        if said.is_empty() {
+        let parts: Vec<String> = request.into_iter().chain(decision).collect();
+        if parts.is_empty() {
             return Err(format!(
                 "no agent knows a decision or a request {id}: each keeps its newest 10,000{not_asked}. A \
                  request's id is in the x-request-id header of its response"
@@ -41,6 +41,6 @@ impl Why {
         }
         let requests = found.requests.iter().map(routing::explain);
         let all = requests.chain(found.decisions.iter().map(|record| policy::explain::explain(record)));
-        Ok(Self { line: said.join("; ") + &not_asked, text: all.map(|text| text + "\n").collect() })
+        Ok(Self { line: parts.join("; ") + &not_asked, text: all.map(|text| text + "\n").collect() })
     }
 }

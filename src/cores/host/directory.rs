@@ -58,21 +58,21 @@ impl Directory {
     pub fn mesh_said(&mut self, event: MeshEvent, out: &mut Vec<Step>) {
         match event {
             MeshEvent::Node { generation, record } if record.node != self.node => {
-                self.node_is(generation, record, out);
+                self.on_node_record(generation, record, out);
             }
             MeshEvent::Node { .. } => {}
             MeshEvent::Load { node, generation, record } => {
-                tell_policy(policy::Input::Load { node, generation, record }, out);
+                send_to_policy(policy::Input::Load { node, generation, record }, out);
             }
-            MeshEvent::Paths { observer, record } => tell_policy(policy::Input::Paths { observer, record }, out),
+            MeshEvent::Paths { observer, record } => send_to_policy(policy::Input::Paths { observer, record }, out),
             MeshEvent::Host { node, generation, record } => {
-                tell_policy(policy::Input::Host { node, generation, record }, out);
+                send_to_policy(policy::Input::Host { node, generation, record }, out);
             }
-            MeshEvent::Gone { node, generation } => self.gone(node, generation, out),
+            MeshEvent::Gone { node, generation } => self.on_node_gone(node, generation, out),
         }
     }
 
-    fn node_is(&mut self, generation: Generation, record: Arc<NodeRecord>, out: &mut Vec<Step>) {
+    fn on_node_record(&mut self, generation: Generation, record: Arc<NodeRecord>, out: &mut Vec<Step>) {
         let before = self.peers.get(&record.node).map(|peer| peer.generation);
         if before.is_some_and(|before| before > generation) {
             return;
@@ -80,13 +80,13 @@ impl Directory {
         if before != Some(generation) {
             out.push(Step::Member { node: record.node.clone(), generation, alive: true });
             // Leases and measurements of its earlier incarnations are void.
-            self.void(&record.node, generation.saturating_sub(1), out);
+            self.forget_incarnations(&record.node, generation.saturating_sub(1), out);
         }
         let paths = match record.has_role(Role::Decode) {
             true => paths_between(&self.node, &self.rails, &record),
             false => Vec::new(),
         };
-        tell_policy(policy::Input::Peer { generation, record: record.clone() }, out);
+        send_to_policy(policy::Input::Peer { generation, record: record.clone() }, out);
         let known = self.peers.remove(&record.node).map(|peer| peer.paths).unwrap_or_default();
         for gone in known.iter().filter(|path| !paths.iter().any(|kept| kept.id == path.id)) {
             path_gone(gone, out);
@@ -96,17 +96,17 @@ impl Directory {
         self.version += 1;
     }
 
-    fn gone(&mut self, node: NodeName, generation: Generation, out: &mut Vec<Step>) {
+    fn on_node_gone(&mut self, node: NodeName, generation: Generation, out: &mut Vec<Step>) {
         if self.peers.get(&node).is_some_and(|peer| peer.generation > generation) {
             return;
         }
         out.push(Step::Member { node: node.clone(), generation, alive: false });
-        self.void(&node, generation, out);
-        tell_policy(policy::Input::PeerGone { node, generation }, out);
+        self.forget_incarnations(&node, generation, out);
+        send_to_policy(policy::Input::PeerGone { node, generation }, out);
     }
 
     /// Forgets a node's incarnations up to `generation`: the leases that it holds here, and the paths to it.
-    fn void(&mut self, node: &NodeName, generation: Generation, out: &mut Vec<Step>) {
+    fn forget_incarnations(&mut self, node: &NodeName, generation: Generation, out: &mut Vec<Step>) {
         if self.grants {
             out.push(Step::Tell(Told::Ledger(ledger::Input::HolderDown { node: node.clone(), generation })));
         }
@@ -117,7 +117,7 @@ impl Directory {
     }
 }
 
-fn tell_policy(input: policy::Input, out: &mut Vec<Step>) {
+fn send_to_policy(input: policy::Input, out: &mut Vec<Step>) {
     out.push(Step::Tell(Told::Policy(input)));
 }
 
@@ -154,10 +154,10 @@ mod tests {
     }
 
     /// Applies an event, and summarises each step.
-    fn said(directory: &mut Directory, event: MeshEvent) -> Vec<String> {
+    fn apply(directory: &mut Directory, event: MeshEvent) -> Vec<String> {
         let mut out = Vec::new();
         directory.mesh_said(event, &mut out);
-        let word = |step: Step| match step {
+        let describe = |step: Step| match step {
             Step::Member { generation, alive, .. } => format!("life {generation} {alive}"),
             Step::Tell(Told::Health(health::Input::PathUp(path))) => format!("up {}", path.address),
             Step::Tell(Told::Health(health::Input::PathGone(_))) => "path gone".to_owned(),
@@ -166,7 +166,7 @@ mod tests {
             Step::Tell(Told::Ledger(ledger::Input::HolderDown { generation, .. })) => format!("void {generation}"),
             other => format!("{other:?}"),
         };
-        out.into_iter().map(word).collect()
+        out.into_iter().map(describe).collect()
     }
 
     #[test]
@@ -174,15 +174,15 @@ mod tests {
         let mut directory = Directory::new("p0".parse().unwrap(), vec![rail("10.0.0.1:7000")], true);
         let alive = |generation, address| MeshEvent::Node { generation, record: decode_host(vec![rail(address)]) };
         let gone = |generation| MeshEvent::Gone { node: "d0".parse().unwrap(), generation };
-        assert_eq!(said(&mut directory, alive(5, "a:1")), ["life 5 true", "void 4", "peer 5", "up a:1"]);
-        assert_eq!(said(&mut directory, alive(5, "a:2")), ["peer 5", "up a:2"], "the same life, moved");
-        assert_eq!(said(&mut directory, alive(7, "a:1")), ["life 7 true", "void 6", "path gone", "peer 7", "up a:1"]);
-        assert_eq!(said(&mut directory, alive(5, "a:1")), [""; 0]);
-        assert_eq!(said(&mut directory, gone(6)), [""; 0]);
+        assert_eq!(apply(&mut directory, alive(5, "a:1")), ["life 5 true", "void 4", "peer 5", "up a:1"]);
+        assert_eq!(apply(&mut directory, alive(5, "a:2")), ["peer 5", "up a:2"], "the same life, moved");
+        assert_eq!(apply(&mut directory, alive(7, "a:1")), ["life 7 true", "void 6", "path gone", "peer 7", "up a:1"]);
+        assert_eq!(apply(&mut directory, alive(5, "a:1")), [""; 0]);
+        assert_eq!(apply(&mut directory, gone(6)), [""; 0]);
         assert_eq!(directory.paths().count(), 1);
         let without_rails = MeshEvent::Node { generation: 7, record: decode_host(Vec::new()) };
-        assert_eq!(said(&mut directory, without_rails), ["peer 7", "path gone"]);
-        assert_eq!(said(&mut directory, gone(7)), ["life 7 false", "void 7", "peer gone 7"]);
+        assert_eq!(apply(&mut directory, without_rails), ["peer 7", "path gone"]);
+        assert_eq!(apply(&mut directory, gone(7)), ["life 7 false", "void 7", "peer gone 7"]);
         assert!(directory.peers().is_empty());
     }
 }

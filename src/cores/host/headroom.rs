@@ -12,14 +12,14 @@ pub struct Headroom {
     generation: Generation,
     word: HostRecord,
     /// The host record has been published at least once.
-    introduced: bool,
+    has_published: bool,
 }
 
 impl Headroom {
     /// `word` is the initial host record.
     #[must_use]
     pub fn new(node: NodeName, generation: Generation, word: HostRecord) -> Self {
-        Self { node, generation, word, introduced: false }
+        Self { node, generation, word, has_published: false }
     }
 
     /// Appends the steps for one ledger output. `ledger` is in its state after the step. Responses produce no steps:
@@ -32,7 +32,7 @@ impl Headroom {
                     engine_silent: ledger.engine_is_silent(),
                     ..self.word.clone()
                 };
-                self.say(word, out);
+                self.publish(word, out);
                 let (node, generation) = (self.node.clone(), self.generation);
                 let own = policy::Input::Load { node, generation, record: record.clone() };
                 out.push(Step::Tell(Told::Policy(own)));
@@ -48,11 +48,11 @@ impl Headroom {
     }
 
     /// Publishes the host record, the first time and whenever it changes.
-    fn say(&mut self, word: HostRecord, out: &mut Vec<Step>) {
+    fn publish(&mut self, word: HostRecord, out: &mut Vec<Step>) {
         let changed = word != self.word;
         self.word = word;
-        let introduced = std::mem::replace(&mut self.introduced, true);
-        if changed || !introduced {
+        let has_published = std::mem::replace(&mut self.has_published, true);
+        if changed || !has_published {
             out.push(Step::Tell(Told::Mesh(mesh::Input::PublishHost(self.word.clone()))));
         }
         if changed {

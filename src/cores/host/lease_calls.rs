@@ -7,14 +7,14 @@ use crate::cores::policy;
 /// given up, instead of occupying a session for its whole TTL.
 const LATE_GRANT_MS: u64 = 5_000;
 /// Immediate attempts for a call about an existing lease.
-const TRIES: u32 = 3;
+const IMMEDIATE_ATTEMPTS: u32 = 3;
 /// Timeout of each attempt, in milliseconds.
-const TRY_TIMEOUT_MS: u64 = 500;
-/// A release that still has no response is retried with exponential backoff for `AGAIN_FOR_MS`. If the data was
+const ATTEMPT_TIMEOUT_MS: u64 = 500;
+/// A release that still has no response is retried with exponential backoff for `RETRY_FOR_MS`. If the data was
 /// delivered without the holder's knowledge, the lease has no TTL and would otherwise leak.
-const FIRST_PAUSE_MS: u64 = 1_000;
-const LONGEST_PAUSE_MS: u64 = 30_000;
-const AGAIN_FOR_MS: u64 = 600_000;
+const INITIAL_BACKOFF_MS: u64 = 1_000;
+const MAX_BACKOFF_MS: u64 = 30_000;
+const RETRY_FOR_MS: u64 = 600_000;
 
 /// One call and its retry state.
 #[derive(Clone, Debug)]
@@ -26,9 +26,9 @@ pub struct Call {
     /// The response timeout, in milliseconds.
     pub timeout_ms: u64,
     /// Attempts without a response.
-    tries: u32,
+    failed_attempts: u32,
     /// Total backoff so far, in milliseconds.
-    paused_ms: u64,
+    total_backoff_ms: u64,
 }
 
 /// The action after a response or a timeout.
@@ -56,13 +56,13 @@ impl Call {
     #[must_use]
     pub fn ask(node: NodeName, ask: LeaseAsk, timeout_ms: u64) -> Self {
         let timeout_ms = timeout_ms.saturating_add(LATE_GRANT_MS);
-        Self { node, call: LeaseCall::Ask(ask), timeout_ms, tries: 0, paused_ms: 0 }
+        Self { node, call: LeaseCall::Ask(ask), timeout_ms, failed_attempts: 0, total_backoff_ms: 0 }
     }
 
     /// A call to `node` that renews, releases or gives up one of its leases.
     #[must_use]
     pub fn about(node: NodeName, call: LeaseCall) -> Self {
-        Self { node, call, timeout_ms: TRY_TIMEOUT_MS, tries: 0, paused_ms: 0 }
+        Self { node, call, timeout_ms: ATTEMPT_TIMEOUT_MS, failed_attempts: 0, total_backoff_ms: 0 }
     }
 
     /// The call's lease; `None` for a lease request.
@@ -88,17 +88,17 @@ impl Call {
         if reply.is_some() {
             return Next::Heard;
         }
-        self.tries += 1;
-        if self.tries < TRIES {
+        self.failed_attempts += 1;
+        if self.failed_attempts < IMMEDIATE_ATTEMPTS {
             return Next::Again;
         }
-        let longest = FIRST_PAUSE_MS << (self.tries - TRIES).min(16);
-        let pause_ms = longest.min(LONGEST_PAUSE_MS).min(AGAIN_FOR_MS - self.paused_ms);
-        if pause_ms == 0 || !matches!(self.call, LeaseCall::Release(_)) {
+        let doubled_ms = INITIAL_BACKOFF_MS << (self.failed_attempts - IMMEDIATE_ATTEMPTS).min(16);
+        let backoff_ms = doubled_ms.min(MAX_BACKOFF_MS).min(RETRY_FOR_MS - self.total_backoff_ms);
+        if backoff_ms == 0 || !matches!(self.call, LeaseCall::Release(_)) {
             return Next::GivenUp;
         }
-        self.paused_ms += pause_ms;
-        Next::Later(pause_ms)
+        self.total_backoff_ms += backoff_ms;
+        Next::Later(backoff_ms)
     }
 }
 
@@ -126,8 +126,8 @@ mod tests {
         let mut call = Call::about(lease().node, LeaseCall::Release(lease()));
         assert_eq!([call.answered(None), call.answered(None)], [Next::Again, Next::Again]);
         let mut pauses = Vec::new();
-        while let Next::Later(pause_ms) = call.answered(None) {
-            pauses.push(pause_ms / 1_000);
+        while let Next::Later(backoff_ms) = call.answered(None) {
+            pauses.push(backoff_ms / 1_000);
         }
         assert_eq!(pauses[..7], [1, 2, 4, 8, 16, 30, 30]);
         assert_eq!(pauses.iter().sum::<u64>(), 600);
@@ -138,8 +138,8 @@ mod tests {
 
     #[test]
     fn renew_and_give_up_get_three_attempts() {
-        for said in [LeaseCall::GiveUp(lease()), LeaseCall::Renew { lease: lease(), ttl_ms: 5 }] {
-            let mut call = Call::about(lease().node, said);
+        for request in [LeaseCall::GiveUp(lease()), LeaseCall::Renew { lease: lease(), ttl_ms: 5 }] {
+            let mut call = Call::about(lease().node, request);
             assert_eq!([(); 3].map(|()| call.answered(None)), [Next::Again, Next::Again, Next::GivenUp]);
         }
     }

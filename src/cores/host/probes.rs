@@ -107,7 +107,7 @@ impl Probed {
 pub struct Prober {
     rates: Rates,
     rng: ChaCha8Rng,
-    paths: BTreeMap<PathId, Tracked>,
+    paths: BTreeMap<PathId, ProbedPath>,
     probes: Budget,
     bytes: Budget,
     reviewed: Option<Mono>,
@@ -123,7 +123,7 @@ pub struct Prober {
 }
 
 #[derive(Debug)]
-struct Tracked {
+struct ProbedPath {
     spec: PathSpec,
     rank: u64,
     active: bool,
@@ -134,7 +134,7 @@ struct Tracked {
     small: Option<u64>,
     bulk: Option<u64>,
     /// Responses and losses since the path became active, excluding losses before the first response.
-    answers: u32,
+    responses: u32,
     /// When its last bulk probe was sent.
     bulk_sent: Mono,
     latency: LatencyFilter,
@@ -166,8 +166,8 @@ impl Prober {
     pub fn configure(&mut self, rates: Rates, now: Mono) {
         [self.probes, self.bytes] = rates.budgets(now);
         for path in self.paths.values_mut() {
-            path.due = path.due.min(within(now, rates.interval_ms, &mut self.rng));
-            path.bulk_due = path.bulk_due.min(within(now, rates.bulk_interval_ms, &mut self.rng));
+            path.due = path.due.min(random_time_within(now, rates.interval_ms, &mut self.rng));
+            path.bulk_due = path.bulk_due.min(random_time_within(now, rates.bulk_interval_ms, &mut self.rng));
         }
         self.rates = rates;
         self.reviewed = None;
@@ -178,7 +178,7 @@ impl Prober {
         let mut before = std::mem::take(&mut self.paths);
         for spec in paths {
             let known = before.remove(&spec.id).filter(|known| known.spec == *spec);
-            let tracked = known.unwrap_or_else(|| Tracked {
+            let tracked = known.unwrap_or_else(|| ProbedPath {
                 rank: tie::of_path(self.rates.seed, &spec.id),
                 spec: spec.clone(),
                 active: false,
@@ -187,7 +187,7 @@ impl Prober {
                 bulk_due: now,
                 small: None,
                 bulk: None,
-                answers: 0,
+                responses: 0,
                 bulk_sent: now,
                 latency: LatencyFilter::default(),
                 bandwidth: BulkFilter::default(),
@@ -214,7 +214,7 @@ impl Prober {
     /// Returns the probes that are due, with paths in use first and then the most overdue. Also returns the rail of the
     /// first probe that the budget does not cover; it and those after it stay due.
     pub fn due(&mut self, now: Mono) -> (Vec<Probe>, Option<RailName>) {
-        self.review(now);
+        self.refresh_active_set(now);
         self.probes.refill(now);
         self.bytes.refill(now);
         let mut found = Vec::new();
@@ -231,7 +231,7 @@ impl Prober {
             found.push(probe);
             false
         });
-        let mut due: Vec<&mut Tracked> = self.paths.values_mut().filter(|path| path.active).collect();
+        let mut due: Vec<&mut ProbedPath> = self.paths.values_mut().filter(|path| path.active).collect();
         due.sort_by_key(|path| (!path.in_use, path.due));
         let mut skipped = None;
         for path in due.iter_mut().filter(|path| path.due <= now) {
@@ -239,19 +239,19 @@ impl Prober {
                 skipped = Some(path.spec.id.rail.clone());
                 break;
             }
-            path.due = around(now, self.rates.spacing_ms(path), &mut self.rng);
+            path.due = jittered(now, self.rates.spacing_ms(path), &mut self.rng);
             let (bytes, deadline_ms) = (self.rates.payload_bytes, self.rates.deadline_ms());
             let sent = path.send(SampleKind::Probe, bytes, deadline_ms, &mut self.sent, self.limits, now);
             self.probes.take(sent.iter().len() as f64);
             found.extend(sent);
         }
         due.sort_by_key(|path| (!path.in_use, path.bulk_due));
-        for path in due.iter_mut().filter(|path| path.bulk_due <= now && self.rates.proves(path)) {
+        for path in due.iter_mut().filter(|path| path.bulk_due <= now && self.rates.is_proven(path)) {
             let bytes = self.rates.bulk_bytes_on(&path.spec);
             if bytes == 0 || !self.bytes.has(f64::from(bytes)) {
                 break;
             }
-            path.bulk_due = around(now, self.rates.bulk_interval_ms, &mut self.rng);
+            path.bulk_due = jittered(now, self.rates.bulk_interval_ms, &mut self.rng);
             let sent = path.send(SampleKind::Bulk, bytes, MAX_DEADLINE_MS, &mut self.sent, self.limits, now);
             self.bytes.take(f64::from(bytes) * sent.iter().len() as f64);
             found.extend(sent);
@@ -264,10 +264,10 @@ impl Prober {
     pub fn rest_ms(&self, now: Mono) -> f64 {
         let active = self.paths.values().filter(|path| path.active);
         let next = active.map(|path| path.due.0.saturating_sub(now.0) as f64 / 1e6).min_by(f64::total_cmp);
-        let least = self.probes.until_ms(1.0).max(1.0);
+        let min_ms = self.probes.until_ms(1.0).max(1.0);
         // Canaries and paths that came into use wait no longer than a review.
-        let most = (self.rates.interval_ms.min(REVIEW_MS) as f64).max(least);
-        next.unwrap_or(most).clamp(least, most)
+        let max_ms = (self.rates.interval_ms.min(REVIEW_MS) as f64).max(min_ms);
+        next.unwrap_or(max_ms).clamp(min_ms, max_ms)
     }
 
     /// Records a probe's end. Returns `None` if its path has since changed or gone.
@@ -276,9 +276,9 @@ impl Prober {
         let small = probe.kind == SampleKind::Probe;
         let waiting = if small { &mut path.small } else { &mut path.bulk };
         waiting.take_if(|number| *number == probe.number)?;
-        let first = small && path.answers == 0;
+        let first = small && path.responses == 0;
         if small && measured.of_probe().is_some_and(|outcome| !first || outcome == SampleOutcome::Ok) {
-            path.answers = path.answers.saturating_add(1);
+            path.responses = path.responses.saturating_add(1);
         }
         Some(Probed { path: probe.path.id.clone(), kind: probe.kind, first, measured })
     }
@@ -293,7 +293,7 @@ impl Prober {
     }
 
     /// Recomputes the active set when due.
-    fn review(&mut self, now: Mono) {
+    fn refresh_active_set(&mut self, now: Mono) {
         if self.reviewed.is_some_and(|at| now.ms_since(at) < REVIEW_MS) {
             return;
         }
@@ -302,37 +302,37 @@ impl Prober {
             self.term += 1;
             self.term_began = self.term_began.plus_ms(EXPLORE_TERM_MS);
         }
-        let chosen = self.chosen();
+        let chosen = self.active_set();
         for (path, tracked) in &mut self.paths {
             let active = chosen.contains(path);
             if active && !tracked.active {
                 // The path must be proven again, starting at a random point of its interval.
-                tracked.answers = 0;
-                tracked.due = within(now, self.rates.interval_ms, &mut self.rng);
-                tracked.bulk_due = within(now, self.rates.bulk_interval_ms, &mut self.rng);
+                tracked.responses = 0;
+                tracked.due = random_time_within(now, self.rates.interval_ms, &mut self.rng);
+                tracked.bulk_due = random_time_within(now, self.rates.bulk_interval_ms, &mut self.rng);
             }
             tracked.active = active;
         }
     }
 
-    fn chosen(&self) -> BTreeSet<PathId> {
+    fn active_set(&self) -> BTreeSet<PathId> {
         let affordable = f64::from(self.rates.budget_per_s) * self.rates.interval_ms as f64 / 1e3;
         if self.paths.len() as f64 <= affordable {
             return self.paths.keys().cloned().collect();
         }
-        let room = |share: f64| ((affordable * share) as usize).max(1);
-        let mut ranked: Vec<&Tracked> = self.paths.values().collect();
+        let path_quota = |share: f64| ((affordable * share) as usize).max(1);
+        let mut ranked: Vec<&ProbedPath> = self.paths.values().collect();
         ranked.sort_by_key(|path| (!path.in_use, path.rank));
         let in_use = ranked.iter().filter(|path| path.in_use).count();
-        let (active, others) = ranked.split_at(room(ACTIVE_SHARE).max(in_use).min(ranked.len()));
-        let explored = room(EXPLORE_SHARE).min(others.len());
+        let (active, others) = ranked.split_at(path_quota(ACTIVE_SHARE).max(in_use).min(ranked.len()));
+        let explored = path_quota(EXPLORE_SHARE).min(others.len());
         let start = (self.term as usize).wrapping_mul(explored).checked_rem(others.len()).unwrap_or(0);
-        let turn = others.iter().cycle().skip(start).take(explored);
-        active.iter().chain(turn).map(|path| path.spec.id.clone()).collect()
+        let rotating = others.iter().cycle().skip(start).take(explored);
+        active.iter().chain(rotating).map(|path| path.spec.id.clone()).collect()
     }
 }
 
-impl Tracked {
+impl ProbedPath {
     /// Makes a probe, unless one of that kind is still in flight: one timeout gives one sample.
     fn send(
         &mut self,
@@ -356,7 +356,7 @@ impl Tracked {
             self.bulk_sent = at;
             limits.map(|limits| self.bandwidth.expected(limits, wire_ms))
         };
-        let (path, warm) = (self.spec.clone(), self.answers > 0);
+        let (path, warm) = (self.spec.clone(), self.responses > 0);
         Some(Probe { path, kind, bytes, deadline_ms, warm, expected, number: *sent })
     }
 }
@@ -370,13 +370,13 @@ impl Rates {
         [Budget::full(probes_per_s, probes_per_s, now), Budget::full(bytes_per_s, largest.max(bytes_per_s), now)]
     }
 
-    fn proves(&self, path: &Tracked) -> bool {
+    fn is_proven(&self, path: &ProbedPath) -> bool {
         // The first response is not a sample.
-        path.answers > self.min_samples
+        path.responses > self.min_samples
     }
 
-    fn spacing_ms(&self, path: &Tracked) -> u64 {
-        if self.min_samples == 0 || self.proves(path) {
+    fn spacing_ms(&self, path: &ProbedPath) -> u64 {
+        if self.min_samples == 0 || self.is_proven(path) {
             self.interval_ms
         } else {
             (self.interval_ms / u64::from(UNPROVEN_RATE)).max(MIN_SPACING_MS).min(self.interval_ms)
@@ -394,15 +394,15 @@ impl Rates {
 }
 
 /// A random time within the next interval.
-fn within(now: Mono, interval_ms: u64, rng: &mut ChaCha8Rng) -> Mono {
-    later(now, interval_ms as f64 * rng.random::<f64>())
+fn random_time_within(now: Mono, interval_ms: u64, rng: &mut ChaCha8Rng) -> Mono {
+    after_ms(now, interval_ms as f64 * rng.random::<f64>())
 }
 
 /// One interval from now, with jitter so that hosts do not synchronise.
-fn around(now: Mono, interval_ms: u64, rng: &mut ChaCha8Rng) -> Mono {
-    later(now, interval_ms as f64 * (1.0 + JITTER * (2.0 * rng.random::<f64>() - 1.0)))
+fn jittered(now: Mono, interval_ms: u64, rng: &mut ChaCha8Rng) -> Mono {
+    after_ms(now, interval_ms as f64 * (1.0 + JITTER * (2.0 * rng.random::<f64>() - 1.0)))
 }
 
-fn later(now: Mono, ms: f64) -> Mono {
+fn after_ms(now: Mono, ms: f64) -> Mono {
     Mono(now.0.saturating_add((ms * 1e6) as u64))
 }

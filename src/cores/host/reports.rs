@@ -8,14 +8,14 @@ use crate::cores::mesh::{self, chunk_paths};
 use crate::cores::policy;
 
 /// Minimum interval between publications to the mesh, in milliseconds.
-const TELL_INTERVAL_MS: u64 = 200;
+const PUBLISH_INTERVAL_MS: u64 = 200;
 
 /// The rate limiter for publishing path states to the mesh.
 #[derive(Clone, Debug, Default)]
 pub struct Reports {
-    told: Option<Mono>,
+    published_at: Option<Mono>,
     /// A path has changed state or gone since the last publication.
-    untold: bool,
+    has_changes: bool,
 }
 
 impl Reports {
@@ -23,18 +23,18 @@ impl Reports {
     pub fn health_said(&mut self, core: &HealthCore, now: Now, output: Output, out: &mut Vec<Step>) {
         match output {
             Output::Report(report) => {
-                self.tell_mesh(core, now, out);
+                self.publish(core, now, out);
                 out.push(Step::Offer(policy::Input::Report(report)));
             }
             // The report that follows triggers the publication.
-            Output::Transition { .. } => self.untold = true,
+            Output::Transition { .. } => self.has_changes = true,
             Output::Gone(_) => {
-                self.untold = true;
+                self.has_changes = true;
                 // If it was the only path, no report follows, so publish at once.
                 if core.paths().next().is_none() {
-                    self.told = None;
+                    self.published_at = None;
                 }
-                self.tell_mesh(core, now, out);
+                self.publish(core, now, out);
             }
             Output::Canary(canary) => out.push(Step::Canary(canary)),
             Output::Discarded { .. } | Output::Refused(_) | Output::Frozen(_) => {}
@@ -42,15 +42,17 @@ impl Reports {
     }
 
     /// Publishes all unhealthy paths, if something has changed and the interval has passed.
-    fn tell_mesh(&mut self, core: &HealthCore, now: Now, out: &mut Vec<Step>) {
-        if !self.untold || self.told.is_some_and(|told| now.mono < told.plus_ms(TELL_INTERVAL_MS)) {
+    fn publish(&mut self, core: &HealthCore, now: Now, out: &mut Vec<Step>) {
+        if !self.has_changes
+            || self.published_at.is_some_and(|published_at| now.mono < published_at.plus_ms(PUBLISH_INTERVAL_MS))
+        {
             return;
         }
         let unhealthy = core.paths().filter(|(_, health)| health.state != PathState::Healthy);
         let observed: Vec<ObservedPath> =
             unhealthy.map(|(path, health)| ObservedPath { path: path.clone(), health }).collect();
         out.push(Step::Tell(Told::Mesh(mesh::Input::PublishPaths(chunk_paths(&observed)))));
-        (self.untold, self.told) = (false, Some(now.mono));
+        (self.has_changes, self.published_at) = (false, Some(now.mono));
     }
 }
 
@@ -68,18 +70,18 @@ mod tests {
         let (from, to) = (PathState::Healthy, PathState::DegradedUsable);
         let changed = Output::Transition { path: path.clone(), from, to };
         let mut reports = Reports::default();
-        let mut tells_mesh = |ms, output| {
+        let mut publishes = |ms, output| {
             let (now, mut out) = (Now { mono: Mono(0).plus_ms(ms), wall_ms: 0 }, Vec::new());
             reports.health_said(&HealthCore::default(), now, output, &mut out);
             out.iter().any(|step| matches!(step, Step::Tell(Told::Mesh(_))))
         };
-        assert!(!tells_mesh(0, Output::Report(report.clone())), "nothing has changed");
-        assert!(!tells_mesh(0, changed.clone()));
-        assert!(tells_mesh(0, Output::Report(report.clone())));
-        assert!(!tells_mesh(50, changed));
-        assert!(!tells_mesh(50, Output::Report(report.clone())));
-        assert!(tells_mesh(200, Output::Report(report.clone())));
-        assert!(!tells_mesh(400, Output::Report(report)), "nothing has changed since");
-        assert!(tells_mesh(410, Output::Gone(path)));
+        assert!(!publishes(0, Output::Report(report.clone())), "nothing has changed");
+        assert!(!publishes(0, changed.clone()));
+        assert!(publishes(0, Output::Report(report.clone())));
+        assert!(!publishes(50, changed));
+        assert!(!publishes(50, Output::Report(report.clone())));
+        assert!(publishes(200, Output::Report(report.clone())));
+        assert!(!publishes(400, Output::Report(report)), "nothing has changed since");
+        assert!(publishes(410, Output::Gone(path)));
     }
 }

@@ -18,9 +18,9 @@ pub struct Stalls(VecDeque<(Mono, Mono)>);
 impl Stalls {
     /// Records a stall. One of at least 100 ms is extended by a catch-up time as long as itself, up to a second.
     pub fn add(&mut self, from: Mono, until: Mono) {
-        let stood_ms = ms(from, until);
-        let behind_ms = if stood_ms < PAUSE_MS { 0.0 } else { stood_ms.min(CATCH_UP_MS) };
-        let until = Mono(until.0.saturating_add((behind_ms * 1e6) as u64));
+        let stalled_ms = ms(from, until);
+        let catch_up_ms = if stalled_ms < PAUSE_MS { 0.0 } else { stalled_ms.min(CATCH_UP_MS) };
+        let until = Mono(until.0.saturating_add((catch_up_ms * 1e6) as u64));
         if let Some(last) = self.0.back_mut().filter(|last| from <= last.1) {
             last.1 = until.max(last.1);
             return;
@@ -31,14 +31,14 @@ impl Stalls {
         self.0.push_back((from, until));
     }
 
-    /// Milliseconds between `start` and `now` in which this host was late. `still` is the start of a stall that is in
-    /// progress.
+    /// Milliseconds between `start` and `now` in which this host was late. `stalled_since` is the start of a stall that
+    /// is in progress.
     #[must_use]
-    pub fn late_ms(&self, start: Mono, now: Mono, still: Option<Mono>) -> f64 {
+    pub fn late_ms(&self, start: Mono, now: Mono, stalled_since: Option<Mono>) -> f64 {
         let past = self.0.iter().rev().take_while(|(_, until)| *until > start);
         let past_ms: f64 = past.map(|(from, until)| ms(start.max(*from), now.min(*until))).sum();
         let counted = self.0.back().map_or(start, |(_, until)| start.max(*until));
-        past_ms + still.map_or(0.0, |since| ms(counted.max(since), now))
+        past_ms + stalled_since.map_or(0.0, |since| ms(counted.max(since), now))
     }
 }
 

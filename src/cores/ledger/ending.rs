@@ -18,12 +18,12 @@ impl Ledger {
         true
     }
 
-    pub(super) fn holder_down(&mut self, now: Now, node: &NodeName, generation: Generation, out: &mut Vec<Output>) {
+    pub(super) fn on_holder_down(&mut self, now: Now, node: &NodeName, generation: Generation, out: &mut Vec<Output>) {
         let from = (node.clone(), 0, 0);
         let orphans: Vec<u64> = self
             .asks
             .range(from..)
-            .take_while(|((holder, life, _), _)| holder == node && *life <= generation)
+            .take_while(|((holder, holder_generation, _), _)| holder == node && *holder_generation <= generation)
             .map(|(_, &number)| number)
             .collect();
         for number in orphans {
@@ -32,9 +32,9 @@ impl Ledger {
     }
 
     /// Acts on every deadline that has passed.
-    pub(super) fn fire(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.recovered(now);
-        self.listen(now);
+    pub(super) fn fire_deadlines(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.end_expired_recovery(now);
+        self.detect_silence(now);
         while let Some(&(at, number)) = self.deadlines.first()
             && at <= now.mono
         {
@@ -87,7 +87,7 @@ impl Ledger {
         if self.asks.get(&ask) == Some(&number) {
             self.asks.remove(&ask);
         }
-        self.pages.give(&held.lease.extents);
+        self.pages.deallocate(&held.lease.extents);
         if !held.absorbed {
             self.unabsorbed_sessions -= 1;
             self.unabsorbed_bytes -= held.lease.kv_bytes;

@@ -12,44 +12,44 @@ const OVERLAP_MS: u64 = 10_000;
 
 impl Ledger {
     /// Applies an engine's report. Returns false if a newer report, or one of a later incarnation, was already applied.
-    pub(super) fn engine_said(&mut self, now: Now, mut word: EngineWord, out: &mut Vec<Output>) -> bool {
-        if let (Some(known), Some(said)) = (self.engine.as_of_ms, word.as_of_ms)
-            && said < known
+    pub(super) fn apply_engine_report(&mut self, now: Now, mut report: EngineWord, out: &mut Vec<Output>) -> bool {
+        if let (Some(known), Some(reported_ms)) = (self.engine.as_of_ms, report.as_of_ms)
+            && reported_ms < known
         {
             return false;
         }
-        let is_earlier = word.started_ms.is_some() && word.started_ms == self.earlier_started_ms;
+        let is_earlier = report.started_ms.is_some() && report.started_ms == self.earlier_started_ms;
         if is_earlier && self.habit.quiet_ms(now.mono) < OVERLAP_MS {
             return false;
         }
-        self.recover_by(now, &word);
-        let adopted = word.adopted.take();
+        self.update_recovery(now, &report);
+        let adopted = report.adopted.take();
         let named: Option<BTreeSet<u64>> = adopted
             .as_ref()
             .map(|leases| leases.iter().filter(|lease| self.find(lease).is_some()).map(|lease| lease.number).collect());
         let before =
-            |held: &Held| held.stage == Stage::Delivered && word.as_of_ms.is_some_and(|at| held.delivered_ms < at);
+            |held: &Held| held.stage == Stage::Delivered && report.as_of_ms.is_some_and(|at| held.delivered_ms < at);
         let seen: Vec<u64> = self.held.iter().filter(|(_, held)| before(held)).map(|(&number, _)| number).collect();
-        let takes_up = |number: &u64| self.held.get(number).is_some_and(|held| !held.taken_up);
-        let has_more = named.iter().flatten().any(takes_up);
+        let is_newly_adopted = |number: &u64| self.held.get(number).is_some_and(|held| !held.taken_up);
+        let has_adopted_more = named.iter().flatten().any(is_newly_adopted);
         match &named {
             // If the engine names its leases, only those are absorbed. Otherwise a delivered lease that it has not
             // adopted yet would be counted nowhere.
-            Some(named) => named.iter().for_each(|&number| self.take_up(number)),
+            Some(named) => named.iter().for_each(|&number| self.mark_adopted(number)),
             None => seen.iter().for_each(|&number| self.absorb(number)),
         }
         let is_named = |number: &u64| named.as_ref().is_some_and(|named| named.contains(number));
         let known = self.engine.started_ms;
-        word.started_ms = word.started_ms.or(known);
-        if known.is_some() && known != word.started_ms {
+        report.started_ms = report.started_ms.or(known);
+        if known.is_some() && known != report.started_ms {
             self.earlier_started_ms = known;
-            self.started_anew(now, is_named, out);
-        } else if word.active_sessions > 0 {
-            self.runs(&word, named.is_some());
+            self.on_engine_restart(now, is_named, out);
+        } else if report.active_sessions > 0 {
+            self.on_active_sessions(&report, named.is_some());
         } else {
             for &number in seen.iter().filter(|number| !is_named(number)) {
-                if word.started_ms.is_some() {
-                    self.unclaimed(now, number, out);
+                if report.started_ms.is_some() {
+                    self.on_idle_report(now, number, out);
                 } else if named.is_some() && self.held.get(&number).is_some_and(|held| held.has_run && !held.taken_up) {
                     // An engine without a start time may not count sessions, or may keep leases without a session. But
                     // it ran this one, is idle now, and never adopted it.
@@ -57,14 +57,14 @@ impl Ledger {
                 }
             }
         }
-        let before = std::mem::replace(&mut self.engine, word);
-        let repeats = !has_more && self.engine.repeats(&before);
-        self.spoke(now, repeats);
+        let before = std::mem::replace(&mut self.engine, report);
+        let repeats = !has_adopted_more && self.engine.repeats(&before);
+        self.update_cadence(now, repeats);
         true
     }
 
     /// Marks a lease as adopted by the engine.
-    fn take_up(&mut self, number: u64) {
+    fn mark_adopted(&mut self, number: u64) {
         self.absorb(number);
         if let Some(held) = self.held.get_mut(&number) {
             (held.taken_up, held.idle_since) = (true, None);
@@ -72,19 +72,19 @@ impl Ledger {
     }
 
     /// Handles a report with active sessions. Unless the engine names its leases, any lease may be running or queued.
-    fn runs(&mut self, word: &EngineWord, names_them: bool) {
-        let is_landed = |held: &Held| held.stage == Stage::Delivered;
-        let runs_all =
-            !names_them && self.held.values().filter(|held| is_landed(held)).count() <= word.active_sessions as usize;
+    fn on_active_sessions(&mut self, report: &EngineWord, names_leases: bool) {
+        let is_delivered = |held: &Held| held.stage == Stage::Delivered;
+        let runs_all = !names_leases
+            && self.held.values().filter(|held| is_delivered(held)).count() <= report.active_sessions as usize;
         for held in self.held.values_mut() {
             held.idle_since = None;
-            held.has_run |= runs_all && is_landed(held) && word.as_of_ms.is_none_or(|at| held.delivered_ms < at);
+            held.has_run |= runs_all && is_delivered(held) && report.as_of_ms.is_none_or(|at| held.delivered_ms < at);
         }
     }
 
     /// Handles an engine restart: frees the leases delivered up to the previous incarnation's last report. Later
     /// deliveries may have found no engine, so they are kept for the new one.
-    fn started_anew(&mut self, now: Now, is_named: impl Fn(&u64) -> bool, out: &mut Vec<Output>) {
+    fn on_engine_restart(&mut self, now: Now, is_named: impl Fn(&u64) -> bool, out: &mut Vec<Output>) {
         let until_ms = now.wall_ms.saturating_sub(self.habit.quiet_ms(now.mono));
         let lost = |held: &Held| held.stage == Stage::Delivered && held.delivered_ms <= until_ms;
         let lost = self.held.iter().filter(|(number, held)| lost(held) && !is_named(number));
@@ -95,7 +95,7 @@ impl Ledger {
 
     /// Handles a delivered lease while the engine reports being idle. The engine gets one lease TTL to adopt it. Only a
     /// further report frees the lease, never a timer, because a stalled engine may still be using it.
-    fn unclaimed(&mut self, now: Now, number: u64, out: &mut Vec<Output>) {
+    fn on_idle_report(&mut self, now: Now, number: u64, out: &mut Vec<Output>) {
         let Some(held) = self.held.get_mut(&number) else { return };
         if held.idle_since.get_or_insert(now.mono).plus_ms(held.lease.ttl_ms) <= now.mono {
             self.free(number, out);
@@ -104,15 +104,15 @@ impl Ledger {
 
     /// Marks a lease whose request has reached the engine. It counts until a status reading includes it, and Seam will
     /// not write to it.
-    pub(super) fn begun(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
+    pub(super) fn mark_begun(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let waits = |held: &&Held| held.stage == Stage::Granted && !held.open;
         if self.find(lease).filter(waits).is_some() {
-            self.land(now, lease.number, None, out);
+            self.mark_delivered(now, lease.number, None, out);
         }
     }
 
     /// Frees a lease whose request is included in the engine's own counts.
-    pub(super) fn contained(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
+    pub(super) fn free_counted(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
         if self.find(lease).is_some_and(|held| held.stage == Stage::Delivered) {
             self.free(lease.number, out);
         }

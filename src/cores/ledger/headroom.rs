@@ -55,7 +55,7 @@ impl Ledger {
     }
 
     /// Publishes a changed headroom to the mesh, at most once per interval.
-    pub(super) fn tell(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn publish_load(&mut self, now: Now, out: &mut Vec<Output>) {
         let quantum = (self.kv_bytes_total() / 64).max(1);
         let quote = self.quote();
         let load = LoadRecord {
@@ -71,8 +71,8 @@ impl Ledger {
             draining: self.draining,
         };
         self.tell_at = None;
-        if let Some((at, told)) = &self.told {
-            if !self.quoted && (LoadRecord { revision: load.revision, ..told.clone() }) == load {
+        if let Some((at, published)) = &self.told {
+            if !self.quoted && (LoadRecord { revision: load.revision, ..published.clone() }) == load {
                 return;
             }
             let earliest = at.plus_ms(self.settings.load_interval_ms);

@@ -24,7 +24,7 @@ impl Pages {
     }
 
     /// Creates an arena of `bytes` in which the `taken` extents are allocated.
-    pub(super) fn without<'a>(bytes: u64, taken: impl Iterator<Item = &'a Extent>) -> Self {
+    pub(super) fn with_allocated<'a>(bytes: u64, taken: impl Iterator<Item = &'a Extent>) -> Self {
         let mut runs: Vec<(u64, u64)> =
             taken.map(|extent| (extent.offset / PAGE_BYTES, extent.bytes / PAGE_BYTES)).collect();
         runs.sort_unstable();
@@ -49,7 +49,7 @@ impl Pages {
     }
 
     /// Allocates `bytes` from the first run that is large enough, or else from the largest runs.
-    pub(super) fn take(&mut self, bytes: u64) -> Option<Vec<Extent>> {
+    pub(super) fn allocate(&mut self, bytes: u64) -> Option<Vec<Extent>> {
         let wanted = bytes.div_ceil(PAGE_BYTES);
         if wanted == 0 || wanted > self.free_pages {
             return None;
@@ -65,8 +65,8 @@ impl Pages {
         )
     }
 
-    /// Frees extents returned by [`take`](Self::take).
-    pub(super) fn give(&mut self, extents: &[Extent]) {
+    /// Frees extents returned by [`allocate`](Self::allocate).
+    pub(super) fn deallocate(&mut self, extents: &[Extent]) {
         for extent in extents {
             self.insert(extent.offset / PAGE_BYTES, extent.bytes / PAGE_BYTES);
         }
@@ -126,22 +126,24 @@ mod tests {
     #[test]
     fn a_request_larger_than_any_run_is_spread_in_address_order() {
         let mut pages = Pages::new(4 * PAGE_BYTES);
-        let held: Vec<_> = (0..4).map(|_| pages.take(1).unwrap()).collect();
-        pages.give(&held[0]);
-        pages.give(&held[2]);
-        let spread = pages.take(2 * PAGE_BYTES).unwrap();
+        let held: Vec<_> = (0..4).map(|_| pages.allocate(1).unwrap()).collect();
+        pages.deallocate(&held[0]);
+        pages.deallocate(&held[2]);
+        let spread = pages.allocate(2 * PAGE_BYTES).unwrap();
         assert_eq!(spread, [held[0][0], held[2][0]]);
-        assert_eq!(pages.take(1), None);
+        assert_eq!(pages.allocate(1), None);
     }
 
     proptest! {
         #[test]
-        fn taken_extents_never_overlap_and_all_come_back(ops in prop::collection::vec((any::<bool>(), 1u64..20 * PAGE_BYTES), 1..200)) {
+        fn taken_extents_never_overlap_and_all_come_back(
+            ops in prop::collection::vec((any::<bool>(), 1u64..20 * PAGE_BYTES), 1..200)
+        ) {
             let mut pages = Pages::new(64 * PAGE_BYTES);
             let mut held: Vec<Vec<Extent>> = Vec::new();
             for (take, size) in ops {
                 if take {
-                    if let Some(extents) = pages.take(size) {
+                    if let Some(extents) = pages.allocate(size) {
                         let sum: u64 = extents.iter().map(|e| e.bytes).sum();
                         prop_assert!(sum >= size && sum < size + PAGE_BYTES);
                         held.push(extents);
@@ -149,17 +151,17 @@ mod tests {
                 } else if !held.is_empty() {
                     let index = usize::try_from(size).unwrap() % held.len();
                     let extents = held.swap_remove(index);
-                    pages.give(&extents);
+                    pages.deallocate(&extents);
                 }
                 let mut all: Vec<_> = held.iter().flatten().copied().collect();
                 all.sort_unstable();
                 prop_assert!(all.windows(2).all(|pair| pair[0].end().unwrap() <= pair[1].offset));
                 let used: u64 = all.iter().map(|e| e.bytes).sum();
                 prop_assert_eq!(used + pages.free_bytes(), pages.total_bytes());
-                prop_assert_eq!(&Pages::without(64 * PAGE_BYTES + 7, all.iter()), &pages);
+                prop_assert_eq!(&Pages::with_allocated(64 * PAGE_BYTES + 7, all.iter()), &pages);
             }
             for extents in held {
-                pages.give(&extents);
+                pages.deallocate(&extents);
             }
             prop_assert_eq!(pages, Pages::new(64 * PAGE_BYTES));
         }

@@ -52,18 +52,18 @@ impl Ledger {
         self.recovery.as_ref().map(|recovery| recovery.until)
     }
 
-    pub(super) fn recovered(&mut self, now: Now) {
+    pub(super) fn end_expired_recovery(&mut self, now: Now) {
         self.recovery.take_if(|recovery| recovery.until <= now.mono);
     }
 
     /// Ends or restarts the recovery wait on an accepted engine report.
-    pub(super) fn recover_by(&mut self, now: Now, word: &EngineWord) {
+    pub(super) fn update_recovery(&mut self, now: Now, report: &EngineWord) {
         let Some(recovery) = &mut self.recovery else { return };
-        if word.as_of_ms.is_some_and(|as_of_ms| as_of_ms < recovery.since_ms) {
+        if report.as_of_ms.is_some_and(|as_of_ms| as_of_ms < recovery.since_ms) {
             return;
         }
         let earlier = |lease: &LeaseId| lease.node == self.node && lease.generation < self.generation;
-        if self.settings.arena_bytes.is_some() && word.adopted.iter().flatten().any(earlier) {
+        if self.settings.arena_bytes.is_some() && report.adopted.iter().flatten().any(earlier) {
             recovery.until = now.mono.plus_ms(recovery.wait_ms);
         } else {
             self.recovery = None;
@@ -72,7 +72,7 @@ impl Ledger {
 
     /// Asks the shell to persist a longer TTL or fence time before the lease is returned. The TTL is rounded up to a
     /// power of two, so that an incarnation writes only a few times.
-    pub(super) fn note(&mut self, ttl_ms: u64, out: &mut Vec<Output>) {
+    pub(super) fn persist_longest_lease(&mut self, ttl_ms: u64, out: &mut Vec<Output>) {
         let noted = self.noted;
         if ttl_ms > noted.ttl_ms {
             self.noted.ttl_ms = ttl_ms.next_power_of_two();

@@ -14,17 +14,17 @@ use crate::base::core::{Mono, Now};
 const REPEATS: u32 = 3;
 /// Number of intervals, each within a quarter of the previous one, that also mark it as periodic. A busy engine never
 /// repeats a report.
-const BEATS: u32 = 8;
+const REGULAR_INTERVALS: u32 = 8;
 /// Shorter intervals, in milliseconds, are treated as a burst of changes.
-const MIN_BEAT_MS: u64 = 50;
-/// An engine is silent after this multiple of its longest interval, and at least `SILENT_MS` milliseconds.
-const PAUSES: u64 = 5;
-const SILENT_MS: u64 = 10_000;
+const MIN_INTERVAL_MS: u64 = 50;
+/// An engine is silent after this multiple of its longest interval, and at least `MIN_SILENT_MS` milliseconds.
+const SILENT_AFTER_INTERVALS: u64 = 5;
+const MIN_SILENT_MS: u64 = 10_000;
 
 /// The engine's reporting pattern.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Habit {
+pub(super) struct ReportCadence {
     /// The time of its last report.
     last: Option<Mono>,
     /// Number of consecutive identical reports; latches at `REPEATS`.
@@ -39,7 +39,7 @@ pub(super) struct Habit {
     silent: bool,
 }
 
-impl Habit {
+impl ReportCadence {
     /// Returns the milliseconds since the last report.
     pub(super) fn quiet_ms(&self, now: Mono) -> u64 {
         self.last.map_or(0, |last| now.ms_since(last))
@@ -47,16 +47,17 @@ impl Habit {
 
     /// Returns the time at which the engine will count as silent. Changes can be regular too, so a regular interval
     /// counts only while sessions run, whose end would trigger another report.
-    fn silent_at(&self, runs: bool) -> Option<Mono> {
-        let last = self.last.filter(|_| self.repeats >= REPEATS || (runs && self.beats >= BEATS))?;
-        Some(last.plus_ms(self.pause_ms.saturating_mul(PAUSES).max(SILENT_MS)))
+    fn silent_at(&self, has_sessions: bool) -> Option<Mono> {
+        let last =
+            self.last.filter(|_| self.repeats >= REPEATS || (has_sessions && self.beats >= REGULAR_INTERVALS))?;
+        Some(last.plus_ms(self.pause_ms.saturating_mul(SILENT_AFTER_INTERVALS).max(MIN_SILENT_MS)))
     }
 }
 
 impl EngineWord {
     /// Whether this report equals `before` except for its timestamp.
     pub(super) fn repeats(&self, before: &Self) -> bool {
-        let untimed = |word: &Self| Self { as_of_ms: None, ..word.clone() };
+        let untimed = |report: &Self| Self { as_of_ms: None, ..report.clone() };
         untimed(self) == untimed(before)
     }
 }
@@ -76,7 +77,7 @@ impl Ledger {
     }
 
     /// Updates the reporting pattern with a new report; `repeats` is set if it equals the previous one.
-    pub(super) fn spoke(&mut self, now: Now, repeats: bool) {
+    pub(super) fn update_cadence(&mut self, now: Now, repeats: bool) {
         let habit = &mut self.habit;
         let silent = std::mem::take(&mut habit.silent);
         if let Some(last) = habit.last.replace(now.mono)
@@ -86,9 +87,9 @@ impl Ledger {
             let faded = habit.pause_ms - habit.pause_ms / 8;
             let pause_ms = now.mono.ms_since(last);
             habit.pause_ms = faded.max(pause_ms);
-            let is_alike = std::mem::replace(&mut habit.beat_ms, pause_ms).abs_diff(pause_ms) < pause_ms / 4;
-            habit.beats = if is_alike && pause_ms >= MIN_BEAT_MS {
-                (habit.beats + 1).min(2 * BEATS)
+            let is_regular = std::mem::replace(&mut habit.beat_ms, pause_ms).abs_diff(pause_ms) < pause_ms / 4;
+            habit.beats = if is_regular && pause_ms >= MIN_INTERVAL_MS {
+                (habit.beats + 1).min(2 * REGULAR_INTERVALS)
             } else {
                 habit.beats.saturating_sub(2)
             };
@@ -104,7 +105,7 @@ impl Ledger {
     }
 
     /// Marks the engine as silent once its deadline has passed, and forces a publication.
-    pub(super) fn listen(&mut self, now: Now) {
+    pub(super) fn detect_silence(&mut self, now: Now) {
         if self.silence_at().is_some_and(|at| at <= now.mono) {
             self.habit.silent = true;
             self.quoted = true;

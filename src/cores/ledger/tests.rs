@@ -1,3 +1,5 @@
+//! Tests of granting, writing and ending leases, with the harness that all ledger tests share.
+
 mod abandoned;
 mod engine;
 mod random;
@@ -26,13 +28,13 @@ fn settings() -> Settings {
     }
 }
 
-struct Desk {
+struct Harness {
     ledger: Ledger,
     now: Now,
     asks: u64,
 }
 
-impl Desk {
+impl Harness {
     fn new(settings: Settings) -> Self {
         let now = Now { mono: Mono(1), wall_ms: 1_000_000 };
         Self { ledger: Ledger::new(name("d0"), 7, settings), now, asks: 0 }
@@ -44,7 +46,7 @@ impl Desk {
         out
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance_ms(&mut self, ms: u64) {
         self.now = Now { mono: self.now.mono.plus_ms(ms), wall_ms: self.now.wall_ms + ms };
     }
 
@@ -120,10 +122,10 @@ impl Desk {
 
 #[test]
 fn the_last_session_is_granted_once_and_the_refusal_carries_the_quote() {
-    let mut desk = Desk::new(settings());
-    desk.grant(1);
-    desk.grant(1);
-    let LeaseReply::Refused { refusal, quote } = desk.ask(1) else { panic!("over-committed") };
+    let mut harness = Harness::new(settings());
+    harness.grant(1);
+    harness.grant(1);
+    let LeaseReply::Refused { refusal, quote } = harness.ask(1) else { panic!("over-committed") };
     assert_eq!(refusal, LeaseRefusal::Sessions);
     let quote = quote.unwrap();
     assert_eq!((quote.active_sessions, quote.max_sessions, quote.inbound_bytes), (2, 2, 2));
@@ -131,241 +133,247 @@ fn the_last_session_is_granted_once_and_the_refusal_carries_the_quote() {
 
 #[test]
 fn a_repeated_request_gets_the_same_lease() {
-    let mut desk = Desk::new(settings());
+    let mut harness = Harness::new(settings());
     let granted = |reply| match reply {
         LeaseReply::Granted { lease, .. } => lease,
         LeaseReply::Refused { refusal, .. } => panic!("refused: {refusal}"),
     };
-    let first = granted(desk.ask_as(9, 10));
-    assert_eq!(granted(desk.ask_as(9, 10)), first);
-    assert_eq!(desk.ledger.held().count(), 1);
+    let first = granted(harness.ask_as(9, 10));
+    assert_eq!(granted(harness.ask_as(9, 10)), first);
+    assert_eq!(harness.ledger.held().count(), 1);
 }
 
 #[test]
 fn request_repeated_after_delivery_gets_a_new_lease_that_ends_with_its_holder() {
     let moves_itself = Settings { arena_bytes: None, writes_are_gated: false, ..settings() };
     for (settings, delivered) in [(settings(), true), (moves_itself, false)] {
-        let mut desk = Desk::new(settings);
+        let mut harness = Harness::new(settings);
         let granted = |reply| match reply {
             LeaseReply::Granted { lease, .. } => lease,
             LeaseReply::Refused { refusal, .. } => panic!("refused: {refusal}"),
         };
-        let first = granted(desk.ask_as(9, 10));
+        let first = granted(harness.ask_as(9, 10));
         if delivered {
-            desk.deliver(&first).unwrap();
+            harness.deliver(&first).unwrap();
         } else {
-            assert_eq!(desk.call("p0", LeaseCall::GiveUp(first.id.clone())), LeaseCallReply::Changed(true));
-            assert_eq!(desk.stage(&first), Some(Stage::Fenced));
+            assert_eq!(harness.call("p0", LeaseCall::GiveUp(first.id.clone())), LeaseCallReply::Changed(true));
+            assert_eq!(harness.stage(&first), Some(Stage::Fenced));
         }
-        let second = granted(desk.ask_as(9, 10));
+        let second = granted(harness.ask_as(9, 10));
         assert_ne!(second.id, first.id);
-        assert!(desk.release(&first));
-        assert_eq!(granted(desk.ask_as(9, 10)), second, "the first one's end is not the second one's");
+        assert!(harness.release(&first));
+        assert_eq!(granted(harness.ask_as(9, 10)), second, "the first one's end is not the second one's");
 
-        desk.step(Input::HolderDown { node: name("p0"), generation: 3 });
-        assert_eq!(desk.stage(&second), (!delivered).then_some(Stage::Fenced), "its holder's end is");
+        harness.step(Input::HolderDown { node: name("p0"), generation: 3 });
+        assert_eq!(harness.stage(&second), (!delivered).then_some(Stage::Fenced), "its holder's end is");
     }
 }
 
 #[test]
 fn zero_and_oversized_leases_are_refused() {
-    let mut desk = Desk::new(settings());
-    assert_eq!(desk.refusal(0), LeaseRefusal::Size);
-    assert_eq!(desk.refusal(8 * PAGE_BYTES + 1), LeaseRefusal::Size);
-    desk.grant(7 * PAGE_BYTES + 1);
-    assert_eq!(desk.refusal(1), LeaseRefusal::KvBytes);
+    let mut harness = Harness::new(settings());
+    assert_eq!(harness.refusal(0), LeaseRefusal::Size);
+    assert_eq!(harness.refusal(8 * PAGE_BYTES + 1), LeaseRefusal::Size);
+    harness.grant(7 * PAGE_BYTES + 1);
+    assert_eq!(harness.refusal(1), LeaseRefusal::KvBytes);
 }
 
 #[test]
 fn only_the_holder_writes_once_and_only_what_it_asked_for() {
-    let mut desk = Desk::new(settings());
-    let lease = desk.grant(100);
-    assert!(matches!(desk.open(&lease, "p1", 100), Err(OpenRefusal::NotHolder(_))));
-    assert!(matches!(desk.open(&lease, "p0", 101), Err(OpenRefusal::Size { granted: 100, found: 101, .. })));
-    assert_eq!(desk.open(&lease, "p0", 100).unwrap(), lease.extents);
-    assert!(matches!(desk.open(&lease, "p0", 100), Err(OpenRefusal::Busy(_))));
-    assert_eq!(desk.deliver(&lease).unwrap().source, name("p0"));
-    assert!(matches!(desk.open(&lease, "p0", 100), Err(OpenRefusal::Stage { stage: Stage::Delivered, .. })));
-    assert!(matches!(desk.deliver(&lease), Err(OpenRefusal::Stage { .. })));
+    let mut harness = Harness::new(settings());
+    let lease = harness.grant(100);
+    assert!(matches!(harness.open(&lease, "p1", 100), Err(OpenRefusal::NotHolder(_))));
+    assert!(matches!(harness.open(&lease, "p0", 101), Err(OpenRefusal::Size { granted: 100, found: 101, .. })));
+    assert_eq!(harness.open(&lease, "p0", 100).unwrap(), lease.extents);
+    assert!(matches!(harness.open(&lease, "p0", 100), Err(OpenRefusal::Busy(_))));
+    assert_eq!(harness.deliver(&lease).unwrap().source, name("p0"));
+    assert!(matches!(harness.open(&lease, "p0", 100), Err(OpenRefusal::Stage { stage: Stage::Delivered, .. })));
+    assert!(matches!(harness.deliver(&lease), Err(OpenRefusal::Stage { .. })));
 }
 
 #[test]
 fn an_expired_lease_is_free_at_once_or_fenced_while_a_stream_still_writes() {
-    let mut desk = Desk::new(settings());
-    let idle = desk.grant(1);
-    let open = desk.grant(1);
-    desk.open(&open, "p0", 1).unwrap();
-    desk.pass(1_000);
-    desk.step(Input::Tick);
-    assert_eq!((desk.stage(&idle), desk.stage(&open)), (None, Some(Stage::Fenced)));
-    desk.step(Input::Quiet { lease: open.id.clone() });
-    assert_eq!(desk.stage(&open), None, "free as soon as nothing writes into it");
+    let mut harness = Harness::new(settings());
+    let idle = harness.grant(1);
+    let open = harness.grant(1);
+    harness.open(&open, "p0", 1).unwrap();
+    harness.advance_ms(1_000);
+    harness.step(Input::Tick);
+    assert_eq!((harness.stage(&idle), harness.stage(&open)), (None, Some(Stage::Fenced)));
+    harness.step(Input::Quiet { lease: open.id.clone() });
+    assert_eq!(harness.stage(&open), None, "free as soon as nothing writes into it");
 }
 
 #[test]
 fn no_time_limit_ends_the_fence_of_a_lease_that_a_stream_still_writes_into() {
-    let mut desk = Desk::new(settings());
-    let lease = desk.grant(1);
-    desk.open(&lease, "p0", 1).unwrap();
-    assert_eq!(desk.call("p0", LeaseCall::GiveUp(lease.id.clone())), LeaseCallReply::Changed(true));
-    desk.pass(1_000_000);
-    desk.step(Input::Tick);
-    assert_eq!(desk.stage(&lease), Some(Stage::Fenced));
-    assert_eq!(desk.ledger.quote().active_sessions, 1);
-    assert!(matches!(desk.deliver(&lease), Err(OpenRefusal::Stage { stage: Stage::Fenced, .. })));
-    desk.step(Input::Quiet { lease: lease.id.clone() });
-    assert_eq!(desk.stage(&lease), None);
+    let mut harness = Harness::new(settings());
+    let lease = harness.grant(1);
+    harness.open(&lease, "p0", 1).unwrap();
+    assert_eq!(harness.call("p0", LeaseCall::GiveUp(lease.id.clone())), LeaseCallReply::Changed(true));
+    harness.advance_ms(1_000_000);
+    harness.step(Input::Tick);
+    assert_eq!(harness.stage(&lease), Some(Stage::Fenced));
+    assert_eq!(harness.ledger.quote().active_sessions, 1);
+    assert!(matches!(harness.deliver(&lease), Err(OpenRefusal::Stage { stage: Stage::Fenced, .. })));
+    harness.step(Input::Quiet { lease: lease.id.clone() });
+    assert_eq!(harness.stage(&lease), None);
 }
 
 #[test]
 fn a_holder_that_gives_up_voids_what_was_granted_but_not_what_was_delivered() {
-    let mut desk = Desk::new(settings());
-    let granted = desk.grant(1);
-    let delivered = desk.grant(1);
-    desk.open(&delivered, "p0", 1).unwrap();
-    desk.deliver(&delivered).unwrap();
-    assert_eq!(desk.call("p1", LeaseCall::GiveUp(granted.id.clone())), LeaseCallReply::Changed(false));
-    assert_eq!(desk.call("p0", LeaseCall::GiveUp(granted.id.clone())), LeaseCallReply::Changed(true));
-    assert_eq!(desk.call("p0", LeaseCall::GiveUp(delivered.id.clone())), LeaseCallReply::Changed(false));
-    assert_eq!((desk.stage(&granted), desk.stage(&delivered)), (None, Some(Stage::Delivered)));
+    let mut harness = Harness::new(settings());
+    let granted = harness.grant(1);
+    let delivered = harness.grant(1);
+    harness.open(&delivered, "p0", 1).unwrap();
+    harness.deliver(&delivered).unwrap();
+    assert_eq!(harness.call("p1", LeaseCall::GiveUp(granted.id.clone())), LeaseCallReply::Changed(false));
+    assert_eq!(harness.call("p0", LeaseCall::GiveUp(granted.id.clone())), LeaseCallReply::Changed(true));
+    assert_eq!(harness.call("p0", LeaseCall::GiveUp(delivered.id.clone())), LeaseCallReply::Changed(false));
+    assert_eq!((harness.stage(&granted), harness.stage(&delivered)), (None, Some(Stage::Delivered)));
 }
 
 #[test]
 fn future_dated_report_absorbs_nothing_and_blocks_no_later_report() {
-    let mut desk = Desk::new(settings());
-    let early = EngineWord { as_of_ms: Some(desk.now.wall_ms + 60_000), ..EngineWord::default() };
-    assert!(desk.engine(early));
-    let lease = desk.grant(1);
-    desk.deliver(&lease).unwrap();
-    let ahead = EngineWord { as_of_ms: Some(desk.now.wall_ms + 60_000), ..EngineWord::default() };
-    assert!(desk.engine(ahead));
-    assert_eq!(desk.ledger.quote().active_sessions, 1, "not delivered before now");
-    desk.pass(10);
-    let right = EngineWord { active_sessions: 1, as_of_ms: Some(desk.now.wall_ms), ..EngineWord::default() };
-    assert!(desk.engine(right));
-    assert_eq!(desk.ledger.quote().active_sessions, 1);
+    let mut harness = Harness::new(settings());
+    let early = EngineWord { as_of_ms: Some(harness.now.wall_ms + 60_000), ..EngineWord::default() };
+    assert!(harness.engine(early));
+    let lease = harness.grant(1);
+    harness.deliver(&lease).unwrap();
+    let ahead = EngineWord { as_of_ms: Some(harness.now.wall_ms + 60_000), ..EngineWord::default() };
+    assert!(harness.engine(ahead));
+    assert_eq!(harness.ledger.quote().active_sessions, 1, "not delivered before now");
+    harness.advance_ms(10);
+    let right = EngineWord { active_sessions: 1, as_of_ms: Some(harness.now.wall_ms), ..EngineWord::default() };
+    assert!(harness.engine(right));
+    assert_eq!(harness.ledger.quote().active_sessions, 1);
 }
 
 #[test]
 fn fence_expires_after_fence_max() {
-    let mut desk = Desk::new(Settings { writes_are_gated: false, ..settings() });
-    let lease = desk.grant(1);
-    desk.pass(1_000);
-    desk.step(Input::Tick);
-    assert_eq!(desk.stage(&lease), Some(Stage::Fenced));
-    desk.pass(4_999);
-    desk.step(Input::Tick);
-    assert_eq!(desk.stage(&lease), Some(Stage::Fenced));
-    desk.pass(1);
-    desk.step(Input::Tick);
-    assert_eq!(desk.stage(&lease), None);
+    let mut harness = Harness::new(Settings { writes_are_gated: false, ..settings() });
+    let lease = harness.grant(1);
+    harness.advance_ms(1_000);
+    harness.step(Input::Tick);
+    assert_eq!(harness.stage(&lease), Some(Stage::Fenced));
+    harness.advance_ms(4_999);
+    harness.step(Input::Tick);
+    assert_eq!(harness.stage(&lease), Some(Stage::Fenced));
+    harness.advance_ms(1);
+    harness.step(Input::Tick);
+    assert_eq!(harness.stage(&lease), None);
 }
 
 #[test]
 fn an_overdue_deadline_fires_before_the_input_of_its_step() {
-    let mut desk = Desk::new(settings());
-    let first = desk.grant(1);
-    desk.grant(1);
-    desk.pass(10_000);
-    let third = desk.grant(1);
-    assert_eq!(desk.stage(&first), None);
-    assert_eq!(desk.stage(&third), Some(Stage::Granted));
+    let mut harness = Harness::new(settings());
+    let first = harness.grant(1);
+    harness.grant(1);
+    harness.advance_ms(10_000);
+    let third = harness.grant(1);
+    assert_eq!(harness.stage(&first), None);
+    assert_eq!(harness.stage(&third), Some(Stage::Granted));
 }
 
 #[test]
 fn a_lease_counts_until_the_engine_adopts_it() {
-    let mut desk = Desk::new(settings());
-    let lease = desk.grant(1);
-    desk.deliver(&lease).unwrap();
-    let early = EngineWord { as_of_ms: Some(desk.now.wall_ms - 150), ..EngineWord::default() };
-    assert!(desk.engine(early));
-    assert_eq!(desk.ledger.quote().active_sessions, 1, "delivered after the reading");
-    desk.pass(10);
+    let mut harness = Harness::new(settings());
+    let lease = harness.grant(1);
+    harness.deliver(&lease).unwrap();
+    let early = EngineWord { as_of_ms: Some(harness.now.wall_ms - 150), ..EngineWord::default() };
+    assert!(harness.engine(early));
+    assert_eq!(harness.ledger.quote().active_sessions, 1, "delivered after the reading");
+    harness.advance_ms(10);
     let adopted = EngineWord {
         active_sessions: 1,
         adopted: Some(vec![lease.id.clone()]),
-        as_of_ms: Some(desk.now.wall_ms),
+        as_of_ms: Some(harness.now.wall_ms),
         ..EngineWord::default()
     };
-    assert!(desk.engine(adopted));
-    assert_eq!(desk.ledger.quote().active_sessions, 1, "counted once, by the engine");
-    assert!(desk.release(&lease));
-    assert_eq!(desk.ledger.quote().active_sessions, 1, "until the engine says otherwise");
-    assert!(!desk.engine(EngineWord { as_of_ms: Some(1), ..EngineWord::default() }), "an older reading is not taken");
-    desk.pass(10);
-    assert!(desk.engine(EngineWord { as_of_ms: Some(desk.now.wall_ms), ..EngineWord::default() }));
-    assert_eq!(desk.ledger.quote().active_sessions, 0);
+    assert!(harness.engine(adopted));
+    assert_eq!(harness.ledger.quote().active_sessions, 1, "counted once, by the engine");
+    assert!(harness.release(&lease));
+    assert_eq!(harness.ledger.quote().active_sessions, 1, "until the engine says otherwise");
+    assert!(
+        !harness.engine(EngineWord { as_of_ms: Some(1), ..EngineWord::default() }),
+        "an older reading is not taken"
+    );
+    harness.advance_ms(10);
+    assert!(harness.engine(EngineWord { as_of_ms: Some(harness.now.wall_ms), ..EngineWord::default() }));
+    assert_eq!(harness.ledger.quote().active_sessions, 0);
 }
 
 #[test]
 fn a_delivered_lease_that_the_engine_does_not_name_keeps_its_session() {
-    let mut desk = Desk::new(settings());
-    let lease = desk.grant(1);
-    desk.deliver(&lease).unwrap();
-    desk.pass(10);
-    desk.engine(EngineWord { adopted: Some(vec![]), as_of_ms: Some(desk.now.wall_ms), ..EngineWord::default() });
-    assert_eq!(desk.ledger.quote().active_sessions, 1);
+    let mut harness = Harness::new(settings());
+    let lease = harness.grant(1);
+    harness.deliver(&lease).unwrap();
+    harness.advance_ms(10);
+    harness.engine(EngineWord { adopted: Some(vec![]), as_of_ms: Some(harness.now.wall_ms), ..EngineWord::default() });
+    assert_eq!(harness.ledger.quote().active_sessions, 1);
 }
 
 #[test]
 fn dead_holders_leases_are_freed_unless_delivered() {
-    let mut desk = Desk::new(settings());
-    let granted = desk.grant(1);
-    let delivered = desk.grant(1);
-    desk.deliver(&delivered).unwrap();
-    desk.step(Input::HolderDown { node: name("p0"), generation: 2 });
-    assert!(desk.stage(&granted).is_some(), "an earlier life held nothing");
-    desk.step(Input::HolderDown { node: name("p0"), generation: 3 });
-    assert_eq!((desk.stage(&granted), desk.stage(&delivered)), (None, Some(Stage::Delivered)));
+    let mut harness = Harness::new(settings());
+    let granted = harness.grant(1);
+    let delivered = harness.grant(1);
+    harness.deliver(&delivered).unwrap();
+    harness.step(Input::HolderDown { node: name("p0"), generation: 2 });
+    assert!(harness.stage(&granted).is_some(), "an earlier life held nothing");
+    harness.step(Input::HolderDown { node: name("p0"), generation: 3 });
+    assert_eq!((harness.stage(&granted), harness.stage(&delivered)), (None, Some(Stage::Delivered)));
 }
 
 #[test]
 fn only_the_holder_can_release_or_renew() {
-    let mut desk = Desk::new(settings());
-    let lease = desk.grant(1);
+    let mut harness = Harness::new(settings());
+    let lease = harness.grant(1);
     let id = lease.id.clone();
-    assert_eq!(desk.call("p1", LeaseCall::Release(id.clone())), LeaseCallReply::Changed(false));
-    assert_eq!(desk.call("p1", LeaseCall::Renew { lease: id.clone(), ttl_ms: 9 }), LeaseCallReply::Changed(false));
-    assert_eq!(desk.call("p0", LeaseCall::Renew { lease: id.clone(), ttl_ms: 9_000 }), LeaseCallReply::Changed(true));
-    desk.pass(8_000);
-    desk.step(Input::Tick);
-    assert_eq!(desk.stage(&lease), Some(Stage::Granted));
-    assert_eq!(desk.call("p0", LeaseCall::Release(id.clone())), LeaseCallReply::Changed(true));
-    assert_eq!(desk.call("p0", LeaseCall::Release(id)), LeaseCallReply::Changed(false));
+    assert_eq!(harness.call("p1", LeaseCall::Release(id.clone())), LeaseCallReply::Changed(false));
+    assert_eq!(harness.call("p1", LeaseCall::Renew { lease: id.clone(), ttl_ms: 9 }), LeaseCallReply::Changed(false));
+    assert_eq!(
+        harness.call("p0", LeaseCall::Renew { lease: id.clone(), ttl_ms: 9_000 }),
+        LeaseCallReply::Changed(true)
+    );
+    harness.advance_ms(8_000);
+    harness.step(Input::Tick);
+    assert_eq!(harness.stage(&lease), Some(Stage::Granted));
+    assert_eq!(harness.call("p0", LeaseCall::Release(id.clone())), LeaseCallReply::Changed(true));
+    assert_eq!(harness.call("p0", LeaseCall::Release(id)), LeaseCallReply::Changed(false));
 }
 
 #[test]
 fn a_draining_host_grants_nothing_and_says_so_to_the_mesh() {
-    let mut desk = Desk::new(settings());
-    desk.step(Input::Tick);
-    desk.pass(100);
-    let out = desk.step(Input::Drain(true));
+    let mut harness = Harness::new(settings());
+    harness.step(Input::Tick);
+    harness.advance_ms(100);
+    let out = harness.step(Input::Drain(true));
     assert!(out.iter().any(|o| matches!(o, Output::Load(load) if load.draining)));
-    assert_eq!(desk.refusal(1), LeaseRefusal::Draining);
+    assert_eq!(harness.refusal(1), LeaseRefusal::Draining);
 }
 
 #[test]
 fn load_is_published_at_most_once_per_interval() {
-    let mut desk = Desk::new(settings());
+    let mut harness = Harness::new(settings());
     let loads = |out: &[Output]| out.iter().filter(|o| matches!(o, Output::Load(_))).count();
-    assert_eq!(loads(&desk.step(Input::Tick)), 1);
-    desk.grant(1);
-    desk.grant(1);
-    assert_eq!(desk.ledger.deadline(), Some(desk.now.mono.plus_ms(100)));
-    desk.pass(100);
-    assert_eq!(loads(&desk.step(Input::Tick)), 1);
-    desk.pass(100);
-    assert_eq!(loads(&desk.step(Input::Tick)), 0);
+    assert_eq!(loads(&harness.step(Input::Tick)), 1);
+    harness.grant(1);
+    harness.grant(1);
+    assert_eq!(harness.ledger.deadline(), Some(harness.now.mono.plus_ms(100)));
+    harness.advance_ms(100);
+    assert_eq!(loads(&harness.step(Input::Tick)), 1);
+    harness.advance_ms(100);
+    assert_eq!(loads(&harness.step(Input::Tick)), 0);
 }
 
 #[test]
 fn unchanged_load_is_republished_after_a_different_quote() {
-    let mut desk = Desk::new(settings());
-    desk.step(Input::Tick);
-    let lease = desk.grant(1);
-    desk.release(&lease);
-    desk.pass(100);
-    let out = desk.step(Input::Tick);
+    let mut harness = Harness::new(settings());
+    harness.step(Input::Tick);
+    let lease = harness.grant(1);
+    harness.release(&lease);
+    harness.advance_ms(100);
+    let out = harness.step(Input::Tick);
     let told = out.iter().find_map(|o| if let Output::Load(load) = o { Some(load) } else { None }).unwrap();
     assert_eq!(told.active_sessions, 0);
     assert!(told.revision > 2, "newer than the quote");
@@ -373,8 +381,8 @@ fn unchanged_load_is_republished_after_a_different_quote() {
 
 #[test]
 fn rounding_of_inbound_bytes_does_not_grow_with_host_size() {
-    let mut desk = Desk::new(Settings { kv_bytes: 64 << 40, arena_bytes: None, ..settings() });
-    desk.grant(1);
-    desk.ledger.tell(Now { mono: Mono(u64::MAX / 2), wall_ms: 0 }, &mut Vec::new());
-    assert_eq!(desk.ledger.told.unwrap().1.inbound_bytes, 1);
+    let mut harness = Harness::new(Settings { kv_bytes: 64 << 40, arena_bytes: None, ..settings() });
+    harness.grant(1);
+    harness.ledger.publish_load(Now { mono: Mono(u64::MAX / 2), wall_ms: 0 }, &mut Vec::new());
+    assert_eq!(harness.ledger.told.unwrap().1.inbound_bytes, 1);
 }

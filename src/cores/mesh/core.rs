@@ -1,7 +1,7 @@
 //! The mesh core's state and its `step` function, which fires due timers and then handles the input.
 
+mod claims;
 mod departures;
-mod doubt;
 mod own;
 mod sync;
 
@@ -13,36 +13,36 @@ use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 use serde::{Deserialize, Serialize};
 
-use super::membership::{Effects, Membership, Suspicion};
+use super::membership::{Effects, Membership};
 use super::records::{Body, Records};
-use super::size::Beat;
+use super::size::Timing;
 use super::summary::{FNV_BASIS, fnv};
 use super::wire::{Aged, Envelope, RecordKind};
-use super::{Input, MAX_AHEAD_MS, MAX_MEMBERS, MAX_PACKET, Member, MemberState, MeshEvent, Output, Refusal, Settings};
+use super::{Input, MAX_AHEAD_MS, MAX_PACKET, Member, MemberState, MeshEvent, Output, Refusal, Settings};
 use crate::base::codec::{self, CodecError, PacketReader};
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::{Generation, HostRecord, NodeName, NodeRecord, PathsRecord};
+use claims::Suspicions;
 use departures::{Cause, Departures};
-use doubt::{Doubts, Verdict};
 use own::Own;
 use sync::Syncs;
 
 /// The state of one node's mesh.
 pub struct MeshCore {
     settings: Settings,
-    beat: Beat,
+    timing: Timing,
     membership: Membership,
     /// The live members, excluding this node.
     live: BTreeMap<NodeName, Member>,
     records: Records,
     own: Own,
     syncs: Syncs,
-    doubts: Doubts,
+    suspicions: Suspicions,
     departures: Departures,
     /// The time of the last message from any peer.
-    heard: Option<Mono>,
+    last_contact: Option<Mono>,
     /// The members known when this node stopped hearing any peer; set until it hears one again.
-    before_deaf: Option<Vec<foca::Member<Member>>>,
+    members_before_isolation: Option<Vec<foca::Member<Member>>>,
     left: bool,
     /// The core has taken at least one step.
     run: bool,
@@ -72,21 +72,21 @@ impl MeshCore {
     /// Creates a core that knows no other member.
     #[must_use]
     pub fn new(settings: Settings) -> Self {
-        let beat = settings.size.beat();
+        let timing = settings.size.timing();
         let seed = own_seed(&settings);
         let identity =
             Member { name: settings.node.clone(), addr: settings.addr, generation: settings.generation, renewals: 0 };
         Self {
-            beat,
-            membership: Membership::new(identity, &beat, seed),
+            timing,
+            membership: Membership::new(identity, &timing, seed),
             live: BTreeMap::new(),
             records: Records::new(settings.cluster.clone(), settings.ca_der.clone()),
             own: Own::default(),
             syncs: Syncs::default(),
-            doubts: Doubts::default(),
+            suspicions: Suspicions::default(),
             departures: Departures::default(),
-            heard: None,
-            before_deaf: None,
+            last_contact: None,
+            members_before_isolation: None,
             left: false,
             run: false,
             rng: ChaCha8Rng::seed_from_u64(!seed),
@@ -128,40 +128,40 @@ impl MeshCore {
         self.records.iter(now.mono).map(|(envelope, age_ms)| RecordView { envelope, age_ms })
     }
 
-    fn input(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
+    fn handle_input(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
         match input {
-            Input::SeedSeen { node, addr } => self.seed_seen(now, node, addr, out),
-            Input::Packet { from, bytes } => self.packet(now, &from, &bytes.0, out),
-            Input::SyncAsked { exchange, from, bytes } => self.sync_asked(now, exchange, &from, &bytes.0, out),
-            Input::SyncReplied { exchange, from, bytes } => self.sync_replied(now, exchange, &from, &bytes.0, out),
-            Input::SyncPushed { from, bytes } => self.sync_pushed(now, &from, &bytes.0, out),
-            Input::SyncFailed { exchange } => self.sync_failed(now, exchange, out),
+            Input::SeedSeen { node, addr } => self.on_seed_seen(now, node, addr, out),
+            Input::Packet { from, bytes } => self.on_packet(now, &from, &bytes.0, out),
+            Input::SyncAsked { exchange, from, bytes } => self.on_sync_request(now, exchange, &from, &bytes.0, out),
+            Input::SyncReplied { exchange, from, bytes } => self.on_sync_response(now, exchange, &from, &bytes.0, out),
+            Input::SyncPushed { from, bytes } => self.on_sync_push(now, &from, &bytes.0, out),
+            Input::SyncFailed { exchange } => self.on_sync_failure(now, exchange, out),
             Input::PublishNode(record) => self.publish_node(now, &record, out),
             Input::PublishLoad(record) => self.publish_load(now, &record, out),
             Input::PublishPaths(chunks) => self.publish_paths(now, &chunks, out),
             Input::PublishHost(record) => self.publish_host(now, &record, out),
-            Input::Signed { kind, seq, signature } => self.signed(now, kind, seq, signature, out),
-            Input::Moved(addr) => self.moved(now, addr, out),
+            Input::Signed { kind, seq, signature } => self.on_signature(now, kind, seq, signature, out),
+            Input::Moved(addr) => self.on_address_change(now, addr, out),
             Input::Leave => self.leave(now, out),
             Input::Tick => {}
         }
     }
 
-    fn fire(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.listen(now);
+    fn fire_timers(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.detect_isolation(now);
         self.expire_departures(now);
         let mut effects = Effects::default();
         while self.membership.fire(now.mono, &mut effects) {
-            self.follow(now, &mut effects, out);
+            self.apply_effects(now, &mut effects, out);
         }
         for (origin, kind) in self.records.expire(now.mono) {
-            self.expired(origin, kind, out);
+            self.on_record_expired(origin, kind, out);
         }
         self.refresh(now, out);
         self.sync_if_due(now, out);
     }
 
-    fn expired(&mut self, origin: NodeName, kind: RecordKind, out: &mut Vec<Output>) {
+    fn on_record_expired(&mut self, origin: NodeName, kind: RecordKind, out: &mut Vec<Output>) {
         if origin == self.settings.node {
             return;
         }
@@ -183,7 +183,7 @@ impl MeshCore {
         }
     }
 
-    fn packet(&mut self, now: Now, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
+    fn on_packet(&mut self, now: Now, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
         let packet = match PacketReader::<Member>::read(bytes, MAX_PACKET) {
             Ok(packet) => packet,
             Err(error) => return refuse(out, refusal_of(&error), from),
@@ -193,34 +193,34 @@ impl MeshCore {
         }
         let claims = || std::iter::once(&packet.header.src).chain(packet.members.iter().map(foca::Member::id));
         for claim in claims() {
-            if let Err(reason) = in_time(now, claim).and_then(|()| self.room_for(claim)) {
+            if let Err(reason) = check_generation(now, claim).and_then(|()| self.check_member_limit(claim)) {
                 return refuse(out, reason, from);
             }
         }
-        self.heard_from(now, out);
+        self.record_contact(now, out);
         for claim in claims() {
             self.outrank(now, claim, out);
         }
         // `TurnUndead` tells the receiver that it has been declared down.
         if packet.header.message == foca::Message::TurnUndead
             && packet.header.dst == *self.membership.identity()
-            && !self.doubts.may_reappear(now)
+            && !self.suspicions.try_rejoin(now)
         {
             return refuse(out, Refusal::UnprovenDown, from);
         }
         let mut effects = Effects::default();
         let farewells = departures::farewells(&packet.members, Some(&packet.header.src));
         let before = packet.members.len();
-        let mut doubted = false;
+        let mut has_changed_claims = false;
         let mut members = Vec::with_capacity(before);
         for claim in packet.members {
-            self.rival(&claim, out);
-            let said = claim.clone();
-            let judged = self.judge(now, from, claim, out);
-            doubted |= judged.as_ref() != Some(&said);
-            members.extend(judged);
+            self.report_duplicate_name(&claim, out);
+            let original = claim.clone();
+            let vetted = self.vet_claim(now, from, claim, out);
+            has_changed_claims |= vetted.as_ref() != Some(&original);
+            members.extend(vetted);
         }
-        if doubted {
+        if has_changed_claims {
             match Membership::repack(&packet.header, &members) {
                 Ok(bytes) => self.membership.packet(now.mono, &bytes, &mut effects),
                 Err(error) => return refuse(out, refusal_of(&error), from),
@@ -228,7 +228,7 @@ impl MeshCore {
         } else {
             self.membership.packet(now.mono, packet.membership, &mut effects);
         }
-        self.follow(now, &mut effects, out);
+        self.apply_effects(now, &mut effects, out);
         self.record_farewells(now, farewells);
         for bytes in packet.records {
             let envelope = codec::decode::<Envelope>(bytes).map_err(|error| refusal_of(&error));
@@ -239,74 +239,8 @@ impl MeshCore {
         }
     }
 
-    /// Checks that the member is already known, or fits within `MAX_MEMBERS`.
-    fn room_for(&self, member: &Member) -> Result<(), Refusal> {
-        let mut known = self.membership.known();
-        if known.len() < MAX_MEMBERS || member.name == self.settings.node || known.any(|m| m.id().name == member.name) {
-            return Ok(());
-        }
-        Err(Refusal::TooManyMembers)
-    }
-
-    /// Vets a membership claim relayed by `from`. Returns the claim, a suspicion in its place, or `None` to drop it.
-    fn judge(
-        &mut self,
-        now: Now,
-        from: &NodeName,
-        claim: foca::Member<Member>,
-        out: &mut Vec<Output>,
-    ) -> Option<foca::Member<Member>> {
-        let refused = |out: &mut Vec<Output>| {
-            refuse(out, Refusal::UnprovenDown, from);
-            None
-        };
-        if *claim.id() == *self.membership.identity() {
-            // A suspicion at the highest SWIM incarnation number cannot be refuted, so it counts as down.
-            let over = claim.state() == foca::State::Down
-                || claim.state() == foca::State::Suspect && claim.incarnation() == foca::Incarnation::MAX;
-            return if over && !self.doubts.may_reappear(now) { refused(out) } else { Some(claim) };
-        }
-        match claim.state() {
-            foca::State::Alive => return Some(claim),
-            foca::State::Suspect => {
-                let suspicion = Suspicion { member: claim.id().clone(), incarnation: claim.incarnation() };
-                if self.live.get(&claim.id().name) == Some(claim.id()) {
-                    self.doubts.note(now, &suspicion);
-                }
-                return Some(claim);
-            }
-            // Any member may declare itself down.
-            foca::State::Down if claim.id().name == *from => return Some(claim),
-            foca::State::Down => {}
-        }
-        let name = &claim.id().name;
-        let known = self.membership.get(name).filter(|known| known.state() != foca::State::Down);
-        let Some(known) = known.filter(|known| !known.id().supersedes(claim.id())) else { return Some(claim) };
-        match self.doubts.judge(now, known, self.beat.doubt_ms()) {
-            Verdict::Believed => Some(claim),
-            Verdict::Refused(reason) => {
-                refuse(out, reason, from);
-                None
-            }
-            Verdict::Doubted(suspicion) => {
-                refuse(out, Refusal::UnprovenDown, from);
-                Some(suspicion)
-            }
-        }
-    }
-
-    /// Reports a claim that this node's name is live at another address: a duplicate process, or an earlier incarnation
-    /// not yet detected as down. This incarnation's own previous address does not count.
-    fn rival(&self, claim: &foca::Member<Member>, out: &mut Vec<Output>) {
-        let (Member { name, addr, generation, renewals }, mine) = (claim.id(), self.membership.identity());
-        let moved = *generation == mine.generation && *renewals < mine.renewals;
-        if *name == mine.name && *addr != mine.addr && !moved && claim.state() != foca::State::Down {
-            out.push(Output::Rival { addr: *addr });
-        }
-    }
-
     /// Rejoins at a new address, in the same incarnation.
-    fn moved(&mut self, now: Now, addr: SocketAddr, out: &mut Vec<Output>) {
+    fn on_address_change(&mut self, now: Now, addr: SocketAddr, out: &mut Vec<Output>) {
         let mine = self.membership.identity();
         if mine.addr == addr {
             return;
@@ -314,27 +248,7 @@ impl MeshCore {
         let identity = Member { addr, renewals: mine.renewals.saturating_add(1), ..mine.clone() };
         let mut effects = Effects::default();
         self.membership.become_identity(now.mono, identity, &mut effects);
-        self.follow(now, &mut effects, out);
-    }
-
-    /// Raises this node's generation above any later claim to its name, which can only be a dead incarnation or a false
-    /// claim.
-    fn outrank(&mut self, now: Now, claim: &Member, out: &mut Vec<Output>) {
-        let mine = self.membership.identity();
-        if claim.name != mine.name || !claim.supersedes(mine) {
-            return;
-        }
-        let generation = claim.generation.max(mine.generation).saturating_add(1);
-        if generation > now.wall_ms.saturating_add(MAX_AHEAD_MS) || !self.own.may_outrank(now) {
-            return;
-        }
-        let identity = Member { generation, renewals: 0, ..mine.clone() };
-        let mut effects = Effects::default();
-        self.membership.become_identity(now.mono, identity, &mut effects);
-        self.follow(now, &mut effects, out);
-        out.push(Output::Renewed(self.membership.identity().clone()));
-        self.records.drop_origin(&self.settings.node);
-        self.publish_again(now, out);
+        self.apply_effects(now, &mut effects, out);
     }
 
     /// Handles a record received from a peer; `rumour` has its bytes if it came in a packet.
@@ -348,9 +262,9 @@ impl MeshCore {
         if rumour.is_some() && matches!(aged.envelope.kind, RecordKind::Node | RecordKind::Host) {
             return Err(Refusal::TooLarge);
         }
-        let life = self.live.get(&origin).map(|member| member.generation);
+        let live_generation = self.live.get(&origin).map(|member| member.generation);
         let before = self.records.node(&origin).cloned();
-        let Some(body) = self.records.accept(now, life, aged)? else { return Ok(()) };
+        let Some(body) = self.records.accept(now, live_generation, aged)? else { return Ok(()) };
         if let Some(rumour) = rumour {
             self.membership.spread(rumour);
         }
@@ -365,27 +279,27 @@ impl MeshCore {
     }
 
     /// Applies the effects of a call into membership.
-    fn follow(&mut self, now: Now, effects: &mut Effects, out: &mut Vec<Output>) {
+    fn apply_effects(&mut self, now: Now, effects: &mut Effects, out: &mut Vec<Output>) {
         if std::mem::take(&mut effects.failed) {
             out.push(Output::Refused { reason: Refusal::Protocol, from: None });
         }
         for suspicion in effects.suspicions.drain(..) {
-            self.doubts.note(now, &suspicion);
+            self.suspicions.record(now, &suspicion);
         }
-        for note in effects.notes.drain(..) {
-            match note {
-                OwnedNotification::MemberUp(member) => self.up(now, member, out),
-                OwnedNotification::MemberDown(member) => self.down(now, &member, out),
-                OwnedNotification::Rename(old, new) => self.renamed(now, &old, new, out),
-                OwnedNotification::Active => self.syncs.soon(now, &self.beat),
+        for notification in effects.notifications.drain(..) {
+            match notification {
+                OwnedNotification::MemberUp(member) => self.on_member_up(now, member, out),
+                OwnedNotification::MemberDown(member) => self.on_member_down(now, &member, out),
+                OwnedNotification::Rename(old, new) => self.on_member_renamed(now, &old, new, out),
+                OwnedNotification::Active => self.syncs.hurry_after_change(now, &self.timing),
                 OwnedNotification::Rejoin(member) => {
                     out.push(Output::Renewed(member));
-                    self.syncs.soon(now, &self.beat);
+                    self.syncs.hurry_after_change(now, &self.timing);
                 }
                 OwnedNotification::Idle | OwnedNotification::Defunct => {}
             }
         }
-        if self.deaf(now) {
+        if self.is_isolated(now) {
             effects.sends.clear();
         }
         for (to, bytes) in effects.sends.drain(..) {
@@ -393,68 +307,68 @@ impl MeshCore {
         }
     }
 
-    fn up(&mut self, now: Now, member: Member, out: &mut Vec<Output>) {
-        self.syncs.soon(now, &self.beat);
+    fn on_member_up(&mut self, now: Now, member: Member, out: &mut Vec<Output>) {
+        self.syncs.hurry_after_change(now, &self.timing);
         out.push(Output::Member { member: member.clone(), state: MemberState::Alive });
         self.departures.remove(&member.name);
         self.live.insert(member.name.clone(), member);
     }
 
-    fn down(&mut self, now: Now, member: &Member, out: &mut Vec<Output>) {
-        self.syncs.a_few(now, &self.beat);
+    fn on_member_down(&mut self, now: Now, member: &Member, out: &mut Vec<Output>) {
+        self.syncs.hurry_after_departure(now, &self.timing);
         self.departures.record(now, member, Cause::Died);
-        self.doubts.forget(&member.name);
+        self.suspicions.forget(&member.name);
         self.syncs.forget(&member.name);
         if let Some(member) = self.live.remove(&member.name) {
-            self.gone(&member.name, member.generation, out);
+            self.forget_incarnation(&member.name, member.generation, out);
             out.push(Output::Member { member, state: MemberState::Down });
         }
     }
 
-    fn renamed(&mut self, now: Now, old: &Member, new: Member, out: &mut Vec<Output>) {
+    fn on_member_renamed(&mut self, now: Now, old: &Member, new: Member, out: &mut Vec<Output>) {
         // If liveness is unchanged, a rename is foca's only signal that the old identity is gone.
         if self.live.contains_key(&new.name) {
             if old.generation != new.generation {
                 self.syncs.forget(&old.name);
-                self.gone(&old.name, old.generation, out);
+                self.forget_incarnation(&old.name, old.generation, out);
             }
-            self.up(now, new, out);
+            self.on_member_up(now, new, out);
         }
     }
 
-    fn gone(&mut self, node: &NodeName, generation: Generation, out: &mut Vec<Output>) {
+    fn forget_incarnation(&mut self, node: &NodeName, generation: Generation, out: &mut Vec<Output>) {
         self.records.drop_origin(node);
         out.push(Output::Event(MeshEvent::Gone { node: node.clone(), generation }));
     }
 
     /// Whether this node has heard no peer for too long. The fault may be its own, so it must not spread the claim that
     /// all others are down. Exchanges continue, and end this state.
-    fn deaf(&self, now: Now) -> bool {
-        self.heard.is_some_and(|heard| now.mono.ms_since(heard) >= self.beat.deaf)
+    fn is_isolated(&self, now: Now) -> bool {
+        self.last_contact.is_some_and(|last_contact| now.mono.ms_since(last_contact) >= self.timing.isolated_after)
     }
 
-    /// Saves the member list when this node goes deaf.
-    fn listen(&mut self, now: Now) {
-        if self.before_deaf.is_none() && self.deaf(now) {
-            self.before_deaf = Some(self.membership.known().cloned().collect());
+    /// Saves the member list when this node becomes isolated.
+    fn detect_isolation(&mut self, now: Now) {
+        if self.members_before_isolation.is_none() && self.is_isolated(now) {
+            self.members_before_isolation = Some(self.membership.known().cloned().collect());
         }
     }
 
-    /// Notes a message from a peer. If this node was deaf, it discards what it concluded meanwhile and rejoins with the
-    /// saved member list.
-    fn heard_from(&mut self, now: Now, out: &mut Vec<Output>) {
-        self.heard = Some(now.mono);
-        let Some(before) = self.before_deaf.take() else { return };
+    /// Notes a message from a peer. If this node was isolated, it discards what it concluded meanwhile and rejoins with
+    /// the saved member list.
+    fn record_contact(&mut self, now: Now, out: &mut Vec<Output>) {
+        self.last_contact = Some(now.mono);
+        let Some(before) = self.members_before_isolation.take() else { return };
         let unchanged = before
             .iter()
             .filter(|member| member.state() != foca::State::Down)
             .all(|member| self.live.get(&member.id().name) == Some(member.id()));
         let Some(identity) = foca::Identity::renew(self.membership.identity()).filter(|_| !unchanged) else { return };
-        self.membership = Membership::new(identity.clone(), &self.beat, self.rng.random());
+        self.membership = Membership::new(identity.clone(), &self.timing, self.rng.random());
         out.push(Output::Renewed(identity));
         let mut effects = Effects::default();
         self.membership.learn(now.mono, before, false, &mut effects);
-        self.follow(now, &mut effects, out);
+        self.apply_effects(now, &mut effects, out);
     }
 
     fn leave(&mut self, now: Now, out: &mut Vec<Output>) {
@@ -463,9 +377,9 @@ impl MeshCore {
         let farewells: Vec<_> = self.live.values().filter_map(farewell).collect();
         let mut effects = Effects::default();
         self.membership.leave(now.mono, &mut effects);
-        effects.notes.clear();
+        effects.notifications.clear();
         effects.sends = farewells;
-        self.follow(now, &mut effects, out);
+        self.apply_effects(now, &mut effects, out);
         self.left = true;
     }
 }
@@ -480,8 +394,8 @@ impl Core for MeshCore {
         if self.left {
             return;
         }
-        self.fire(now, out);
-        self.input(now, input, out);
+        self.fire_timers(now, out);
+        self.handle_input(now, input, out);
     }
 
     fn deadline(&self) -> Option<Mono> {
@@ -508,7 +422,7 @@ fn own_seed(settings: &Settings) -> u64 {
 }
 
 /// Rejects a generation that lies too far in the future.
-fn in_time(now: Now, member: &Member) -> Result<(), Refusal> {
+fn check_generation(now: Now, member: &Member) -> Result<(), Refusal> {
     if member.generation > now.wall_ms.saturating_add(MAX_AHEAD_MS) {
         return Err(Refusal::FutureGeneration);
     }

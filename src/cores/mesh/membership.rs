@@ -8,7 +8,7 @@ use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
 use super::Member;
-use super::size::{Beat, TOMBSTONE_MS};
+use super::size::{TOMBSTONE_MS, Timing};
 use super::wire::{Envelope, RecordKind};
 use crate::base::codec::{self, CodecError, PacketCodec};
 use crate::base::core::Mono;
@@ -24,14 +24,14 @@ pub(crate) struct Membership {
     timers: BTreeMap<(Mono, u64), Timer<Member>>,
     next_timer: u64,
     /// The tombstone timers, one per name, so that a flapping member does not leave a day-long timer behind each time.
-    forgetting: BTreeMap<NodeName, (Mono, u64)>,
+    tombstone_timers: BTreeMap<NodeName, (Mono, u64)>,
 }
 
 /// The effects of a call into foca.
 #[derive(Debug, Default)]
 pub(crate) struct Effects {
     pub(crate) sends: Vec<(Member, Vec<u8>)>,
-    pub(crate) notes: Vec<OwnedNotification<Member>>,
+    pub(crate) notifications: Vec<OwnedNotification<Member>>,
     /// New suspicions raised by this node's own probes.
     pub(crate) suspicions: Vec<Suspicion>,
     /// foca returned an error, and continued.
@@ -47,10 +47,10 @@ pub(crate) struct Suspicion {
 }
 
 impl Membership {
-    pub(crate) fn new(identity: Member, beat: &Beat, seed: u64) -> Self {
+    pub(crate) fn new(identity: Member, timing: &Timing, seed: u64) -> Self {
         let rng = ChaCha8Rng::seed_from_u64(seed);
-        let foca = Foca::with_custom_broadcast(identity, beat.config(), rng, PacketCodec, Rumours);
-        Self { foca, timers: BTreeMap::new(), next_timer: 0, forgetting: BTreeMap::new() }
+        let foca = Foca::with_custom_broadcast(identity, timing.config(), rng, PacketCodec, Rumours);
+        Self { foca, timers: BTreeMap::new(), next_timer: 0, tombstone_timers: BTreeMap::new() }
     }
 
     pub(crate) fn identity(&self) -> &Member {
@@ -73,7 +73,7 @@ impl Membership {
         let suspected = match &timer {
             Timer::ChangeSuspectToDown { member_id, .. } => Some(member_id.clone()),
             Timer::RemoveDown(member) => {
-                self.forgetting.remove(&member.name);
+                self.tombstone_timers.remove(&member.name);
                 None
             }
             _ => None,
@@ -92,7 +92,7 @@ impl Membership {
 
     /// Makes a down member's tombstone timer due now.
     pub(crate) fn forget(&mut self, now: Mono, name: &NodeName) {
-        if let Some(key) = self.forgetting.get_mut(name)
+        if let Some(key) = self.tombstone_timers.get_mut(name)
             && let Some(timer) = self.timers.remove(key)
         {
             key.0 = now;
@@ -102,8 +102,8 @@ impl Membership {
 
     /// Expires all tombstones but the newest `keep`, if they are at least `min_age_ms` old. Returns their names.
     pub(crate) fn forget_oldest(&mut self, now: Mono, keep: usize, min_age_ms: u64) -> Vec<NodeName> {
-        let Some(excess) = self.forgetting.len().checked_sub(keep) else { return Vec::new() };
-        let mut by_age: Vec<_> = self.forgetting.iter().map(|(name, key)| (*key, name)).collect();
+        let Some(excess) = self.tombstone_timers.len().checked_sub(keep) else { return Vec::new() };
+        let mut by_age: Vec<_> = self.tombstone_timers.iter().map(|(name, key)| (*key, name)).collect();
         by_age.sort_unstable();
         let latest = now.plus_ms(TOMBSTONE_MS.saturating_sub(min_age_ms));
         let oldest = by_age.into_iter().take(excess).take_while(|((due, _), _)| *due <= latest);
@@ -169,7 +169,7 @@ impl Membership {
     pub(crate) fn leave(&mut self, now: Mono, effects: &mut Effects) {
         self.run(now, effects, |foca, effects| foca.leave_cluster(effects));
         self.timers.clear();
-        self.forgetting.clear();
+        self.tombstone_timers.clear();
     }
 
     fn run(
@@ -186,7 +186,7 @@ impl Membership {
             let due = now.plus_ms(u64::try_from(after.as_millis()).unwrap_or(u64::MAX));
             let key = (due, self.next_timer);
             if let Timer::RemoveDown(member) = &timer
-                && let Some(earlier) = self.forgetting.insert(member.name.clone(), key)
+                && let Some(earlier) = self.tombstone_timers.insert(member.name.clone(), key)
             {
                 // That timer was for an earlier identity, which this one replaces.
                 self.timers.remove(&earlier);
@@ -199,7 +199,7 @@ impl Membership {
 
 impl Runtime<Member> for Effects {
     fn notify(&mut self, notification: Notification<'_, Member>) {
-        self.notes.push(notification.to_owned());
+        self.notifications.push(notification.to_owned());
     }
 
     fn send_to(&mut self, to: Member, data: &[u8]) {
@@ -253,7 +253,7 @@ mod tests {
 
     #[test]
     fn member_that_flaps_a_thousand_times_leaves_one_timer() {
-        let mut membership = Membership::new(member("me", 0), &MeshSize::Lan.beat(), 1);
+        let mut membership = Membership::new(member("me", 0), &MeshSize::Lan.timing(), 1);
         let mut effects = Effects::default();
         for renewals in 0..1_000 {
             for state in [foca::State::Alive, foca::State::Down] {

@@ -81,19 +81,24 @@ impl Records {
         self.ca_der = ca_der.to_vec();
     }
 
-    /// Stores another node's record if it is newer than the known one and its signature verifies. `life` is the
-    /// origin's generation if it is a live member. Returns `None` for a version that is already known.
-    pub(crate) fn accept(&mut self, now: Now, life: Option<Generation>, aged: Aged) -> Result<Option<Body>, Refusal> {
+    /// Stores another node's record if it is newer than the known one and its signature verifies. `live_generation` is
+    /// the origin's generation if it is a live member. Returns `None` for a version that is already known.
+    pub(crate) fn accept(
+        &mut self,
+        now: Now,
+        live_generation: Option<Generation>,
+        aged: Aged,
+    ) -> Result<Option<Body>, Refusal> {
         let Aged { age_ms, envelope } = aged;
         let age_ms = counted_age_ms(age_ms, envelope.ttl_ms)?;
-        let life = life.ok_or(Refusal::UnknownOrigin)?;
-        if envelope.generation < life {
+        let live_generation = live_generation.ok_or(Refusal::UnknownOrigin)?;
+        if envelope.generation < live_generation {
             return Err(Refusal::Stale);
         }
-        if envelope.generation > life {
+        if envelope.generation > live_generation {
             return Err(Refusal::UnknownOrigin);
         }
-        let known = self.origins.get(&envelope.origin).filter(|origin| origin.generation == life);
+        let known = self.origins.get(&envelope.origin).filter(|origin| origin.generation == live_generation);
         let last = known.and_then(|origin| origin.held.get(&envelope.kind)).map_or(0, |held| held.seq);
         if envelope.seq == last && last > 0 {
             return Ok(None);
@@ -113,21 +118,21 @@ impl Records {
             return Err(Refusal::TooManyOrigins);
         }
 
-        let (body, node) = self.prove(now, known, &envelope)?;
+        let (body, node) = self.verify(now, known, &envelope)?;
         let written = Mono(now.mono.0.saturating_sub(age_ms.saturating_mul(1_000_000)));
         let expires = written.plus_ms(u64::from(envelope.ttl_ms).min(MAX_TTL_MS));
-        self.hold(envelope, written, Some(expires), node);
+        self.store(envelope, written, Some(expires), node);
         Ok(Some(body))
     }
 
     /// Stores one of this node's own records, with the same TTL as others use. It is refreshed before it expires.
-    pub(crate) fn keep_own(&mut self, now: Now, envelope: Envelope) -> Result<(), Refusal> {
+    pub(crate) fn store_own(&mut self, now: Now, envelope: Envelope) -> Result<(), Refusal> {
         let node = match envelope.kind {
-            RecordKind::Node => self.prove(now, None, &envelope)?.1,
+            RecordKind::Node => self.verify(now, None, &envelope)?.1,
             RecordKind::Load | RecordKind::Paths(_) | RecordKind::Host => Body::decode(&envelope).map(|_| None)?,
         };
         let expires = now.mono.plus_ms(u64::from(envelope.ttl_ms));
-        self.hold(envelope, now.mono, Some(expires), node);
+        self.store(envelope, now.mono, Some(expires), node);
         Ok(())
     }
 
@@ -196,7 +201,7 @@ impl Records {
     }
 
     /// Whether `origin` understands the named form, as shown by its having a host record.
-    pub(crate) fn speaks_named(&self, origin: &NodeName) -> bool {
+    pub(crate) fn supports_named_form(&self, origin: &NodeName) -> bool {
         let held = self.origins.get(origin).and_then(|origin| origin.held.get(&RecordKind::Host));
         held.is_some_and(|held| held.envelope.is_some())
     }
@@ -214,7 +219,7 @@ impl Records {
             |name: &NodeName, generation, kind, held: &Held| Entry::of_record(name, kind, (generation, held.seq));
         let mut sizes = [0_usize; BUCKETS];
         for (name, origin) in &self.origins {
-            for (kind, held) in origin.held.iter().filter(|(kind, _)| knows(form, **kind)) {
+            for (kind, held) in origin.held.iter().filter(|(kind, _)| understands(form, **kind)) {
                 if let Some(size) = sizes.get_mut(entry(name, origin.generation, *kind, held).bucket()) {
                     *size += name.as_str().len() + VERSION_OVERHEAD;
                 }
@@ -232,7 +237,7 @@ impl Records {
             let chosen = |(kind, held): (&RecordKind, &Held)| {
                 entry(name, origin.generation, *kind, held).is_in(chosen).then_some((*kind, held.seq))
             };
-            let known = origin.held.iter().filter(|(kind, _)| knows(form, **kind));
+            let known = origin.held.iter().filter(|(kind, _)| understands(form, **kind));
             let seqs: Vec<_> = known.filter_map(chosen).collect();
             (!seqs.is_empty()).then(|| OriginDigest { origin: name.clone(), generation: origin.generation, seqs })
         };
@@ -274,7 +279,7 @@ impl Records {
             origin.held.iter().map(move |(kind, held)| ((name, *kind), (origin.generation, held.seq), held))
         });
         let newer = newer.filter(|((name, kind), version, _)| {
-            knows(form, *kind)
+            understands(form, *kind)
                 && Entry::of_record(name, *kind, *version).is_in(buckets)
                 && theirs.get(&(*name, *kind)).is_none_or(|known| known < version)
         });
@@ -288,7 +293,7 @@ impl Records {
     }
 
     /// Verifies a record's size, content and signature. A node record carries its own key.
-    fn prove(&self, now: Now, known: Option<&Origin>, envelope: &Envelope) -> Result<(Body, Option<Key>), Refusal> {
+    fn verify(&self, now: Now, known: Option<&Origin>, envelope: &Envelope) -> Result<(Body, Option<Key>), Refusal> {
         let limit = match envelope.kind {
             RecordKind::Node | RecordKind::Host => MAX_RECORD,
             RecordKind::Load | RecordKind::Paths(_) => MAX_RUMOUR,
@@ -312,7 +317,7 @@ impl Records {
         if key.verifies(&envelope.signature.0, &bytes) { Ok((body, node)) } else { Err(Refusal::BadSignature) }
     }
 
-    fn hold(&mut self, envelope: Envelope, written: Mono, expires: Option<Mono>, node: Option<Key>) {
+    fn store(&mut self, envelope: Envelope, written: Mono, expires: Option<Mono>, node: Option<Key>) {
         let name = envelope.origin.clone();
         if self.origins.get(&name).is_some_and(|origin| origin.generation != envelope.generation) {
             self.drop_origin(&name);
@@ -344,7 +349,7 @@ impl Records {
 }
 
 /// Whether a peer using `form` understands records of this kind.
-fn knows(form: Form, kind: RecordKind) -> bool {
+fn understands(form: Form, kind: RecordKind) -> bool {
     form == Form::Named || kind.form() == Form::First
 }
 

@@ -27,7 +27,7 @@ pub enum MeshSize {
 
 /// The protocol intervals for one size, in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) struct Beat {
+pub(crate) struct Timing {
     probe: u64,
     probe_rtt: u64,
     suspicion: u64,
@@ -35,48 +35,48 @@ pub(crate) struct Beat {
     announce_down: u64,
     /// The interval between anti-entropy exchanges.
     pub(crate) sync: u64,
-    /// The time without a message from any peer after which this node considers itself deaf.
-    pub(crate) deaf: u64,
+    /// The time without a message from any peer after which this node considers itself isolated.
+    pub(crate) isolated_after: u64,
 }
 
 impl MeshSize {
-    pub(crate) fn beat(self) -> Beat {
+    pub(crate) fn timing(self) -> Timing {
         match self {
-            Self::Local => Beat {
+            Self::Local => Timing {
                 probe: 200,
                 probe_rtt: 80,
                 suspicion: 2_000,
                 gossip: 50,
                 announce_down: 2_000,
                 sync: 500,
-                deaf: 3_000,
+                isolated_after: 3_000,
             },
-            Self::Lan => Beat {
+            Self::Lan => Timing {
                 probe: 500,
                 probe_rtt: 200,
                 suspicion: 4_000,
                 gossip: 100,
                 announce_down: 5_000,
                 sync: 2_000,
-                deaf: 3_000,
+                isolated_after: 3_000,
             },
-            Self::Wan => Beat {
+            Self::Wan => Timing {
                 probe: 2_000,
                 probe_rtt: 700,
                 suspicion: 12_000,
                 gossip: 250,
                 announce_down: 15_000,
                 sync: 5_000,
-                deaf: 12_000,
+                isolated_after: 12_000,
             },
         }
     }
 }
 
-impl Beat {
+impl Timing {
     /// Returns how old a suspicion must be before this node accepts another's claim that the member is down: a quarter
     /// of the suspicion timeout, since a suspicion takes time to spread.
-    pub(crate) fn doubt_ms(&self) -> u64 {
+    pub(crate) fn min_suspicion_ms(&self) -> u64 {
         self.suspicion / 4
     }
 

@@ -2,8 +2,8 @@
 //!
 //! The messages that 0.1 agents read are positional and frozen ([`first`]). Between newer agents, exchange messages
 //! have named fields ([`Form`]), and each agent publishes whatever 0.1 cannot read in its
-//! [`HostRecord`](crate::base::model::HostRecord). That record may gain fields; the record kinds and their signed bytes are
-//! frozen.
+//! [`HostRecord`](crate::base::model::HostRecord). That record may gain fields; the record kinds and their signed bytes
+//! are frozen.
 
 pub mod first;
 

@@ -3,7 +3,7 @@
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
 pub use super::demand::{JITTER_JUDGED_BELOW, JITTER_SCALE_MS};
-use super::full::may_have_room;
+use super::full::is_full_report_stale;
 use super::rules::Rules;
 use crate::base::model::{PathState, Reason};
 
@@ -14,28 +14,28 @@ pub const USABLE_CRITICALITY: f64 = 0.85;
 /// The highest effective criticality admitted on a RESTORED path.
 pub const RESTORED_CRITICALITY: f64 = 0.60;
 
-/// Returns the verdict on `candidate`, whose propagation risk is `prs`. `dark` is set if no candidate has fresh
+/// Returns the verdict on `candidate`, whose propagation risk is `prs`. `is_blackout` is set if no candidate has fresh
 /// telemetry and the class tolerates that.
 #[inline]
-pub(super) fn judge(
+pub(super) fn verdict_on(
     rules: &Rules<'_>,
     demand: &Demand,
     candidate: &Candidate,
     load: &Load,
     prs: f64,
-    dark: bool,
+    is_blackout: bool,
 ) -> Verdict {
     if let Some(barred) = candidate.barred {
         return barred;
     }
     let health = &candidate.health;
-    if load.hard_saturated && !may_have_room(candidate, demand.full_for_ms) {
+    if load.hard_saturated && !is_full_report_stale(candidate, demand.full_for_ms) {
         let (active, max) = (f64::from(load.active_sessions), f64::from(load.max_capacity));
         return Verdict::compared(Reason::RejectedCapacity, active, max);
     }
     let unknown = rules.live.and_then(|live| live.unknown(candidate));
     if let Some(unknown) = unknown
-        && !dark
+        && !is_blackout
     {
         return unknown;
     }

@@ -25,13 +25,13 @@ impl Alternates {
 }
 
 /// Counts of available candidates, in total and per failure domain.
-pub(super) struct WaysOut {
+pub(super) struct Availability {
     others: u32,
     available: u32,
     /// One for each candidate.
     members: Vec<Member>,
     /// Telemetry blackout: no candidate that this request may use has fresh samples.
-    pub(super) dark: bool,
+    pub(super) is_blackout: bool,
 }
 
 /// A candidate's entry. `first` is the index of the first candidate in its failure domain, which keeps the domain's
@@ -43,31 +43,31 @@ struct Member {
 }
 
 /// Marks an empty slot.
-const NOBODY: u32 = u32::MAX;
+const EMPTY_SLOT: u32 = u32::MAX;
 
-impl WaysOut {
+impl Availability {
     pub(super) fn among(rules: &Rules<'_>, candidates: &[Candidate]) -> Self {
         let others = u32::try_from(candidates.len().saturating_sub(1)).unwrap_or(u32::MAX);
-        let dark = rules.live.is_some_and(|live| live.blackout(candidates));
+        let is_blackout = rules.live.is_some_and(|live| live.blackout(candidates));
         let (mut members, mut available) = (Vec::with_capacity(candidates.len()), 0);
-        let mut firsts = rules.live.map(|_| Firsts::among(candidates));
-        for (index, candidate) in (0..NOBODY).zip(candidates) {
-            let first = firsts.as_mut().map_or(index, |firsts| firsts.like(index, candidate));
+        let mut domains = rules.live.map(|_| FailureDomains::among(candidates));
+        for (index, candidate) in (0..EMPTY_SLOT).zip(candidates) {
+            let first = domains.as_mut().map_or(index, |domains| domains.first_in_domain(index, candidate));
             members.push(Member { first, available: 0 });
-            if is_available(rules, candidate, dark)
+            if is_available(rules, candidate, is_blackout)
                 && let Some(first) = members.get_mut(first as usize)
             {
                 first.available += 1;
                 available += 1;
             }
         }
-        Self { others, available, members, dark }
+        Self { others, available, members, is_blackout }
     }
 
     /// Returns the alternates of the candidate at `index`. Candidates in its own failure domain are not available to
     /// it.
     #[inline]
-    pub(super) fn beside(&self, index: usize) -> Alternates {
+    pub(super) fn alternates_of(&self, index: usize) -> Alternates {
         let first = self.members.get(index).and_then(|member| self.members.get(member.first as usize));
         Alternates { total: self.others, available: self.available - first.map_or(0, |first| first.available) }
     }
@@ -75,37 +75,37 @@ impl WaysOut {
 
 /// Whether the candidate counts as an alternate for others. A barred one does not, nor does an unproven or stale one
 /// outside a blackout.
-fn is_available(rules: &Rules<'_>, candidate: &Candidate, dark: bool) -> bool {
+fn is_available(rules: &Rules<'_>, candidate: &Candidate, is_blackout: bool) -> bool {
     candidate.health.state.carries()
         && !candidate.capacity.hard_saturated()
         && candidate.barred.is_none()
-        && (dark || rules.live.is_none_or(|live| live.unknown(candidate).is_none()))
+        && (is_blackout || rules.live.is_none_or(|live| live.unknown(candidate).is_none()))
 }
 
 /// Maps each failure domain to its first candidate: an open-addressing hash table, at most a quarter full. A standard
 /// library map would cost as much as all other rules together.
-struct Firsts<'a> {
+struct FailureDomains<'a> {
     candidates: &'a [Candidate],
-    places: Vec<u32>,
+    slots: Vec<u32>,
 }
 
-impl<'a> Firsts<'a> {
+impl<'a> FailureDomains<'a> {
     fn among(candidates: &'a [Candidate]) -> Self {
-        Self { candidates, places: vec![NOBODY; (4 * candidates.len()).next_power_of_two()] }
+        Self { candidates, slots: vec![EMPTY_SLOT; (4 * candidates.len()).next_power_of_two()] }
     }
 
     /// Returns the index of the first candidate in the failure domain of `candidate`. Call it in order of `index`.
-    fn like(&mut self, index: u32, candidate: &Candidate) -> u32 {
-        let (name, mask) = (fails_with(candidate), self.places.len() - 1);
+    fn first_in_domain(&mut self, index: u32, candidate: &Candidate) -> u32 {
+        let (name, mask) = (failure_domain(candidate), self.slots.len() - 1);
         let mut hasher = FixedState::default().build_hasher();
         hasher.write(name.as_bytes());
         let mut at = hasher.finish() as usize;
-        while let Some(place) = self.places.get_mut(at & mask) {
-            match self.candidates.get(*place as usize) {
-                Some(first) if fails_with(first) == name => return *place,
+        while let Some(slot) = self.slots.get_mut(at & mask) {
+            match self.candidates.get(*slot as usize) {
+                Some(first) if failure_domain(first) == name => return *slot,
                 Some(_) => at = at.wrapping_add(1),
                 None => {
-                    *place = index;
+                    *slot = index;
                     break;
                 }
             }
@@ -115,7 +115,7 @@ impl<'a> Firsts<'a> {
 }
 
 /// Returns the candidate's failure domain: its risk group, else its host, else its pool.
-fn fails_with(candidate: &Candidate) -> &str {
+fn failure_domain(candidate: &Candidate) -> &str {
     match (&candidate.risk_group, &candidate.target.node) {
         (Some(group), _) => group.as_str(),
         (None, Some(node)) => node.as_str(),

@@ -6,26 +6,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::base::model::{Blame, NodeName};
 
 /// A host is blamed if more than this fraction (numerator, denominator) of its other peers are affected.
-const MOST: (usize, usize) = (1, 2);
+const MAJORITY: (usize, usize) = (1, 2);
 
 /// The source and destination pairs that have a degraded path.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Complaints {
+pub(super) struct DegradedPairs {
     by_destination: BTreeMap<NodeName, BTreeSet<NodeName>>,
     by_source: BTreeMap<NodeName, usize>,
 }
 
-impl Complaints {
+impl DegradedPairs {
     /// One entry for each pair of a source and a destination with a degraded path.
     pub(super) fn of<'a>(pairs: impl Iterator<Item = (&'a NodeName, &'a NodeName)>) -> Self {
-        let mut complaints = Self::default();
+        let mut degraded_pairs = Self::default();
         for (source, destination) in pairs {
-            let by = complaints.by_destination.entry(destination.clone()).or_default();
+            let by = degraded_pairs.by_destination.entry(destination.clone()).or_default();
             if by.insert(source.clone()) {
-                *complaints.by_source.entry(source.clone()).or_default() += 1;
+                *degraded_pairs.by_source.entry(source.clone()).or_default() += 1;
             }
         }
-        complaints
+        degraded_pairs
     }
 
     /// Attributes the degradation of the path from `source` to `destination`. `sources` and `destinations` count the
@@ -43,10 +43,10 @@ impl Complaints {
         let here = usize::from(by.is_some_and(|by| by.contains(source)));
         let also_from = by.map_or(0, BTreeSet::len) - here;
         let also_to = self.by_source.get(source).copied().unwrap_or(0).saturating_sub(here);
-        let most = |part: usize, whole: usize| whole > 0 && part * MOST.1 > whole * MOST.0;
-        if most(also_from, other_sources) {
+        let is_majority = |part: usize, total: usize| total > 0 && part * MAJORITY.1 > total * MAJORITY.0;
+        if is_majority(also_from, other_sources) {
             Some(Blame::Destination)
-        } else if most(also_to, other_destinations) {
+        } else if is_majority(also_to, other_destinations) {
             Some(Blame::Source)
         } else if other_sources > 0 && other_destinations > 0 {
             Some(Blame::Between)
@@ -67,14 +67,14 @@ impl Complaints {
 mod tests {
     use super::*;
 
-    fn complaints(pairs: &[(&str, &str)]) -> Complaints {
+    fn degraded_pairs(pairs: &[(&str, &str)]) -> DegradedPairs {
         let names: Vec<(NodeName, NodeName)> =
             pairs.iter().map(|(from, to)| (from.parse().unwrap(), to.parse().unwrap())).collect();
-        Complaints::of(names.iter().map(|(from, to)| (from, to)))
+        DegradedPairs::of(names.iter().map(|(from, to)| (from, to)))
     }
 
     fn blame(pairs: &[(&str, &str)], sources: usize, destinations: usize) -> Option<Blame> {
-        complaints(pairs).blame(&"p0".parse().unwrap(), &"d0".parse().unwrap(), sources, destinations)
+        degraded_pairs(pairs).blame(&"p0".parse().unwrap(), &"d0".parse().unwrap(), sources, destinations)
     }
 
     #[test]
@@ -103,7 +103,7 @@ mod tests {
     #[test]
     fn source_is_not_blamed_for_a_destination_that_is_bad_for_everyone() {
         let pairs = [("p0", "d0"), ("p0", "d1"), ("p0", "d2"), ("p1", "d0")];
-        let blamed = |pairs: &[(&str, &str)]| complaints(pairs).blamed_sources(3, 3);
+        let blamed = |pairs: &[(&str, &str)]| degraded_pairs(pairs).blamed_sources(3, 3);
         assert_eq!(blamed(&pairs), ["p0".parse::<NodeName>().unwrap()]);
         assert_eq!(blamed(&[("p0", "d0"), ("p1", "d0"), ("p2", "d0")]), []);
     }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Costs;
 use super::messages::{Input, Output};
 use super::overrides::{MAX_OVERRIDE_TTL_MS, Overrides};
-use super::routes::{Question, Routes};
+use super::routes::{RouteCall, Routes};
 use super::rules::Rules;
 use super::view::{Own, View};
 use crate::base::core::{Core, Mono, Now};
@@ -101,7 +101,7 @@ impl Policy {
     /// Processes one input. Only [`Input::Route`] and [`Input::Serve`] use `costs`.
     pub(crate) fn step_with_costs(&mut self, now: Now, input: Input, costs: Costs, out: &mut Vec<Output>) {
         self.turn += 1;
-        self.fire(now, out);
+        self.fire_deadlines(now, out);
         out.extend(self.overrides.expire(now.mono).into_iter().map(Output::OverrideEnded));
         match input {
             Input::Peer { generation, record } => {
@@ -120,12 +120,18 @@ impl Policy {
             Input::Paths { observer, record } => self.view.observed(&observer, &record),
             Input::Report(report) => self.view.report(now, &report),
             Input::Route { key, request_id, request, traceparent } => {
-                self.route(now, key, request_id, Question { request, traceparent, costs, in_any_case: false }, out);
+                self.route(
+                    now,
+                    key,
+                    request_id,
+                    RouteCall { request, traceparent, costs, force_least_bad: false },
+                    out,
+                );
             }
             Input::Serve { key, request_id, request, traceparent } => {
-                self.route(now, key, request_id, Question { request, traceparent, costs, in_any_case: true }, out);
+                self.route(now, key, request_id, RouteCall { request, traceparent, costs, force_least_bad: true }, out);
             }
-            Input::LeaseAnswer { ask, reply } => self.lease_answered(now, ask, reply, out),
+            Input::LeaseAnswer { ask, reply } => self.on_lease_response(now, ask, reply, out),
             Input::TransferStart { key, lease, bytes } => self.transfer_start(now, key, &lease, bytes, out),
             Input::TransferWaited { lease, ms } => self.transfer_waited(now, &lease, ms, out),
             Input::TransferFailed { key, lease, detail } => self.transfer_failed(now, key, &lease, &detail, out),
@@ -134,8 +140,8 @@ impl Policy {
                 let changed = self.release(now, &lease, out);
                 out.push(Output::Done { key, changed });
             }
-            Input::Unheard { lease } => self.unheard(now, &lease, out),
-            Input::Renewed { lease, ttl_ms } => self.renewed(now, &lease, ttl_ms),
+            Input::Unheard { lease } => self.release_undelivered(now, &lease, out),
+            Input::Renewed { lease, ttl_ms } => self.on_renewed(now, &lease, ttl_ms),
             Input::Cancel { key, request_id } => {
                 let changed = self.cancel(now, &request_id, out);
                 out.push(Output::Done { key, changed });
@@ -209,7 +215,7 @@ impl Policy {
     /// a recorded state.
     pub fn forget_requests(&mut self) {
         self.routes = Routes::default();
-        self.view.forget_asks();
+        self.view.reset_pending_requests();
     }
 
     /// The overrides in effect.

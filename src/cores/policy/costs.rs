@@ -1,7 +1,8 @@
 //! The gateway's cost of a request on each decode host, which decides among candidates that are equal in health.
 //!
-//! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent decides as it would
-//! without costs, which settles how healthy the chosen path is, and then takes the cheapest host that is as healthy.
+//! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent decides as it
+//! would without costs, which settles how healthy the chosen path is, and then takes the cheapest host that is as
+//! healthy.
 
 use std::sync::Arc;
 
@@ -75,8 +76,8 @@ fn cheapest<'a, 'b>(among: impl Iterator<Item = &'a Contender<'b>>) -> Option<&'
     among.min_by(|left, right| left.key().cmp(&right.key()).then_with(|| left.rank.compare(right.rank)))
 }
 
-/// Changes the choice in `record` to the cheapest candidate that is as healthy, and returns the paths whose hosts are to
-/// be asked for a lease. Changes nothing and returns `None` if no such candidate has a cost.
+/// Changes the choice in `record` to the cheapest candidate that is as healthy, and returns the paths whose hosts are
+/// to be asked for a lease. Changes nothing and returns `None` if no such candidate has a cost.
 pub(super) fn choose(
     costs: &Costs,
     live: &LiveRules<'_>,
@@ -105,12 +106,13 @@ pub(super) fn choose(
 
     record.choose(best.path, Skipped::SlowerQuote);
     for one in &contenders {
-        let Some(line) = record.candidates.get_mut(one.index) else { continue };
-        line.detail = one.cost_ms.map(describe);
+        let Some(candidate_record) = record.candidates.get_mut(one.index) else { continue };
+        candidate_record.detail = one.cost_ms.map(describe);
         if one.is_equal && one.index != best.index {
             let is_costlier = one.key() > best.key();
-            line.skipped_reason = Some(if is_costlier { Skipped::SlowerQuote } else { one.rank.behind(best.rank) });
-            line.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
+            candidate_record.skipped_reason =
+                Some(if is_costlier { Skipped::SlowerQuote } else { one.rank.behind(best.rank) });
+            candidate_record.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
         }
     }
     // A second host is asked only if its offer can win. As without costs, GFS does not rule it out where engines move
@@ -133,6 +135,6 @@ pub(super) fn describe_loss(cost_ms: u32, best_ms: u32) -> String {
 }
 
 /// The cost that a record notes for a candidate, in milliseconds. For explanations only; no decision reads it.
-pub(super) fn noted_ms(candidate: &CandidateRecord) -> Option<u32> {
+pub(super) fn recorded_cost_ms(candidate: &CandidateRecord) -> Option<u32> {
     candidate.detail.as_deref()?.strip_prefix(LABEL)?.strip_suffix(" ms")?.parse().ok()
 }

@@ -1,6 +1,6 @@
 //! One decision, as a pure function: scores, admits and ranks the candidates for a class, and chooses the best.
 
-use super::alternates::WaysOut;
+use super::alternates::Availability;
 pub use super::assessment::Assessment;
 pub use super::candidate::{Candidate, Load, Target, Verdict};
 use super::demand::Demand;
@@ -53,24 +53,24 @@ pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
 
 /// Like `decide`, for a request that will ask for a lease, so that the host itself confirms its capacity. A host is not
 /// refused as full if that report is at least `full_for_ms` old.
-pub(super) fn decide_to_ask(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
-    decide_for(terms, Demand { asks: true, full_for_ms, ..Demand::of(terms) }, candidates)
+pub(super) fn decide_for_lease(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
+    decide_for(terms, Demand { requests_lease: true, full_for_ms, ..Demand::of(terms) }, candidates)
 }
 
 fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> Decision {
     let rules = Rules::of(terms.profile, terms.thresholds);
     let policy = SelectionPolicy::of(&rules, &demand);
-    let ways_out = WaysOut::among(&rules, candidates);
-    let dark = ways_out.dark && rules.live.is_some_and(|live| live.bears_blackout(&demand));
+    let availability = Availability::among(&rules, candidates);
+    let is_blackout = availability.is_blackout && rules.live.is_some_and(|live| live.tolerates_blackout(&demand));
 
     let assess = |(index, candidate): (usize, &Candidate)| {
         let health = &candidate.health;
         let load = Load::of(&candidate.capacity);
-        let alternates = ways_out.beside(index);
+        let alternates = availability.alternates_of(index);
         let severity = health.state.severity();
         let prs = score::prs(demand.effective_criticality, severity, &load, &alternates);
         let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &load, &alternates);
-        let verdict = admit::judge(&rules, &demand, candidate, &load, prs, dark);
+        let verdict = admit::verdict_on(&rules, &demand, candidate, &load, prs, is_blackout);
         Assessment { prs, fae, verdict, load, alternates, rank: None }
     };
     let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
@@ -81,14 +81,15 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         }
     }
     if let Some(live) = &rules.live {
-        late::put_last(live, candidates, &mut assessments);
-        let mut taken = exclude::beyond_the_share(terms.max_excluded_fraction, candidates, &assessments);
-        if demand.takes_least_bad && taken.is_empty() && assessments.iter().all(|one| one.rank.is_none()) {
-            taken.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
-            let first = taken.first().and_then(|index| candidates.get(*index)).filter(|_| demand.asks);
-            taken.extend(first.and_then(|first| exclude::as_bad(live, terms.tie, first, candidates, &assessments)));
+        late::demote_late(live, candidates, &mut assessments);
+        let mut readmitted = exclude::readmit_over_limit(terms.max_excluded_fraction, candidates, &assessments);
+        if demand.takes_least_bad && readmitted.is_empty() && assessments.iter().all(|one| one.rank.is_none()) {
+            readmitted.extend(exclude::least_bad(live, terms.tie, candidates, &assessments, |_, _| true));
+            let first = readmitted.first().and_then(|index| candidates.get(*index)).filter(|_| demand.requests_lease);
+            readmitted
+                .extend(first.and_then(|first| exclude::as_bad(live, terms.tie, first, candidates, &assessments)));
         }
-        for index in taken {
+        for index in readmitted {
             if let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index)) {
                 let rank = Rank::of(policy, &rules, candidate, &assessment.load, terms.tie);
                 assessment.verdict.code = Reason::AdmittedLeastBad;
@@ -99,7 +100,7 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
     let mut choice = Choice::among(&rules, candidates, &assessments);
     if let Some(live) = &rules.live
         && let Some(chosen) = choice.chosen.filter(|_| demand.takes_least_bad)
-        && let Some(index) = slow::way_around(live, terms.tie, chosen, candidates, &assessments)
+        && let Some(index) = slow::faster_alternative(live, terms.tie, chosen, candidates, &assessments)
         && let (Some(candidate), Some(assessment)) = (candidates.get(index), assessments.get_mut(index))
     {
         if assessment.rank.is_none() {
@@ -125,10 +126,10 @@ impl Choice {
         else {
             return Self { outcome: Outcome::NoAdmissiblePool, chosen: None };
         };
-        let own = wellness(rules, candidate, &assessment.load);
+        let own = health_key(rules, candidate, &assessment.load);
         let is_healthier = |(candidate, one): (&Candidate, &Assessment)| {
             one.rank.as_ref().is_some_and(|rank| rank.last_resort == best.last_resort)
-                && lexical(&wellness(rules, candidate, &one.load), &own).is_lt()
+                && lexical(&health_key(rules, candidate, &one.load), &own).is_lt()
         };
         let outcome = match assessment.verdict.code {
             Reason::AdmittedLeastBad => Outcome::AdmittedLeastBad,
@@ -145,7 +146,7 @@ impl Choice {
 
 /// Returns severity, GFS and utilization at the profile's resolution. Lower is healthier.
 #[inline]
-fn wellness(rules: &Rules<'_>, candidate: &Candidate, load: &Load) -> [f64; 3] {
+fn health_key(rules: &Rules<'_>, candidate: &Candidate, load: &Load) -> [f64; 3] {
     let severity = candidate.health.state.severity();
     match &rules.live {
         None => [severity, round4(candidate.health.gfs), load.utilization],

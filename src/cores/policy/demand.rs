@@ -44,7 +44,7 @@ pub(super) struct Demand {
     /// Use the least bad candidate if none is admissible. Set if the class asks for it or is in advise mode.
     pub(super) takes_least_bad: bool,
     /// The decision will be followed by a lease request.
-    pub(super) asks: bool,
+    pub(super) requests_lease: bool,
     /// How long a host's report that it is full is trusted; `None` means until its next report.
     pub(super) full_for_ms: Option<u64>,
 }
@@ -61,7 +61,7 @@ impl Demand {
             is_release_path: workload.is_release_path,
             transfer_budget_ms: terms.transfer_budget_ms,
             takes_least_bad: takes_least_bad(workload),
-            asks: false,
+            requests_lease: false,
             full_for_ms: None,
         }
     }

@@ -15,7 +15,7 @@ use crate::base::model::{PoolName, Reason};
 
 /// Returns the candidates to readmit, least bad first, so that at most `share` of each pool is excluded. One candidate
 /// per pool may always be excluded.
-pub(super) fn beyond_the_share(share: f64, candidates: &[Candidate], assessments: &[Assessment]) -> Vec<usize> {
+pub(super) fn readmit_over_limit(share: f64, candidates: &[Candidate], assessments: &[Assessment]) -> Vec<usize> {
     let mut beyond = Vec::new();
     let excluded = |assessment: &Assessment| {
         matches!(assessment.verdict.code, Reason::RejectedPoolState | Reason::RejectedBandwidth)

@@ -22,7 +22,7 @@ pub fn explain(record: &DecisionRecord) -> String {
     if let Some(policy) = record.candidates.iter().find_map(|candidate| candidate.selection_policy) {
         page.line(2, ranking(record.profile, policy));
     }
-    if record.candidates.iter().any(|candidate| costs::noted_ms(candidate).is_some()) {
+    if record.candidates.iter().any(|candidate| costs::recorded_cost_ms(candidate).is_some()) {
         page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
     }
     if let Some(lease) = &record.lease {
@@ -86,7 +86,7 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
             )
         }
         Outcome::ReroutedToAlternate => rerouted(record, chosen),
-        Outcome::AdmittedLeastBad if record.candidates.iter().any(is_left_for_its_engine) => {
+        Outcome::AdmittedLeastBad if record.candidates.iter().any(is_last_resort_for_slow_engine) => {
             "the admissible candidates have slow engines, and it is the least bad of the rest".to_owned()
         }
         Outcome::AdmittedLeastBad => "nothing was admissible, and it is the least bad".to_owned(),
@@ -96,7 +96,7 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
 }
 
 /// Whether the candidate is a last resort only because its engine is slow.
-fn is_left_for_its_engine(candidate: &CandidateRecord) -> bool {
+fn is_last_resort_for_slow_engine(candidate: &CandidateRecord) -> bool {
     candidate.skipped_reason == Some(Skipped::LastResort)
         && candidate.code != Reason::AdmittedLeastBad
         && candidate.detail.is_none()
@@ -110,17 +110,17 @@ fn slower_tokens(candidate: &CandidateRecord) -> String {
 }
 
 fn rerouted(record: &DecisionRecord, chosen: &CandidateRecord) -> String {
-    let wellness = |candidate: &CandidateRecord| {
+    let health_key = |candidate: &CandidateRecord| {
         [candidate.path_state.severity(), round4(candidate.gfs), candidate.capacity.utilization]
     };
     let admissible = record.candidates.iter().filter(|candidate| candidate.admissible);
     let healthiest =
-        admissible.min_by(|left, right| wellness(left).partial_cmp(&wellness(right)).unwrap_or(Ordering::Equal));
+        admissible.min_by(|left, right| health_key(left).partial_cmp(&health_key(right)).unwrap_or(Ordering::Equal));
     match healthiest {
         Some(healthiest) if !healthiest.chosen => {
             let behind = healthiest
                 .skipped_reason
-                .map_or_else(String::new, |skipped| format!(": {}", worse(skipped, healthiest, Some(chosen))));
+                .map_or_else(String::new, |skipped| format!(": {}", why_behind(skipped, healthiest, Some(chosen))));
             format!("{} is the healthiest, but ranks behind it{behind}", name(record, healthiest))
         }
         _ => "another candidate is healthier, but ranks behind it".to_owned(),
@@ -169,11 +169,11 @@ fn ranking(profile: Profile, policy: SelectionPolicy) -> &'static str {
 fn verdict(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let name = name(record, candidate);
     if candidate.chosen {
-        format!("{name}: chosen, {}{}", candidate.code, borne(record, candidate))
+        format!("{name}: chosen, {}{}", candidate.code, tolerated_limit(record, candidate))
     } else if candidate.admissible {
         let behind = candidate.skipped_reason.map_or_else(String::new, |skipped| {
             let best = record.candidates.iter().find(|candidate| candidate.chosen);
-            format!(": {}", worse(skipped, candidate, best))
+            format!(": {}", why_behind(skipped, candidate, best))
         });
         format!("{name}: admissible, not chosen{behind}")
     } else {
@@ -184,7 +184,7 @@ fn verdict(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     }
 }
 
-fn borne(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
+fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     match (candidate.observed, candidate.limit) {
         (Some(observed), Some(limit))
             if candidate.code == Reason::AdmittedDespiteDegradation && candidate.path_state == PathState::Healthy =>
@@ -200,9 +200,9 @@ fn borne(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
 }
 
 /// Describes why the candidate ranks behind `best`, with the numbers compared.
-fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
+fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
-    let (cost_ms, best_ms) = (costs::noted_ms(candidate), costs::noted_ms(best));
+    let (cost_ms, best_ms) = (costs::recorded_cost_ms(candidate), costs::recorded_cost_ms(best));
     if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
         && cost_ms > best_ms
     {
@@ -234,7 +234,7 @@ fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateR
         Skipped::FewerRemaining => {
             format!("{} sessions left < {}", candidate.capacity.remaining, best.capacity.remaining)
         }
-        Skipped::LastResort if is_left_for_its_engine(candidate) => slower_tokens(candidate),
+        Skipped::LastResort if is_last_resort_for_slow_engine(candidate) => slower_tokens(candidate),
         Skipped::LastResort => match &candidate.detail {
             Some(detail) => format!("{detail}: used only as a last resort"),
             None => format!("it is {}, and used only as a last resort", candidate.path_state),
@@ -254,7 +254,7 @@ fn worse(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateR
 fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let class = &record.workload.name;
     let (Some(observed), Some(limit)) = (candidate.observed, candidate.limit) else {
-        return in_words(candidate.code).to_owned();
+        return describe_reason(candidate.code).to_owned();
     };
     match candidate.code {
         Reason::RejectedCapacity if observed < limit => format!("{observed} KV bytes free < {limit} requested"),
@@ -286,12 +286,12 @@ fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
         | Reason::RejectedIncompatible
         | Reason::RejectedLeaseRefused
         | Reason::RejectedOverride => {
-            format!("{} (observed {observed}, limit {limit})", in_words(candidate.code))
+            format!("{} (observed {observed}, limit {limit})", describe_reason(candidate.code))
         }
     }
 }
 
-fn in_words(code: Reason) -> &'static str {
+fn describe_reason(code: Reason) -> &'static str {
     match code {
         Reason::Admitted => "admitted",
         Reason::AdmittedDespiteDegradation => "admitted despite degradation",
@@ -350,7 +350,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
     if let Some(predicted_ms) = candidate.predicted_ms {
         let _ = write!(text, "; predicted {predicted_ms:.2} ms");
     }
-    if let Some(cost_ms) = costs::noted_ms(candidate) {
+    if let Some(cost_ms) = costs::recorded_cost_ms(candidate) {
         let _ = write!(text, "; gateway cost {cost_ms} ms");
     }
     if let Some(ratio) = candidate.health.bandwidth_ratio {

@@ -4,7 +4,7 @@
 //! once full would stay full, until nothing is served.
 
 use super::candidate::Candidate;
-use super::decide::{Decision, Terms, decide_to_ask};
+use super::decide::{Decision, Terms, decide_for_lease};
 use super::demand::takes_least_bad;
 use crate::base::model::{Profile, Reason};
 
@@ -15,23 +15,25 @@ pub const FULL_FOR_MS: u64 = 20;
 /// Decides for a request that will ask for a lease. Only the first round goes to hosts with a stale report of being
 /// full, which leaves the later rounds for hosts with capacity.
 pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candidate]) -> Decision {
-    let mut holding_for = |ms: Option<u64>| {
+    let mut decide_trusting = |ms: Option<u64>| {
         let ms = ms.filter(|_| terms.profile == Profile::Mesh);
         // A path on trial has the same code, for another reason.
-        for candidate in candidates.iter_mut().filter(|one| may_have_room(one, ms) && one.health.failed_bytes == 0) {
+        for candidate in
+            candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
+        {
             candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity);
         }
-        decide_to_ask(terms, ms, candidates)
+        decide_for_lease(terms, ms, candidates)
     };
-    let decision = holding_for(is_first.then_some(terms.thresholds.stale_after_ms as u64));
+    let decision = decide_trusting(is_first.then_some(terms.thresholds.stale_after_ms as u64));
     if decision.choice.chosen.is_none() && takes_least_bad(terms.workload) {
-        holding_for(Some(FULL_FOR_MS))
+        decide_trusting(Some(FULL_FOR_MS))
     } else {
         decision
     }
 }
 
 /// Whether a host's capacity report is too old to justify a refusal.
-pub(super) fn may_have_room(candidate: &Candidate, full_for_ms: Option<u64>) -> bool {
-    matches!((candidate.capacity_age_ms, full_for_ms), (Some(age_ms), Some(holds_ms)) if age_ms >= holds_ms)
+pub(super) fn is_full_report_stale(candidate: &Candidate, full_for_ms: Option<u64>) -> bool {
+    matches!((candidate.capacity_age_ms, full_for_ms), (Some(age_ms), Some(trusted_ms)) if age_ms >= trusted_ms)
 }

@@ -32,7 +32,7 @@ impl Late {
         (seems_well && candidate.blame.is_some() && !candidate.overridden).then_some(Self::Neighbours)
     }
 
-    pub(super) fn words(self) -> &'static str {
+    pub(super) fn describe(self) -> &'static str {
         match self {
             Self::Predicted => "these bytes would take far longer than on a sound path",
             Self::Neighbours => "transfers crawl or fail on other paths of its card or its rail",
@@ -41,7 +41,7 @@ impl Late {
 }
 
 /// Marks the candidates whose transfer would be late as a last resort.
-pub(super) fn put_last(live: &LiveRules<'_>, candidates: &[Candidate], assessments: &mut [Assessment]) {
+pub(super) fn demote_late(live: &LiveRules<'_>, candidates: &[Candidate], assessments: &mut [Assessment]) {
     let may_be_late = |one: &Candidate| one.blame.is_some() || one.predicted_ms.is_some_and(|ms| ms > LATE_BY_MS);
     if !candidates.iter().any(may_be_late) {
         return;

@@ -45,11 +45,11 @@ impl Narrow {
         if rails > 1 && self.0.len() == 1 && ends.sending.len() >= 2 && ends.receiving.len() >= (receivers / 4).max(2) {
             return Some(Blame::Between);
         }
-        let cards = [
+        let nics = [
             (ends.sending.get(&path.source), Blame::Source),
             (ends.receiving.get(&path.destination), Blame::Destination),
         ];
-        let counted = cards.into_iter().filter_map(|(others, end)| Some((others?.len(), end)));
+        let counted = nics.into_iter().filter_map(|(others, end)| Some((others?.len(), end)));
         counted.filter(|(paths, _)| *paths >= 2).max_by_key(|(paths, _)| *paths).map(|(_, end)| end)
     }
 }

@@ -74,17 +74,17 @@ impl Overrides {
     /// Lists the overrides, each with its remaining milliseconds at `now`.
     pub fn list(&self, now: Mono) -> impl Iterator<Item = (Override, u64)> {
         self.held.iter().map(move |(target, (state, reason, until))| {
-            let said = Override { target: target.clone(), state: *state, reason: reason.clone() };
-            (said, until.ms_since(now))
+            let entry = Override { target: target.clone(), state: *state, reason: reason.clone() };
+            (entry, until.ms_since(now))
         })
     }
 
     /// Sets an override, replacing any earlier one on the same target. Returns false if the table is full.
-    pub(super) fn set(&mut self, said: Override, until: Mono) -> bool {
-        if self.held.len() >= MAX_OVERRIDES && !self.held.contains_key(&said.target) {
+    pub(super) fn set(&mut self, entry: Override, until: Mono) -> bool {
+        if self.held.len() >= MAX_OVERRIDES && !self.held.contains_key(&entry.target) {
             return false;
         }
-        self.held.insert(said.target, (said.state, said.reason, until));
+        self.held.insert(entry.target, (entry.state, entry.reason, until));
         true
     }
 
@@ -120,12 +120,12 @@ impl Overrides {
 
     /// Removes expired overrides and returns their targets.
     pub(super) fn expire(&mut self, now: Mono) -> Vec<OverrideTarget> {
-        let over: Vec<_> =
+        let expired: Vec<_> =
             self.held.iter().filter(|(_, (_, _, until))| *until <= now).map(|(target, _)| target.clone()).collect();
-        over.iter().for_each(|target| {
+        expired.iter().for_each(|target| {
             self.held.remove(target);
         });
-        over
+        expired
     }
 }
 
@@ -133,7 +133,7 @@ impl Overrides {
 mod tests {
     use super::*;
 
-    fn said(target: &str, state: PathState) -> Override {
+    fn override_of(target: &str, state: PathState) -> Override {
         Override { target: target.parse().unwrap(), state, reason: "maintenance".to_owned() }
     }
 
@@ -142,9 +142,9 @@ mod tests {
         let mut overrides = Overrides::default();
         let path: PathId = "p0>d0/r0/quic".parse().unwrap();
         assert_eq!(overrides.of(&path), None);
-        assert!(overrides.set(said("d0", PathState::Quarantined), Mono(20)));
+        assert!(overrides.set(override_of("d0", PathState::Quarantined), Mono(20)));
         assert_eq!(overrides.of(&path), Some(PathState::Quarantined));
-        assert!(overrides.set(said("p0>d0/r0/quic", PathState::Healthy), Mono(10)));
+        assert!(overrides.set(override_of("p0>d0/r0/quic", PathState::Healthy), Mono(10)));
         assert_eq!(overrides.of(&path), Some(PathState::Healthy));
         assert_eq!(overrides.deadline(), Some(Mono(10)));
         assert_eq!(overrides.expire(Mono(10)), [OverrideTarget::Path(path.clone())]);
@@ -157,10 +157,10 @@ mod tests {
     fn the_table_is_bounded_and_a_known_target_can_always_be_changed() {
         let mut overrides = Overrides::default();
         for index in 0..MAX_OVERRIDES {
-            assert!(overrides.set(said(&format!("d{index}"), PathState::Restored), Mono(1)));
+            assert!(overrides.set(override_of(&format!("d{index}"), PathState::Restored), Mono(1)));
         }
-        assert!(!overrides.set(said("one-more", PathState::Restored), Mono(1)));
-        assert!(overrides.set(said("d0", PathState::Healthy), Mono(1)));
+        assert!(!overrides.set(override_of("one-more", PathState::Restored), Mono(1)));
+        assert!(overrides.set(override_of("d0", PathState::Healthy), Mono(1)));
     }
 
     #[test]

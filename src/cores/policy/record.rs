@@ -387,7 +387,7 @@ impl CandidateRecord {
             (self.selection_policy, self.selection_vector) = (Some(rank.policy), rank.vector);
             self.skipped_reason = best.map(|best| rank.behind(best));
             if let Some(late) = rank.late {
-                self.detail = Some(late.words().into());
+                self.detail = Some(late.describe().into());
             }
         }
         if candidate.engine_silent {

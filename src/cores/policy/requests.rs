@@ -77,7 +77,7 @@ impl Stage {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Asking {
     /// The lease requests in flight, best-ranked first.
-    pub(super) open: Vec<OpenAsk>,
+    pub(super) open: Vec<PendingLeaseRequest>,
     /// The best grant so far.
     pub(super) offer: Option<Offer>,
     /// The decision without its lease.
@@ -88,7 +88,7 @@ pub(super) struct Asking {
 
 /// A lease request in flight.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct OpenAsk {
+pub(super) struct PendingLeaseRequest {
     /// The lease request's number.
     pub(super) ask: u64,
     pub(super) path: PathId,
@@ -101,7 +101,7 @@ pub(super) struct OpenAsk {
 pub(super) struct Offer {
     pub(super) lease: Lease,
     pub(super) path: PathId,
-    /// As in [`OpenAsk`].
+    /// As in [`PendingLeaseRequest`].
     pub(super) place: u8,
     /// Predicted transfer time, in milliseconds.
     pub(super) predicted_ms: f64,
@@ -136,7 +136,7 @@ pub(super) enum Ended {
 
 impl Ended {
     /// Whether the request id may be reused, because no lease of it is in use.
-    pub(super) fn frees_the_name(self) -> bool {
+    pub(super) fn allows_id_reuse(self) -> bool {
         match self {
             Self::Refused | Self::Failed | Self::Released | Self::Expired | Self::PeerGone => true,
             Self::Delivered | Self::Cancelled => false,
@@ -144,7 +144,7 @@ impl Ended {
     }
 
     /// Describes the lease's state, as a phrase that follows "it". The text is journaled.
-    pub(super) fn words(self) -> &'static str {
+    pub(super) fn describe(self) -> &'static str {
         match self {
             Self::Refused => "was never granted",
             Self::Delivered => "was used: its bytes were delivered",
@@ -290,11 +290,11 @@ impl Requests {
         self.by_path.values().map(|uses| *uses as usize).sum::<usize>().saturating_sub(self.by_ask.len())
     }
 
-    pub(super) fn of_ask(&self, ask: u64) -> Option<RequestId> {
+    pub(super) fn request_of_ask(&self, ask: u64) -> Option<RequestId> {
         self.by_ask.get(&ask).cloned()
     }
 
-    pub(super) fn of_lease(&self, lease: &LeaseId) -> Option<RequestId> {
+    pub(super) fn request_of_lease(&self, lease: &LeaseId) -> Option<RequestId> {
         self.by_lease.get(lease).cloned()
     }
 
@@ -310,7 +310,7 @@ impl Requests {
 
     /// Evicts expired closed entries, then the oldest closed ones, until there are fewer than `limit` entries and few
     /// enough stored candidates. Returns false if the table is still full.
-    pub(super) fn make_room(&mut self, now: Mono, limit: usize) -> bool {
+    pub(super) fn evict(&mut self, now: Mono, limit: usize) -> bool {
         while let Some((at, id)) = self.closed.first()
             && (*at <= now || self.entries.len() >= limit || self.candidates > MAX_CANDIDATES)
         {

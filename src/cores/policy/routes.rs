@@ -15,7 +15,7 @@ use super::record::{Context, DecisionRecord};
 use super::requests::{Asking, Ended, Entry, Requests, Stage, Waiter};
 use super::rules::Rules;
 use super::view::Demand;
-use super::{Output, Policy, RouteProblem, TransferProblem, asking, full, tie};
+use super::{Output, Policy, RouteProblem, TransferProblem, full, lease_requests, tie};
 use crate::base::api::RouteRequest;
 use crate::base::core::{Mono, Now};
 use crate::base::model::{
@@ -50,33 +50,33 @@ impl Routes {
 }
 
 /// A routing call with its options.
-pub(super) struct Question {
+pub(super) struct RouteCall {
     pub(super) request: RouteRequest,
     pub(super) traceparent: Option<Arc<str>>,
     pub(super) costs: Costs,
     /// Use the least bad candidate if none is admissible, whatever the class specifies.
-    pub(super) in_any_case: bool,
+    pub(super) force_least_bad: bool,
 }
 
 impl Policy {
-    pub(super) fn route(&mut self, now: Now, key: u64, id: RequestId, question: Question, out: &mut Vec<Output>) {
-        if !question.request.dry_run
+    pub(super) fn route(&mut self, now: Now, key: u64, id: RequestId, call: RouteCall, out: &mut Vec<Output>) {
+        if !call.request.dry_run
             && let Some(known) = self.routes.requests.get(&id)
         {
-            if !matches!(known.stage, Stage::Closed(how) if how.frees_the_name()) {
-                let repeated = known.request == question.request;
-                self.ask_again(key, &id, repeated, out);
+            if !matches!(known.stage, Stage::Closed(how) if how.allows_id_reuse()) {
+                let repeated = known.request == call.request;
+                self.handle_repeat(key, &id, repeated, out);
                 return;
             }
             self.routes.requests.forget(&id);
         }
-        if let Err(problem) = self.admit(now, key, id, question, out) {
+        if let Err(problem) = self.admit(now, key, id, call, out) {
             out.push(Output::Answer { key, result: Err(problem) });
         }
     }
 
     /// Handles a repeated request id idempotently: returns the same decision, or waits for it.
-    fn ask_again(&mut self, key: u64, id: &RequestId, repeated: bool, out: &mut Vec<Output>) {
+    fn handle_repeat(&mut self, key: u64, id: &RequestId, repeated: bool, out: &mut Vec<Output>) {
         let mut result = None;
         self.routes.requests.amend(id, |entry| {
             result = match (&mut entry.stage, &entry.answer) {
@@ -103,10 +103,10 @@ impl Policy {
         now: Now,
         key: u64,
         id: RequestId,
-        question: Question,
+        call: RouteCall,
         out: &mut Vec<Output>,
     ) -> Result<(), RouteProblem> {
-        let Question { request, traceparent, costs, in_any_case } = question;
+        let RouteCall { request, traceparent, costs, force_least_bad } = call;
         let workload = self.settings.workloads.iter().find(|workload| workload.name == request.workload).cloned();
         let Some(mut workload) = workload else {
             let known: Vec<&str> = self.settings.workloads.iter().map(|workload| workload.name.as_str()).collect();
@@ -115,7 +115,7 @@ impl Policy {
                 known: known.join(", "),
             });
         };
-        if in_any_case && workload.on_no_admissible != OnNoAdmissible::LeastBad {
+        if force_least_bad && workload.on_no_admissible != OnNoAdmissible::LeastBad {
             Arc::make_mut(&mut workload).on_no_admissible = OnNoAdmissible::LeastBad;
         }
         let limit = self.settings.max_kv_bytes;
@@ -150,7 +150,7 @@ impl Policy {
             request,
         };
         if entry.request.dry_run {
-            self.view.take_medians();
+            self.view.refresh_medians();
             let candidates = match &foreign {
                 None => self.view.candidates(now, Demand::of(&entry.request)),
                 Some(source) => self
@@ -162,10 +162,10 @@ impl Policy {
             out.push(Output::Answer { key, result: Ok(Arc::new(record)) });
             return Ok(());
         }
-        if !self.routes.requests.make_room(now.mono, self.settings.max_requests) {
+        if !self.routes.requests.evict(now.mono, self.settings.max_requests) {
             return Err(RouteProblem::Full { limit: self.settings.max_requests });
         }
-        self.decide_and_ask(now, id, entry, vec![Waiter::Route(key)], out);
+        self.decide_and_request(now, id, entry, vec![Waiter::Route(key)], out);
         Ok(())
     }
 
@@ -180,17 +180,17 @@ impl Policy {
         // The input's number, or the next free one where one input leads to several decisions.
         self.decided = self.turn.max(self.decided + 1);
         for candidate in &mut candidates {
-            if let Some(said) = candidate.target.path.as_ref().and_then(|path| self.overrides.of(path)) {
-                candidate.health.state = said;
+            if let Some(forced_state) = candidate.target.path.as_ref().and_then(|path| self.overrides.of(path)) {
+                candidate.health.state = forced_state;
                 candidate.overridden = true;
             }
-            if let Some(bar) = entry.bars.iter().find(|bar| bar.meets(candidate)) {
+            if let Some(bar) = entry.bars.iter().find(|bar| bar.matches(candidate)) {
                 candidate.barred = Some(bar.verdict);
             } else if entry.rounds >= self.settings.lease_rounds {
                 let (asked, limit) = (f64::from(entry.rounds), f64::from(self.settings.lease_rounds));
                 candidate.barred = Some(Verdict::compared(Reason::RejectedLeaseRefused, asked, limit));
             } else if candidate.barred.is_none() {
-                candidate.barred = self.on_trial(candidate);
+                candidate.barred = self.trial_verdict(candidate);
             }
         }
         let left_ms = entry.budget_until.map(|until| until.ms_since(now.mono));
@@ -207,7 +207,8 @@ impl Policy {
             true => decide(&terms, &candidates),
             false => full::decide(&terms, entry.rounds == 0, &mut candidates),
         };
-        let mut asked = asking::whom_to_ask(self.settings.profile, self.settings.mover, &candidates, &decision);
+        let mut asked =
+            lease_requests::paths_to_request(self.settings.profile, self.settings.mover, &candidates, &decision);
         let context = Context {
             id: DecisionId { node: self.own.node.clone(), generation: self.generation, input: self.decided },
             ts: Some(now.wall_ms),
@@ -231,9 +232,9 @@ impl Policy {
             asked = by_cost.unwrap_or(asked);
         }
         for bar in &entry.bars {
-            for (candidate, line) in candidates.iter().zip(&mut record.candidates) {
-                if bar.meets(candidate) {
-                    line.detail = Some(bar.why.clone());
+            for (candidate, candidate_record) in candidates.iter().zip(&mut record.candidates) {
+                if bar.matches(candidate) {
+                    candidate_record.detail = Some(bar.why.clone());
                 }
             }
         }
@@ -242,7 +243,7 @@ impl Policy {
 
     /// Allows one request at a time on a path where a transfer failed, until one of that size succeeds (a half-open
     /// circuit breaker).
-    fn on_trial(&self, candidate: &Candidate) -> Option<Verdict> {
+    fn trial_verdict(&self, candidate: &Candidate) -> Option<Verdict> {
         if self.settings.profile == Profile::Reference || candidate.health.failed_bytes == 0 {
             return None;
         }
@@ -251,7 +252,7 @@ impl Policy {
     }
 
     /// Emits a decision that has no lease, and closes the request.
-    pub(super) fn settle(
+    pub(super) fn close_without_lease(
         &mut self,
         now: Now,
         id: RequestId,
@@ -278,7 +279,7 @@ impl Policy {
     }
 
     pub(super) fn release(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) -> bool {
-        match self.routes.requests.of_lease(lease) {
+        match self.routes.requests.request_of_lease(lease) {
             Some(id) if self.routes.requests.get(&id).is_some_and(|entry| entry.leases.last() == Some(lease)) => {
                 self.end(now, &id, Ended::Released, out)
             }
@@ -288,15 +289,15 @@ impl Policy {
 
     /// Releases a lease at once if no caller received it. It is kept if a repeated request received it, and so is a
     /// later lease under the same request id.
-    pub(super) fn unheard(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
-        let Some(id) = self.routes.requests.of_lease(lease) else { return };
-        let mut is_nobodys = false;
+    pub(super) fn release_undelivered(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
+        let Some(id) = self.routes.requests.request_of_lease(lease) else { return };
+        let mut is_unclaimed = false;
         self.routes.requests.amend(&id, |entry| {
             entry.told = entry.told.saturating_sub(1);
             let waits = matches!(&entry.stage, Stage::Leased { lease: held, .. } if held.id == *lease);
-            is_nobodys = waits && entry.told == 0;
+            is_unclaimed = waits && entry.told == 0;
         });
-        if is_nobodys {
+        if is_unclaimed {
             self.drop_lease(now, &id, Ended::Released, out);
         }
     }
@@ -331,7 +332,7 @@ impl Policy {
         match std::mem::replace(&mut entry.stage, Stage::Closed(how)) {
             Stage::Asking(asking) => {
                 let Asking { open, offer, draft: _, waiters } = *asking;
-                open.iter().for_each(|open| self.view.answered(&open.path.destination));
+                open.iter().for_each(|open| self.view.remove_pending_request(&open.path.destination));
                 out.extend(offer.map(|offer| Output::GiveBack(offer.lease.id)));
                 for waiter in waiters {
                     out.push(match waiter {
@@ -348,8 +349,8 @@ impl Policy {
         true
     }
 
-    pub(super) fn renewed(&mut self, now: Now, lease: &LeaseId, ttl_ms: u64) {
-        let Some(id) = self.routes.requests.of_lease(lease) else { return };
+    pub(super) fn on_renewed(&mut self, now: Now, lease: &LeaseId, ttl_ms: u64) {
+        let Some(id) = self.routes.requests.request_of_lease(lease) else { return };
         let waits = |entry: &Entry| matches!(&entry.stage, Stage::Leased { lease: held, .. } if held.id == *lease);
         if self.routes.requests.get(&id).is_some_and(waits)
             && let Some(mut entry) = self.routes.requests.take(&id)
@@ -361,11 +362,11 @@ impl Policy {
     }
 
     /// Acts on every deadline that has passed.
-    pub(super) fn fire(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn fire_deadlines(&mut self, now: Now, out: &mut Vec<Output>) {
         while let Some(id) = self.routes.requests.due(now.mono) {
             let Some(mut entry) = self.routes.requests.take(&id) else { return };
             match std::mem::replace(&mut entry.stage, Stage::Closed(Ended::Expired)) {
-                Stage::Asking(asking) => self.waited(now, id, entry, *asking, out),
+                Stage::Asking(asking) => self.on_round_timeout(now, id, entry, *asking, out),
                 Stage::Leased { .. } => self.close(now, &id, entry, Ended::Expired),
                 Stage::Moving { lease, .. } => {
                     out.push(entry.stop(&lease, false));
@@ -375,7 +376,7 @@ impl Policy {
                 Stage::Closed(how) => self.close(now, &id, entry, how),
             }
         }
-        self.routes.requests.make_room(now.mono, usize::MAX);
+        self.routes.requests.evict(now.mono, usize::MAX);
     }
 
     /// Handles the loss of a decode host: voids its leases, and fails its transfers and pending lease requests.
@@ -406,11 +407,11 @@ impl Policy {
             }
         }
         for id in offers {
-            self.offer_void(now, &id, out);
+            self.drop_offer(now, &id, out);
         }
         for ask in unanswered {
             let reply = LeaseReply::Refused { refusal: LeaseRefusal::Unreachable, quote: None };
-            self.lease_answered(now, ask, reply, out);
+            self.on_lease_response(now, ask, reply, out);
         }
     }
 

@@ -1,5 +1,5 @@
 //! The decision rules that differ between profiles; each profile is one value of `Rules`. Differences in lease requests
-//! and transfer attempts are in `asking`, `routes` and `transfers`.
+//! and transfer attempts are in `lease_requests`, `routes` and `transfers`.
 
 use super::candidate::{Candidate, Load, Verdict};
 use super::demand::Demand;
@@ -86,7 +86,7 @@ impl LiveRules<'_> {
     }
 
     /// Whether the class is admitted during a blackout.
-    pub(super) fn bears_blackout(&self, demand: &Demand) -> bool {
+    pub(super) fn tolerates_blackout(&self, demand: &Demand) -> bool {
         demand.effective_criticality <= self.blackout_criticality()
     }
 

@@ -78,12 +78,19 @@ mod tests {
     }
 
     /// FAE of a class of this criticality.
-    fn amplified(profile: Profile, criticality: f64, release: bool, gfs: f64, load: &Load, ways: &Alternates) -> f64 {
+    fn amplified(
+        profile: Profile,
+        criticality: f64,
+        release: bool,
+        gfs: f64,
+        load: &Load,
+        alternates: &Alternates,
+    ) -> f64 {
         let thresholds = Thresholds::default();
         let base = builtin_workloads().remove(0);
         let workload = Workload { criticality, is_release_path: release, ..base };
         let demand = Demand::of(&Terms::new(profile, &thresholds, &workload));
-        fae(&Rules::of(profile, &thresholds), &thresholds, &demand, gfs, load, ways)
+        fae(&Rules::of(profile, &thresholds), &thresholds, &demand, gfs, load, alternates)
     }
 
     #[test]
@@ -126,8 +133,8 @@ mod tests {
             release in any::<bool>(),
         ) {
             let at = |gfs: f64, active: u32, available: u32| {
-                let ways = Alternates { total: 6, available };
-                amplified(Profile::Mesh, criticality, release, gfs, &load(active), &ways)
+                let alternates = Alternates { total: 6, available };
+                amplified(Profile::Mesh, criticality, release, gfs, &load(active), &alternates)
             };
             let least = at(gfs.0.min(gfs.1), active.0.min(active.1), available.0.max(available.1));
             let most = at(gfs.0.max(gfs.1), active.0.max(active.1), available.0.min(available.1));

@@ -134,11 +134,13 @@ impl Rank {
                 let utilization = round4(load.utilization);
                 let gfs = round4(candidate.health.gfs);
                 // Not a negation: that would make a negative zero.
-                let few = 0.0 - f64::from(load.remaining);
+                let fewest_remaining = 0.0 - f64::from(load.remaining);
                 let (values, len) = match policy {
-                    SelectionPolicy::HeadroomFirst => ([healthy, soft, utilization, severity, gfs, few, 0.0], 6),
-                    SelectionPolicy::HealthFirst => ([severity, gfs, soft, utilization, few, 0.0, 0.0], 5),
-                    SelectionPolicy::Balanced => ([soft, severity, utilization, gfs, few, 0.0, 0.0], 5),
+                    SelectionPolicy::HeadroomFirst => {
+                        ([healthy, soft, utilization, severity, gfs, fewest_remaining, 0.0], 6)
+                    }
+                    SelectionPolicy::HealthFirst => ([severity, gfs, soft, utilization, fewest_remaining, 0.0, 0.0], 5),
+                    SelectionPolicy::Balanced => ([soft, severity, utilization, gfs, fewest_remaining, 0.0, 0.0], 5),
                 };
                 (Profile::Reference, values, len)
             }
@@ -259,10 +261,10 @@ impl<'de> Deserialize<'de> for SelectionVector {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let numbers = Vec::<f64>::deserialize(deserializer)?;
         let mut vector = Self::default();
-        let Some(places) = vector.values.get_mut(..numbers.len()) else {
+        let Some(slots) = vector.values.get_mut(..numbers.len()) else {
             return Err(D::Error::invalid_length(numbers.len(), &"at most 7 numbers"));
         };
-        places.copy_from_slice(&numbers);
+        slots.copy_from_slice(&numbers);
         vector.len = numbers.len() as u8;
         Ok(vector)
     }

@@ -15,7 +15,7 @@ pub(super) fn is_slow(live: &LiveRules<'_>, candidate: &Candidate) -> bool {
 
 /// If `chosen` has a slow engine, returns a candidate to prefer: an admissible one, or else the least bad of those
 /// whose paths are proven, usable and at normal bandwidth.
-pub(super) fn way_around(
+pub(super) fn faster_alternative(
     live: &LiveRules<'_>,
     tie: u64,
     chosen: usize,

@@ -1,9 +1,11 @@
 //! The policy core as a whole: requests, leases and transfers over a view of two decode hosts.
 
-mod asking;
+mod cancellation;
 mod costs;
 mod late;
+mod lease_requests;
 mod names;
+mod serve;
 mod transfers;
 
 use std::sync::Arc;
@@ -61,19 +63,19 @@ fn settings() -> Settings {
     }
 }
 
-struct Desk {
+struct Harness {
     policy: Policy,
     now: Now,
 }
 
-impl Desk {
+impl Harness {
     fn with(settings: Settings, hosts: &[&str]) -> Self {
         let own = Own { node: name("p0"), rails: vec![rail()], model: None, compat: None };
-        let mut desk = Self { policy: Policy::new(5, own, settings), now: Now { mono: Mono(1), wall_ms: 1_000 } };
+        let mut harness = Self { policy: Policy::new(5, own, settings), now: Now { mono: Mono(1), wall_ms: 1_000 } };
         for host in hosts {
-            desk.peer(host, 1);
+            harness.peer(host, 1);
         }
-        desk
+        harness
     }
 
     fn new() -> Self {
@@ -115,7 +117,7 @@ impl Desk {
         out
     }
 
-    fn pass(&mut self, ms: u64) {
+    fn advance_ms(&mut self, ms: u64) {
         self.now = Now { mono: self.now.mono.plus_ms(ms), wall_ms: self.now.wall_ms + ms };
     }
 
@@ -212,37 +214,37 @@ fn gives_up(out: &[Output], lease: &LeaseId) -> bool {
 
 #[test]
 fn decision_is_returned_once_the_lease_is_granted() {
-    let mut desk = Desk::new();
-    let (record, lease) = desk.leased("a");
+    let mut harness = Harness::new();
+    let (record, lease) = harness.leased("a");
     assert_eq!(record.outcome, Outcome::Admitted);
     assert_eq!(chosen(&record), Some(lease.node.as_str()));
     assert_eq!((record.attempt, &record.parent), (1, &None));
-    assert_eq!(desk.policy.leases().count(), 1);
+    assert_eq!(harness.policy.leases().count(), 1);
 }
 
 #[test]
 fn repeated_request_is_idempotent_and_a_different_body_is_rejected() {
-    let mut desk = Desk::new();
-    let asked = desk.route(1, "a", request("batch"));
-    assert_eq!(desk.route(2, "a", request("batch")), [], "waits for the first");
-    let out = desk.grant(&asked);
+    let mut harness = Harness::new();
+    let asked = harness.route(1, "a", request("batch"));
+    assert_eq!(harness.route(2, "a", request("batch")), [], "waits for the first");
+    let out = harness.grant(&asked);
     assert_eq!(answer(&out, 1), answer(&out, 2));
-    let again = desk.route(3, "a", request("batch"));
+    let again = harness.route(3, "a", request("batch"));
     assert_eq!(answer(&again, 3), answer(&out, 1));
     assert!(ask_of(&again).is_none());
-    let other = desk.route(4, "a", RouteRequest { kv_bytes: 99, ..request("batch") });
+    let other = harness.route(4, "a", RouteRequest { kv_bytes: 99, ..request("batch") });
     assert!(matches!(answer(&other, 4), Err(RouteProblem::IdReused(_))));
 }
 
 #[test]
 fn a_refused_lease_leads_to_the_next_host_and_its_numbers_are_in_the_record() {
-    let mut desk = Desk::new();
-    let asked = desk.route(1, "a", request("batch"));
+    let mut harness = Harness::new();
+    let asked = harness.route(1, "a", request("batch"));
     let (first, _) = ask_of(&asked).unwrap();
-    let asked = desk.refuse(&asked);
+    let asked = harness.refuse(&asked);
     let (second, _) = ask_of(&asked).unwrap();
     assert_ne!(first, second);
-    let record = answer(&desk.grant(&asked), 1).unwrap();
+    let record = answer(&harness.grant(&asked), 1).unwrap();
     let refused = record.candidates.iter().find(|c| c.target.node.as_ref() == Some(&first)).unwrap();
     assert_eq!((refused.code, refused.observed, refused.limit), (Reason::RejectedLeaseRefused, Some(8.0), Some(8.0)));
     assert!(refused.detail.as_ref().unwrap().contains("refused the lease: sessions"));
@@ -250,53 +252,53 @@ fn a_refused_lease_leads_to_the_next_host_and_its_numbers_are_in_the_record() {
 
 #[test]
 fn when_every_host_refuses_the_outcome_says_so() {
-    let mut desk = Desk::new();
-    let asked = desk.route(1, "a", request("batch"));
-    let asked = desk.refuse(&asked);
-    let record = answer(&desk.refuse(&asked), 1).unwrap();
+    let mut harness = Harness::new();
+    let asked = harness.route(1, "a", request("batch"));
+    let asked = harness.refuse(&asked);
+    let record = answer(&harness.refuse(&asked), 1).unwrap();
     assert_eq!((record.outcome, chosen(&record)), (Outcome::NoAdmissiblePool, None));
     assert!(record.candidates.iter().all(|c| c.code == Reason::RejectedLeaseRefused));
 }
 
 #[test]
 fn hosts_are_asked_for_a_bounded_number_of_rounds() {
-    let mut desk = Desk::with(Settings { lease_rounds: 1, ..settings() }, &["d0", "d1"]);
-    let asked = desk.route(1, "a", request("batch"));
-    let record = answer(&desk.refuse(&asked), 1).unwrap();
+    let mut harness = Harness::with(Settings { lease_rounds: 1, ..settings() }, &["d0", "d1"]);
+    let asked = harness.route(1, "a", request("batch"));
+    let record = answer(&harness.refuse(&asked), 1).unwrap();
     assert_eq!(record.outcome, Outcome::NoAdmissiblePool);
 }
 
 #[test]
 fn host_that_times_out_is_skipped_and_its_late_grant_is_abandoned() {
-    let mut desk = Desk::new();
-    let first = desk.route(1, "a", request("batch"));
-    assert_eq!(desk.policy.deadline(), Some(desk.now.mono.plus_ms(250)));
-    desk.pass(250);
-    let second = desk.step(Input::Tick);
+    let mut harness = Harness::new();
+    let first = harness.route(1, "a", request("batch"));
+    assert_eq!(harness.policy.deadline(), Some(harness.now.mono.plus_ms(250)));
+    harness.advance_ms(250);
+    let second = harness.step(Input::Tick);
     assert_ne!(ask_of(&first).unwrap().0, ask_of(&second).unwrap().0);
-    let late = desk.grant(&first);
+    let late = harness.grant(&first);
     assert!(matches!(late.as_slice(), [Output::GiveUp(_)]), "{late:?}");
-    assert!(answer(&desk.grant(&second), 1).is_ok());
+    assert!(answer(&harness.grant(&second), 1).is_ok());
 }
 
 #[test]
 fn pending_lease_requests_count_as_sessions() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    desk.load("d0", 1, 2, 7);
-    desk.route(1, "a", request("batch"));
-    let out = desk.route(2, "b", request("batch"));
+    let mut harness = Harness::with(settings(), &["d0"]);
+    harness.load("d0", 1, 2, 7);
+    harness.route(1, "a", request("batch"));
+    let out = harness.route(2, "b", request("batch"));
     let record = answer(&out, 2).unwrap();
     assert_eq!(record.candidates[0].code, Reason::RejectedCapacity);
 }
 
 #[test]
 fn older_load_reports_do_not_replace_newer_ones() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    desk.load("d0", 1, 9, 8);
-    desk.load("d0", 1, 3, 0);
-    assert_eq!(answer(&desk.route(1, "a", request("batch")), 1).unwrap().outcome, Outcome::NoAdmissiblePool);
-    desk.load("d0", 1, 10, 0);
-    assert!(ask_of(&desk.route(2, "b", request("batch"))).is_some());
+    let mut harness = Harness::with(settings(), &["d0"]);
+    harness.load("d0", 1, 9, 8);
+    harness.load("d0", 1, 3, 0);
+    assert_eq!(answer(&harness.route(1, "a", request("batch")), 1).unwrap().outcome, Outcome::NoAdmissiblePool);
+    harness.load("d0", 1, 10, 0);
+    assert!(ask_of(&harness.route(2, "b", request("batch"))).is_some());
 }
 
 #[test]
@@ -308,22 +310,22 @@ fn first_configured_backend_wins_ties_but_not_against_a_better_path() {
     for ours in [[BackendKind::Nixl, BackendKind::Mock], [BackendKind::Mock, BackendKind::Nixl]] {
         let own = Own { node: name("p0"), rails: rails(ours), model: None, compat: None };
         let settings = Settings { profile: Profile::Mesh, max_requests: 64, ..settings() };
-        let mut desk = Desk { policy: Policy::new(5, own, settings), now: Now { mono: Mono(1), wall_ms: 1_000 } };
+        let mut harness = Harness { policy: Policy::new(5, own, settings), now: Now { mono: Mono(1), wall_ms: 1_000 } };
         for host in ["d0", "d1"] {
             // A peer's order of backends does not affect this host's.
-            desk.peer_with(host, 1, rails([BackendKind::Mock, BackendKind::Nixl]));
+            harness.peer_with(host, 1, rails([BackendKind::Mock, BackendKind::Nixl]));
         }
-        let seen = |desk: &mut Desk, backend: BackendKind, gfs: f64| {
+        let seen = |harness: &mut Harness, backend: BackendKind, gfs: f64| {
             for host in ["d0", "d1"] {
                 let rail = if ours[0] == backend { "r1" } else { "r2" };
                 let path: PathId = format!("p0>{host}/{rail}/{backend}").parse().unwrap();
                 let health = PathHealth { gfs, sample_count: 10, p99_latency_ms: 3.0, ..PathHealth::UNKNOWN };
-                desk.step(Input::Report(PathReport { path, version: desk.now.mono.0, age_ms: 0, health }));
+                harness.step(Input::Report(PathReport { path, version: harness.now.mono.0, age_ms: 0, health }));
             }
         };
-        let taken = |desk: &mut Desk, at: u64| {
+        let taken = |harness: &mut Harness, at: u64| {
             let ask = RouteRequest { dry_run: true, ..request("interactive") };
-            let record = answer(&desk.route(at, &format!("r{at}"), ask), at).unwrap();
+            let record = answer(&harness.route(at, &format!("r{at}"), ask), at).unwrap();
             let path = |target: &Target| target.path.clone().unwrap();
             let chosen = record.chosen.as_ref().unwrap().path.clone().unwrap();
             let same_host = |candidate: &&CandidateRecord| path(&candidate.target).destination == chosen.destination;
@@ -331,51 +333,51 @@ fn first_configured_backend_wins_ties_but_not_against_a_better_path() {
             let other = others.find(|candidate| path(&candidate.target) != chosen).unwrap();
             (chosen.backend, other.skipped_reason)
         };
-        seen(&mut desk, ours[0], 0.01);
-        seen(&mut desk, ours[1], 0.0);
+        seen(&mut harness, ours[0], 0.01);
+        seen(&mut harness, ours[1], 0.0);
         for at in 1..20 {
-            assert_eq!(taken(&mut desk, at), (ours[0], Some(Skipped::LaterBackend)));
+            assert_eq!(taken(&mut harness, at), (ours[0], Some(Skipped::LaterBackend)));
         }
-        desk.pass(1);
-        seen(&mut desk, ours[0], 0.12);
-        assert_eq!(taken(&mut desk, 20), (ours[1], Some(Skipped::HigherGfs)));
+        harness.advance_ms(1);
+        seen(&mut harness, ours[0], 0.12);
+        assert_eq!(taken(&mut harness, 20), (ours[1], Some(Skipped::HigherGfs)));
     }
 }
 
 #[test]
 fn a_jittery_path_keeps_batch_and_loses_interactive_and_release() {
-    let mut desk = Desk::new();
-    desk.report("d0", PathState::DegradedUsable, 0.3, 6.0);
-    desk.report("d1", PathState::Healthy, 0.05, 0.2);
+    let mut harness = Harness::new();
+    harness.report("d0", PathState::DegradedUsable, 0.3, 6.0);
+    harness.report("d1", PathState::Healthy, 0.05, 0.2);
     for (class, host) in [("batch", "d0"), ("interactive", "d1"), ("release", "d1")] {
-        let out = desk.route(1, "x", RouteRequest { dry_run: true, ..request(class) });
+        let out = harness.route(1, "x", RouteRequest { dry_run: true, ..request(class) });
         assert_eq!(chosen(&answer(&out, 1).unwrap()), Some(host), "{class}");
     }
 }
 
 #[test]
 fn a_dry_run_requests_no_lease_and_is_not_stored() {
-    let mut desk = Desk::new();
-    let out = desk.route(1, "a", RouteRequest { dry_run: true, ..request("batch") });
+    let mut harness = Harness::new();
+    let out = harness.route(1, "a", RouteRequest { dry_run: true, ..request("batch") });
     assert!(ask_of(&out).is_none());
     assert!(answer(&out, 1).unwrap().lease.is_none());
-    assert!(ask_of(&desk.route(2, "a", request("batch"))).is_some());
+    assert!(ask_of(&harness.route(2, "a", request("batch"))).is_some());
 }
 
 #[test]
 fn host_that_cannot_serve_a_request_is_refused_with_the_reason() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    let code = |desk: &mut Desk, request: RouteRequest| {
-        let out = desk.route(1, "x", RouteRequest { dry_run: true, ..request });
+    let mut harness = Harness::with(settings(), &["d0"]);
+    let code = |harness: &mut Harness, request: RouteRequest| {
+        let out = harness.route(1, "x", RouteRequest { dry_run: true, ..request });
         let record = answer(&out, 1).unwrap();
         (record.candidates[0].code, record.candidates[0].observed, record.candidates[0].limit)
     };
-    let big = code(&mut desk, RouteRequest { kv_bytes: 600, ..request("batch") });
+    let big = code(&mut harness, RouteRequest { kv_bytes: 600, ..request("batch") });
     assert_eq!(big, (Reason::RejectedCapacity, Some(500.0), Some(600.0)));
-    let excluded = code(&mut desk, RouteRequest { exclude: vec![name("d0")], ..request("batch") });
+    let excluded = code(&mut harness, RouteRequest { exclude: vec![name("d0")], ..request("batch") });
     assert_eq!(excluded.0, Reason::RejectedOverride);
-    desk.peer("d0", 2);
-    let mut fresh = Desk::with(settings(), &[]);
+    harness.peer("d0", 2);
+    let mut fresh = Harness::with(settings(), &[]);
     let record = NodeRecord {
         node: name("d7"),
         roles: vec![Role::Decode],
@@ -394,8 +396,8 @@ fn host_that_cannot_serve_a_request_is_refused_with_the_reason() {
 
 #[test]
 fn invalid_requests_report_the_allowed_values() {
-    let mut desk = Desk::new();
-    let mut ask = |request: RouteRequest| answer(&desk.route(1, "x", request), 1).unwrap_err().to_string();
+    let mut harness = Harness::new();
+    let mut ask = |request: RouteRequest| answer(&harness.route(1, "x", request), 1).unwrap_err().to_string();
     assert!(ask(request("nope")).contains("batch, interactive, release"));
     assert_eq!(ask(RouteRequest { kv_bytes: 0, ..request("batch") }), "found 0, allowed 1 to 1000 bytes");
     assert_eq!(ask(RouteRequest { kv_bytes: 1001, ..request("batch") }), "found 1001, allowed 1 to 1000 bytes");
@@ -408,22 +410,22 @@ fn invalid_requests_report_the_allowed_values() {
 
 #[test]
 fn open_requests_are_never_evicted() {
-    let mut desk = Desk::new();
-    let held: Vec<_> = ["a", "b", "c", "d"].map(|id| desk.leased(id)).into();
-    let out = desk.route(1, "e", request("batch"));
+    let mut harness = Harness::new();
+    let held: Vec<_> = ["a", "b", "c", "d"].map(|id| harness.leased(id)).into();
+    let out = harness.route(1, "e", request("batch"));
     assert_eq!(answer(&out, 1), Err(RouteProblem::Full { limit: 4 }));
-    desk.step(Input::Release { key: 9, lease: held[0].1.clone() });
-    assert!(ask_of(&desk.route(1, "e", request("batch"))).is_some());
+    harness.step(Input::Release { key: 9, lease: held[0].1.clone() });
+    assert!(ask_of(&harness.route(1, "e", request("batch"))).is_some());
 }
 
 #[test]
 fn every_decision_has_a_number_of_its_own() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    desk.route(1, "a", request("batch"));
-    desk.route(2, "b", request("batch"));
-    desk.route(3, "c", request("batch"));
-    desk.pass(250);
-    let mut ids: Vec<u64> = desk
+    let mut harness = Harness::with(settings(), &["d0"]);
+    harness.route(1, "a", request("batch"));
+    harness.route(2, "b", request("batch"));
+    harness.route(3, "c", request("batch"));
+    harness.advance_ms(250);
+    let mut ids: Vec<u64> = harness
         .step(Input::Tick)
         .into_iter()
         .filter_map(|o| if let Output::Decided(record) = o { Some(record.id.input) } else { None })
@@ -434,55 +436,8 @@ fn every_decision_has_a_number_of_its_own() {
 }
 
 #[test]
-fn cancel_releases_the_lease_and_stops_the_transfer() {
-    let mut desk = Desk::new();
-    let cancel =
-        |desk: &mut Desk, id: &str| desk.step(Input::Cancel { key: 7, request_id: RequestId::new(id).unwrap() });
-    let asked = desk.route(1, "asking", request("batch"));
-    let out = cancel(&mut desk, "asking");
-    assert_eq!(answer(&out, 1), Err(RouteProblem::Cancelled(RequestId::new("asking").unwrap())));
-    assert!(matches!(desk.grant(&asked).as_slice(), [Output::GiveUp(_)]));
-
-    let (_, lease) = desk.leased("held");
-    assert!(gives_back(&cancel(&mut desk, "held"), &lease));
-    assert!(cancel(&mut desk, "held").contains(&Output::Done { key: 7, changed: false }));
-
-    let (_, lease) = desk.leased("moving");
-    desk.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });
-    let out = cancel(&mut desk, "moving");
-    let stop = Output::Stop { transfer: lease.clone(), lease: lease.clone(), cancelled: true };
-    assert!(out.contains(&stop));
-    assert!(gives_up(&desk.step(Input::TransferEnded { lease: lease.clone(), delivered: false }), &lease));
-}
-
-#[test]
-fn a_dead_host_voids_its_leases_and_fails_its_asks_and_transfers() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    let (_, held) = desk.leased("held");
-    let (_, moving) = desk.leased("moving");
-    desk.step(Input::TransferStart { key: 2, lease: moving.clone(), bytes: 100 });
-    desk.route(3, "asking", request("batch"));
-    let out = desk.step(Input::PeerGone { node: name("d0"), generation: 1 });
-    assert!(out.contains(&Output::Stop { transfer: moving.clone(), lease: moving, cancelled: false }));
-    assert_eq!(answer(&out, 3).unwrap().outcome, Outcome::NoAdmissiblePool);
-    let out = desk.step(Input::TransferStart { key: 4, lease: held, bytes: 1 });
-    assert!(plan(&out).unwrap_err().to_string().contains("is gone"));
-    assert_eq!(desk.policy.view().paths(desk.now).count(), 0);
-}
-
-#[test]
-fn a_restarted_host_is_used_again_and_its_old_records_are_ignored() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    desk.report("d0", PathState::QuarantineCandidate, 0.9, 20.0);
-    desk.peer("d0", 2);
-    desk.step(Input::PeerGone { node: name("d0"), generation: 1 });
-    let out = desk.route(1, "a", request("release"));
-    assert!(ask_of(&out).is_some(), "{out:?}");
-}
-
-#[test]
 fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
-    let mut desk = Desk::new();
+    let mut harness = Harness::new();
     let mut tape = Vec::new();
     let mut snapshots = Vec::new();
     let lease = |number| LeaseId { node: name("d0"), generation: 1, number };
@@ -509,10 +464,10 @@ fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
         Input::Tick,
     ];
     for input in inputs {
-        desk.pass(200);
-        snapshots.push(desk.policy.snapshot());
-        let out = desk.step(input.clone());
-        tape.push((desk.now, input, out));
+        harness.advance_ms(200);
+        snapshots.push(harness.policy.snapshot());
+        let out = harness.step(input.clone());
+        tape.push((harness.now, input, out));
     }
     for (start, snapshot) in snapshots.into_iter().enumerate() {
         let mut bytes = Vec::new();
@@ -523,41 +478,6 @@ fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
             again.step(*now, input.clone(), &mut out);
             assert_eq!(out, *spoken);
         }
-        assert_eq!(again, desk.policy);
-    }
-}
-
-#[test]
-fn serve_takes_the_least_bad_path_for_any_class() {
-    let mut desk = Desk::with(Settings { profile: Profile::Mesh, ..settings() }, &["d0", "d1"]);
-    for (host, gfs) in [("d0", 0.6), ("d1", 0.5)] {
-        desk.report(host, PathState::DegradedRestricted, gfs, 9.0);
-    }
-    let asked = desk.route(1, "refused", request("interactive"));
-    assert_eq!(answer(&asked, 1).unwrap().outcome, Outcome::NoAdmissiblePool);
-    let serve = Input::Serve {
-        key: 2,
-        request_id: RequestId::new("served").unwrap(),
-        request: request("interactive"),
-        traceparent: None,
-    };
-    let asked = desk.step(serve);
-    let record = answer(&desk.grant(&asked), 2).unwrap();
-    assert_eq!((record.outcome, chosen(&record)), (Outcome::AdmittedLeastBad, Some("d1")));
-    assert!(record.lease.is_some());
-}
-
-#[test]
-fn between_engines_a_little_jitter_does_not_keep_a_second_host_from_being_asked() {
-    for (mover, state, hosts) in [
-        (Mover::Engine, PathState::Healthy, 2),
-        (Mover::Engine, PathState::DegradedUsable, 1),
-        (Mover::Seam, PathState::Healthy, 1),
-    ] {
-        let mut desk = Desk::with(Settings { profile: Profile::Mesh, mover, ..settings() }, &["d0", "d1"]);
-        desk.report("d0", PathState::Healthy, 0.01, 0.2);
-        desk.report("d1", state, 0.08, 1.5);
-        let out = desk.route(1, "a", request("interactive"));
-        assert_eq!(out.iter().filter(|said| matches!(said, Output::Ask { .. })).count(), hosts, "{mover:?} {state:?}");
+        assert_eq!(again, harness.policy);
     }
 }

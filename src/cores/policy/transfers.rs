@@ -48,7 +48,7 @@ impl Policy {
     fn check_start(&self, lease: &LeaseId, bytes: u64) -> Result<RequestId, TransferProblem> {
         let unknown = || TransferProblem::Unknown(lease.clone());
         let ended = |state: &str| TransferProblem::Ended { lease: lease.clone(), state: state.to_owned() };
-        let id = self.routes.requests.of_lease(lease).ok_or_else(unknown)?;
+        let id = self.routes.requests.request_of_lease(lease).ok_or_else(unknown)?;
         let entry = self.routes.requests.get(&id).ok_or_else(unknown)?;
         match &entry.stage {
             _ if self.settings.mover == Mover::Engine => {
@@ -62,7 +62,7 @@ impl Policy {
                 }
             }
             Stage::Moving { lease: held, .. } if held.id == *lease => Err(ended("is being used by a transfer")),
-            Stage::Closed(ended_as) if entry.leases.last() == Some(lease) => Err(ended(ended_as.words())),
+            Stage::Closed(ended_as) if entry.leases.last() == Some(lease) => Err(ended(ended_as.describe())),
             Stage::Asking(_) | Stage::Leased { .. } | Stage::Moving { .. } | Stage::Closed(_) => {
                 Err(ended("was used: its transfer failed and went on with another lease"))
             }
@@ -150,7 +150,7 @@ impl Policy {
         }
         entry.attempt += 1;
         entry.rounds = 0;
-        self.decide_and_ask(now, id, entry, vec![Waiter::Transfer(key)], out);
+        self.decide_and_request(now, id, entry, vec![Waiter::Transfer(key)], out);
     }
 
     pub(super) fn transfer_ended(&mut self, now: Now, lease: &LeaseId, delivered: bool, out: &mut Vec<Output>) {
@@ -163,7 +163,7 @@ impl Policy {
     }
 
     fn take_moving(&mut self, lease: &LeaseId) -> Option<(RequestId, Entry, PathId)> {
-        let id = self.routes.requests.of_lease(lease)?;
+        let id = self.routes.requests.request_of_lease(lease)?;
         match &self.routes.requests.get(&id)?.stage {
             Stage::Moving { lease: held, path, .. } if held.id == *lease => {
                 let path = path.id.clone();

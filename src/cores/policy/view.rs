@@ -3,16 +3,17 @@
 //! This node's own samples take precedence, and other observers' reports fill the gaps. A host's headroom is its report
 //! with the highest revision, from gossip or a lease quote, plus this node's pending lease requests to it.
 
+mod blame_cache;
+mod candidates;
 mod peer;
-mod said;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::blame::Complaints;
-use super::decide::{Candidate, Target};
+use super::blame::DegradedPairs;
+use super::decide::Target;
 use super::narrow::{Narrow, is_narrow};
 use crate::base::core::{Mono, Now};
 use crate::base::model::{
@@ -20,9 +21,9 @@ use crate::base::model::{
     PathHealth, PathId, PathSpec, PathState, PathsRecord, PoolName, Quote, RailRecord, Role, paths_between,
 };
 use crate::cores::health::PathReport;
+use blame_cache::BlameCache;
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
-use said::Said;
 
 /// Minimum number of hosts that must report a token time for a pool to have a median.
 const MEDIAN_HOSTS: usize = 2;
@@ -62,7 +63,7 @@ pub struct View {
     observed: Observed,
     /// Cached blame data, derived from the degraded paths.
     #[serde(skip)]
-    said: Said,
+    blame_cache: BlameCache,
     /// The numbers of sending and of receiving hosts.
     #[serde(skip)]
     witnesses: (usize, usize),
@@ -71,7 +72,7 @@ pub struct View {
     token_medians: BTreeMap<PoolName, f64>,
     /// The medians must be recomputed.
     #[serde(skip)]
-    medians_are_old: bool,
+    medians_are_stale: bool,
     /// Paths that were left out because the table was full.
     refused_paths: u64,
 }
@@ -116,9 +117,9 @@ impl View {
             rows: Vec::new(),
             index: BTreeMap::new(),
             observed: BTreeMap::new(),
-            said: Said::default(),
+            blame_cache: BlameCache::default(),
             token_medians: BTreeMap::new(),
-            medians_are_old: false,
+            medians_are_stale: false,
             refused_paths: 0,
         }
     }
@@ -178,7 +179,7 @@ impl View {
             && peer.load.as_ref().is_none_or(|known| known.record.revision < record.revision)
         {
             peer.load = Some(Load { record, heard: now });
-            self.medians_are_old = true;
+            self.medians_are_stale = true;
         }
     }
 
@@ -196,7 +197,7 @@ impl View {
         if let Some(load) = &mut peer.load
             && load.record.revision <= quote.revision
         {
-            self.medians_are_old |= load.record.token_time_ms != quote.token_time_ms;
+            self.medians_are_stale |= load.record.token_time_ms != quote.token_time_ms;
             load.heard = now;
             load.record = LoadRecord {
                 revision: quote.revision,
@@ -210,43 +211,43 @@ impl View {
         }
     }
 
-    /// Counts a lease request in flight to a host, until `answered` is called.
-    pub(super) fn asked(&mut self, node: &NodeName) {
+    /// Counts a lease request in flight to a host, until `remove_pending_request` is called.
+    pub(super) fn add_pending_request(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unanswered = peer.unanswered.saturating_add(1);
         }
     }
 
-    pub(super) fn answered(&mut self, node: &NodeName) {
+    pub(super) fn remove_pending_request(&mut self, node: &NodeName) {
         if let Some(peer) = self.peers.get_mut(node) {
             peer.unanswered = peer.unanswered.saturating_sub(1);
         }
     }
 
     /// Resets the counts of lease requests in flight.
-    pub(super) fn forget_asks(&mut self) {
+    pub(super) fn reset_pending_requests(&mut self) {
         self.peers.values_mut().for_each(|peer| peer.unanswered = 0);
     }
 
     /// Starts or extends a host's backoff after a lease timeout.
-    pub(super) fn silent(&mut self, now: Now, node: &NodeName, mover: Mover) {
+    pub(super) fn back_off(&mut self, now: Now, node: &NodeName, mover: Mover) {
         if let Some(peer) = self.peers.get_mut(node) {
-            peer.silent(now, mover);
+            peer.back_off(now, mover);
         }
     }
 
     /// Updates one of this node's paths from its own health report.
     pub fn report(&mut self, now: Now, report: &PathReport) {
         if let Some(row) = self.index.get(&report.path).and_then(|&at| self.rows.get_mut(at)) {
-            let says = |health: &PathHealth| (health.state, is_narrow(health));
-            let changed = (row.evidence, says(&row.health)) != (Evidence::Own, says(&report.health));
+            let summarize = |health: &PathHealth| (health.state, is_narrow(health));
+            let changed = (row.evidence, summarize(&row.health)) != (Evidence::Own, summarize(&report.health));
             row.health = report.health;
             row.evidence = Evidence::Own;
             // Backdate the sample, so that a decision sees its true age.
             let taken = Mono(now.mono.0.saturating_sub(report.age_ms.saturating_mul(1_000_000)));
             row.heard = Some(Now { mono: taken, ..now });
             if changed {
-                self.said.forget();
+                self.blame_cache.invalidate();
             }
         }
     }
@@ -261,7 +262,7 @@ impl View {
         if before.iter().flatten().chain(&record.paths).any(|seen| seen.path.source == self.own.node) {
             self.fill_from_observers();
         }
-        self.said.forget();
+        self.blame_cache.invalidate();
     }
 
     /// The generation of a peer that is alive.
@@ -329,99 +330,33 @@ impl View {
     /// Returns each live sender's worst GFS for its paths to `node`, or 0 if it reports none as unhealthy.
     #[must_use]
     pub fn observers_of(&self, node: &NodeName) -> Vec<f64> {
-        let says = |observer: &NodeName| {
+        let summarize = |observer: &NodeName| {
             let chunks = self.observed.range((observer.clone(), 0)..=(observer.clone(), u16::MAX));
-            let words = chunks.flat_map(|(_, paths)| paths);
-            let worst = words.filter(|seen| seen.path.destination == *node).map(|seen| seen.health.gfs);
+            let reports = chunks.flat_map(|(_, paths)| paths);
+            let worst = reports.filter(|seen| seen.path.destination == *node).map(|seen| seen.health.gfs);
             worst.fold(0.0, f64::max)
         };
-        self.peers.values().filter(|peer| peer.record.sends()).map(|peer| says(&peer.record.node)).collect()
+        self.peers.values().filter(|peer| peer.record.sends()).map(|peer| summarize(&peer.record.node)).collect()
     }
 
     /// Returns the senders that are blamed for a degraded path.
     #[must_use]
     pub fn blamed_sources(&self) -> Vec<NodeName> {
         let (sources, destinations) = self.witnesses;
-        self.said().0.blamed_sources(sources, destinations)
-    }
-
-    /// The candidates of one request from this node, in order of first appearance.
-    pub(super) fn candidates(&self, now: Now, demand: Demand<'_>) -> Vec<Candidate> {
-        let mut found = Vec::with_capacity(self.rows.len());
-        found.extend(self.rows.iter().filter_map(|row| {
-            let peer = self.peers.get(&row.spec.id.destination)?;
-            Some(self.candidate(now, &demand, peer, &row.spec, &row.target, row.health, row.evidence, row.heard))
-        }));
-        found
-    }
-
-    /// Returns the candidates of another source, from observers' reports; unreported paths are assumed healthy. Returns
-    /// `None` if the source is unknown.
-    pub(super) fn candidates_of(&self, now: Now, source: &NodeName, demand: Demand<'_>) -> Option<Vec<Candidate>> {
-        let rails = &self.peers.get(source)?.record.rails;
-        let (mut found, observed) = (Vec::new(), worst(&self.observed, source));
-        for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
-            for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {
-                // A source reports only its unhealthy paths.
-                let health = observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN);
-                let Some(target) = target(&spec, &peer.record) else { continue };
-                found.push(self.candidate(now, &demand, peer, &spec, &target, health, Evidence::Observed, None));
-            }
-        }
-        Some(found)
-    }
-
-    #[allow(clippy::too_many_arguments)]
-    fn candidate(
-        &self,
-        now: Now,
-        demand: &Demand<'_>,
-        peer: &Peer,
-        spec: &PathSpec,
-        target: &Arc<Target>,
-        health: PathHealth,
-        evidence: Evidence,
-        heard: Option<Now>,
-    ) -> Candidate {
-        let age = |heard: Now| now.mono.ms_since(heard.mono);
-        let load = peer.load.as_ref().map(|load| &load.record);
-        let inbound_bytes = load.map_or(0, |load| load.inbound_bytes);
-        let median = self.token_medians.get(&target.pool).filter(|median| **median > 0.0);
-        let token_time_ms = load.and_then(|load| load.token_time_ms);
-        Candidate {
-            health_age_ms: heard.map(age),
-            evidence,
-            capacity_age_ms: peer.load.as_ref().map(|load| age(load.heard)),
-            risk_group: peer.record.risk_group.clone(),
-            predicted_ms: Some(predicted_ms(spec, &health, inbound_bytes.saturating_add(demand.kv_bytes))),
-            token_time_ratio: median.zip(token_time_ms).map(|(median, own)| own / median),
-            engine_silent: peer.host.engine_silent,
-            backend_order: self.backend_order(&spec.id),
-            blame: self.blame(&spec.id, health.state),
-            barred: peer.bar(now, &self.own, demand),
-            ..Candidate::new(target.clone(), health, peer.capacity())
-        }
-    }
-
-    fn backend_order(&self, path: &PathId) -> u16 {
-        let own = path.source == self.own.node;
-        let theirs = || self.peers.get(&path.source).map_or(&[][..], |peer| peer.record.rails.as_slice());
-        let rails = if own { self.own.rails.as_slice() } else { theirs() };
-        let first = rails.iter().position(|rail| rail.backend == path.backend);
-        u16::try_from(first.unwrap_or_default()).unwrap_or(u16::MAX)
+        self.blame_data().0.blamed_sources(sources, destinations)
     }
 
     /// Returns the component to blame for a path's state, if that can be determined.
     #[must_use]
     pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
-        let ((complaints, narrow), (sources, destinations)) = (self.said(), self.witnesses);
+        let ((degraded_pairs, narrow), (sources, destinations)) = (self.blame_data(), self.witnesses);
         narrow.blame(path, self.own.rails.len(), destinations).or_else(|| {
-            state.is_degraded().then(|| complaints.blame(&path.source, &path.destination, sources, destinations))?
+            state.is_degraded().then(|| degraded_pairs.blame(&path.source, &path.destination, sources, destinations))?
         })
     }
 
-    fn said(&self) -> &(Complaints, Narrow) {
-        self.said.of(|| {
+    fn blame_data(&self) -> &(DegradedPairs, Narrow) {
+        self.blame_cache.get_or_compute(|| {
             let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && row.health.state.is_degraded());
             let others = self.observed.values().flatten().filter(|seen| seen.health.state.is_degraded());
             own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)))
@@ -433,13 +368,13 @@ impl View {
         let sources = self.peers.values().filter(|peer| peer.record.sends()).count() + usize::from(this_sends);
         let destinations = self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)).count();
         self.witnesses = (sources, destinations);
-        self.medians_are_old = true;
-        self.said.forget();
+        self.medians_are_stale = true;
+        self.blame_cache.invalidate();
     }
 
     /// Recomputes each pool's median token time if anything has changed.
-    pub(super) fn take_medians(&mut self) {
-        if std::mem::take(&mut self.medians_are_old) {
+    pub(super) fn refresh_medians(&mut self) {
+        if std::mem::take(&mut self.medians_are_stale) {
             self.token_medians = self.medians();
         }
     }

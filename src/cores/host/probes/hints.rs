@@ -31,22 +31,22 @@ impl Hints {
         if self.used.len() >= MAX_USED {
             self.forget_old(now);
         }
-        let room = self.used.len() < MAX_USED;
-        if room {
+        let has_capacity = self.used.len() < MAX_USED;
+        if has_capacity {
             self.used.insert(path.clone(), now);
         }
-        room
+        has_capacity
     }
 
     /// Queues a canary, replacing a queued one for the same path. Returns false if the queue is full.
     #[must_use]
     pub fn canary(&mut self, canary: Canary) -> bool {
         self.canaries.retain(|waiting| waiting.path != canary.path);
-        let room = self.canaries.len() < MAX_CANARIES;
-        if room {
+        let has_capacity = self.canaries.len() < MAX_CANARIES;
+        if has_capacity {
             self.canaries.push(canary);
         }
-        room
+        has_capacity
     }
 
     pub(super) fn forget_old(&mut self, now: Mono) {

@@ -1,3 +1,5 @@
+//! Tests of the probe schedule and its budgets.
+
 use super::*;
 use crate::cores::health::Canary;
 
@@ -55,7 +57,7 @@ fn run(prober: &mut Prober, seconds: u64, in_use: &[PathId]) -> Sent {
                 _ => sent.small.entry(probe.path.id).or_default().push(now.0 / 1_000_000),
             }
         }
-        now = later(now, prober.rest_ms(now));
+        now = after_ms(now, prober.rest_ms(now));
     }
     sent
 }

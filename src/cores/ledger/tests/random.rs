@@ -27,7 +27,7 @@ enum Op {
 }
 
 /// Sessions that any configuration of these tests allows.
-const MOST_SESSIONS: u32 = 4;
+const MAX_SESSIONS: u32 = 4;
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
     let op = prop_oneof![
@@ -42,7 +42,7 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
         1 => any::<bool>().prop_map(Op::Engine),
         1 => Just(Op::Down),
         1 => any::<bool>().prop_map(Op::Drain),
-        1 => (1u32..=MOST_SESSIONS).prop_map(Op::Sessions),
+        1 => (1u32..=MAX_SESSIONS).prop_map(Op::Sessions),
         2 => (0u64..2_000).prop_map(Op::Pass),
         1 => (0u64..20_000).prop_map(Op::Stall),
     ];
@@ -52,89 +52,99 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 proptest! {
     #[test]
     fn nothing_is_handed_out_twice_whatever_happens(ops in ops(), gated: bool) {
-        let mut desk = Desk::new(Settings { writes_are_gated: gated, max_sessions: MOST_SESSIONS, ..settings() });
-        let mut limit = MOST_SESSIONS;
+        let mut harness = Harness::new(Settings { writes_are_gated: gated, max_sessions: MAX_SESSIONS, ..settings() });
+        let mut limit = MAX_SESSIONS;
         let mut known: Vec<Lease> = Vec::new();
         let mut writing: BTreeSet<LeaseId> = BTreeSet::new();
         for op in ops {
             let pick = |index: usize| known.get(index % known.len().max(1)).cloned();
             match op {
                 Op::Ask(bytes) => {
-                    if let LeaseReply::Granted { lease, .. } = desk.ask(bytes) {
-                        prop_assert!(desk.ledger.held().count() <= limit as usize, "granted beyond {} sessions", limit);
-                        prop_assert!(desk.ledger.held().all(|h| h.stage != Stage::Granted || h.until.is_some_and(|until| until > desk.now.mono)), "overdue leases go first");
+                    if let LeaseReply::Granted { lease, .. } = harness.ask(bytes) {
+                        prop_assert!(harness.ledger.held().count() <= limit as usize,
+                            "granted beyond {} sessions", limit);
+                        prop_assert!(harness.ledger.held().all(|h| h.stage != Stage::Granted
+                            || h.until.is_some_and(|until| until > harness.now.mono)),
+                            "overdue leases go first");
                         known.push(lease);
                     }
                 }
-                Op::Open(index) => if let Some(lease) = pick(index) && desk.open(&lease, "p0", 1).is_ok() {
+                Op::Open(index) => if let Some(lease) = pick(index) && harness.open(&lease, "p0", 1).is_ok() {
                     writing.insert(lease.id);
                 },
-                Op::Deliver(index) => if let Some(lease) = pick(index) && writing.contains(&lease.id) && desk.deliver(&lease).is_ok() {
+                Op::Deliver(index) => if let Some(lease) = pick(index)
+                    && writing.contains(&lease.id) && harness.deliver(&lease).is_ok() {
                     // All its bytes are there: the stream writes no more.
                     writing.remove(&lease.id);
                 },
                 Op::Quiet(index) => if let Some(lease) = pick(index) {
                     writing.remove(&lease.id);
-                    desk.step(Input::Quiet { lease: lease.id });
+                    harness.step(Input::Quiet { lease: lease.id });
                 },
-                Op::Release(index) => if let Some(lease) = pick(index) { desk.call("p0", LeaseCall::Release(lease.id)); },
-                Op::GiveUp(index) => if let Some(lease) = pick(index) { desk.call("p0", LeaseCall::GiveUp(lease.id)); },
+                Op::Release(index) => if let Some(lease) = pick(index) {
+                    harness.call("p0", LeaseCall::Release(lease.id));
+                },
+                Op::GiveUp(index) => if let Some(lease) = pick(index) {
+                    harness.call("p0", LeaseCall::GiveUp(lease.id));
+                },
                 Op::Renew(index) => if let Some(lease) = pick(index) {
-                    desk.call("p0", LeaseCall::Renew { lease: lease.id, ttl_ms: 700 });
+                    harness.call("p0", LeaseCall::Renew { lease: lease.id, ttl_ms: 700 });
                 },
-                Op::EngineRelease(index) => if let Some(lease) = pick(index) { desk.release(&lease); },
+                Op::EngineRelease(index) => if let Some(lease) = pick(index) { harness.release(&lease); },
                 Op::Engine(named) => {
                     // An honest engine: its number is exactly the leases that it names or that were delivered before.
-                    let delivered: Vec<LeaseId> = desk.ledger.held().filter(|h| h.stage == Stage::Delivered).map(|h| h.lease.id.clone()).collect();
+                    let delivered: Vec<LeaseId> = harness.ledger.held()
+                        .filter(|h| h.stage == Stage::Delivered).map(|h| h.lease.id.clone()).collect();
                     let word = EngineWord {
                         active_sessions: u32::try_from(delivered.len()).unwrap(),
                         adopted: named.then_some(delivered),
-                        as_of_ms: Some(desk.now.wall_ms + 1),
+                        as_of_ms: Some(harness.now.wall_ms + 1),
                         ..EngineWord::default()
                     };
-                    desk.pass(2);
-                    desk.engine(word);
+                    harness.advance_ms(2);
+                    harness.engine(word);
                 }
-                Op::Down => { desk.step(Input::HolderDown { node: name("p0"), generation: 3 }); }
-                Op::Drain(on) => { desk.step(Input::Drain(on)); }
+                Op::Down => { harness.step(Input::HolderDown { node: name("p0"), generation: 3 }); }
+                Op::Drain(on) => { harness.step(Input::Drain(on)); }
                 Op::Sessions(max_sessions) => {
                     limit = max_sessions;
-                    desk.step(Input::Configure(Box::new(Settings { max_sessions, ..settings() })));
+                    harness.step(Input::Configure(Box::new(Settings { max_sessions, ..settings() })));
                 }
                 Op::Pass(ms) => {
-                    desk.pass(ms);
-                    desk.tick();
+                    harness.advance_ms(ms);
+                    harness.tick();
                 }
-                Op::Stall(ms) => desk.pass(ms),
+                Op::Stall(ms) => harness.advance_ms(ms),
             }
-            let held: Vec<&Held> = desk.ledger.held().collect();
+            let held: Vec<&Held> = harness.ledger.held().collect();
             let mut extents: Vec<Extent> = held.iter().flat_map(|h| h.lease.extents.clone()).collect();
             extents.sort_unstable();
             prop_assert!(extents.windows(2).all(|pair| pair[0].end().unwrap() <= pair[1].offset));
             for lease in &writing {
-                prop_assert!(held.iter().any(|h| h.lease.id == *lease), "{} is free while a stream writes into it", lease);
+                prop_assert!(held.iter().any(|h| h.lease.id == *lease),
+                    "{} is free while a stream writes into it", lease);
             }
-            prop_assert!(held.len() <= MOST_SESSIONS as usize, "{} sessions of {}", held.len(), MOST_SESSIONS);
+            prop_assert!(held.len() <= MAX_SESSIONS as usize, "{} sessions of {}", held.len(), MAX_SESSIONS);
             let used: u64 = extents.iter().map(|extent| extent.bytes).sum();
-            prop_assert_eq!(used + desk.ledger.pages.free_bytes(), desk.ledger.pages.total_bytes());
+            prop_assert_eq!(used + harness.ledger.pages.free_bytes(), harness.ledger.pages.total_bytes());
             let timed = held.iter().filter(|h| h.until.is_some()).count();
-            prop_assert_eq!(timed, desk.ledger.deadlines.len());
+            prop_assert_eq!(timed, harness.ledger.deadlines.len());
             let inbound: u64 = held.iter().filter(|h| h.stage == Stage::Granted).map(|h| h.lease.kv_bytes).sum();
-            prop_assert_eq!(inbound, desk.ledger.inbound_bytes);
+            prop_assert_eq!(inbound, harness.ledger.inbound_bytes);
             let unabsorbed = held.iter().filter(|h| !h.absorbed).count();
-            prop_assert_eq!(unabsorbed, desk.ledger.unabsorbed_sessions as usize);
+            prop_assert_eq!(unabsorbed, harness.ledger.unabsorbed_sessions as usize);
             let bytes: u64 = held.iter().filter(|h| !h.absorbed).map(|h| h.lease.kv_bytes).sum();
-            prop_assert_eq!(bytes, desk.ledger.unabsorbed_bytes);
-            prop_assert_eq!(held.len(), desk.ledger.asks.len());
+            prop_assert_eq!(bytes, harness.ledger.unabsorbed_bytes);
+            prop_assert_eq!(held.len(), harness.ledger.asks.len());
         }
     }
 
     #[test]
     fn the_same_inputs_give_the_same_outputs(ops in ops()) {
-        let mut desk = Desk::new(settings());
-        let mut tape = Vec::new();
-        let mut spoken = Vec::new();
-        let start = desk.ledger.snapshot();
+        let mut harness = Harness::new(settings());
+        let mut input_log = Vec::new();
+        let mut outputs_seen = Vec::new();
+        let start = harness.ledger.snapshot();
         for (number, op) in ops.into_iter().enumerate() {
             let lease = LeaseId { node: name("d0"), generation: 7, number: number as u64 / 3 };
             let input = match op {
@@ -152,17 +162,17 @@ proptest! {
                 Op::Down => Input::HolderDown { node: name("p0"), generation: 3 },
                 Op::Drain(_) => Input::Recover(LongestLease { ttl_ms: 100, fence_max_ms: 0 }),
                 Op::Sessions(max_sessions) => Input::Configure(Box::new(Settings { max_sessions, ..settings() })),
-                Op::Pass(ms) | Op::Stall(ms) => { desk.pass(ms); Input::Tick }
+                Op::Pass(ms) | Op::Stall(ms) => { harness.advance_ms(ms); Input::Tick }
             };
-            tape.push((desk.now, input.clone()));
-            spoken.push(desk.step(input));
+            input_log.push((harness.now, input.clone()));
+            outputs_seen.push(harness.step(input));
         }
         let mut again = Ledger::restore(start);
-        for ((now, input), spoken) in tape.into_iter().zip(spoken) {
+        for ((now, input), expected) in input_log.into_iter().zip(outputs_seen) {
             let mut out = Vec::new();
             again.step(now, input, &mut out);
-            prop_assert_eq!(out, spoken);
+            prop_assert_eq!(out, expected);
         }
-        prop_assert_eq!(again, desk.ledger);
+        prop_assert_eq!(again, harness.ledger);
     }
 }

@@ -97,8 +97,8 @@ impl MeshCore {
         self.live.values().filter_map(packet).collect()
     }
 
-    /// Call it after membership has taken the claims. A farewell decides how a departure is shown, never whether a member
-    /// is down.
+    /// Call it after membership has taken the claims. A farewell decides how a departure is shown, never whether a
+    /// member is down.
     pub(super) fn record_farewells(&mut self, now: Now, farewells: Vec<(Member, Cause)>) {
         for (member, cause) in farewells {
             if self.membership.get(&member.name).is_some_and(|known| *known.id() == member) {

@@ -29,12 +29,12 @@ struct OwnRecord {
     body: Vec<u8>,
     seq: u64,
     /// The time of the next refresh; `None` for a chunk that has become empty.
-    again: Option<Mono>,
+    refresh_at: Option<Mono>,
 }
 
 impl Own {
     pub(super) fn due(&self) -> Option<Mono> {
-        self.records.values().filter_map(|record| record.again).min()
+        self.records.values().filter_map(|record| record.refresh_at).min()
     }
 
     /// Whether a record in this node's name has a version that this node could have written.
@@ -43,7 +43,7 @@ impl Own {
         (envelope.generation, envelope.seq) <= (generation, newest)
     }
 
-    pub(super) fn may_outrank(&mut self, now: Now) -> bool {
+    pub(super) fn try_outrank(&mut self, now: Now) -> bool {
         let may = self.outranked.is_none_or(|last| now.mono.ms_since(last) >= OUTRANK_EVERY_MS);
         if may {
             self.outranked = Some(now.mono);
@@ -64,7 +64,7 @@ impl MeshCore {
         self.publish(now, RecordKind::Node, &first::Node::from(record), out);
         if new_key {
             // Records signed with the old key do not verify against the new certificate.
-            self.publish_again(now, out);
+            self.republish_all(now, out);
         }
     }
 
@@ -77,56 +77,65 @@ impl MeshCore {
     }
 
     pub(super) fn publish_paths(&mut self, now: Now, chunks: &[PathsRecord], out: &mut Vec<Output>) {
-        let mut said = Vec::new();
+        let mut published = Vec::new();
         for chunk in chunks {
             if usize::from(chunk.chunk) >= MAX_CHUNKS {
                 out.push(Output::Refused { reason: Refusal::TooManyChunks, from: None });
                 continue;
             }
-            said.push(RecordKind::Paths(chunk.chunk));
+            published.push(RecordKind::Paths(chunk.chunk));
             self.publish(now, RecordKind::Paths(chunk.chunk), &first::Paths::from(chunk.clone()), out);
         }
-        let over = |(kind, record): (&RecordKind, &OwnRecord)| match kind {
-            RecordKind::Paths(chunk) if record.again.is_some() && !said.contains(kind) => Some(*chunk),
+        let emptied = |(kind, record): (&RecordKind, &OwnRecord)| match kind {
+            RecordKind::Paths(chunk) if record.refresh_at.is_some() && !published.contains(kind) => Some(*chunk),
             _ => None,
         };
-        let over: Vec<_> = self.own.records.iter().filter_map(over).collect();
-        for chunk in over {
+        let emptied: Vec<_> = self.own.records.iter().filter_map(emptied).collect();
+        for chunk in emptied {
             let kind = RecordKind::Paths(chunk);
             self.publish(now, kind, &first::Paths { chunk, paths: Vec::new() }, out);
             if let Some(record) = self.own.records.get_mut(&kind) {
-                record.again = None;
+                record.refresh_at = None;
             }
         }
     }
 
     /// Republishes all records, after a change of generation or key.
-    pub(super) fn publish_again(&mut self, now: Now, out: &mut Vec<Output>) {
+    pub(super) fn republish_all(&mut self, now: Now, out: &mut Vec<Output>) {
         let kinds: Vec<_> = self.own.records.keys().copied().collect();
         for kind in kinds {
-            self.say(now, kind, out);
+            self.request_signature(now, kind, out);
         }
     }
 
     /// Republishes the records that are due for a refresh.
     pub(super) fn refresh(&mut self, now: Now, out: &mut Vec<Output>) {
         let due = |(kind, record): (&RecordKind, &OwnRecord)| {
-            record.again.is_some_and(|again| again <= now.mono).then_some(*kind)
+            record.refresh_at.is_some_and(|refresh_at| refresh_at <= now.mono).then_some(*kind)
         };
         let due: Vec<_> = self.own.records.iter().filter_map(due).collect();
         for kind in due {
-            self.say(now, kind, out);
+            self.request_signature(now, kind, out);
         }
     }
 
-    pub(super) fn signed(&mut self, now: Now, kind: RecordKind, seq: u64, signature: Blob, out: &mut Vec<Output>) {
+    pub(super) fn on_signature(
+        &mut self,
+        now: Now,
+        kind: RecordKind,
+        seq: u64,
+        signature: Blob,
+        out: &mut Vec<Output>,
+    ) {
         // Ignore the signature if a newer version is being signed, or none is.
         let Some(envelope) = self.draft(kind).filter(|draft| draft.seq == seq) else { return };
         let envelope = Envelope { signature, ..envelope };
         let Ok(bytes) = kind.form().encode(&envelope) else { return };
-        match self.records.keep_own(now, envelope) {
+        match self.records.store_own(now, envelope) {
             // Exchanges spread them.
-            Ok(()) if matches!(kind, RecordKind::Node | RecordKind::Host) => self.syncs.soon(now, &self.beat),
+            Ok(()) if matches!(kind, RecordKind::Node | RecordKind::Host) => {
+                self.syncs.hurry_after_change(now, &self.timing)
+            }
             Ok(()) => {
                 self.membership.spread(&bytes);
             }
@@ -138,8 +147,8 @@ impl MeshCore {
         let Ok(body) = kind.form().encode(record) else {
             return out.push(Output::Refused { reason: Refusal::TooLarge, from: None });
         };
-        let entry = self.own.records.entry(kind).or_insert(OwnRecord { body: Vec::new(), seq: 0, again: None });
-        if entry.body == body && entry.again.is_some_and(|again| again > now.mono) {
+        let entry = self.own.records.entry(kind).or_insert(OwnRecord { body: Vec::new(), seq: 0, refresh_at: None });
+        if entry.body == body && entry.refresh_at.is_some_and(|refresh_at| refresh_at > now.mono) {
             // Unchanged, and a refresh is already scheduled.
             return;
         }
@@ -149,7 +158,9 @@ impl MeshCore {
             RecordKind::Node | RecordKind::Host => MAX_RECORD,
             RecordKind::Load | RecordKind::Paths(_) => MAX_RUMOUR,
         };
-        if envelope.is_none_or(|draft| kind.form().encode(&draft).map_or(usize::MAX, |b| b.len()) + SIGNATURE > limit) {
+        if envelope
+            .is_none_or(|draft| kind.form().encode(&draft).map_or(usize::MAX, |b| b.len()) + SIGNATURE_OVERHEAD > limit)
+        {
             if before.is_empty() {
                 self.own.records.remove(&kind);
             } else if let Some(entry) = self.own.records.get_mut(&kind) {
@@ -157,13 +168,13 @@ impl MeshCore {
             }
             return out.push(Output::Refused { reason: Refusal::TooLarge, from: None });
         }
-        self.say(now, kind, out);
+        self.request_signature(now, kind, out);
     }
 
-    fn say(&mut self, now: Now, kind: RecordKind, out: &mut Vec<Output>) {
+    fn request_signature(&mut self, now: Now, kind: RecordKind, out: &mut Vec<Output>) {
         if let Some(record) = self.own.records.get_mut(&kind) {
             record.seq += 1;
-            record.again = Some(now.mono.plus_ms(u64::from(ttl_ms(kind)) * 2 / 5));
+            record.refresh_at = Some(now.mono.plus_ms(u64::from(ttl_ms(kind)) * 2 / 5));
         }
         if let Some(draft) = self.draft(kind)
             && let Ok(bytes) = draft.signed_bytes(&self.settings.cluster)
@@ -187,7 +198,7 @@ impl MeshCore {
 }
 
 /// Maximum bytes that signing adds to a draft, with a margin for longer numbers.
-const SIGNATURE: usize = 64 + 8;
+const SIGNATURE_OVERHEAD: usize = 64 + 8;
 
 fn ttl_ms(kind: RecordKind) -> u32 {
     match kind {
@@ -219,7 +230,7 @@ mod tests {
             size: MeshSize::Lan,
             seed: 1,
         });
-        let mut said = |ms: u64, input: Input| -> Vec<(RecordKind, u64)> {
+        let mut published = |ms: u64, input: Input| -> Vec<(RecordKind, u64)> {
             let mut out = Vec::new();
             core.step(Now { mono: Mono(0).plus_ms(ms), wall_ms: 1_800_000_000_000 }, input, &mut out);
             let sign = |output| match output {
@@ -230,13 +241,13 @@ mod tests {
         };
         let publish = |chunks: &[PathsRecord]| Input::PublishPaths(chunks.to_vec());
         let (first, second) = (RecordKind::Paths(0), RecordKind::Paths(1));
-        assert_eq!(said(0, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), [(first, 1), (second, 1)]);
-        assert_eq!(said(10, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), []);
-        assert_eq!(said(20, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 2)]);
-        assert_eq!(said(30, publish(&[chunk(0, 0.3)])), [(second, 3)], "it is void");
-        assert_eq!(said(40, publish(&[chunk(0, 0.3)])), []);
-        assert_eq!(said(50, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 4)]);
-        assert_eq!(said(24_010, Input::Tick), [(first, 2)], "it would expire");
-        assert_eq!(said(24_020, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), []);
+        assert_eq!(published(0, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), [(first, 1), (second, 1)]);
+        assert_eq!(published(10, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), []);
+        assert_eq!(published(20, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 2)]);
+        assert_eq!(published(30, publish(&[chunk(0, 0.3)])), [(second, 3)], "it is void");
+        assert_eq!(published(40, publish(&[chunk(0, 0.3)])), []);
+        assert_eq!(published(50, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 4)]);
+        assert_eq!(published(24_010, Input::Tick), [(first, 2)], "it would expire");
+        assert_eq!(published(24_020, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), []);
     }
 }

@@ -15,7 +15,7 @@ use std::net::SocketAddr;
 use rand::RngExt;
 
 use super::super::membership::Effects;
-use super::super::size::Beat;
+use super::super::size::Timing;
 use super::super::summary::{BUCKETS, BucketSet, Entry, Summary};
 use super::super::wire::{Aged, Form, MAX_SYNC, SyncAsk, SyncPush, SyncReply};
 use super::super::{MAX_MEMBERS, MAX_ORIGINS, Member, Output, Refusal};
@@ -24,9 +24,9 @@ use crate::base::core::{Mono, Now};
 use crate::base::model::NodeName;
 
 /// Timeout of a round, in milliseconds.
-const PATIENCE_MS: u64 = 5_000;
+const ROUND_TIMEOUT_MS: u64 = 5_000;
 /// Maximum number of this node's exchanges in flight.
-const MAX_UNDER_WAY: usize = 8;
+const MAX_IN_FLIGHT: usize = 8;
 /// Bytes of a message available for records; members take the rest.
 const RECORD_BUDGET: usize = MAX_SYNC / 2;
 /// Bytes of a message available for record versions; members take less than half of it.
@@ -34,19 +34,19 @@ const DIGEST_BUDGET: usize = MAX_SYNC / 4;
 /// After this many bad signatures or certificates, the rest of a message is ignored.
 const MAX_FORGERIES: usize = 16;
 /// One in this many exchanges with a 0.1 agent tests whether it understands the named form.
-const TRY_AGAIN: u32 = 16;
+const RETRY_NAMED_EVERY: u32 = 16;
 /// Updates on more members than this are not gossiped, but left to the other members' exchanges.
-const SPREAD_AT_MOST: usize = 16;
+const MAX_GOSSIPED_UPDATES: usize = 16;
 
 /// This node's exchanges.
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
     next_exchange: u64,
-    under_way: BTreeMap<u64, Round>,
+    in_flight: BTreeMap<u64, Round>,
     due: Option<Mono>,
     hurry_until: Option<Mono>,
     /// Members that did not respond to the named form, like a 0.1 agent. They get the positional form, except one time
-    /// in [`TRY_AGAIN`], since the request may just have been lost.
+    /// in [`RETRY_NAMED_EVERY`], since the request may just have been lost.
     first: BTreeSet<NodeName>,
 }
 
@@ -67,8 +67,8 @@ impl Syncs {
     }
 
     /// Drops rounds that have timed out, since both the response and the failure notice can be lost.
-    fn give_up(&mut self, now: Now) {
-        self.under_way.retain(|_, round| round.until > now.mono);
+    fn drop_timed_out(&mut self, now: Now) {
+        self.in_flight.retain(|_, round| round.until > now.mono);
     }
 
     /// Forgets a member's wire form, since its next incarnation may be another version.
@@ -77,27 +77,27 @@ impl Syncs {
     }
 
     /// After a join or a new record, exchanges more often for a while, until the records have spread.
-    pub(super) fn soon(&mut self, now: Now, beat: &Beat) {
-        self.hurry(now, beat, beat.sync * 2);
+    pub(super) fn hurry_after_change(&mut self, now: Now, timing: &Timing) {
+        self.hurry(now, timing, timing.sync * 2);
     }
 
     /// After a departure, runs a few extra exchanges for the members that rumours miss.
-    pub(super) fn a_few(&mut self, now: Now, beat: &Beat) {
-        self.hurry(now, beat, beat.sync / 2);
+    pub(super) fn hurry_after_departure(&mut self, now: Now, timing: &Timing) {
+        self.hurry(now, timing, timing.sync / 2);
     }
 
-    fn hurry(&mut self, now: Now, beat: &Beat, for_ms: u64) {
-        let first = now.mono.plus_ms(beat.sync / 8);
+    fn hurry(&mut self, now: Now, timing: &Timing, for_ms: u64) {
+        let first = now.mono.plus_ms(timing.sync / 8);
         self.due = Some(self.due.map_or(first, |due| due.min(first)));
         self.hurry_until = self.hurry_until.max(Some(now.mono.plus_ms(for_ms)));
     }
 }
 
 impl MeshCore {
-    pub(super) fn seed_seen(&mut self, now: Now, node: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
-        self.syncs.give_up(now);
-        let asked = self.syncs.under_way.values().any(|round| round.to == node);
-        if node != self.settings.node && !self.live.contains_key(&node) && !asked {
+    pub(super) fn on_seed_seen(&mut self, now: Now, node: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
+        self.syncs.drop_timed_out(now);
+        let is_in_flight = self.syncs.in_flight.values().any(|round| round.to == node);
+        if node != self.settings.node && !self.live.contains_key(&node) && !is_in_flight {
             self.open(now, node, addr, out);
         }
     }
@@ -106,9 +106,9 @@ impl MeshCore {
         if self.live.is_empty() || self.syncs.due.is_some_and(|due| due > now.mono) {
             return;
         }
-        self.syncs.give_up(now);
+        self.syncs.drop_timed_out(now);
         let hurry = self.syncs.hurry_until.is_some_and(|until| until > now.mono);
-        let pause = if hurry { self.beat.sync / 8 } else { self.beat.sync };
+        let pause = if hurry { self.timing.sync / 8 } else { self.timing.sync };
         // Jitter, so that nodes that started together do not stay in step.
         let pause = pause - pause / 8 + self.rng.random_range(0..=pause / 4);
         self.syncs.due = Some(now.mono.plus_ms(pause));
@@ -124,13 +124,20 @@ impl MeshCore {
         }
     }
 
-    pub(super) fn sync_asked(&mut self, now: Now, exchange: u64, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
+    pub(super) fn on_sync_request(
+        &mut self,
+        now: Now,
+        exchange: u64,
+        from: &NodeName,
+        bytes: &[u8],
+        out: &mut Vec<Output>,
+    ) {
         let form = Form::of(bytes);
         let ask = match Form::decode::<SyncAsk>(bytes) {
             Ok(ask) => ask,
             Err(error) => return refuse(out, refusal_of(&error), from),
         };
-        self.heard_from(now, out);
+        self.record_contact(now, out);
         if form == Form::Named {
             self.syncs.first.remove(from);
         }
@@ -161,9 +168,9 @@ impl MeshCore {
 
     /// Handles a failed round. If it used the named form, the peer may be a 0.1 agent, so it is retried at once in the
     /// positional form.
-    pub(super) fn sync_failed(&mut self, now: Now, exchange: u64, out: &mut Vec<Output>) {
-        let Some(round) = self.syncs.under_way.remove(&exchange) else { return };
-        if round.first && round.form == Form::Named && !self.records.speaks_named(&round.to) {
+    pub(super) fn on_sync_failure(&mut self, now: Now, exchange: u64, out: &mut Vec<Output>) {
+        let Some(round) = self.syncs.in_flight.remove(&exchange) else { return };
+        if round.first && round.form == Form::Named && !self.records.supports_named_form(&round.to) {
             if self.live.contains_key(&round.to) {
                 self.syncs.first.insert(round.to.clone());
             }
@@ -171,7 +178,7 @@ impl MeshCore {
         }
     }
 
-    pub(super) fn sync_replied(
+    pub(super) fn on_sync_response(
         &mut self,
         now: Now,
         exchange: u64,
@@ -179,7 +186,7 @@ impl MeshCore {
         bytes: &[u8],
         out: &mut Vec<Output>,
     ) {
-        let round = match self.syncs.under_way.remove(&exchange) {
+        let round = match self.syncs.in_flight.remove(&exchange) {
             Some(round) if round.to == *from => round,
             _ => return refuse(out, Refusal::Unasked, from),
         };
@@ -188,16 +195,16 @@ impl MeshCore {
             Err(error) => return refuse(out, refusal_of(&error), from),
         };
         match (round.first, reply) {
-            (true, SyncReply::Same) => self.heard_from(now, out),
+            (true, SyncReply::Same) => self.record_contact(now, out),
             (true, SyncReply::Buckets { members, records }) => {
                 let fits = |buckets: &[u64]| buckets.is_empty() || buckets.len() == BUCKETS;
                 if !fits(&members) || !fits(&records) {
                     return refuse(out, Refusal::Malformed, from);
                 }
-                self.heard_from(now, out);
+                self.record_contact(now, out);
                 let differing =
                     (self.members_summary().differing(&members), self.records.summary(round.form).differing(&records));
-                self.go_on(now, round, differing, out);
+                self.open_second_round(now, round, differing, out);
             }
             (false, SyncReply::Delta { members, records, want }) => {
                 self.learn(now, from, members, out);
@@ -217,7 +224,7 @@ impl MeshCore {
         }
     }
 
-    pub(super) fn sync_pushed(&mut self, now: Now, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
+    pub(super) fn on_sync_push(&mut self, now: Now, from: &NodeName, bytes: &[u8], out: &mut Vec<Output>) {
         match Form::decode::<SyncPush>(bytes) {
             Ok(push) => self.take_records(now, from, push.records, out),
             Err(error) => refuse(out, refusal_of(&error), from),
@@ -226,22 +233,22 @@ impl MeshCore {
 
     /// Opens an exchange in the form that the peer is known or assumed to understand.
     fn open(&mut self, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
-        let first = self.syncs.first.contains(&to) && !self.records.speaks_named(&to);
-        let form = if first && self.rng.random_range(0..TRY_AGAIN) > 0 { Form::First } else { Form::Named };
+        let first = self.syncs.first.contains(&to) && !self.records.supports_named_form(&to);
+        let form = if first && self.rng.random_range(0..RETRY_NAMED_EVERY) > 0 { Form::First } else { Form::Named };
         self.open_in(form, now, to, addr, out);
     }
 
     fn open_in(&mut self, form: Form, now: Now, to: NodeName, addr: SocketAddr, out: &mut Vec<Output>) {
-        if self.syncs.under_way.len() >= MAX_UNDER_WAY {
+        if self.syncs.in_flight.len() >= MAX_IN_FLIGHT {
             return;
         }
         let records = self.records.summary(form).root();
         let ask = SyncAsk::Roots { members: self.members_summary().root(), records };
-        self.ask(Round { to, addr, until: now.mono.plus_ms(PATIENCE_MS), first: true, form }, &ask, out);
+        self.send_request(Round { to, addr, until: now.mono.plus_ms(ROUND_TIMEOUT_MS), first: true, form }, &ask, out);
     }
 
     /// Starts the second round, for the member and record buckets that differ.
-    fn go_on(&mut self, now: Now, round: Round, differing: (BucketSet, BucketSet), out: &mut Vec<Output>) {
+    fn open_second_round(&mut self, now: Now, round: Round, differing: (BucketSet, BucketSet), out: &mut Vec<Output>) {
         // Start at a random bucket, so that those that do not fit get their turn later.
         let first = self.rng.random_range(0..BUCKETS);
         let (record_buckets, digest) = self.records.digest(round.form, differing.1, first, DIGEST_BUDGET);
@@ -251,16 +258,16 @@ impl MeshCore {
             record_buckets: record_buckets.0,
             digest,
         };
-        self.ask(Round { until: now.mono.plus_ms(PATIENCE_MS), first: false, ..round }, &ask, out);
+        self.send_request(Round { until: now.mono.plus_ms(ROUND_TIMEOUT_MS), first: false, ..round }, &ask, out);
     }
 
-    fn ask(&mut self, round: Round, ask: &SyncAsk, out: &mut Vec<Output>) {
+    fn send_request(&mut self, round: Round, ask: &SyncAsk, out: &mut Vec<Output>) {
         match round.form.encode(ask) {
             Ok(bytes) => {
                 let exchange = self.syncs.next_exchange;
                 self.syncs.next_exchange += 1;
                 out.push(Output::SyncAsk { exchange, to: round.to.clone(), addr: round.addr, bytes });
-                self.syncs.under_way.insert(exchange, round);
+                self.syncs.in_flight.insert(exchange, round);
             }
             Err(error) => out.push(Output::Refused { reason: refusal_of(&error), from: None }),
         }
@@ -284,43 +291,43 @@ impl MeshCore {
 
     /// Merges a peer's member list, keeping only claims that are new and plausible.
     fn learn(&mut self, now: Now, from: &NodeName, members: Vec<foca::Member<Member>>, out: &mut Vec<Output>) {
-        self.heard_from(now, out);
+        self.record_contact(now, out);
         let known: BTreeMap<_, _> =
             self.membership.known().map(|member| (member.id().name.clone(), member.clone())).collect();
-        let mut room = MAX_MEMBERS.saturating_sub(known.len());
+        let mut free_slots = MAX_MEMBERS.saturating_sub(known.len());
         let mut farewells = departures::farewells(&members, None);
         farewells.retain(|(member, _)| known.contains_key(&member.name));
-        let mut news = Vec::new();
+        let mut updates = Vec::new();
         let mut about_me = Vec::new();
         for member in members.into_iter().take(MAX_MEMBERS) {
-            if let Err(reason) = super::in_time(now, member.id()) {
+            if let Err(reason) = super::check_generation(now, member.id()) {
                 refuse(out, reason, from);
             } else if member.id().name == self.settings.node {
                 about_me.push(member);
             } else if known.get(&member.id().name) == Some(&member) {
                 // Nothing new.
             } else if known.contains_key(&member.id().name) {
-                news.extend(self.judge(now, from, member, out));
+                updates.extend(self.vet_claim(now, from, member, out));
             } else if member.state() == foca::State::Down {
                 // Ignore unknown members that are down; otherwise their tombstones would circulate forever.
-            } else if room > 0 {
-                room -= 1;
-                news.push(member);
+            } else if free_slots > 0 {
+                free_slots -= 1;
+                updates.push(member);
             } else {
                 refuse(out, Refusal::TooManyMembers, from);
             }
         }
         for claim in &about_me {
-            self.rival(claim, out);
+            self.report_duplicate_name(claim, out);
             self.outrank(now, claim.id(), out);
         }
         for claim in about_me {
-            news.extend(self.judge(now, from, claim, out));
+            updates.extend(self.vet_claim(now, from, claim, out));
         }
-        let spread = news.len() <= SPREAD_AT_MOST;
+        let spread = updates.len() <= MAX_GOSSIPED_UPDATES;
         let mut effects = Effects::default();
-        self.membership.learn(now.mono, news, spread, &mut effects);
-        self.follow(now, &mut effects, out);
+        self.membership.learn(now.mono, updates, spread, &mut effects);
+        self.apply_effects(now, &mut effects, out);
         self.record_farewells(now, farewells);
     }
 
@@ -365,13 +372,13 @@ mod tests {
             out.iter().filter(|output| matches!(output, Output::SyncAsk { .. })).count()
         };
         assert_eq!(opened(0, "d0"), 1);
-        assert_eq!(opened(PATIENCE_MS - 1, "d0"), 0, "one is under way");
-        assert_eq!(opened(PATIENCE_MS, "d0"), 1);
+        assert_eq!(opened(ROUND_TIMEOUT_MS - 1, "d0"), 0, "one is under way");
+        assert_eq!(opened(ROUND_TIMEOUT_MS, "d0"), 1);
         // Timed-out rounds do not count towards the limit either.
-        for seed in 1..MAX_UNDER_WAY {
-            assert_eq!(opened(PATIENCE_MS, &format!("d{seed}")), 1);
+        for seed in 1..MAX_IN_FLIGHT {
+            assert_eq!(opened(ROUND_TIMEOUT_MS, &format!("d{seed}")), 1);
         }
-        assert_eq!(opened(PATIENCE_MS, "d8"), 0, "the limit");
-        assert_eq!(opened(2 * PATIENCE_MS, "d8"), 1);
+        assert_eq!(opened(ROUND_TIMEOUT_MS, "d8"), 0, "the limit");
+        assert_eq!(opened(2 * ROUND_TIMEOUT_MS, "d8"), 1);
     }
 }

@@ -28,7 +28,7 @@ const MAX_PATHS_BODY: usize = MAX_RUMOUR - 168;
 /// A node has at most this many rails.
 const MAX_RAILS: usize = 64;
 /// Maximum length of a text field in a host record, in bytes.
-const MAX_WORD: usize = 2_048;
+const MAX_TEXT_BYTES: usize = 2_048;
 /// A rail's address has at most this many bytes.
 const MAX_ADDRESS: usize = 256;
 
@@ -39,24 +39,24 @@ impl Body {
         match envelope.kind {
             RecordKind::Node => {
                 let record = NodeRecord::from(codec::decode::<first::Node>(bytes).map_err(refusal)?);
-                let rail_is_fine = |rail: &RailRecord| {
+                let is_valid_rail = |rail: &RailRecord| {
                     rail.address.len() <= MAX_ADDRESS && rail.bandwidth_gbps.is_finite() && rail.bandwidth_gbps > 0.0
                 };
-                let fine = record.node == envelope.origin
+                let is_valid = record.node == envelope.origin
                     && record.rails.len() <= MAX_RAILS
-                    && record.rails.iter().all(rail_is_fine);
-                if fine { Ok(Self::Node(Arc::new(record))) } else { Err(Refusal::Malformed) }
+                    && record.rails.iter().all(is_valid_rail);
+                if is_valid { Ok(Self::Node(Arc::new(record))) } else { Err(Refusal::Malformed) }
             }
             RecordKind::Load => {
                 let record = LoadRecord::from(codec::decode::<first::Load>(bytes).map_err(refusal)?);
-                let fine = record.soft_fraction > 0.0
+                let is_valid = record.soft_fraction > 0.0
                     && record.soft_fraction <= 1.0
                     && record.token_time_ms.is_none_or(is_measure);
-                if fine { Ok(Self::Load(record)) } else { Err(Refusal::Malformed) }
+                if is_valid { Ok(Self::Load(record)) } else { Err(Refusal::Malformed) }
             }
             RecordKind::Paths(chunk) => {
                 let record = PathsRecord::from(codec::decode::<first::Paths>(bytes).map_err(refusal)?);
-                if record.chunk != chunk || !record.paths.iter().all(|observed| possible(&observed.health)) {
+                if record.chunk != chunk || !record.paths.iter().all(|observed| is_plausible(&observed.health)) {
                     return Err(Refusal::Malformed);
                 }
                 let own = |path: &PathId| path.source == envelope.origin || path.destination == envelope.origin;
@@ -67,17 +67,18 @@ impl Body {
                 let record: HostRecord = Form::decode(bytes).map_err(refusal)?;
                 let engine = record.engine.iter().flat_map(|engine| [&engine.kind, &engine.url]);
                 let is_plain =
-                    |text: &String| text.len() <= MAX_WORD && text.bytes().all(|byte| byte.is_ascii_graphic());
-                let is_a_line =
-                    |order: &Order| order.reason.len() <= MAX_WORD && !order.reason.contains(char::is_control);
-                let fine = engine.chain([&record.build]).all(is_plain) && record.orders.iter().all(is_a_line);
-                if fine { Ok(Self::Host(record)) } else { Err(Refusal::Malformed) }
+                    |text: &String| text.len() <= MAX_TEXT_BYTES && text.bytes().all(|byte| byte.is_ascii_graphic());
+                let has_valid_reason =
+                    |order: &Order| order.reason.len() <= MAX_TEXT_BYTES && !order.reason.contains(char::is_control);
+                let is_valid =
+                    engine.chain([&record.build]).all(is_plain) && record.orders.iter().all(has_valid_reason);
+                if is_valid { Ok(Self::Host(record)) } else { Err(Refusal::Malformed) }
             }
         }
     }
 }
 
-fn possible(health: &PathHealth) -> bool {
+fn is_plausible(health: &PathHealth) -> bool {
     let share = |x: f64| is_measure(x) && x <= 1.0;
     share(health.gfs)
         && share(health.mean_drop_rate)
@@ -124,7 +125,7 @@ mod tests {
 
     #[test]
     fn impossible_health_is_malformed() {
-        let said = |health: PathHealth| {
+        let decode_health = |health: PathHealth| {
             let path: PathId = "p0>d0/r0/quic".parse().unwrap();
             let record = PathsRecord { chunk: 0, paths: vec![ObservedPath { path, health }] };
             let envelope = Envelope {
@@ -139,7 +140,11 @@ mod tests {
             Body::decode(&envelope).map(|body| assert_eq!(body, Body::Paths(record)))
         };
         for ratio in [None, Some(0.0), Some(0.4), Some(1.0)] {
-            assert_eq!(said(PathHealth { bandwidth_ratio: ratio, ..PathHealth::UNKNOWN }), Ok(()), "{ratio:?}");
+            assert_eq!(
+                decode_health(PathHealth { bandwidth_ratio: ratio, ..PathHealth::UNKNOWN }),
+                Ok(()),
+                "{ratio:?}"
+            );
         }
         for wrong in [f64::NAN, f64::INFINITY, f64::NEG_INFINITY, -0.1, 1.000_001] {
             for health in [
@@ -147,7 +152,7 @@ mod tests {
                 PathHealth { gfs: wrong, ..PathHealth::UNKNOWN },
                 PathHealth { mean_drop_rate: wrong, ..PathHealth::UNKNOWN },
             ] {
-                assert_eq!(said(health), Err(Refusal::Malformed), "{health:?}");
+                assert_eq!(decode_health(health), Err(Refusal::Malformed), "{health:?}");
             }
         }
         for wrong in [f64::NAN, f64::INFINITY, -0.1] {
@@ -155,7 +160,7 @@ mod tests {
                 PathHealth { p99_latency_ms: wrong, ..PathHealth::UNKNOWN },
                 PathHealth { jitter_ms: wrong, ..PathHealth::UNKNOWN },
             ] {
-                assert_eq!(said(health), Err(Refusal::Malformed), "{health:?}");
+                assert_eq!(decode_health(health), Err(Refusal::Malformed), "{health:?}");
             }
         }
     }

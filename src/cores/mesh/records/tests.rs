@@ -1,3 +1,5 @@
+//! Tests of the record store: verification, expiry and comparison.
+
 use pki_types::CertificateDer;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ED25519, SanType};
 

@@ -1,3 +1,5 @@
+//! Tests of the mesh's wire format, whose bytes they pin.
+
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -287,7 +289,8 @@ proptest! {
             if let Some(first) = bytes.first_mut() {
                 *first = form;
             }
-            let _ = (Form::decode::<Envelope>(&bytes), Form::decode::<SyncAsk>(&bytes), Form::decode::<SyncReply>(&bytes));
+            let _ = (Form::decode::<Envelope>(&bytes), Form::decode::<SyncAsk>(&bytes),
+                Form::decode::<SyncReply>(&bytes));
             let _ = (Form::decode::<SyncPush>(&bytes), Form::decode::<HostRecord>(&bytes));
         }
         let _ = decode::<Envelope>(&bytes);

@@ -1,3 +1,5 @@
+//! Tests of admission and ranking in a single decision.
+
 mod live;
 
 use std::sync::Arc;

@@ -1,16 +1,16 @@
 //! The gateway's costs: they decide among equally healthy candidates, and nothing else.
 
-use super::asking::{asks, desk};
+use super::lease_requests::{asks, harness};
 use super::*;
 
 fn costs(of: &[(&str, u32)]) -> Costs {
     Vec::from_iter(of.iter().map(|(host, ms)| (name(host), *ms))).into()
 }
 
-fn serve(desk: &mut Desk, id: &str, workload: &str, of: &[(&str, u32)]) -> Vec<Output> {
+fn serve(harness: &mut Harness, id: &str, workload: &str, of: &[(&str, u32)]) -> Vec<Output> {
     let input = Input::Serve { key: 1, request_id: id.parse().unwrap(), request: request(workload), traceparent: None };
     let mut out = Vec::new();
-    desk.policy.step_with_costs(desk.now, input, costs(of), &mut out);
+    harness.policy.step_with_costs(harness.now, input, costs(of), &mut out);
     out
 }
 
@@ -22,11 +22,11 @@ fn asked(out: &[Output]) -> Vec<String> {
 fn the_cheapest_host_is_asked_whatever_its_load_and_the_tie_hash() {
     for workload in builtin_workloads() {
         for id in ["a", "b", "c", "d"] {
-            let mut desk = desk(&["d0", "d1", "d2"]);
-            desk.load("d1", 1, 2, 7);
-            let out = serve(&mut desk, id, workload.name.as_str(), &[("d0", 80), ("d1", 50), ("d2", 51)]);
+            let mut harness = harness(&["d0", "d1", "d2"]);
+            harness.load("d1", 1, 2, 7);
+            let out = serve(&mut harness, id, workload.name.as_str(), &[("d0", 80), ("d1", 50), ("d2", 51)]);
             assert_eq!(asked(&out), ["d1"], "{}", workload.name);
-            let record = answer(&desk.grant(&out), 1).unwrap();
+            let record = answer(&harness.grant(&out), 1).unwrap();
             assert_eq!((chosen(&record), record.outcome), (Some("d1"), Outcome::Admitted));
         }
     }
@@ -34,9 +34,9 @@ fn the_cheapest_host_is_asked_whatever_its_load_and_the_tie_hash() {
 
 #[test]
 fn explain_shows_the_costs_that_were_compared() {
-    let mut desk = desk(&["d0", "d1", "d2"]);
-    let out = serve(&mut desk, "a", "interactive", &[("d0", 80), ("d1", 50)]);
-    let record = answer(&desk.grant(&out), 1).unwrap();
+    let mut harness = harness(&["d0", "d1", "d2"]);
+    let out = serve(&mut harness, "a", "interactive", &[("d0", 80), ("d1", 50)]);
+    let record = answer(&harness.grant(&out), 1).unwrap();
     let from_json: DecisionRecord = serde_json::from_str(&serde_json::to_string(&record).unwrap()).unwrap();
     let text = explain::explain(&from_json).split_whitespace().collect::<Vec<_>>().join(" ");
     for expected in [
@@ -51,38 +51,39 @@ fn explain_shows_the_costs_that_were_compared() {
 
 #[test]
 fn a_lower_cost_does_not_outweigh_health() {
-    let faults: [fn(&mut Desk); 5] = [
-        |desk| desk.report("d0", PathState::DegradedUsable, 0.2, 0.1),
-        |desk| desk.report("d0", PathState::Healthy, 0.1, 0.1),
-        |desk| desk.load("d0", 1, 2, 8),
-        |desk| {
+    let faults: [fn(&mut Harness); 5] = [
+        |harness| harness.report("d0", PathState::DegradedUsable, 0.2, 0.1),
+        |harness| harness.report("d0", PathState::Healthy, 0.1, 0.1),
+        |harness| harness.load("d0", 1, 2, 8),
+        |harness| {
             let record = HostRecord { engine_silent: true, ..HostRecord::default() };
-            desk.step(Input::Host { node: name("d0"), generation: 1, record });
+            harness.step(Input::Host { node: name("d0"), generation: 1, record });
         },
-        |desk| {
+        |harness| {
             for (host, ms) in [("d0", 90.0), ("d1", 20.0)] {
                 let record = LoadRecord { token_time_ms: Some(ms), ..load_record(5, 0) };
-                desk.step(Input::Load { node: name(host), generation: 1, record });
+                harness.step(Input::Load { node: name(host), generation: 1, record });
             }
         },
     ];
     for (index, fault) in faults.into_iter().enumerate() {
-        let mut desk = desk(&["d0", "d1"]);
-        fault(&mut desk);
-        assert_eq!(asked(&serve(&mut desk, "a", "interactive", &[("d0", 1), ("d1", 900)])), ["d1"], "fault {index}");
+        let mut harness = harness(&["d0", "d1"]);
+        fault(&mut harness);
+        assert_eq!(asked(&serve(&mut harness, "a", "interactive", &[("d0", 1), ("d1", 900)])), ["d1"], "fault {index}");
     }
 }
 
 #[test]
 fn where_engines_move_the_bytes_a_cheaper_offer_wins_across_gfs_bands() {
     for order in [[0, 1], [1, 0]] {
-        let mut desk = desk(&["d0", "d1"]);
-        desk.step(Input::Configure(Box::new(Settings { mover: Mover::Engine, ..desk.policy.settings().clone() })));
-        desk.report("d0", PathState::Healthy, 0.1, 0.1);
-        let out = serve(&mut desk, "a", "interactive", &[("d0", 10), ("d1", 900)]);
+        let mut harness = harness(&["d0", "d1"]);
+        harness
+            .step(Input::Configure(Box::new(Settings { mover: Mover::Engine, ..harness.policy.settings().clone() })));
+        harness.report("d0", PathState::Healthy, 0.1, 0.1);
+        let out = serve(&mut harness, "a", "interactive", &[("d0", 10), ("d1", 900)]);
         assert_eq!(asked(&out), ["d1", "d0"]);
         let asks = asks(&out);
-        let [_, out] = order.map(|index| desk.answer_ask(&asks[index].0, &asks[index].1, 100));
+        let [_, out] = order.map(|index| harness.answer_ask(&asks[index].0, &asks[index].1, 100));
         let record = answer(&out, 1).unwrap();
         assert_eq!(chosen(&record), Some("d0"));
         assert!(explain::explain(&record).contains("gateway cost 900 ms > 10 ms"));
@@ -91,10 +92,10 @@ fn where_engines_move_the_bytes_a_cheaper_offer_wins_across_gfs_bands() {
 
 #[test]
 fn at_equal_cost_both_are_asked_and_the_quotes_decide() {
-    let mut desk = desk(&["d0", "d1", "d2"]);
-    let asks = asks(&serve(&mut desk, "a", "interactive", &[("d0", 50), ("d1", 50), ("d2", 60)]));
-    desk.answer_ask(&asks[0].0, &asks[0].1, 500_000_000);
-    let record = answer(&desk.answer_ask(&asks[1].0, &asks[1].1, 100), 1).unwrap();
+    let mut harness = harness(&["d0", "d1", "d2"]);
+    let asks = asks(&serve(&mut harness, "a", "interactive", &[("d0", 50), ("d1", 50), ("d2", 60)]));
+    harness.answer_ask(&asks[0].0, &asks[0].1, 500_000_000);
+    let record = answer(&harness.answer_ask(&asks[1].0, &asks[1].1, 100), 1).unwrap();
     assert_eq!(chosen(&record), Some(asks[1].0.as_str()));
     assert!(asks.iter().all(|(host, _)| host.as_str() != "d2"));
     assert!(explain::explain(&record).contains("its quote promised"));
@@ -102,28 +103,28 @@ fn at_equal_cost_both_are_asked_and_the_quotes_decide() {
 
 #[test]
 fn after_a_refusal_the_next_cheapest_is_asked_even_by_a_restored_core() {
-    let mut desk = desk(&["d0", "d1", "d2", "d3"]);
-    let out = serve(&mut desk, "a", "interactive", &[("d0", 90), ("d1", 50), ("d2", 80), ("d3", 60)]);
+    let mut harness = harness(&["d0", "d1", "d2", "d3"]);
+    let out = serve(&mut harness, "a", "interactive", &[("d0", 90), ("d1", 50), ("d2", 80), ("d3", 60)]);
     let mut bytes = Vec::new();
-    append_named("snapshot", &desk.policy.snapshot(), &mut bytes).unwrap();
-    desk.policy = Policy::restore(decode_named("snapshot", &bytes).unwrap());
-    assert_eq!(asked(&desk.refuse(&out)), ["d3"]);
+    append_named("snapshot", &harness.policy.snapshot(), &mut bytes).unwrap();
+    harness.policy = Policy::restore(decode_named("snapshot", &bytes).unwrap());
+    assert_eq!(asked(&harness.refuse(&out)), ["d3"]);
 }
 
 #[test]
 fn costs_change_nothing_in_the_reference_profile_or_for_unknown_hosts() {
-    let same = |make: fn() -> Desk, of: &[(&str, u32)]| {
+    let same = |make: fn() -> Harness, of: &[(&str, u32)]| {
         let [with, without] = [of, &[]].map(|of| {
-            let mut desk = make();
-            let out = serve(&mut desk, "a", "interactive", of);
-            let offers: Vec<_> = asks(&out).iter().map(|(host, ask)| desk.answer_ask(host, ask, 100)).collect();
+            let mut harness = make();
+            let out = serve(&mut harness, "a", "interactive", of);
+            let offers: Vec<_> = asks(&out).iter().map(|(host, ask)| harness.answer_ask(host, ask, 100)).collect();
             (out, offers)
         });
         assert_eq!(with, without);
     };
-    same(Desk::new, &[("d0", 900), ("d1", 1)]);
-    same(Desk::new, &[("d0", 1), ("d1", 900)]);
-    same(|| desk(&["d0", "d1"]), &[("elsewhere", 1)]);
+    same(Harness::new, &[("d0", 900), ("d1", 1)]);
+    same(Harness::new, &[("d0", 1), ("d1", 900)]);
+    same(|| harness(&["d0", "d1"]), &[("elsewhere", 1)]);
 }
 
 #[test]

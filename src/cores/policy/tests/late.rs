@@ -1,12 +1,12 @@
 //! Tests of the rules that avoid delays: stale capacity reports, narrow neighbouring paths, and the second lease
 //! request.
 
-use super::asking::{asks, desk};
+use super::lease_requests::{asks, harness};
 use super::*;
 use crate::base::model::{Blame, ObservedPath, PathsRecord};
 
-fn serve(desk: &mut Desk, id: &str) -> Vec<Output> {
-    desk.step(Input::Serve {
+fn serve(harness: &mut Harness, id: &str) -> Vec<Output> {
+    harness.step(Input::Serve {
         key: 1,
         request_id: id.parse().unwrap(),
         request: request("interactive"),
@@ -17,66 +17,66 @@ fn serve(desk: &mut Desk, id: &str) -> Vec<Output> {
 #[test]
 fn host_with_a_stale_full_report_is_asked_for_a_lease() {
     for full in [load_record(2, 8), LoadRecord { kv_bytes_free: 0, ..load_record(2, 0) }] {
-        let mut desk = desk(&["d0"]);
-        desk.step(Input::Load { node: name("d0"), generation: 1, record: full });
-        assert_eq!(asks(&serve(&mut desk, "a")), [], "it has just said so");
-        desk.pass(full::FULL_FOR_MS);
-        assert_eq!(asks(&desk.route(1, "a", request("batch"))), [], "work that may be refused");
-        let (_, ask) = asks(&serve(&mut desk, "a")).remove(0);
-        assert_eq!(answer(&desk.refuse_ask(&ask, LeaseRefusal::Sessions), 1).unwrap().lease, None);
+        let mut harness = harness(&["d0"]);
+        harness.step(Input::Load { node: name("d0"), generation: 1, record: full });
+        assert_eq!(asks(&serve(&mut harness, "a")), [], "it has just said so");
+        harness.advance_ms(full::FULL_FOR_MS);
+        assert_eq!(asks(&harness.route(1, "a", request("batch"))), [], "work that may be refused");
+        let (_, ask) = asks(&serve(&mut harness, "a")).remove(0);
+        assert_eq!(answer(&harness.refuse_ask(&ask, LeaseRefusal::Sessions), 1).unwrap().lease, None);
 
-        desk.pass(5_000);
-        desk.healthy("d0");
-        let dry = desk.route(1, "b", RouteRequest { dry_run: true, ..request("batch") });
+        harness.advance_ms(5_000);
+        harness.healthy("d0");
+        let dry = harness.route(1, "b", RouteRequest { dry_run: true, ..request("batch") });
         assert_eq!(answer(&dry, 1).unwrap().outcome, Outcome::NoAdmissiblePool, "nobody is asked");
-        let (host, ask) = asks(&desk.route(1, "b", request("batch"))).remove(0);
-        assert!(answer(&desk.answer_ask(&host, &ask, 100), 1).unwrap().lease.is_some());
+        let (host, ask) = asks(&harness.route(1, "b", request("batch"))).remove(0);
+        assert!(answer(&harness.answer_ask(&host, &ask, 100), 1).unwrap().lease.is_some());
     }
 }
 
 #[test]
 fn no_full_host_is_asked_while_a_degraded_one_has_capacity() {
-    let mut desk = desk(&["room", "full"]);
-    desk.report("room", PathState::DegradedRestricted, 0.5, 0.1);
-    desk.load("full", 1, 2, 8);
-    desk.pass(1_000);
-    assert_eq!(asks(&serve(&mut desk, "a")).into_iter().map(|(host, _)| host).collect::<Vec<_>>(), [name("room")]);
+    let mut harness = harness(&["room", "full"]);
+    harness.report("room", PathState::DegradedRestricted, 0.5, 0.1);
+    harness.load("full", 1, 2, 8);
+    harness.advance_ms(1_000);
+    assert_eq!(asks(&serve(&mut harness, "a")).into_iter().map(|(host, _)| host).collect::<Vec<_>>(), [name("room")]);
 }
 
 #[test]
 fn for_a_long_transfer_a_fuller_host_is_asked_too_and_taken_if_it_is_much_quicker() {
     // 500 MB take 40 ms.
     for (there_bytes, taken) in [(400_000_000, "d0"), (100, "d1")] {
-        let mut desk = desk(&["d0", "d1"]);
-        desk.load("d1", 1, 2, 6);
-        assert_eq!(asks(&serve(&mut desk, "short")).len(), 1);
+        let mut harness = harness(&["d0", "d1"]);
+        harness.load("d1", 1, 2, 6);
+        assert_eq!(asks(&serve(&mut harness, "short")).len(), 1);
         let record = LoadRecord { inbound_bytes: 500_000_000, ..load_record(2, 0) };
-        desk.step(Input::Load { node: name("d0"), generation: 1, record });
-        let asked = asks(&serve(&mut desk, "long"));
-        desk.answer_ask(&asked[0].0, &asked[0].1, 500_000_000);
-        let out = desk.answer_ask(&asked[1].0, &asked[1].1, there_bytes);
+        harness.step(Input::Load { node: name("d0"), generation: 1, record });
+        let asked = asks(&serve(&mut harness, "long"));
+        harness.answer_ask(&asked[0].0, &asked[0].1, 500_000_000);
+        let out = harness.answer_ask(&asked[1].0, &asked[1].1, there_bytes);
         assert_eq!(chosen(&answer(&out, 1).unwrap()), Some(taken));
     }
 }
 
 #[test]
 fn a_second_host_is_asked_that_is_as_bad_as_the_least_bad() {
-    let mut desk = desk(&["d0", "d1"]);
-    desk.report("d0", PathState::DegradedRestricted, 0.5, 0.1);
-    desk.report("d1", PathState::DegradedRestricted, 0.5, 0.1);
-    assert_eq!(asks(&serve(&mut desk, "b")).len(), 2);
+    let mut harness = harness(&["d0", "d1"]);
+    harness.report("d0", PathState::DegradedRestricted, 0.5, 0.1);
+    harness.report("d1", PathState::DegradedRestricted, 0.5, 0.1);
+    assert_eq!(asks(&serve(&mut harness, "b")).len(), 2);
 }
 
 #[test]
 fn host_that_two_observers_find_narrow_ranks_last_despite_a_healthy_path() {
-    let mut desk = desk(&["d0", "d1"]);
-    desk.load("d1", 1, 2, 4);
+    let mut harness = harness(&["d0", "d1"]);
+    harness.load("d1", 1, 2, 4);
     let [one, two] = ["p1", "p2"].map(|source| {
         let health =
             PathHealth { state: PathState::DegradedRestricted, bandwidth_ratio: Some(0.2), ..PathHealth::UNKNOWN };
         let paths = vec![ObservedPath { path: PathId { source: name(source), ..path("d0") }, health }];
-        desk.step(Input::Paths { observer: name(source), record: PathsRecord { chunk: 0, paths } });
-        answer(&desk.route(1, "x", RouteRequest { dry_run: true, ..request("batch") }), 1).unwrap()
+        harness.step(Input::Paths { observer: name(source), record: PathsRecord { chunk: 0, paths } });
+        answer(&harness.route(1, "x", RouteRequest { dry_run: true, ..request("batch") }), 1).unwrap()
     });
     assert_eq!((chosen(&one), chosen(&two)), (Some("d0"), Some("d1")));
     let left = &two.candidates[0];

@@ -2,86 +2,89 @@
 
 use super::*;
 
-fn unheard(desk: &mut Desk, lease: &LeaseId) -> Vec<Output> {
-    desk.step(Input::Unheard { lease: lease.clone() })
+fn unheard(harness: &mut Harness, lease: &LeaseId) -> Vec<Output> {
+    harness.step(Input::Unheard { lease: lease.clone() })
 }
 
 #[test]
 fn request_id_can_be_reused_once_its_lease_has_ended() {
-    let mut desk = Desk::new();
-    let asked = desk.route(1, "refused", request("batch"));
-    let asked = desk.refuse(&asked);
-    assert_eq!(answer(&desk.refuse(&asked), 1).unwrap().outcome, Outcome::NoAdmissiblePool);
-    desk.load("d0", 1, 10, 0);
+    let mut harness = Harness::new();
+    let asked = harness.route(1, "refused", request("batch"));
+    let asked = harness.refuse(&asked);
+    assert_eq!(answer(&harness.refuse(&asked), 1).unwrap().outcome, Outcome::NoAdmissiblePool);
+    harness.load("d0", 1, 10, 0);
     let larger = RouteRequest { kv_bytes: 200, ..request("batch") };
-    let asked = desk.route(2, "refused", larger);
-    assert_eq!(answer(&desk.grant(&asked), 2).unwrap().outcome, Outcome::Admitted);
+    let asked = harness.route(2, "refused", larger);
+    assert_eq!(answer(&harness.grant(&asked), 2).unwrap().outcome, Outcome::Admitted);
 
-    let (_, released) = desk.leased("released");
-    desk.step(Input::Release { key: 2, lease: released.clone() });
-    let (_, second) = desk.leased("released");
+    let (_, released) = harness.leased("released");
+    harness.step(Input::Release { key: 2, lease: released.clone() });
+    let (_, second) = harness.leased("released");
     assert_ne!(second, released);
-    assert!(desk.step(Input::Release { key: 2, lease: released }).contains(&Output::Done { key: 2, changed: false }));
+    assert!(
+        harness.step(Input::Release { key: 2, lease: released }).contains(&Output::Done { key: 2, changed: false })
+    );
 
-    desk.pass(10_000);
-    let (_, third) = desk.leased("released");
+    harness.advance_ms(10_000);
+    let (_, third) = harness.leased("released");
     assert_ne!(third, second, "the second has expired");
 }
 
 #[test]
 fn closed_request_keeps_no_record_and_uses_no_path() {
-    let mut desk = Desk::with(settings(), &["d0"]);
-    let counts = |desk: &Desk| (desk.policy.leases_held(), desk.policy.paths_in_use().map(|(_, n)| n).sum::<u32>());
-    let (record, lease) = desk.leased("a");
-    desk.route(2, "asks", request("batch"));
-    assert_eq!((Arc::strong_count(&record), counts(&desk)), (2, (1, 2)));
-    desk.step(Input::Release { key: 3, lease });
-    assert_eq!((Arc::strong_count(&record), counts(&desk)), (1, (0, 1)));
+    let mut harness = Harness::with(settings(), &["d0"]);
+    let counts =
+        |harness: &Harness| (harness.policy.leases_held(), harness.policy.paths_in_use().map(|(_, n)| n).sum::<u32>());
+    let (record, lease) = harness.leased("a");
+    harness.route(2, "asks", request("batch"));
+    assert_eq!((Arc::strong_count(&record), counts(&harness)), (2, (1, 2)));
+    harness.step(Input::Release { key: 3, lease });
+    assert_eq!((Arc::strong_count(&record), counts(&harness)), (1, (0, 1)));
 }
 
 #[test]
 fn lease_that_no_caller_received_is_released_at_once() {
-    let mut desk = Desk::new();
-    let (_, lease) = desk.leased("a");
-    assert!(gives_back(&unheard(&mut desk, &lease), &lease));
-    assert_eq!(unheard(&mut desk, &lease), []);
+    let mut harness = Harness::new();
+    let (_, lease) = harness.leased("a");
+    assert!(gives_back(&unheard(&mut harness, &lease), &lease));
+    assert_eq!(unheard(&mut harness, &lease), []);
 
-    let (_, later) = desk.leased("a");
+    let (_, later) = harness.leased("a");
     assert_ne!(later, lease);
-    assert_eq!(unheard(&mut desk, &lease), [], "whoever uses the name again has a lease of its own");
-    assert!(gives_back(&unheard(&mut desk, &later), &later));
+    assert_eq!(unheard(&mut harness, &lease), [], "whoever uses the name again has a lease of its own");
+    assert!(gives_back(&unheard(&mut harness, &later), &later));
 }
 
 #[test]
 fn lease_that_another_caller_received_or_uses_is_kept() {
-    let mut desk = Desk::new();
-    let (first, lease) = desk.leased("a");
-    assert_eq!(answer(&desk.route(2, "a", request("batch")), 2).unwrap(), first);
-    assert_eq!(unheard(&mut desk, &lease), [], "whoever asked again has it");
-    assert!(gives_back(&unheard(&mut desk, &lease), &lease), "and is gone as well");
+    let mut harness = Harness::new();
+    let (first, lease) = harness.leased("a");
+    assert_eq!(answer(&harness.route(2, "a", request("batch")), 2).unwrap(), first);
+    assert_eq!(unheard(&mut harness, &lease), [], "whoever asked again has it");
+    assert!(gives_back(&unheard(&mut harness, &lease), &lease), "and is gone as well");
 
-    let (_, lease) = desk.leased("used");
-    desk.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });
-    assert_eq!(unheard(&mut desk, &lease), []);
+    let (_, lease) = harness.leased("used");
+    harness.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });
+    assert_eq!(unheard(&mut harness, &lease), []);
 }
 
 #[test]
 fn host_with_a_silent_engine_is_a_last_resort() {
     for profile in [Profile::Mesh, Profile::Reference] {
-        let mut desk = Desk::with(Settings { profile, ..settings() }, &["d0", "d1"]);
+        let mut harness = Harness::with(Settings { profile, ..settings() }, &["d0", "d1"]);
         for host in ["d0", "d1"] {
-            desk.report(host, PathState::Healthy, 0.0, 0.0);
+            harness.report(host, PathState::Healthy, 0.0, 0.0);
         }
-        desk.load("d1", 1, 2, 5);
+        harness.load("d1", 1, 2, 5);
         let silent = HostRecord { engine_silent: true, ..HostRecord::default() };
-        desk.step(Input::Host { node: name("d0"), generation: 1, record: silent });
-        let asked = desk.route(1, "a", request("batch"));
-        let record = answer(&desk.grant(&asked), 1).unwrap();
+        harness.step(Input::Host { node: name("d0"), generation: 1, record: silent });
+        let asked = harness.route(1, "a", request("batch"));
+        let record = answer(&harness.grant(&asked), 1).unwrap();
         let busier = if profile == Profile::Mesh { "d1" } else { "d0" };
         assert_eq!(chosen(&record), Some(busier));
         let others = RouteRequest { exclude: vec![name("d1")], ..request("batch") };
-        let asked = desk.route(2, "b", others);
-        let record = answer(&desk.grant(&asked), 2).unwrap();
+        let asked = harness.route(2, "b", others);
+        let record = answer(&harness.grant(&asked), 2).unwrap();
         assert_eq!((chosen(&record), record.outcome), (Some("d0"), Outcome::Admitted));
         assert!(record.candidates.iter().any(|c| c.detail.as_ref().is_some_and(|why| why.contains("fallen silent"))));
     }

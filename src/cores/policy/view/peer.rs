@@ -13,8 +13,8 @@ use crate::base::model::{
 use crate::cores::policy::decide::Verdict;
 
 /// Initial backoff after a lease request times out, in milliseconds. It doubles each time, up to the maximum.
-const SILENCE_MS: u64 = 1_000;
-const MAX_SILENCE_MS: u64 = 30_000;
+const INITIAL_BACKOFF_MS: u64 = 1_000;
+const MAX_BACKOFF_MS: u64 = 30_000;
 
 /// A request's requirements on a host, whatever the path.
 #[derive(Clone, Debug)]
@@ -44,12 +44,12 @@ pub(super) struct Peer {
     /// Number of this node's lease requests in flight to the peer.
     pub(super) unanswered: u32,
     /// The backoff state, set while lease requests time out.
-    pub(super) silence: Option<Silence>,
+    pub(super) silence: Option<Backoff>,
 }
 
 /// Backoff after consecutive lease timeouts.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Silence {
+pub(super) struct Backoff {
     /// Number of consecutive timeouts.
     times: u32,
     /// The end of the backoff.
@@ -70,14 +70,14 @@ impl Peer {
     }
 
     /// Starts or extends the exponential backoff after a lease timeout.
-    pub(super) fn silent(&mut self, now: Now, mover: Mover) {
+    pub(super) fn back_off(&mut self, now: Now, mover: Mover) {
         // A gateway asks for all choices of a request at once, and one stall makes them time out together.
         if mover == Mover::Engine && self.silence.is_some_and(|silence| silence.until > now.mono) {
             return;
         }
         let times = self.silence.map_or(0, |silence| silence.times);
-        let hold_ms = (SILENCE_MS << times.min(16)).min(MAX_SILENCE_MS);
-        self.silence = Some(Silence { times: times.saturating_add(1), until: now.mono.plus_ms(hold_ms) });
+        let hold_ms = (INITIAL_BACKOFF_MS << times.min(16)).min(MAX_BACKOFF_MS);
+        self.silence = Some(Backoff { times: times.saturating_add(1), until: now.mono.plus_ms(hold_ms) });
     }
 
     pub(super) fn capacity(&self) -> Capacity {

@@ -69,13 +69,13 @@ fn a_path_without_recent_samples_is_stale() {
 
 #[test]
 fn a_total_blackout_does_not_stop_tolerant_traffic() {
-    let dark = [aged(candidate("a", Healthy, 0.0, 0), 60_000), samples(candidate("b", Healthy, 0.0, 0), 0)];
-    let batch = in_mesh("batch", &dark);
+    let is_blackout = [aged(candidate("a", Healthy, 0.0, 0), 60_000), samples(candidate("b", Healthy, 0.0, 0), 0)];
+    let batch = in_mesh("batch", &is_blackout);
     assert!(batch.choice.chosen.is_some());
     assert_eq!(batch.choice.outcome, Outcome::AdmittedDespiteDegradation);
     let despite = (Reason::AdmittedDespiteDegradation, Some(0.2), Some(0.5));
-    assert_eq!(verdict("batch", &dark), despite);
-    let interactive = in_mesh("interactive", &dark);
+    assert_eq!(verdict("batch", &is_blackout), despite);
+    let interactive = in_mesh("interactive", &is_blackout);
     assert_eq!(interactive.choice.outcome, Outcome::NoAdmissiblePool);
     let codes: Vec<Reason> = interactive.assessments.iter().map(|found| found.verdict.code).collect();
     assert_eq!(codes, [Reason::RejectedStale, Reason::RejectedUnproven]);

@@ -47,7 +47,12 @@ impl Ledger {
         self.find(lease).filter(|held| held.stage == Stage::Granted).map(|held| &held.ask.holder)
     }
 
-    pub(super) fn open(&mut self, lease: &LeaseId, sender: &NodeName, bytes: u64) -> Result<Vec<Extent>, OpenRefusal> {
+    pub(super) fn open_write(
+        &mut self,
+        lease: &LeaseId,
+        sender: &NodeName,
+        bytes: u64,
+    ) -> Result<Vec<Extent>, OpenRefusal> {
         let held = self.find(lease).ok_or_else(|| OpenRefusal::Unknown(lease.clone()))?;
         if held.ask.holder != *sender {
             return Err(OpenRefusal::NotHolder(lease.clone()));
@@ -72,7 +77,7 @@ impl Ledger {
         Ok(extents)
     }
 
-    pub(super) fn delivered(
+    pub(super) fn accept_delivery(
         &mut self,
         now: Now,
         lease: &LeaseId,
@@ -91,12 +96,12 @@ impl Ledger {
             return Err(OpenRefusal::Size { lease: lease.clone(), granted, found });
         }
         let arrived = held.arrived();
-        self.land(now, lease.number, Some(landed), out);
+        self.mark_delivered(now, lease.number, Some(landed), out);
         Ok(arrived)
     }
 
     /// Marks a granted lease as delivered, which passes it to the engine.
-    pub(super) fn land(&mut self, now: Now, number: u64, landed: Option<Landed>, out: &mut Vec<Output>) {
+    pub(super) fn mark_delivered(&mut self, now: Now, number: u64, landed: Option<Landed>, out: &mut Vec<Output>) {
         let Some(held) = self.held.get_mut(&number) else { return };
         held.stage = Stage::Delivered;
         held.landed = landed;
@@ -109,7 +114,7 @@ impl Ledger {
         out.push(Output::Staged { lease, from: Some(Stage::Granted), to: Some(Stage::Delivered) });
     }
 
-    pub(super) fn quiet(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
+    pub(super) fn on_stream_closed(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
         if self.find(lease).is_none() {
             return;
         }

@@ -26,13 +26,13 @@ pub struct Book(Vec<(Order, Mono)>);
 impl Book {
     /// Adds an order that expires in `left_ms` milliseconds.
     pub fn take(&mut self, now: Mono, order: &Order, left_ms: u64) -> Taken {
-        if self.0.iter().any(|(known, _)| known.covers(order) && age(known) >= age(order)) {
+        if self.0.iter().any(|(known, _)| known.covers(order) && recency(known) >= recency(order)) {
             return Taken::Known;
         }
-        self.0.retain(|(known, _)| !order.covers(known) || age(known) > age(order));
+        self.0.retain(|(known, _)| !order.covers(known) || recency(known) > recency(order));
         if self.0.len() >= MAX_ORDERS {
-            let Some(over) = self.0.iter().position(|(_, ends)| *ends <= now) else { return Taken::Full };
-            self.0.remove(over);
+            let Some(expired) = self.0.iter().position(|(_, ends)| *ends <= now) else { return Taken::Full };
+            self.0.remove(expired);
         }
         self.0.push((order.clone(), now.plus_ms(left_ms.min(order.for_ms))));
         Taken::New
@@ -58,10 +58,10 @@ impl Book {
     /// The mode that an order sets for a class on a host; `None` if the configured mode applies.
     #[must_use]
     pub fn mode(&self, now: Mono, host: &NodeName, class: &WorkloadName) -> Option<Mode> {
-        let is_meant = |order: &Order| {
+        let applies = |order: &Order| {
             order.host.as_ref().is_none_or(|its| its == host) && order.class.as_ref().is_none_or(|its| its == class)
         };
-        self.latest(now, Action::Normal, is_meant)?.0.action.mode()
+        self.latest(now, Action::Normal, applies)?.0.action.mode()
     }
 
     /// Whether an order drains this incarnation of a host.
@@ -77,13 +77,13 @@ impl Book {
         self.latest(now, Action::PutBack, |order| order.meets(path)).filter(|(order, _)| !order.action.is_end())
     }
 
-    fn latest(&self, now: Mono, end: Action, is_meant: impl Fn(&Order) -> bool) -> Option<(&Order, Mono)> {
-        let meant = self.holding(now).filter(|(order, _)| order.action.end() == end && is_meant(order));
-        meant.max_by_key(|(order, _)| age(order))
+    fn latest(&self, now: Mono, end: Action, applies: impl Fn(&Order) -> bool) -> Option<(&Order, Mono)> {
+        let meant = self.holding(now).filter(|(order, _)| order.action.end() == end && applies(order));
+        meant.max_by_key(|(order, _)| recency(order))
     }
 }
 
 /// Sort key: later orders compare greater.
-fn age(order: &Order) -> (u64, &NodeName) {
+fn recency(order: &Order) -> (u64, &NodeName) {
     (order.given_ms, &order.by)
 }

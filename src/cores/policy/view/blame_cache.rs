@@ -4,32 +4,32 @@
 use std::sync::OnceLock;
 
 use crate::base::model::{PathHealth, PathId};
-use crate::cores::policy::blame::Complaints;
+use crate::cores::policy::blame::DegradedPairs;
 use crate::cores::policy::narrow::Narrow;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Said(OnceLock<(Complaints, Narrow)>);
+pub(super) struct BlameCache(OnceLock<(DegradedPairs, Narrow)>);
 
-impl Said {
+impl BlameCache {
     /// Returns the blame data for the `degraded` paths, which must not have changed since the last
-    /// [`forget`](Self::forget).
-    pub(super) fn of<'a, I>(&self, degraded: impl FnOnce() -> I) -> &(Complaints, Narrow)
+    /// [`invalidate`](Self::invalidate).
+    pub(super) fn get_or_compute<'a, I>(&self, degraded: impl FnOnce() -> I) -> &(DegradedPairs, Narrow)
     where
         I: Iterator<Item = (&'a PathId, &'a PathHealth)> + Clone,
     {
         self.0.get_or_init(|| {
             let paths = degraded();
-            (Complaints::of(paths.clone().map(|(path, _)| (&path.source, &path.destination))), Narrow::among(paths))
+            (DegradedPairs::of(paths.clone().map(|(path, _)| (&path.source, &path.destination))), Narrow::among(paths))
         })
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(super) fn invalidate(&mut self) {
         self.0.take();
     }
 }
 
 /// A cache does not affect the equality of two views.
-impl PartialEq for Said {
+impl PartialEq for BlameCache {
     fn eq(&self, _: &Self) -> bool {
         true
     }

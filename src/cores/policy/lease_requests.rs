@@ -13,7 +13,7 @@ use std::sync::Arc;
 use super::costs::{self, Costs};
 use super::decide::{Candidate, Decision, Verdict};
 use super::record::DecisionRecord;
-use super::requests::{Asking, Bar, Ended, Entry, Offer, OpenAsk, Stage, Waiter};
+use super::requests::{Asking, Bar, Ended, Entry, Offer, PendingLeaseRequest, Stage, Waiter};
 use super::select::{Rank, Skipped};
 use super::view::Demand;
 use super::{Output, Policy};
@@ -30,7 +30,7 @@ const FULLER_BY_MS: f64 = 20.0;
 /// Returns the paths whose hosts get a lease request: the chosen one, and the best path to another host if the two are
 /// tied. Load is ignored for a long transfer, where other inbound traffic matters more. If engines move the bytes, GFS
 /// within one state is ignored too: a millisecond of jitter would send a whole burst to one engine.
-pub(super) fn whom_to_ask(
+pub(super) fn paths_to_request(
     profile: Profile,
     mover: Mover,
     candidates: &[Candidate],
@@ -41,9 +41,9 @@ pub(super) fn whom_to_ask(
     let Some(first) = path(chosen) else { return Vec::new() };
     let rank = |index: usize| decision.assessments.get(index).and_then(|assessment| assessment.rank);
     let rank = |index| rank(index).map(|rank| if mover == Mover::Engine { rank.without_gfs() } else { rank });
-    let mut asked = vec![first];
+    let mut paths = vec![first];
     if profile == Profile::Mesh
-        && let (Some(best), Some(first)) = (rank(chosen), asked.first())
+        && let (Some(best), Some(first)) = (rank(chosen), paths.first())
     {
         let elsewhere = |index: &usize| path(*index).is_some_and(|path| path.destination != first.destination);
         let is_long = candidates.get(chosen).and_then(|chosen| chosen.predicted_ms).is_some_and(|ms| ms > FULLER_BY_MS);
@@ -53,14 +53,14 @@ pub(super) fn whom_to_ask(
             .filter_map(|index| Some((rank(index)?, index)))
             .filter(|(rank, _)| counted(*rank).ties_with(&counted(best)) || rank.compare(&best).is_lt());
         let second = as_good.min_by(|(left, _), (right, _)| left.compare(right)).and_then(|(_, index)| path(index));
-        asked.extend(second);
+        paths.extend(second);
     }
-    asked
+    paths
 }
 
 impl Policy {
     /// Decides and requests a lease. Closes the request if no host can be asked or its class is in observe mode.
-    pub(super) fn decide_and_ask(
+    pub(super) fn decide_and_request(
         &mut self,
         now: Now,
         id: RequestId,
@@ -68,19 +68,19 @@ impl Policy {
         waiters: Vec<Waiter>,
         out: &mut Vec<Output>,
     ) {
-        self.view.take_medians();
+        self.view.refresh_medians();
         let candidates = self.view.candidates(now, Demand::of(&entry.request));
-        let (record, mut asked) = self.decide(now, &id, &entry, candidates);
-        asked.truncate(self.settings.lease_rounds.saturating_sub(entry.rounds) as usize);
-        if asked.is_empty() || entry.workload.mode == Mode::Observe {
-            self.settle(now, id, entry, record, waiters, out);
+        let (record, mut paths) = self.decide(now, &id, &entry, candidates);
+        paths.truncate(self.settings.lease_rounds.saturating_sub(entry.rounds) as usize);
+        if paths.is_empty() || entry.workload.mode == Mode::Observe {
+            self.close_without_lease(now, id, entry, record, waiters, out);
         } else {
-            self.ask(now, id, entry, asked, record, waiters, out);
+            self.send_lease_requests(now, id, entry, paths, record, waiters, out);
         }
     }
 
     #[allow(clippy::too_many_arguments)]
-    fn ask(
+    fn send_lease_requests(
         &mut self,
         now: Now,
         id: RequestId,
@@ -108,17 +108,20 @@ impl Policy {
                 },
                 timeout_ms,
             });
-            self.view.asked(&path.destination);
+            self.view.add_pending_request(&path.destination);
             entry.rounds += 1;
-            open.push(OpenAsk { ask, path, place });
+            open.push(PendingLeaseRequest { ask, path, place });
         }
         entry.stage = Stage::Asking(Box::new(Asking { open, offer: None, draft, waiters }));
         self.routes.requests.put(&id, entry, now.mono.plus_ms(timeout_ms));
     }
 
-    pub(super) fn lease_answered(&mut self, now: Now, ask: u64, reply: LeaseReply, out: &mut Vec<Output>) {
-        let known =
-            self.routes.requests.of_ask(ask).and_then(|id| self.routes.requests.take(&id).map(|entry| (id, entry)));
+    pub(super) fn on_lease_response(&mut self, now: Now, ask: u64, reply: LeaseReply, out: &mut Vec<Output>) {
+        let known = self
+            .routes
+            .requests
+            .request_of_ask(ask)
+            .and_then(|id| self.routes.requests.take(&id).map(|entry| (id, entry)));
         let Some((id, mut entry)) = known else {
             // The lease request has since been abandoned.
             if let LeaseReply::Granted { lease, .. } = reply {
@@ -130,34 +133,34 @@ impl Policy {
             return;
         };
         let Some(at) = asking.open.iter().position(|open| open.ask == ask) else { return };
-        let answered = asking.open.remove(at);
-        let node = answered.path.destination.clone();
-        self.view.answered(&node);
+        let pending = asking.open.remove(at);
+        let node = pending.path.destination.clone();
+        self.view.remove_pending_request(&node);
         match reply {
             LeaseReply::Granted { mut lease, quote } => {
                 self.view.quoted(now, &node, quote);
                 if lease.id.node == node && lease.kv_bytes >= entry.request.kv_bytes {
                     // Cap the TTL at the requested one, whatever the host replied.
                     lease.ttl_ms = lease.ttl_ms.min(self.settings.lease_ttl_ms);
-                    self.offered(&mut asking, &entry.costs, answered, lease, &quote, out);
+                    self.on_offer(&mut asking, &entry.costs, pending, lease, &quote, out);
                 } else {
                     if lease.id.node == node {
                         out.push(Output::GiveUp(lease.id));
                     }
-                    entry.bars.push(Bar::nonsense(node));
+                    entry.bars.push(Bar::mismatched_grant(node));
                 }
             }
             LeaseReply::Refused { refusal, quote } => {
                 if let Some(quote) = quote {
                     self.view.quoted(now, &node, quote);
                 } else if self.settings.profile == Profile::Mesh && refusal == LeaseRefusal::Unreachable {
-                    self.view.silent(now, &node, self.settings.mover);
+                    self.view.back_off(now, &node, self.settings.mover);
                 }
                 entry.bars.push(Bar::refused(node, refusal, quote.as_ref(), entry.request.kv_bytes));
             }
         }
         if asking.open.is_empty() {
-            self.choose(now, id, entry, *asking, out);
+            self.accept_best_offer(now, id, entry, *asking, out);
         } else {
             let wait_ms = if asking.offer.is_some() { SECOND_OFFER_MS } else { self.settings.lease_timeout_ms };
             entry.stage = Stage::Asking(asking);
@@ -166,16 +169,16 @@ impl Policy {
     }
 
     /// Handles a grant: keeps the better offer and releases the other.
-    fn offered(
+    fn on_offer(
         &mut self,
         asking: &mut Asking,
         costs: &Costs,
-        answered: OpenAsk,
+        pending: PendingLeaseRequest,
         lease: Lease,
         quote: &Quote,
         out: &mut Vec<Output>,
     ) {
-        let OpenAsk { path, place, .. } = answered;
+        let PendingLeaseRequest { path, place, .. } = pending;
         let Some(predicted_ms) = self.view.predict(&path, lease.kv_bytes, Some(quote)) else {
             // The host left the mesh after it granted the lease.
             out.push(Output::GiveUp(lease.id));
@@ -197,17 +200,23 @@ impl Policy {
                     Some((new_ms, old_ms)) => new_ms < old_ms,
                     None => cost(&new, &old) < cost(&old, &new),
                 };
-                let (kept, back) = if is_better { (new, old) } else { (old, new) };
+                let (kept, released) = if is_better { (new, old) } else { (old, new) };
                 if let Some((one_ms, other_ms)) = by_gateway {
-                    asking.draft.outbid(&back.path, costs::describe_loss(one_ms.max(other_ms), one_ms.min(other_ms)));
-                } else if kept.token_time_ms.or(back.token_time_ms).is_some() && !asking.draft.is_fuller(&back.path) {
-                    let (sessions, its_ms, kept_ms) = (back.sessions, back.cost_ms(&kept), kept.cost_ms(&back));
+                    asking
+                        .draft
+                        .outbid(&released.path, costs::describe_loss(one_ms.max(other_ms), one_ms.min(other_ms)));
+                } else if kept.token_time_ms.or(released.token_time_ms).is_some()
+                    && !asking.draft.is_fuller(&released.path)
+                {
+                    let (sessions, its_ms, kept_ms) =
+                        (released.sessions, released.cost_ms(&kept), kept.cost_ms(&released));
                     let why = format!(
-                        "its quote promised {its_ms:.2} ms ≥ {kept_ms:.2} ms, with a token for each session ({sessions})"
+                        "its quote promised {its_ms:.2} ms ≥ {kept_ms:.2} ms, \
+                         with a token for each session ({sessions})"
                     );
-                    asking.draft.outbid(&back.path, why);
+                    asking.draft.outbid(&released.path, why);
                 }
-                out.push(Output::GiveBack(back.lease.id));
+                out.push(Output::GiveBack(released.lease.id));
                 kept
             }
         };
@@ -215,7 +224,7 @@ impl Policy {
     }
 
     /// Handles the timeout of a round of lease requests: hosts that have not responded are skipped.
-    pub(super) fn waited(
+    pub(super) fn on_round_timeout(
         &mut self,
         now: Now,
         id: RequestId,
@@ -225,26 +234,26 @@ impl Policy {
     ) {
         for open in std::mem::take(&mut asking.open) {
             let node = open.path.destination;
-            self.view.answered(&node);
+            self.view.remove_pending_request(&node);
             // A host that was merely slower than another offer gets no backoff.
             if asking.offer.is_none() {
                 if self.settings.profile == Profile::Mesh {
-                    self.view.silent(now, &node, self.settings.mover);
+                    self.view.back_off(now, &node, self.settings.mover);
                 }
                 entry.bars.push(Bar::refused(node, LeaseRefusal::Unreachable, None, entry.request.kv_bytes));
             }
         }
-        self.choose(now, id, entry, asking, out);
+        self.accept_best_offer(now, id, entry, asking, out);
     }
 
     /// Drops the offer of a host that is gone. Lease requests still in flight continue.
-    pub(super) fn offer_void(&mut self, now: Now, id: &RequestId, out: &mut Vec<Output>) {
+    pub(super) fn drop_offer(&mut self, now: Now, id: &RequestId, out: &mut Vec<Output>) {
         let Some(mut entry) = self.routes.requests.take(id) else { return };
         match std::mem::replace(&mut entry.stage, Stage::Closed(Ended::PeerGone)) {
             Stage::Asking(mut asking) => {
                 asking.offer = None;
                 if asking.open.is_empty() {
-                    self.choose(now, id.clone(), entry, *asking, out);
+                    self.accept_best_offer(now, id.clone(), entry, *asking, out);
                 } else {
                     entry.stage = Stage::Asking(asking);
                     self.routes.requests.put(id, entry, now.mono.plus_ms(self.settings.lease_timeout_ms));
@@ -258,15 +267,15 @@ impl Policy {
     }
 
     /// Accepts the best offer. If there is none, decides again without the hosts that refused.
-    fn choose(&mut self, now: Now, id: RequestId, mut entry: Entry, asking: Asking, out: &mut Vec<Output>) {
+    fn accept_best_offer(&mut self, now: Now, id: RequestId, mut entry: Entry, asking: Asking, out: &mut Vec<Output>) {
         let Asking { open: _, offer, draft: mut record, waiters } = asking;
         let Some(Offer { lease, path, .. }) = offer else {
-            self.decide_and_ask(now, id, entry, waiters, out);
+            self.decide_and_request(now, id, entry, waiters, out);
             return;
         };
         let Some(spec) = self.view.spec(&path).cloned() else {
             out.push(Output::GiveUp(lease.id));
-            self.decide_and_ask(now, id, entry, waiters, out);
+            self.decide_and_request(now, id, entry, waiters, out);
             return;
         };
         record.choose(&path, Skipped::SlowerQuote);
@@ -316,7 +325,7 @@ impl Bar {
     }
 
     /// Bars a host whose grant does not match the lease request.
-    fn nonsense(node: NodeName) -> Self {
+    fn mismatched_grant(node: NodeName) -> Self {
         let why = format!("{node} answered with a lease that was not asked for");
         let verdict = Verdict { code: Reason::RejectedLeaseRefused, observed: None, limit: None };
         Self { node, path: None, verdict, why: why.into() }
@@ -328,7 +337,7 @@ impl Bar {
         Self { node: path.destination.clone(), path: Some(path), verdict, why: why.into() }
     }
 
-    pub(super) fn meets(&self, candidate: &Candidate) -> bool {
+    pub(super) fn matches(&self, candidate: &Candidate) -> bool {
         match &self.path {
             Some(path) => candidate.target.path.as_ref() == Some(path),
             None => candidate.target.node.as_ref() == Some(&self.node),
