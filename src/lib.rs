@@ -4,26 +4,20 @@
 //!
 //! # Layers
 //!
-//! ```text
-//! agent, demo, setup, bin         sockets, time, tasks, files (from here down to the line: feature `agent`)
-//! eval, timeline                  reproduces the published results; charts an incident
-//! replay                          replays a recorded history
-//! journal                         the cores' inputs and outputs, in files
-//! net, transport, arena, metrics, config, trace
-//! ------------------------------------------------------------------------
-//! whatif, sim, rivals             single decisions; meshes in virtual time; baseline policies
-//! host                            how the cores of one host are wired
-//! routing                         the gateway's core: which endpoint serves a request
-//! health, policy, ledger, mesh    the cores of an agent; all cores are pure state machines
-//! engines                         adapters for engine kinds and KV connectors
-//! codec, api                      bytes and JSON on the wire
-//! model, core, fault, causes      shared types, the `Core` trait, fault injection, errors as text
-//! ```
+//! | folder | public modules | job |
+//! | --- | --- | --- |
+//! | `tools` | `client`, `setup`, `doctor`, `demo` | the library behind `seamctl` |
+//! | `lab` | `sim`, `compare`, `rivals`, `replay`, `eval`, `timeline`, `whatif` | offline analysis |
+//! | `agent` | `agent` | the daemon, with the gateway's data plane |
+//! | `io` | `config`, `net`, `transport`, `arena`, `journal`, `metrics`, `trace` | sockets, memory and files |
+//! | `cores` | `health`, `policy`, `ledger`, `mesh`, `host`, `console` | every decision, the gateway's included |
+//! | `engines` | | adapters for engine kinds and KV connectors |
+//! | `base` | `model`, `api`, `codec`, `core`, `fault`, `causes` | shared types, and the `Core` trait |
 //!
-//! Imports point downward only. A core reads no clock, draws no random number, opens no socket and iterates no hash
-//! map: every input arrives through [`core::Core::step`], so replaying recorded inputs gives the same outputs. `cargo
-//! check --lib --no-default-features` compiles the lower half alone, which checks that it does not depend on the upper
-//! half.
+//! Imports point downward only, and `lab` does not import `agent`. A core reads no clock, draws no random number, opens
+//! no socket and iterates no hash map: every input arrives through [`core::Core::step`], so replaying recorded inputs
+//! gives the same outputs. Without the default feature `agent`, the crate has only the cores and the simulator, and
+//! does not depend on tokio.
 //!
 //! # Stability
 //!
@@ -60,6 +54,8 @@ pub mod unstable {
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
     pub use crate::base::stats::quantile;
+    #[cfg(feature = "agent")]
+    pub use crate::compat::log_filter::with_moved_modules;
     pub use crate::cores::console::unknown::{AssumedGbps, known_kv_bytes};
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;

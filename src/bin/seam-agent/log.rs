@@ -11,6 +11,7 @@ use std::time::Duration;
 use anyhow::Context;
 use clap::ValueEnum;
 use seam::metrics::Metrics;
+use seam::unstable::with_moved_modules;
 use tracing_subscriber::EnvFilter;
 
 use fields::Plain;
@@ -53,7 +54,7 @@ impl Level {
 /// Starts logging at `level`, or else as `RUST_LOG` says.
 pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> {
     let filter = match (level, std::env::var("RUST_LOG")) {
-        (None, Ok(text)) => EnvFilter::try_new(&text).with_context(|| format!("RUST_LOG: found {text:?}"))?,
+        (None, Ok(text)) => EnvFilter::try_new(with_moved_modules(&text)).with_context(|| format!("RUST_LOG: found {text:?}"))?,
         (level, _) => EnvFilter::new(level.unwrap_or(Level::Info).filter()),
     };
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);

@@ -80,8 +80,8 @@ pub(crate) struct Demo {
 
 impl Demo {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        if std::env::var_os("RUST_LOG").is_some() {
-            let filter = tracing_subscriber::EnvFilter::from_default_env();
+        if let Ok(filter) = std::env::var("RUST_LOG") {
+            let filter = tracing_subscriber::EnvFilter::new(seam::unstable::with_moved_modules(&filter));
             tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).init();
         }
         let stop = stop_on_signals()?;
