@@ -4,13 +4,13 @@
 //! status routes ──▶ adapter ──▶ Poll ──▶ StatusTracker ──▶ EngineStatus ──▶ the router, the host's ledger
 //! ```
 //!
-//! There is no I/O here: `agent/serve/engine` fetches the routes and supplies the time. Only [`adapter`] names engine
-//! kinds, and only [`connector`] names connectors. [`errors`] reads the error responses of all kinds.
+//! There is no I/O here: `agent/engine` fetches the routes and supplies the time. Only [`adapter`] names engine
+//! kinds, and only [`connector`] names connectors. [`error_responses`] reads the errors of all kinds.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent polls engines"))]
 
 pub(crate) mod adapter;
 pub(crate) mod connector;
-pub(crate) mod errors;
+pub(crate) mod error_responses;
 mod feature;
 mod health;
 mod histogram;

@@ -66,7 +66,7 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::io::net::secret::{InvalidSecret, Secrets};
     #[cfg(feature = "agent")]
-    pub use crate::lab::replay::costs::{gateway_costs, retry_item};
+    pub use crate::lab::replay::costs::{feed_retrial, gateway_costs};
     #[cfg(feature = "agent")]
     pub use crate::tools::doctor::configured::examine_secret;
     #[cfg(feature = "agent")]

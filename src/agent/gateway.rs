@@ -46,7 +46,7 @@ use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::agent::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
 use crate::base::model::{Generation, NodeName};
 use crate::io::config::{AgentConfig, GatewayConfig};
@@ -93,7 +93,7 @@ pub(crate) async fn start(
         node,
         classes: Mutex::default(),
         config,
-        pool: Engines::new(current.gateway_options.connect_timeout()),
+        pool: EngineClient::new(current.gateway_options.connect_timeout()),
         handle,
         body_permits: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
         requests: AtomicU64::new(0),

@@ -32,7 +32,7 @@ const MAX_CA_POOLS: usize = 256;
 
 /// The HTTP client for engines. An engine is verified only against the CAs that its own agent names, so each set of CAs
 /// has its own pool.
-pub(crate) struct Engines {
+pub(crate) struct EngineClient {
     connect_timeout: Duration,
     open: Pool,
     known: Mutex<BTreeMap<Option<Secret>, Result<Pool, String>>>,
@@ -60,13 +60,13 @@ pub(crate) enum Reach {
 #[derive(Clone, Copy)]
 pub(crate) struct NewConnection;
 
-impl Default for Engines {
+impl Default for EngineClient {
     fn default() -> Self {
         Self::new(CONNECT_TIMEOUT)
     }
 }
 
-impl Engines {
+impl EngineClient {
     pub(crate) fn new(connect_timeout: Duration) -> Self {
         let open = connections(trusting(RootCertStore::empty()), connect_timeout);
         Self { connect_timeout, open, known: Mutex::default() }
@@ -91,7 +91,7 @@ impl Engines {
             known.clear();
         }
         let of = |ca: &Option<Secret>| match ca {
-            Some(Secret(pem)) => Ok(trusting(authorities(pem).map_err(|error| format!("engine.ca: {error}"))?)),
+            Some(Secret(pem)) => Ok(trusting(parse_cas(pem).map_err(|error| format!("engine.ca: {error}"))?)),
             None => {
                 let builder = builder().with_native_roots();
                 let builder =
@@ -105,7 +105,7 @@ impl Engines {
 }
 
 /// Parses PEM certificates into a trust store.
-pub(crate) fn authorities(pem: &str) -> Result<RootCertStore, String> {
+pub(crate) fn parse_cas(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
         let certificate = certificate.map_err(|error| format!("no valid PEM ({error})"))?;
@@ -171,8 +171,8 @@ pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builde
 
 /// Sends a request and reads the whole response, up to `limit` bytes within `time`. A GET is retried once if its
 /// connection was stale.
-pub(crate) async fn ask(
-    (engines, ca): (&Engines, Option<&Secret>),
+pub(crate) async fn fetch(
+    (engines, ca): (&EngineClient, Option<&Secret>),
     request: Result<Request<Full<Pieces>>, hyper::http::Error>,
     limit: usize,
     time: Duration,

@@ -30,7 +30,7 @@ use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::parts::Parts;
 use crate::agent::rpc::Rpc;
 use crate::base::api::{Done, RouteRequest};
-use crate::base::codec::whole_numbers;
+use crate::base::codec::normalize_integers;
 use crate::base::model::{
     Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId,
 };
@@ -315,7 +315,7 @@ impl Service {
             switch.set(None).map_err(|invalid| bad("faults", invalid.to_string()))?;
             return Ok(Done { changed: true, detail: format!("rail {rail} has no faults") });
         }
-        let faults = serde_json::from_slice(&whole_numbers(body.to_string().as_bytes()));
+        let faults = serde_json::from_slice(&normalize_integers(body.to_string().as_bytes()));
         let faults: Faults = faults.map_err(|error| bad("faults", error.to_string()))?;
         let detail = format!("rail {rail} has faults of mode {}", faults.mode.as_str());
         switch.set(Some(faults)).map_err(|invalid| bad(invalid.field, invalid.to_string()))?;

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, watch};
 use super::actors::handles::Cores;
 use super::actors::journal::{self, Prepared};
 use super::actors::ledger::{LeaseMarker, LedgerServer};
-use super::actors::mesh::{Life, MeshHandle, MeshSettings};
+use super::actors::mesh::{Incarnation, MeshHandle, MeshSettings};
 use super::actors::owner::Owner;
 use super::addresses::Addresses;
 use super::api::{self, ApiError, ApiServer, Limits};
@@ -125,8 +125,9 @@ pub(super) async fn start_mesh(
         let _ = shared.journal.set(journal);
         Ok(tape)
     };
-    let life = Life { clock: cores.clock, is_stored: !config.fallbacks.no_data_dir, tape: Box::new(tape) };
-    Ok(MeshHandle::start_life(settings, identity.clone(), Arc::new(on_event), server, life).await?)
+    let incarnation =
+        Incarnation { clock: cores.clock, is_stored: !config.fallbacks.no_data_dir, tape: Box::new(tape) };
+    Ok(MeshHandle::start_incarnation(settings, identity.clone(), Arc::new(on_event), server, incarnation).await?)
 }
 
 pub(super) fn node_record(config: &Config, identity: &NodeIdentity, rails: Vec<RailRecord>) -> NodeRecord {
@@ -179,7 +180,7 @@ pub(super) async fn start_cores(
     let cores = &parts.cores;
     let (clock, cell) = (cores.clock, supervisor.get_cell());
     let policy = Policy::new(generation, settings::own(config, &own.rails), settings::policy(config));
-    let tape = cores.journal.get().and_then(journal::Journal::policy_tape);
+    let tape = cores.journal.get().and_then(journal::Journal::policy_input_log);
     let policy = Owner::spawn(
         cell.clone(),
         clock,

@@ -25,9 +25,9 @@ pub use named::{append_named, decode_named};
 #[cfg(feature = "agent")]
 pub use named::{append_plain, append_readable, decode_named_telling, write_named};
 pub(crate) use packet::{PacketCodec, PacketReader};
+pub(crate) use whole::normalize_integers;
 #[cfg(feature = "agent")]
-pub(crate) use whole::whole_number;
-pub(crate) use whole::whole_numbers;
+pub(crate) use whole::parse_integer;
 
 /// The version of the bincode formats; the first byte of every such message.
 pub const VERSION: u8 = 1;

@@ -12,7 +12,7 @@ mod records;
 mod workload;
 
 pub use capacity::Capacity;
-pub(crate) use ids::stand_in;
+pub(crate) use ids::shorten_with_hash;
 pub use ids::{
     BackendKind, DecisionId, Generation, InvalidName, LeaseId, ModelName, NodeName, PathId, PoolName, RailName,
     RequestId, RiskGroup, WorkloadName,

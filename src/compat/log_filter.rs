@@ -29,8 +29,10 @@ const MOVED: &[(&str, &str)] = &[
 /// Returns `filter` with a further directive for each moved module that one of its directives selects by the old path.
 #[must_use]
 pub fn with_moved_modules(filter: &str) -> String {
-    let directives: Vec<(&str, &str)> =
-        filter.split(',').map(|directive| directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len()))).collect();
+    let directives: Vec<(&str, &str)> = filter
+        .split(',')
+        .map(|directive| directive.split_at(directive.find(['=', '[']).unwrap_or(directive.len())))
+        .collect();
     let old_paths = MOVED.iter().map(|(old, _)| *old).chain(directives.iter().map(|(target, _)| *target));
     let added = old_paths.filter_map(|old| {
         let new = new_path(old)?;

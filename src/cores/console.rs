@@ -5,7 +5,7 @@
 //! operator's command ──▶ Order ──▶ every agent's Book ──▶ class modes, drains, paths taken out of service
 //! ```
 //!
-//! This module does no I/O and is off the request path: `agent/serve/console` queries the hosts and applies the orders.
+//! This module does no I/O and is off the request path: `agent/console` queries the hosts and applies the orders.
 //! The web page and `seamctl` display the text built here.
 
 pub(crate) mod failures;

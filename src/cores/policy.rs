@@ -45,7 +45,7 @@ pub use self::core::{Policy, Settings};
 #[cfg(feature = "agent")]
 pub(crate) use costed::{CostedInput, CostedPolicy};
 pub(crate) use costs::Costs;
-pub(crate) use exclude::is_of_health;
+pub(crate) use exclude::is_health_refusal;
 pub use messages::{Input, Output, Plan, RouteProblem, TransferProblem};
 pub use round::round4;
 

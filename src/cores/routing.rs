@@ -6,7 +6,7 @@
 //! ```
 //!
 //! The unit of routing is the endpoint: one data-parallel rank of one engine. Every choice among endpoints uses one
-//! cost function (cost.rs). There is no I/O here: `agent/serve/gateway` performs each step and reports its result. If a
+//! cost function (cost.rs). There is no I/O here: `agent/gateway` performs each step and reports its result. If a
 //! prefill engine has an agent, that agent chooses the decode host, because only the agent knows its network paths; the
 //! router sends it each host's cost, and then chooses among the chosen host's endpoints. Retries are decided in
 //! state/retry.rs.

@@ -102,7 +102,7 @@ mod tests {
     }
 
     fn object(fields: &LegFields) -> Value {
-        let (LegFields::Whole(members) | LegFields::OneToken(members)) = fields;
+        let (LegFields::Unlimited(members) | LegFields::OneToken(members)) = fields;
         serde_json::from_str(&format!("{{{members}}}")).unwrap()
     }
 

@@ -126,7 +126,7 @@ impl Cores {
     /// Records an external event, if the journal is enabled.
     pub(crate) fn record_event(&self, event: impl FnOnce() -> Heard) {
         if let Some(journal) = self.journal.get() {
-            journal.heard(self.clock.now(), event);
+            journal.record_event(self.clock.now(), event);
         }
     }
 

@@ -159,7 +159,7 @@ impl Journal {
     }
 
     /// The policy's tape, which also keeps the gateway's costs.
-    pub(crate) fn policy_tape(&self) -> TapeOf<CostedPolicy> {
+    pub(crate) fn policy_input_log(&self) -> TapeOf<CostedPolicy> {
         self.recorder::<CostedPolicy>(|input| std::mem::take(&mut input.costs))
     }
 
@@ -182,7 +182,7 @@ impl Journal {
     }
 
     /// Queues an external event.
-    pub(crate) fn heard(&self, now: Now, event: impl FnOnce() -> Heard) {
+    pub(crate) fn record_event(&self, now: Now, event: impl FnOnce() -> Heard) {
         if !self.has_input_logs {
             return;
         }

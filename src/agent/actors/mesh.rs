@@ -57,7 +57,7 @@ pub use actor::EventSink;
 pub use error::MeshStartError;
 pub use lease_server::LeaseServer;
 pub(crate) use requests::Responses;
-pub(crate) use settings::Life;
+pub(crate) use settings::Incarnation;
 pub use settings::MeshSettings;
 pub use stats::{Drops, MeshStats, TrafficKind};
 
@@ -93,17 +93,17 @@ impl MeshHandle {
         events: EventSink,
         leases: Arc<dyn LeaseServer>,
     ) -> Result<Self, MeshStartError> {
-        let incarnation = Life { clock: Clock::start(), is_stored: true, tape: Box::new(|_| Ok(None)) };
-        Self::start_life(settings, identity, events, leases, incarnation).await
+        let incarnation = Incarnation { clock: Clock::start(), is_stored: true, tape: Box::new(|_| Ok(None)) };
+        Self::start_incarnation(settings, identity, events, leases, incarnation).await
     }
 
     /// As [`start`](Self::start), with the clock and journal of an agent.
-    pub(crate) async fn start_life(
+    pub(crate) async fn start_incarnation(
         settings: MeshSettings,
         identity: Arc<NodeIdentity>,
         events: EventSink,
         leases: Arc<dyn LeaseServer>,
-        incarnation: Life,
+        incarnation: Incarnation,
     ) -> Result<Self, MeshStartError> {
         validate(&settings, &identity)?;
         thread::start(settings, identity, events, leases, incarnation).await
@@ -159,8 +159,8 @@ impl MeshHandle {
         reply.inspect_err(|error| tracing::debug!(%node, %error, "lease call failed")).ok()
     }
 
-    /// As [`ask`](Self::ask), for a request with one short, prompt response. The caller must apply a timeout.
-    pub(crate) async fn ask_briefly(&self, node: &NodeName, request: &[u8]) -> Option<Vec<u8>> {
+    /// As [`Self::request_stream`], for a request with one short, prompt response. The caller must apply a timeout.
+    pub(crate) async fn request_once(&self, node: &NodeName, request: &[u8]) -> Option<Vec<u8>> {
         let Inner { peers, stats, .. } = &*self.inner;
         let call = frames::encode_request(Kind::Json, request).ok()?;
         stats.sent(TrafficKind::Question, request.len());
@@ -171,7 +171,7 @@ impl MeshHandle {
     }
 
     /// Sends a JSON request to another node. Returns `None` if it cannot be sent.
-    pub(crate) async fn ask(&self, node: &NodeName, request: &[u8]) -> Option<Responses> {
+    pub(crate) async fn request_stream(&self, node: &NodeName, request: &[u8]) -> Option<Responses> {
         Responses::request(&self.inner.peers, &self.inner.stats, node, request).await
     }
 

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::problem::Refusal;
 use super::state::ApiState;
-use crate::base::codec::whole_numbers;
+use crate::base::codec::normalize_integers;
 use crate::io::config::unknown_key;
 
 /// A JSON body of ordinary size.
@@ -105,7 +105,7 @@ fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Refusal> {
     if let Ok(value) = serde_json::from_slice(bytes) {
         return Ok(value);
     }
-    let bytes = &*whole_numbers(bytes);
+    let bytes = &*normalize_integers(bytes);
     serde_json::from_slice(bytes).map_err(|first| {
         let position = format!("line {} column {}", first.line(), first.column());
         let deserializer = &mut serde_json::Deserializer::from_slice(bytes);

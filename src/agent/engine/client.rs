@@ -8,13 +8,13 @@ use http_body_util::Full;
 use hyper::{Method, StatusCode};
 
 use super::MAX_RESPONSE_BYTES;
-use crate::agent::http::{self, Engines, NoResponse};
+use crate::agent::http::{self, EngineClient, NoResponse};
 use crate::engines::adapter::Responses;
 use crate::engines::{Credentials, Health};
 
 /// One engine's address and credentials, and the connections to use.
 pub(crate) struct StatusClient<'a> {
-    pub(crate) pool: &'a Engines,
+    pub(crate) pool: &'a EngineClient,
     pub(crate) credentials: &'a Credentials,
     /// Without a trailing slash.
     pub(crate) base_url: String,
@@ -41,7 +41,7 @@ impl StatusClient<'_> {
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, StatusError> {
         let url = format!("{}{path}", self.base_url);
         let request = http::request(Method::GET, &url, self.credentials.key.as_ref()).body(Full::default());
-        match http::ask((self.pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, self.timeout).await {
+        match http::fetch((self.pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, self.timeout).await {
             Ok((status, body)) if status.is_success() => Ok(body),
             Ok((_, body)) if http::is_gateway(&body) => Err(StatusError::IsGateway),
             Ok((StatusCode::UNAUTHORIZED, _)) if self.credentials.key.is_some() => Err(StatusError::WrongKey(url)),

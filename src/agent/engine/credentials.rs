@@ -60,8 +60,7 @@ pub(super) fn read_ca(key: &'static str, path: &Path) -> Result<Secret, ApiError
     if certificates.is_empty() {
         return Err(unusable("found no certificate, allowed one or more in PEM form".to_owned()));
     }
-    http::authorities(&certificates)
-        .map_err(|why| unusable(format!("found {why}, allowed certificates in PEM form")))?;
+    http::parse_cas(&certificates).map_err(|why| unusable(format!("found {why}, allowed certificates in PEM form")))?;
     Ok(Secret(certificates))
 }
 

@@ -7,7 +7,7 @@ use hyper::StatusCode;
 
 use super::client::{StatusClient, StatusError};
 use super::detect::{detect, list_models};
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
 use crate::engines::adapter::{Mode, Settings};
@@ -21,7 +21,7 @@ const BOOTSTRAP_PORT: u16 = 8_998;
 /// What earlier fetches have found out about an engine.
 #[derive(Clone, Default)]
 pub(super) struct Fetcher {
-    pub(super) pool: Arc<Engines>,
+    pub(super) pool: Arc<EngineClient>,
     /// The kind, once it is known.
     pub(super) kind: Option<EngineKind>,
     pub(super) settings: Settings,

@@ -12,7 +12,7 @@ use hyper::header::CONTENT_TYPE;
 
 use super::MAX_RESPONSE_BYTES;
 use crate::agent::clock::wall_ms;
-use crate::agent::http::{self, Engines, NoResponse};
+use crate::agent::http::{self, EngineClient, NoResponse};
 use crate::cores::routing::Route;
 use crate::engines::Credentials;
 use crate::engines::adapter::RankSelector;
@@ -32,7 +32,7 @@ pub(super) struct Trial {
 
 impl Trial {
     /// Sends it until it does not time out. Returns whether it has succeeded.
-    pub(super) async fn until_response(self, pool: Arc<Engines>) -> bool {
+    pub(super) async fn until_response(self, pool: Arc<EngineClient>) -> bool {
         loop {
             match self.send(&pool).await {
                 Some(true) => return true,
@@ -47,7 +47,7 @@ impl Trial {
     }
 
     /// Whether it was answered in time; `None` if it failed in another way.
-    async fn send(&self, pool: &Engines) -> Option<bool> {
+    async fn send(&self, pool: &EngineClient) -> Option<bool> {
         let url = format!("{}{}", self.url, Route::Completions.path());
         let mut request = http::request(Method::POST, &url, self.credentials.key.as_ref())
             .header(CONTENT_TYPE, "application/json")
@@ -60,7 +60,7 @@ impl Trial {
             _ => {}
         }
         let request = request.body(Full::from(body.to_string().into_bytes()));
-        let response = http::ask((pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, TIMEOUT).await;
+        let response = http::fetch((pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, TIMEOUT).await;
         let result = response.as_ref().map_or_else(ToString::to_string, |(status, _)| status.to_string());
         tracing::debug!(url, result, "sent a trial request");
         match response {

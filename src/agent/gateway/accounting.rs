@@ -163,7 +163,7 @@ impl Accounting {
             metrics.gateway_first_token(&record.workload, elapsed);
         }
         if let Some(model) = &self.model {
-            metrics.gateway_model_answered(model, record.status, status.is_success().then_some(elapsed));
+            metrics.count_model_response(model, record.status, status.is_success().then_some(elapsed));
         }
     }
 

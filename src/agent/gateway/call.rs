@@ -24,7 +24,7 @@ use super::{headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
 use crate::cores::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Request, Route, Target};
 use crate::engines::adapter::RankSelector;
-use crate::engines::{EngineKind, Features, errors};
+use crate::engines::{EngineKind, Features, error_responses};
 
 /// The limit on a response that is read whole. A prefill response may have the logprobs of its prompt.
 const MAX_BUFFERED: usize = 64 << 20;
@@ -77,7 +77,7 @@ pub(super) struct Started {
 impl Started {
     pub(super) fn is_schema_error(&self) -> bool {
         self.parts.status == StatusCode::BAD_REQUEST
-            && self.first.as_ref().and_then(Frame::data_ref).is_some_and(|body| errors::is_schema_error(body))
+            && self.first.as_ref().and_then(Frame::data_ref).is_some_and(|body| error_responses::is_schema_error(body))
     }
 }
 
@@ -290,7 +290,8 @@ impl<'a> Call<'a> {
     fn blame<T>(&self, mut response: Response<Bytes>, is_prefill: bool) -> Result<Outcome<T>, CallError> {
         let demand = &self.request.demand;
         if demand.route == Route::Responses && response.status() == StatusCode::BAD_REQUEST {
-            let wrapped = serde_json::from_slice(response.body()).ok().as_ref().and_then(errors::wrapped_status);
+            let wrapped =
+                serde_json::from_slice(response.body()).ok().as_ref().and_then(error_responses::wrapped_status);
             *response.status_mut() = wrapped.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(response.status());
         }
         let (status, body) = (response.status(), response.body());
@@ -300,11 +301,11 @@ impl<'a> Call<'a> {
             Some(Cause::ServerError) if has_crashed() => Cause::Disconnected.because("the engine has crashed"),
             // The other server errors come from proxies, and say nothing about the request.
             Some(cause) => Failure {
-                signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then(|| errors::signature(500, body)),
+                signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then(|| error_responses::signature(500, body)),
                 ..cause.because(format!("the engine returned {status}"))
             },
             None if status != StatusCode::BAD_REQUEST => return Ok(Outcome::ClientError(Box::new(response))),
-            None if errors::is_about_length(body) && self.fits_elsewhere(is_prefill) => {
+            None if error_responses::is_about_length(body) && self.fits_elsewhere(is_prefill) => {
                 Cause::TooLong.because("the request exceeds the engine's context length")
             }
             None if is_prefill && demand.features.intersects(Features::NEED_OUTPUT) => {
@@ -318,7 +319,7 @@ impl<'a> Call<'a> {
 
 /// The response that an engine would have sent for this error, had it not already sent 200.
 fn error_response(route: Route, event: &Value) -> Response<Bytes> {
-    let error = errors::error_object(event);
+    let error = error_responses::error_object(event);
     let body = match route {
         Route::Messages => json!({"type": "error", "error": error}),
         _ if error.get("response").or(error.get("output")).is_some() => {
@@ -328,7 +329,7 @@ fn error_response(route: Route, event: &Value) -> Response<Bytes> {
     };
     let mut response = Response::new(Bytes::from(body.to_string()));
     *response.status_mut() =
-        StatusCode::from_u16(errors::status_of(event)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        StatusCode::from_u16(error_responses::status_of(event)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     response
 }

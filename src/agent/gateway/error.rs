@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 
 use crate::cores::routing::{BadBody, Rejection, Route};
-use crate::engines::errors::error_object;
+use crate::engines::error_responses::error_object;
 
 /// The limit on an engine's error response, in bytes. It is kept in case no other engine does better.
 pub(super) const MAX_ERROR: usize = 1 << 20;

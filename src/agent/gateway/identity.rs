@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::state::Gateway;
 use crate::agent::engine::StatusClient;
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::cores::routing::{Cause, Contact, Failure, Input};
 use crate::engines::{Credentials, Health, Incarnation};
 
@@ -45,7 +45,7 @@ pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), F
 
 /// Reads which process answers at an engine's address, without sending the engine's key.
 pub(super) async fn read_incarnation(
-    pool: &Engines,
+    pool: &EngineClient,
     engine: &Contact,
     timeout: Duration,
 ) -> Result<Incarnation, Health> {

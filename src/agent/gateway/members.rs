@@ -164,7 +164,7 @@ async fn subscribe(mut forwarder: Forwarder) {
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::Engine), cores.mesh.get()) else { return };
     let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
     loop {
-        if let Some(mut messages) = mesh.ask(&host, &rpc).await {
+        if let Some(mut messages) = mesh.request_stream(&host, &rpc).await {
             while let Some(message) = messages.next().await {
                 if let Ok(report) = serde_json::from_slice(&message) {
                     forwarder.forward(&report).await;

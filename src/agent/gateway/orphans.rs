@@ -10,7 +10,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::identity::read_incarnation;
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::{StatusClient, list_models};
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::cores::routing::{Contact, EngineId, Input, Proof};
 use crate::engines::{Health, Incarnation};
 
@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_millis(1_400);
 /// One task for each orphan that can be checked.
 #[derive(Default)]
 pub(super) struct Checks {
-    pool: Arc<Engines>,
+    pool: Arc<EngineClient>,
     tasks: BTreeMap<EngineId, AbortOnDropHandle<()>>,
 }
 
@@ -35,7 +35,7 @@ impl Checks {
     }
 }
 
-async fn keep_checking(cores: Arc<Cores>, pool: Arc<Engines>, id: EngineId) {
+async fn keep_checking(cores: Arc<Cores>, pool: Arc<EngineClient>, id: EngineId) {
     let mut has_served = false;
     while let Some((contact, expected)) = cores.router.read(|fleet, _| fleet.expected_process(id)) {
         let (engine, url) = (&contact.name, &contact.url);
@@ -53,7 +53,7 @@ async fn keep_checking(cores: Arc<Cores>, pool: Arc<Engines>, id: EngineId) {
 }
 
 /// The engine's key is sent only after the process has been recognized.
-async fn check(pool: &Engines, contact: &Contact, expected: Incarnation) -> Proof {
+async fn check(pool: &EngineClient, contact: &Contact, expected: Incarnation) -> Proof {
     let Some(kind) = contact.kind else { return Proof::Refuted("its kind is unknown".to_owned()) };
     let adapter = kind.adapter();
     let incarnation = match read_incarnation(pool, contact, TIMEOUT).await {

@@ -41,7 +41,7 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::News), cores.mesh.get()) else { return };
     let mut backoff = FIRST_BACKOFF;
     loop {
-        if let Some(mut messages) = mesh.ask(&member, &rpc).await
+        if let Some(mut messages) = mesh.request_stream(&member, &rpc).await
             && let Some(first) = messages.next().await
         {
             let Ok(Some(first)) = serde_json::from_slice::<Option<PeerUpdate>>(&first) else { return };

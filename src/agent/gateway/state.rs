@@ -10,7 +10,7 @@ use super::leases::Leases;
 use super::log::Log;
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::base::model::{NodeName, Workload, WorkloadName};
 use crate::cores::routing::{RequestRecord, Span, TransferTimer};
 use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
@@ -26,7 +26,7 @@ pub(super) struct Gateway {
     pub(super) config: watch::Receiver<Arc<AgentConfig>>,
     /// The workload classes, cached for the configuration that they came from.
     pub(super) classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
-    pub(super) pool: Engines,
+    pub(super) pool: EngineClient,
     pub(super) leases: Arc<Leases>,
     pub(super) transfers: Mutex<TransferTimer>,
     pub(super) handle: Arc<GatewayHandle>,

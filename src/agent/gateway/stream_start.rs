@@ -105,7 +105,7 @@ mod tests {
              event: error\ndata: {\"type\": \"error\", \"error\": {\"code\": 400}}\n\n",
         ] {
             let StreamStart::Error(event) = of(stream) else { panic!("{stream}") };
-            assert_eq!(crate::engines::errors::status_of(&event), 400, "{stream}");
+            assert_eq!(crate::engines::error_responses::status_of(&event), 400, "{stream}");
         }
         for fine in [
             "data: {\"id\": \"an error\"}\n\n",

@@ -73,7 +73,7 @@ async fn post(gateway: &Gateway, spans: &[(Span, RequestRecord)]) -> Result<(), 
     let request = http::request(Method::POST, &format!("{url}/v1/traces"), None)
         .header(CONTENT_TYPE, "application/json")
         .body(Full::from(Span::export(&gateway.node, spans).into_bytes()));
-    let response = http::ask((&gateway.pool, None), request, MAX_RESPONSE, TIMEOUT).await;
+    let response = http::fetch((&gateway.pool, None), request, MAX_RESPONSE, TIMEOUT).await;
     let (status, _) = response.map_err(|error| error.to_string())?;
     if status.is_success() { Ok(()) } else { Err(status.to_string()) }
 }

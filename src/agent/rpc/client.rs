@@ -28,7 +28,7 @@ pub(crate) enum RpcResult<T> {
 }
 
 /// One call with one response, to another agent or to this one.
-pub(crate) async fn ask<T: DeserializeOwned>(
+pub(crate) async fn call_one<T: DeserializeOwned>(
     cores: &Arc<Cores>,
     own: &NodeName,
     node: &NodeName,
@@ -43,10 +43,10 @@ pub(crate) async fn ask<T: DeserializeOwned>(
         }
         let mesh = cores.mesh.get()?;
         if is_brief {
-            return mesh.ask_briefly(node, &rpc).await;
+            return mesh.request_once(node, &rpc).await;
         }
         // Boxed, because this rare branch would make the future of every call as large.
-        Box::pin(async { mesh.ask(node, &rpc).await?.next().await }).await
+        Box::pin(async { mesh.request_stream(node, &rpc).await?.next().await }).await
     };
     let response = tokio::time::timeout(CALL_TIMEOUT, response).await.ok()??;
     serde_json::from_slice(&response).inspect_err(|error| tracing::debug!(%node, %error, "invalid response")).ok()
@@ -64,7 +64,7 @@ pub(crate) async fn call_all<T: DeserializeOwned>(
         if host == own {
             return call_one(cores, own, host, rpc).await.map(RpcResult::Response);
         }
-        let response = cores.mesh.get()?.ask(host, &bytes).await?.next().await;
+        let response = cores.mesh.get()?.request_stream(host, &bytes).await?.next().await;
         Some(
             response
                 .and_then(|response| serde_json::from_slice(&response).ok())

@@ -8,7 +8,7 @@ use std::io::Write;
 const EXACT_BELOW: f64 = 9_007_199_254_740_992.0;
 
 /// Parses a non-negative integer, in any of these forms.
-pub(crate) fn whole_number(text: &str) -> Option<u64> {
+pub(crate) fn parse_integer(text: &str) -> Option<u64> {
     text.parse().ok().or_else(|| {
         let number: f64 = serde_json::from_str(text).ok()?;
         (number.fract() == 0.0 && (0.0..EXACT_BELOW).contains(&number)).then_some(number as u64)
@@ -17,7 +17,7 @@ pub(crate) fn whole_number(text: &str) -> Option<u64> {
 
 /// Rewrites the integers in `json` as plain digits. Shortened numbers are padded with spaces, so that positions in
 /// error messages stay the same.
-pub(crate) fn whole_numbers(json: &[u8]) -> Cow<'_, [u8]> {
+pub(crate) fn normalize_integers(json: &[u8]) -> Cow<'_, [u8]> {
     let mut plain = Vec::new();
     // Input before this offset has been copied to `plain`.
     let mut taken = 0;
@@ -32,7 +32,7 @@ pub(crate) fn whole_numbers(json: &[u8]) -> Cow<'_, [u8]> {
                 let number = rest.get(..rest.iter().take_while(is_part).count()).unwrap_or_default();
                 let has_more = number.iter().any(|byte| !byte.is_ascii_digit());
                 let text = std::str::from_utf8(number).ok().filter(|_| has_more);
-                if let Some(whole) = text.and_then(whole_number) {
+                if let Some(whole) = text.and_then(parse_integer) {
                     plain.extend_from_slice(json.get(taken..at).unwrap_or_default());
                     let end = plain.len() + number.len();
                     // Writing to a `Vec` cannot fail.
@@ -63,11 +63,11 @@ mod tests {
         for (text, number) in
             [("8", 8), ("8.0", 8), ("1048576.000", 1 << 20), ("1e9", 1_000_000_000), ("3.74E+02", 374)]
         {
-            assert_eq!(whole_number(text), Some(number), "{text}");
+            assert_eq!(parse_integer(text), Some(number), "{text}");
         }
-        assert_eq!(whole_number(&u64::MAX.to_string()), Some(u64::MAX));
+        assert_eq!(parse_integer(&u64::MAX.to_string()), Some(u64::MAX));
         for bad in ["", "8.5", "8.05", "-8.0", ".0", "8.", "8.0.0", "8,0", "1e-3", "1e16", "9007199254740993.0", "x"] {
-            assert_eq!(whole_number(bad), None, "{bad}");
+            assert_eq!(parse_integer(bad), None, "{bad}");
         }
     }
 
@@ -78,10 +78,10 @@ mod tests {
             (r#"{"a": 1e3, "b": 20e-1}"#, r#"{"a": 1000, "b": 2    }"#),
             (r#"{"1.0": "2.0 \" 3.0 \\", "c": 4.0}"#, r#"{"1.0": "2.0 \" 3.0 \\", "c": 4  }"#),
         ] {
-            assert_eq!(whole_numbers(json.as_bytes()), expected.as_bytes(), "{json}");
+            assert_eq!(normalize_integers(json.as_bytes()), expected.as_bytes(), "{json}");
         }
         for same in ["", "8", "8.5", "80.10", "1.0E-3", "1.", "1.e3", "1.0.0", "1 .0", "\"1.0", "\\"] {
-            assert!(matches!(whole_numbers(same.as_bytes()), Cow::Borrowed(_)), "{same}");
+            assert!(matches!(normalize_integers(same.as_bytes()), Cow::Borrowed(_)), "{same}");
         }
     }
 }

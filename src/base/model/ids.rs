@@ -138,7 +138,7 @@ impl FromStr for NodeName {
         if text.is_empty() || text.len() > MAX_HOST_NAME || !text.bytes().all(is_name_byte) {
             return Err(InvalidName::new("node name", text, "1 to 253 letters, digits, '-', '_' or '.'"));
         }
-        Self::new(&stand_in(text, MAX_NODE_NAME))
+        Self::new(&shorten_with_hash(text, MAX_NODE_NAME))
     }
 }
 
@@ -146,7 +146,7 @@ impl NodeName {
     /// A name made from any text: characters that names cannot have become `-`, and a long one is shortened.
     pub(crate) fn sanitized(text: &str) -> Self {
         let name: String = text.bytes().map(|byte| if is_name_byte(byte) { byte.into() } else { '-' }).collect();
-        Self(stand_in(if name.is_empty() { "-" } else { &name }, MAX_NODE_NAME).into())
+        Self(shorten_with_hash(if name.is_empty() { "-" } else { &name }, MAX_NODE_NAME).into())
     }
 }
 
@@ -160,7 +160,7 @@ impl<'de> Deserialize<'de> for NodeName {
 }
 
 /// Returns `text`, shortened if it exceeds `max_bytes` bytes: a prefix, `-`, and 16 hexadecimal digits of its SHA-256.
-pub(crate) fn stand_in(text: &str, max_bytes: usize) -> Cow<'_, str> {
+pub(crate) fn shorten_with_hash(text: &str, max_bytes: usize) -> Cow<'_, str> {
     if text.len() <= max_bytes {
         return text.into();
     }

@@ -54,7 +54,9 @@ impl Level {
 /// Starts logging at `level`, or else as `RUST_LOG` says.
 pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> {
     let filter = match (level, std::env::var("RUST_LOG")) {
-        (None, Ok(text)) => EnvFilter::try_new(with_moved_modules(&text)).with_context(|| format!("RUST_LOG: found {text:?}"))?,
+        (None, Ok(text)) => {
+            EnvFilter::try_new(with_moved_modules(&text)).with_context(|| format!("RUST_LOG: found {text:?}"))?
+        }
         (level, _) => EnvFilter::new(level.unwrap_or(Level::Info).filter()),
     };
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);
@@ -73,7 +75,7 @@ fn colour() -> bool {
 }
 
 /// Writes one line to standard error before logging has started. Write errors are ignored.
-pub(crate) fn say(line: &str) {
+pub(crate) fn print_line(line: &str) {
     let _ = writeln!(io::stderr(), "{line}");
 }
 

@@ -40,18 +40,22 @@ fn main() -> ExitCode {
     let config = match launch.source.read_env().and_then(|()| launch.source.load()) {
         Ok(config) => config,
         Err(error) => {
-            log::say(&error.to_string());
+            log::print_line(&error.to_string());
             return ExitCode::from(2);
         }
     };
     if launch.check {
-        launch.warnings.iter().chain(&config.warnings).for_each(|warning| log::say(&format!("warning: {warning}")));
+        launch
+            .warnings
+            .iter()
+            .chain(&config.warnings)
+            .for_each(|warning| log::print_line(&format!("warning: {warning}")));
         // A closed pipe, as with `| head`, is not an error.
         let _ = std::io::stdout().write_all(config.to_toml().as_bytes());
         return ExitCode::SUCCESS;
     }
     if let Err(error) = log::start(launch.log_format, launch.log_level) {
-        log::say(&format!("seam-agent: {}", with_causes(error.as_ref())));
+        log::print_line(&format!("seam-agent: {}", with_causes(error.as_ref())));
         return ExitCode::from(2);
     }
     for warning in &launch.warnings {

@@ -75,7 +75,7 @@ pub(crate) fn run(pid: u32) -> ExitCode {
     match runtime.context("cannot start the runtime").and_then(|runtime| runtime.block_on(request(pid))) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            log::say(&format!("reload failed: {error:#}"));
+            log::print_line(&format!("reload failed: {error:#}"));
             ExitCode::FAILURE
         }
     }

@@ -155,7 +155,7 @@ impl Ask {
             Errand::Decode { parameters, tokens } => body(Leg::Decode { parameters, tokens }),
             Errand::Caching => body(Leg::PrefillToCache),
             Errand::Room { host, port, room } => {
-                body(Leg::Concurrent(&LegFields::Whole(bootstrap_fields(host, port, room))))
+                body(Leg::Concurrent(&LegFields::Unlimited(bootstrap_fields(host, port, room))))
             }
             Errand::OneToken(parameters) => body(Leg::Discard { parameters, tokens: None }),
             Errand::Alone => body(Leg::Aggregated),

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::text::names;
 use super::{Host, Refusal};
 use crate::base::model::{NodeName, Reason};
-use crate::cores::policy::is_of_health;
+use crate::cores::policy::is_health_refusal;
 use crate::cores::policy::record::DecisionRecord;
 
 /// The reason each decode host was rejected, grouped by reason.
@@ -16,7 +16,7 @@ pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
     let cause = |(node, reason): &(NodeName, Reason)| {
         // A decision records only that a host is unavailable; the host's own report has the cause.
         let host = hosts.binary_search_by(|host| host.node.cmp(node)).ok().and_then(|at| hosts.get(at));
-        host.filter(|host| !host.takes_work() && !is_of_health(*reason))
+        host.filter(|host| !host.takes_work() && !is_health_refusal(*reason))
             .map_or(describe_reason(*reason), |host| &host.words)
     };
     grouped(refusal.hosts.iter().map(|refused| (&refused.0, cause(refused))))
@@ -46,7 +46,7 @@ pub(super) fn grouped<'a>(hosts: impl Iterator<Item = (&'a NodeName, &'a str)>) 
 /// Whether a host was rejected only for the health of its path, so that advise mode would have used it.
 pub(super) fn is_refused_only_for_path_health(refusal: &Refusal, hosts: &[Host]) -> bool {
     let has_capacity = |node: &NodeName| hosts.iter().any(|host| host.node == *node && host.takes_work());
-    refusal.hosts.iter().any(|(node, reason)| is_of_health(*reason) && has_capacity(node))
+    refusal.hosts.iter().any(|(node, reason)| is_health_refusal(*reason) && has_capacity(node))
 }
 
 fn describe_reason(reason: Reason) -> &'static str {

@@ -48,7 +48,7 @@ pub(super) fn readmit_over_limit(share: f64, candidates: &[Candidate], assessmen
 }
 
 /// Whether `code` is a refusal because of the path's health.
-pub(crate) fn is_of_health(code: Reason) -> bool {
+pub(crate) fn is_health_refusal(code: Reason) -> bool {
     matches!(
         code,
         Reason::RejectedPoolState
@@ -82,7 +82,7 @@ pub(super) fn least_bad(
     };
     let eligible = candidates.iter().zip(assessments.iter()).enumerate().filter(|(_, (candidate, assessment))| {
         candidate.barred.is_none()
-            && is_of_health(assessment.verdict.code)
+            && is_health_refusal(assessment.verdict.code)
             && candidate.health.failed_bytes == 0
             && among(candidate, assessment.verdict.code)
     });

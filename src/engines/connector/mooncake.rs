@@ -38,7 +38,7 @@ fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option
     });
     Some(ConcurrentLegs {
         prefill: LegFields::OneToken(format!(r#""kv_transfer_params":{offer}"#)),
-        decode: LegFields::Whole(format!(r#""kv_transfer_params":{fetch}"#)),
+        decode: LegFields::Unlimited(format!(r#""kv_transfer_params":{fetch}"#)),
         prefill_rank: rank.is_none().then_some(position as u32),
     })
 }

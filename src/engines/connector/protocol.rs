@@ -77,7 +77,7 @@ pub(crate) struct ConcurrentLegs {
 #[derive(Debug, PartialEq, Eq)]
 pub enum LegFields {
     /// Added to the request as it is.
-    Whole(String),
+    Unlimited(String),
     /// Added to the request after limiting it to one output token.
     OneToken(String),
 }

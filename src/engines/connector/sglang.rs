@@ -37,8 +37,8 @@ fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option
         }
     };
     Some(ConcurrentLegs {
-        prefill: LegFields::Whole(fields.clone()),
-        decode: LegFields::Whole(fields),
+        prefill: LegFields::Unlimited(fields.clone()),
+        decode: LegFields::Unlimited(fields),
         prefill_rank: None,
     })
 }

@@ -125,7 +125,7 @@ impl AgentConfig {
         let first_hosted = engines.iter().find(|entry| base.has_role(entry.mesh_role()));
         let has_implied_engine = base.engine.is_none() && first_hosted.is_some();
         base.engine = base.engine.take().or_else(|| first_hosted.map(EngineEntry::to_section));
-        let ignores_env = base.tls.names_certificates() || tls.secret_file.is_some();
+        let ignores_env = base.tls.has_certificates() || tls.secret_file.is_some();
         let warning = || format!("ignoring {SECRET_VARIABLE}: the configuration names other credentials in [tls]");
         let warnings = Vec::from_iter(env_secrets.filter(|_| ignores_env).map(|_| warning()));
         let env_secrets = env_secrets.filter(|_| !ignores_env).cloned();

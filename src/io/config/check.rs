@@ -148,7 +148,7 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
     let files = [("tls.ca", &tls.ca), ("tls.cert", &tls.cert), ("tls.key", &tls.key)];
     let given = files.iter().filter(|(_, path)| path.is_some()).count();
     if has_secret {
-        checks.require(!tls.names_certificates(), "tls.secret_file", || {
+        checks.require(!tls.has_certificates(), "tls.secret_file", || {
             "found beside tls.dev, tls.ca, tls.cert or tls.key; allowed only one kind of credentials".to_owned()
         });
     } else if tls.dev {

@@ -97,7 +97,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// The raw outputs of the last step, with the fields that the writing build had. Empty if this build wrote it.
-    pub(crate) fn take_said(&mut self) -> Vec<Blob> {
+    pub(crate) fn take_raw_outputs(&mut self) -> Vec<Blob> {
         std::mem::take(&mut self.decoder.said)
     }
 

@@ -44,7 +44,7 @@ impl Series {
 
 impl Metrics {
     /// Counts a response for a known model. `first_token` is the time to its first byte, if it is a success.
-    pub(crate) fn gateway_model_answered(&self, model: &str, status: u16, first_token: Option<Duration>) {
+    pub(crate) fn count_model_response(&self, model: &str, status: u16, first_token: Option<Duration>) {
         let mut models = self.models.lock();
         if let Some(series) = models.get_mut(model) {
             series.record(status, first_token);

@@ -133,11 +133,11 @@ fn the_documentation_lists_every_metric_with_its_labels() {
 #[test]
 fn the_series_of_models_that_came_and_went_are_dropped() {
     let metrics = Metrics::new("reference", 2);
-    metrics.gateway_model_answered("a \"b\"", 200, Some(Duration::from_millis(50)));
-    metrics.gateway_model_answered("a \"b\"", 200, Some(Duration::from_secs(400)));
+    metrics.count_model_response("a \"b\"", 200, Some(Duration::from_millis(50)));
+    metrics.count_model_response("a \"b\"", 200, Some(Duration::from_secs(400)));
     for rollout in 0..2_000 {
         let model = format!("model-{rollout}");
-        metrics.gateway_model_answered(&model, 503, None);
+        metrics.count_model_response(&model, 503, None);
         metrics.replace("seam_gateway_demand", [(vec![model, "both".to_owned()], 1.0)]);
         metrics.expire_models(Duration::from_secs(100), |model| model.starts_with("a "));
     }

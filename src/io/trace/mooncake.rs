@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::lines::Lines;
 use super::turns::Turns;
 use super::{TraceError, TraceFormat, TraceRequest};
-use crate::base::codec::whole_numbers;
+use crate::base::codec::normalize_integers;
 
 pub(super) struct Mooncake {
     lines: Lines,
@@ -49,7 +49,7 @@ impl Mooncake {
 
     fn take(&mut self, line: &str) -> Result<(), TraceError> {
         let allowed = "one JSON object";
-        let row: Value = serde_json::from_slice(&whole_numbers(line.as_bytes()))
+        let row: Value = serde_json::from_slice(&normalize_integers(line.as_bytes()))
             .map_err(|error| self.lines.malformed("the line", &error.to_string(), allowed))?;
         if !row.is_object() {
             return Err(self.lines.malformed("the line", line, allowed));

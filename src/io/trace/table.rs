@@ -5,7 +5,7 @@ use std::time::UNIX_EPOCH;
 use super::fields::{Fields, is_alike, number};
 use super::lines::Lines;
 use super::{TraceError, TraceFormat, TraceRequest};
-use crate::base::codec::whole_number;
+use crate::base::codec::parse_integer;
 
 /// The columns that identify each format: arrival time, input tokens and output tokens.
 const FORMATS: [(TraceFormat, [&str; 3]); 5] = [
@@ -66,13 +66,13 @@ impl Table {
         let [arrival_name, input_name, output_name] = self.names;
         let arrival_ms = arrival_ms(&self.fields.decimal(arrival))
             .ok_or_else(|| self.lines.malformed(arrival_name, shown(arrival), ARRIVAL))?;
-        let mut input_tokens = whole_number(&self.fields.decimal(input));
+        let mut input_tokens = parse_integer(&self.fields.decimal(input));
         for (at, name) in &self.media {
             let media = sum_of(self.fields.get(*at))
                 .ok_or_else(|| self.lines.malformed(name, shown(*at), "a list of whole numbers like [384, 512]"))?;
             input_tokens = input_tokens.and_then(|tokens| tokens.checked_add(media));
         }
-        let output_tokens = whole_number(&self.fields.decimal(output));
+        let output_tokens = parse_integer(&self.fields.decimal(output));
         Ok(Some(TraceRequest {
             arrival_ms,
             input_tokens: self.lines.tokens(input_name, shown(input), input_tokens, 1)?,
@@ -98,6 +98,6 @@ fn sum_of(list: &str) -> Option<u64> {
     let items = list.strip_prefix('[')?.strip_suffix(']')?.split(',').map(str::trim).filter(|item| !item.is_empty());
     items.into_iter().try_fold(0_u64, |sum, item| {
         let number = item.strip_prefix("np.int64(").and_then(|rest| rest.strip_suffix(')'));
-        sum.checked_add(whole_number(number.unwrap_or(item))?)
+        sum.checked_add(parse_integer(number.unwrap_or(item))?)
     })
 }

@@ -11,7 +11,7 @@ pub fn gateway_costs(item: &Item) -> &[(NodeName, u32)] {
 }
 
 /// Feeds a retrial the incarnation's next item. Unlike [`Retrial::entry`], it decides with the recorded costs.
-pub fn retry_item(retrial: &mut Retrial, item: Item) {
+pub fn feed_retrial(retrial: &mut Retrial, item: Item) {
     match item.what {
         What::Segment(_) | What::Skipped(_) => {}
         What::Entry(entry) => retrial.entry_with_costs(entry, &item.costs),

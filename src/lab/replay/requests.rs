@@ -5,7 +5,7 @@ use std::io::Read;
 use super::columns::{Column, Columns, PREFIX_BLOCKS};
 use super::known::{MAX_POOLS, Pools, Refused, RequestIds, hash_of};
 use super::timestamp;
-use crate::base::codec::whole_number;
+use crate::base::codec::parse_integer;
 use crate::base::model::{Capacity, InvalidName, Mode, OnNoAdmissible, RequestId, Workload, WorkloadName};
 use crate::io::trace::fields::{Fields, flag, number, share, shown};
 use crate::io::trace::{Lines, TraceError, open_lines};
@@ -274,7 +274,7 @@ impl Requests {
         blocks.clear();
         for text in self.columns.prefix_blocks(&self.fields).split_ascii_whitespace() {
             let wrong = || self.malformed(PREFIX_BLOCKS, &shown(text), "whole numbers separated by spaces");
-            blocks.push(whole_number(text).ok_or_else(wrong)?);
+            blocks.push(parse_integer(text).ok_or_else(wrong)?);
         }
         Ok(())
     }
@@ -285,7 +285,7 @@ impl Requests {
         let latency_ms = self.read(Column::LatencyMs, ms, MS)?;
         let jitter_ms = self.read(Column::JitterMs, ms, MS)?;
         let drop_rate = self.read(Column::DropRate, share, SHARE)?;
-        let sessions = |text: &str| u32::try_from(whole_number(text)?).ok();
+        let sessions = |text: &str| u32::try_from(parse_integer(text)?).ok();
         let max_capacity = self.read(Column::MaxCapacity, |text| sessions(text).filter(|max| *max > 0), SESSIONS)?;
         let within = |text: &str| sessions(text).filter(|active| *active <= max_capacity);
         let active_sessions = within(&self.columns.decimal(&self.fields, Column::Occupancy)).ok_or_else(|| {

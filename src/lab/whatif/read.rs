@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::fields::{Fields, Range, field_error, invalid, one_of, wrong};
 use super::{MAX_LINE_BYTES, MAX_POOLS, MAX_SAMPLES, Pool, Query, WhatIfError};
-use crate::base::codec::whole_numbers;
+use crate::base::codec::normalize_integers;
 use crate::base::model::{Capacity, Mode, OnNoAdmissible, Profile, Workload, WorkloadName, builtin_workloads};
 use crate::cores::health::Thresholds;
 use crate::cores::health::score::ThresholdField;
@@ -45,7 +45,7 @@ pub(super) fn line(text: &str, profile: Profile) -> Result<Query, WhatIfError> {
     if text.len() > MAX_LINE_BYTES {
         return Err(WhatIfError::TooLong { found: text.len() });
     }
-    let read = serde_json::from_slice(&whole_numbers(text.as_bytes()));
+    let read = serde_json::from_slice(&normalize_integers(text.as_bytes()));
     let value: Value = read.map_err(|error| WhatIfError::NotJson(error.to_string()))?;
     let fields = Fields::of("line", &value, LINE_FIELDS)?;
     let needed = |name, allowed| fields.get(name).ok_or_else(|| fields.missing(name, allowed));

@@ -18,7 +18,7 @@ use rustls::ClientConfig;
 use tokio::net::UnixStream;
 
 use super::ClientError;
-use crate::agent::http::authorities;
+use crate::agent::http::parse_cas;
 use crate::base::causes::with_causes;
 
 /// Maximum number of idle connections.
@@ -90,7 +90,7 @@ fn tls(ca: Option<&Path>) -> Result<ClientConfig, String> {
             let at = |detail: String| format!("{}: {detail}", path.display());
             let pem = std::fs::read_to_string(path).map_err(|error| at(error.to_string()))?;
             let unusable = |found| at(format!("found {found}, allowed certificates in PEM form"));
-            let roots = authorities(&pem).map_err(unusable)?;
+            let roots = parse_cas(&pem).map_err(unusable)?;
             if roots.is_empty() {
                 return Err(unusable("no certificate".to_owned()));
             }

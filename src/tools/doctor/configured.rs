@@ -29,7 +29,7 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
     if let Some(arena) = &config.arena {
         findings.push(memory(&arena.path, arena.size, config.node.name.as_str()));
     }
-    findings.extend(config.tls.names_certificates().then(|| certificate(config)));
+    findings.extend(config.tls.has_certificates().then(|| certificate(config)));
     findings.extend(access(&config.api));
     findings.push(port("mesh port", "mesh.bind", config.mesh.bind, udp));
     findings.extend(name("mesh address", "mesh.advertise", config.mesh.advertise.as_ref(), config.mesh.bind));

@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 use super::Finding;
 use crate::agent::engine::{Poller, StatusClient, credentials, detect, list_models};
 use crate::agent::gateway::{KvOffer, SIDE_CHANNEL};
-use crate::agent::http::{self, Engines};
+use crate::agent::http::{self, EngineClient};
 use crate::base::core::Now;
 use crate::base::model::Role;
 use crate::cores::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
@@ -47,7 +47,7 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
         Ok(credentials) => credentials,
         Err(error) => return vec![Finding::warn("engine", error.to_string(), "fix that file, or configure another")],
     };
-    let checker = Checker { engines: Engines::default(), credentials };
+    let checker = Checker { engines: EngineClient::default(), credentials };
     let mut findings = vec![checker.health(url).await];
     if findings.iter().any(|finding| finding.remedy.is_some()) {
         return findings;
@@ -148,7 +148,7 @@ fn pairing(status: &EngineStatus) -> Finding {
 }
 
 struct Checker {
-    engines: Engines,
+    engines: EngineClient,
     credentials: Credentials,
 }
 
@@ -164,7 +164,7 @@ impl Checker {
             let request = request
                 .header(CONTENT_TYPE, "application/json")
                 .body(Full::new(prompt.body(Leg::Prefill, Additions::default())));
-            match http::ask(self.to_engine(), request, MAX_RESPONSE_BYTES, FIRST_TOKEN_TIMEOUT).await {
+            match http::fetch(self.to_engine(), request, MAX_RESPONSE_BYTES, FIRST_TOKEN_TIMEOUT).await {
                 Ok((status, body)) if status.is_success() => Ok(KvOffer::parse(&body)),
                 Ok((status, _)) => Err(format!("POST {url}/v1/completions: {status}")),
                 Err(error) => Err(format!("POST {url}/v1/completions: {error}")),
@@ -188,7 +188,7 @@ impl Checker {
         }
     }
 
-    fn to_engine(&self) -> (&Engines, Option<&Secret>) {
+    fn to_engine(&self) -> (&EngineClient, Option<&Secret>) {
         (&self.engines, self.credentials.ca.as_ref())
     }
 

@@ -1,14 +1,14 @@
 //! Detects a host's name, address, RDMA ports and engine. It changes nothing, and sends no packets off the host except
 //! DNS lookups and requests to an engine that the operator named.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::Path;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 
 use crate::agent::engine::{StatusClient, detect};
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::base::model::Role;
 use crate::engines::Credentials;
 use crate::io::config::{EngineUrl, LocalEngineKind};
@@ -89,12 +89,12 @@ pub async fn engine(urls: &[EngineUrl]) -> Option<Engine> {
 
 /// The first engine at `urls` that [suits](Engine::suits) an agent with these roles.
 pub async fn engine_for(roles: &[Role], urls: &[EngineUrl]) -> Option<Engine> {
-    let engines = Engines::default();
+    let engines = EngineClient::default();
     let found = join_all(urls.iter().map(|url| engine_at(&engines, url))).await;
     found.into_iter().flatten().find(|engine| engine.suits(roles))
 }
 
-async fn engine_at(pool: &Engines, url: &EngineUrl) -> Option<Engine> {
+async fn engine_at(pool: &EngineClient, url: &EngineUrl) -> Option<Engine> {
     let client =
         StatusClient { pool, credentials: &Credentials::default(), base_url: url.to_string(), timeout: DETECT_TIMEOUT };
     let (kind, mode) = detect(&client).await.ok()?;

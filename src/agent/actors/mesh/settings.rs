@@ -32,7 +32,7 @@ pub struct MeshSettings {
 }
 
 /// State that the mesh core shares with the other cores of one incarnation.
-pub(crate) struct Life {
+pub(crate) struct Incarnation {
     pub(crate) clock: Clock,
     /// Whether the generation is stored in `data_dir`. If not, it is derived from the clock and from peers.
     pub(crate) is_stored: bool,

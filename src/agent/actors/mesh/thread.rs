@@ -19,7 +19,7 @@ use super::seeds::{self, LiveNetwork, OwnAddrs, Starting};
 use super::serve::Server;
 use super::stats::MeshStats;
 use super::views::View;
-use super::{EventSink, Inner, LeaseServer, Life, MeshHandle, MeshSettings, MeshStartError, generation};
+use super::{EventSink, Incarnation, Inner, LeaseServer, MeshHandle, MeshSettings, MeshStartError, generation};
 use crate::agent::clock::wall_ms;
 use crate::cores::mesh::{MeshCore, RecordSigner, Settings};
 use crate::io::net::{Endpoint, HostPort, NodeIdentity, Traffic};
@@ -37,7 +37,7 @@ pub(super) async fn start(
     identity: Arc<NodeIdentity>,
     events: EventSink,
     leases: Arc<dyn LeaseServer>,
-    incarnation: Life,
+    incarnation: Incarnation,
 ) -> Result<MeshHandle, MeshStartError> {
     let (started, start) = oneshot::channel();
     let leases = (leases, Handle::current());
@@ -56,7 +56,7 @@ async fn run(
     settings: MeshSettings,
     identity: Arc<NodeIdentity>,
     events: EventSink,
-    (leases, incarnation): (Leases, Life),
+    (leases, incarnation): (Leases, Incarnation),
     started: oneshot::Sender<Result<MeshHandle, MeshStartError>>,
 ) {
     let (running, mut stop) = oneshot::channel();
@@ -116,7 +116,7 @@ impl Mesh {
         identity: &NodeIdentity,
         events: EventSink,
         leases: Leases,
-        incarnation: Life,
+        incarnation: Incarnation,
     ) -> Result<Self, MeshStartError> {
         let started = Instant::now();
         let seeds = parse_seeds(&settings.seeds)?;

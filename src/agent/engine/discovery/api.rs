@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::objects::{Event, Pod, PodList, Status};
 use crate::agent::engine::credentials;
-use crate::agent::http::{self, Engines, NewConnection, ResponseBody};
+use crate::agent::http::{self, EngineClient, NewConnection, ResponseBody};
 use crate::agent::server::ApiError;
 use crate::base::causes::with_causes;
 use crate::engines::Secret;
@@ -158,12 +158,17 @@ impl ApiServer {
     }
 
     /// The current state of one pod.
-    pub(super) async fn get(&self, http: &Engines, name: &str) -> Result<Pod, Error> {
+    pub(super) async fn get(&self, http: &EngineClient, name: &str) -> Result<Pod, Error> {
         self.fetch(http, &format!("/{}", encode(name)), MAX_EVENT_BYTES).await
     }
 
     /// The current state of the pods that `selector` matches, page by page.
-    pub(super) async fn list(&self, http: &Engines, selector: &str, mut add: impl FnMut(PodList)) -> Result<(), Error> {
+    pub(super) async fn list(
+        &self,
+        http: &EngineClient,
+        selector: &str,
+        mut add: impl FnMut(PodList),
+    ) -> Result<(), Error> {
         let first = format!("?labelSelector={}&limit={PAGE_PODS}", encode(selector));
         let mut query = first.clone();
         for _ in 0..MAX_PAGES {
@@ -182,7 +187,7 @@ impl ApiServer {
     /// The changes after `version`, until the API server ends the watch after `duration`.
     pub(super) async fn watch(
         &self,
-        http: &Engines,
+        http: &EngineClient,
         selector: &str,
         version: &str,
         duration: Duration,
@@ -196,7 +201,7 @@ impl ApiServer {
         Ok(Watch { body, lines: Lines::default(), deadline: Instant::now() + duration + WATCH_MARGIN })
     }
 
-    async fn fetch<T: DeserializeOwned>(&self, http: &Engines, suffix: &str, limit: usize) -> Result<T, Error> {
+    async fn fetch<T: DeserializeOwned>(&self, http: &EngineClient, suffix: &str, limit: usize) -> Result<T, Error> {
         let fetch = async {
             let body = Limited::new(self.open(http, suffix).await?, limit).collect().await;
             let body = body.map_err(|error| match error.is::<http_body_util::LengthLimitError>() {
@@ -209,7 +214,7 @@ impl ApiServer {
     }
 
     /// The body of a successful response. `suffix` follows the URL of the namespace's pods.
-    async fn open(&self, http: &Engines, suffix: &str) -> Result<ResponseBody, Error> {
+    async fn open(&self, http: &EngineClient, suffix: &str) -> Result<ResponseBody, Error> {
         let server = self.clone();
         // A disk that hangs must not stop the runtime, which may have one thread.
         let read = tokio::task::spawn_blocking(move || server.read_credentials()).await;

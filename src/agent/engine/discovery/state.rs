@@ -41,7 +41,7 @@ pub(crate) struct Discovery {
     pub(super) settings: watch::Sender<Option<Arc<Settings>>>,
     /// `None` until the first request to the API server has a result.
     pub(super) notes: watch::Sender<Option<Vec<String>>>,
-    pub(super) http: http::Engines,
+    pub(super) http: http::EngineClient,
 }
 
 impl Discovery {

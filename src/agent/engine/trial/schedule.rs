@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::{INTERVAL, Trial};
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::hosted::HostedEngines;
-use crate::agent::http::Engines;
+use crate::agent::http::EngineClient;
 use crate::cores::routing::Input;
 use crate::engines::{EngineKind, State};
 use crate::io::config::AgentConfig;
@@ -20,7 +20,7 @@ pub(crate) async fn run(
     hosted: Option<Arc<HostedEngines>>,
     config: watch::Receiver<Arc<AgentConfig>>,
 ) {
-    let pool = Engines::default();
+    let pool = EngineClient::default();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let config = config.borrow().clone();

@@ -18,7 +18,7 @@ use super::super::state::Gateway;
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Cause, Failure, Input, Leg, Phase, Request, StepResult, Target};
 use crate::engines::connector::{Calls, ConcurrentLegs, LegFields};
-use crate::engines::errors::is_schema_error;
+use crate::engines::error_responses::is_schema_error;
 
 /// Why a pair of legs has no response.
 enum Stopped {
@@ -65,7 +65,7 @@ impl Pair {
         let mut call = self.call(&self.prefill);
         call.rank = call.rank.or(self.legs.prefill_rank);
         let leg = Leg::Concurrent(&self.legs.prefill);
-        if matches!(self.legs.prefill, LegFields::Whole(_)) {
+        if matches!(self.legs.prefill, LegFields::Unlimited(_)) {
             let started = served(call.start_successfully(leg).await.map_err(Stopped::Prefill)?)?;
             return call.finish(started).await.map_err(Stopped::Prefill);
         }
@@ -82,7 +82,7 @@ impl Pair {
         let Some(target) = router.read(|fleet, now| fleet.discarder(now, &self.request.demand, prefill)) else {
             return;
         };
-        let (LegFields::Whole(fields) | LegFields::OneToken(fields)) = &self.legs.decode;
+        let (LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = &self.legs.decode;
         let (leg, call) = (LegFields::OneToken(fields.clone()), self.call(&target));
         let _ = tokio::time::timeout(KV_EXPIRY, call.read_whole(Leg::Concurrent(&leg))).await;
     }

@@ -2,19 +2,19 @@ use http_body_util::BodyExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::super::Engines;
+use super::super::EngineClient;
 use super::*;
 
 const COMPLETE: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok";
 
 struct Engine {
     listener: TcpListener,
-    engines: Engines,
+    engines: EngineClient,
 }
 
 impl Engine {
     async fn start() -> Self {
-        Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), engines: Engines::default() }
+        Self { listener: TcpListener::bind("127.0.0.1:0").await.unwrap(), engines: EngineClient::default() }
     }
 
     async fn send(&self) -> Result<Response<ResponseBody>, SendError> {

@@ -180,7 +180,7 @@ fn tried(history: &History, settings: Settings) -> Result<(Report, Vec<Explained
                     lives.push(seen);
                 }
             }
-            seam::unstable::retry_item(&mut retrial, item);
+            seam::unstable::feed_retrial(&mut retrial, item);
             // There is no need to read the rest.
             if retrial.is_broken() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         },

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{MAX_RECORD, MAX_RUMOUR};
 use crate::base::codec::Wire;
-use crate::base::model::{self, LeaseId, ModelName, NodeName, PoolName, RailName, RequestId, RiskGroup, stand_in};
+use crate::base::model::{
+    self, LeaseId, ModelName, NodeName, PoolName, RailName, RequestId, RiskGroup, shorten_with_hash,
+};
 
 /// Defines a wire type with the same fields as a model type, and the conversions between them.
 macro_rules! mirror {
@@ -147,7 +149,7 @@ pub struct Request(RequestId);
 impl From<RequestId> for Request {
     fn from(name: RequestId) -> Self {
         // The shortened form uses only characters that are valid in an id.
-        Self(RequestId::new(&stand_in(name.as_str(), MAX_REQUEST)).unwrap_or(name))
+        Self(RequestId::new(&shorten_with_hash(name.as_str(), MAX_REQUEST)).unwrap_or(name))
     }
 }
 

@@ -94,7 +94,7 @@ impl Request {
                 let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
                 self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest])
             }
-            Leg::Concurrent(LegFields::Whole(fields)) => self.rewrite(all, additions, &[&[fields]]),
+            Leg::Concurrent(LegFields::Unlimited(fields)) => self.rewrite(all, additions, &[&[fields]]),
             Leg::Concurrent(LegFields::OneToken(fields)) => self.one_token(additions, &[",", fields]),
             Leg::Aggregated => {
                 let is_filtered = |field: &Field| is_reserved_field(&field.name) || &*field.name == EXTRA_ARGS;

@@ -310,7 +310,7 @@ fn the_legs_of_generate_get_the_connectors_fields_in_place_of_the_clients() {
     let room = || r#""bootstrap_room":7"#.to_owned();
     let mut whole = body;
     whole["bootstrap_room"] = json!(7);
-    assert_eq!(body_of(&request, Leg::Concurrent(&LegFields::Whole(room()))), whole);
+    assert_eq!(body_of(&request, Leg::Concurrent(&LegFields::Unlimited(room()))), whole);
     let one_token = json!({"text": "a", "stream": false, "sampling_params": {"max_new_tokens": 1, "top_k": 2},
         "bootstrap_room": 7});
     assert_eq!(body_of(&request, Leg::Concurrent(&LegFields::OneToken(room()))), one_token);

@@ -5,7 +5,7 @@ use crate::cores::health::PathReport;
 use crate::cores::policy::{self, CostedInput, CostedPolicy, Policy};
 use crate::io::config::AgentConfig;
 use crate::io::journal::{Part, Said};
-use crate::lab::replay::costs::{gateway_costs, retry_item};
+use crate::lab::replay::costs::{feed_retrial, gateway_costs};
 use crate::lab::replay::journal::{History, Verifier, What};
 use crate::lab::replay::retrial::{self, Retrial};
 
@@ -51,7 +51,7 @@ fn decisions_by_the_gateways_costs_are_replayed_exactly() {
     let fixture = Fixture::new(|_| {});
     let config = AgentConfig::from_toml("node = {name = 'p0', roles = ['router']}\ntls.dev = true", "p0").unwrap();
     let mut core = CostedPolicy(Policy::new(GENERATION, settings::own(&config, &[rail()]), settings::policy(&config)));
-    let mut tape = fixture.journal.policy_tape();
+    let mut tape = fixture.journal.policy_input_log();
     let mut step = |input: CostedInput| {
         let mut out = Vec::new();
         let turn = Turn::begin(&mut tape, &core, Now::default(), &input);
@@ -106,7 +106,7 @@ fn decisions_by_the_gateways_costs_are_replayed_exactly() {
     };
     let mut retrial = Retrial::new(settings).unwrap();
     retrial.next_life();
-    items().for_each(|item| retry_item(&mut retrial, item));
+    items().for_each(|item| feed_retrial(&mut retrial, item));
     let (_, explained) = retrial.finish().unwrap();
     assert!(policy::explain::explain(&explained[0].seam).contains("gateway cost 80 ms > 50 ms"));
 }

@@ -1,5 +1,5 @@
 //! Classifies the error bodies of vLLM and SGLang, so that the gateway can attribute a failure whose HTTP status is
-//! missing or wrong. `agent/serve/gateway/call.rs` combines the result with the status.
+//! missing or wrong. `agent/gateway/call.rs` combines the result with the status.
 
 use std::hash::{BuildHasher, Hasher};
 
