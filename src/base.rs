@@ -1,6 +1,6 @@
 //! The types and traits that every other layer shares. Imports nothing else from the crate.
 
-pub mod api;
+pub(crate) mod api;
 pub mod causes;
 pub mod codec;
 pub mod core;

@@ -75,7 +75,7 @@ async fn worker(server: SocketAddr, script: Script, end: Instant) -> (Vec<u32>, 
 /// The lease ID in a decision record, if there is one.
 fn lease_of(response: &[u8]) -> Option<&str> {
     const BEFORE: &[u8] = br#""lease":{"id":""#;
-    let rest = &answer[find(answer, BEFORE)? + BEFORE.len()..];
+    let rest = &response[find(response, BEFORE)? + BEFORE.len()..];
     std::str::from_utf8(&rest[..find(rest, b"\"")?]).ok()
 }
 
