@@ -2,6 +2,7 @@
 //!
 //! The check reads the sources as text. Tests, comments and `mod` lines are left out, and an item that is imported
 //! through a re-export counts for the file that defines it.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
