@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-// `rail` includes a source file of Seam, which imports this name from here.
-pub(crate) use seam::codec::Wire;
+use seam::codec::Wire;
 use seam::codec::{self, Blob};
 use seam::mesh::{Aged, Envelope, Form, OriginDigest, RecordKind, SyncAsk, SyncPush, SyncReply, first};
 use seam::model::{Generation, HostRecord, LeaseAsk, LoadRecord, NodeName, NodeRecord, Role};

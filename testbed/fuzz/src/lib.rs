@@ -17,7 +17,9 @@ pub mod trace;
 pub mod whatif;
 
 // `rail` includes a source file of Seam, which imports these names from here.
-use seam::model;
+mod base {
+    pub(crate) use seam::{codec, model};
+}
 
 /// A fuzz target.
 pub struct Target {
