@@ -319,7 +319,7 @@ fn dead_holders_leases_are_freed_unless_delivered() {
     let delivered = harness.grant(1);
     harness.deliver(&delivered).unwrap();
     harness.step(Input::HolderDown { node: name("p0"), generation: 2 });
-    assert!(harness.stage(&granted).is_some(), "an earlier life held nothing");
+    assert!(harness.stage(&granted).is_some(), "no earlier incarnation held a lease");
     harness.step(Input::HolderDown { node: name("p0"), generation: 3 });
     assert_eq!((harness.stage(&granted), harness.stage(&delivered)), (None, Some(Stage::Delivered)));
 }

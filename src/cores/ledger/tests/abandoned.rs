@@ -54,7 +54,7 @@ fn where_its_engine_may_still_write_the_fence_counts_from_whichever_came_first()
     by_time.tick();
     by_time.advance_ms(700);
     by_time.step(down());
-    assert_eq!(gone_after_ms(&mut by_time, &lease), 4_300, "the notice does not count the fence anew");
+    assert_eq!(gone_after_ms(&mut by_time, &lease), 4_300, "the notice does not restart the fence");
 }
 
 #[test]

@@ -97,7 +97,7 @@ fn pages_of_old_leases_that_the_engine_still_names_are_not_reallocated() {
     harness.advance_ms(6_000);
     assert!(harness.engine(names(vec![earlier_incarnation(3)])));
     harness.advance_ms(6_000);
-    assert_eq!(harness.refusal(1), LeaseRefusal::Recovering, "each such report counts the wait anew");
+    assert_eq!(harness.refusal(1), LeaseRefusal::Recovering, "each such report restarts the wait");
     assert!(harness.engine(names(vec![])));
     harness.grant(1);
 }

@@ -372,7 +372,7 @@ mod tests {
             out.iter().filter(|output| matches!(output, Output::SyncAsk { .. })).count()
         };
         assert_eq!(opened(0, "d0"), 1);
-        assert_eq!(opened(ROUND_TIMEOUT_MS - 1, "d0"), 0, "one is under way");
+        assert_eq!(opened(ROUND_TIMEOUT_MS - 1, "d0"), 0, "a round is in flight");
         assert_eq!(opened(ROUND_TIMEOUT_MS, "d0"), 1);
         // Timed-out rounds do not count towards the limit either.
         for seed in 1..MAX_IN_FLIGHT {
