@@ -1,4 +1,5 @@
-//! Offline analysis: simulation, replay and evaluation. It drives the same cores as an agent, which never calls it.
+//! Offline analysis: simulation, replay and evaluation. It runs the same cores as an agent does. No agent code depends
+//! on this module.
 
 pub mod baselines;
 #[cfg(feature = "agent")]

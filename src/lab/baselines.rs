@@ -28,23 +28,24 @@ coded!(
     Policy {
         /// Seam itself.
         Seam = "seam",
-        /// The lowest p99 latency.
+        /// Picks the pool with the lowest p99 latency.
         LowestLatency = "lowest_latency",
-        /// Healthy or not, then the lowest p99 latency.
+        /// Prefers HEALTHY pools to all others, then picks the lowest p99 latency.
         BinaryHealthOnly = "binary_health_only",
-        /// The most free sessions.
+        /// Picks the pool with the most free sessions.
         CapacityOnly = "capacity_only",
         /// Round robin.
         RoundRobin = "round_robin",
         /// Power of two choices, on peak-EWMA latency times requests in flight.
         P2cEwma = "p2c_ewma",
-        /// Power of two choices on slowdown, with a lease and its quote.
+        /// Power of two choices on slowdown (elapsed over ideal time). Requests a lease first, so that full pools can
+        /// refuse.
         P2cSlowdownLease = "p2c_slowdown_lease",
-        /// Hot and cold by requests in flight, then the lowest latency.
+        /// Prequal: avoids pools with many requests in flight, then picks the lowest latency.
         Prequal = "prequal",
         /// Round robin with a circuit breaker that pauses a rail after errors.
         RailMonitor = "rail_monitor",
-        /// Uncached prefix blocks plus decode blocks.
+        /// KV-aware routing: picks the pool with the lowest sum of uncached prompt blocks and blocks being decoded.
         KvLoad = "kv_load",
     }
 );
@@ -52,10 +53,10 @@ coded!(
 /// The pools that a baseline may choose from, as set by `--rivals-see`. The published results use both views.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Choosable {
-    /// Every pool that is neither quarantined nor full: the experiments' view.
+    /// Every pool that is neither quarantined nor full, as in the published experiments.
     #[serde(rename = "up")]
     UpAndNotFull,
-    /// Only what Seam's own rules admit: the replay's view.
+    /// Only the pools that Seam's own rules admit, as in the published replay.
     #[serde(rename = "admissible")]
     AdmissibleOnly,
 }

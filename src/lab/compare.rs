@@ -46,10 +46,11 @@ use detection::Detection;
 use run::Run;
 use script::Script;
 
-/// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished parts and the total.
+/// Runs a plan on `traces`, using every CPU. `progress` gets the number of finished jobs (one per case and seed) and
+/// the total.
 ///
 /// # Errors
-/// The plan is not valid, or asks for more than can be simulated.
+/// The plan is not valid, or exceeds the simulator's limits.
 pub fn compare<'a>(
     plan: &'a Plan,
     traces: &'a [Trace],

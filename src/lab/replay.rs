@@ -158,7 +158,7 @@ pub struct Replay {
 
 /// One policy under comparison, with its results.
 struct Player {
-    /// None for Seam itself.
+    /// The baseline policy; `None` for Seam itself.
     baseline: Option<Box<dyn Rival + Send>>,
     tally: Tally,
     losses: Losses,
@@ -292,7 +292,8 @@ impl Replay {
             None => Ok(()),
             Some(policy) => {
                 let found = format!("no column {}", columns::PREFIX_BLOCKS);
-                Err(requests.malformed("the header", &found, &format!("that column, which {policy} needs")).into())
+                let allowed = format!("only a header with that column when policy {policy} is selected");
+                Err(requests.malformed("the header", &found, &allowed).into())
             }
         }
     }

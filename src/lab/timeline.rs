@@ -1,9 +1,9 @@
-//! Draws an incident from journals as one picture: each path's states, decisions and transfers, and the members and
-//! processes that came and went.
+//! Draws an incident from journals as one picture: each path's states, decisions and transfers, and when members joined
+//! or left and processes started or exited.
 //!
 //! ```text
 //! Header, Entries ─▶ gather ─▶ Facts ─▶ fold ─▶ lanes ─▶ draw ─▶ SVG ─▶ page ─▶ HTML
-//!                    bounded            the healthy ones are one lane
+//!                    bounded            healthy paths share one lane
 //! ```
 //!
 //! A [`Timeline`] is fed the journals of one or more nodes. Incarnations may be interleaved, but each one's entries

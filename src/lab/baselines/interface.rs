@@ -3,15 +3,15 @@
 use crate::base::model::PathState;
 use crate::cores::policy::decide::{Candidate, Load};
 
-/// The most pools that a baseline remembers: more than any bundled history has, and a few MiB at worst.
+/// The most pools that a baseline remembers: more than any bundled trace has. They take a few MiB at worst.
 pub(super) const MAX_POOLS: usize = 4_096;
 
 /// The request that a baseline routes.
 #[derive(Clone, Copy, Debug)]
 pub struct Ask<'a> {
-    /// The arrival time, in milliseconds since the start of the history; never decreases between calls.
+    /// The arrival time, in milliseconds since the start of the run; never decreases between calls.
     pub at_ms: f64,
-    /// The ids of the prompt's prefix blocks, in order, where the history has them.
+    /// The ids of the prompt's prefix blocks, in order, if the trace has them.
     pub prefix_blocks: Option<&'a [u64]>,
 }
 
@@ -47,7 +47,7 @@ impl<'a> Sight<'a> {
 /// The result of a request that a baseline placed.
 #[derive(Clone, Copy, Debug)]
 pub struct Finished<'a> {
-    /// The finish time, in milliseconds since the start of the history.
+    /// The finish time, in milliseconds since the start of the run.
     pub at_ms: f64,
     /// The chosen pool's name.
     pub name: &'a str,

@@ -91,10 +91,10 @@ mod tests {
         let prompt: Vec<u64> = (0..60).collect();
         let mut baseline = KvLoad::new();
         assert_eq!(choose(&mut baseline, &prompt, [1, 0]), 1);
-        // On b nothing is uncached: 24 a session there against 60 blocks on a.
+        // Pool b has the whole prompt cached, so it costs 24 per session. Pool a costs 60 uncached blocks.
         assert_eq!(choose(&mut baseline, &prompt, [0, 2]), 1);
         assert_eq!(choose(&mut baseline, &prompt, [0, 3]), 0);
-        // Now both hold it.
+        // Now both pools have the prompt cached.
         assert_eq!(choose(&mut baseline, &prompt, [1, 0]), 1);
         assert_eq!(choose(&mut baseline, &prompt, [0, 1]), 0);
     }

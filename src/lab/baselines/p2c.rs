@@ -11,8 +11,8 @@
 //! where `age` is the time since the last sample. Without samples, the estimate decays to its resting value with the
 //! same τ, so that an avoided pool is tried again. As in the originals, a failed request counts with its duration.
 //!
-//! Requests in flight are all of a pool's sessions, whereas the originals count only their own. With one sender that is
-//! the same; with many it is more information than they have.
+//! Requests in flight are all of a pool's sessions, whereas the originals count only their own. With one sender the two
+//! counts are equal; with many, this baseline knows more than the originals do.
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
@@ -136,7 +136,7 @@ impl Estimates {
         self.pools.touch(name, || unseen).decayed(self.rest, at_ms)
     }
 
-    /// The one of `drawn` with the smallest cost, the first on a tie.
+    /// Returns the pool in `drawn` with the lowest cost; the first wins a tie.
     fn cheapest(&mut self, request: &Ask<'_>, pools: &[Sight<'_>], drawn: &[usize]) -> Option<usize> {
         let sights = drawn.iter().filter_map(|index| pools.get(*index).map(|sight| (*index, sight)));
         let mut cost = |sight: &Sight<'_>| {
@@ -226,11 +226,11 @@ mod tests {
     }
 
     #[test]
-    fn of_two_the_smaller_product_of_latency_and_requests_in_flight_always_wins() {
+    fn the_lower_product_of_latency_and_requests_in_flight_wins() {
         let mut baseline = P2cEwma::new(1);
         baseline.finished(&finished("a", 0.0, 100.0));
         baseline.finished(&finished("b", 0.0, 60.0));
-        // 100 · 3 against 60 · 6, then against 60 · 4.
+        // Pool a costs 100 · 3. Pool b costs 60 · 6 in the first case and 60 · 4 in the second.
         assert_eq!(counts(&mut baseline, 0.0, &[sight("a", 1.0, 2), sight("b", 1.0, 5)]), [1_000, 0]);
         assert_eq!(counts(&mut baseline, 0.0, &[sight("a", 1.0, 2), sight("b", 1.0, 3)]), [0, 1_000]);
     }

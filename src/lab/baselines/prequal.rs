@@ -1,4 +1,4 @@
-//! Prequal: hot or cold by requests in flight, then the lowest latency, on reused probes.
+//! The Prequal baseline: avoids pools with many requests in flight, then picks the lowest latency.
 //!
 //! From Wydrowski et al., "Load is not what you should balance: Introducing Prequal" (NSDI 2024). A probe returns a
 //! pool's requests in flight (RIF) and its latency. Each request probes a few random pools and adds the results to a
@@ -19,10 +19,10 @@ use super::interface::{Ask, Rival, Sight};
 use super::p2c::draw;
 use super::simple::compare;
 
-/// The quantile of RIF above which a probe is hot, in [0, 1]: the paper's 2^(−1/4). 0 leaves nearly
-/// everything to RIF, 1 everything to latency.
+/// The quantile of RIF above which a probe is hot, in [0, 1]: the paper's 2^(−1/4). At 0, RIF decides nearly every
+/// choice; at 1, latency decides them all.
 const Q_RIF: f64 = 0.84;
-/// Pools probed for each request, the paper's baseline.
+/// The number of pools probed per request, as in the paper.
 const PROBES_PER_REQUEST: usize = 3;
 /// The size of the probe pool, as in the paper.
 const MAX_PROBES: usize = 16;
@@ -34,7 +34,7 @@ const RIF_WINDOW: usize = 128;
 
 pub(super) struct Prequal {
     rng: ChaCha8Rng,
-    /// The oldest first.
+    /// The probe pool, oldest first.
     probes: Vec<Probe>,
     rifs: VecDeque<u32>,
     /// Whether the next eviction takes the oldest probe instead of the worst.
@@ -104,7 +104,7 @@ impl Rival for Prequal {
             self.probe(request.at_ms, sight);
         }
         let threshold = self.threshold();
-        // Probes of pools that are not on offer are kept, but not used.
+        // Probes of pools that are not candidates for this request are kept, but not used.
         let known = self.probes.iter_mut().filter_map(|probe| {
             let index = pools.iter().position(|sight| sight.name == probe.name)?;
             Some((index, probe))
@@ -122,7 +122,7 @@ mod tests {
     use super::super::tests::{request, sight};
     use super::*;
 
-    /// A policy that has already seen each of `rifs`.
+    /// A policy whose RIF window already contains `rifs`.
     fn after(rifs: &[u32]) -> Prequal {
         Prequal { rifs: rifs.iter().copied().collect(), ..Prequal::new(1) }
     }
@@ -194,7 +194,7 @@ mod tests {
                 assert_eq!(chosen, Some(5));
             }
         }
-        assert!((4..17).contains(&unprobed), "of 20 asks 10 or so do not probe f: {unprobed}");
+        assert!((4..17).contains(&unprobed), "about 10 of 20 requests should not probe f, found {unprobed}");
         assert!(kept(1).choose(&request(1.0), &pools[..5]).unwrap() < 5);
     }
 

@@ -43,7 +43,7 @@ pub(super) struct Agents {
     pending: BTreeMap<RequestId, usize>,
     /// The lease of each request that has a session.
     leases: BTreeMap<usize, LeaseId>,
-    /// For each engine: when it was last seen generating, and its time per token.
+    /// For each engine: when a poll last found it generating, and its time per token then.
     token_times_ms: BTreeMap<usize, (f64, f64)>,
 }
 
@@ -82,8 +82,8 @@ impl Router for Agents {
                 self.pending.remove(&id).into_iter().for_each(|request| run.requeue(request))
             }
             Notice::Landed(id, lease) => {
-                let is_there = |host: &usize| run.world.name(run.world.decode(*host)) == Some(&lease.node);
-                let Some(host) = (0..run.fleet.decode).find(is_there) else { return };
+                let is_lease_host = |host: &usize| run.world.name(run.world.decode(*host)) == Some(&lease.node);
+                let Some(host) = (0..run.fleet.decode).find(is_lease_host) else { return };
                 // A request is delivered twice if the response to its first attempt was lost.
                 match self.pending.remove(&id).filter(|&request| run.start_session(request, host)) {
                     Some(request) => _ = self.leases.insert(request, lease),
@@ -102,7 +102,8 @@ impl Router for Agents {
 
     fn poll_engine(&mut self, run: &mut Run<'_>, host: usize) {
         let (now_ms, Some(engine)) = (run.now_ms(), run.engines.get(host)) else { return };
-        // A real engine's mean over recent tokens lags; model that as one reading's delay.
+        // A real engine reports a mean over recent tokens, which lags. Model that by reporting the previous poll's
+        // value.
         let known = self.token_times_ms.get(&host).filter(|(at_ms, _)| now_ms - at_ms < TOKEN_TIME_HOLDS_MS as f64);
         run.world.engine_runs_at(run.world.decode(host), engine.others, known.map(|(_, ms)| *ms));
         if engine.running() > 0 {

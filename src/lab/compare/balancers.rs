@@ -20,7 +20,8 @@ use crate::io::config::plan::Contender;
 use crate::lab::baselines::{Ask, Finished, Policy, Rival, Sight};
 use crate::lab::sim::{Notice, Process};
 
-/// A host's response to a Prequal probe is the median of this many recent requests, of at most this age in ms.
+/// The requests behind a host's response to a Prequal probe, which is their median slowdown: how many, and their
+/// maximum age in milliseconds.
 const RECENT: (usize, f64) = (3, 30_000.0);
 
 pub(super) struct Balancers {
@@ -112,7 +113,7 @@ impl Balancers {
         let mut slowdowns: Vec<f64> =
             recent.filter(|(at_ms, _)| run.now_ms() - at_ms < RECENT.1).map(|(_, its)| *its).collect();
         slowdowns.sort_by(f64::total_cmp);
-        // Round, so that requests in flight decide among healthy hosts.
+        // Round the slowdown, so that healthy hosts tie on it and requests in flight break the tie.
         let latency_ms = slowdowns.get(slowdowns.len() / 2).map_or(1.0, |median| libm::round(*median));
         // Queued requests count as load, and a balancer never sees a host as full.
         let load = Load::of(&Capacity { active_sessions, max_capacity: u32::MAX, soft_fraction: 1.0 });
@@ -130,7 +131,8 @@ impl Balancers {
         {
             let is_wanted = !run.has_timed_out(attempt.request) && reaches(run, attempt.route);
             let write = run.request(attempt.request).filter(|_| is_wanted).and_then(|request| {
-                // As in an agent: half of the remaining budget, and all of it for the last attempt.
+                // As in an agent, an attempt gets half of the remaining time budget, and the last attempt gets all of
+                // it.
                 let deadline_ms = request.budget_ms() >> (attempt.failed.len() as u32 + 1).min(ATTEMPTS - 1);
                 run.world.write(run.paths.get(&attempt.route)?, request.bytes, deadline_ms)
             });
@@ -144,12 +146,14 @@ impl Balancers {
         }
     }
 
-    /// Reports to both ends the time until the first token, or until the attempt failed.
+    /// Reports an attempt's duration (until the first token, or until it failed) to the prefill host's baseline. For
+    /// Prequal, also records it for the decode host's probe responses.
     fn report_result(&mut self, run: &Run<'_>, attempt: &Attempt, ok: bool) -> Option<()> {
         let (at_ms, route) = (run.now_ms(), attempt.route);
         let (token_ms, idle_ms) = (run.engines.get(route.decode)?.token_ms(), run.fleet.token_ms(1));
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
-        // The slowdown is at least that of the engine's tokens, which a quote would reveal.
+        // Cap the ideal time, so that the reported slowdown is at least the slowdown of the engine's time per token. A
+        // lease quote would reveal that.
         let ideal_ms = (run.request(attempt.request)?.wire_ms + idle_ms).min(elapsed_ms * idle_ms / token_ms);
         if self.policy == Contender::Prequal {
             let recent = self.recent.entry((route.decode, route.rail)).or_default();
@@ -196,8 +200,8 @@ impl Router for Balancers {
     }
 
     fn used_sessions(&self, run: &Run<'_>, host: usize) -> u32 {
-        let coming = self.in_flight.values().filter(|attempt| attempt.route.decode == host).count();
-        run.engines.get(host).map_or(0, Engine::running) + coming as u32
+        let transferring = self.in_flight.values().filter(|attempt| attempt.route.decode == host).count();
+        run.engines.get(host).map_or(0, Engine::running) + transferring as u32
     }
 }
 
@@ -206,19 +210,19 @@ fn reaches(run: &Run<'_>, route: Route) -> bool {
     run.world.process(host) == Process::Running && run.world.network().connects_both(route.prefill, host)
 }
 
-/// The oracle's choice: the earliest first token, preferring healthy hosts and NICs. It is greedy, so not an upper
-/// bound.
+/// The oracle's choice: the earliest first token, preferring healthy hosts and NICs. The choice is greedy, so another
+/// policy can beat it.
 fn oracle_choice(run: &Run<'_>, request: &Request, routes: impl Iterator<Item = Route>) -> Option<Route> {
     let judged = routes.filter_map(|route| {
         let gbps = run.world.would_get_gbps(run.paths.get(&route)?, request.bytes);
-        let moves_ms = request.wire_ms * run.script.case.link_gbps / gbps;
+        let transfer_ms = request.wire_ms * run.script.case.link_gbps / gbps;
         let is_faulty = run
             .script
             .schedule
             .active_on(route, run.now_ms(), 0.0)
             .is_some_and(|(_, its)| !matches!(its, Injection::Path(..)));
-        let first_ms = moves_ms + run.engines.get(route.decode)?.token_ms();
-        (moves_ms < request.budget_ms() as f64 / 2.0).then_some((is_faulty, first_ms, route))
+        let first_ms = transfer_ms + run.engines.get(route.decode)?.token_ms();
+        (transfer_ms < request.budget_ms() as f64 / 2.0).then_some((is_faulty, first_ms, route))
     });
     judged.min_by(|one, other| one.0.cmp(&other.0).then(one.1.total_cmp(&other.1))).map(|(.., route)| route)
 }

@@ -10,8 +10,9 @@ use super::stats::{Mean, rounded};
 use super::tally::{Tally, groups};
 use crate::io::config::plan::{Contender, Plan};
 
-/// The widely deployed balancers, and all baselines that Seam is compared with.
+/// The widely deployed balancers.
 pub(super) const DEPLOYED: &[Contender] = &[Contender::RoundRobin, Contender::LeastLoaded, Contender::P2cEwma];
+/// All baselines that Seam is compared with.
 pub(super) const BASELINES: &[Contender] = &[
     Contender::RoundRobin,
     Contender::LeastLoaded,
@@ -37,15 +38,15 @@ pub(super) struct CaseRuns<'a> {
 }
 
 impl<'a> Results<'a> {
-    /// `tallies` is ordered by case, then by seed.
+    /// Groups `tallies` by case. They must be ordered by case, then by seed.
     pub(super) fn new(plan: &'a Plan, cases: &[Case<'a>], tallies: Vec<BTreeMap<Contender, Tally>>) -> Self {
         let mut tallies = tallies.into_iter();
         let runs = |&case| CaseRuns { case, seeds: tallies.by_ref().take(plan.seeds as usize).collect() };
         Self { plan, cases: cases.iter().map(runs).collect() }
     }
 
-    /// Every cell of cases × classes × policies, as the same keys in the same order; null where nothing was measured.
-    /// `docs/evaluation.md` says what they mean.
+    /// Yields one row of key-value pairs for each combination of case, class and policy. All rows have the same keys in
+    /// the same order; a value is null if it was not measured. `docs/evaluation.md` explains the keys.
     pub fn cells(&self) -> impl Iterator<Item = Vec<(String, Value)>> {
         self.cases.iter().flat_map(move |runs| {
             groups(self.plan).into_iter().enumerate().flat_map(move |(group, (class, _))| {

@@ -20,7 +20,8 @@ pub(super) struct Detection {
     slow_ms: Option<f64>,
     /// The first attempt that failed during a fault on its path.
     first_failure: Option<(f64, PathId)>,
-    /// Candidates with a blame, and those with the correct one. Any blame on a healthy path is wrong.
+    /// The number of candidates for which a decision named the side at fault, and how many of those were correct. Any
+    /// blame on a healthy path is wrong.
     blamed: (usize, usize),
 }
 
@@ -72,9 +73,13 @@ impl Detection {
                 }
             }
         }
-        let harms = |injection: &Injection| self.routes.values().any(|route| injection.touches(*route));
-        let begin_ms =
-            script.schedule.injections.iter().find(|(_, injection)| harms(injection)).map(|(when, _)| when.start);
+        let affects_a_path = |injection: &Injection| self.routes.values().any(|route| injection.touches(*route));
+        let begin_ms = script
+            .schedule
+            .injections
+            .iter()
+            .find(|(_, injection)| affects_a_path(injection))
+            .map(|(when, _)| when.start);
         [
             (Measure::DetectedPct, begin_ms.and_then(|_| percent(first_ms.iter().len(), 1))),
             (Measure::DetectionMs, first_ms.zip(begin_ms).map(|(first_ms, begin_ms)| first_ms - begin_ms)),

@@ -18,11 +18,11 @@ pub(super) struct Engine {
     fleet: Fleet,
     /// Each session's request, and the tokens that it has yet to get.
     pub(super) sessions: Vec<(usize, f64)>,
-    /// Sessions of other work.
+    /// The number of sessions taken by background load.
     pub(super) others: u32,
-    /// The factor by which its steps are slower than normal.
+    /// The factor by which the engine's steps are slower than normal.
     pub(super) slowdown: f64,
-    /// Whether it is neither draining nor down.
+    /// Whether the engine accepts new sessions: it is neither draining nor down.
     pub(super) is_open: bool,
     as_of_ms: f64,
 }

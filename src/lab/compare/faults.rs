@@ -10,11 +10,11 @@ use crate::base::model::Blame;
 use crate::io::config::plan::FaultName;
 use crate::lab::sim::Fault;
 
-/// Late enough for agents to have joined and proven their paths.
+/// The time of the first request: late enough for the agents to have joined the mesh and probed their paths.
 const FIRST_REQUEST_MS: f64 = 5_000.0;
 const SILENCE_MS: f64 = 30_000.0;
 const FLAP_MS: Range<f64> = 5_000.0..60_000.0;
-/// The interval between bursts, how long other work occupies the sessions, and the requests' offset into a burst.
+/// The interval between bursts, how long background load occupies the sessions, and the requests' offset into a burst.
 const BURST_MS: (f64, f64, f64) = (15_000.0, 500.0, 10.0);
 
 /// A path, as indexes of its prefill host, decode host and rail.
@@ -38,9 +38,9 @@ pub(super) enum Injection {
     Down(usize),
     NoHeadroom,
     NoProbes,
-    /// The first this many prefill and decode hosts are partitioned from the rest.
+    /// `Island(p, d)` partitions the first `p` prefill hosts and the first `d` decode hosts from the rest.
     Island(usize, usize),
-    /// Other work takes every free session but one.
+    /// Background load takes every free session but one.
     BackgroundLoad,
 }
 
@@ -59,7 +59,7 @@ impl Injection {
         }
     }
 
-    /// The correct blame for the fault.
+    /// The part of a path that is really at fault: its source, its destination, or the network between them.
     pub(super) fn blame(self) -> Blame {
         match self {
             Self::PathsTo(..) | Self::DecodeNics(..) | Self::SlowEngine(..) | Self::Down(_) => Blame::Destination,

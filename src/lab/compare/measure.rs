@@ -8,7 +8,7 @@ coded!(
     /// A measurement. Those before [`OverCommits`](Self::OverCommits) cover a class's requests whose KV became ready
     /// during the fault; the rest cover the whole run.
     Measure {
-        /// The percentage of requests whose first token came in time.
+        /// The percentage of requests whose first token met its deadline.
         InTimePct = "in_time_pct",
         /// The number of requests.
         Requests = "requests",
@@ -40,7 +40,8 @@ coded!(
         AfterFailureMs = "after_failure_ms",
         /// Times that a path without a fault left HEALTHY.
         FalseExclusions = "false_exclusions",
-        /// The percentage of correct blames in decisions during the fault.
+        /// The percentage of fault attributions (source, destination or between) that were correct, in decisions made
+        /// during the fault.
         RightBlamePct = "right_blame_pct",
         /// Times that a path left HEALTHY again for the same fault.
         Flaps = "flaps",

@@ -51,12 +51,12 @@ pub fn measure(sizes: &[usize], progress: impl Fn(usize, usize) + Sync) -> Resul
 /// Bytes sent by all hosts.
 #[derive(Clone, Copy, Default)]
 struct Sent {
-    /// Packets without their records.
+    /// Gossip packets, excluding the records that they carry.
     membership: usize,
     rumours: usize,
-    /// Bodies and signatures of the records in exchanges.
+    /// Bodies and signatures of the records in sync exchanges.
     records: usize,
-    /// All other bytes of exchanges.
+    /// All other bytes of sync exchanges.
     digests: usize,
 }
 
@@ -76,7 +76,8 @@ impl Experiment {
         if !(4..=1_000).contains(&hosts) {
             return Err(format!("mesh_hosts: found {hosts}, allowed 4 to 1000"));
         }
-        let gossip = gossip(hosts).map_err(|error| format!("certificates: {error}"))?;
+        let gossip =
+            gossip(hosts).map_err(|error| format!("failed to create certificates for the simulated mesh: {error}"))?;
         let link = Link { latency_ms: 0.2, jitter_ms: 0.8, loss: 0.0 };
         let mut world = World::new(Settings { gossip, link, ..Settings::new(1, hosts, 0) })?;
         let (watch, outputs) = channel();
@@ -129,7 +130,8 @@ impl Experiment {
         .map(|(key, bytes)| (key, Some(bytes as f64 / REPUBLISH_MS.1 as f64 / self.hosts as f64)))
     }
 
-    /// The median and maximum seconds until 99 % of the other hosts have an update, and the number of false downs.
+    /// The median and maximum seconds until 99 % of the other hosts have an update, and the number of times that a live
+    /// host was declared down.
     fn measure_loss(&mut self, loss: f64) -> [Option<f64>; 3] {
         self.world.lose_everywhere(loss);
         self.downs.clear();

@@ -31,7 +31,7 @@ pub struct Part<'a> {
 }
 
 impl Results<'_> {
-    /// One for each trace, model and link speed, in the plan's order.
+    /// Splits the results into one part per trace, model and link speed, in the plan's order.
     pub fn parts(&self) -> impl Iterator<Item = Part<'_>> {
         let plan = self.plan;
         let group = groups(plan).iter().position(|(name, _)| GROUPS.contains(name)).unwrap_or(0);
@@ -74,7 +74,7 @@ impl Part<'_> {
         sheets
     }
 
-    /// Late first tokens by fault, over all loads.
+    /// Draws the percentage of late first tokens for each fault, averaged over all loads, as SVG.
     ///
     /// # Errors
     /// The title is too long to be drawn.
@@ -139,7 +139,7 @@ impl Part<'_> {
             let [seam, baseline, oracle] = [&[Contender::Seam], BASELINES, &[Contender::Oracle]].map(best);
             let deployed = pooled(DEPLOYED.iter().map(|policy| best(&[*policy])));
             let [gained, possible] = [&seam, &oracle].map(|its| Mean::of(minus(its, &deployed)).map(|mean| mean.value));
-            // A share of less than a point is noise.
+            // If the oracle leads by less than one percentage point, the share of that gap that Seam closes is noise.
             let closed = gained.zip(possible.filter(|points| *points >= 1.0)).map(|(gained, all)| 100.0 * gained / all);
             let shares = [&seam, &baseline, &deployed, &oracle].map(|its| mean_only(its, 1));
             let differences = [with_interval(&minus(&seam, &baseline)), mean_only(&vec![closed], 0)];

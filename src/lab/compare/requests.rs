@@ -1,4 +1,4 @@
-//! Builds one run's requests: a part of a trace, paced to the target load, with each prompt's prefill time.
+//! Builds one run's requests: a part of a trace, time-scaled to the target load, with each prompt's prefill time.
 //!
 //! Prefill hosts are assigned the same way for every policy, so that all decide the same requests at the same times.
 
@@ -18,7 +18,7 @@ pub(super) struct Request {
     /// The index of its class in the plan.
     pub(super) class: usize,
     pub(super) prefill: usize,
-    /// When its KV can be moved.
+    /// When prefill ends and the KV cache is ready to transfer.
     pub(super) ready_ms: f64,
     pub(super) bytes: u64,
     /// The transfer time on an idle, healthy rail.
@@ -31,7 +31,8 @@ pub(super) struct Request {
 }
 
 impl Request {
-    /// The time budget for all attempts of a transfer. The first gets half: enough at a tenth of the bandwidth.
+    /// The time budget for all attempts of a transfer. The first attempt gets half, which is enough even at a tenth of
+    /// the link's bandwidth.
     pub(super) fn budget_ms(&self) -> u64 {
         (5_000 + (20.0 * self.wire_ms) as u64).min(600_000)
     }
@@ -53,7 +54,7 @@ impl Case<'_> {
         for row in stretch.iter_mut().filter(|row| row.is_rounded) {
             row.gap_ms *= -libm::log(1.0 - rng.random::<f64>());
         }
-        let pace = lasts_ms / stretch.iter().map(|row| row.gap_ms).sum::<f64>();
+        let time_scale = lasts_ms / stretch.iter().map(|row| row.gap_ms).sum::<f64>();
 
         let (mut requests, mut arrival_ms) = (Vec::new(), schedule.requests.start);
         let mut free_ms = vec![0.0_f64; fleet.prefill];
@@ -62,7 +63,7 @@ impl Case<'_> {
             let Some((host, free_ms)) = free_ms.iter_mut().enumerate().min_by(|a, b| a.1.total_cmp(b.1)) else { break };
             *free_ms = free_ms.max(arrival_ms) + fleet.prompt_ms(row.input_tokens);
             requests.extend(self.request(row, arrival_ms, (host, *free_ms), rng));
-            arrival_ms += row.gap_ms * pace;
+            arrival_ms += row.gap_ms * time_scale;
         }
         for ready_ms in schedule.bursts_ms() {
             for (host, row) in (0..fleet.prefill).zip(&mut rows) {
@@ -89,7 +90,7 @@ impl Case<'_> {
         }
         let load = self.load;
         Err(CompareError::Beyond(format!(
-            "time: found more requests in a run at {load} % load than the {MAX_REQUESTS} allowed; shorten the run"
+            "a run at {load} % load needs more than {MAX_REQUESTS} requests; shorten the durations in the plan's [time]"
         )))
     }
 

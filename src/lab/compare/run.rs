@@ -32,10 +32,10 @@ pub(super) const ATTEMPTS: u32 = 3;
 
 /// A policy that assigns requests to decode hosts. Both are identified by index.
 pub(super) trait Router {
-    /// Places a request. This ends in [`Run::start_session`] or [`Run::requeue`].
+    /// Places a request. The router must eventually call [`Run::start_session`] or [`Run::requeue`] for it.
     fn route_request(&mut self, run: &mut Run<'_>, request: usize);
     fn handle_notice(&mut self, run: &mut Run<'_>, notice: Notice);
-    /// A session is over.
+    /// Called when a request's session on `host` has ended.
     fn session_ended(&mut self, run: &mut Run<'_>, host: usize, request: usize);
     /// Polls an engine: periodically, and when a fault begins or ends.
     fn poll_engine(&mut self, run: &mut Run<'_>, host: usize);
@@ -60,7 +60,7 @@ enum Due {
     Retry(usize),
     /// Retries the oldest queued request.
     RetryOldest,
-    /// A session of this host may be over.
+    /// A session on this host may have generated its last token.
     Tokens(usize),
     /// A fault begins (`true`) or ends.
     Injection(Injection, bool),
@@ -78,7 +78,7 @@ pub(super) struct Run<'a> {
     pub(super) over_commits: u64,
     /// The agents' fault detection, if the policy has agents.
     pub(super) detection: Option<Detection>,
-    /// Requests that have not ended.
+    /// The number of requests that have not ended.
     open: usize,
     /// The queue of unplaced requests, with each one's retry time.
     waiting: BTreeMap<usize, f64>,
@@ -141,8 +141,7 @@ impl<'a> Run<'a> {
                     (0..self.fleet.decode).for_each(|host| router.poll_engine(&mut self, host));
                 }
                 Due::PollEngines if self.world.refused() + self.queue.refused() > 0 => {
-                    let why =
-                        "time: found more events in a run than the simulator can hold; shorten it or lower the load";
+                    let why = "a run exceeds the simulator's event limit; shorten the plan's [time] or lower the load";
                     return Err(CompareError::Beyond(why.to_owned()));
                 }
                 Due::PollEngines if self.open == 0 => {}
@@ -195,7 +194,7 @@ impl<'a> Run<'a> {
         self.schedule(at_ms, Due::Retry(request));
     }
 
-    /// A request's KV begins to move.
+    /// Records that a request's KV transfer has started, and whether its path has a fault.
     pub(super) fn mark_sent(&mut self, request: usize, route: Route) {
         let is_faulty = self.script.schedule.active_on(route, self.now_ms(), 0.0).is_some();
         if let Some(outcome) = self.outcomes.get_mut(request) {

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// Student's t for 95 %, for two to ten values.
+/// Two-sided 95 % critical values of Student's t, for samples of two to ten values.
 const STUDENT: [f64; 9] = [12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262];
 
 /// A mean, with the half-width of its 95 % confidence interval if there are at least two values.

@@ -53,8 +53,9 @@ impl Run<'_> {
             times(|request, outcome| outcome.landed_ms.unwrap_or(request.timeout_at_ms) - request.ready_ms);
         // A client that left during prefill had no handover.
         handover.retain(|ms| *ms >= 0.0);
-        let good =
-            count(&|request, outcome| is_in_time(request, outcome) && self.kept_pace(request, outcome) == Some(true));
+        let good = count(&|request, outcome| {
+            is_in_time(request, outcome) && self.met_token_time_limit(request, outcome) == Some(true)
+        });
         [
             (Measure::InTimePct, percent(count(&is_in_time), all.len())),
             (Measure::Requests, Some(all.len() as f64)),
@@ -75,7 +76,7 @@ impl Run<'_> {
 
     /// Whether the mean time per token met the class's limit, relative to a healthy, full engine. `None` if the
     /// response is incomplete.
-    fn kept_pace(&self, request: &Request, outcome: &Outcome) -> Option<bool> {
+    fn met_token_time_limit(&self, request: &Request, outcome: &Outcome) -> Option<bool> {
         let max_ms =
             self.script.case.plan.classes.get(request.class)?.slowdown * self.fleet.token_ms(self.fleet.max_sessions);
         Some(outcome.last_token_ms? - outcome.landed_ms? <= max_ms * request.output_tokens as f64)

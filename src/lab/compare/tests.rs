@@ -52,7 +52,7 @@ fn prefill_queueing_matches_erlang_c() {
     let (mut plan, trace) = (small(), poisson(|drawn| (1_000.0 * drawn, 1.0)));
     (plan.fleet.prefill, plan.fleet.least_prompt_ms, plan.time.fault) = (2, 0.0, Duration::from_secs(14_000));
     let script = Script::new(case(&plan, &trace, FaultName::None, 50), 1).unwrap();
-    // M/M/2: the service time over 1 − ρ².
+    // In an M/M/2 queue, the mean time in the system is the service time divided by 1 − ρ².
     agrees(script.requests.iter().map(|request| request.ready_ms - request.arrival_ms), 100.0 / 0.75);
 }
 
@@ -79,10 +79,11 @@ fn transfers_on_a_slow_nic_match_processor_sharing() {
             assert!(landed);
             times_ms.push((world.now_ns() - began_ns[&write]) as f64 / 1e6);
         }
-        // 10 ms at 20 Gb/s.
+        // 25 MB take 10 ms at 20 Gb/s.
         began_ns.insert(world.write(&world.path(number % 4, 4).unwrap(), 25_000_000, 1_000).unwrap(), next_ns);
     }
-    // M/G/1 with processor sharing: the service time over 1 − ρ. One after another would take 13.3 ms.
+    // In an M/G/1 queue with processor sharing, the mean time is the service time divided by 1 − ρ. Serving transfers
+    // one after another would give 13.3 ms.
     agrees(times_ms.into_iter(), 10.0 / 0.6);
 }
 
@@ -162,5 +163,5 @@ fn a_long_pause_in_a_trace_does_not_compress_the_other_requests() {
     let (plan, trace) = (Plan::default(), Trace::from_requests("night".to_owned(), &requests));
     let script = Script::new(case(&plan, &trace, FaultName::None, 35), 1).unwrap();
     assert_eq!(of_all(&simulate(&script, Contender::LeastLoaded).unwrap(), Measure::InTimePct), 100.0);
-    assert_eq!(trace.remarks().last().unwrap(), "its long pauses (1) are shortened");
+    assert_eq!(trace.remarks().last().unwrap(), "long pauses in the trace are shortened (found 1)");
 }

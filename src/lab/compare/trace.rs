@@ -1,4 +1,4 @@
-//! A request trace, loaded into memory as gaps and lengths, with its long pauses shortened.
+//! A request trace, loaded into memory as inter-arrival gaps and token counts, with its long pauses shortened.
 
 use std::path::Path;
 
@@ -11,9 +11,9 @@ pub(super) const MAX_REQUESTS: usize = 500_000;
 /// Gaps are capped at this multiple of their 99th percentile. Otherwise an idle night would fill a whole run, and
 /// squeeze its requests into one moment.
 const LONGEST_PAUSE: f64 = 10.0;
-/// About the number of requests in a run of the default plan.
+/// A trace with fewer requests than this gets a warning. A run of the default plan uses about this many.
 const FEW_REQUESTS: usize = 1_000;
-/// About an hour of the built-in stream.
+/// The number of requests taken from the built-in synthetic trace: about an hour's worth.
 const BUILTIN_REQUESTS: usize = 10_000;
 
 /// A request trace, which wraps around at its end.
@@ -38,13 +38,13 @@ pub(super) struct Row {
 }
 
 impl Trace {
-    /// The built-in stream.
+    /// The built-in synthetic trace.
     #[must_use]
     pub fn builtin() -> Self {
         Self::from_requests(BUILTIN.to_owned(), &Builtin::new(1).take(BUILTIN_REQUESTS).collect::<Vec<_>>())
     }
 
-    /// Reads a file, up to half a million requests of it.
+    /// Reads up to 500,000 requests from a trace file.
     ///
     /// # Errors
     /// The file is unreadable or not a trace.
@@ -61,9 +61,9 @@ impl Trace {
     pub fn remarks(&self) -> impl Iterator<Item = String> {
         let (count, pauses) = (self.rows.len(), self.pauses);
         let remarks = [
-            self.is_cut.then(|| format!("only its first {count} requests are played")),
-            (count < FEW_REQUESTS).then(|| format!("it has few requests ({count}), and runs may repeat them")),
-            (pauses > 0).then(|| format!("its long pauses ({pauses}) are shortened")),
+            self.is_cut.then(|| format!("only the first {count} requests of the trace are used")),
+            (count < FEW_REQUESTS).then(|| format!("the trace has few requests ({count}), so a run may repeat them")),
+            (pauses > 0).then(|| format!("long pauses in the trace are shortened (found {pauses})")),
         ];
         remarks.into_iter().flatten()
     }

@@ -38,11 +38,11 @@ impl Artifact {
 /// An error while producing the evaluation.
 #[derive(Debug, thiserror::Error)]
 pub enum EvalError {
-    /// An episode cannot be played.
+    /// An episode is invalid.
     #[error(transparent)]
     Episode(#[from] BadEpisode),
     /// A chart cannot be drawn.
-    #[error("chart: {0}")]
+    #[error("failed to draw a chart: {0}")]
     Chart(#[from] ChartError),
     /// A trace cannot be replayed.
     #[error(transparent)]
@@ -75,18 +75,18 @@ impl Written {
     }
 }
 
-/// Both profiles, the published one first.
+/// Both profiles. The first, `reference`, is that of the published prototype.
 pub const PROFILES: [Profile; 2] = [Profile::Reference, Profile::Mesh];
 
-/// The reports of the experiments under each of `profiles`.
+/// Runs the experiments under each of `profiles`, and returns their reports.
 ///
 /// # Errors
-/// An episode cannot be played.
+/// An episode is invalid.
 pub fn reports(profiles: &[Profile]) -> Result<Vec<(Profile, Report)>, EvalError> {
     profiles.iter().map(|profile| Ok((*profile, experiments::run(*profile)?))).collect()
 }
 
-/// JSON, CSV and SVG of each experiment.
+/// Renders each experiment as JSON, CSV and SVG.
 ///
 /// # Errors
 /// A table or a chart cannot be made.
@@ -194,7 +194,7 @@ mod tests {
             assert_eq!(write(folder.path(), &artifacts(text)).unwrap(), [expected]);
             assert_eq!(std::fs::read_to_string(folder.path().join("a/b.txt")).unwrap(), text);
         }
-        assert_eq!(std::fs::read_dir(folder.path().join("a")).unwrap().count(), 1, "nothing temporary stays");
+        assert_eq!(std::fs::read_dir(folder.path().join("a")).unwrap().count(), 1, "no temporary file should remain");
         let error = write(&folder.path().join("a/b.txt"), &artifacts("x")).unwrap_err();
         assert!(error.to_string().contains("a/b.txt"), "{error}");
 

@@ -72,8 +72,8 @@ pub enum Ticks {
     /// Round numbers with as many decimals as they need.
     #[default]
     Auto,
-    /// Names for the values 0, 1, 2 and so on, the first at the top: vertical axes of a
-    /// [`LineChart`] only, 2 to [`MAX_LEVELS`] of them.
+    /// Labels the values 0, 1, 2 and so on with 2 to [`MAX_LEVELS`] names, the first at the top. Only the vertical axis
+    /// of a [`LineChart`] supports this.
     Named(Vec<String>),
 }
 
@@ -109,7 +109,7 @@ impl Axis {
     }
 }
 
-/// The way that a series' points are connected.
+/// How a series' points are connected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Join {
     /// Straight lines.
@@ -124,8 +124,8 @@ pub enum Join {
 pub struct Series {
     /// Its name in the legend.
     pub name: String,
-    /// The index of its colour, dashes and marker: below [`MAX_SERIES`] and unique in the chart. Give a subject the
-    /// same style in every chart.
+    /// The index of its colour, dashes and marker: below [`MAX_SERIES`] and unique in the chart. Use the same style for
+    /// the same series in every chart.
     pub style: usize,
     /// The points, 1 to [`MAX_POINTS`].
     pub points: Vec<(f64, f64)>,
@@ -152,7 +152,7 @@ pub struct LineChart {
     pub x: Axis,
     /// The vertical axis.
     pub y: Axis,
-    /// The way that points are connected.
+    /// How points are connected.
     pub join: Join,
     /// The lines, 1 to [`MAX_SERIES`].
     pub series: Vec<Series>,
@@ -195,7 +195,7 @@ impl LineChart {
     /// The chart as one SVG document that ends with a line feed.
     ///
     /// # Errors
-    /// The data is past a limit, not finite, or outside its axis.
+    /// The data exceeds a limit, not finite, or outside its axis.
     pub fn to_svg(&self) -> Result<String, ChartError> {
         check::line_chart(self)?;
         Ok(line::draw(self))
@@ -207,8 +207,8 @@ impl LineChart {
 pub struct BarSeries {
     /// Its name in the legend.
     pub name: String,
-    /// The index of its colour and hatching: below [`MAX_SERIES`] and unique in the chart. Give a subject the same
-    /// style in every chart.
+    /// The index of its colour and hatching: below [`MAX_SERIES`] and unique in the chart. Use the same style for the
+    /// same series in every chart.
     pub style: usize,
     /// One value per group; `None` is shown as `n/a`.
     pub values: Vec<Option<f64>>,
@@ -278,7 +278,7 @@ impl BarChart {
     /// The chart as one SVG document that ends with a line feed.
     ///
     /// # Errors
-    /// The data is past a limit, not finite, or outside its axis.
+    /// The data exceeds a limit, not finite, or outside its axis.
     pub fn to_svg(&self) -> Result<String, ChartError> {
         check::bar_chart(self)?;
         bar::draw(self)

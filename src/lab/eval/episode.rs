@@ -24,7 +24,7 @@ const EPISODES_APART_MS: f64 = 3_600_000.0;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("episode {line}: {what}")]
 pub struct BadEpisode {
-    /// Its line, from 1.
+    /// The episode's line number in the data file, from 1.
     pub line: usize,
     /// A description of the problem.
     pub what: String,
@@ -53,7 +53,7 @@ pub enum Op {
     Sample(String, f64, f64),
     /// Sets a pool's number of active sessions.
     Active(String, u32),
-    /// A request of this class is routed.
+    /// Routes a request of this class.
     Route(Box<Workload>),
     /// Releases the session that the last request took.
     Release,
@@ -81,7 +81,7 @@ impl TryFrom<Vec<Value>> for Op {
 /// The 326 published episodes, in order.
 ///
 /// # Errors
-/// Names the first that cannot be read.
+/// Names the first episode that cannot be parsed.
 pub fn published() -> Result<Vec<Episode>, BadEpisode> {
     let lines = BufReader::new(GzDecoder::new(EPISODES)).lines().enumerate();
     let parse = |(index, line): (usize, std::io::Result<String>)| {
@@ -95,7 +95,7 @@ pub fn published() -> Result<Vec<Episode>, BadEpisode> {
 /// The result of running an episode.
 #[derive(Clone, Debug, Default)]
 pub struct Played {
-    /// The state after each sample.
+    /// The path state after each sample.
     pub states: Vec<PathState>,
     /// Every request.
     pub routes: Vec<Routed>,
@@ -196,8 +196,10 @@ impl Episode {
         let mut thresholds = Thresholds::of(profile);
         for (name, value) in &self.thresholds {
             let field = ThresholdField::ALL.iter().find(|field| field.name == name);
-            let field = field.ok_or_else(|| format!("thresholds.{name}: unknown"))?;
-            field.set(&mut thresholds, *value).map_err(|error| format!("thresholds.{name}: {}", error.allowed))?;
+            let field = field.ok_or_else(|| format!("thresholds.{name}: unknown threshold"))?;
+            field
+                .set(&mut thresholds, *value)
+                .map_err(|error| format!("thresholds.{name}: found {value}, allowed {}", error.allowed))?;
         }
         Ok(thresholds)
     }
@@ -247,7 +249,9 @@ impl EpisodeState<'_> {
     /// Finds a pool and its index by name.
     fn pool(&mut self, name: &str) -> Result<(usize, &mut Pool), String> {
         let mut pools = self.pools.iter_mut().enumerate();
-        pools.find(|(_, pool)| pool.target.pool.as_str() == name).ok_or_else(|| format!("pool {name:?}: unknown"))
+        pools
+            .find(|(_, pool)| pool.target.pool.as_str() == name)
+            .ok_or_else(|| format!("pool {name:?} is used before the episode adds it"))
     }
 
     fn sample(&mut self, name: &str, latency_ms: f64, drop_rate: f64) -> Result<PathState, String> {

@@ -34,16 +34,16 @@ pub struct Report {
     pub capacity_tradeoff: Tradeoff,
     /// One noisy path, with hysteresis and without.
     pub hysteresis_stability: Hysteresis,
-    /// Risk as alternates run out.
+    /// Risk scores as the number of healthy alternate pools falls.
     pub alternate_scarcity: Scarcity,
     /// Seam compared with baseline policies.
     pub baseline_comparison: Baselines,
 }
 
-/// Plays every published episode under `profile`.
+/// Runs every published episode under `profile`.
 ///
 /// # Errors
-/// Names the episode that cannot be played.
+/// Names the episode that is invalid.
 pub fn run(profile: Profile) -> Result<Report, BadEpisode> {
     let trials = Trials { episodes: published()?, profile };
     Ok(Report {

@@ -1,4 +1,5 @@
-//! The published ten-request trace, replayed under both profiles and in both views.
+//! The published ten-request trace, replayed under both profiles and in both views. A view ([`Choosable`]) is the set
+//! of pools that the baselines may choose from.
 
 use super::artifacts::{Artifact, EvalError, PROFILES};
 use super::chart::{Axis, BarChart, BarSeries, ChartError};
@@ -13,7 +14,7 @@ const NAME: &str = "replay_trace.csv";
 /// The replay's results for each profile and view.
 #[derive(Clone, Debug)]
 pub struct Histories {
-    /// The published view and profile first.
+    /// One summary per view and profile. The first uses the published prototype's settings.
     pub summaries: Vec<Summary>,
     /// Each policy's choice for each request in the published view, as CSV, by profile.
     choices: Vec<(Profile, String)>,

@@ -122,7 +122,7 @@ pub struct PoolSetup {
     pub base_ms: f64,
     /// Samples before the first request.
     pub samples: u32,
-    /// Its sessions.
+    /// The pool's active sessions and session limits.
     pub capacity: Capacity,
 }
 
@@ -191,9 +191,9 @@ pub struct PoolSummary {
     pub pattern: FaultPattern,
     /// The base latency, in milliseconds.
     pub base_ms: f64,
-    /// Samples that were fed.
+    /// The number of samples taken before the first request.
     pub samples: u32,
-    /// The state of the path to it.
+    /// The state of the pool's path.
     pub state: PathState,
     /// Gray Failure Score in [0, 1].
     pub gfs: f64,
@@ -201,13 +201,13 @@ pub struct PoolSummary {
     pub p99_latency_ms: f64,
     /// Standard deviation of the latency over the window, in milliseconds.
     pub jitter_ms: f64,
-    /// Share dropped over the window.
+    /// The fraction of samples in the window that were dropped.
     pub mean_drop_rate: f64,
     /// Sessions in use.
     pub active_sessions: u32,
     /// The capacity, in sessions.
     pub max_capacity: u32,
-    /// Sessions from which it is soft saturated.
+    /// The number of active sessions at which the pool counts as soft saturated.
     pub soft_limit: u32,
 }
 
@@ -235,7 +235,7 @@ pub struct RouteSummary {
 pub struct CandidateSummary {
     /// The pool.
     pub pool: PoolName,
-    /// Whether it may carry the request.
+    /// Whether the pool may take the request.
     pub admissible: bool,
     /// The reason code.
     pub code: Reason,

@@ -18,14 +18,14 @@ pub struct Sheet {
 /// One column.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Column {
-    /// Its name in CSV, the unit last.
+    /// The column's name in CSV, with the unit as a suffix.
     pub key: &'static str,
     /// The heading for human readers. A column without one appears only in CSV.
     pub head: Option<&'static str>,
 }
 
 impl Column {
-    /// A column that is written everywhere.
+    /// A column that appears in every format.
     #[must_use]
     pub fn new(key: &'static str, head: &'static str) -> Self {
         Self { key, head: Some(head) }
@@ -77,7 +77,7 @@ impl Sheet {
     }
 }
 
-/// A share in percent with one decimal, as cells have it; empty where there is none.
+/// Formats a percentage for a cell, with one decimal; `None` gives an empty cell.
 pub(super) fn pct(share: Option<f64>) -> String {
     share.map(|share| format!("{share:.1}")).unwrap_or_default()
 }

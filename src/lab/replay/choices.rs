@@ -4,8 +4,8 @@ use std::io::Write;
 
 use super::{Placed, Sink};
 
-/// Writes each request on a line of its own: `request_id`, `workload`, the pool that each policy chose
-/// under the policy's name (empty if none), and `seam_outcome`.
+/// Writes one CSV line per request: `request_id`, `workload`, one column per policy with the pool that it chose (empty
+/// if none), and `seam_outcome`.
 pub struct ChoicesCsv<W: Write> {
     out: csv::Writer<W>,
     begun: bool,

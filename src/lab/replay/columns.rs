@@ -91,10 +91,10 @@ impl Columns {
         if json && !missing.is_empty() {
             return Err(no_trace(lines, "JSON"));
         }
-        // Other traces have a timestamp too.
+        // One matching column does not make this a request trace: other formats have a `timestamp` column too.
         if missing.len() >= NAMES.len() - 1 {
             if is_row(&header) {
-                let allowed = "a header in each file, also where one trace is split into several";
+                let allowed = "a header in each file, even if one trace is split across several";
                 return Err(lines.malformed("the first line", "a row and no header", allowed));
             }
             return Err(no_trace(lines, &guess_file_kind(&header)));

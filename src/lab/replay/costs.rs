@@ -1,4 +1,4 @@
-//! Access to the gateway's costs in journal items. The released entry types have no field for them.
+//! Access to the gateway's per-host cost estimates in journal items. The released entry types have no field for them.
 
 use super::journal::{Item, What};
 use super::retrial::Retrial;

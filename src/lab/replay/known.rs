@@ -9,7 +9,7 @@ use crate::cores::policy::decide::Target;
 /// The most pools in one replay.
 pub const MAX_POOLS: usize = 65_536;
 
-/// A repeated request id is always detected within this many later requests.
+/// A duplicate request id is always detected if it follows the original within this many requests.
 pub const REMEMBERED_REQUESTS: usize = 1_750_000;
 
 /// The floor for a pool's ideal latency, in milliseconds, because slowdown divides by it.
@@ -125,11 +125,11 @@ mod tests {
         assert!((0..100).all(|id| ids.insert(id)));
         assert!(!ids.insert(0));
         assert!((100..200).all(|id| ids.insert(id)));
-        assert!(!ids.insert(100), "99 others came after it");
-        assert!(!ids.insert(0), "it may be known for longer");
+        assert!(!ids.insert(100), "an id is remembered after 99 newer ones");
+        assert!(!ids.insert(0), "an id may be remembered beyond the limit");
         assert!(ids.insert(200));
         assert!(ids.insert(0));
-        assert!(!ids.insert(101), "100 others came after it");
+        assert!(!ids.insert(101), "an id is remembered after 100 newer ones");
         assert_eq!((ids.newest.len(), ids.older.len()), (2, 100));
     }
 

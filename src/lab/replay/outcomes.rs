@@ -29,7 +29,7 @@ pub(super) struct InFlight {
     pub(super) ends: Ms,
     /// The choice's sequence number.
     pub(super) number: u64,
-    /// The index of the player that chose.
+    /// The index of the policy that made the choice.
     pub(super) player: usize,
     /// The chosen pool's index.
     pub(super) pool: usize,
@@ -98,7 +98,7 @@ mod tests {
         assert_ne!(run(1, 0.0), run(2, 0.0));
         let mut plain = Losses::new(1);
         assert_eq!(run(1, 0.0), (0..10_000).map(|_| plain.lost(0.04)).collect::<Vec<_>>());
-        assert_eq!(run(1, 1.0), [] as [bool; 0], "what loses everything fails at once");
+        assert_eq!(run(1, 1.0), [] as [bool; 0], "a drop rate of 1 fails the first choice");
     }
 
     fn choice(number: u64, ends_ms: f64) -> InFlight {

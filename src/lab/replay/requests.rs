@@ -185,7 +185,7 @@ impl Requests {
         request.id.push_str(id);
         request.hash = hash_of(id);
         if !self.any && ids.last() == Some(request.hash) {
-            let found = format!("{:?} again, whose rows began in the file before", request.id);
+            let found = format!("{:?} again, continued from the previous file", request.id);
             return Err(self.malformed("request_id", &found, "all rows of a request in one file"));
         }
         if !ids.insert(request.hash) {
@@ -300,11 +300,11 @@ impl Requests {
             Refused::Name(error) => self.wrong(Column::PoolId, error.allowed),
             Refused::TooMany => {
                 let allowed = format!("at most {MAX_POOLS} pools in all");
-                self.malformed(Column::PoolId.name(), &format!("one more, {}", shown(name)), &allowed)
+                self.malformed(Column::PoolId.name(), &format!("{}, one pool too many", shown(name)), &allowed)
             }
             Refused::Twice => {
-                let found = format!("{name} a second time for {}", self.text(Column::RequestId));
-                self.malformed(Column::PoolId.name(), &found, "each candidate of a request once")
+                let found = format!("{name} twice in request {}", self.text(Column::RequestId));
+                self.malformed(Column::PoolId.name(), &found, "each pool once per request")
             }
         })?;
         let capacity = Capacity { active_sessions, max_capacity, soft_fraction };

@@ -6,10 +6,10 @@
 //!                               baselines ──────────┘               └▶ changes, each with its rule
 //! ```
 //!
-//! Samples, membership and headroom stay as recorded, whatever is chosen here. After the first choice that differs, the
-//! real history would have differed too, so later choices are counted as estimates. Each choice is a first choice, made
-//! before any lease request, because the hosts' responses to other lease requests are unknown. It is therefore compared
-//! with the recorded rules' first choice, not with the final recorded decision.
+//! Samples, membership and host load stay as recorded, whatever is chosen here. After the first choice that differs,
+//! the real history would have differed too, so later choices are counted as estimates. Each choice is a first choice,
+//! made before any lease request, because the hosts' responses to other lease requests are unknown. It is therefore
+//! compared with the recorded rules' first choice, not with the final recorded decision.
 //!
 //! The requests are either the recorded ones or those of a trace. A trace's requests have no recorded decisions, and
 //! see the load of the recorded traffic.
@@ -126,11 +126,11 @@ pub struct Report {
     pub as_first_chosen: u64,
     /// Requests that followed a changed choice in the same incarnation. The real history would have differed by then.
     pub estimates: u64,
-    /// When the first choice of the changed rules differed, in milliseconds since the Unix epoch.
+    /// The earliest time at which the changed rules chose differently, in milliseconds since the Unix epoch.
     pub first_change: Option<u64>,
-    /// By chooser, all classes together.
+    /// The results per chooser, over all classes.
     pub choosers: Vec<Row>,
-    /// By class and chooser.
+    /// The results per class and chooser.
     pub classes: Vec<ClassRow>,
     /// The requests for which the changed rules choose differently, at most [`MAX_CHANGES`].
     pub changes: Vec<Change>,
@@ -155,7 +155,7 @@ pub struct Retrial {
     not_tried: u64,
     /// The trace as opened at the start, for the first incarnation that uses it.
     opened: Option<Arrivals>,
-    /// The trace's remaining requests for this incarnation; `None` until it can route.
+    /// The trace's remaining requests for this incarnation; `None` until the node is ready to route.
     stream: Option<Stream>,
     imported: Option<Imported>,
     /// The error that stopped reading the trace.
@@ -166,8 +166,8 @@ impl Retrial {
     /// Creates a retrial with no input yet.
     ///
     /// # Errors
-    /// A threshold is out of range, a policy cannot work on a journal, or the trace cannot be read, its
-    /// first request included.
+    /// A threshold is out of range, a policy cannot work on a journal, or the trace cannot be opened or its first
+    /// request parsed.
     pub fn new(settings: Settings) -> Result<Self, RetrialError> {
         if let Some(thresholds) = &settings.rules.thresholds {
             thresholds.validate()?;
@@ -381,7 +381,8 @@ impl Retrial {
         self.pending.add(Decided { at: now, request_id: request_id.clone(), seam, changed, choices });
     }
 
-    /// Counts an invalid request. A recorded one was also refused at the time.
+    /// Counts a request that the policy rejects as invalid. A recorded request counts as not tried, because the agent
+    /// rejected it too.
     fn refused(&mut self, problem: &policy::RouteProblem) {
         let Some(imported) = &mut self.imported else {
             self.not_tried += 1;

@@ -11,7 +11,7 @@ use crate::lab::baselines::{Choosable, Policy};
 pub const STRICT_CLASSES: [&str; 3] = ["interactive", "release", "strict-online"];
 /// The class that is tolerant whatever its criticality.
 pub const TOLERANT_CLASS: &str = "batch";
-/// Up to this effective criticality any class that is not strict is tolerant.
+/// A class that is not strict counts as tolerant if its effective criticality is at most this.
 pub const TOLERANT_UP_TO: f64 = 0.35;
 
 /// Whether a class is one of [`STRICT_CLASSES`].
@@ -67,21 +67,21 @@ pub struct Summary {
     pub strict_requests: u64,
     /// Tolerant requests.
     pub tolerant_requests: u64,
-    /// Requests that are neither: they count in `replay_requests` and in no share.
+    /// Requests that are neither strict nor tolerant. They count in `replay_requests`, but in no percentage.
     pub neither_requests: u64,
     /// Strict requests that Seam placed on a HEALTHY pool while another candidate was not HEALTHY.
     pub strict_workloads_protected_by_seam: u64,
-    /// Tolerant requests that Seam placed on a pool that is not HEALTHY while an admissible one was.
+    /// Tolerant requests that Seam placed on a pool that is not HEALTHY although a HEALTHY one was admissible.
     pub headroom_preserved_by_seam: u64,
     /// The mean cost of protecting strict requests: the chosen pool's latency minus that of the fastest admissible
     /// pool, in milliseconds, to two decimals.
     pub strict_protected_extra_ms: Option<f64>,
-    /// The mean cost of preserving headroom: the same, against the fastest admissible HEALTHY pool. Negative if the
-    /// degraded pool was faster.
+    /// The mean cost of preserving headroom: the chosen pool's latency minus that of the fastest admissible HEALTHY
+    /// pool, in milliseconds. Negative if the degraded pool was faster.
     pub headroom_preserved_extra_ms: Option<f64>,
     /// Requests that Seam did not place.
     pub no_pool_by_seam: u64,
-    /// Requests whose `alternate_count` is not the number of their rows less one.
+    /// Requests whose `alternate_count` is not their number of rows minus one.
     pub unlisted_alternates: u64,
 }
 
@@ -92,8 +92,8 @@ fn as_map<S: Serializer>(metrics: &[(Policy, Metrics)], serializer: S) -> Result
 }
 
 impl Summary {
-    /// Writes one CSV line per policy, with the fields of [`Metrics`] as columns. A percentage of zero requests is
-    /// empty.
+    /// Writes one CSV line per policy, with the fields of [`Metrics`] as columns. A percentage is left empty if there
+    /// are no requests of its kind.
     ///
     /// # Errors
     /// Any write error.

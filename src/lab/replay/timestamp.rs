@@ -29,13 +29,10 @@ impl TimestampError {
                 "a date with Z or an offset like +02:00 at its end: without one it is ambiguous, since it may be local \
                  time or UTC"
             }
-            Self::TooLarge => {
-                "a number of seconds since 1970 below 100000000000, or of milliseconds from there on and below \
-                 100000000000000"
-            }
+            Self::TooLarge => "a Unix time in seconds (below 1e11) or milliseconds (1e11 to below 1e14)",
             Self::Other => {
-                "a date like 2026-05-02T09:00:03.25Z or 2026-05-02T11:00:03.25+02:00, or a number since 1970: of \
-                 seconds, at least 0, of milliseconds from 100000000000 on, below 100000000000000"
+                "a date like 2026-05-02T09:00:03.25Z or 2026-05-02T11:00:03.25+02:00, or a Unix time in seconds \
+                 (0 to below 1e11) or milliseconds (1e11 to below 1e14)"
             }
         }
     }
@@ -62,7 +59,7 @@ pub(crate) fn parse_ms(text: &str) -> Result<f64, TimestampError> {
     }
 }
 
-/// A date without its offset from UTC, and that offset in minutes, if it has one: `+02:00`, `+0200` or `+02`.
+/// Splits a date from its UTC offset (`+02:00`, `+0200` or `+02`), if it has one. The offset is in minutes.
 fn offset(text: &str) -> Option<(&str, Option<f64>)> {
     // Skip the hyphens of the date itself.
     let Some(at) = text.get("2026-05-02T".len()..).and_then(|time| time.rfind(['+', '-'])) else {
@@ -122,7 +119,7 @@ mod tests {
             assert_eq!(parse_ms(text), Err(expected), "{text}");
         }
         assert!(TimestampError::NoOffset.allowed().contains("ambiguous"));
-        assert!(TimestampError::TooLarge.allowed().contains("below 100000000000000"));
+        assert!(TimestampError::TooLarge.allowed().contains("below 1e14"));
     }
 
     #[test]

@@ -46,9 +46,9 @@ pub struct Audit {
     pub failed: u64,
     /// Grants that took a decode host's sessions plus leases above its capacity.
     pub over_commits: u64,
-    /// Grants of pages that another lease held.
+    /// Grants of KV memory pages that still belonged to another lease.
     pub double_grants: u64,
-    /// Grants of pages that an earlier write could still reach.
+    /// Grants of KV memory pages that an earlier transfer could still write to.
     pub late_writes: u64,
     /// Samples that the health core discarded, by reason.
     pub discarded: BTreeMap<Discard, u64>,
@@ -58,7 +58,7 @@ pub struct Audit {
     pub settings_refused: u64,
     /// Leases whose release failed.
     pub not_handed_back: u64,
-    /// Attempts dropped at the simulator's limit on writes.
+    /// Transfer attempts dropped because the simulator had too many writes in flight.
     pub writes_refused: u64,
     /// Entries dropped because a log or queue was full.
     pub left_out: u64,
@@ -101,7 +101,7 @@ pub struct Asked {
 pub struct Moved {
     /// The start time.
     pub at_ms: u64,
-    /// The transfer: the lease that it was started with.
+    /// The transfer's id, which is the lease that it started with.
     pub transfer: LeaseId,
     /// The path.
     pub path: PathId,
@@ -126,7 +126,7 @@ pub struct Fate {
     pub answered_ms: Option<u64>,
     /// The decision's outcome, if there was a decision.
     pub outcome: Option<Outcome>,
-    /// The lease that it was given first.
+    /// The request's first lease.
     pub lease: Option<LeaseId>,
     /// When its bytes were delivered, as its source saw it.
     pub delivered_ms: Option<u64>,

@@ -9,7 +9,7 @@ use crate::cores::policy::record::DecisionRecord;
 /// An event reported to the caller that drives a world.
 #[derive(Clone, Debug)]
 pub enum Notice {
-    /// An agent has decided. The audit does not keep the record.
+    /// An agent made a routing decision. In a driven world, the audit log does not keep the record.
     Decided(Arc<DecisionRecord>),
     /// A request got no lease.
     Refused(RequestId),
@@ -27,7 +27,7 @@ pub enum Notice {
 
 /// The state of a world that a caller drives.
 pub(super) struct Outside {
-    /// Holds the notices of at most one event.
+    /// Notices that the caller has yet to read. They all come from the latest event.
     pub(super) notices: VecDeque<Notice>,
     /// Whether hosts run agents. Without them, the caller chooses the paths.
     pub(super) has_agents: bool,

@@ -7,7 +7,7 @@ use crate::base::model::LeaseId;
 /// The true state of one host's engine, whatever its agent knows.
 #[derive(Default)]
 pub(super) struct Engine {
-    /// The sessions that came with leases.
+    /// The running sessions that have a lease.
     pub(super) sessions: BTreeSet<LeaseId>,
     /// The number of sessions without a lease.
     pub(super) others: u32,
@@ -19,9 +19,9 @@ impl Engine {
         self.sessions.remove(lease);
     }
 
-    /// Whether the running sessions, plus `to_come` leases that may still start one, exceed `capacity`.
-    pub(super) fn is_over_committed(&self, capacity: u32, to_come: usize) -> bool {
-        let all = u32::try_from(self.sessions.len().saturating_add(to_come)).unwrap_or(u32::MAX);
+    /// Whether the running sessions, plus the `undelivered` leases that may still start one, exceed `capacity`.
+    pub(super) fn is_over_committed(&self, capacity: u32, undelivered: usize) -> bool {
+        let all = u32::try_from(self.sessions.len().saturating_add(undelivered)).unwrap_or(u32::MAX);
         all.saturating_add(self.others) > capacity
     }
 }

@@ -18,11 +18,11 @@ pub(super) enum Event {
     Act(Action),
     /// The last byte of a write has arrived.
     WriteFinished { write: u64, version: u64 },
-    /// A session of a host's decode engine ends, whatever its agent's process does.
+    /// A session of a host's decode engine ends, even if the host's agent is stopped or dead.
     SessionEnds { node: usize, lease: LeaseId },
     /// A resumed process handles the next message in its backlog.
     DrainBacklog { node: usize, incarnation: u32 },
-    /// The next request of a host's stream.
+    /// The next client request arrives at a prefill host.
     Arrive { node: usize, incarnation: u32 },
     /// The periodic reachability check of direct gossip.
     CheckReachability,
@@ -33,9 +33,9 @@ pub(super) enum Event {
 pub(super) enum Message {
     Tick(CoreName),
     Core(Told),
-    /// A timer of the host's own software.
+    /// A timer or other event local to the process.
     Local(LocalEvent),
-    /// A record of another node, with direct gossip.
+    /// Another node's record arrives (direct gossip only).
     Rumour {
         from: usize,
         generation: Generation,
@@ -87,7 +87,7 @@ pub(super) enum Message {
 pub(super) enum LocalEvent {
     /// The prober checks which paths are due.
     ProbeRound,
-    /// A probe that confirms a slow one is due.
+    /// A repeat probe is due, to confirm a slow result.
     ProbeRepeat(Box<Probe>),
     ProbeDeadline {
         probe: u64,
@@ -102,11 +102,11 @@ pub(super) enum LocalEvent {
     WriteDeadline {
         write: u64,
     },
-    /// The receiving side stops waiting.
+    /// The receiver times out waiting for a write.
     ReceiverTimeout {
         write: u64,
     },
-    /// The receiving side has stopped writing.
+    /// An aborted write can no longer modify the receiver's memory.
     WriteQuiet {
         write: u64,
     },
@@ -115,7 +115,7 @@ pub(super) enum LocalEvent {
         class: WorkloadName,
         bytes: u64,
     },
-    /// A request's bytes are ready to be moved.
+    /// A request's KV cache is ready to transfer.
     Start {
         lease: LeaseId,
         bytes: u64,
@@ -132,7 +132,7 @@ pub(super) enum LocalEvent {
     SyncFailure(mesh::Input),
 }
 
-/// A record in flight, with direct gossip.
+/// A record in flight (direct gossip only).
 #[derive(Clone)]
 pub(super) enum Rumour {
     Node(std::sync::Arc<NodeRecord>),

@@ -9,24 +9,25 @@ use crate::base::fault::{self, FaultPattern};
 /// from the [`FaultPattern`] of the same name.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Fault {
-    /// 5 % of delays are 4 to 8 times `base_ms`; the others are normal (1.5 `base_ms`, 0.8).
+    /// 5 % of delays are 4 to 8 times `base_ms`; the others are normally distributed with mean 1.5 × `base_ms` and
+    /// standard deviation 0.8.
     Degraded {
         /// The base latency, above 0.
         base_ms: f64,
     },
-    /// Delay normal (`base_ms`, 1.2 `base_ms`).
+    /// Delays are normally distributed with mean `base_ms` and standard deviation 1.2 × `base_ms`.
     Jitter {
         /// The base latency, above 0.
         base_ms: f64,
     },
-    /// Delay normal (2 `base_ms`, 1), and 4 % are lost.
+    /// 4 % of operations are lost. Delays are normally distributed with mean 2 × `base_ms` and standard deviation 1.
     Drops {
         /// The base latency, above 0.
         base_ms: f64,
     },
     /// The bandwidth is reduced.
     Collapse {
-        /// In gigabits per second, above 0.
+        /// The remaining bandwidth in gigabits per second, above 0.
         bandwidth_gbps: f64,
     },
     /// Large operations never complete; smaller ones work.
@@ -80,7 +81,7 @@ impl From<fault::Drawn> for Drawn {
     }
 }
 
-/// An exponential variate.
+/// Draws from the exponential distribution with this mean.
 pub(super) fn exponential(mean: f64, rng: &mut ChaCha8Rng) -> f64 {
     -mean * libm::log(1.0 - rng.random::<f64>())
 }

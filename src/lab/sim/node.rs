@@ -47,7 +47,7 @@ pub(super) struct Node {
     pub(super) incarnation: u32,
     pub(super) generation: Generation,
     pub(super) clock_offset_ms: i64,
-    /// The lease marker on the host's disk, which survives the process.
+    /// The ledger's record of its longest lease. It is stored on the host's disk, so it survives the process.
     pub(super) longest_lease: Option<ledger::LongestLease>,
     pub(super) engine: Engine,
     pub(super) cores: Option<Cores>,
@@ -76,7 +76,7 @@ pub(super) struct Cores {
     pub(super) headroom: Headroom,
     pub(super) prober: Prober,
     pub(super) hints: Hints,
-    /// The version of the directory whose paths are probed.
+    /// The directory version from which the prober last took its list of paths.
     pub(super) followed: Option<u64>,
     /// Requests that await a response from the policy, and from the ledger.
     pub(super) pending_policy: BTreeMap<u64, PolicyRequest>,

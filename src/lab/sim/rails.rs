@@ -38,7 +38,7 @@ pub(super) struct Write {
     pub(super) started_ns: u64,
     /// Bytes that the source had in flight on the same rail when the write began.
     pub(super) shared_before: u64,
-    /// Bytes of other writes that the source has delivered over that rail since.
+    /// Bytes of other writes that the source has delivered over the same rail since this write began.
     pub(super) landed_beside: u64,
     pub(super) extra_ns: u64,
     /// Whether the sender is still waiting for the result.

@@ -10,7 +10,7 @@ use crate::cores::mesh::{MeshSize, RecordSigner};
 use crate::cores::policy::decide::MAX_EXCLUDED_FRACTION;
 use crate::cores::{ledger, policy};
 
-/// An agent's default budgets: small probes per second, and bytes of bulk probes.
+/// An agent's default probe budgets: the number of small probes per second, and the byte budget for bulk probes.
 const BUDGET_PER_S: u32 = 200;
 const BULK_BUDGET_BYTES: u64 = 4 << 20;
 
@@ -68,11 +68,11 @@ pub struct Link {
 pub struct Probing {
     /// The interval between probes of a path, in milliseconds, with ±20 % jitter.
     pub interval_ms: u64,
-    /// Bytes of a probe.
+    /// The size of a small probe in bytes.
     pub payload_bytes: u64,
     /// The interval between bulk probes of a path, in milliseconds, with ±20 % jitter; `None` disables them.
     pub bulk_interval_ms: Option<u64>,
-    /// Bytes of a bulk probe, less on a slow rail.
+    /// The size of a bulk probe in bytes. A slow rail gets smaller ones.
     pub bulk_bytes: u64,
 }
 
@@ -87,7 +87,7 @@ pub enum Gossip {
         /// The time after which an unreachable node is removed, in milliseconds.
         down_after_ms: u64,
     },
-    /// The real mesh cores: packets, exchanges, signatures.
+    /// Runs the real mesh cores, with their gossip packets, sync exchanges and signatures.
     Cores {
         /// The mesh's timing preset.
         size: MeshSize,
@@ -95,7 +95,7 @@ pub enum Gossip {
         cluster: String,
         /// The CA certificate, DER.
         ca_der: Vec<u8>,
-        /// One for each node, prefill hosts first.
+        /// One key for each node, prefill hosts first.
         keys: Vec<Key>,
     },
 }

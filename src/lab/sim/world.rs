@@ -60,7 +60,7 @@ pub struct World {
     exchanges: Exchanges,
     /// Hosts whose agents behave like the first release.
     first_release: BTreeSet<usize>,
-    /// The observer of all mesh outputs, with their hosts.
+    /// If set, receives every mesh core's outputs, each with its host's index.
     mesh_watch: Option<Sender<(usize, Output)>>,
     rails: Rails,
     probes: Probes,
@@ -129,13 +129,13 @@ impl World {
         Ok(world)
     }
 
-    /// The number of a prefill host.
+    /// The host index of prefill host number `which`.
     #[must_use]
     pub fn prefill(&self, which: usize) -> usize {
         which
     }
 
-    /// The number of a decode host.
+    /// The host index of decode host number `which`. Decode hosts come after the prefill hosts.
     #[must_use]
     pub fn decode(&self, which: usize) -> usize {
         self.settings.prefill + which
@@ -287,7 +287,7 @@ impl World {
         self.disrupted_ns.insert(node, self.now_ns);
     }
 
-    /// Whether a host is not running, or was not within the last `ms` milliseconds.
+    /// Whether a host is not running now, or was started, stopped, resumed or killed in the last `ms` milliseconds.
     fn was_disrupted(&self, node: usize, ms: u64) -> bool {
         self.process(node) != Process::Running || self.within(self.disrupted_ns.get(&node), ms)
     }

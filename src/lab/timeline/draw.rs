@@ -72,7 +72,7 @@ fn names(facts: &Facts, folded: &Folded<'_>) -> f64 {
     names.map(|name| LABEL.width(&name)).fold(130.0, f64::max)
 }
 
-/// The axis above and below the lanes, and the lines between them.
+/// Renders the time axis above and below the lanes, and the gridlines between the two.
 fn axis(scale: &Scale, top: f64, bottom: f64) -> String {
     let mut out = String::new();
     let (above, below) = (top + 12.0, bottom + 16.0);

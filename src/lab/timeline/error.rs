@@ -28,7 +28,7 @@ pub enum TimelineError {
         to: String,
     },
     /// The journals have no entries in the requested range.
-    #[error("journal entries {asked}: found none, allowed at least one; {there}")]
+    #[error("no journal entries {asked}; {there}")]
     Nothing {
         /// The requested range.
         asked: String,
@@ -36,7 +36,7 @@ pub enum TimelineError {
         there: String,
     },
     /// No path's name contains the filter text.
-    #[error("paths: found {found:?}, which no path has in its name, allowed a part of one; {there}")]
+    #[error("paths: found {found:?}, which matches no path, allowed part of a path's name; {there}")]
     NoPath {
         /// The filter text.
         found: String,

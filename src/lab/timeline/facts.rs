@@ -25,7 +25,7 @@ pub(super) struct Window {
     pub(super) to: u64,
 }
 
-/// Everything that was gathered.
+/// Everything collected from the journals.
 #[derive(Debug)]
 pub(super) struct Facts {
     /// The requested range. Events outside it are not kept.
@@ -65,20 +65,20 @@ pub(super) struct Incarnation {
     /// The start of the current freeze, if any.
     pub(super) frozen_since: Option<u64>,
     pub(super) frozen: Vec<(u64, u64)>,
-    /// From, to, and what is missing.
+    /// The holes in the journal: start, end and a description of what is missing.
     pub(super) gaps: Vec<(u64, u64, String)>,
     /// The times at which it rejoined after others had declared it down.
     pub(super) renewed: Vec<u64>,
     /// The start and kind of the current hole in the journal; `None` once entries resume.
     pub(super) interrupted: Option<(u64, HoleCauses)>,
-    /// Whether it began before its journal does: the segments before `opened` are not there.
+    /// Whether the incarnation's first segments are absent, so that the process started before `opened`.
     pub(super) begins_late: bool,
-    /// Its leases: the lane, and the transfer that uses it.
+    /// The incarnation's leases, each with its lane and the transfer that uses it.
     leases: BTreeMap<LeaseId, Leased>,
     oldest_leases: VecDeque<LeaseId>,
 }
 
-/// The way that an incarnation's journal ends.
+/// How an incarnation's journal ends.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum End {
     /// No closing entry: killed, or still running.
@@ -109,7 +109,7 @@ pub(super) struct Lane {
     pub(super) changes: Vec<(u64, Option<PathState>)>,
     /// The time from which changes were dropped at the limit, so that the state is unknown.
     pub(super) cut: Option<u64>,
-    /// When it ceased to exist.
+    /// The times at which the path was removed.
     pub(super) gone: Vec<u64>,
     pub(super) decisions: Vec<Decision>,
     pub(super) transfers: Vec<Transfer>,
@@ -180,7 +180,7 @@ pub(super) enum MemberEventKind {
 #[derive(Clone, Debug)]
 pub(super) struct Overridden {
     pub(super) from: u64,
-    /// The time at which it ended, or else expires.
+    /// The time at which the override ended, or its expiry time if it is still open.
     pub(super) to: u64,
     pub(super) state: PathState,
     pub(super) reason: String,
@@ -218,7 +218,7 @@ impl Facts {
             };
             let there = match self.recorded {
                 None => "the journals are empty".to_owned(),
-                Some((first, last)) => format!("there are some from {} to {}", utc(first), utc(last)),
+                Some((first, last)) => format!("the journals cover {} to {}", utc(first), utc(last)),
             };
             return Err(TimelineError::Nothing { asked, there });
         };
@@ -226,12 +226,12 @@ impl Facts {
         Ok(Window { from, to: options.to_ms.unwrap_or(last).max(from.saturating_add(1)) })
     }
 
-    /// Whether one more decision or transfer is kept.
+    /// Reserves a slot for one more decision or transfer. At the limit, counts it as omitted and returns `false`.
     pub(super) fn reserve_event(&mut self) -> bool {
         reserve(&mut self.events, MAX_EVENTS, &mut self.left_out)
     }
 
-    /// Whether one more change is kept.
+    /// Reserves a slot for one more change. At the limit, counts it as omitted and returns `false`.
     pub(super) fn reserve_change(&mut self) -> bool {
         reserve(&mut self.changes, MAX_CHANGES, &mut self.left_out)
     }

@@ -16,18 +16,18 @@ const NAMED: usize = 5;
 /// All paths, by observer.
 pub(super) struct Folded<'a> {
     pub(super) groups: BTreeMap<&'a NodeName, Group<'a>>,
-    /// When the first path turned bad.
+    /// The earliest time at which any path had trouble.
     pub(super) first_trouble: Option<u64>,
 }
 
 /// The paths that one node observes.
 #[derive(Default)]
 pub(super) struct Group<'a> {
-    /// Those with a lane of their own.
+    /// Paths with a lane of their own.
     pub(super) shown: Vec<Shown<'a>>,
-    /// Those that were healthy whenever their state was known.
+    /// Paths that were healthy whenever their state was known.
     pub(super) healthy: Vec<&'a Lane>,
-    /// Those with trouble that exceed the limit on lanes.
+    /// Paths with trouble that got no lane because of [`MAX_LANES`].
     pub(super) crowded_out: Vec<&'a Lane>,
 }
 
@@ -44,7 +44,10 @@ pub(super) fn fold<'a>(facts: &'a Facts, options: &Options, window: Window) -> R
     if let Some(part) = &options.paths
         && !facts.lanes.iter().any(|lane| wanted(&lane))
     {
-        return Err(TimelineError::NoPath { found: part.chars().take(80).collect(), there: there(&facts.lanes) });
+        return Err(TimelineError::NoPath {
+            found: part.chars().take(80).collect(),
+            there: describe_paths(&facts.lanes),
+        });
     }
     let mut groups: BTreeMap<&NodeName, Group<'_>> = BTreeMap::new();
     for node in facts.refused.keys() {
@@ -88,15 +91,16 @@ fn trouble(lane: &Lane, spans: &[Span], window: Window) -> Option<u64> {
     [state, gone, failed].into_iter().flatten().min()
 }
 
-fn there(lanes: &[Lane]) -> String {
+/// Lists the first few path names, for the error message.
+fn describe_paths(lanes: &[Lane]) -> String {
     let mut names: Vec<String> = lanes.iter().map(|lane| lane.path.to_string()).collect();
     names.sort();
     names.dedup();
     let more = names.len().saturating_sub(NAMED);
     names.truncate(NAMED);
     match (names.is_empty(), more) {
-        (true, _) => "there are none".to_owned(),
-        (false, 0) => format!("there are {}", names.join(", ")),
-        (false, more) => format!("there are {} and {more} more", names.join(", ")),
+        (true, _) => "the journals have no paths".to_owned(),
+        (false, 0) => format!("the journals have {}", names.join(", ")),
+        (false, more) => format!("the journals have {} and {more} more", names.join(", ")),
     }
 }

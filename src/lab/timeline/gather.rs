@@ -61,7 +61,7 @@ impl Facts {
                     .get(index)
                     .map_or(at, |incarnation| incarnation.axis.at_ms(gap.since.mono))
                     .min(at);
-                let description = format!("{} turns of {} are not in the journal", gap.lost, gap.part);
+                let description = format!("{} steps of the {} core are not in the journal", gap.lost, gap.part);
                 self.gap(index, since, at, description);
                 if gap.part == Part::Health {
                     self.forget_paths(index, since);
@@ -83,7 +83,7 @@ impl Facts {
         self.forget_paths(index, last);
     }
 
-    /// An entry's time, never earlier than that of the incarnation's previous entry.
+    /// Advances the incarnation's clock to an entry's time and returns it. The clock never goes back.
     fn advance_to(&mut self, index: usize, now: Option<Now>) -> Option<u64> {
         let incarnation = self.incarnations.get_mut(index)?;
         if let Some(now) = now {

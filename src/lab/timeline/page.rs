@@ -27,7 +27,7 @@ const SCRIPT: &str = r#"<script>
     var by = event.target.getAttribute("data-by");
     if (by) { magnify(by === "1" ? 1 : scale * Number(by)); }
   });
-  // Browsers would show the titles as well, later and over what the pointer is on.
+  // Blank the title while the tooltip is shown, or the browser would add its own tooltip on top.
   svg.addEventListener("mousemove", function (event) {
     var title = titled(event.target);
     if (shown && shown.title !== title) { shown.title.textContent = shown.words; shown = null; }
@@ -67,7 +67,7 @@ output { background: #e8eaed; color: #13181e; }
 
 pub(super) fn html(svg: &str, when: &str) -> String {
     let title = text::escape(&format!("Timeline, {when}"));
-    let buttons = [("0.8", "−", "smaller"), ("1", "1:1", "as it is"), ("1.25", "+", "larger")];
+    let buttons = [("0.8", "−", "smaller"), ("1", "1:1", "actual size"), ("1.25", "+", "larger")];
     let button = |(by, sign, name): (&str, &str, &str)| {
         format!("<button type=\"button\" data-by=\"{by}\" aria-label=\"{name}\">{sign}</button>\n")
     };

@@ -10,7 +10,7 @@ const SECOND: u64 = 1_000;
 const MINUTE: u64 = 60 * SECOND;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
-/// Distances of ticks, in milliseconds: all of them divide a day, or are days.
+/// The possible intervals between ticks, in milliseconds. Each divides a day or is a whole number of days.
 const STEPS: [u64; 35] = [
     1,
     2,
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn ticks_are_round_and_as_exact_as_they_must_be() {
+    fn ticks_are_round_and_labels_show_only_the_precision_needed() {
         assert_eq!(texts(NOON, NOON + 40)[..2], ["12:00:00.000", "12:00:00.005"]);
         assert_eq!(texts(NOON + 300, NOON + 20_300)[..2], ["12:00:02", "12:00:04"]);
         assert_eq!(texts(NOON, NOON + 10 * MINUTE)[..3], ["12:00", "12:01", "12:02"]);

@@ -10,7 +10,7 @@ pub(super) const COLUMN: f64 = 3.0;
 /// The most decisions named in a column's title.
 const NAMED: usize = 3;
 
-/// One state from one moment to another.
+/// A period during which a path had one state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Span {
     pub(super) from: u64,
@@ -24,7 +24,7 @@ pub(super) struct Span {
 /// The decisions that fall on the same few pixels.
 #[derive(Clone, Debug)]
 pub(super) struct Column<'a> {
-    /// Counted from the left.
+    /// The column's position, counted from the left.
     pub(super) index: u32,
     pub(super) strict: u32,
     pub(super) tolerant: u32,
@@ -101,7 +101,7 @@ pub(super) fn legible(spans: &[Span], scale: &Scale, min_width: f64) -> Vec<Draw
 pub(super) fn columns<'a>(decisions: impl Iterator<Item = &'a Decision>, scale: &Scale) -> Vec<Column<'a>> {
     let mut by_column = std::collections::BTreeMap::<u32, Column<'a>>::new();
     for decision in decisions {
-        // The conversion saturates, and no picture is that wide.
+        // The cast saturates, and no picture is wide enough to reach `u32::MAX`.
         let index = ((scale.x(decision.at) - scale.left) / COLUMN) as u32;
         let column = by_column.entry(index).or_insert_with(|| Column {
             index,

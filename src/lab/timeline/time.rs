@@ -7,9 +7,8 @@ use crate::lab::replay::timestamp::{self, TimestampError};
 /// The last millisecond of the year 9999, the last that has a date.
 pub(super) const LAST_MS: u64 = 253_402_300_799_999;
 
-/// A point in time, in milliseconds since the Unix epoch: a date such as `2026-05-02T09:00:03.25Z`,
-/// also with an offset like `+02:00`, never without either; or a number of milliseconds since the epoch
-/// below 10¹⁴. A number below 10¹¹ is one of seconds.
+/// Parses a time to milliseconds since the Unix epoch. Accepts a date that ends in `Z` or a UTC offset, such as
+/// `2026-05-02T09:00:03.25Z`, or a Unix time: in seconds below 10¹¹, and in milliseconds from there up to 10¹⁴.
 ///
 /// # Errors
 /// Says what was found and what is allowed.
@@ -23,7 +22,7 @@ pub fn parse_time(text: &str) -> Result<u64, TimelineError> {
     if (0.0..=LAST_MS as f64).contains(&ms) { Ok(ms as u64) } else { Err(refused(TimestampError::Other)) }
 }
 
-/// The part of [`utc`] from one character to another.
+/// A character range of the time as [`utc`] formats it.
 pub(super) fn part(ms: u64, characters: std::ops::Range<usize>) -> String {
     utc(ms).get(characters).unwrap_or_default().to_owned()
 }
@@ -33,7 +32,7 @@ pub(super) fn clock(ms: u64) -> String {
     part(ms, 11..23)
 }
 
-/// A length of time: `850 ms`, `12.5 s`, `4 min 3 s`, `2 h 5 min`.
+/// Formats a duration: `850 ms`, `12.5 s`, `4 min 3 s`, `2 h 5 min`.
 pub(super) fn length(ms: u64) -> String {
     let (s, min) = (ms / 1_000, ms / 60_000);
     match ms {
@@ -59,7 +58,7 @@ mod tests {
         let error = parse_time("2027-01-15 08:00:00").unwrap_err().to_string();
         assert!(error.contains("without one it is ambiguous"), "{error}");
         let error = parse_time("1800000000000000").unwrap_err().to_string();
-        assert!(error.contains("milliseconds from there on and below 100000000000000"), "{error}");
+        assert!(error.contains("milliseconds (1e11 to below 1e14)"), "{error}");
         assert!(parse_time("1970-01-01T00:00:00+02:00").is_err(), "before 1970");
     }
 

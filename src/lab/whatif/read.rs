@@ -143,7 +143,7 @@ fn pool(at: &str, value: &Value, thresholds: &Thresholds, samples_left: &mut usi
 fn samples(at: &str, value: &Value, left: &mut usize) -> Result<Vec<Point>, WhatIfError> {
     let list = value.as_array().ok_or_else(|| wrong(at, value, "a list of [latency_ms, drop_rate]"))?;
     *left = left.checked_sub(list.len()).ok_or_else(|| {
-        let allowed = format!("at most {MAX_SAMPLES} in a line, {left} of them left here");
+        let allowed = format!("at most {MAX_SAMPLES} per line; earlier pools leave {left} for this one");
         field_error(at, format!("{} samples", list.len()), allowed)
     })?;
     let point = |(index, value): (usize, &Value)| {
@@ -280,8 +280,8 @@ mod tests {
         let two =
             format!(r#"[{{"pool_id": "a", "samples": [{samples}]}}, {{"pool_id": "b", "samples": [{samples}]}}]"#);
         let found = error(&pools(&two));
-        let expected =
-            "pools[1].samples: found 60000 samples, allowed at most 100000 in a line, 40000 of them left here";
+        let expected = "pools[1].samples: found 60000 samples, allowed at most 100000 per line; earlier pools leave \
+                        40000 for this one";
         assert_eq!(found, expected);
 
         let found = error(&" ".repeat(MAX_LINE_BYTES + 1));

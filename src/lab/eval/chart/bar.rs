@@ -6,7 +6,7 @@ use super::scale::{Scale, decimals, fixed};
 use super::svg::{AXIS, Anchor, LABEL, tenth};
 use super::{BarChart, ChartError, text};
 
-/// Height of the plot, alone and as one row of several.
+/// The height of a row of bars: `PLOT` if it is the only row, `PLOT_ROW` if there are several.
 const PLOT: f64 = 240.0;
 const PLOT_ROW: f64 = 150.0;
 /// Space below the plot for the labels of negative bars.
@@ -63,9 +63,11 @@ impl<'a> Plot<'a> {
         let min_width = (bars * value + APART).max(names.fold(0.0, f64::max).min(PIECE) + 12.0);
         if min_width > RIGHT - left {
             return Err(ChartError::Misfit {
-                field: "values, as text".to_owned(),
+                field: "value labels".to_owned(),
                 found: format!("{widest:?}"),
-                allowed: format!("what fits above a bar of {bars} series: another unit or fewer decimals"),
+                allowed: format!(
+                    "a label that fits above its bar with {bars} series; use another unit or fewer decimals"
+                ),
             });
         }
         let max_per_row = ((RIGHT - left) / min_width) as usize;

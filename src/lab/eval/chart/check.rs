@@ -20,7 +20,7 @@ pub(super) fn line_chart(chart: &LineChart) -> Result<(), ChartError> {
             on_axis(format!("{at}, x"), x, &chart.x)?;
             on_axis(format!("{at}, y"), y, &chart.y)?;
             if chart.join == Join::Step && last_x.is_some_and(|last| x < last) {
-                let allowed = "at least the x of the point before, in a chart of steps".to_owned();
+                let allowed = "at least the previous point's x, because this is a step chart".to_owned();
                 return Err(ChartError::Value { field: format!("{at}, x"), found: x, allowed });
             }
             last_x = Some(x);
@@ -33,16 +33,20 @@ pub(super) fn bar_chart(chart: &BarChart) -> Result<(), ChartError> {
     texts([&chart.title, &chart.subtitle, &chart.footnote])?;
     axis("y axis", &chart.y)?;
     if matches!(chart.y.ticks, Ticks::Named(_)) {
-        return Err(misfit("y axis, ticks", "names", "numbers, for bars"));
+        return Err(misfit("y axis, ticks", "names", "only numbers in a bar chart"));
     }
     if let Some((from, to)) = chart.y.range
         && (from > 0.0 || to < 0.0)
     {
-        return Err(misfit("y axis, range", &format!("{from} to {to}"), "a range that holds zero, for bars"));
+        return Err(misfit(
+            "y axis, range",
+            &format!("{from} to {to}"),
+            "only a range that includes zero in a bar chart",
+        ));
     }
     count("groups", chart.groups.len(), 1, MAX_GROUPS)?;
     for group in &chart.groups {
-        name("name of a group", group)?;
+        name("group name", group)?;
     }
     styles(&chart.series.iter().map(|series| (series.name.as_str(), series.style)).collect::<Vec<_>>())?;
     for series in &chart.series {
@@ -64,13 +68,13 @@ pub(super) fn bar_chart(chart: &BarChart) -> Result<(), ChartError> {
 fn styles(series: &[(&str, usize)]) -> Result<(), ChartError> {
     count("series", series.len(), 1, MAX_SERIES)?;
     for (index, &(own, style)) in series.iter().enumerate() {
-        name("name of a series", own)?;
+        name("series name", own)?;
         let field = format!("series {own:?}, style");
         if style >= MAX_SERIES {
             return Err(ChartError::Count { field, found: style, allowed: format!("0 to {}", MAX_SERIES - 1) });
         }
         if let Some((other, _)) = series.iter().take(index).find(|(_, taken)| *taken == style) {
-            return Err(misfit(&field, &format!("{style}, the style of {other:?} too"), "a style of its own"));
+            return Err(misfit(&field, &format!("{style}, already used by {other:?}"), "an unused style"));
         }
     }
     Ok(())
@@ -83,10 +87,10 @@ fn axis(field: &str, axis: &Axis) -> Result<(), ChartError> {
         Ticks::Named(names) => {
             count(&format!("{field}, names"), names.len(), 2, MAX_LEVELS)?;
             for level in names {
-                name("name of a level", level)?;
+                name("level name", level)?;
             }
             if axis.range.is_some() {
-                return Err(misfit(&format!("{field}, range"), "a range", "none where the ticks are names"));
+                return Err(misfit(&format!("{field}, range"), "a range", "no range on an axis with named ticks"));
             }
         }
     }

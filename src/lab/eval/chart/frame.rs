@@ -22,7 +22,7 @@ pub(super) type Point = (f64, f64);
 /// The drawing surface, filled from the top down.
 pub(super) struct Canvas {
     pub(super) body: String,
-    /// The next baseline.
+    /// The baseline of the next line of text.
     pub(super) y: f64,
 }
 
@@ -98,7 +98,7 @@ impl Canvas {
         }
     }
 
-    /// The ticks of a vertical axis, with lines from `left` on.
+    /// Draws a vertical axis's tick labels, and its gridlines from `left` to the right edge.
     pub(super) fn ticks(&mut self, scale: &Scale, left: f64, (top, bottom): (f64, f64)) {
         for tick in &scale.ticks {
             let y = scale.position(tick.at, bottom, top);
@@ -108,7 +108,7 @@ impl Canvas {
         }
     }
 
-    /// A line across the plot.
+    /// Draws a horizontal line across the plot.
     pub(super) fn level(&mut self, y: f64, left: f64, ink: Ink) {
         self.element(format_args!(r#"<path d="M{left} {}H{RIGHT}" {}/>"#, sharp(y), ink.stroke()));
     }

@@ -1,7 +1,7 @@
 //! The colours, dashes, markers and hatchings of charts.
 //!
-//! Colours are written twice: as attributes for the light card, which any viewer understands, and
-//! in a style sheet for readers who prefer dark, which overrides them.
+//! Colours are written twice: as attributes for the light theme, which any viewer understands, and in a style sheet
+//! that overrides them for the dark theme.
 
 use std::fmt::Write as _;
 
@@ -12,9 +12,9 @@ use super::limits::MAX_SERIES;
 pub(crate) enum Ink {
     /// The chart's background.
     Background,
-    /// The card's edge.
+    /// The chart's border.
     Edge,
-    /// Lines at the ticks.
+    /// Gridlines.
     Grid,
     /// The axes, and the baseline of bars.
     Axis,
@@ -26,16 +26,17 @@ pub(crate) enum Ink {
     Series(usize),
 }
 
-/// The class of each style, its colour on a light card and that on a dark one.
+/// Each style's CSS class, light-theme colour and dark-theme colour.
 ///
-/// On the light card they are Okabe and Ito's blue, orange, reddish purple, bluish green, sky blue and
-/// vermillion ("Color universal design", 2008), each with its hue kept and its linear light scaled to
-/// a luminance between 0.135 and 0.294. There a colour keeps a contrast of 3 to either card, so that
-/// a picture with half of its style sheet applied can still be read. Within that band the luminances
-/// are chosen for the largest difference between the closest two, also as seen with protanopia and
-/// deuteranopia by Machado, Oliveira and Fernandes' matrices (2009).
+/// The light-theme colours are Okabe and Ito's blue, orange, reddish purple, bluish green, sky blue and vermillion
+/// ("Color universal design", 2008), each with its hue kept and its linear light scaled to a luminance between 0.135
+/// and 0.294. In that band a colour has a contrast ratio of at least 3 against both backgrounds, so a chart stays
+/// legible if a viewer applies only part of the style sheet. Within the band, the luminances maximise the difference
+/// between the two most similar colours, also under protanopia and deuteranopia as simulated with Machado, Oliveira and
+/// Fernandes' matrices (2009).
 ///
-/// On the dark card they are the same hues near the originals, the two blues and the vermillion lighter.
+/// The dark-theme colours have the same hues and are close to the originals; the two blues and the vermillion are
+/// lighter.
 const SERIES: [(&str, &str, &str); MAX_SERIES] = [
     ("series-0", "#006ca9", "#3c8fd6"),
     ("series-1", "#c58800", "#e69f00"),
@@ -48,8 +49,8 @@ const SERIES: [(&str, &str, &str); MAX_SERIES] = [
 /// Dashes and gaps of each style's line, in pixels.
 const DASHES: [&str; MAX_SERIES] = ["none", "8 4", "2 3", "9 3 2 3", "14 5", "5 2 1.5 2 1.5 2"];
 
-/// The outline of each style's marker from its middle on: a disc, a square, a triangle, a diamond, a
-/// triangle that points down, a cross.
+/// The SVG path of each style's marker, relative to its centre: a disc, a square, a triangle, a diamond, a triangle
+/// that points down, a cross.
 const MARKERS: [&str; MAX_SERIES] = [
     "m-3.7 0a3.7 3.7 0 1 0 7.4 0a3.7 3.7 0 1 0-7.4 0z",
     "m-3.4-3.4h6.8v6.8h-6.8z",
@@ -59,8 +60,8 @@ const MARKERS: [&str; MAX_SERIES] = [
     "m-1.3-4.6h2.6v3.3h3.3v2.6h-3.3v3.3h-2.6v-3.3h-3.3v-2.6h3.3z",
 ];
 
-/// The hatching laid over each style's bars, drawn in the colour of the card: the side of a square
-/// tile, the turn of the tiles in degrees, and what is on a tile. The first style has none.
+/// The hatching laid over each style's bars, drawn in the background colour: the side of a square tile, its rotation in
+/// degrees, and its SVG content. The first style has none.
 const HATCHES: [(u8, u8, &str); MAX_SERIES - 1] = [
     (7, 45, r#"<rect width="2" height="7" INK/>"#),
     (6, 0, r#"<circle cx="3" cy="3" r="1.3" INK/>"#),
@@ -70,8 +71,8 @@ const HATCHES: [(u8, u8, &str); MAX_SERIES - 1] = [
 ];
 
 impl Ink {
-    /// Its class in the style sheet, and its colour on a light and on a dark card. A series keeps its
-    /// hue, so that it can be spoken of.
+    /// The CSS class, the light-theme colour and the dark-theme colour. A series has the same hue in both themes, so
+    /// that text can refer to it by colour.
     fn look(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::Background => ("card", "#ffffff", "#13181e"),
@@ -110,7 +111,7 @@ pub(crate) fn dashes(style: usize) -> &'static str {
     DASHES.get(style).copied().unwrap_or_default()
 }
 
-/// The outline of a style's marker, from its middle on.
+/// The SVG path of a style's marker, relative to its centre.
 pub(crate) fn marker(style: usize) -> &'static str {
     MARKERS.get(style).copied().unwrap_or_default()
 }
@@ -134,7 +135,7 @@ pub(crate) fn hatches() -> String {
     defs + "</defs>\n"
 }
 
-/// The style sheet: the dark scheme alone, since the light one is in the attributes.
+/// The style sheet. It has only the dark theme, because the light one is in the attributes.
 pub(crate) fn style_sheet() -> String {
     let mut sheet = String::from("<style>\n@media (prefers-color-scheme: dark) {\n");
     for ink in Ink::all() {
@@ -182,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn every_series_keeps_a_contrast_of_3_to_either_card_and_more_in_the_dark_scheme() {
+    fn series_colours_have_enough_contrast_on_both_backgrounds() {
         for style in 0..MAX_SERIES {
             let ink = Ink::Series(style);
             for card in [Ink::Background.light(), Ink::Background.dark()] {
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn text_keeps_a_contrast_of_4_5_to_its_card_and_axes_3() {
+    fn text_and_axes_have_enough_contrast_in_both_themes() {
         for (ink, min) in [(Ink::Text, 4.5), (Ink::Muted, 4.5), (Ink::Axis, 3.0)] {
             assert!(contrast(ink.light(), Ink::Background.light()) >= min, "{ink:?}, light");
             assert!(contrast(ink.dark(), Ink::Background.dark()) >= min, "{ink:?}, dark");

@@ -8,7 +8,7 @@ use super::scale::{Scale, Tick, decimals, fixed, with_near_zero};
 use super::svg::{AXIS, Anchor, PAD, tenth};
 use super::{Join, LineChart, Series, Ticks};
 
-/// Height of the plot of a numeric axis.
+/// The plot's height if the vertical axis is numeric.
 const PLOT: f64 = 260.0;
 /// The offset between series on the same level, so that neither hides the other.
 const APART: f64 = 6.5;
@@ -111,7 +111,7 @@ fn levels(names: &[String]) -> Scale {
     Scale { from: names.len() as f64 - 0.5, to: -0.5, ticks: ticks.collect() }
 }
 
-/// High enough for the longest name and for all series side by side.
+/// The height of one named level: enough for the longest name and for all series side by side.
 fn level_height(chart: &LineChart, names: &[String]) -> f64 {
     let name = names.iter().map(|name| tick_height(name)).fold(0.0, f64::max);
     (name + 8.0).max(chart.series.len() as f64 * APART + 18.0)

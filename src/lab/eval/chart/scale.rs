@@ -18,8 +18,8 @@ pub(super) struct Tick {
 }
 
 impl Scale {
-    /// The scale of a given range, or of the smallest round range that holds `low` to `high`, with
-    /// about `intervals` intervals between ticks.
+    /// The scale of a given range, or of the smallest round range that covers `low` to `high`, with about `intervals`
+    /// intervals between ticks.
     pub(super) fn new(range: Option<(f64, f64)>, low: f64, high: f64, intervals: u32) -> Self {
         let (low, high) = match range {
             Some(range) => range,
@@ -28,7 +28,7 @@ impl Scale {
         let step = Step::new(high - low, intervals);
         let first = low / step.width();
         let last = high / step.width();
-        // A tick that rounding moved off the range's end by less than this share of a step counts.
+        // The rounding tolerance, as a fraction of a step: a tick this close to an end of the range counts as on it.
         let slack = 1e-6;
         let (first, last, from, to) = match range {
             Some(_) => ((first - slack).ceil(), (last + slack).floor(), low, high),
@@ -75,23 +75,23 @@ pub(super) fn with_near_zero(low: f64, high: f64) -> (f64, f64) {
     }
 }
 
-/// The distance of ticks: 1, 2, 2.5 or 5 times a power of ten.
+/// The distance between ticks: 1, 2, 2.5 or 5 times a power of ten.
 struct Step {
     tenths: u32,
     exponent: i32,
 }
 
 impl Step {
-    /// The smallest step that cuts `span` into at most `intervals` and that can be written.
+    /// The smallest step that cuts `span` into at most `intervals` and gives readable labels.
     fn new(span: f64, intervals: u32) -> Self {
         let min_width = span / f64::from(intervals.max(1)) * (1.0 - 1e-9);
         let lowest = -i32::from(MAX_DECIMALS);
         for exponent in lowest..=13 {
             for tenths in [10, 20, 25, 50] {
                 let step = Self { tenths, exponent };
-                // 2.5 at the units reads badly where only whole numbers occur; 25 and 0.25 do not.
-                let written = tenths != 25 || (exponent != 0 && exponent > lowest);
-                if written && step.width() >= min_width {
+                // Skip a step of exactly 2.5, which suits integer data badly. Steps such as 25 and 0.25 are fine.
+                let is_readable = tenths != 25 || (exponent != 0 && exponent > lowest);
+                if is_readable && step.width() >= min_width {
                     return step;
                 }
             }
@@ -103,7 +103,8 @@ impl Step {
         self.at(1.0)
     }
 
-    /// The tick of this number, which is whole. One rounding: powers of ten up to 22 are exact.
+    /// The value of tick number `index`, which must be an integer. The result is rounded only once, because powers of
+    /// ten up to 10²² are exact in an `f64`.
     fn at(&self, index: f64) -> f64 {
         let tenths = index * f64::from(self.tenths);
         let exponent = self.exponent - 1;
@@ -119,8 +120,8 @@ impl Step {
     }
 }
 
-/// The fewest decimals that show all values exactly. If three do not, enough to show three digits of the largest value,
-/// and at least one below a thousand.
+/// The fewest decimals that show all values exactly. If three are not enough, returns enough for three significant
+/// digits of the largest value, and at least one decimal if that value is below 1,000.
 pub(super) fn decimals(values: impl Iterator<Item = f64> + Clone) -> u8 {
     for decimals in 0..=3_u8 {
         let power = (0..decimals).fold(1.0, |power, _| power * 10.0);
@@ -141,12 +142,12 @@ pub(super) fn decimals(values: impl Iterator<Item = f64> + Clone) -> u8 {
     }
 }
 
-/// A number with this many decimals, and commas from 10,000 on.
+/// Formats a number with this many decimals, and with thousands separators from 10,000 up.
 pub(super) fn fixed(value: f64, decimals: u8) -> String {
     let text = format!("{:.*}", usize::from(decimals), value.abs());
     let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
     let mut out = String::new();
-    // No minus before what rounds to zero.
+    // Omit the minus sign if the value rounds to zero.
     if value < 0.0 && text.contains(|c: char| ('1'..='9').contains(&c)) {
         out.push('-');
     }

@@ -45,7 +45,7 @@ pub(crate) fn tenth(length: f64) -> f64 {
     (length * 10.0).round() / 10.0
 }
 
-/// A text whose baseline is at this point.
+/// Renders a `<text>` element whose baseline is at `(x, y)`.
 pub(crate) fn text((x, y): (f64, f64), anchor: Anchor, face: Face, content: &str) -> String {
     let anchor = match anchor {
         Anchor::Start => "",

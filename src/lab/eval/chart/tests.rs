@@ -43,7 +43,7 @@ fn small_charts_look_as_before() {
 }
 
 #[test]
-fn equal_charts_give_equal_bytes_and_other_data_gives_others() {
+fn output_is_deterministic_and_changes_with_the_data() {
     assert_eq!(small_charts(), small_charts());
     let mut other = bars();
     other.series[0].values[0] = Some(95.6);
@@ -115,14 +115,14 @@ fn an_axis_of_whole_numbers_has_whole_ticks() {
 }
 
 #[test]
-fn a_step_holds_its_value_until_the_next_point() {
+fn a_step_keeps_its_value_until_the_next_point() {
     let chart = LineChart::steps("t", Axis::new("x"), Axis::named("y", ["a", "b"])).series(Series::new(
         "s",
         0,
         [(0.0, 0.0), (10.0, 1.0)],
     ));
     let svg = chart.to_svg().unwrap();
-    // The last, since the legend comes before.
+    // Take the last match, because the legend's sample comes first.
     let line = svg.lines().rfind(|line| line.contains("s-series-0")).unwrap();
     let path = line.split('"').nth(1).unwrap();
     let (start, along) = path.split_once('H').unwrap();
@@ -133,14 +133,14 @@ fn a_step_holds_its_value_until_the_next_point() {
 }
 
 #[test]
-fn bars_stand_on_zero() {
+fn the_axis_of_a_bar_chart_must_include_zero() {
     let chart = BarChart::new("t", Axis::new("y")).groups(["g"]).series(BarSeries::new("s", 0, [Some(950.0)]));
     let page = Page::parse(&chart.to_svg().unwrap());
     assert!(page.texts.iter().any(|text| text.content == "0"));
     let cut = BarChart { y: Axis::new("y").range(900.0, 1000.0), ..chart };
     assert_eq!(
         cut.to_svg().unwrap_err().to_string(),
-        "y axis, range: found 900 to 1000, allowed a range that holds zero, for bars"
+        "y axis, range: found 900 to 1000, allowed only a range that includes zero in a bar chart"
     );
 }
 
@@ -165,16 +165,18 @@ fn invalid_data_gives_an_error_that_names_the_field() {
     chart.series[0].points[1].1 = 1.5;
     assert_eq!(message(chart.to_svg()), "series \"Seam\", point 1, y: found 1.5, allowed a whole number, 0 to 2");
     chart.series[0].points[1] = (-1.0, 1.0);
-    assert!(message(chart.to_svg()).starts_with("series \"Seam\", point 1, x: found -1, allowed at least the x of"));
+    assert!(
+        message(chart.to_svg()).starts_with("series \"Seam\", point 1, x: found -1, allowed at least the previous")
+    );
     let twice = lines().series(Series::new("third", 0, [(0.0, 0.0)]));
     assert_eq!(
         message(twice.to_svg()),
-        "series \"third\", style: found 0, the style of \"Seam\" too, allowed a style of its own"
+        "series \"third\", style: found 0, already used by \"Seam\", allowed an unused style"
     );
     let wide = (0..6).fold(BarChart::new("t", Axis::new("y")).groups(["g"]), |chart, style| {
         chart.series(BarSeries::new("s", style, [Some(-1e12)]))
     });
-    assert!(message(wide.to_svg()).starts_with("values, as text: found \"-1,000,000,000,000\""));
+    assert!(message(wide.to_svg()).starts_with("value labels: found \"-1,000,000,000,000\""));
 }
 
 #[test]
@@ -238,7 +240,7 @@ proptest! {
         match chart.to_svg() {
             Ok(svg) => Page::parse(&svg).assert_apart(),
             // Six series of values like -999,999,999.999 do not fit.
-            Err(error) => prop_assert!(error.to_string().starts_with("values, as text: "), "{error}"),
+            Err(error) => prop_assert!(error.to_string().starts_with("value labels: "), "{error}"),
         }
     }
 

@@ -1,7 +1,7 @@
 //! Measures, wraps and escapes text for SVG.
 
-/// The width of a text in pixels, as an upper estimate: about what the widest of the usual
-/// sans-serif faces (DejaVu Sans, Verdana) takes, since the reader's face is not known here.
+/// Estimates the width of a text in pixels. The viewer's font is unknown, so this assumes the widest common sans-serif
+/// fonts (DejaVu Sans, Verdana).
 pub(crate) fn width(text: &str, size: f64, bold: bool) -> f64 {
     text.chars().map(|c| char_width(c, size, bold)).sum()
 }
@@ -24,8 +24,8 @@ fn char_width(c: char, size: f64, bold: bool) -> f64 {
     em * size * if bold { 1.15 } else { 1.0 }
 }
 
-/// Breaks a text into lines of at most `max_width` pixels: at blanks, which then vanish, after `_`, `-`
-/// and `/`, and inside a word only where it is wider than a line. At least one line.
+/// Breaks a text into lines of at most `max_width` pixels: at spaces (which are dropped), after `_`, `-` and `/`, and
+/// inside a word only if it is wider than a line. Returns at least one line.
 pub(crate) fn wrap(text: &str, size: f64, bold: bool, max_width: f64) -> Vec<String> {
     let mut lines = Vec::new();
     let mut line = String::new();
@@ -61,8 +61,7 @@ fn pieces(text: &str) -> impl Iterator<Item = &str> {
     text.split_inclusive([' ', '_', '-', '/'])
 }
 
-/// A text on one line, without blanks at its ends, with U+FFFD for characters that XML 1.0 forbids
-/// or advises against.
+/// Trims a text, puts it on one line, and replaces characters that XML 1.0 forbids or discourages with U+FFFD.
 pub(crate) fn clean(text: &str) -> String {
     let allowed = |c: char| match c {
         '\t' | '\n' | '\r' => ' ',
@@ -120,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn what_xml_forbids_is_replaced_and_the_rest_escaped() {
+    fn forbidden_characters_are_replaced_and_markup_is_escaped() {
         assert_eq!(escape(" a\u{0}b\u{8}\u{ffff} "), "a\u{fffd}b\u{fffd}\u{fffd}");
         assert_eq!(escape("a\nb\tc"), "a b c");
         assert_eq!(escape(r#"<a href="x">'&'"#), "&lt;a href=&quot;x&quot;&gt;&apos;&amp;&apos;");

@@ -44,16 +44,15 @@ pub struct Standing {
     pub rejections: usize,
     /// Requests placed on a path that is not HEALTHY.
     pub admitted_despite_degradation: usize,
-    /// Strict requests (effective criticality of at least 0.7) on HEALTHY, in percent.
+    /// The percentage of strict requests (effective criticality of at least 0.7) placed on a HEALTHY path.
     pub strict_workload_success_rate_pct: f64,
-    /// Tolerant requests (at most 0.35) on DEGRADED_USABLE, in percent.
+    /// The percentage of tolerant requests (effective criticality of at most 0.35) placed on a DEGRADED_USABLE path.
     pub tolerant_degraded_utilization_rate_pct: f64,
-    /// Of the tolerant requests where a HEALTHY pool is soft saturated and a degraded one is
-    /// admissible, those that were not placed on a HEALTHY one, in percent.
+    /// The percentage of `headroom_trials` in which the request was kept off the HEALTHY pools.
     pub healthy_headroom_preservation_rate_pct: f64,
-    /// Mean PRS of the chosen candidates.
+    /// Mean propagation risk score (PRS) of the chosen candidates.
     pub mean_prs: f64,
-    /// Mean FAE of the chosen candidates.
+    /// Mean failure amplification estimate (FAE) of the chosen candidates.
     pub mean_fae: f64,
     /// Mean p99 latency of the path that a strict request was placed on, in milliseconds.
     pub strict_mean_p99_ms: f64,
@@ -63,7 +62,7 @@ pub struct Standing {
     pub strict_trials: u32,
     /// Tolerant requests.
     pub tolerant_trials: u32,
-    /// Tolerant requests that could spare a crowded HEALTHY pool.
+    /// Tolerant requests that arrived while a HEALTHY pool was past its soft limit and a degraded pool was admissible.
     pub headroom_trials: u32,
 }
 
@@ -109,7 +108,7 @@ fn standing(played: &[Played]) -> Standing {
         }
         if criticality <= TOLERANT_UP_TO {
             tolerant.count(on(PathState::DegradedUsable));
-            if could_spare(routed) {
+            if could_preserve_headroom(routed) {
                 headroom.count(!on(PathState::Healthy));
             }
         }
@@ -141,8 +140,8 @@ fn standing(played: &[Played]) -> Standing {
     }
 }
 
-/// A HEALTHY pool is soft saturated, and a degraded one may take the request.
-fn could_spare(routed: &Routed) -> bool {
+/// Whether a HEALTHY pool is past its soft limit while a degraded one is admissible for the request.
+fn could_preserve_headroom(routed: &Routed) -> bool {
     let mut both = routed.candidates.iter().zip(&routed.decision.assessments);
     let crowded = both.clone().any(|(one, found)| one.health.state == PathState::Healthy && found.load.soft_saturated);
     crowded && both.any(|(one, found)| one.health.state != PathState::Healthy && found.verdict.admits())

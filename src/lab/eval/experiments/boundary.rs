@@ -9,15 +9,15 @@ use super::trials::Trials;
 use crate::base::model::PathState;
 use crate::lab::eval::episode::{BadEpisode, Played, Routed};
 
-/// Trials of one severity.
+/// The number of trials per severity.
 const TRIALS: usize = 18;
-/// The path that gets worse.
+/// The pool whose path gets worse with each severity step.
 const DEGRADED: &str = "pool-degraded";
 
 /// The experiment's results, one point per severity.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Boundary {
-    /// From the mildest to the worst.
+    /// One point per severity, mildest first.
     pub points: Vec<BoundaryPoint>,
 }
 
@@ -26,7 +26,7 @@ pub struct Boundary {
 pub struct BoundaryPoint {
     /// The severity step, from 1.
     pub severity: usize,
-    /// Mean GFS of the degraded path.
+    /// Mean gray failure score (GFS) of the degraded path.
     pub mean_gfs: f64,
     /// Mean p99 latency of the degraded path in milliseconds.
     pub mean_p99_latency_ms: f64,

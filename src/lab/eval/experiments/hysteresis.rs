@@ -16,9 +16,9 @@ const HEALTHY_SAMPLES: usize = 3;
 /// The same latency series under two sets of thresholds.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Hysteresis {
-    /// With the persistence and the clean windows of the profile.
+    /// The result with the profile's default numbers of bad windows to escalate and clean windows to restore.
     pub default: Stability,
-    /// With one bad window to escalate and one clean window to restore.
+    /// The result when one bad window escalates and one clean window restores.
     pub no_hysteresis_baseline: Stability,
     /// The oscillations without hysteresis minus those with it.
     pub oscillations_avoided: i64,
@@ -27,10 +27,10 @@ pub struct Hysteresis {
 /// The stability of the path's state.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Stability {
-    /// Changes of state.
+    /// The number of state changes.
     pub transition_count: usize,
-    /// HEALTHY entered and left within the next three samples, or RESTORED entered and left at the
-    /// next sample.
+    /// The number of times that the path left HEALTHY within three samples of entering it, or left RESTORED after one
+    /// sample.
     pub oscillation_count: usize,
     /// Samples in each state.
     pub state_distribution: BTreeMap<PathState, usize>,
@@ -43,7 +43,11 @@ pub struct Stability {
 
 pub(super) fn run(trials: &Trials) -> Result<Hysteresis, BadEpisode> {
     let mut played = trials.run_seam("hysteresis_stability")?.into_iter().map(|played| Stability::of(played.states));
-    let mut next = || played.next().ok_or(BadEpisode { line: 0, what: "hysteresis_stability: missing".to_owned() });
+    let mut next = || {
+        played
+            .next()
+            .ok_or(BadEpisode { line: 0, what: "the hysteresis_stability experiment needs two episodes".to_owned() })
+    };
     let (default, no_hysteresis_baseline) = (next()?, next()?);
     let count = |stability: &Stability| i64::try_from(stability.oscillation_count).unwrap_or(i64::MAX);
     let oscillations_avoided = count(&no_hysteresis_baseline) - count(&default);

@@ -1,4 +1,4 @@
-//! Experiment: risk scores as alternates run out.
+//! Experiment: risk scores as the number of healthy alternate pools falls.
 
 use std::collections::BTreeMap;
 
@@ -8,28 +8,28 @@ use super::stats::{Share, mean, rounded};
 use super::trials::Trials;
 use crate::lab::eval::episode::{BadEpisode, Routed};
 
-/// The degraded path, the first of every trial.
+/// The index of the degraded path among the candidates of every trial.
 const PRIMARY: usize = 0;
 
 /// The experiment's results, one point per number of alternates.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Scarcity {
-    /// In ascending order, from no alternates.
+    /// Ordered by the number of alternates, starting at zero.
     pub points: Vec<ScarcityPoint>,
 }
 
 /// The results of 12 trials. Every score is that of the degraded path.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct ScarcityPoint {
-    /// Other pools.
+    /// The number of pools besides the degraded one.
     pub alternate_count: usize,
-    /// Mean PRS of a batch request.
+    /// Mean propagation risk score (PRS) of a batch request.
     pub batch_prs: f64,
-    /// Mean FAE of a batch request.
+    /// Mean failure amplification estimate (FAE) of a batch request.
     pub batch_fae: f64,
-    /// The share of trials in which the degraded path is admissible for it, in percent.
+    /// The share of trials in which the degraded path is admissible for the batch request, in percent.
     pub batch_admissible_rate_pct: f64,
-    /// The share of trials in which it is chosen, in percent.
+    /// The share of trials in which the batch request is placed on the degraded path, in percent.
     pub batch_chosen_rate_pct: f64,
     /// Mean PRS of a release request.
     pub release_prs: f64,

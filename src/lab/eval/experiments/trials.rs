@@ -1,22 +1,22 @@
-//! Plays an experiment's episodes under one policy.
+//! Runs an experiment's episodes under one policy.
 
 use crate::base::model::Profile;
 use crate::lab::baselines::Policy;
 use crate::lab::eval::episode::{BadEpisode, Chooser, Episode, Played};
 
-/// The episodes, and the profile that plays them.
+/// The episodes, and the profile to run them under.
 pub(super) struct Trials {
     pub(super) episodes: Vec<Episode>,
     pub(super) profile: Profile,
 }
 
 impl Trials {
-    /// Every episode of an experiment as Seam plays it.
+    /// Runs every episode of an experiment with Seam's policy.
     pub(super) fn run_seam(&self, experiment: &str) -> Result<Vec<Played>, BadEpisode> {
         self.run_policy(experiment, Policy::Seam, 0)
     }
 
-    /// Every episode of an experiment as `policy` plays it with `seed`.
+    /// Runs every episode of an experiment with `policy`, seeded with `seed`.
     pub(super) fn run_policy(&self, experiment: &str, policy: Policy, seed: u64) -> Result<Vec<Played>, BadEpisode> {
         let episodes = self.episodes.iter().enumerate().filter(|(_, episode)| episode.experiment == experiment);
         let mut chooser = Chooser::new(policy, seed);

@@ -47,7 +47,7 @@ pub struct RouteTally {
     pub held: u64,
 }
 
-/// Runs `scenario` once for every seed, and counts.
+/// Runs `scenario` once for every seed, and counts the path states and placements.
 #[must_use]
 pub fn tally(scenario: &Scenario, profile: Profile, seeds: Range<u64>) -> Tally {
     let names = || scenario.pools.iter().map(|setup| setup.pool.clone());
@@ -85,8 +85,8 @@ pub fn decision_trace(scenario: &Scenario, seed: u64) -> String {
     records.filter_map(|record| serde_json::to_string(&record).ok()).map(|line| line + "\n").collect()
 }
 
-/// Every published scenario under both profiles with `seed`, and the tallies of [`TALLY_SEEDS`]: one
-/// JSON object, indented.
+/// Renders one indented JSON object: every published scenario's summary under both profiles with `seed`, and its
+/// tallies over [`TALLY_SEEDS`].
 #[must_use]
 pub fn scenarios_json(seed: u64) -> String {
     #[derive(Serialize)]

@@ -9,12 +9,12 @@ use crate::base::model::{Capacity, NodeName, PoolName, builtin_workloads};
 
 /// Every pool's capacity, in sessions.
 const MAX_CAPACITY: u32 = 8;
-/// The share of them from which a pool is soft saturated.
+/// The fraction of its capacity at which a pool counts as soft saturated.
 const SOFT_FRACTION: f64 = 0.75;
 
 /// Name, pattern, base latency in milliseconds, samples, active sessions.
 type PoolRow = (&'static str, FaultPattern, f64, u32, u32);
-/// Class, the pattern of the pool it is expected on, whether it must be there.
+/// A request's class, the fault pattern of its expected pool, and whether that placement is required.
 type RequestRow = (&'static str, FaultPattern, Binding);
 
 struct Row {

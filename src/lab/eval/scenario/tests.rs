@@ -1,4 +1,4 @@
-//! The published placements, on one seed and on many.
+//! Checks the scenarios against the published placements, with the default seed and with many others.
 
 use super::*;
 
@@ -71,7 +71,7 @@ fn strict_work_keeps_the_healthy_path_except_for_one_reference_rule() {
 }
 
 #[test]
-fn the_mesh_profile_keeps_what_the_reference_loses_under_capacity_pressure() {
+fn only_the_mesh_profile_always_places_as_published_under_capacity_pressure() {
     let held = |profile| {
         let tally = tally(&scenario(ScenarioName::F), profile, TALLY_SEEDS);
         assert_eq!(tally.seeds, 200);
@@ -84,13 +84,13 @@ fn the_mesh_profile_keeps_what_the_reference_loses_under_capacity_pressure() {
 }
 
 #[test]
-fn both_profiles_see_the_same_samples_and_no_pool_sees_those_of_another() {
+fn samples_are_the_same_for_both_profiles_and_independent_per_pool() {
     for scenario in published() {
         let numbers = |pool: &PoolSummary| [pool.p99_latency_ms, pool.jitter_ms, pool.mean_drop_rate];
         let [reference, mesh] = PROFILES.map(|profile| run(&scenario, profile, 3).summary.pools);
         assert!(reference.iter().map(numbers).eq(mesh.iter().map(numbers)), "{}", scenario.name);
         let mut longer = scenario.clone();
-        // A whole window more.
+        // Add a full window of samples to the first pool.
         longer.pools[0].samples += 10;
         let changed = run(&longer, Profile::Reference, 3).summary.pools;
         assert_ne!(numbers(&changed[0]), numbers(&reference[0]));
@@ -116,7 +116,7 @@ fn a_placement_other_than_the_published_one_is_reported_as_missed() {
     let mut crowded = scenario(ScenarioName::E);
     crowded.pools[1].capacity.active_sessions = 8;
     let summary = run(&crowded, Profile::Mesh, DEFAULT_SEED).summary;
-    assert!(route(&summary, "batch").held, "it may still go where it was expected");
+    assert!(route(&summary, "batch").held, "the expected pool is still admissible for batch");
     for class in ["interactive", "release"] {
         let route = route(&summary, class);
         assert_eq!((route.held, route.outcome), (false, Outcome::NoAdmissiblePool));
@@ -127,5 +127,5 @@ fn a_placement_other_than_the_published_one_is_reported_as_missed() {
     full.pools[0].capacity.active_sessions = 8;
     let summary = run(&full, Profile::Mesh, DEFAULT_SEED).summary;
     let batch = route(&summary, "batch");
-    assert_eq!((batch.held, batch.outcome), (false, Outcome::Admitted), "a full path may carry nothing");
+    assert_eq!((batch.held, batch.outcome), (false, Outcome::Admitted), "a full pool is not admissible");
 }

@@ -30,7 +30,7 @@ pub(super) fn departure(recorded: &[impl AsRef<[u8]>], replayed: &[Said]) -> Opt
                 }
                 let (differing, _) = fields(&was, &is);
                 let field = differing.iter().find(|field| field.recorded.is_some() && field.replayed.is_some());
-                let Some(field) = field else { return Some((recorded_text, "something else".to_owned())) };
+                let Some(field) = field else { return Some((recorded_text, "produced a different output".to_owned())) };
                 let value = |value: &Option<Value>| value.as_ref().map(Value::to_string).unwrap_or_default();
                 let recorded_text = format!("{recorded_text}, {} {}", field.field, value(&field.recorded));
                 return Some((recorded_text, value(&field.replayed)));

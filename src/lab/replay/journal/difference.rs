@@ -24,7 +24,7 @@ pub struct Difference {
     pub part: Part,
     /// The step's number, from 1, counting from the first step present. For a snapshot, the last step before it.
     pub turn: u64,
-    /// The time on the incarnation's axis, in milliseconds since the Unix epoch.
+    /// The time on the incarnation's [axis](super::Axis), in milliseconds since the Unix epoch.
     pub at_ms: u64,
     /// The segment file.
     pub file: PathBuf,

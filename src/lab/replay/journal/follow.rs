@@ -38,7 +38,7 @@ coded!(
         Difference = "difference",
         /// A running mesh core cannot be restored from a snapshot.
         MeshRunning = "mesh_running",
-        /// The core panicked when it was recorded.
+        /// The core panicked during the recorded run.
         Panicked = "panicked",
         /// Another build wrote the journal, and this build's rules have already diverged from it.
         OtherRules = "other_rules",
@@ -71,8 +71,8 @@ pub(super) struct Track<C: Core> {
     /// The core, or the reason why its state is unknown.
     core: Result<C, Lost>,
     report: CoreReport,
-    /// When the current segment was opened, if the incarnation's first segment is absent. Steps that were still queued
-    /// then precede their core's snapshot in the segment.
+    /// The time at which the current segment was opened; set only if the incarnation's first segment is absent. Steps
+    /// that were still queued for writing at that time appear in the segment before their core's snapshot.
     waited: Option<Mono>,
     /// The current segment's header, if another build wrote it.
     foreign: Option<Header>,
@@ -243,7 +243,8 @@ impl<C: Replayable> Track<C> {
 fn size_and_hash(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     let mut hasher = blake3::Hasher::new();
     let mut buffered = BufWriter::new(&mut hasher);
-    // An unserialisable value was never recorded, and writing to a hasher cannot fail.
+    // Errors can be ignored: a value that fails to serialise cannot be in a journal, and writing to a hasher cannot
+    // fail.
     let _ = codec::write_named("snapshot", snapshot, &mut buffered);
     let _ = buffered.flush();
     drop(buffered);

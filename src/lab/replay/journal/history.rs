@@ -77,7 +77,7 @@ pub enum HistoryError {
         source: JournalError,
     },
     /// A directory and its direct subdirectories contain no segment.
-    #[error("{}: no journal in this directory: found no file that ends in .journal", path.display())]
+    #[error("{}: no journal in this directory (no *.journal file here or in a direct subdirectory)", path.display())]
     Empty {
         /// The directory.
         path: PathBuf,

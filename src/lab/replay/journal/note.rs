@@ -108,7 +108,7 @@ impl Overview {
     }
 
     pub(super) fn add_note(&mut self, noted: Noted, place: &Place, text: String) {
-        // Divergences can recur in every segment, so cap them lower to leave space for notes on damage.
+        // Divergences can recur in every segment, so give them a lower limit, to leave space for notes on damage.
         let limit = if noted == Noted::OtherRules { MAX_NOTES / 2 } else { MAX_NOTES };
         if self.notes.len() < limit {
             self.notes.push(Note { noted, file: place.path.to_path_buf(), at: place.at, text });

@@ -25,7 +25,7 @@ pub struct Item {
     pub what: What,
     /// The step's recorded outputs, still encoded, if another build wrote it.
     pub(super) outputs: Vec<Blob>,
-    /// The gateway's costs that accompanied a step of the policy core.
+    /// The gateway's per-host cost estimates, if this is a policy step that was given any.
     pub(crate) costs: Costs,
 }
 

@@ -17,9 +17,9 @@ const MAX_CLASSES: usize = 1_024;
 pub struct Tally {
     /// Segments with a readable header.
     pub segments: u64,
-    /// The number of the first of them.
+    /// The segment number of the first readable segment.
     pub first_segment: Option<u64>,
-    /// The number of the last.
+    /// The segment number of the last readable segment.
     pub last_segment: Option<u64>,
     /// The builds that wrote the segments, in order of appearance.
     pub builds: Vec<String>,

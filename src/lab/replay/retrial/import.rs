@@ -11,8 +11,8 @@ use crate::base::model::RequestId;
 use crate::cores::policy;
 use crate::io::trace::{Arrival, TraceError, TraceReader, Traffic};
 
-/// A trace to import. Each incarnation that routes gets the trace from its start, once it knows a path and a host's
-/// load.
+/// A trace to import. It is replayed from its start on each incarnation that routes requests, as soon as that
+/// incarnation has a health report for one path and knows one host's load.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Import {
     /// The trace file, in any [`TraceFormat`](crate::io::trace::TraceFormat). The format is detected from the content.
@@ -79,7 +79,7 @@ impl Stream {
         self.arrivals.peek().is_some()
     }
 
-    /// `trace-` and the request's position in the trace, from 1.
+    /// The current request's id: `trace-N`, where N is its position in the trace, from 1.
     fn name(&self) -> Option<RequestId> {
         format!("trace-{}", self.number).parse().ok()
     }

@@ -11,8 +11,8 @@ use crate::base::model::{PathId, Reason, RequestId, WorkloadName};
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::select::Skipped;
 
-/// The time that a request waits, in milliseconds. Longer than a decision with all its leases, and than any practical
-/// probe interval.
+/// How long a request waits for its recorded decision and its probes, in milliseconds. This is longer than a decision
+/// takes with all its lease requests, and longer than any practical probe interval.
 const WAIT_MS: u64 = 5_000;
 /// The most requests waiting. Beyond this, the oldest is closed early.
 const MAX_WAITING: usize = 65_536;
@@ -63,9 +63,9 @@ pub struct Change {
     /// The changed rules' verdict on the old choice and the recorded rules' verdict on the new one, as text with reason
     /// codes. If the changed rules refuse the request as invalid, their reason.
     pub why: String,
-    /// The changed rules' verdict on `from`; `None` if there was no choice, or it is not a candidate.
+    /// The changed rules' verdict on `from`; `None` if `from` is `None` or is not a candidate under those rules.
     pub now: Option<Rule>,
-    /// The recorded rules' verdict on `to`; `None` in the same cases.
+    /// The recorded rules' verdict on `to`; `None` if `to` is `None` or is not a candidate under those rules.
     pub then: Option<Rule>,
     /// Whether an earlier choice in the same incarnation had changed, so that the real history would have differed.
     pub estimate: bool,
@@ -80,7 +80,7 @@ pub struct Rule {
     pub skipped_reason: Option<Skipped>,
 }
 
-/// The decisions of one request, as they were and as they would be.
+/// One request's recorded decisions, next to the choices made in the retrial.
 #[derive(Clone, Debug, Serialize)]
 pub struct Explained {
     /// When it was decided, in milliseconds since the Unix epoch.

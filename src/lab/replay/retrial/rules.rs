@@ -29,8 +29,8 @@ pub struct Rules {
     pub thresholds: Option<Thresholds>,
     /// The thresholds to change; `None` changes all.
     pub named: Option<Vec<&'static str>>,
-    /// Classes. With `named`, each replaces the recorded class of the same name. Without it they replace all recorded
-    /// classes, and a request of any other class is refused.
+    /// Request classes. If `named` is set, each replaces the recorded class of the same name. Otherwise they replace
+    /// all recorded classes, and a request of any other class is refused.
     pub workloads: Option<Vec<Arc<Workload>>>,
     /// The share of a pool that may be excluded, in [0, 1].
     pub max_excluded_fraction: Option<f64>,

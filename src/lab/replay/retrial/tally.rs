@@ -82,7 +82,8 @@ const MAX_THRESHOLDS: usize = 256;
 const MAX_CLASS_ROWS: usize = 16_384;
 
 impl Tallies {
-    /// If `recorded`, the requests come from the journal, and those without a recorded decision are left out.
+    /// Creates empty tallies. If `recorded` is true, the requests come from the journal, and those without a recorded
+    /// decision are left out.
     pub(super) fn new(recorded: bool) -> Self {
         Self { recorded, ..Self::default() }
     }
@@ -189,8 +190,8 @@ impl Tally {
         };
         let state = state_of(closed, path);
         self.strict_on_healthy += u64::from(strict && state == Some(PathState::Healthy));
-        let well = matches!(state, Some(PathState::Healthy | PathState::Restored));
-        self.strict_on_degraded += u64::from(strict && !well);
+        let healthy_or_restored = matches!(state, Some(PathState::Healthy | PathState::Restored));
+        self.strict_on_degraded += u64::from(strict && !healthy_or_restored);
         self.tolerant_on_degraded += u64::from(tolerant && state == Some(PathState::DegradedUsable));
         self.tolerant_on_healthy += u64::from(tolerant && state == Some(PathState::Healthy));
         match closed.observed(path) {

@@ -9,7 +9,7 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{self, Costs, Policy, RouteProblem};
 use crate::io::journal::{Part, Snapshot};
 
-/// A decision, or why there is none.
+/// A decision, or the reason why the request is invalid.
 pub(super) type RouteResult = Result<Arc<DecisionRecord>, RouteProblem>;
 
 /// One node's health and policy cores.

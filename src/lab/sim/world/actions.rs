@@ -121,7 +121,7 @@ impl World {
         for input in inputs {
             self.post(node, input);
         }
-        // With direct gossip, the next beat introduces it and the other nodes to each other.
+        // With direct gossip, the node and its peers discover each other at the next reachability check.
         match &mut self.direct {
             Some(direct) => direct.restarted(node),
             None => self.start_mesh(node),

@@ -86,7 +86,8 @@ impl Direct {
         self.joining.retain(|(observer, subject)| *observer != node && *subject != node);
     }
 
-    /// Restarts a resumed node's failure detector, since the silence during its pause says nothing about others.
+    /// Restarts a resumed node's failure detector, because missing contact during its own pause does not mean that
+    /// other nodes are down.
     pub(super) fn reset_detector(&mut self, node: usize, now_ns: u64) {
         self.last_contact_ns.iter_mut().filter(|((observer, _), _)| *observer == node).for_each(|(_, at)| *at = now_ns);
     }
@@ -121,7 +122,8 @@ impl World {
             }
         }
         let seq = direct.seq;
-        // In a long run, half of all events would be updates for decode hosts, which decide nothing.
+        // In a driven world, send only to prefill hosts. Decode hosts make no routing decisions, and their updates
+        // would be half of all events.
         let recipients = if self.outside.is_some() { self.settings.prefill } else { self.nodes.len() };
         for to in 0..recipients {
             if to != node {
@@ -157,7 +159,7 @@ impl World {
         self.queue.push(self.now_ns + delay_ns, Event::Deliver { node: to, incarnation, message });
     }
 
-    /// A record arrives.
+    /// Handles a record that arrives at `node` from the node `from`.
     pub(super) fn receive_rumour(
         &mut self,
         node: usize,

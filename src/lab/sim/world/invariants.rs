@@ -18,8 +18,8 @@ impl World {
     pub(super) fn audit_sessions(&mut self, node: usize) {
         let Some(host) = self.nodes.get(node) else { return };
         let Some(ledger) = host.cores.as_ref().and_then(|cores| cores.ledger.as_ref()) else { return };
-        let to_come = ledger.held().filter(|held| held.stage != Stage::Delivered).count();
-        let over = host.engine.is_over_committed(self.settings.ledger.max_sessions, to_come);
+        let undelivered = ledger.held().filter(|held| held.stage != Stage::Delivered).count();
+        let over = host.engine.is_over_committed(self.settings.ledger.max_sessions, undelivered);
         self.audit.over_commits += u64::from(over);
     }
 

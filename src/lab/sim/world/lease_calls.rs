@@ -16,7 +16,7 @@ pub(super) struct Call {
 }
 
 impl World {
-    /// An agent calls the ledger of another host.
+    /// Sends a lease RPC from `caller` to another host's ledger, and starts its timeout.
     pub(super) fn call(&mut self, caller: usize, call: lease_calls::Call) {
         let Some(incarnation) = self.nodes.get(caller).map(|node| node.incarnation) else { return };
         let (to, timeout_ms, ticket) = (self.index_of(&call.node), call.timeout_ms, self.next_id());

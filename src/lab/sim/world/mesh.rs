@@ -109,7 +109,7 @@ impl World {
         None
     }
 
-    /// Another node opens an exchange.
+    /// Handles a sync request, with which the node `from` opens an exchange.
     pub(super) fn handle_sync_request(&mut self, node: usize, from: usize, remote_exchange: u64, bytes: Vec<u8>) {
         let Some((name, incarnation)) = self.nodes.get(from).map(|node| (node.name.clone(), node.incarnation)) else {
             return;
@@ -119,8 +119,8 @@ impl World {
         self.post(node, Told::Mesh(Input::SyncAsked { exchange, from: name, bytes: Blob(bytes) }));
     }
 
-    /// Whether an exchange uses named encoding although one of its two hosts runs the first release, which can neither
-    /// read nor send it.
+    /// Whether an exchange uses the encoding with field names although one of its two hosts runs the first release,
+    /// which can neither read nor send it.
     fn is_incompatible(&self, one: usize, other: usize, bytes: &[u8]) -> bool {
         Form::of(bytes) == Form::Named && (self.first_release.contains(&one) || self.first_release.contains(&other))
     }

@@ -23,8 +23,8 @@ impl World {
         self.start_incarnation(node, Some(generation));
     }
 
-    /// Sets whether a host's agent behaves like the first release, which neither sends nor understands messages in
-    /// named encoding.
+    /// Sets whether a host's agent behaves like the first release, which neither sends nor understands messages encoded
+    /// with field names.
     pub fn set_first_release(&mut self, node: usize, is: bool) {
         if is {
             self.first_release.insert(node);

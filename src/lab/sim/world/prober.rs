@@ -53,7 +53,7 @@ impl World {
         self.set_timer_ns(node, nanos(rest_ms), LocalEvent::ProbeRound);
     }
 
-    /// Queues a canary that the health core requested.
+    /// Queues a canary probe that the health core requested.
     pub(super) fn canary(&mut self, node: usize, canary: Canary) {
         self.audit.record_canary(self.now_ns, canary.clone());
         let is_recorded = self.cores_mut(node).is_some_and(|cores| cores.hints.canary(canary));

@@ -1,9 +1,9 @@
 //! Simulated decode engines. A session starts when its transfer is announced, lasts a random time, and then releases
 //! its lease.
 //!
-//! An engine that reports its status survives an agent restart, and so do its sessions. It has copied their bytes out,
-//! so it lists no leases of an earlier incarnation, but counts all its sessions. An engine that does not report
-//! restarts with the agent, as docs/failure-model.md requires of such hosts.
+//! An engine that reports its status survives an agent restart, and so do its sessions. It has already copied their KV
+//! out of the agent's memory, so its report lists no leases of an earlier incarnation, but still counts those sessions.
+//! An engine that does not report restarts with the agent, as docs/failure-model.md requires of such hosts.
 
 use super::World;
 use crate::base::model::LeaseId;

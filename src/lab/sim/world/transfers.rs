@@ -143,7 +143,7 @@ impl World {
         self.write_quiet(node, id);
     }
 
-    /// Aborts the writes in flight under a lease that has ended. They take a moment to go quiet.
+    /// Aborts the writes in flight under a lease that has ended. Each can still touch memory for a short, random time.
     pub(super) fn void_write(&mut self, node: usize, lease: &LeaseId) {
         let into = |write: &&mut Write| write.destination == node && write.receiving && write.lease == *lease;
         let mut ended = Vec::new();
@@ -198,7 +198,7 @@ impl World {
         self.end_write(node, id, ended);
     }
 
-    /// The policy stops an attempt.
+    /// Stops a transfer's current attempt, at the policy's request.
     pub(super) fn stop_write(&mut self, node: usize, transfer: &LeaseId, lease: &LeaseId, cancelled: bool) {
         let write = self.cores_mut(node).and_then(|cores| cores.transfers.get(transfer)).and_then(|t| t.write);
         if let Some(id) = write
@@ -255,7 +255,7 @@ impl World {
     fn attempt_result(&self, id: u64, ended: Ended) -> Option<Tried> {
         let write = self.rails.writes.get(&id)?;
         let others = self.rails.in_flight(&write.path.id);
-        // The receiver reports the other bytes that it received meanwhile.
+        // A real receiver reports how many bytes of other writes it received during this one.
         let received = self.rails.received(write.destination, &write.path.id.rail, self.now_ns) - write.received_before;
         let measured = Measured {
             ended,

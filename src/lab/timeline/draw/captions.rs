@@ -94,18 +94,18 @@ pub(super) fn notes(facts: &Facts, counts: &Counts) -> Vec<String> {
     let mut notes = Vec::new();
     if facts.left_out > 0 {
         notes.push(format!(
-            "Not complete: {} beyond the first {MAX_EVENTS} decisions and transfers and {MAX_CHANGES} changes; draw a \
-             shorter time to see them.",
-            plural(facts.left_out, "fact")
+            "Not complete: {} omitted at the limit of {MAX_EVENTS} decisions and transfers or {MAX_CHANGES} state \
+             changes; draw a shorter time range to see them.",
+            plural(facts.left_out, "event")
         ));
     }
     if facts.unknown_leases > 0 {
-        let text = plural(facts.unknown_leases, "word");
-        notes.push(format!("{text} of transfers on leases whose decision is not in the journals: not drawn."));
+        let text = plural(facts.unknown_leases, "transfer event");
+        notes.push(format!("{text} not drawn: the decision that granted the lease is not in the journals."));
     }
     if counts.crowded_out > 0 {
         let paths = plural(counts.crowded_out, "path");
-        notes.push(format!("{paths} with trouble without a lane: draw a part of the paths to see them."));
+        notes.push(format!("{paths} with trouble got no lane; filter the paths by name to see them."));
     }
     notes
 }

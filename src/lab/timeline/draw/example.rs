@@ -8,8 +8,8 @@ use crate::lab::timeline::facts::{Decision, Facts};
 use crate::lab::timeline::fold::{Folded, Group};
 use crate::lab::timeline::picture::Example;
 
-/// The first decision that a node made while one of its paths was in trouble; or the first after trouble
-/// began anywhere; or the first of all.
+/// Picks the first decision that a node made while one of its paths was not healthy. Falls back to the first decision
+/// after any path had trouble, and then to the first decision overall.
 pub(super) fn example(facts: &Facts, folded: &Folded<'_>) -> Option<Example> {
     let troubles: BTreeMap<&NodeName, Vec<(u64, u64)>> =
         folded.groups.iter().map(|(node, group)| (*node, troubles(group))).collect();

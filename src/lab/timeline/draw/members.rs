@@ -18,7 +18,7 @@ const HEIGHT: f64 = 22.0;
 
 pub(super) fn draw(sheet: &mut Sheet, facts: &Facts) {
     let window = sheet.scale.window;
-    let moved: Vec<_> = facts.members.iter().filter(|(_, member)| has_moved(facts, member, window)).collect();
+    let moved: Vec<_> = facts.members.iter().filter(|(_, member)| has_changed(facts, member, window)).collect();
     if facts.members.is_empty() {
         return;
     }
@@ -26,7 +26,7 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts) {
     let left_out = moved.len().saturating_sub(MAX_MEMBERS);
     let mut more = if still == 0 { String::new() } else { format!("{still} there throughout") };
     if left_out > 0 {
-        more += &format!("; {left_out} more that came or went are not drawn");
+        more += &format!("; {left_out} more that joined or left are not drawn");
     }
     sheet.heading("Members", &more);
     for (name, member) in moved.into_iter().take(MAX_MEMBERS) {
@@ -34,8 +34,8 @@ pub(super) fn draw(sheet: &mut Sheet, facts: &Facts) {
     }
 }
 
-/// Whether the member left, restarted, or joined after its observer had settled.
-fn has_moved(facts: &Facts, member: &Member, window: Window) -> bool {
+/// Whether, within the window, the member left, restarted, or joined more than `SETTLED_MS` after its observer started.
+fn has_changed(facts: &Facts, member: &Member, window: Window) -> bool {
     let start = |observer: &NodeName, at: u64| {
         let incarnations =
             facts.incarnations.iter().filter(|incarnation| incarnation.node == *observer && incarnation.opened <= at);
@@ -80,7 +80,7 @@ fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Membe
     let mark = |moved: &MemberEvent| {
         let (shape, did) = match moved.kind {
             MemberEventKind::Joined => (Shape::Up, "came"),
-            MemberEventKind::Restarted => (Shape::Up, "came in a new life"),
+            MemberEventKind::Restarted => (Shape::Up, "restarted"),
             MemberEventKind::Left => (Shape::Down, "went"),
         };
         Mark { at: moved.at, shape, label: format!("{name} {did}, says {}", moved.observer) }
@@ -91,7 +91,7 @@ fn draw_member(sheet: &mut Sheet, facts: &Facts, name: &NodeName, member: &Membe
     sheet.y += HEIGHT;
 }
 
-/// Periods of (from, to, observers that see it as a member, observers that see it as gone).
+/// Splits the window into periods of (from, to, observers that see the member as live, observers that see it as gone).
 fn presence(facts: &Facts, member: &Member, window: Window) -> Vec<(u64, u64, usize, usize)> {
     let mut boundaries: Vec<u64> = vec![window.from, window.to];
     for seen in member.seen.values() {

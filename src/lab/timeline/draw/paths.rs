@@ -13,7 +13,7 @@ use crate::lab::timeline::spans::{COLUMN, Column, Drawn, columns, legible};
 use crate::lab::timeline::time::{clock, length};
 
 const HEIGHT: f64 = 42.0;
-/// From the top of a lane to the line between strict and tolerant work.
+/// The distance from the top of a lane to the line between strict and tolerant work.
 const DIVIDE: f64 = 12.0;
 /// The maximum length of a decision's tick.
 const TICK: f64 = 8.0;
@@ -64,7 +64,7 @@ fn summary_of(group: &Group<'_>, refused: &[Decision]) -> String {
     label
 }
 
-/// The least width of a span: a pixel, or more where there would be too many of them.
+/// The minimum width of a span: one pixel, or more if there are over `MAX_SPANS` spans.
 fn min_span_width(sheet: &Sheet, folded: &Folded<'_>) -> f64 {
     let shown = folded.groups.values().flat_map(|group| &group.shown);
     let spans: usize = shown.clone().map(|shown| shown.spans.len()).sum();

@@ -45,7 +45,7 @@ impl Shown<'_> {
         let more = match self.more {
             0 => String::new(),
             1 => "1 more ran throughout".to_owned(),
-            more => format!("{more} more, of which nothing has to be said"),
+            more => format!("{more} more are not drawn"),
         };
         sheet.heading("Processes", &more);
         self.nodes.iter().for_each(|(node, incarnations)| process(sheet, node, incarnations));
@@ -63,7 +63,7 @@ impl Shown<'_> {
     }
 }
 
-/// The rare elements that a picture contains.
+/// The rare elements that a picture contains. They appear in the legend only if they are drawn.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct LegendExtras {
     /// A process was frozen.
@@ -114,7 +114,7 @@ fn process(sheet: &mut Sheet, node: &NodeName, incarnations: &[&Incarnation]) {
             (End::Closed, _) => "closed in order".to_owned(),
             (End::Panicked(_), _) => "panicked".to_owned(),
         },
-        incarnations => format!("{} lives", incarnations.len()),
+        incarnations => format!("{} incarnations", incarnations.len()),
     };
     sheet.begin("process", HEIGHT, &format!("process {node}"));
     let middle = sheet.y + 11.0;
@@ -133,7 +133,7 @@ fn process(sheet: &mut Sheet, node: &NodeName, incarnations: &[&Incarnation]) {
             (End::Panicked(part), _) => format!("the {part} core panicked"),
         };
         let ran = length(incarnation.last.saturating_sub(incarnation.opened));
-        let begins = if incarnation.begins_late { "the segments before this are not there; " } else { "" };
+        let begins = if incarnation.begins_late { "earlier segments are absent; " } else { "" };
         let title = format!(
             "{node}, life {}: {} to {} ({ran}); {begins}{ends}",
             incarnation.generation,
@@ -152,7 +152,7 @@ fn process(sheet: &mut Sheet, node: &NodeName, incarnations: &[&Incarnation]) {
             marks.push(Mark { at: incarnation.opened, shape, label });
         }
         for at in incarnation.renewed.iter().filter(|at| within(**at)) {
-            let label = format!("{node} appeared anew: others had taken it for down");
+            let label = format!("{node} rejoined after other nodes had declared it down");
             marks.push(Mark { at: *at, shape: Shape::Up, label });
         }
         match incarnation.end {
@@ -184,7 +184,7 @@ fn over(sheet: &mut Sheet, incarnation: &Incarnation, middle: f64) {
         let Some(across) = across(sheet, from, to, MIN_WIDTH) else { continue };
         let long = length(to.saturating_sub(from));
         let title = format!(
-            "{} frozen from {} for {long}: it was late itself, so it timed no path",
+            "{} frozen from {} for {long}: its own timers ran late, so its path measurements were ignored",
             incarnation.node,
             clock(from)
         );

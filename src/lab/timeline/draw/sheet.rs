@@ -36,7 +36,7 @@ pub(super) enum Shape {
     Down,
     Square,
     Cross,
-    /// A bracket that opens.
+    /// An opening bracket, where a journal begins later than its process.
     From,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct Mark {
 }
 
 impl Shape {
-    /// Its outline around a point, and how it is painted.
+    /// The shape's SVG path centred on `(x, y)`, and its paint attributes.
     pub(super) fn at(self, x: f64, y: f64) -> (String, String) {
         let corner = (tenth(x - 3.5), tenth(y - 3.5));
         match self {
@@ -72,14 +72,14 @@ impl Sheet {
         Self { body: String::new(), y: PAD, scale, width, details: MAX_DETAILS }
     }
 
-    /// Takes one title from the budget, and returns whether there was one left.
+    /// Uses up one of the `MAX_DETAILS` tooltips, and returns whether there was one left.
     pub(super) fn take_detail(&mut self) -> bool {
         let may = self.details > 0;
         self.details -= usize::from(may);
         may
     }
 
-    /// The number of titles left in the budget.
+    /// The number of tooltips that may still be added.
     pub(super) fn details(&self) -> usize {
         self.details
     }
@@ -116,7 +116,7 @@ impl Sheet {
         }
     }
 
-    /// Begins a lane of this height; `title` shows where nothing more detailed does.
+    /// Begins a lane of this height; `title` is the tooltip for any part of it that has none of its own.
     pub(super) fn begin(&mut self, class: &str, height: f64, title: &str) {
         self.line(format_args!("<g class=\"{class}\"><title>{}</title>", text::escape(title)));
         // An invisible hover target between the marks.
@@ -126,7 +126,7 @@ impl Sheet {
         ));
     }
 
-    /// A faint line above a lane.
+    /// Draws a faint line above a lane.
     pub(super) fn divide(&mut self) {
         let (y, right) = (tenth(self.y + 0.5), self.scale.right);
         self.line(format_args!(r#"<path d="M{PAD} {y}H{right}" fill="none" {}/>"#, Ink::Grid.stroke()));
@@ -136,7 +136,7 @@ impl Sheet {
         self.line(format_args!("</g>"));
     }
 
-    /// Draws a rectangle, with a title if one is given and the budget allows.
+    /// Draws a rectangle, with `title` as its tooltip unless that is empty or no tooltips are left.
     pub(super) fn rect(&mut self, (left, right): (f64, f64), (top, height): (f64, f64), paint: &str, title: &str) {
         let (top, width) = (tenth(top), tenth(right - left));
         let shape = format!(r#"<rect x="{left}" y="{top}" width="{width}" height="{height}" {paint}"#);
@@ -146,7 +146,7 @@ impl Sheet {
         }
     }
 
-    /// A path's state between two x, on the baseline `floor`.
+    /// Draws a path's state as a bar over the x range `across`, standing on the baseline `floor`.
     pub(super) fn state(&mut self, across: (f64, f64), floor: f64, state: Option<PathState>, title: &str) {
         let Some(state) = state else {
             self.rect(across, (floor - 6.0, 6.0), r#"class="unknown" fill="url(#seam-unknown)""#, title);

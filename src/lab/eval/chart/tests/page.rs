@@ -150,7 +150,7 @@ fn unescaped(text: &str) -> String {
     out
 }
 
-/// An element with each colour, class and length left out, but not its dashes.
+/// Reduces an SVG element to its tag and dash pattern, dropping colours, classes and coordinates.
 pub(super) fn without_numbers(line: &str) -> String {
     let dashes = line.split("stroke-dasharray=").nth(1).unwrap_or_default();
     let tag = line.split(' ').next().unwrap_or_default();
