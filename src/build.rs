@@ -17,7 +17,7 @@ fn main() {
         println!("cargo::rerun-if-changed={source}");
     }
     println!("cargo::rerun-if-env-changed=SEAM_COMMIT");
-    // Git writes this log on every checkout. Name it only if it exists, or Cargo would rerun this script on every
+    // Git writes this log on every checkout. Watch it only if it exists, or Cargo would rerun this script on every
     // build.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {
         println!("cargo::rerun-if-changed={log}");
@@ -28,7 +28,8 @@ fn main() {
         None => format!("src{:09x}", hash() >> 28),
     };
     println!("cargo::rustc-env=SEAM_COMMIT={name}");
-    // Unoptimised, with overflow checks. `debug_assertions` cannot detect that, because the profile disables them.
+    // `cfg(dev_profile)` marks an unoptimised build with overflow checks. `debug_assertions` cannot detect such a
+    // build, because the dev profile disables them.
     println!("cargo::rustc-check-cfg=cfg(dev_profile)");
     if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
         println!("cargo::rustc-cfg=dev_profile");
@@ -44,7 +45,7 @@ fn packaged() -> Option<String> {
 
 /// The checked-out commit, if the sources are unmodified.
 fn clean() -> Option<String> {
-    // A directory without its own repository may be inside another one.
+    // Ignore an enclosing repository: the package directory must be the repository's root.
     let top = git(&["rev-parse", "--show-toplevel"])?;
     let own = fs::canonicalize(top).ok()? == env::current_dir().ok()?.canonicalize().ok()?;
     let changed = git(&[&["status", "--porcelain", "--"][..], &SOURCES].concat())?;

@@ -14,10 +14,10 @@
 //! | `engines` | | adapters for engine kinds and KV connectors |
 //! | `base` | `model`, `api`, `codec`, `core`, `fault`, `causes` | shared types, and the `Core` trait |
 //!
-//! Imports point downward only, and `lab` does not import `agent`. A core reads no clock, draws no random number, opens
-//! no socket and iterates no hash map: every input arrives through [`core::Core::step`], so replaying recorded inputs
-//! gives the same outputs. Without the default feature `agent`, the crate has only the cores and the simulator, and
-//! does not depend on tokio.
+//! Imports point downward only, and `lab` does not import `agent`. A core is a deterministic state machine. It reads no
+//! clock, draws no random number, opens no socket and iterates no hash map: every input arrives through
+//! [`core::Core::step`], so replaying recorded inputs gives the same outputs. Without the default feature `agent`, the
+//! crate has only the cores and the simulator, and does not depend on tokio.
 //!
 //! # Stability
 //!

@@ -4,7 +4,7 @@
 //! trace ─▶ plan ─▶ mesh (agents) ─▶ stream ──▶ gateway, source ──HTTP──▶ prefill agents
 //!                                     │                                       │ QUIC
 //!                                     ▼                                       ▼
-//!                       summary ◀── book, watch ◀── engine ◀──HTTP── decode agents
+//!                       summary ◀── audit_log, watch ◀── engine ◀──HTTP── decode agents
 //! ```
 //!
 //! All interaction goes through the agents' HTTP API and the arena files, as with real engines and gateways, so the
@@ -138,7 +138,7 @@ pub enum DemoError {
     #[error(transparent)]
     Call(#[from] ClientError),
     /// The run was interrupted.
-    #[error("ended early; nothing is left behind")]
+    #[error("the demo was interrupted; its agents were stopped and its temporary files removed")]
     Interrupted,
 }
 

@@ -39,7 +39,7 @@ pub struct Setup {
     pub port: u16,
     /// Members to join through, `host` or `host:port`.
     pub seeds: Vec<String>,
-    /// Its cluster's name.
+    /// The name of the agent's cluster.
     pub cluster: String,
     /// The directory of a development CA shared by the agents of one machine. Without it, the CA certificate and the
     /// agent's certificate and key are next to the configuration.

@@ -11,13 +11,13 @@ use seam::unstable::engines::State;
 use seam::unstable::routing::EngineView;
 use seam::unstable::{self, AgentConfig, ConfigSource};
 
-/// Longer than a first poll whose requests all time out.
+/// How long the banner waits for the engines' first polls. It outlasts a poll in which every request times out.
 const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(6);
-/// An engine can have hundreds of LoRA adapters.
+/// Maximum model names to print per engine, which can have hundreds of LoRA adapters.
 const MAX_MODELS: usize = 3;
 
 pub(crate) struct Banner {
-    /// Flags made this a gateway or an agent, so it prints a banner even without engines.
+    /// Whether the process was configured by flags rather than only by a file. If so, the banner is always printed.
     is_from_flags: bool,
     api_has_tls: bool,
     gateway_has_tls: bool,
@@ -44,7 +44,8 @@ impl Banner {
         }
     }
 
-    /// Waits for each engine's first poll, then prints. A file whose engines all have agents prints nothing.
+    /// Waits for each engine's first poll, then prints the banner. Prints nothing if the configuration comes from a
+    /// file and every engine is watched by an agent.
     pub(crate) async fn print(&self, agent: &Agent) {
         let engines = unstable::first_statuses(agent, FIRST_POLL_TIMEOUT).await;
         if !self.is_from_flags && engines.iter().all(|engine| engine.agent.is_some()) {
@@ -55,7 +56,8 @@ impl Banner {
         let status = agent.service().status().await.ok();
         let discovery_notes = Vec::from_iter(status.iter().flat_map(Status::discovery_notes));
         let text = self.render(agent.node().as_str(), &addresses, &engines, &discovery_notes);
-        // On its own thread, so that a full pipe blocks neither requests nor the exit. A closed one is no failure.
+        // Write on a separate thread, so that a full pipe blocks neither requests nor the exit. Write errors are
+        // ignored.
         let write = move || _ = std::io::stdout().write_all(text.as_bytes());
         if let Err(error) = std::thread::Builder::new().name("banner".to_owned()).spawn(write) {
             tracing::warn!(%error, "failed to print the banner");

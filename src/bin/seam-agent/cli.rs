@@ -29,7 +29,7 @@ const ROUTER_POINTER: &str = "A command line of vllm-router or sglang-router wor
     --prometheus-port and the rest. Flags that have no effect are logged, and those that are unsafe to ignore are \
     errors. See docs/command-line.md.";
 
-/// The ids of the flags that would make an agent a gateway too.
+/// The clap IDs of the gateway's flags, which cannot be combined with `--role`.
 const GATEWAY_FLAGS: [&str; 8] =
     ["worker_urls", "prefill", "decode", "host", "port", "allow_worker_changes", "service_discovery", "tls_cert_path"];
 
@@ -37,7 +37,7 @@ const GATEWAY_FLAGS: [&str; 8] =
 #[command(name = "seam-agent", version = seam::BUILD, max_term_width = 100)]
 #[command(about = about(), after_help = ROUTER_POINTER)]
 struct Cli {
-    /// Engines that serve whole requests.
+    /// Aggregated engines, which run both prefill and decode.
     #[arg(long, value_name = "URL", num_args = 0..)]
     worker_urls: Vec<String>,
     /// A prefill engine, and optionally its bootstrap port (SGLang, Mooncake); repeatable.
@@ -52,8 +52,8 @@ struct Cli {
     /// The gateway's port; 0 picks a free one [default: 7985].
     #[arg(long, overrides_with = "port")]
     port: Option<u16>,
-    /// Let any client of the gateway add and remove engines (POST and DELETE /workers). The added engine
-    /// receives prompts.
+    /// Let any client of the gateway add and remove engines (POST and DELETE /workers). An added engine sees other
+    /// clients' prompts.
     #[arg(long)]
     allow_worker_changes: bool,
     /// Set any configuration key, such as gateway.wait=10s; repeatable.
@@ -92,14 +92,14 @@ pub(crate) struct Launch {
     pub(crate) reload: Option<u32>,
     pub(crate) log_level: Option<log::Level>,
     pub(crate) log_format: log::Format,
-    /// The parts of the command line that have no effect, one line each.
+    /// Warnings about the command line, such as flags that have no effect.
     pub(crate) warnings: Vec<String>,
 }
 
 /// Parses `args`, which start with the program's name. `--help` and `--version` are errors too, as usual with clap.
 pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, clap::Error> {
     let args: Vec<OsString> = args.into_iter().flat_map(normalize).collect();
-    // Before clap, whose errors quote arguments, which may be secrets here.
+    // Check these before clap does: its errors quote arguments, and an unsupported flag's value may be a secret.
     router_flags::reject_unsupported(&args).map_err(usage_error)?;
     let matches = Cli::command().args(router_flags::table_args()).try_get_matches_from(args)?;
     let cli = Cli::from_arg_matches(&matches)?;

@@ -4,7 +4,7 @@
 /// `UCX_DEBUG_SIGNO=0` disables that. A value that is already in the environment takes precedence.
 ///
 /// Must be called while the process has one thread.
-pub(crate) fn keep_hangup() {
+pub(crate) fn reserve_sighup() {
     const SIGNAL: &str = "UCX_DEBUG_SIGNO";
     if std::env::var_os(SIGNAL).is_none() {
         // SAFETY: no other thread exists yet, so none can read the environment concurrently.

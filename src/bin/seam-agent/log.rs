@@ -28,7 +28,7 @@ pub(crate) enum Format {
     Json,
 }
 
-/// The aliases are Python's names.
+/// The values of `--log-level`. The aliases are the names in Python's logging module.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Level {
     Debug,
@@ -70,8 +70,8 @@ pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> 
 
 /// Whether to colour logs: standard error is a terminal, `TERM` is not `dumb`, and `NO_COLOR` is empty or unset.
 fn colour() -> bool {
-    let said = |name: &str| std::env::var_os(name).unwrap_or_default();
-    io::stderr().is_terminal() && said("NO_COLOR").is_empty() && said("TERM") != "dumb"
+    let env_var = |name: &str| std::env::var_os(name).unwrap_or_default();
+    io::stderr().is_terminal() && env_var("NO_COLOR").is_empty() && env_var("TERM") != "dumb"
 }
 
 /// Writes one line to standard error before logging has started. Write errors are ignored.

@@ -26,7 +26,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use banner::Banner;
 use notify::ServiceManager;
 
-/// The libc allocator takes a sixth of a request's time, and returns transfer buffers to the kernel after each use.
+/// mimalloc replaces the libc allocator, which takes a sixth of a request's time, and returns transfer buffers to the
+/// kernel after each use.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -36,7 +37,7 @@ fn main() -> ExitCode {
         return reload::run(pid);
     }
     #[cfg(any(feature = "nixl", feature = "ucx"))]
-    foreign::keep_hangup();
+    foreign::reserve_sighup();
     let config = match launch.source.read_env().and_then(|()| launch.source.load()) {
         Ok(config) => config,
         Err(error) => {
@@ -61,7 +62,7 @@ fn main() -> ExitCode {
     for warning in &launch.warnings {
         tracing::warn!("{warning}");
     }
-    allow_descriptors();
+    raise_fd_limit();
     let banner = Banner::new(&launch.source, &config);
     let status = match run(config, &banner) {
         Ok(()) => 0,
@@ -104,7 +105,7 @@ fn run(config: AgentConfig, banner: &Banner) -> anyhow::Result<()> {
             () = stop.requested() => Err(anyhow::anyhow!("graceful shutdown failed: interrupted by a second signal")),
         }
     });
-    // Dropping the runtime would block on a read from a hung file system.
+    // Simply dropping the runtime would block forever if a task is reading from a hung file system.
     runtime.shutdown_timeout(std::time::Duration::from_secs(5));
     result
 }
@@ -185,13 +186,15 @@ fn with_advice(error: StartError) -> anyhow::Error {
         {
             "each agent and gateway on a host needs its own port: --set mesh.bind=0.0.0.0:PORT"
         }
-        StartError::Mesh(MeshStartError::NameTaken { .. }) => "each needs its own name: --set node.name=NAME",
+        StartError::Mesh(MeshStartError::NameTaken { .. }) => {
+            "each agent and gateway needs its own name: --set node.name=NAME"
+        }
         _ => return error.into(),
     };
     anyhow::anyhow!("{error}; {advice}")
 }
 
-/// Feeds systemd's watchdog as long as every core keeps making progress. Never returns.
+/// Feeds systemd's watchdog as long as every core (state machine) of the agent keeps making progress. Never returns.
 async fn feed_watchdog(agent: &Agent, manager: &ServiceManager) {
     let Some(period) = manager.watchdog_interval() else { return std::future::pending().await };
     let mut interval = tokio::time::interval(period);
@@ -205,7 +208,7 @@ async fn feed_watchdog(agent: &Agent, manager: &ServiceManager) {
 
 /// Raises the soft limit on file descriptors to the hard limit. Each connection and event stream needs one, and the
 /// default of 1,024 exists only for programs that use select(2).
-fn allow_descriptors() {
+fn raise_fd_limit() {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
         tracing::warn!(%error, ?current, ?maximum, "failed to raise RLIMIT_NOFILE");

@@ -18,9 +18,9 @@ use crate::log;
 /// The response after a successful reload. Any other response is an error message.
 const OK: &str = "ok";
 const MAX_RESPONSE_BYTES: u64 = 1 << 20;
-/// A client that does not read its response must not block later reloads.
+/// The timeout for writing a response, so that a client that does not read it cannot block later reloads.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Accept errors, such as a full descriptor table, persist for a while.
+/// The delay after a failed accept. Errors such as a full descriptor table persist for a while.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 fn socket_name(pid: u32) -> String {
@@ -50,7 +50,7 @@ impl Listener {
                 tokio::time::sleep(ACCEPT_BACKOFF).await;
                 continue;
             };
-            // An abstract socket has no file permissions.
+            // An abstract socket has no file permissions, so check the peer's user ID.
             if client.peer_cred().is_ok_and(|peer| allowed.contains(&peer.uid())) {
                 return Request(client);
             }
@@ -85,7 +85,7 @@ async fn request(pid: u32) -> anyhow::Result<()> {
     let agent = UnixStream::connect(socket_name(pid))
         .await
         .with_context(|| format!("process {pid} is not an agent that runs under systemd"))?;
-    // Any process can bind an abstract name.
+    // Any process can bind an abstract name, so check that the listener is the agent.
     let owner = agent.peer_cred()?.pid().and_then(|owner| u32::try_from(owner).ok());
     ensure!(owner == Some(pid), "another process holds the reload socket of process {pid}; send SIGHUP instead");
     let mut response = String::new();
@@ -101,7 +101,7 @@ async fn request(pid: u32) -> anyhow::Result<()> {
 mod tests {
     use super::*;
 
-    /// Above the kernel's limit for PIDs, and different in each test process.
+    /// Returns a PID that is above the kernel's limit, and different in each test process.
     fn unused_pid(test: u32) -> u32 {
         (test << 24) + std::process::id()
     }

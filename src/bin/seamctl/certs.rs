@@ -54,7 +54,8 @@ impl Certs {
             Self::Init { dir, cluster } => {
                 let made = init_ca(&dir, &cluster).map_err(failure)?;
                 print(&format!(
-                    "wrote {}\nwrote {} (keep it secret: it can admit any host)\nNext: seamctl certs issue {} NAME\n",
+                    "wrote {}\nwrote {} (keep it secret: it can issue certificates for any host)\n\
+                     Next: seamctl certs issue {} NAME\n",
                     made.cert.display(),
                     made.key.display(),
                     dir.display()

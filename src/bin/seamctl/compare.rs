@@ -20,7 +20,7 @@ pub(crate) struct Compare {
     /// The plan to run; configs/plans/builtin.toml shows every key and needs no trace.
     #[arg(long, value_name = "FILE")]
     plan: PathBuf,
-    /// Runs per cell; overrides the plan.
+    /// Runs for each cell (a combination of policy, fault and load), each with its own seed; overrides the plan.
     #[arg(long, value_name = "N", value_parser = integer(1..=MAX_SEEDS))]
     seeds: Option<u64>,
     /// A request trace; overrides the plan.
@@ -95,13 +95,14 @@ impl Compare {
             return results.cells().try_for_each(print_line);
         }
         print(
-            &(shown + "Every cell with its intervals: --json, or --out DIR. Method and limits: docs/evaluation.md.\n"),
+            &(shown
+                + "For all results with confidence intervals, use --json or --out DIR. Method: docs/evaluation.md.\n"),
         )
     }
 
     fn meshes(&self, sizes: &[usize]) -> Result<(), Failure> {
         if self.seeds.is_some() || self.trace.is_some() || self.fault.len() + self.load.len() + self.policy.len() > 0 {
-            eprintln!("seamctl: a mesh is measured once and without requests: only --out and --json apply");
+            eprintln!("seamctl: a mesh plan runs once and without requests, so only --out and --json apply");
         }
         let names = ["mesh.csv".to_owned()];
         let output = self.output(&names, Vec::new())?;
@@ -130,8 +131,8 @@ impl Compare {
         let folders = [self.plan.parent(), Some(Path::new(".")), self.trace_dir.as_deref()];
         folders.into_iter().flatten().map(|folder| folder.join(name)).find(|file| file.exists()).ok_or_else(|| {
             Failure::usage(anyhow::anyhow!(
-                "{}: traces: found no file {name:?} beside the plan, here, or in --trace-dir (SEAM_TRACE_DIR). \
-                 docs/evaluation.md lists the public traces; --trace {BUILTIN} needs none",
+                "{}: traces: found no file {name:?} beside the plan, in the current directory, or in --trace-dir \
+                 (SEAM_TRACE_DIR). docs/evaluation.md lists the public traces; --trace {BUILTIN} needs none",
                 self.plan.display()
             ))
         })

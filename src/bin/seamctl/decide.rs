@@ -32,7 +32,8 @@ impl Decide {
     }
 }
 
-/// Stops at the first invalid line. The records already printed remain valid for the lines before it.
+/// Prints a decision for each input line, and stops at the first invalid line. The records already printed remain valid
+/// for the lines before it.
 fn decide(input: &mut impl BufRead, profile: Profile, name: &str) -> Result<(), Failure> {
     let mut bytes = Vec::new();
     let mut number = 0;

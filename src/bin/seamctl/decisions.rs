@@ -27,10 +27,10 @@ pub(crate) struct Decisions {
     /// Include all hosts; the agent queries the other members.
     #[arg(long, conflicts_with = "follow")]
     all: bool,
-    /// Only this class.
+    /// Show only decisions for this request class.
     #[arg(long)]
     class: Option<WorkloadName>,
-    /// Only this outcome.
+    /// Show only decisions with this outcome.
     #[arg(long, value_parser = outcome)]
     outcome: Option<Outcome>,
     /// Maximum number of decisions, 1 to 1000.
@@ -124,7 +124,7 @@ impl Decisions {
                 record.candidates.len().to_string(),
             ]
         });
-        let text = table(["decision", "time (UTC)", "class", "outcome", "chosen", "of"], rows);
+        let text = table(["decision", "time (UTC)", "class", "outcome", "chosen", "out of"], rows);
         let example = records.first().map_or_else(|| "ID".to_owned(), |record| record.id.to_string());
         print(&format!("{text}\n{}. Next: seamctl explain {example}\n", count(records.len(), "decision")))
     }
@@ -168,7 +168,7 @@ impl Decisions {
 }
 
 impl Explain {
-    pub(crate) async fn in_a_line(self) -> Result<(), Failure> {
+    pub(crate) async fn why(self) -> Result<(), Failure> {
         crate::mesh::why(&self.agent.client()?, &self.id, self.json).await
     }
 
@@ -178,7 +178,7 @@ impl Explain {
         if self.id.parse::<DecisionId>().is_ok() {
             match client.get::<Value>(&format!("/v1/decisions/{}", segment(&self.id))).await {
                 Ok(record) => return self.show(record),
-                // Another agent may have made it.
+                // Another agent may have made the decision.
                 Err(error) if error.status() == Some(404) => unknown_here = Some(error),
                 Err(error) => return Err(error.into()),
             }

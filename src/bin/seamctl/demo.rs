@@ -100,7 +100,7 @@ impl Demo {
         };
         let journals = options.journal_dir.as_deref().map(shell::quote);
         let run = Run::start(&options, &stop, &print_progress).await.map_err(|error| {
-            end_passing_line();
+            clear_progress_line();
             match error {
                 DemoError::BadOption { .. } | DemoError::Trace(_) => Failure::usage(error),
                 error => Failure::failed(error),
@@ -112,7 +112,7 @@ impl Demo {
         } else {
             run.report.to_text(paint::colour(), self.keep, journals.as_deref())
         };
-        end_passing_line();
+        clear_progress_line();
         if self.keep {
             // If standard output is closed, nobody learns the addresses, so there is no reason to wait.
             let mut out = std::io::stdout().lock();
@@ -122,7 +122,7 @@ impl Demo {
             }
             run.shutdown().await;
         } else {
-            // Do this first, because printing to a closed pipe exits the process.
+            // Shut down first, because printing to a closed pipe exits the process.
             run.shutdown().await;
             print(&text)?;
         }
@@ -131,8 +131,8 @@ impl Demo {
 }
 
 /// Clears the transient progress line on a terminal.
-fn end_passing_line() {
-    if paint::rewrites() {
+fn clear_progress_line() {
+    if paint::can_overwrite_line() {
         eprint!("\r\x1b[K");
     }
 }
@@ -145,7 +145,7 @@ fn print_progress(step: &Progress) {
 fn progress(progress: &impl Display, is_transient: bool) {
     let mut out = std::io::stderr().lock();
     // A failure to write progress does not stop the demo.
-    let _ = match (paint::rewrites(), is_transient) {
+    let _ = match (paint::can_overwrite_line(), is_transient) {
         (true, true) => write!(out, "\r\x1b[K{progress}"),
         (true, false) => writeln!(out, "\r\x1b[K{progress}"),
         (false, _) => writeln!(out, "{progress}"),

@@ -46,7 +46,7 @@ fn text(findings: &[Finding], configured: bool) -> String {
         let verdict = finding.verdict.as_str().to_owned();
         [finding.what.clone(), verdict, finding.found.clone()]
     };
-    let mut text = table(["what", "is", "found"], findings.iter().map(row));
+    let mut text = table(["check", "result", "found"], findings.iter().map(row));
     if paint::colour() {
         text = paint::states(&text);
     }

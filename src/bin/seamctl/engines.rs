@@ -31,7 +31,7 @@ pub(crate) const EXAMPLES: &str = "Examples:
 const FIRST_POLL_TIMEOUT: Duration = Duration::from_secs(3);
 const FIRST_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The query flags are accepted before and after the subcommand.
+/// The flags of `seamctl engines`. The query flags are accepted before and after the subcommand.
 #[derive(Args)]
 #[command(mut_args = |arg| arg.global(true))]
 pub(crate) struct Engines {
@@ -43,11 +43,11 @@ pub(crate) struct Engines {
 
 #[derive(Subcommand)]
 enum Change {
-    /// Add an engine, until the gateway restarts.
+    /// Add an engine. The change lasts until the gateway restarts.
     Add(Add),
-    /// Send an engine no new requests. A configured engine comes back with the next reload.
+    /// Stop sending new requests to an engine. If it is in the configuration, the next reload adds it again.
     Remove {
-        /// Its name or base URL.
+        /// The engine's name or base URL.
         #[arg(value_name = "NAME|URL", value_parser = NonEmptyStringValueParser::new())]
         engine: String,
     },
@@ -55,15 +55,15 @@ enum Change {
 
 #[derive(Args)]
 struct Add {
-    /// Its base URL, such as http://gpu-3:8000.
+    /// The engine's base URL, such as http://gpu-3:8000.
     url: String,
-    /// The legs that it serves; `both` is an ordinary engine.
+    /// The engine's role; `both` is an aggregated engine, which runs prefill and decode.
     #[arg(long, default_value = "both", value_parser = role())]
     role: EngineRole,
     /// The port of a prefill engine's bootstrap server, if it is not the default.
     #[arg(long, value_name = "N", allow_negative_numbers = true, value_parser = integer(1..=u16::MAX))]
     bootstrap_port: Option<u16>,
-    /// A file with its API key. It never inherits the key of another engine.
+    /// A file with the engine's API key. An added engine never inherits another engine's key.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
 }
@@ -95,7 +95,7 @@ impl Engines {
 }
 
 impl Add {
-    /// Returns the engine as of its first poll, so that a mistyped URL shows at once.
+    /// Adds the engine and returns its state after the first poll, so that a mistyped URL is noticed at once.
     async fn send(self, client: &Client) -> Result<EngineView, Failure> {
         let api_key = self.key_file.as_deref().map(read_key).transpose()?;
         let new = NewEngine { url: self.url, role: self.role, bootstrap_port: self.bootstrap_port, api_key };

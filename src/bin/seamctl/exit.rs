@@ -60,7 +60,7 @@ pub(crate) fn print(text: &str) -> Result<(), Failure> {
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
         Ok(()) => Ok(()),
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        Err(error) => Err(Failure::failed(anyhow::anyhow!("standard output: {error}"))),
+        Err(error) => Err(Failure::failed(anyhow::anyhow!("failed to write to standard output: {error}"))),
     }
 }
 

@@ -26,14 +26,14 @@ On a terminal, without --role and --hosts, it prompts for the settings.";
 /// The flags of `seamctl init`. Omitted values are detected on the host.
 #[derive(Args, Clone, Debug, Default, PartialEq)]
 pub(crate) struct Init {
-    /// prefill or decode, beside such an engine, or gateway; comma-separated [default: the engine's role, else decode;
-    /// gateway if no engine is found].
+    /// This host's roles, comma-separated: prefill or decode (beside an engine of that role), or gateway [default: the
+    /// engine's role, else decode; gateway if no engine is found].
     #[arg(long, value_name = "ROLE", value_delimiter = ',', value_parser = role)]
     role: Vec<Role>,
     /// The engine beside the agent [default: vLLM or SGLang on one of their usual ports].
     #[arg(long, value_name = "URL", value_parser = engine)]
     engine: Option<EngineUrl>,
-    /// Another agent to join through, HOST or HOST:PORT; repeatable.
+    /// Another agent to contact in order to join the mesh, HOST or HOST:PORT; repeatable.
     #[arg(long, value_name = "ADDR", value_delimiter = ',', value_parser = seed)]
     seed: Vec<Advertised>,
     /// A directory with ca.pem and this agent's certificate and key, which are copied to --out.
@@ -123,5 +123,7 @@ fn seed(text: &str) -> Result<Advertised, String> {
 
 fn address(text: &str) -> Result<Advertised, String> {
     let host = seed(text).ok().filter(|host| host.port.is_none());
-    host.ok_or_else(|| "allowed one IP address or name of this host, without a port (that is --port)".to_owned())
+    host.ok_or_else(|| {
+        "allowed one IP address or name of this host, without a port (set the port with --port)".to_owned()
+    })
 }

@@ -15,7 +15,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::number::{integer, number};
 use crate::query::Access;
 use crate::signals::stop_on_signals;
-use run::{Hosts, Pace};
+use run::{Hosts, Schedule};
 
 /// The flags of `seamctl load`.
 #[derive(Args)]
@@ -82,8 +82,9 @@ impl Load {
         let (model, kv_scale, mix, seed) = (self.model, self.kv_scale, self.mix, self.seed);
         let traffic = Traffic { model, speedup: self.speedup, kv_scale, mix, seed };
         let arrivals = arrivals::read(self.trace, traffic).await?;
-        let pace = Pace { rate: self.rate, hold: self.hold, concurrency: self.concurrency, duration: self.duration };
-        let (tally, ended) = run::run(hosts, arrivals, pace, &stop).await;
+        let schedule =
+            Schedule { rate: self.rate, hold: self.hold, concurrency: self.concurrency, duration: self.duration };
+        let (tally, ended) = run::run(hosts, arrivals, schedule, &stop).await;
         if self.json {
             print_json(&tally)?;
         } else {

@@ -47,7 +47,8 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run a demo on this machine: a KV transfer path turning gray, or with --gateway the gateway in front of mock engines.
+    /// Run a demo on this machine: a gray failure of a KV transfer path, or with --gateway the gateway in front of mock
+    /// engines.
     Demo(demo::Demo),
     /// Run a mock vLLM or SGLang engine, to try or test a gateway without a GPU.
     #[command(after_help = mock_engine::EXAMPLES)]
@@ -91,7 +92,7 @@ enum Command {
     Why(decisions::Explain),
     /// Explain a request or decision in full: what was chosen, and why the other candidates were not.
     Explain(decisions::Explain),
-    /// Request a path, as a gateway would.
+    /// Ask an agent to choose a KV transfer path, as a gateway would.
     Route(decisions::Route),
     /// List or release the leases that an agent granted or holds.
     #[command(subcommand)]
@@ -102,7 +103,7 @@ enum Command {
     Drain(orders::Drain),
     /// Return a drained host to service.
     Undrain(orders::Undrain),
-    /// Switch one host or all to observe, advise or enforce mode temporarily.
+    /// Switch one host or all hosts to observe, advise or enforce mode temporarily.
     Mode(orders::Mode),
     /// Take a path out of service temporarily.
     TakeOut(orders::TakeOut),
@@ -153,7 +154,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Members(flags) => on_runtime(query::members(flags)),
         Command::Paths(mesh::Scope { flags, all: false }) => on_runtime(query::paths(flags)),
         Command::Paths(mesh::Scope { flags, all: true }) => on_runtime(mesh::paths(flags)),
-        Command::Why(which) => on_runtime(which.in_a_line()),
+        Command::Why(which) => on_runtime(which.why()),
         Command::Decisions(decisions) => on_runtime(decisions.run()),
         Command::Explain(explain) => on_runtime(explain.run()),
         Command::Route(route) => on_runtime(route.run()),

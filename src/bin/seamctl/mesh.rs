@@ -34,7 +34,7 @@ pub(crate) struct Scope {
 pub(crate) async fn with_timeout<T>(response: impl Future<Output = Result<T, ClientError>>) -> Result<T, Failure> {
     let another = |why: &str| Failure::failed(anyhow::anyhow!("{why}: try another member with --agent"));
     match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
-        Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent's version has no console")),
+        Ok(Err(error)) if is_unknown_route(&error) => Err(another("this agent is too old for mesh-wide queries")),
         Ok(response) => Ok(response?),
         Err(_) => Err(another(&format!("the agent did not respond within {} s", REQUEST_TIMEOUT.as_secs()))),
     }
@@ -88,7 +88,7 @@ fn overview(mesh: &Overview) -> String {
             or_dash(host.token_time_ms.map(|ms| format!("{ms:.1} ms"))),
         ]
     });
-    let hosts = table(["host", "state", "roles", "sessions", "waiting", "kv used", "token"], rows);
+    let hosts = table(["host", "state", "roles", "sessions", "waiting", "kv used", "token time"], rows);
     let shown = if mesh.hosts.len() > MAX_HOSTS { format!("{MAX_HOSTS} of ") } else { String::new() };
     let all = count(mesh.hosts.len(), "host");
     format!("{text}\n{hosts}\n{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
@@ -105,7 +105,7 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
         };
         let Ok(Some(event)) = event.unwrap_or(Ok(None)) else {
             return Err(Failure::failed(anyhow::anyhow!(
-                "the agent stopped sending updates, so the above is stale; try another with --agent"
+                "the agent stopped sending updates, so the output above is stale; try another member with --agent"
             )));
         };
         let mesh: Overview = event.json().map_err(Failure::failed)?;
@@ -120,7 +120,9 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
 fn screen(text: &str) -> String {
     let out = std::io::stdout();
     let window = rustix::termios::tcgetwinsize(&out).ok().filter(|size| size.ws_row > 1 && size.ws_col > 0);
-    let Some(window) = window.filter(|_| out.is_terminal() && paint::obeys_here()) else { return format!("{text}\n") };
+    let Some(window) = window.filter(|_| out.is_terminal() && paint::term_supports_escapes()) else {
+        return format!("{text}\n");
+    };
     let mut rows_left = usize::from(window.ws_row) - 1;
     let fitting = text.lines().map_while(|line| {
         rows_left = rows_left.checked_sub(line.chars().count().div_ceil(usize::from(window.ws_col)).max(1))?;
@@ -173,7 +175,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
             })),
         ]
     });
-    let text = table(["path", "state", "since", "fault of", "bandwidth", "counts as"], rows);
+    let text = table(["path", "state", "since", "fault at", "bandwidth", "override"], rows);
     let found = count(paths.len(), "path");
     print(&format!(
         "{text}\n{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",

@@ -15,7 +15,7 @@ pub(crate) const EXAMPLES: &str = r#"Examples:
   seamctl mock-engine --port 8200 --role decode
   curl -X PUT http://127.0.0.1:8100/mock/faults -d '{"rank": 1, "slow": 5}'"#;
 
-/// The flags. `Engine::start` checks their ranges.
+/// The flags of `seamctl mock-engine`. `Engine::start` checks their ranges.
 #[derive(Args)]
 #[command(allow_negative_numbers = true)]
 pub(crate) struct MockEngine {
@@ -25,10 +25,10 @@ pub(crate) struct MockEngine {
     /// IP address to listen on. Any client that reaches it can inject faults.
     #[arg(long, value_name = "IP", default_value_t = Ipv4Addr::LOCALHOST.into())]
     host: IpAddr,
-    /// The engine whose protocol it speaks.
+    /// The engine whose protocol the mock speaks.
     #[arg(long, value_enum, default_value_t = Kind::Vllm)]
     kind: Kind,
-    /// Its part in disaggregation; `both` transfers no KV.
+    /// The mock's role; `both` is an aggregated engine, which transfers no KV.
     #[arg(long, value_enum, default_value_t = Role::Both)]
     role: Role,
     /// vLLM's KV connector, in the roles prefill and decode.
@@ -46,7 +46,7 @@ pub(crate) struct MockEngine {
     /// A LoRA adapter of the first model; repeatable.
     #[arg(long, value_name = "NAME")]
     adapter: Vec<String>,
-    /// Its name in responses and in other mocks' faults [default: mock-PORT].
+    /// The mock's name, as used in its responses and in other mocks' fault settings [default: mock-PORT].
     #[arg(long)]
     name: Option<String>,
     /// Require this bearer token.
@@ -68,7 +68,7 @@ pub(crate) struct MockEngine {
     /// Sequences that each rank runs at once.
     #[arg(long, value_name = "N", default_value_t = Options::default().max_seqs, help_heading = "Capacity")]
     max_seqs: usize,
-    /// Compute every prompt in full.
+    /// Disable the prefix cache, so that every prompt is computed in full.
     #[arg(long, help_heading = "Capacity")]
     no_prefix_cache: bool,
 
@@ -80,7 +80,7 @@ pub(crate) struct MockEngine {
     #[arg(long, value_name = "MS", value_parser = time, help_heading = "Timing")]
     #[arg(default_value_t = ms(Options::default().token_time))]
     token_ms: f64,
-    /// What each further sequence in the batch adds to that.
+    /// Time that each additional sequence in the batch adds to --token-ms.
     #[arg(long, value_name = "MS", value_parser = time, help_heading = "Timing")]
     #[arg(default_value_t = ms(Options::default().batch_time))]
     batch_ms: f64,
@@ -95,7 +95,8 @@ pub(crate) struct MockEngine {
     /// Multiply the five times above; 0 responds at once.
     #[arg(long, value_name = "X", default_value_t = 1.0, value_parser = number(0.0..=1_000.0), help_heading = "Timing")]
     time_scale: f64,
-    /// How long KV or a leg waits for its peer [default: 30 s with NIXL, 480 s with Mooncake, 300 s in SGLang].
+    /// How long either side of a KV transfer waits for the other [default: 30 s with NIXL, 480 s with Mooncake, 300 s
+    /// in SGLang].
     #[arg(long, value_name = "MS", value_parser = time, help_heading = "Timing")]
     kv_timeout_ms: Option<f64>,
     /// Output tokens in each event of a stream.
@@ -113,7 +114,7 @@ impl MockEngine {
         })?;
         print(&format!("mock engine ({summary}; no model runs) listening on {}\n", engine.url()))?;
         let has_exited = stop.run_until_cancelled(engine.exited()).await.is_some();
-        // Lets the response of a request that crashed the engine go out.
+        // If a request crashed the engine, this waits until its response has been sent.
         engine.kill().await;
         if has_exited {
             let causes = "POST /mock/kill, or kv_transfer_params that crash vLLM";

@@ -17,7 +17,7 @@ pub(crate) fn number(range: RangeInclusive<f64>) -> impl Fn(&str) -> Result<f64,
     within(range, "a number")
 }
 
-/// NaN is outside every range.
+/// A parser for a value in `range`. NaN is outside every range.
 fn within<T>(range: RangeInclusive<T>, kind: &'static str) -> impl Fn(&str) -> Result<T, String> + Clone
 where
     T: FromStr + PartialOrd + Display + Clone,

@@ -41,7 +41,7 @@ fn time(text: &str) -> Result<String, String> {
 impl OrderFlags {
     fn request(self, action: Action) -> OrderRequest {
         let usual = if action.mode().is_some() { "30m" } else { "1h" };
-        let by = || format!("asked for by {}", std::env::var("USER").unwrap_or_else(|_| "an operator".to_owned()));
+        let by = || format!("requested by {}", std::env::var("USER").unwrap_or_else(|_| "an operator".to_owned()));
         let ttl = self.ttl.or_else(|| (!action.is_end()).then(|| usual.to_owned()));
         OrderRequest { ttl, reason: self.reason.unwrap_or_else(by), ..OrderRequest::of(action) }
     }
@@ -79,7 +79,7 @@ pub(crate) struct Mode {
     /// Apply to this host instead of the agent's.
     #[arg(long, value_name = "NODE")]
     host: Option<NodeName>,
-    /// Only for this class.
+    /// Apply only to this request class.
     #[arg(long)]
     class: Option<WorkloadName>,
     #[command(flatten)]
@@ -96,7 +96,7 @@ enum ModeName {
     Advise,
     /// Use admissible paths only.
     Enforce,
-    /// End the order and return to the configured mode.
+    /// End the override and return to the configured mode.
     Normal,
 }
 
@@ -204,7 +204,7 @@ async fn wait_until_drained(
         if Instant::now() >= ends {
             let within = humantime::format_duration(within);
             return Err(Failure::failed(anyhow::anyhow!(
-                "not idle within {within}: {left}; it stays drained until `seamctl undrain`"
+                "the host was not idle within {within}: {left}; it stays drained until `seamctl undrain`"
             )));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

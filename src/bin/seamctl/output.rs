@@ -40,10 +40,13 @@ impl Output {
     }
 
     fn new(out: &Path, dir: &Path, targets: Vec<PathBuf>, inputs: &[PathBuf]) -> Result<Self, Failure> {
-        let no_input = |target: &PathBuf| over_no_input(out, target, inputs);
+        let no_input = |target: &PathBuf| reject_if_input(out, target, inputs);
         targets.iter().try_for_each(no_input)?;
         let output = Self { out: out.to_owned(), dir: dir.to_owned(), targets, left: Leftovers::default() };
-        output.left.watch_signals().map_err(|error| Failure::failed(anyhow::anyhow!("signals: {error}")))?;
+        output
+            .left
+            .watch_signals()
+            .map_err(|error| Failure::failed(anyhow::anyhow!("failed to install signal handlers: {error}")))?;
         output.left.make_folder(dir).map_err(|error| cannot(out, dir, &error))?;
         output.targets.iter().try_for_each(|target| output.free(target))?;
         Ok(output)
@@ -92,7 +95,7 @@ impl Output {
 }
 
 /// Fails if `target` is one of the inputs. Compares device and inode, so that links are detected.
-fn over_no_input(out: &Path, target: &Path, inputs: &[PathBuf]) -> Result<(), Failure> {
+fn reject_if_input(out: &Path, target: &Path, inputs: &[PathBuf]) -> Result<(), Failure> {
     let identity = |found: &Metadata| (found.dev(), found.ino());
     let Ok(found) = target.metadata() else { return Ok(()) };
     let clash = inputs.iter().find(|input| {
@@ -102,7 +105,7 @@ fn over_no_input(out: &Path, target: &Path, inputs: &[PathBuf]) -> Result<(), Fa
     let Some(input) = clash else { return Ok(()) };
     let input = if input.as_os_str() == "-" { "standard input".to_owned() } else { input.display().to_string() };
     Err(Failure::usage(anyhow::anyhow!(
-        "--out {}: {} is the same file as the input {input}, allowed a place where no input would be overwritten",
+        "--out {}: {} is the same file as the input {input}; choose another --out, so that no input is overwritten",
         out.display(),
         target.display()
     )))

@@ -9,25 +9,26 @@ use seam::model::PathState;
 /// Whether to use colour: standard output is a capable terminal, and `NO_COLOR` is empty or unset.
 pub(crate) fn colour() -> bool {
     let no_colour = std::env::var_os("NO_COLOR").is_some_and(|value| !value.is_empty());
-    std::io::stdout().is_terminal() && !no_colour && obeys_here()
+    std::io::stdout().is_terminal() && !no_colour && term_supports_escapes()
 }
 
 /// Whether `TERM` supports control sequences.
-pub(crate) fn obeys_here() -> bool {
-    obeys(std::env::var_os("TERM").as_deref())
+pub(crate) fn term_supports_escapes() -> bool {
+    supports_escapes(std::env::var_os("TERM").as_deref())
 }
 
 /// Whether standard error is a terminal on which a line can be overwritten.
-pub(crate) fn rewrites() -> bool {
-    std::io::stderr().is_terminal() && obeys_here()
+pub(crate) fn can_overwrite_line() -> bool {
+    std::io::stderr().is_terminal() && term_supports_escapes()
 }
 
 /// Whether this terminal type interprets control sequences.
-fn obeys(term: Option<&OsStr>) -> bool {
+fn supports_escapes(term: Option<&OsStr>) -> bool {
     term.is_none_or(|term| term != "dumb")
 }
 
-/// Replaces what could control a terminal, except line breaks. For text that comes from engines, clients or operators.
+/// Replaces control characters, except line breaks, with spaces. Use it for text that comes from engines, clients or
+/// operators.
 pub(crate) fn printable(text: &str) -> String {
     let is_bidi_control = |c| matches!(c, '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.replace(|c: char| c.is_control() && c != '\n' || is_bidi_control(c), " ")
@@ -78,8 +79,11 @@ mod tests {
 
     #[test]
     fn a_dumb_terminal_is_shown_no_control_sequence() {
-        assert_eq!(["dumb", "xterm-256color", ""].map(|term| obeys(Some(OsStr::new(term)))), [false, true, true]);
-        assert!(obeys(None));
+        assert_eq!(
+            ["dumb", "xterm-256color", ""].map(|term| supports_escapes(Some(OsStr::new(term)))),
+            [false, true, true]
+        );
+        assert!(supports_escapes(None));
     }
 
     #[test]

@@ -76,7 +76,7 @@ pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
     let work = match (status.ready, status.draining) {
         (_, true) => "draining: accepts no new work",
         _ if status.recovering => {
-            "recovering: grants no leases until its engine reports, or those from before the restart expire"
+            "recovering: grants no leases until its engine reports, or until the leases from before the restart expire"
         }
         (true, false) => "ready",
         (false, false) => "not ready: has not joined its mesh yet",
@@ -145,7 +145,8 @@ fn engine_problem<'a>(member: &'a MemberLine, host: Option<&'a Host>) -> Option<
     Some(engine.state.as_str()).filter(|state| *state != "up" && member.state != "down")
 }
 
-/// Such as `alive, engine dead`. `MemberLine::draining` is also set for a host whose engine is down.
+/// Describes a member's state, such as `alive, engine dead`. `MemberLine::draining` is also set for a host whose engine
+/// is down.
 fn state(member: &MemberLine, host: Option<&Host>) -> String {
     let problem = engine_problem(member, host);
     let has_engine = member.engine_url.is_some() || member.engine.is_some();
@@ -164,7 +165,7 @@ fn state(member: &MemberLine, host: Option<&Host>) -> String {
 fn versions(members: &[MemberLine]) -> String {
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for member in members.iter().filter(|member| member.state == "alive" && !member.roles.is_empty()) {
-        // The commit is in the JSON.
+        // Leave out the commit; `--json` shows it.
         let build =
             member.version.as_deref().map_or("unknown, or 0.1", |build| build.split('+').next().unwrap_or_default());
         versions.entry(build).or_default().push(member.node.as_str());
@@ -172,7 +173,7 @@ fn versions(members: &[MemberLine]) -> String {
     let line = |(version, nodes): (&str, Vec<&str>)| paragraph(&format!("Version {version}: {}.", nodes.join(", ")), 0);
     match versions.len() {
         0 => String::new(),
-        1 => paragraph(&format!("Version of all: {}.", versions.keys().copied().collect::<String>()), 0) + "\n",
+        1 => paragraph(&format!("All members run version {}.", versions.keys().copied().collect::<String>()), 0) + "\n",
         _ => versions.into_iter().map(line).collect::<String>() + "\n",
     }
 }

@@ -106,7 +106,9 @@ impl Replay {
             ("--trace", self.requests.trace().is_some()),
         ];
         if let Some((option, _)) = journals_only.into_iter().find(|(_, is_given)| *is_given) {
-            return Err(Failure::usage(anyhow::anyhow!("{option} is for journals, and no journal is given")));
+            return Err(Failure::usage(anyhow::anyhow!(
+                "{option} applies only to journals, but the inputs are CSV traces"
+            )));
         }
         let rules = config::load(&self)?;
         let named = rules.as_ref().map(|rules| rules.named(&self));
@@ -189,8 +191,10 @@ impl Replay {
         let mut text: String = lines.map(|(number, line)| paint(summary, number, line) + "\n").collect();
         let others = match self.rivals_see.unwrap_or_default() {
             _ if summary.policy_metrics.iter().all(|(policy, _)| *policy == Policy::Seam) => "",
-            RivalsSee::Admissible => "The others chose from the pools that Seam admits (--rivals-see admissible).\n",
-            RivalsSee::Up => "The others chose from all pools neither quarantined nor full (--rivals-see up).\n",
+            RivalsSee::Admissible => "The baselines chose from the pools that Seam admits (--rivals-see admissible).\n",
+            RivalsSee::Up => {
+                "The baselines chose from all pools that are neither quarantined nor full (--rivals-see up).\n"
+            }
         };
         text.push_str(&format!(
             "\n{} ({}), {} in {}; profile {}.\n{}{}{others}{}",
@@ -205,7 +209,7 @@ impl Replay {
         ));
         if summary.unlisted_alternates > 0 {
             text.push_str(&format!(
-                "Note: of {} the alternate_count is not the number of the other rows; the rows counted.\n",
+                "Note: in {}, alternate_count differs from the number of other rows; the rows were used.\n",
                 count(summary.unlisted_alternates as usize, "request")
             ));
         }
@@ -213,9 +217,9 @@ impl Replay {
             text.push_str(&format!("wrote {}\n", path.display()));
         }
         text.push_str(match (written.is_empty(), self.rivals_see.unwrap_or_default()) {
-            (false, _) => "Next: see in choices.csv which pool each policy chose for a request\n",
+            (false, _) => "Next: choices.csv shows which pool each policy chose for a request\n",
             (true, RivalsSee::Admissible) => {
-                "Next: --out DIR writes every choice; --rivals-see up lets the others take what Seam refuses\n"
+                "Next: --out DIR writes every choice; --rivals-see up lets baselines use pools that Seam rejects\n"
             }
             (true, RivalsSee::Up) => "Next: --out DIR writes every choice\n",
         });

@@ -8,7 +8,7 @@ const NAMED: usize = 3;
 /// Quotes a path as one shell word.
 pub(crate) fn quote(path: &Path) -> String {
     let text = path.display().to_string();
-    // Keep it from being read as an option or as standard input.
+    // Keep a leading dash from being read as an option or as standard input.
     let text = if text.starts_with('-') { format!("./{text}") } else { text };
     let plain = |letter: char| letter.is_alphanumeric() || "_-./,:=@%+".contains(letter);
     match !text.is_empty() && text.chars().all(plain) {

@@ -104,7 +104,7 @@ fn shown(summary: &Summary) -> String {
     text.push_str("\nPublished:\n");
     for route in &summary.routes {
         // Writing to a string cannot fail.
-        let _ = writeln!(text, "  {}", published_word(route));
+        let _ = writeln!(text, "  {}", published_line(route));
     }
     let missed = summary.routes.iter().filter(|route| !route.held).count();
     let _ = match missed {
@@ -161,7 +161,7 @@ fn number(value: f64) -> String {
 fn verdict(route: &RouteSummary, candidate: &CandidateSummary) -> String {
     if route.chosen.as_ref() == Some(&candidate.pool) {
         return match route.outcome {
-            Outcome::Admitted => "chosen: no admissible one is healthier",
+            Outcome::Admitted => "chosen: healthiest admissible pool",
             Outcome::AdmittedDespiteDegradation => "chosen: degraded, and none is better",
             Outcome::ReroutedToAlternate => rerouted(route),
             Outcome::AdmittedLeastBad | Outcome::NoAdmissiblePool => "chosen: the least bad",
@@ -177,13 +177,13 @@ fn verdict(route: &RouteSummary, candidate: &CandidateSummary) -> String {
 /// Explains why the healthiest pool was not chosen.
 fn rerouted(route: &RouteSummary) -> &'static str {
     match route.candidates.iter().find_map(|candidate| candidate.skipped_reason) {
-        Some(Skipped::HealthySpared) => "chosen: spares the sound one",
-        Some(Skipped::SoftSaturated) => "chosen: the other is crowded",
+        Some(Skipped::HealthySpared) => "chosen: spares the healthy pool",
+        Some(Skipped::SoftSaturated) => "chosen: the other is nearly full",
         _ => "chosen: ranks first",
     }
 }
 
-fn published_word(route: &RouteSummary) -> String {
+fn published_line(route: &RouteSummary) -> String {
     let word = match route.expected.binding {
         Binding::Must => "takes",
         Binding::May => "may take",

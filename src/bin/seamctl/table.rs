@@ -58,7 +58,7 @@ fn arranged(heads: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> Tabl
     }
     if splits_a_code(&table.to_string(), &cells) {
         for (column, code) in table.column_iter_mut().zip(codes).filter(|(_, code)| *code > 0) {
-            // A code is always shorter than the table's width.
+            // A reason code is always shorter than the table's width.
             let width = u16::try_from(code).unwrap_or(WIDTH).saturating_add(column.padding_width());
             column.set_constraint(ColumnConstraint::LowerBoundary(Width::Fixed(width)));
         }

@@ -48,7 +48,7 @@ impl Timeline {
         let options = Options { from_ms: self.from, to_ms: self.to, paths: self.paths, width: self.width };
         let mut timeline = seam::timeline::Timeline::new(options).map_err(Failure::usage)?;
         let history = crate::replay::journals(&self.journals)?;
-        let segments = history.lives().iter().flat_map(|life| &life.segments);
+        let segments = history.lives().iter().flat_map(|incarnation| &incarnation.segments);
         let inputs: Vec<PathBuf> = segments.map(|segment| segment.path.to_path_buf()).collect();
         let output = Output::file(&self.out, &inputs)?;
         let damaged = journals::feed(&history, &mut timeline);
@@ -91,10 +91,10 @@ fn closing(picture: &Picture, out: &Path, journals: &str) -> String {
         out.display(),
     );
     if picture.left_out > 0 {
-        let facts = many(picture.left_out, "fact");
+        let facts = many(picture.left_out, "event");
         text.push_str(&format!("Note: {facts} did not fit; use --from and --to to draw a shorter period in full\n"));
     }
-    // `replay --at` needs a request too.
+    // `replay --at` needs a request ID too, so without an example suggest `--verify`.
     let next = match &picture.example {
         Some(Example { request, at }) => format!("--at {at} --explain {request}"),
         None => "--verify".to_owned(),

@@ -1,4 +1,4 @@
-//! The calls that follow a route, as gateways and engines make them: the transfer, and the release of the lease.
+//! The API calls that gateways and engines make after a routing decision: the KV transfer and the lease's release.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ impl Client {
         lease: &LeaseId,
         blocks: Vec<Extent>,
     ) -> Result<TransferReport, Undelivered> {
-        let question = TransferRequest { lease: lease.clone(), blocks, chunk: None };
-        let (attempts, mut why) = match self.post::<TransferReport>("/v1/transfers", &question).await {
+        let transfer = TransferRequest { lease: lease.clone(), blocks, chunk: None };
+        let (attempts, mut why) = match self.post::<TransferReport>("/v1/transfers", &transfer).await {
             Ok(report) if report.result == TransferResult::Delivered => return Ok(report),
             Ok(TransferReport { attempts, .. }) => {
                 let last = attempts.last();

@@ -14,7 +14,7 @@ const MAX_EVENT_BYTES: usize = 4 * 1024 * 1024;
 pub struct Event {
     /// The event's type; empty if the server sent none.
     pub kind: String,
-    /// Its data.
+    /// The event's data.
     pub data: String,
 }
 
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endless_event_is_refused() {
+    fn an_oversized_event_is_rejected() {
         let mut reader = Reader::default();
         assert!(reader.push(&vec![b'x'; MAX_EVENT_BYTES]).is_ok());
         assert!(reader.push(b"x").is_err());

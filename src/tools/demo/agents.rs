@@ -68,7 +68,8 @@ impl Mesh {
             let status: Status = host.client.get("/v1/status").await?;
             self.hosts.push(host);
             if seed.is_none() {
-                let bad = |_| DemoError::start("p0", format!("its mesh address is {:?}", status.mesh_addr));
+                let bad =
+                    |_| DemoError::start("p0", format!("failed to parse its mesh address {:?}", status.mesh_addr));
                 seed = Some(status.mesh_addr.parse().map_err(bad)?);
             }
         }
@@ -99,8 +100,8 @@ impl Mesh {
                 }
                 if start.elapsed() >= READY_WITHIN {
                     let detail = format!(
-                        "after {} s it has measured {measured} of {decode} paths and knows {}; if this machine is busy, \
-                         stop other work or start fewer hosts (--prefill, --decode)",
+                        "timeout: after {} s it has measured only {measured} of {decode} paths ({} discovered); if \
+                         this machine is busy, stop other work or start fewer hosts (--prefill, --decode)",
                         READY_WITHIN.as_secs(),
                         lines.len()
                     );

@@ -1,4 +1,5 @@
-//! Detects over-commits from outside, using the leases as an engine sees them.
+//! Detects over-commits (a host granting more sessions than its limit, or the same memory twice), using only the leases
+//! that an engine sees.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! A simulated decode engine. It adopts each arrival, reads it back, holds the session for its duration and releases
-//! it. Like a real engine, it reports its capacity with a delay.
+//! A simulated decode engine. For each KV cache that arrives, it reads the bytes back, keeps the session for its
+//! duration and releases the lease. Like a real engine, it reports its capacity with a delay.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -74,7 +74,7 @@ impl Engine {
                         Ok(arrival) => self.adopt(arrival),
                         Err(error) => self.audit_log.error(format!("failed to parse an arrival event: {error}")),
                     },
-                    Ok(None) => return self.audit_log.error("a stream of arrivals ended"),
+                    Ok(None) => return self.audit_log.error("a decode agent closed its stream of arrival events"),
                     Err(error) => return self.audit_log.error(error),
                 },
                 () = sleep_until(next_end.unwrap_or_else(Instant::now)), if next_end.is_some() => self.end_sessions(),
@@ -108,7 +108,7 @@ impl Engine {
         self.work.spawn_blocking(move || {
             match read_back(&arena, &arrival.extents, arrival.bytes) {
                 Some(hash) => audit_log.arrived(index, hash, &arrival.hash),
-                None => audit_log.error(format!("{}: its extents do not hold its bytes", arrival.lease)),
+                None => audit_log.error(format!("failed to read back lease {}", arrival.lease)),
             }
             Completed::Adopted(arrival.lease, length)
         });
@@ -158,7 +158,7 @@ impl Engine {
     }
 }
 
-/// Sessions by lease; `None` until their bytes are read back.
+/// Each session's end time by lease; `None` until its bytes are read back.
 #[derive(Default)]
 struct Sessions(BTreeMap<LeaseId, Option<Instant>>);
 

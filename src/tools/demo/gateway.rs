@@ -61,12 +61,13 @@ impl Gateway {
 
         let started = Instant::now();
         let workload = WorkloadName::new(planned.class.as_str()).map_err(|error| error.to_string())?;
-        let question = RouteRequest {
+        let route_request = RouteRequest {
             request_id: Some(request_id.clone()),
             model: self.model.clone(),
             ..RouteRequest::new(workload, planned.kv_bytes)
         };
-        let record: DecisionRecord = client.post("/v1/route", &question).await.map_err(|error| error.to_string())?;
+        let record: DecisionRecord =
+            client.post("/v1/route", &route_request).await.map_err(|error| error.to_string())?;
         if let Some(lease) = &record.lease {
             self.audit_log.granted(lease);
         }
@@ -94,7 +95,7 @@ impl Gateway {
         }
         result.map(drop).map_err(|Undelivered { attempts, why }| match attempts.len() {
             0 => why,
-            tries => format!("{request_id}: {tries} attempts, the last on {why}"),
+            count => format!("{request_id}: the transfer failed after {count} attempts, the last on {why}"),
         })
     }
 

@@ -11,7 +11,8 @@ use super::plan::Plan;
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The name of each host's only rail.
 pub(crate) const RAIL: &str = "r0";
-/// The assumed bandwidth of a rail: loopback shared by all agents, with encryption and two hashes.
+/// The assumed bandwidth of a rail. It is low because all agents share loopback, and every byte is encrypted and hashed
+/// twice.
 const BANDWIDTH_GBPS: f64 = 2.0;
 
 /// A host's role.
@@ -85,7 +86,7 @@ fn write(
     // Twice the rate needed to probe every path at its interval.
     let per_s = 2 * decode_hosts as u128 * 1_000 / PROBE_INTERVAL.as_millis();
     writeln!(out, "budget_per_s = {per_s}")?;
-    // Bandwidth between hosts in one process reflects only CPU load.
+    // Disable bandwidth probes: between hosts in one process they would measure only CPU load.
     writeln!(out, "bulk = \"0B\"\n[policy.thresholds]")?;
     writeln!(out, "bandwidth_degraded = 0.0\nbandwidth_restricted = 0.0\nbandwidth_quarantine = 0.0")?;
     writeln!(out, "[transfer]\nmover = \"seam\"")?;

@@ -10,11 +10,11 @@ use tokio::time::{Instant, sleep_until};
 use super::report::{GrayReport, MachineReport, Report};
 
 /// The interval between measurements of scheduling delay.
-const BEAT: Duration = Duration::from_millis(5);
-/// The delay at which a sample looks worse than any healthy loopback path: `latency_degraded_ms`.
-const HELD_UP: Duration = Duration::from_millis(5);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
+/// The scheduling delay from which a probe makes a path look degraded. It equals `latency_degraded_ms`.
+const HARMFUL_DELAY: Duration = Duration::from_millis(5);
 /// The share of the stream's duration above which such delays may hide a fault.
-const HIDES: f64 = 0.1;
+const MAX_DELAYED_SHARE: f64 = 0.1;
 
 /// The scheduling delay of an idle task on the agents' runtime.
 #[derive(Default)]
@@ -24,10 +24,10 @@ pub(crate) struct Lateness {
 }
 
 impl Lateness {
-    /// Measures until it is dropped. Run it as a task on the agents' runtime.
+    /// Measures scheduling delay until the future is dropped. Run it as a task on the agents' runtime.
     pub(crate) async fn watch(&self) -> Infallible {
         loop {
-            let due = Instant::now() + BEAT;
+            let due = Instant::now() + SAMPLE_INTERVAL;
             sleep_until(due).await;
             self.record(due.elapsed());
         }
@@ -36,7 +36,7 @@ impl Lateness {
     fn record(&self, late: Duration) {
         let late_us = u64::try_from(late.as_micros()).unwrap_or(u64::MAX);
         self.longest_us.fetch_max(late_us, Ordering::Relaxed);
-        if late >= HELD_UP {
+        if late >= HARMFUL_DELAY {
             self.held_up_us.fetch_add(late_us, Ordering::Relaxed);
         }
     }
@@ -49,9 +49,11 @@ impl Lateness {
         let is_early =
             |gray: &GrayReport| gray.timeline.iter().any(|it| it.at_ms < gray.at_ms && it.state != "healthy");
         let has_false_alarm = !report.other_paths.is_empty() || gray.is_some_and(is_early);
-        // One delay can make a path look gray. Hiding a gray path takes many, and a short stream can hide it too.
+        // A single delay can cause a false alarm. A missed fault is blamed on the machine only after many delays,
+        // because a short stream can be the cause too.
         let has_missed = gray.is_some_and(|gray| gray.healthy_after_ms.is_none());
-        let too_slow = has_false_alarm && held_up_ms > 0.0 || has_missed && held_up_ms > HIDES * report.stream_ms;
+        let too_slow =
+            has_false_alarm && held_up_ms > 0.0 || has_missed && held_up_ms > MAX_DELAYED_SHARE * report.stream_ms;
         MachineReport { longest_wait_ms: ms(&self.longest_us), held_up_ms, too_slow }
     }
 }
@@ -92,7 +94,7 @@ mod tests {
         let lateness = Lateness::default();
         let mut watching = std::pin::pin!(lateness.watch());
         assert!(futures_util::FutureExt::now_or_never(&mut watching).is_none());
-        tokio::time::advance(BEAT + Duration::from_millis(40)).await;
+        tokio::time::advance(SAMPLE_INTERVAL + Duration::from_millis(40)).await;
         assert!(futures_util::FutureExt::now_or_never(&mut watching).is_none());
         assert_eq!(lateness.judge(&Report::default()).longest_wait_ms, 40.0);
     }

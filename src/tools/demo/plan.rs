@@ -18,10 +18,10 @@ pub(crate) const BLOCK_BYTES: u64 = 256 * 1024;
 pub(crate) const SLOTS: usize = 4;
 /// One output token takes this long at speedup 1.
 pub(crate) const TOKEN_TIME_MS: f64 = 20.0;
-/// The mean share of the sessions that the stream keeps busy.
+/// The target mean utilisation of a decode host's session limit.
 const TARGET_LOAD: f64 = 0.60;
-/// The time that a session counts beyond its own duration, at any speedup: the transfer before it, and the delay until
-/// the engine reports its end.
+/// The time for which a session uses capacity beyond its own duration, at any speedup: the transfer before it, and the
+/// delay until the engine reports its end.
 const OVERHEAD_MS: f64 = 250.0;
 const SESSIONS: (f64, f64) = (4.0, 256.0);
 const MIB: u64 = 1024 * 1024;
@@ -144,7 +144,7 @@ fn mean_sessions(requests: &[Planned]) -> f64 {
     held_ms / span_ms
 }
 
-/// At least one page, at most [`LARGEST_BYTES`].
+/// Scales a KV size down by `shrink`, to at least one page and at most [`LARGEST_BYTES`].
 fn shrunk(bytes: u64, shrink: f64) -> u64 {
     ((bytes as f64 / shrink) as u64).clamp(PAGE_BYTES, LARGEST_BYTES)
 }

@@ -21,7 +21,7 @@ pub enum Progress {
         /// The agents and their API addresses.
         agents: Vec<AgentReport>,
     },
-    /// Once a second while requests are served.
+    /// The request counters, reported once a second while requests are served.
     Stream {
         /// Since the stream's start, in milliseconds.
         elapsed_ms: f64,
@@ -66,7 +66,7 @@ impl fmt::Display for Progress {
             Self::Planned { prefill, decode, scale } => {
                 write!(
                     f,
-                    "starting {prefill} prefill and {decode} decode agents of {} sessions each",
+                    "starting {prefill} prefill and {decode} decode agents, with up to {} sessions per decode agent",
                     scale.max_sessions
                 )
             }

@@ -80,7 +80,7 @@ pub struct ClassReport {
     pub verified: u64,
     /// The median of the time from the route request to the delivery, in milliseconds.
     pub p50_ms: Option<f64>,
-    /// The 99th percentile of that time, in milliseconds.
+    /// The 99th percentile of that time by the nearest-rank method, in milliseconds.
     pub p99_ms: Option<f64>,
 }
 
@@ -124,7 +124,7 @@ pub struct GrayReport {
     pub detected_after_ms: Option<f64>,
     /// The time at which the fault was cleared, in milliseconds from the stream's start.
     pub cleared_at_ms: Option<f64>,
-    /// The time from then until the path was healthy, in milliseconds.
+    /// The time from clearing the fault until the path was healthy, in milliseconds.
     pub healthy_after_ms: Option<f64>,
     /// The path's states as its source host saw them.
     pub timeline: Vec<StateAt>,
@@ -189,6 +189,6 @@ pub struct Interesting {
     pub decision: String,
     /// The URL of the agent that made it.
     pub api: String,
-    /// The reason why it was selected.
+    /// Why this decision was selected as the example.
     pub why: String,
 }

@@ -246,18 +246,19 @@ impl Stage<'_> {
     }
 
     fn gray_path(&self) -> Result<(&Host, PathId), DemoError> {
-        let host = self.mesh.prefill().next().ok_or_else(|| DemoError::start("p0", "it does not exist"))?;
+        let host = self.mesh.prefill().next().ok_or_else(|| DemoError::start("p0", "the demo has no prefill host"))?;
         let used = self.gateway.used.lock().unwrap_or_else(PoisonError::into_inner);
         let of_host = used.iter().filter(|(path, _)| path.source.as_str() == host.spec.name);
         // Ties go to the last path. The choice does not matter as long as it is deterministic.
         let most_used = of_host.max_by_key(|(_, times)| **times).map(|(path, _)| path.clone());
         let path = most_used.or_else(|| first_path(host, self.mesh.decode().next()?));
-        path.map(|path| (host, path)).ok_or_else(|| DemoError::start(&host.spec.name, "it has no path"))
+        path.map(|path| (host, path))
+            .ok_or_else(|| DemoError::start(&host.spec.name, "no path to a decode host was found"))
     }
 
     async fn clear(&self, fault: &mut Fault) -> Result<(), DemoError> {
         let Some(host) = self.mesh.prefill().next() else { return Ok(()) };
-        // A rail without a mode has no faults.
+        // A request without a fault mode clears the rail's faults.
         let body = serde_json::json!({"rail": RAIL});
         host.client.put::<Done>("/v1/faults", &body).await?;
         let off_ms = self.gateway.audit_log.now_ms();

@@ -13,8 +13,8 @@ const MAX_STATES: usize = 12;
 /// Maximum other paths shown; the rest are counted.
 const MAX_PATHS: usize = 6;
 const WIDTH: usize = 100;
-const LEGEND: &str = "Interactive requests and those of the class release (results that go out to users) are strict: \
-    they need a healthy path. Batch is tolerant: it takes a gray one, which is slow or unsteady but not down.";
+const LEGEND: &str = "The classes interactive and release (results that go out to users) are strict: they need a \
+    healthy path. Batch is tolerant: it accepts a gray path, which is slow or unsteady but not down.";
 
 /// Applies ANSI colours, if enabled.
 #[derive(Clone, Copy)]
@@ -55,7 +55,7 @@ impl Report {
         paragraph(out, LEGEND)?;
         if !self.refusals.is_empty() {
             let words = self.refusals.iter().map(|(code, count)| format!("{code} {count},")).collect::<Vec<_>>();
-            wrap(out, "Nothing was admissible because (candidates): ", &without_last_comma(words))?;
+            wrap(out, "Rejected candidates, by reason: ", &without_last_comma(words))?;
         }
         writeln!(out)?;
         match (&self.gray_path, &self.gray) {
@@ -128,7 +128,7 @@ impl Report {
             &format!(
                 "Its agents waited for a CPU, up to {longest} at a time and {all} in all, which looks like a slow \
                  path to them.{others} States and times above are unreliable; the counts below are valid. Try again \
-                 once other work has ended, or with --speedup {slower}{optimised}."
+                 when the machine is idle, or with --speedup {slower}{optimised}."
             ),
         )
     }
@@ -186,8 +186,9 @@ impl Report {
 
 fn write_head(out: &mut String, scale: &ScaleReport, requests: u64, stream_ms: f64) -> std::fmt::Result {
     let text = format!(
-        "{requests} requests of {}, {} times as fast, in {}; KV caches of {}, shrunk {:.0} times (the largest from \
-         {}); {} sessions fit each decode host, {:.1} expected on average.",
+        "{requests} requests from {} were played at {} times their speed, in {}. KV caches of {} were scaled down by a \
+         factor of {:.0} (the largest was {}). Each decode host accepts up to {} sessions; {:.1} are expected on \
+         average.",
         scale.source,
         scale.speedup,
         seconds(stream_ms),
@@ -207,24 +208,24 @@ fn paragraph(out: &mut String, text: &str) -> std::fmt::Result {
 fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport, is_slow: bool) -> std::fmt::Result {
     writeln!(out, "{} turned gray at {}", paint.bold(path), seconds(gray.at_ms))?;
     match gray.detected_after_ms {
-        Some(ms) => writeln!(out, "  seen by its source after {}", seconds(ms))?,
-        None if is_slow => writeln!(out, "  NOT SEEN by its source: a host that is short of CPU discards its samples")?,
-        None => writeln!(out, "  NOT SEEN by its source before the stream ended; raise --requests to give it time")?,
+        Some(ms) => writeln!(out, "  detected by the source host after {}", seconds(ms))?,
+        None if is_slow => writeln!(out, "  NOT DETECTED: a host that is short of CPU discards its probe samples")?,
+        None => writeln!(out, "  NOT DETECTED before the stream ended; raise --requests to allow more time")?,
     }
     match (gray.cleared_at_ms, gray.healthy_after_ms) {
         (Some(at), Some(ms)) => writeln!(out, "  cleared at {}, healthy again after {}", seconds(at), seconds(ms))?,
         (Some(at), None) if gray.detected_after_ms.is_none() => writeln!(out, "  cleared at {}", seconds(at))?,
-        (Some(at), None) => writeln!(out, "  cleared at {}, not healthy again while watched", seconds(at))?,
+        (Some(at), None) => writeln!(out, "  cleared at {}, but not healthy again before the demo ended", seconds(at))?,
         (None, _) => {}
     }
     wrap(out, "  states: ", &timeline(&gray.timeline))?;
-    writeln!(out, "  {:<26} {:>12} {:>12}", "its source's requests on it", "before", "after")?;
+    writeln!(out, "  {:<26} {:>17} {:>17}", "requests sent on this path", "before detection", "after detection")?;
     for class in Class::ALL {
         let of = |side: &std::collections::BTreeMap<String, Share>| {
             let share = side.get(class.as_str()).copied().unwrap_or_default();
             format!("{} of {}", share.count, share.of)
         };
-        writeln!(out, "    {:<24} {:>12} {:>12}", class.as_str(), of(&gray.before), of(&gray.after))?;
+        writeln!(out, "    {:<24} {:>17} {:>17}", class.as_str(), of(&gray.before), of(&gray.after))?;
     }
     Ok(())
 }

@@ -26,7 +26,7 @@ pub(crate) struct Slot {
 }
 
 impl Source {
-    /// `arena` holds [`SLOTS`] slots.
+    /// Divides `arena` into [`SLOTS`] slots of `slot_bytes` each.
     pub(crate) fn new(arena: Arena, slot_bytes: u64) -> Arc<Self> {
         let free = Mutex::new((0..SLOTS).collect());
         Arc::new(Self { arena, slot_bytes, free, permits: Arc::new(Semaphore::new(SLOTS)) })
@@ -70,7 +70,7 @@ impl Drop for Slot {
     }
 }
 
-/// The key of one request's bytes.
+/// The key from which one request's pseudo-random bytes are derived.
 pub(crate) fn key(seed: u64, index: usize) -> Hash {
     *blake3::hash(format!("{seed}/{index}").as_bytes()).as_bytes()
 }

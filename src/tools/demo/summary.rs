@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use super::plan::Class;
 use super::report::{ClassReport, GrayReport, OtherPath, Report, Share, StateAt, Transfers};
 use crate::base::model::{Outcome, PathId, PathState, Reason};
+use crate::base::stats::quantile;
 
-/// The key of requests that got no decision.
+/// The key under which the report counts requests that got no decision.
 const NO_RESPONSE: &str = "no_answer";
 /// Maximum error messages in the report.
 const MAX_ERRORS: usize = 5;
@@ -31,7 +32,7 @@ pub(crate) struct Routed {
     pub(crate) chosen: Option<(PathId, PathState)>,
     /// Whether any candidate was in a degraded state.
     pub(crate) degraded_candidate: bool,
-    /// The source that decided.
+    /// The prefill host that made the decision.
     pub(crate) source: String,
     /// If no path was admissible, the reason for each candidate.
     pub(crate) refusals: Vec<Reason>,
@@ -99,10 +100,10 @@ pub(crate) fn interesting<'a>(
     let decided = || observations.iter().filter_map(|seen| seen.routed.as_ref().map(|routed| (seen.class, routed)));
     let with_gray = |routed: &Routed| routed.degraded_candidate && Some(routed.source.as_str()) == source;
     let kept_away = decided().find(|(class, routed)| class.is_strict() && with_gray(routed) && on(routed, is_healthy));
-    let bore = || decided().find(|(class, routed)| !class.is_strict() && on(routed, is_degraded));
+    let on_degraded = || decided().find(|(class, routed)| !class.is_strict() && on(routed, is_degraded));
     kept_away
         .map(|(_, routed)| (routed, "a strict request that kept away from a degraded path"))
-        .or_else(|| bore().map(|(_, routed)| (routed, "a tolerant request on a degraded path")))
+        .or_else(|| on_degraded().map(|(_, routed)| (routed, "a tolerant request on a degraded path")))
         .or_else(|| decided().next_back().map(|(_, routed)| (routed, "the last decision")))
 }
 
@@ -130,9 +131,8 @@ fn summarise_class(class: Class, observations: &[&Observation]) -> ClassReport {
     } else {
         report.tolerant_on_degraded_pct = share;
     }
-    elapsed.sort_by(f64::total_cmp);
-    report.p50_ms = percentile(&elapsed, 0.50);
-    report.p99_ms = percentile(&elapsed, 0.99);
+    report.p50_ms = quantile(&mut elapsed, 0.50);
+    report.p99_ms = quantile(&mut elapsed, 0.99);
     report
 }
 
@@ -208,13 +208,6 @@ fn is_healthy(state: PathState) -> bool {
 /// Whether the state is one of the two degraded ones, which still carry tolerant requests.
 pub(crate) fn is_degraded(state: PathState) -> bool {
     matches!(state, PathState::DegradedUsable | PathState::DegradedRestricted)
-}
-
-/// The `q` quantile of sorted numbers, by linear interpolation at index (n - 1) · `q`.
-fn percentile(sorted: &[f64], q: f64) -> Option<f64> {
-    let at = (sorted.len().checked_sub(1)?) as f64 * q;
-    let (low, high) = (sorted.get(at.floor() as usize)?, sorted.get(at.ceil() as usize)?);
-    Some(low + (high - low) * at.fract())
 }
 
 #[cfg(test)]

@@ -52,7 +52,7 @@ pub(super) fn examine(config: &Config) -> Vec<Finding> {
 
 /// Checks a directory that the agent creates and writes to.
 fn folder(what: &str, key: &str, path: &Path) -> Finding {
-    // It is created with its parents, so the nearest existing ancestor must be writable.
+    // The agent creates it with its parents, so the nearest existing ancestor must be writable.
     let there = path.ancestors().find(|ancestor| ancestor.exists() && !ancestor.as_os_str().is_empty());
     let there = there.unwrap_or(Path::new("."));
     if !there.is_dir() {
@@ -75,12 +75,12 @@ fn tempfile_in(folder: &Path) -> std::io::Result<()> {
 
 fn memory(path: &Path, size: u64, node: &str) -> Finding {
     const WHAT: &str = "arena";
-    // This node's own agent may be running.
+    // Ignore this node's own agent, which may be running.
     let others = |holder: &String| holder.split(',').next() != Some(node);
     if let Some(holder) = HeldFile::holder(path).filter(others) {
         return Finding::fail(WHAT, format!("{} is in use by {holder}", path.display()), "choose another arena.path");
     }
-    // An empty file is left by a failed reservation, and is reused.
+    // A failed reservation leaves an empty file, which the agent reuses.
     if let Ok(found) = fs::metadata(path)
         && found.len() > 0
     {
@@ -112,7 +112,7 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
     }
 }
 
-/// The cluster secret, if the agent uses one.
+/// Checks the cluster secret, if the agent uses one.
 #[must_use]
 pub fn examine_secret(config: &AgentConfig) -> Option<Finding> {
     const WHAT: &str = "secret";
@@ -149,9 +149,9 @@ fn certificate(config: &Config) -> Finding {
     match identity {
         Ok(identity) => match identity.over_within(SOON) {
             None => Finding::ok(WHAT, format!("{}, valid for more than a week", cert.display())),
-            Some(detail) => Finding::warn(
+            Some(_) => Finding::warn(
                 WHAT,
-                format!("{}: in a week it is {detail}", cert.display()),
+                format!("{} or its CA expires within a week", cert.display()),
                 "run seamctl certs issue and install the new files; the agent reloads them",
             ),
         },
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_are_free_taken_or_not_of_this_host() {
+    fn an_address_in_use_warns_and_one_of_another_host_fails() {
         let any = "127.0.0.1:0".parse().unwrap();
         assert_eq!(port("mesh port", "mesh.bind", any, udp).verdict, Verdict::Ok);
         let taken = UdpSocket::bind(any).unwrap();

@@ -28,7 +28,8 @@ const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_secs(30);
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
 
 const CERTIFICATE: &str = "set engine.ca to the CA that issued the engine's certificate, and engine.url and \
-    engine.advertise to hosts that it names; it must not be a CA certificate (CA:FALSE)";
+    engine.advertise to hosts that the certificate names; the engine's certificate must not itself be \
+    a CA certificate (CA:FALSE)";
 
 /// Checks the agent's local engine. Returns no findings if none is configured.
 pub async fn examine(config: &Config) -> Vec<Finding> {
@@ -76,10 +77,10 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
             findings.extend(problem(&polled.status));
             findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]);
         }
-        // The poll reads Mooncake's bootstrap server too.
+        // The poll reads Mooncake's bootstrap server too; the bootstrap finding already reports that failure.
         Health::Broken(error) | Health::Late(error) if is_closed && error.contains("engine.bootstrap") => {}
         Health::Broken(error) | Health::Late(error) => {
-            let remedy = "compare [engine] and node.roles with the flags that it was started with";
+            let remedy = "compare [engine] and node.roles with the flags that the engine was started with";
             findings.push(Finding::warn("engine pairing", error, remedy));
         }
     }
@@ -95,10 +96,10 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
 
 /// The problem of an engine that passes its health check, such as a version that is too old.
 fn problem(status: &EngineStatus) -> Option<Finding> {
-    let found = format!("it is {}: {}", status.state.as_str(), status.detail);
+    let found = format!("the engine is {}: {}", status.state.as_str(), status.detail);
     let remedy = match status.state {
-        State::Up => "it still gets requests; docs/engines.md has the supported versions and flags",
-        _ => "it gets no requests until it is up: see its log",
+        State::Up => "the engine still gets requests; docs/engines.md has the supported versions and flags",
+        _ => "the engine gets no requests until it is up; see its log",
     };
     (!status.detail.is_empty()).then(|| Finding::warn("engine status", found, remedy))
 }
@@ -121,12 +122,12 @@ async fn bootstrap(host: &str, port: u16) -> Finding {
 fn metrics(status: &EngineStatus, expects_nixl: bool) -> Finding {
     const WHAT: &str = "engine metrics";
     if !status.load.is_read {
-        let remedy =
-            "start vLLM without --disable-log-stats and let this agent read /metrics, or its host never looks full";
+        let remedy = "start vLLM without --disable-log-stats and let this agent read /metrics; otherwise Seam cannot \
+                      tell when the engine is full";
         return Finding::warn(WHAT, "no request counts are reported", remedy);
     }
     if expects_nixl && status.aggregated_only {
-        let remedy = "start vLLM with --kv-transfer-config: without it no request is split over this engine";
+        let remedy = "start vLLM with --kv-transfer-config; otherwise this engine serves only aggregated requests";
         return Finding::warn(WHAT, "no NixlConnector is reported", remedy);
     }
     match (status.load.kv_tokens, status.ranks.len()) {
@@ -144,7 +145,7 @@ fn pairing(status: &EngineStatus) -> Finding {
     let facts: String = status.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
     // Its serialized name is the one in the configuration.
     let connector = serde_json::json!(status.pairing.connector);
-    Finding::ok(WHAT, format!("by connector {}{facts}", connector.as_str().unwrap_or_default()))
+    Finding::ok(WHAT, format!("uses connector {}{facts}", connector.as_str().unwrap_or_default()))
 }
 
 struct Checker {
@@ -171,19 +172,21 @@ impl Checker {
             }
         };
         match response.await {
-            // The placeholder stands for any other host.
+            // `http://another-host` stands for a decode engine on any other host.
             Ok(Ok(offer)) => match offer.unreachable_address(&address.to_string(), "http://another-host") {
                 Some(at) if !address.is_loopback() => Finding::warn(
                     WHAT,
-                    format!("it is offered at {at}, where no other host can fetch it"),
+                    format!("the engine offers its KV cache at {at}, where no other host can fetch it"),
                     SIDE_CHANNEL,
                 ),
-                _ => Finding::ok(WHAT, "decode engines can be told where to fetch the KV cache"),
+                _ => Finding::ok(WHAT, "the engine returns an address from which to fetch its KV cache"),
             },
-            Ok(Err(failure)) if failure.cause == Cause::NoKv => {
-                Finding::warn(WHAT, failure.to_string(), "without KV handover no request is split: see docs/engines.md")
-            }
-            Ok(Err(failure)) => Finding::ok(WHAT, format!("not known: {failure}")),
+            Ok(Err(failure)) if failure.cause == Cause::NoKv => Finding::warn(
+                WHAT,
+                failure.to_string(),
+                "without KV transfer, requests cannot be disaggregated; see docs/engines.md",
+            ),
+            Ok(Err(failure)) => Finding::ok(WHAT, format!("could not be checked: {failure}")),
             Err(found) => Finding::warn(WHAT, found, "see vLLM's own log"),
         }
     }

@@ -26,7 +26,8 @@ pub(super) fn examine(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> 
     findings
 }
 
-/// Merging the journals of several hosts and validating certificates both need a correct clock.
+/// Checks that the clock is synchronised. Merging the journals of several hosts and validating certificates both need a
+/// correct clock.
 fn clock() -> Finding {
     const WHAT: &str = "clock";
     // SAFETY: all zeroes is a valid value of this plain structure, and with `modes` zero the call only reads.
@@ -35,7 +36,7 @@ fn clock() -> Finding {
     match unsafe { libc::adjtimex(&raw mut timex) } {
         -1 => Finding::warn(
             WHAT,
-            "the kernel does not report whether it is synchronised",
+            "the kernel does not report whether the clock is synchronised",
             "run chrony or another NTP client",
         ),
         libc::TIME_ERROR => Finding::warn(
@@ -63,7 +64,7 @@ fn buffers(kernel: &Kernel) -> Finding {
     Finding::warn(WHAT, format!("{}; rails ask for {SOCKET_BUFFER}", small.join(", ")), remedy)
 }
 
-/// Libraries that register memory lock it.
+/// Checks that RLIMIT_MEMLOCK covers the memory that the rails register, because registered memory is locked.
 fn memlock(limit: Option<u64>, config: Option<&Config>) -> Finding {
     const WHAT: &str = "locked memory";
     let Some(limit) = limit else { return Finding::ok(WHAT, "unlimited") };
@@ -74,20 +75,20 @@ fn memlock(limit: Option<u64>, config: Option<&Config>) -> Finding {
     // Each rail registers the memory separately, and every registration counts against the limit.
     let needed = arena_bytes.saturating_add(SCRATCH_BYTES).saturating_mul(rails);
     if limit >= needed {
-        return Finding::ok(WHAT, format!("at most {limit} bytes; rails register no more than {needed}"));
+        return Finding::ok(WHAT, format!("the limit is {limit} bytes; the rails need {needed}"));
     }
     Finding::warn(
         WHAT,
-        format!("at most {limit} bytes, and {rails} rails register the arena and memory for probes, {needed} in all"),
+        format!("the limit is {limit} bytes, but {rails} rails need {needed} to register the arena and probe buffers"),
         "set LimitMEMLOCK=infinity in the agent's unit, or ulimit -l unlimited; otherwise RDMA registration fails",
     )
 }
 
-/// RDMA devices, their ports and addresses.
+/// Checks the RDMA devices, their ports and addresses.
 fn devices(kernel: &Kernel) -> Vec<Finding> {
     let ports = sysfs::ports(&kernel.root);
     if ports.is_empty() {
-        return vec![Finding::ok("RDMA devices", "none: rails over quic need none")];
+        return vec![Finding::ok("RDMA devices", "none found; quic rails do not need any")];
     }
     ports.iter().map(device_port).collect()
 }
@@ -105,7 +106,7 @@ fn device_port(port: &Port) -> Finding {
     if port.is_ethernet() && !port.gids.iter().any(|gid| port.fits(gid)) {
         return Finding::warn(
             &what,
-            format!("{layer}, no GID of RoCE v2: {}", port.kinds()),
+            format!("{layer}, no RoCE v2 GID: {}", port.kinds()),
             "give the port's network device an IP address",
         );
     }
@@ -120,8 +121,10 @@ fn verbs_libraries(config: Option<&Config>) -> Vec<Finding> {
     let finding = |rail: &RailConfig| {
         let what = format!("libibverbs for rail {}", rail.name);
         match crate::io::transport::verbs::try_load(&rail.verbs.clone().unwrap_or_default()) {
-            Ok(()) => Finding::ok(&what, "it can be loaded"),
-            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
+            Ok(()) => Finding::ok(&what, "the library loads"),
+            Err(error) => {
+                Finding::fail(&what, error.to_string(), "install libibverbs; without it the rail is disabled")
+            }
         }
     };
     verbs.map(finding).collect()
@@ -138,7 +141,9 @@ fn verbs_rails(kernel: &Kernel, config: Option<&Config>) -> Vec<Finding> {
                 let Port { device, number, .. } = &chosen.port;
                 Finding::ok(&what, format!("port {number} of {device}, GID index {}", chosen.gid_index))
             }
-            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
+            Err(error) => {
+                Finding::fail(&what, error.to_string(), "the rail is disabled until it has a usable RDMA port")
+            }
         }
     };
     verbs.map(finding).collect()
@@ -156,7 +161,7 @@ fn nixl_libraries(config: Option<&Config>) -> Vec<Finding> {
         let found = found.and_then(|found| nixl::try_load(&found).map(|()| found));
         match found {
             Ok(found) => Finding::ok(&what, describe(&found)),
-            Err(error) => Finding::fail(&what, error.to_string(), "without it the rail is disabled"),
+            Err(error) => Finding::fail(&what, error.to_string(), "install NIXL; without it the rail is disabled"),
         }
     });
     let needed: Vec<Finding> = needed.collect();
@@ -213,7 +218,7 @@ fn ucx(kernel: &Kernel) -> Finding {
     let mut places = LIBRARIES.iter().map(|folder| kernel.root.join(folder).join("libucp.so.0"));
     match places.find(|path| path.exists()) {
         Some(path) => Finding::ok(WHAT, path.display().to_string()),
-        None => Finding::ok(WHAT, "not installed; NIXL's wheels bring their own"),
+        None => Finding::ok(WHAT, "not installed; NIXL's Python wheels include their own UCX"),
     }
 }
 
@@ -255,7 +260,7 @@ mod tests {
         assert_eq!((down.verdict, down.found.as_str()), (Verdict::Warn, "state 1: DOWN"));
         let old = port("4: ACTIVE", "Ethernet", &["IB/RoCE v1"]);
         assert_eq!(old.verdict, Verdict::Warn);
-        assert!(old.found.contains("no GID of RoCE v2: IB/RoCE v1 at 0"), "{}", old.found);
+        assert!(old.found.contains("no RoCE v2 GID: IB/RoCE v1 at 0"), "{}", old.found);
         assert_eq!(port("4: ACTIVE", "InfiniBand", &["IB/RoCE v1"]).verdict, Verdict::Ok);
         assert_eq!(port("4: ACTIVE", "Ethernet", &[]).verdict, Verdict::Warn);
     }
@@ -283,7 +288,7 @@ mod tests {
 
     #[cfg(feature = "nixl")]
     #[test]
-    fn a_nixl_rail_whose_library_is_there_and_cannot_be_loaded_says_why() {
+    fn a_nixl_rail_whose_library_exists_but_cannot_be_loaded_says_why() {
         let dir = tempfile::tempdir().unwrap();
         let library = dir.path().join("libnixl_capi.so");
         fs::write(&library, "not one").unwrap();
@@ -305,17 +310,14 @@ mod tests {
         assert_eq!(memlock(Some(mib(132)), Some(&config)).verdict, Verdict::Ok);
         let short = memlock(Some(mib(132) - 1), Some(&config));
         assert_eq!(short.verdict, Verdict::Warn);
-        assert!(
-            short.found.ends_with("2 rails register the arena and memory for probes, 138412032 in all"),
-            "{short:?}"
-        );
+        assert!(short.found.ends_with("2 rails need 138412032 to register the arena and probe buffers"), "{short:?}");
         assert_eq!(memlock(Some(0), None).verdict, Verdict::Ok);
     }
 
     #[test]
     fn a_host_without_devices_passes() {
         let (_dir, kernel) = kernel(&[]);
-        assert_eq!(devices(&kernel), [Finding::ok("RDMA devices", "none: rails over quic need none")]);
+        assert_eq!(devices(&kernel), [Finding::ok("RDMA devices", "none found; quic rails do not need any")]);
     }
 
     #[test]

@@ -23,9 +23,9 @@ const DETECT_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct RdmaPort {
     /// The device's name, followed by the port number unless that is 1.
     pub name: String,
-    /// Its address.
+    /// The port's IP address.
     pub ip: IpAddr,
-    /// Its speed in Gb/s, if the kernel reports it.
+    /// The port's speed in Gb/s, if the kernel reports it.
     pub gbps: Option<f64>,
 }
 
@@ -45,7 +45,7 @@ pub fn rdma_ports(root: &Path) -> (Vec<RdmaPort>, Vec<String>) {
     (usable, others)
 }
 
-/// On Ethernet (RoCE), the GID is an IP address.
+/// Returns the IP address of an active Ethernet (RoCE) port, which is its GID.
 fn ip_of(port: &Port) -> Option<IpAddr> {
     let gid = Ipv6Addr::from(port.address_now(None).ok()?.gid);
     (port.is_active() && port.is_ethernet() && !gid.is_unicast_link_local()).then(|| gid.to_canonical())
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_active_ports_with_an_ip_address_are_taken_each_address_once() {
+    fn only_active_ports_with_an_ip_address_are_usable_once_per_address() {
         let root = tempfile::tempdir().unwrap();
         for (port, state, layer, gid) in [
             ("ib0/ports/1", "4: ACTIVE", "InfiniBand", "fec0::1"),
@@ -155,7 +155,7 @@ mod tests {
         let found = engine(&[other, vllm.clone(), sglang.clone()]).await;
         assert_eq!(found, Some(Engine { url: vllm.clone(), kind: LocalEngineKind::Vllm, role: None }));
         let found = engine_for(&[Role::Decode], &[sglang.clone(), vllm.clone()]).await;
-        assert_eq!(found.unwrap().url, vllm, "not one that was started for the other role");
+        assert_eq!(found.unwrap().url, vllm, "an engine that was started for the other role must be skipped");
         let found = engine_for(&[Role::Prefill, Role::Router], &[sglang.clone(), vllm]).await;
         assert_eq!(found, Some(Engine { url: sglang, kind: LocalEngineKind::Sglang, role: Some(Role::Prefill) }));
     }

@@ -108,13 +108,14 @@ impl Setup {
         table
     }
 
-    /// A host name may resolve to any of the host's addresses, so bind to all.
+    /// The mesh's bind address. A host name may resolve to any of the host's addresses, so it binds to all of them.
     fn bind_ip(&self) -> IpAddr {
         let by_name = if self.address.is_loopback() { Ipv4Addr::LOCALHOST } else { Ipv4Addr::UNSPECIFIED };
         self.address.ip().unwrap_or(by_name.into())
     }
 
-    /// Clients may arrive on any of the host's networks.
+    /// The gateway's bind address: all interfaces unless the mesh is on loopback, because clients may arrive on any of
+    /// the host's networks.
     fn gateway_ip(&self) -> IpAddr {
         match self.bind_ip() {
             ip if ip.is_loopback() => ip,

@@ -1,4 +1,4 @@
-//! The flags that find engines among Kubernetes pods. vllm-router and sglang-router have the same.
+//! The flags that find engines among Kubernetes pods. vllm-router and sglang-router use the same flags.
 
 use clap::Args;
 
@@ -8,7 +8,7 @@ pub(super) struct DiscoveryFlags {
     /// Find engines among the pods that match the selectors.
     #[arg(long, overrides_with = "service_discovery")]
     service_discovery: bool,
-    /// Labels of pods that serve whole requests.
+    /// Labels of aggregated pods, which run both prefill and decode.
     #[arg(long, value_name = "KEY=VALUE", num_args = 0..)]
     selector: Vec<String>,
     /// Labels of prefill pods.
@@ -23,13 +23,14 @@ pub(super) struct DiscoveryFlags {
     /// The engines' port [default: 80].
     #[arg(long, value_name = "PORT", overrides_with = "service_discovery_port")]
     service_discovery_port: Option<u16>,
-    // Roles follow from the other flags. As in the other routers, this one only turns `--selector` off.
+    // Accepted for compatibility. Roles come from the other flags, so its only effect is to disable `--selector`, as in
+    // the other routers.
     #[arg(long, hide = true, alias = "vllm-pd-disaggregation", overrides_with = "pd_disaggregation")]
     pd_disaggregation: bool,
 }
 
 impl DiscoveryFlags {
-    /// The flags that have no effect.
+    /// Returns a warning if a given flag has no effect.
     pub(super) fn warning(&self) -> Option<String> {
         if !self.service_discovery {
             let has_options = self.service_discovery_namespace.is_some() || self.service_discovery_port.is_some();

@@ -1,4 +1,5 @@
-//! The values of `--worker-urls`, `--prefill` and `--decode`, as people and scripts write them.
+//! Parses the engine lists of `--worker-urls`, `--prefill` and `--decode`: URLs and bootstrap ports, separated by
+//! spaces or commas.
 
 use clap::parser::Indices;
 use seam::config::EngineUrl;
@@ -8,7 +9,7 @@ use seam::unstable::routing::EngineRole;
 pub(super) struct Flag<'a> {
     name: &'static str,
     role: EngineRole,
-    /// Each with its position on the command line.
+    /// The values, each with its position on the command line.
     values: Vec<(usize, &'a str)>,
 }
 
@@ -26,7 +27,7 @@ pub(super) struct Engine {
 
 #[derive(Default)]
 pub(super) struct Listed {
-    /// In command-line order, which decides between duplicates.
+    /// The engines in command-line order. If a URL is listed twice, its first entry wins.
     pub(super) engines: Vec<Engine>,
     /// One line for each entry that is malformed.
     pub(super) problems: Vec<String>,
@@ -40,7 +41,8 @@ struct Word<'a> {
 }
 
 impl Word<'_> {
-    /// A flag has a position too, so values at adjacent positions belong to one occurrence of it.
+    /// Whether this word is the bootstrap port that follows the prefill URL `url`. A flag's name takes up a position
+    /// too, so values at adjacent positions belong to the same occurrence of the flag.
     fn is_bootstrap_port_of(&self, url: &Self) -> bool {
         url.flag.role == EngineRole::Prefill && self.position <= url.position + 1 && is_port_like(self.text)
     }
@@ -76,7 +78,7 @@ fn parse_engine(url: &str, role: EngineRole, port: Option<&str>) -> Result<Engin
     Ok(Engine { bootstrap_port: bootstrap_port.transpose()?, url, role })
 }
 
-/// `HOST:PORT` means HTTP. Errors leave out the parts of a URL that can hold a secret.
+/// Parses an engine URL; `HOST:PORT` means HTTP. Errors leave out the parts of a URL that can hold a secret.
 fn parse_url(text: &str) -> Result<EngineUrl, String> {
     if let Some((url, _)) = text.split_once('?').filter(|_| !text.contains('@')) {
         return Err(format!("found {url:?} with a query; remove the query"));

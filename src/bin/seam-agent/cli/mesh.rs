@@ -23,7 +23,7 @@ pub(super) struct MeshFlags {
     /// The engine beside this agent, and optionally its bootstrap port; repeatable.
     #[arg(long, value_names = ["URL", "BOOTSTRAP_PORT"], num_args = 1..)]
     engine: Vec<String>,
-    /// Members to join through, such as a gateway's host or a headless Service; repeatable.
+    /// Mesh members to contact in order to join, such as a gateway's host or a headless Service; repeatable.
     #[arg(long, value_name = "HOST[:PORT]", num_args = 1..)]
     seed: Vec<String>,
     /// A file with the cluster's secret, from `seamctl secret` [default: the secret in SEAM_SECRET].

@@ -11,11 +11,11 @@ use seam::unstable::engines::Connector;
 use super::parse_host;
 use super::router_table::{Action, Arity, TOPICS};
 
-/// Both routers' default.
+/// The default metrics port of both routers.
 const PROMETHEUS_PORT: u16 = 29_000;
 /// The values of `gateway.policy`.
 const OWN_POLICIES: [&str; 3] = ["seam", "round_robin", "random"];
-/// Policies that `seam` replaces.
+/// The other routers' policies. They are accepted, and the policy `seam` is used instead.
 const OTHER_POLICIES: [&str; 8] = [
     "cache_aware",
     "kv_aware",
@@ -71,7 +71,7 @@ impl RouterFlags {
         settings
     }
 
-    /// One line for all policies that Seam replaces with its own.
+    /// Returns one warning that names every given policy that Seam replaces with its own.
     pub(super) fn policy_warning(&self) -> Option<String> {
         let replaced = self.policies().filter(|(_, policy)| !OWN_POLICIES.contains(policy));
         let flags: Vec<_> = replaced.map(|(name, policy)| format!("--{name} {policy}")).collect();
@@ -91,14 +91,19 @@ fn parse_policy(text: &str) -> Result<String, String> {
     if OWN_POLICIES.contains(&&*name) || OTHER_POLICIES.contains(&&*name) {
         return Ok(name);
     }
-    Err(format!("expected {}, or one that seam replaces: {}", OWN_POLICIES.join(", "), OTHER_POLICIES.join(", ")))
+    Err(format!(
+        "expected {}, or one of these, which are treated as seam: {}",
+        OWN_POLICIES.join(", "),
+        OTHER_POLICIES.join(", ")
+    ))
 }
 
 fn parse_connector(text: &str) -> Result<String, String> {
     text.parse::<Connector>().map(|_| text.to_owned()).map_err(|problem| format!("unsupported connector: {problem}"))
 }
 
-/// Fails with one line for each topic that Seam must not ignore. It never quotes a flag's value.
+/// Rejects the flags that Seam neither supports nor can safely ignore, with one error line per topic. The error never
+/// quotes a flag's value.
 pub(super) fn reject_unsupported(args: &[OsString]) -> Result<(), String> {
     let args: Vec<_> = args.iter().map(|arg| arg.to_string_lossy()).collect();
     let following = args.iter().skip(1).map(|next| Some(&**next)).chain([None]);
@@ -130,7 +135,7 @@ pub(super) fn table_args() -> impl Iterator<Item = Arg> {
     })
 }
 
-/// One line for each topic whose flags were given and have no effect.
+/// Returns one warning for each topic whose flags were given but are ignored.
 pub(super) fn table_warnings(matches: &ArgMatches) -> impl Iterator<Item = String> {
     TOPICS.iter().filter_map(|topic| {
         let Action::Ignore { instead } = topic.action else { return None };

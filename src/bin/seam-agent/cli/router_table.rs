@@ -28,7 +28,7 @@ pub(super) enum Action {
 }
 
 impl Topic {
-    /// Those of its flags that `is_given` selects, as `--a, --b`; `None` if there are none.
+    /// Lists the topic's flags for which `is_given` is true, as `--a, --b`; `None` if there are none.
     pub(super) fn names_where(&self, is_given: impl Fn(&str) -> bool) -> Option<String> {
         let given = self.flags.iter().filter(|(name, _)| is_given(name));
         let names: Vec<_> = given.map(|(name, _)| format!("--{name}")).collect();

@@ -33,7 +33,7 @@ fn engines(launch: &Launch) -> Vec<String> {
 }
 
 #[test]
-fn the_definition_is_consistent() {
+fn the_clap_definition_is_valid_and_has_no_duplicate_flags() {
     Cli::command().args(router_flags::table_args()).debug_assert();
     let command = Cli::command().args(router_flags::table_args());
     let mut names: Vec<_> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
@@ -132,7 +132,7 @@ fn urls_are_read_as_people_type_them() {
 }
 
 #[test]
-fn the_first_of_two_duplicates_counts() {
+fn the_first_entry_of_a_duplicate_url_wins() {
     assert_eq!(engines(&launch("--decode a:1 --worker-urls http://a:1/v1")), ["decode http://a:1"]);
 }
 
@@ -161,12 +161,12 @@ fn a_malformed_url_is_a_warning_if_other_engines_remain() {
 }
 
 #[test]
-fn prefill_engines_alone_get_a_warning() {
+fn prefill_engines_without_a_decode_engine_get_a_warning() {
     assert!(launch("--prefill p:1").warnings[0].contains("--decode URL"));
 }
 
 #[test]
-fn a_line_with_nothing_to_run_shows_the_examples() {
+fn a_command_line_with_nothing_to_run_shows_the_examples() {
     for line in ["", "--check", "--worker-urls", "--policy random"] {
         assert!(error(line).contains(EXAMPLES), "{line}");
     }
@@ -227,7 +227,7 @@ fn all_unsupported_flags_are_reported_at_once_without_their_values() {
 const ON_LOOPBACK: &str = "--secret-file /s --set mesh.bind=127.0.0.1:7981";
 
 #[test]
-fn an_agent_beside_an_engine_is_one_line() {
+fn an_agent_beside_an_engine_starts_from_flags_only() {
     for (role, engine, node_role, expected) in [
         ("prefill", "127.0.0.1:8000 8998", "prefill", "prefill http://127.0.0.1:8000 http://127.0.0.1:8998"),
         ("decode", "http://127.0.0.1:8000/v1", "decode", "decode http://127.0.0.1:8000"),

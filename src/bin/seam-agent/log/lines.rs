@@ -12,29 +12,32 @@ use tracing::Metadata;
 use tracing_subscriber::fmt::MakeWriter;
 
 /// Request log lines within this window are batched. Any other line flushes the batch immediately.
-const TOGETHER: Duration = Duration::from_millis(10);
+const BATCH_WINDOW: Duration = Duration::from_millis(10);
 /// Maximum bytes in a batch: `PIPE_BUF`, so that writes to a shared pipe are atomic.
-const IN_ONE_PIECE: usize = 4_096;
+const MAX_BATCH_BYTES: usize = 4_096;
 
 /// The log sink and its buffer.
 pub(super) struct Lines<W> {
-    held: Mutex<Held<W>>,
+    buffer: Mutex<Buffer<W>>,
     /// Dropped lines that have not been added to the metric yet.
     pub(super) lost: AtomicU64,
 }
 
-struct Held<W> {
+struct Buffer<W> {
     out: W,
     bytes: Vec<u8>,
-    /// The last time that a request log line was written immediately.
+    /// When the last request log line arrived, not counting those that found a flush already scheduled.
     since: Option<Instant>,
-    /// A task is scheduled to flush the buffer.
-    is_due: bool,
+    /// Whether a task is scheduled to flush the buffer.
+    is_flush_scheduled: bool,
 }
 
 impl<W: Write + Send + 'static> Lines<W> {
     pub(super) const fn to(out: W) -> Self {
-        Self { held: Mutex::new(Held { out, bytes: Vec::new(), since: None, is_due: false }), lost: AtomicU64::new(0) }
+        Self {
+            buffer: Mutex::new(Buffer { out, bytes: Vec::new(), since: None, is_flush_scheduled: false }),
+            lost: AtomicU64::new(0),
+        }
     }
 
     /// Writes the buffered lines.
@@ -43,40 +46,40 @@ impl<W: Write + Send + 'static> Lines<W> {
     }
 
     fn take(&'static self, line: &[u8], may_wait: bool) {
-        let mut held = self.lock();
-        if held.bytes.len() + line.len() > IN_ONE_PIECE {
-            self.write(&mut held);
+        let mut buffer = self.lock();
+        if buffer.bytes.len() + line.len() > MAX_BATCH_BYTES {
+            self.write(&mut buffer);
         }
-        held.bytes.extend_from_slice(line);
+        buffer.bytes.extend_from_slice(line);
         if !may_wait {
-            return self.write(&mut held);
+            return self.write(&mut buffer);
         }
-        if held.is_due {
+        if buffer.is_flush_scheduled {
             return;
         }
         let now = Instant::now();
-        let is_soon = held.since.replace(now).is_some_and(|since| now < since + TOGETHER);
-        let Some(runtime) = Handle::try_current().ok().filter(|_| is_soon) else { return self.write(&mut held) };
-        held.is_due = true;
-        drop(held);
+        let is_soon = buffer.since.replace(now).is_some_and(|since| now < since + BATCH_WINDOW);
+        let Some(runtime) = Handle::try_current().ok().filter(|_| is_soon) else { return self.write(&mut buffer) };
+        buffer.is_flush_scheduled = true;
+        drop(buffer);
         runtime.spawn(async {
-            sleep(TOGETHER).await;
-            let mut held = self.lock();
-            held.is_due = false;
-            self.write(&mut held);
+            sleep(BATCH_WINDOW).await;
+            let mut buffer = self.lock();
+            buffer.is_flush_scheduled = false;
+            self.write(&mut buffer);
         });
     }
 
-    fn write(&self, Held { out, bytes, .. }: &mut Held<W>) {
+    fn write(&self, Buffer { out, bytes, .. }: &mut Buffer<W>) {
         if out.write_all(bytes).is_err() {
             self.lost.fetch_add(memchr::memchr_iter(b'\n', bytes).count() as u64, Ordering::Relaxed);
         }
         bytes.clear();
-        bytes.shrink_to(IN_ONE_PIECE);
+        bytes.shrink_to(MAX_BATCH_BYTES);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Held<W>> {
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Buffer<W>> {
+        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -137,7 +140,7 @@ mod tests {
         lines.take(b"warning\n", false);
         lines.take(b"d\n", true);
         assert_eq!(written(), ["b\nc\nwarning\n"]);
-        sleep(2 * TOGETHER).await;
+        sleep(2 * BATCH_WINDOW).await;
         assert_eq!(written(), ["d\n"]);
 
         let long = "x".repeat(1_499) + "\n";

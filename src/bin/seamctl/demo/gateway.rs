@@ -19,7 +19,7 @@ use seam::unstable::routing::EngineView;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use super::{end_passing_line, progress};
+use super::{clear_progress_line, progress};
 use crate::engines::condition;
 use crate::exit::{Failure, print};
 use deployment::{Deployment, ENGINES, KILLED_ENGINE, SLOW_ENGINE, SLOWDOWN};
@@ -44,7 +44,7 @@ pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<()
     let seam = Deployment::start("seam").await.map_err(Failure::failed)?;
     let baseline = Deployment::start("round_robin").await.map_err(Failure::failed)?;
     let report = stop.run_until_cancelled(compare(&seam, &baseline, options.seed)).await;
-    end_passing_line();
+    clear_progress_line();
     baseline.shutdown().await;
     let Some(mut report) = report else {
         seam.shutdown().await;
@@ -74,7 +74,10 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
     let conversations = workload::generate(seed);
     let seconds: u64 = Phase::ALL.iter().map(|phase| phase.duration().as_secs()).sum();
     progress(
-        &format!("Sending both the same {} streaming conversations, for about {seconds} s.", conversations.len()),
+        &format!(
+            "Sending both gateways the same {} streaming conversations, for about {seconds} s.",
+            conversations.len()
+        ),
         false,
     );
     let mut phases = Vec::new();
@@ -117,7 +120,7 @@ async fn narrate(
             progress(&format!("  {seconds:4.1} s  Seam marks {name} as {state}"), false);
         }
         *known = engines;
-        if elapsed >= next_progress || crate::paint::rewrites() {
+        if elapsed >= next_progress || crate::paint::can_overwrite_line() {
             next_progress = elapsed + PROGRESS_INTERVAL;
             let (seconds, ours, theirs) = (elapsed.as_secs_f64(), seam.finished(), baseline.finished());
             progress(
@@ -128,8 +131,8 @@ async fn narrate(
     }
 }
 
-/// Explains the first of these requests that was retried. If a health check found the dead engine before any request
-/// did, that is the first request.
+/// Explains the first of these requests that was retried. If none was, because a health check found the dead engine
+/// first, explains the first request.
 async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     let mut first = None;
     for id in ids {

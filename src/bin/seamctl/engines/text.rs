@@ -1,4 +1,4 @@
-//! Engines as text. Model names and error details come from the engines, so they pass through `one_line`.
+//! Formats engines as text. Model names and error details come from the engines, so they pass through `one_line`.
 
 use std::collections::BTreeMap;
 
@@ -39,7 +39,7 @@ pub(super) fn added(engine: &EngineView) -> String {
     format!("Added {name} ({url}, role {}); its state is {state}.\n{problems}Next: seamctl engines\n", engine.role)
 }
 
-/// Such as `4 engines: 3 up, 1 dead`.
+/// Counts the engines by state, such as `4 engines: 3 up, 1 dead`.
 pub(crate) fn summary(engines: &[EngineView]) -> String {
     let mut counts: BTreeMap<(bool, &str), usize> = BTreeMap::new();
     for condition in engines.iter().map(condition) {
@@ -180,7 +180,7 @@ c (http://c:8000): connection refused
     }
 
     #[test]
-    fn a_problem_of_all_ranks_is_the_engines() {
+    fn a_problem_of_all_ranks_is_reported_for_the_whole_engine() {
         let mut ejected = engine("a", 2);
         ejected.ranks.iter_mut().for_each(|rank| rank.ejected = true);
         assert_eq!(condition(&ejected), "ejected");

@@ -35,8 +35,10 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
     };
     let names = hosts.iter().flat_map(|hosts| hosts.split_whitespace()).map(name);
     let names = names.collect::<Result<Vec<_>, _>>().map_err(Failure::usage)?;
-    let first =
-        names.first().cloned().ok_or_else(|| Failure::usage(anyhow!("--hosts: found no name, allowed a,b,c")))?;
+    let first = names
+        .first()
+        .cloned()
+        .ok_or_else(|| Failure::usage(anyhow!("--hosts: found no name, allowed host names such as gpu-0,gpu-1")))?;
     let (authority, dir) = (out.join("authority"), out.join("certs"));
     // Hosts that already had certificates are assumed to be running.
     let seed = names_in(&dir).into_iter().next().unwrap_or_else(|| first.clone());
@@ -61,7 +63,7 @@ pub(super) fn issue_all(out: &Path, cluster: Option<&str>, hosts: &[String]) -> 
         let made = init_ca(&authority, cluster.unwrap_or(DEFAULT_CLUSTER)).map_err(Failure::usage)?;
         let _ = writeln!(
             text,
-            "wrote {}, for a new cluster (keep it here and secret: it can admit any host)",
+            "wrote {}, for a new cluster (keep it here and secret: it can issue certificates for any host)",
             made.key.display()
         );
     }
@@ -89,7 +91,7 @@ impl Issued {
         }
         let files = [CA_CERT, &cert, &key].map(|file| quote(&self.dir.join(file))).join(" ");
         format!(
-            "Next: copy each host its three files, and configure it there:\n  scp {files} {new}:\n  \
+            "Next: copy its three files to each host, and configure it there:\n  scp {files} {new}:\n  \
              sudo seamctl init --role ROLE --seed {seed} --certs . --out /etc/seam\n"
         )
     }

@@ -32,7 +32,9 @@ impl<R: BufRead, W: Write> Terminal<R, W> {
             write!(self.prompts, "{what} [{usual}]: ").and_then(|()| self.prompts.flush()).map_err(Failure::failed)?;
             let mut line = Vec::new();
             if self.answers.by_ref().take(MAX_ANSWER).read_until(b'\n', &mut line).map_err(Failure::failed)? == 0 {
-                return Err(Failure::usage(anyhow!("no answer; nothing was written")));
+                return Err(Failure::usage(anyhow!(
+                    "the input ended before all prompts were answered; nothing was written"
+                )));
             }
             let line = String::from_utf8_lossy(&line);
             let answer = Some(line.trim()).filter(|answer| !answer.is_empty()).unwrap_or(usual);
@@ -100,7 +102,7 @@ fn certificates(text: &str) -> Result<Option<PathBuf>, String> {
     if text.eq_ignore_ascii_case(NONE) {
         return Ok(None);
     }
-    // The answer has not been through shell expansion.
+    // No shell has expanded the answer, so expand `~` here.
     let in_home =
         text.strip_prefix('~').and_then(|rest| Some(std::env::home_dir()?.join(rest.trim_start_matches('/'))));
     let dir = in_home.unwrap_or_else(|| text.into());

@@ -45,12 +45,16 @@ impl Init {
         let host = found::host_name();
         let is_gateway_only = !self.role.is_empty() && self.role.iter().all(|role| *role == Role::Router);
         if is_gateway_only && self.engine.is_some() {
-            return Err(Failure::usage(anyhow!("--engine: found with --role gateway, allowed with prefill or decode")));
+            return Err(Failure::usage(anyhow!(
+                "--engine needs --role prefill or decode; a gateway has no local engine"
+            )));
         }
         let engine = if is_gateway_only { None } else { self.detect_engine().await };
         if let Some(Engine { url, role: Some(role), .. }) = engine.as_ref().filter(|it| !it.suits(&self.role)) {
             let role = role.as_str();
-            return Err(Failure::usage(anyhow!("--role: the engine at {url} was started for {role}; allowed {role}")));
+            return Err(Failure::usage(anyhow!(
+                "--role: the engine at {url} was started for {role}; use --role {role}"
+            )));
         }
         let mut roles = self.role.clone();
         roles.extend(roles.is_empty().then(|| role_of(self.engine.as_ref(), engine.as_ref())));
@@ -65,7 +69,7 @@ impl Init {
         let address = self.own_address(&host);
         let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();
         let (rdma, other_ports) = if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
-        // Certificates from an earlier run, or copied there by hand.
+        // Without `--certs`, use certificates that an earlier run or the user put in the output directory.
         let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));
         let usual = default_names(&host, self.port);
         let (name, cluster) = match &certs {
@@ -116,7 +120,7 @@ pub(super) fn default_names(host: &str, port: u16) -> [String; 2] {
     [host, short].map(|host| if port == DEFAULT_MESH_PORT { host.to_owned() } else { format!("{host}-{port}") })
 }
 
-/// The default role. An engine that reports no role is treated as decode, which can also serve whole requests.
+/// The default role. An engine that reports no role is treated as decode, which can also serve aggregated requests.
 pub(super) fn role_of(named: Option<&EngineUrl>, found: Option<&Engine>) -> Role {
     match (named, found) {
         (None, None) => Role::Router,

@@ -72,7 +72,8 @@ pub(super) fn exists(path: &Path) -> Failure {
     Failure::usage(anyhow!("{} exists already; --force overwrites it", path.display()))
 }
 
-/// Makes a file readable by the service's user regardless of root's umask; a key only through the directory's group.
+/// Makes a file readable by the service's user regardless of root's umask. A private key is readable only by its owner
+/// and the directory's group.
 fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<()> {
     fchown(file, None, Some(folder.metadata()?.gid()))?;
     file.set_permissions(Permissions::from_mode(if is_key { 0o640 } else { 0o644 }))
@@ -81,13 +82,13 @@ fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<(
 fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Resolved, config: &Config) -> String {
     let role = |role: &Role| if *role == Role::Router { "gateway" } else { role.as_str() };
     let roles: Vec<&str> = config.node.roles.iter().map(role).collect();
-    let alone = match setup.address.is_loopback() {
+    let address_note = match setup.address.is_loopback() {
         true => ", which other hosts cannot reach",
         false if *is_address_found => " (if other hosts reach it over another network, use --address)",
         false => "",
     };
     let mut text =
-        format!("agent    {}, {}, at {}{alone}\n", config.node.name, roles.join(" and "), setup.address.host);
+        format!("agent    {}, {}, at {}{address_note}\n", config.node.name, roles.join(" and "), setup.address.host);
     let seeds = &config.mesh.seeds;
     let _ = match seeds.is_empty() {
         true => writeln!(text, "seeds    none: the agent waits until another agent names it with --seed"),
@@ -97,12 +98,12 @@ fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Res
         let _ = writeln!(text, "trust    only agents on this machine, through a development CA in {}", dir.display());
     }
     if let Some(engine) = &config.engine {
-        let unseen = match engine.kind {
+        let engine_note = match engine.kind {
             _ if *has_engine => "",
-            LocalEngineKind::Vllm => "; not responding (for another: --engine URL, --set engine.kind=sglang)",
-            LocalEngineKind::Sglang => "; not responding (for another: --engine URL)",
+            LocalEngineKind::Vllm => "; not responding (to use another engine: --engine URL, --set engine.kind=sglang)",
+            LocalEngineKind::Sglang => "; not responding (to use another engine: --engine URL)",
         };
-        let _ = writeln!(text, "engine   {} at {}{unseen}", engine.kind.as_str(), engine.url);
+        let _ = writeln!(text, "engine   {} at {}{engine_note}", engine.kind.as_str(), engine.url);
     }
     if let Some(gateway) = &config.gateway {
         let _ = writeln!(text, "gateway  http://{}/v1", gateway.bind);

@@ -18,10 +18,10 @@ pub(crate) struct Cat {
     /// Journal segments, or directories of them.
     #[arg(value_name = "FILE|DIR", required = true)]
     files: Vec<PathBuf>,
-    /// Only entries of this core: health, policy, ledger or mesh.
+    /// Print only the entries of this core (state machine): health, policy, ledger or mesh.
     #[arg(long, value_name = "CORE", value_parser = part)]
     part: Option<Part>,
-    /// Only steps with a significant output, such as a decision or a state change.
+    /// Print only steps with a significant output, such as a decision or a state change.
     #[arg(long)]
     said: bool,
     /// Include the contents of snapshots.
@@ -39,8 +39,8 @@ impl Cat {
         let history = replay::journals(&self.files)?;
         let mut out = BufWriter::new(std::io::stdout().lock());
         let (mut damaged, mut other_formats) = (0_u64, false);
-        for life in history.lives() {
-            for item in life.items() {
+        for incarnation in history.lives() {
+            for item in incarnation.items() {
                 match &item.what {
                     What::Segment(_) => {}
                     What::Skipped(skipped) => {
@@ -48,13 +48,13 @@ impl Cat {
                         eprintln!("seamctl: {}: {}", item.place.path.display(), not_understood(skipped));
                     }
                     What::Entry(entry) if self.wants(entry) => {
-                        let line = self.line(life, &item, entry).map_err(Failure::failed)?;
+                        let line = self.line(incarnation, &item, entry).map_err(Failure::failed)?;
                         written(writeln!(out, "{line}"))?;
                     }
                     What::Entry(_) => {}
                     What::Missing(numbers) => {
                         written(out.flush())?;
-                        eprintln!("seamctl: {}: before this one {}", item.place.path.display(), missing(numbers));
+                        eprintln!("seamctl: {}: before this file, {}", item.place.path.display(), missing(numbers));
                     }
                     What::Broken(broken) => {
                         written(out.flush())?;
@@ -73,7 +73,9 @@ impl Cat {
         match damaged {
             0 if other_formats => Err(Failure::usage(anyhow::anyhow!(replay::OTHER_FORMATS))),
             0 => Ok(()),
-            _ => Err(Failure::failed(anyhow::anyhow!("some entries cannot be read"))),
+            _ => Err(Failure::failed(anyhow::anyhow!(
+                "some journal entries cannot be read; `seamctl journal verify` lists the damaged files"
+            ))),
         }
     }
 
@@ -85,7 +87,7 @@ impl Cat {
         self.part.is_none_or(|part| entry.part() == Some(part)) && (said || !self.said)
     }
 
-    fn line(&self, life: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
+    fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
         let (mut entry, costs) = (self.entry(entry)?, seam::unstable::gateway_costs(item));
         if let Some(fields) = entry.as_object_mut().filter(|_| !costs.is_empty()) {
             fields.insert("costs".to_owned(), json!(costs));
@@ -93,8 +95,8 @@ impl Cat {
         Ok(json!({
             "file": item.place.path.display().to_string(),
             "at": item.place.at,
-            "node": life.node,
-            "generation": life.generation,
+            "node": incarnation.node,
+            "generation": incarnation.generation,
             "entry": entry,
         }))
     }
@@ -129,8 +131,8 @@ impl Cat {
     }
 }
 
-/// The JSON of an input or a snapshot without its core's name, which has its own field. Null for a mesh core that has
-/// already run.
+/// Serializes an input or a snapshot without the enclosing name of its core, which is printed as a separate field.
+/// Returns null for the snapshot of a mesh core that has already run.
 fn inside(of_core: &impl Serialize) -> Result<Value, Error> {
     Ok(match to_json(of_core)? {
         Value::Object(named) => named.into_values().next().unwrap_or_default(),
@@ -142,6 +144,8 @@ fn inside(of_core: &impl Serialize) -> Result<Value, Error> {
 fn written(result: std::io::Result<()>) -> Result<(), Failure> {
     match result {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
-        result => result.map_err(|error| Failure::failed(anyhow::anyhow!("standard output: {error}"))),
+        result => {
+            result.map_err(|error| Failure::failed(anyhow::anyhow!("failed to write to standard output: {error}")))
+        }
     }
 }

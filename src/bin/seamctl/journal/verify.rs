@@ -85,7 +85,7 @@ impl Verify {
         match problems.is_empty() {
             true => Ok(()),
             false if wrong => Err(Failure::failed(anyhow::anyhow!(problems.join(", ")))),
-            // They may be intact, but this version cannot check them.
+            // Files of another format may be intact, but this version cannot check them.
             false => Err(Failure::usage(anyhow::anyhow!(problems.join(", ")))),
         }
     }
@@ -176,7 +176,7 @@ fn classify(broken: &Broken, before: Option<&SegmentFile>) -> (State, String) {
     match &broken.fault {
         Fault::Opening(JournalError::Format { .. }) => (State::OtherFormat, broken.fault.to_string()),
         Fault::Opening(JournalError::Header(Damage::Torn { .. })) if !broken.newest => {
-            (State::Damaged, format!("{EMPTY_HEADER}, and others follow it"))
+            (State::Damaged, format!("{EMPTY_HEADER}, and later segments follow it"))
         }
         Fault::Opening(JournalError::Header(Damage::Torn { .. })) => match before.is_some_and(is_closed) {
             true => (State::Damaged, format!("{EMPTY_HEADER}, and its incarnation had already shut down")),

@@ -44,7 +44,7 @@ impl Hosts {
         }
         if hosts.prefill.is_empty() {
             return Err(Failure::usage(anyhow::anyhow!(
-                "--agent: found no prefill host, allowed at least one, and every decode host that it may choose"
+                "--agent: found no prefill host; list at least one, and every decode host that it may choose"
             )));
         }
         Ok(hosts)
@@ -52,7 +52,7 @@ impl Hosts {
 }
 
 /// The rate, duration and concurrency of a run.
-pub(super) struct Pace {
+pub(super) struct Schedule {
     pub(super) rate: Option<f64>,
     pub(super) hold: Duration,
     pub(super) concurrency: usize,
@@ -63,16 +63,16 @@ pub(super) struct Pace {
 pub(super) async fn run(
     hosts: Hosts,
     mut arrivals: Arrivals,
-    pace: Pace,
+    schedule: Schedule,
     stop: &CancellationToken,
 ) -> (Tally, Result<(), Failure>) {
     let (hosts, mut tally, begun) = (Arc::new(hosts), Tally::default(), Instant::now());
-    let permits = Arc::new(Semaphore::new(pace.concurrency));
+    let permits = Arc::new(Semaphore::new(schedule.concurrency));
     // Cancelling this stops sending and ends sessions early.
     let over = stop.child_token();
     let mut tasks: JoinSet<(Arrival, RequestResult)> = JoinSet::new();
     let mut prefill = hosts.prefill.iter().cycle();
-    let length = pace.duration.unwrap_or(MAX_WAIT).min(MAX_WAIT);
+    let length = schedule.duration.unwrap_or(MAX_WAIT).min(MAX_WAIT);
     let mut ended = Ok(());
     for number in 0_u64.. {
         let arrival = tokio::select! {
@@ -87,7 +87,7 @@ pub(super) async fn run(
             }
             None => break,
         };
-        let at = pace.rate.map_or(arrival.at_ms / 1_000.0, |rate| number as f64 / rate);
+        let at = schedule.rate.map_or(arrival.at_ms / 1_000.0, |rate| number as f64 / rate);
         let at = Duration::try_from_secs_f64(at).unwrap_or(MAX_WAIT).min(length);
         tokio::select! {
             () = over.cancelled() => break,
@@ -103,7 +103,7 @@ pub(super) async fn run(
             tally.count(arrival.workload.as_str(), RequestResult::Shed);
             continue;
         };
-        let (hosts, over, hold) = (hosts.clone(), over.clone(), pace.hold);
+        let (hosts, over, hold) = (hosts.clone(), over.clone(), schedule.hold);
         tasks.spawn(async move {
             let result = serve(&hosts, &client, &arrival, hold, &over).await;
             drop(permit);
@@ -183,6 +183,6 @@ async fn release_failed(hosts: &Hosts, attempts: &[TransferAttempt]) {
 async fn release(hosts: &Hosts, lease: &LeaseId) -> Result<(), String> {
     match hosts.decode.get(&lease.node) {
         Some(host) => host.release(lease).await.map_err(|error| error.to_string()),
-        None => Err(format!("lease {lease} was not released: {} is not among the agents", lease.node)),
+        None => Err(format!("lease {lease} was not released: {} is not listed with --agent", lease.node)),
     }
 }

@@ -11,8 +11,8 @@ pub(super) fn counts(strict: u64, tolerant: u64, neither: u64) -> String {
 pub(super) fn note() -> String {
     let (last, others) = STRICT_CLASSES.split_last().unwrap_or((&"", &[]));
     format!(
-        "Strict are the classes {} and {last}; tolerant are {TOLERANT_CLASS} and, of the\n\
-         others, requests of effective criticality up to {TOLERANT_UP_TO}. The rest is neither, and in no share.\n",
+        "Strict classes: {} and {last}. Tolerant: {TOLERANT_CLASS}, and other requests with an\n\
+         effective criticality up to {TOLERANT_UP_TO}. The rest are neither, and are left out of the percentages.\n",
         others.join(", ")
     )
 }

@@ -74,7 +74,7 @@ impl Named {
         let mut text = format!("Rules: --config {}, ", self.file);
         text.push_str(match self.thresholds_changed.len() {
             0 => "with the thresholds of the profile.\n",
-            _ => "which changes of the profile's thresholds:\n",
+            _ => "which changes these thresholds of the profile:\n",
         });
         for Changed { name, default, found } in &self.thresholds_changed {
             // Writing to a string cannot fail.

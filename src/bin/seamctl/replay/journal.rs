@@ -22,7 +22,7 @@ pub(super) fn are_given(paths: &[PathBuf]) -> Result<bool, Failure> {
     let first = |journal: bool| kinds.iter().position(|kind| *kind == journal).and_then(|index| paths.get(index));
     match (first(true), first(false)) {
         (Some(journal), Some(trace)) => Err(Failure::usage(anyhow::anyhow!(
-            "{} holds journals and {} does not: give either journals or CSV traces",
+            "{} contains journals but {} does not; give either journals or CSV traces",
             journal.display(),
             trace.display()
         ))),
@@ -67,7 +67,7 @@ pub(crate) fn open(paths: &[PathBuf]) -> Result<History, Failure> {
 
 pub(super) fn run(replay: &Replay) -> Result<(), Failure> {
     if replay.out.is_some() {
-        return Err(Failure::usage(anyhow::anyhow!("--out is for CSV traces, and journals are given")));
+        return Err(Failure::usage(anyhow::anyhow!("--out applies only to CSV traces, but the inputs are journals")));
     }
     let history = open(&replay.files)?;
     let explains = replay.explain.is_some() || replay.at.is_some();
@@ -82,7 +82,7 @@ pub(super) fn run(replay: &Replay) -> Result<(), Failure> {
 
 fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
     let hook = std::panic::take_hook();
-    // A panic of a core during the replay is shown in the report.
+    // Silence panics inside a replayed core, because the report shows them.
     std::panic::set_hook(Box::new(move |info| {
         if !in_step() {
             hook(info);
@@ -121,7 +121,7 @@ fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
 
 /// The advice for journals in a format that this version cannot read.
 pub(crate) const OTHER_FORMATS: &str =
-    "some segments have a later format; use the seamctl of the version that wrote them";
+    "some segments have a newer format; use the seamctl of the version that wrote them";
 
 fn overview(replay: &Replay, history: &History) -> Result<(), Failure> {
     let of_choosers = [("--rivals-see", replay.rivals_see.is_some()), ("--seed", replay.seed.is_some())];

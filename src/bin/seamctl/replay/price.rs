@@ -17,7 +17,7 @@ pub(super) fn text(summary: &Summary) -> String {
     ));
     if let Some(row) = row {
         text.push_str(&format!(
-            "    Of these the column strict protected counts {}: the other candidate was admissible.\n",
+            "    The column \"strict protected\" counts the {} for which that candidate was admissible.\n",
             row.strict_protected_count
         ));
     }
@@ -29,13 +29,13 @@ pub(super) fn text(summary: &Summary) -> String {
     ));
     if let Some(row) = row {
         text.push_str(&format!(
-            "    Of these the column headroom preserved counts {}: such a healthy pool was soft saturated.\n",
+            "    The column \"headroom preserved\" counts the {} for which a healthy pool was soft saturated.\n",
             row.headroom_preserved_count
         ));
     }
     if summary.no_pool_by_seam > 0 {
         text.push_str(&format!(
-            "  {} got no pool: by Seam's rules none of the candidates may carry it.\n",
+            "  {} got no pool, because Seam's rules admitted none of the candidates.\n",
             count(summary.no_pool_by_seam as usize, "request")
         ));
     }

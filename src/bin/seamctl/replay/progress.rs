@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::paint::rewrites;
+use crate::paint::can_overwrite_line;
 
 /// Minimum interval between updates.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ impl Progress {
     fn new(unit: &'static str, size: Option<u64>) -> Self {
         let started = Instant::now();
         Self {
-            shown: rewrites(),
+            shown: can_overwrite_line(),
             unit,
             size,
             read: Arc::default(),

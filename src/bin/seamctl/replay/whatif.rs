@@ -33,7 +33,7 @@ pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
         explain: wanted.as_ref().map(|(request, _)| request.clone()),
         import: replay.requests.import(replay.seed()),
     };
-    let (report, explained, seen) = tried(history, settings)?;
+    let (report, explained, seen) = replay_journals(history, settings)?;
     let asked = Parameters::of(replay, &report);
     if let Some((request, at)) = wanted {
         return explained_request(replay, &request, at, explained, &asked, &seen);
@@ -92,8 +92,8 @@ impl Parameters {
     fn others(&self, rows: &[Row]) -> &'static str {
         match self.rivals_see {
             _ if rows.iter().all(|row| !matches!(row.chooser, Chooser::Rival(_))) => "",
-            "up" => "The others chose from all paths that are up and not full (--rivals-see up).\n",
-            _ => "The others chose from the paths that Seam admits (--rivals-see admissible).\n",
+            "up" => "The baselines chose from all paths that are up and not full (--rivals-see up).\n",
+            _ => "The baselines chose from the paths that Seam admits (--rivals-see admissible).\n",
         }
     }
 }
@@ -127,7 +127,7 @@ fn wanted(replay: &Replay) -> Result<Option<(RequestId, Option<u64>)>, Failure> 
     let at = match (&replay.at, &replay.explain) {
         (Some(_), None) => {
             return Err(Failure::usage(anyhow::anyhow!(
-                "--at goes with --explain REQUEST: it selects one of that request's decisions"
+                "--at needs --explain REQUEST: it selects one of that request's decisions"
             )));
         }
         (Some(text), Some(_)) => {
@@ -163,19 +163,20 @@ fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
     }
 }
 
-fn tried(history: &History, settings: Settings) -> Result<(Report, Vec<Explained>, Seen), Failure> {
+fn replay_journals(history: &History, settings: Settings) -> Result<(Report, Vec<Explained>, Seen), Failure> {
     let mut retrial = Retrial::new(settings).map_err(Failure::usage)?;
     let mut progress = Progress::of_journals(history.bytes());
     let mut lives: Vec<Overview> = Vec::new();
     history.each_item(
         |bytes| progress.passed(bytes),
-        |life, item| {
-            let same = |seen: &&mut Overview| (&seen.node, seen.generation) == (&life.node, life.generation);
+        |incarnation, item| {
+            let same =
+                |seen: &&mut Overview| (&seen.node, seen.generation) == (&incarnation.node, incarnation.generation);
             match lives.last_mut().filter(same) {
                 Some(seen) => seen.take(&item),
                 None => {
                     retrial.next_life();
-                    let mut seen = Overview::new(life.node.clone(), life.generation);
+                    let mut seen = Overview::new(incarnation.node.clone(), incarnation.generation);
                     seen.take(&item);
                     lives.push(seen);
                 }
@@ -202,7 +203,7 @@ fn explained_request(
     let distance = |found: &Explained| at.map_or(0, |at| found.at.abs_diff(at));
     let Some(found) = explained.into_iter().min_by_key(distance) else {
         return Err(Failure::failed(anyhow::anyhow!(
-            "--explain: no request {request} was decided in these journals, or too little is known of it"
+            "--explain: no request {request} was decided in these journals, or its records are incomplete"
         )));
     };
     if replay.json {
@@ -211,7 +212,7 @@ fn explained_request(
     let mut text = format!("Request {request}, {}", utc(found.at));
     text.push_str(match replay.requests.trace() {
         Some(_) => " of the trace.\n\n",
-        None => ". As it was:\n\n",
+        None => ". As recorded:\n\n",
     });
     for record in &found.recorded {
         text.push_str(&explain(record));
@@ -226,13 +227,13 @@ fn explained_request(
             text.push_str(&asked.rules());
             text.push('\n');
             text.push_str(&explain(changed));
-            "Next: the same without --explain lists every request that changes\n"
+            "Next: the same command without --explain lists every request whose choice changes\n"
         }
         (None, Some(problem)) => {
-            text.push_str("Under the changed rules it would be refused, before any path is looked at:\n");
+            text.push_str("Under the changed rules it would be rejected before any path is considered:\n");
             text.push_str(&asked.rules());
             text.push_str(&format!("\n  {problem}\n"));
-            "Next: the same without --explain lists every request that changes\n"
+            "Next: the same command without --explain lists every request whose choice changes\n"
         }
         (None, None) => {
             text.push_str("The first choice under the same rules, before any host is asked:\n\n");
@@ -258,8 +259,8 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text.push('\n');
     text.push_str(&paragraph(
         &format!(
-            "{} tried. States are those of the recorded rules; worse is neither healthy nor restored; observed is \
-             what the next probe of the chosen path took.",
+            "{} replayed. Path states follow the recorded rules. \"worse\" means neither healthy nor restored. \
+             \"observed\" is the latency of the next probe on the chosen path.",
             count(report.requests as usize, "request")
         ),
         0,
@@ -274,8 +275,9 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
         Some(imported) => import::text(imported),
         None => paragraph(
             &format!(
-                "\"as recorded\" has what hosts answered, with leases and quotes; the other lines are first choices, \
-                 before any host is asked. {} of {} first choices are what was recorded.",
+                "\"as recorded\" is the final outcome, after the hosts responded to lease and quote requests. The \
+                 other rows are first choices, made before any host is asked.\n{} of {} first choices match the \
+                 recorded decision.",
                 report.as_first_chosen, report.requests
             ),
             0,
@@ -283,7 +285,7 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     });
     if report.not_tried > 0 {
         let which = count(report.not_tried as usize, "request");
-        text.push_str(&format!("Not tried: {which} with incomplete data, such as after a gap.\n"));
+        text.push_str(&format!("Not replayed: {which} with incomplete data, such as after a gap.\n"));
     }
     if report.not_decided > 0 {
         let which = count(report.not_decided as usize, "request");
@@ -354,8 +356,8 @@ fn changes(report: &Report) -> String {
     if let Some(first) = report.first_change {
         text.push_str(&paragraph(
             &format!(
-                "The first at {}. After the first change in an incarnation, its history would have diverged (load, \
-                 probes, transfers): the {} that follow in those incarnations are estimates.",
+                "The first change is at {}. After the first change in an incarnation, its history would have diverged \
+                 (load, probes, transfers): the {} that follow in those incarnations are estimates.",
                 utc(first),
                 count(report.estimates as usize, "request")
             ),

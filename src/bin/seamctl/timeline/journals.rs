@@ -6,35 +6,35 @@ use seam::timeline::{Lack, Timeline};
 /// Feeds all segments, in order within each incarnation. Returns a message for each missing or unreadable part.
 pub(super) fn feed(history: &History, timeline: &mut Timeline) -> Vec<String> {
     let strays = history.strays().iter().map(|stray| format!("{}: {}", stray.path.display(), stray.error));
-    let mut lacks: Vec<String> = strays.collect();
-    history.lives().iter().for_each(|life| feed_incarnation(life, timeline, &mut lacks));
-    lacks
+    let mut problems: Vec<String> = strays.collect();
+    history.lives().iter().for_each(|incarnation| feed_incarnation(incarnation, timeline, &mut problems));
+    problems
 }
 
-fn feed_incarnation(life: &Life, timeline: &mut Timeline, lacks: &mut Vec<String>) {
+fn feed_incarnation(incarnation: &Life, timeline: &mut Timeline, problems: &mut Vec<String>) {
     // Damage before the first readable header causes no gap in the drawing.
     let mut begun = false;
-    for Item { place, what, .. } in life.items() {
-        let mut says = |words: String| lacks.push(format!("{}: {words}", place.path.display()));
+    for Item { place, what, .. } in incarnation.items() {
+        let mut report = |message: String| problems.push(format!("{}: {message}", place.path.display()));
         match what {
             What::Segment(header) => {
                 if !begun && header.segment > 0 {
-                    says(format!("begins at segment {}: earlier segments are missing", header.segment));
+                    report(format!("begins at segment {}: earlier segments are missing", header.segment));
                 }
                 timeline.life(&header);
                 begun = true;
             }
             What::Entry(entry) => timeline.entry(&entry),
-            What::Skipped(skipped) => says(not_understood(&skipped)),
+            What::Skipped(skipped) => report(not_understood(&skipped)),
             What::Missing(numbers) => {
-                says(format!("before this one {}", missing(&numbers)));
+                report(format!("before this file, {}", missing(&numbers)));
                 let segments = numbers.end().saturating_sub(*numbers.start()).saturating_add(1);
                 if begun {
                     timeline.interrupted(Lack::Missing(segments));
                 }
             }
             What::Broken(broken) => {
-                says(broken.fault.to_string());
+                report(broken.fault.to_string());
                 // A torn end is normal for a process that was killed during a write.
                 if begun && !broken.is_torn_end() {
                     timeline.interrupted(Lack::Damaged);

@@ -94,7 +94,7 @@ fn an_undetected_fault_has_no_recovery_message() {
     let mut unseen = report();
     unseen.gray = unseen.gray.map(|gray| GrayReport { detected_after_ms: None, healthy_after_ms: None, ..gray });
     let text = unseen.to_text(false, false, None);
-    assert!(text.contains("  NOT SEEN by its source before the stream ended"), "{text}");
+    assert!(text.contains("  NOT DETECTED before the stream ended"), "{text}");
     assert!(text.contains("\n  cleared at 4.20 s\n"), "{text}");
 }
 

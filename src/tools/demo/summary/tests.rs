@@ -82,13 +82,13 @@ fn transfers_and_failures_add_up() {
     assert_eq!(report.transfers, Transfers { ok: 2, failed: 1, verified: 1, bytes: 107 });
     assert_eq!(report.decisions["no_answer"], 1);
     assert_eq!(report.errors, ["503 from p0"]);
-    assert_eq!(report.classes["batch"].p99_ms, Some(1.0 + 2.0 * 0.99));
+    assert_eq!(report.classes["batch"].p99_ms, Some(3.0));
     assert!(!report.passed());
     assert!(summarise(std::slice::from_ref(&good), &[], None).passed());
 }
 
 #[test]
-fn the_gray_path_is_split_at_the_moment_its_source_saw_it() {
+fn the_gray_paths_traffic_is_counted_before_and_after_detection() {
     let observations = [
         observation(Class::Release, 50.0, Some((GRAY, PathState::Healthy)), false),
         observation(Class::Release, 120.0, Some((GRAY, PathState::Healthy)), false),
@@ -132,13 +132,13 @@ fn other_paths_are_listed_only_if_they_did_not_stay_healthy() {
 #[test]
 fn the_interesting_decision_is_a_strict_one_that_avoided_a_degraded_path() {
     let plain = observation(Class::Release, 1.0, Some((CLEAN, PathState::Healthy)), false);
-    let bore = observation(Class::Batch, 2.0, Some((GRAY, PathState::DegradedUsable)), true);
+    let on_degraded = observation(Class::Batch, 2.0, Some((GRAY, PathState::DegradedUsable)), true);
     let kept = observation(Class::Interactive, 3.0, Some((CLEAN, PathState::Healthy)), true);
     let id = |observations: &[Observation]| {
         interesting(observations, Some(&fault())).map(|(routed, _)| routed.decision.clone())
     };
-    assert_eq!(id(&[plain.clone(), bore.clone(), kept]).as_deref(), Some("p0.1.3"));
-    assert_eq!(id(&[plain.clone(), bore]).as_deref(), Some("p0.1.2"));
+    assert_eq!(id(&[plain.clone(), on_degraded.clone(), kept]).as_deref(), Some("p0.1.3"));
+    assert_eq!(id(&[plain.clone(), on_degraded]).as_deref(), Some("p0.1.2"));
     assert_eq!(id(&[plain]).as_deref(), Some("p0.1.1"));
     assert_eq!(id(&[]), None);
 }

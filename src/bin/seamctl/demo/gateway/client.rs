@@ -65,7 +65,7 @@ impl ChatClient {
         }
         let (mut stream, mut first_token) = (ChatStream::default(), None);
         while let Some(frame) = body.frame().await {
-            stream.push(&frame.context("the stream broke off")?.into_data().unwrap_or_default())?;
+            stream.push(&frame.context("failed to read the stream")?.into_data().unwrap_or_default())?;
             if !stream.text.is_empty() {
                 first_token.get_or_insert_with(|| sent.elapsed());
             }

@@ -38,13 +38,14 @@ pub(super) struct Deployment {
 pub(super) struct Measured {
     /// In the order in which the requests were sent.
     pub(super) outcomes: Vec<Outcome>,
-    /// By the engines' counters.
+    /// This and `cached_tokens` come from the engines' counters.
     pub(super) prompt_tokens: u64,
     pub(super) cached_tokens: u64,
 }
 
 impl Deployment {
-    /// Returns when all engines are up. `policy` is a value of `gateway.policy`; all other routing keys are defaults.
+    /// Starts the mock engines and the gateway, and waits until all engines are up. `policy` is a value of
+    /// `gateway.policy`; all other routing keys are defaults.
     pub(super) async fn start(policy: &str) -> anyhow::Result<Self> {
         let mut source = ConfigSource::default();
         source.port = Some(0);

@@ -27,7 +27,7 @@ pub(super) struct Report {
     pub(super) seed: u64,
     pub(super) phases: Vec<PhaseReport>,
     pub(super) explain: Option<Explained>,
-    /// Only with `--keep`.
+    /// The URLs that stay up after the demo; set only with `--keep`.
     pub(super) endpoints: Option<Endpoints>,
 }
 
@@ -128,7 +128,7 @@ impl Summary {
 }
 
 impl Percentiles {
-    /// By the nearest-rank method, in milliseconds; `None` without samples.
+    /// Computes p50 and p95 in milliseconds, by the nearest-rank method; `None` without samples.
     fn of(times: impl Iterator<Item = Duration>) -> Option<Self> {
         let mut times_ms: Vec<f64> = times.map(|time| time.as_micros() as f64 / 1_000.0).collect();
         Some(Self { p50: quantile(&mut times_ms, 0.5)?, p95: quantile(&mut times_ms, 0.95)? })

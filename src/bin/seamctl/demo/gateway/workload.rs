@@ -1,4 +1,4 @@
-//! Seeded multi-turn conversations about a document each, with a fixed schedule.
+//! Generates multi-turn conversations from a seed. Each is about one document and has a fixed schedule.
 //!
 //! The mock's output depends only on its prompt, so every request, history included, is known in advance. Both
 //! gateways therefore get the same bytes, and every response can be checked.
@@ -68,10 +68,10 @@ impl Conversation {
 /// One streaming chat request.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Turn {
-    /// Its `x-request-id`.
+    /// The request's `x-request-id`.
     pub(super) id: String,
     phase: Phase,
-    /// When it is due, from the start of its phase. It also waits for the response to the previous turn.
+    /// The send time, relative to the start of its phase. The client also waits for the response to the previous turn.
     pub(super) due: Duration,
     pub(super) body: Bytes,
     pub(super) output_tokens: usize,
@@ -107,7 +107,7 @@ fn conversation(random: &mut ChaCha8Rng, number: usize, system_prompt: &str, mut
     Conversation { turns }
 }
 
-/// Random words of four bytes, which is one token of the mock.
+/// Generates random words of four bytes each, which the mock engine counts as one token.
 fn text(random: &mut ChaCha8Rng, tokens: usize) -> String {
     let word = |[a, b, c, _]: [u8; 4]| [b' ', b'a' + a % 26, b'a' + b % 26, b'a' + c % 26].map(char::from);
     (0..tokens).flat_map(|_| word(random.random::<u32>().to_le_bytes())).collect()

@@ -11,9 +11,9 @@ use crate::table::{count, grid, numbers};
 /// Formats the result of `--verify`.
 pub(super) fn of_report(report: &Report) -> String {
     let mut text = String::new();
-    for life in &report.lives {
-        text.push_str(&heading(&life.overview));
-        let rows = life.cores.iter().map(|core| {
+    for incarnation in &report.lives {
+        text.push_str(&heading(&incarnation.overview));
+        let rows = incarnation.cores.iter().map(|core| {
             [
                 core.part.to_string(),
                 core.turns.to_string(),
@@ -26,21 +26,22 @@ pub(super) fn of_report(report: &Report) -> String {
         text.push('\n');
     }
     let mut notable = String::new();
-    for life in &report.lives {
-        notable.push_str(&notes(&life.overview, |note| {
+    for incarnation in &report.lives {
+        notable.push_str(&notes(&incarnation.overview, |note| {
             if note.noted == Noted::TornEnd { "; verified up to the cut" } else { "" }
         }));
-        life.cores.iter().for_each(|core| notable.push_str(&left_out(life, core)));
+        incarnation.cores.iter().for_each(|core| notable.push_str(&left_out(incarnation, core)));
     }
     notable.push_str(&strays(&report.strays));
-    let first = report.lives.iter().flat_map(|life| life.cores.iter().map(move |core| (life, core)));
-    for (life, core) in first {
+    let first =
+        report.lives.iter().flat_map(|incarnation| incarnation.cores.iter().map(move |core| (incarnation, core)));
+    for (incarnation, core) in first {
         if let Some(difference) = &core.first_difference {
             let more = match core.differences.saturating_sub(1) {
                 0 => String::new(),
-                more => format!("\n  and {} of this core later", count(more as usize, "difference")),
+                more => format!("\n  and {} in later steps of this core", count(more as usize, "difference")),
             };
-            notable.push_str(&format!("\nDiffers: {}, {difference}{more}\n", name(&life.overview)));
+            notable.push_str(&format!("\nDiffers: {}, {difference}{more}\n", name(&incarnation.overview)));
         }
     }
     if !notable.is_empty() {
@@ -63,13 +64,13 @@ pub(super) fn of_report(report: &Report) -> String {
             )
         }
         (0, 0, false) if !report.is_of_this_build() => {
-            format!("Alike: {verified} replayed, all recorded outputs match.\n")
+            format!("Matching: {verified} replayed, all recorded outputs match.\n")
         }
         (0, lost, false) if !report.is_of_this_build() => {
-            format!("Alike as far as it goes: {verified} replayed, {lost} not verifiable.\n")
+            format!("Matching where verifiable: {verified} replayed, {lost} not verifiable.\n")
         }
         (0, 0, false) => format!("Identical: {verified} replayed, every output as recorded.\n"),
-        (0, lost, false) => format!("Identical as far as it goes: {verified} replayed, {lost} not verifiable.\n"),
+        (0, lost, false) => format!("Identical where verifiable: {verified} replayed, {lost} not verifiable.\n"),
         (0, lost, true) => {
             format!("Damaged: {verified} replayed as recorded, {lost} not verifiable, and more are missing.\n")
         }
@@ -93,13 +94,13 @@ pub(super) fn of_report(report: &Report) -> String {
 /// Summarises the journals' contents without replaying them.
 pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport]) -> String {
     let mut text = String::new();
-    for life in lives {
-        text.push_str(&heading(life));
-        let rows = Part::ALL.iter().map(|part| [part.to_string(), life.turns(*part).to_string()]);
+    for incarnation in lives {
+        text.push_str(&heading(incarnation));
+        let rows = Part::ALL.iter().map(|part| [part.to_string(), incarnation.turns(*part).to_string()]);
         text.push_str(&numbers(["core", "steps"], rows));
-        if life.tally.decisions > 0 {
+        if incarnation.tally.decisions > 0 {
             text.push('\n');
-            text.push_str(&decisions(&life.tally.outcomes));
+            text.push_str(&decisions(&incarnation.tally.outcomes));
         }
         text.push('\n');
     }
@@ -114,7 +115,7 @@ pub(super) fn of_overviews(lives: &[Overview], unplaced: &[StrayReport]) -> Stri
 
 /// Formats the notes of all incarnations and the stray files, one per line.
 pub(in crate::replay) fn notable(lives: &[Overview], unplaced: &[StrayReport]) -> String {
-    lives.iter().map(|life| notes(life, |_| "")).collect::<String>() + &strays(unplaced)
+    lives.iter().map(|incarnation| notes(incarnation, |_| "")).collect::<String>() + &strays(unplaced)
 }
 
 /// A table with one row per outcome, because outcomes would not fit as columns.
@@ -129,12 +130,12 @@ fn decisions(classes: &BTreeMap<String, BTreeMap<Outcome, u64>>) -> String {
     grid(&heads, rows)
 }
 
-fn name(life: &Overview) -> String {
-    format!("{}, incarnation {}", life.node, life.generation)
+fn name(incarnation: &Overview) -> String {
+    format!("{}, incarnation {}", incarnation.node, incarnation.generation)
 }
 
-fn heading(life: &Overview) -> String {
-    let tally = &life.tally;
+fn heading(incarnation: &Overview) -> String {
+    let tally = &incarnation.tally;
     let segments = match (tally.first_segment, tally.last_segment) {
         (Some(first), Some(last)) if first < last => format!("segments {first} to {last}"),
         (Some(first), _) => format!("segment {first}"),
@@ -151,22 +152,29 @@ fn heading(life: &Overview) -> String {
     let end = if tally.closed { "clean shutdown" } else { "no end recorded" };
     let decisions = count(tally.decisions as usize, "decision");
     let build = tally.builds.join(", ");
-    format!("{}: {segments}{time}\n{decisions}, {gaps}, {end}; written by Seam {build}\n", name(life))
+    format!("{}: {segments}{time}\n{decisions}, {gaps}, {end}; written by Seam {build}\n", name(incarnation))
 }
 
-fn notes(life: &Overview, beside: impl Fn(&Note) -> &'static str) -> String {
+fn notes(incarnation: &Overview, beside: impl Fn(&Note) -> &'static str) -> String {
     let line = |note: &Note| {
-        format!("Note, {}: {}, byte {}: {}{}\n", name(life), note.file.display(), note.at, note.text, beside(note))
+        format!(
+            "Note, {}: {}, byte {}: {}{}\n",
+            name(incarnation),
+            note.file.display(),
+            note.at,
+            note.text,
+            beside(note)
+        )
     };
-    let mut text: String = life.notes.iter().map(line).collect();
-    if life.notes_left_out > 0 {
-        text.push_str(&format!("Note, {}: {} more notes\n", name(life), life.notes_left_out));
+    let mut text: String = incarnation.notes.iter().map(line).collect();
+    if incarnation.notes_left_out > 0 {
+        text.push_str(&format!("Note, {}: {} more notes\n", name(incarnation), incarnation.notes_left_out));
     }
     text
 }
 
 /// Explains why some of a core's steps cannot be verified.
-fn left_out(life: &LifeReport, core: &CoreReport) -> String {
+fn left_out(incarnation: &LifeReport, core: &CoreReport) -> String {
     if core.not_verifiable.is_empty() {
         return String::new();
     }
@@ -174,7 +182,7 @@ fn left_out(life: &LifeReport, core: &CoreReport) -> String {
     let turns = count(core.unverifiable() as usize, "step");
     format!(
         "Note, {}: {turns} of the {} core not verifiable: {}\n",
-        name(&life.overview),
+        name(&incarnation.overview),
         core.part,
         reasons.join(", ")
     )
