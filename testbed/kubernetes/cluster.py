@@ -14,7 +14,7 @@ Object = dict[str, Any]
 T = TypeVar("T")
 
 HERE = Path(__file__).resolve().parent
-CHART = "/work/chart"
+CHART = "/srv/seam/chart"
 IMAGE = "localhost/seam:test"
 # Small requests, so that the scheduler fits every pod on a node with two CPUs.
 TEST_VALUES = f"--values={HERE}/values/test.yaml"

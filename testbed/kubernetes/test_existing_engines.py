@@ -78,11 +78,11 @@ class ExistingEnginesTest(ClusterTest):
 
     def assert_https_and_client_keys(self) -> None:
         create = self.existing.kubectl
-        create("create", "secret", "tls", "https", "--cert=/work/https/https.pem", "--key=/work/https/https-key.pem")
+        create("create", "secret", "tls", "https", "--cert=/srv/seam/https/https.pem", "--key=/srv/seam/https/https-key.pem")
         create("create", "secret", "generic", "clients", f"--from-literal=keys=alice {CLIENT_KEY}")
         self.existing.upgrade("gateway.tls.secretName=https", "gateway.clientKeys.secretName=clients")
         self.existing.settle()
-        trust = ssl.create_default_context(cafile="/work/authority/ca.pem")
+        trust = ssl.create_default_context(cafile="/srv/seam/authority/ca.pem")
 
         def ask(key: str) -> bool:
             connection = http.client.HTTPSConnection(SERVICE, PORT, context=trust, timeout=60)

@@ -73,7 +73,7 @@ class ChartTest(ClusterTest):
         self.assertEqual(engine["args"][0], AWKWARD_TEXT.replace("$", "$$"))
         self.assertEqual(engine["args"][-2:], ["--max-model-len", "1000000"])
         dashboard = objects["ConfigMap/seam-dashboard"]["data"]["seam.json"]
-        self.assertEqual(json.loads(dashboard), json.loads((HERE / "../grafana/seam.json").read_text()))
+        self.assertEqual(json.loads(dashboard), json.loads((HERE / "../monitoring/grafana/seam.json").read_text()))
         groups = objects["PrometheusRule/seam-alerts"]["spec"]["groups"]
         self.assertLessEqual({"seam-rules", "seam-alerts"}, {group["name"] for group in groups})
 
@@ -129,7 +129,7 @@ class ChartTest(ClusterTest):
 class WithoutHelmTest(ClusterTest):
     def test_the_daemonsets_are_valid_and_the_kustomize_base_serves(self) -> None:
         base = self.namespace("seam")
-        self.assertIn("daemonset.apps/", base.kubectl("apply", "--dry-run=server", f"--filename={HERE}/../k8s/seam.yaml"))
+        self.assertIn("daemonset.apps/", base.kubectl("apply", "--dry-run=server", f"--filename={HERE}/daemonsets/seam.yaml"))
         small = {"op": "replace", "value": {"requests": {"cpu": "10m"}}}
         containers = {".*": "containers/0", "prefill|decode": "initContainers/1"}
         overlay = {
@@ -146,9 +146,9 @@ class WithoutHelmTest(ClusterTest):
                 for name, container in containers.items()
             ],
         }
-        with tempfile.TemporaryDirectory(dir="/work") as folder:
+        with tempfile.TemporaryDirectory(dir="/srv/seam") as folder:
             Path(folder, "kustomization.yaml").write_text(json.dumps(overlay))
-            base.kubectl("create", "secret", "generic", "seam-certificates", "--from-file=/work/certs")
+            base.kubectl("create", "secret", "generic", "seam-certificates", "--from-file=/srv/seam/certs")
             base.kubectl("apply", f"--kustomize={folder}")
         wait_for("five ready pods", lambda: sum(pod.ready for pod in base.pods()) == 5)
         wait_for("a split request", lambda: len(complete_once("seam-gateway.seam.svc").engines) == 2)

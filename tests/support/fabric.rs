@@ -116,7 +116,7 @@ impl Library<'_> {
         assert_eq!(report.attempts[0].result, TransferResult::Failed, "{report:?}");
         let log = p0.log();
         assert!(log.contains("this host stood still"), "{log}");
-        println!("stood still under way: {}", first_error(&report));
+        println!("stood still in flight: {}", first_error(&report));
     }
 
     async fn bytes_land(&self, site: &Site, lease: &LeaseId, landing: u64) {
@@ -153,7 +153,7 @@ impl Library<'_> {
         let failed = reported.saturating_sub(second);
         assert!(failed > killed, "failed after {failed:?}, killed after {killed:?}: {report:?}");
         let known = (failed - killed).as_millis();
-        println!("killed under way: the attempt failed {known} ms later: {}", first_error(&report));
+        println!("killed in flight: the attempt failed {known} ms later: {}", first_error(&report));
         assert_eq!(report.hash.as_deref(), Some(blake3::hash(&pattern(self.large)).to_hex().as_str()));
     }
 }

@@ -32,5 +32,5 @@ async fn a_write_whose_receiver_dies_fails_long_before_its_deadline() {
     let (result, failed) = writing.await.unwrap();
     assert!(matches!(&result, Err(PathError::PeerGone { .. })), "{result:?}");
     let late = failed.saturating_duration_since(gone).as_millis();
-    println!("gone under way: the write failed {late} ms later: {}", result.unwrap_err());
+    println!("gone in flight: the write failed {late} ms later: {}", result.unwrap_err());
 }

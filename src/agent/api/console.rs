@@ -103,8 +103,10 @@ mod tests {
 
     #[test]
     fn every_alert_that_a_finding_or_a_rule_names_has_a_runbook() {
-        let named =
-            [include_str!("../../cores/console/findings.rs"), include_str!("../../../testbed/prometheus/alerts.yml")];
+        let named = [
+            include_str!("../../cores/console/findings.rs"),
+            include_str!("../../../testbed/monitoring/prometheus/alerts.yml"),
+        ];
         let words = named.iter().flat_map(|text| text.split(|letter: char| !letter.is_ascii_alphanumeric()));
         let alerts: Vec<&str> = words.filter(|word| word.len() > 4 && word.starts_with("Seam")).collect();
         assert!(alerts.len() > 30);

@@ -27,10 +27,10 @@ impl Bundle {
     pub fn files(self) -> &'static [(&'static str, &'static str)] {
         match self {
             Self::Alerts => &[
-                ("rules.yml", include_str!("../../../testbed/prometheus/rules.yml")),
-                ("alerts.yml", include_str!("../../../testbed/prometheus/alerts.yml")),
+                ("rules.yml", include_str!("../../../testbed/monitoring/prometheus/rules.yml")),
+                ("alerts.yml", include_str!("../../../testbed/monitoring/prometheus/alerts.yml")),
             ],
-            Self::Dashboard => &[("seam.json", include_str!("../../../testbed/grafana/seam.json"))],
+            Self::Dashboard => &[("seam.json", include_str!("../../../testbed/monitoring/grafana/seam.json"))],
             Self::Unit => &[(UNIT_FILE, UNIT)],
             Self::K8s => &[
                 (KUSTOMIZATION, include_str!("../../../configs/k8s/kustomization.yaml")),

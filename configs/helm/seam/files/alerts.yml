@@ -1,1 +1,1 @@
-../../../../testbed/prometheus/alerts.yml
+../../../../testbed/monitoring/prometheus/alerts.yml

@@ -1,1 +1,1 @@
-../../../../testbed/prometheus/rules.yml
+../../../../testbed/monitoring/prometheus/rules.yml

@@ -1,6 +1,6 @@
 """Checks what a schema cannot: that seam.yaml's references resolve and its configurations are valid.
 
-Run by testbed/k8s/check. Needs PyYAML, and seam-agent to validate the configurations.
+Run by testbed/kubernetes/daemonsets/check. Needs PyYAML, and seam-agent to validate the configurations.
 """
 
 import os

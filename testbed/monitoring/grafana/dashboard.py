@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes seam.json, the dashboard: `testbed/grafana/dashboard.py > testbed/grafana/seam.json`.
+"""Writes seam.json, the dashboard: in this directory, `./dashboard.py > seam.json`.
 
 The rows follow the questions that an on-call engineer asks, in order. A panel for rare events sets the text that
 Grafana shows when it has no data. Uses only the standard library.

@@ -1,6 +1,6 @@
 //! Long-running checks of real agents' journals.
 //!
-//! `cargo bench --profile dev --bench hold -- mesh [REQUESTS] | kills [TIMES [SEED]]`
+//! `cargo bench --profile dev --bench journal_integrity -- mesh [REQUESTS] | kills [TIMES [SEED]]`
 //!
 //! - `mesh`: sends 2,000 requests through two prefill and two decode hosts while a path is gray, a decode host is
 //!   killed and another joins. Every node's journal must replay identically. With one threshold changed, each choice
@@ -20,7 +20,7 @@ mod kills;
 mod load;
 mod mesh;
 
-#[path = "../../tests/support"]
+#[path = "../../../tests/support"]
 #[allow(dead_code, reason = "each crate uses a part of the shared support")]
 mod support {
     pub(crate) mod common;

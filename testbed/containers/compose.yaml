@@ -1,12 +1,12 @@
 # A mesh of two prefill and four decode hosts, with a load generator and monitoring.
-# `docker compose -f testbed/compose.yaml up` where images can be pulled; `testbed/mesh up` anywhere.
+# Start it with `docker compose up` in this directory where images can be pulled, or with `./mesh up` anywhere.
 # Ports on this host: agents 27980 to 27985, Prometheus 29090, Grafana 23000 (--profile grafana).
 
 x-seam: &seam
   image: ${SEAM_IMAGE:-seam:testbed}
   build:
-    context: ..
-    dockerfile: testbed/Dockerfile
+    context: ../..
+    dockerfile: testbed/containers/Dockerfile
     args:
       SEAM_COMMIT: ${SEAM_COMMIT:-}
   user: "10001:10001"
@@ -14,8 +14,8 @@ x-seam: &seam
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
 
-# A machine that is also compiling starts the containers slowly. `testbed/mesh up` waits equally long.
-x-patience: &patience
+# A machine that is also compiling starts the containers slowly. `testbed/containers/mesh up` waits equally long.
+x-slow-start: &slow-start
   interval: 5s
   timeout: 5s
   retries: 24
@@ -31,7 +31,7 @@ x-agent: &agent
   stop_grace_period: 20s
   restart: on-failure
   healthcheck:
-    <<: *patience
+    <<: *slow-start
     test: ["CMD", "busybox", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:7980/readyz"]
 
 services:
@@ -161,14 +161,14 @@ services:
     ports: ["127.0.0.1:29090:9090"]
     tmpfs: ["/prometheus:size=512m,uid=10001,gid=10001,mode=0700"]
     volumes:
-      - ./prometheus:/etc/prometheus:ro
+      - ../monitoring/prometheus:/etc/prometheus:ro
       - config:/etc/seam:ro
     healthcheck:
-      <<: *patience
+      <<: *slow-start
       test: ["CMD", "promtool", "query", "instant", "http://127.0.0.1:9090", "up"]
     networks: [mesh]
 
-  # Only where its image can be pulled: docker compose -f testbed/compose.yaml --profile grafana up
+  # Only where its image can be pulled: docker compose -f testbed/containers/compose.yaml --profile grafana up
   grafana:
     image: grafana/grafana:11.4.0
     container_name: seam-grafana
@@ -186,8 +186,8 @@ services:
     ports: ["127.0.0.1:23000:3000"]
     tmpfs: ["/var/lib/grafana:uid=10001,gid=10001", "/tmp"]
     volumes:
-      - ./grafana/provisioning:/etc/grafana/provisioning:ro
-      - ./grafana/seam.json:/var/lib/grafana/dashboards/seam.json:ro
+      - ../monitoring/grafana/provisioning:/etc/grafana/provisioning:ro
+      - ../monitoring/grafana/seam.json:/var/lib/grafana/dashboards/seam.json:ro
     networks: [mesh]
 
 networks:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from manifests import Labels, Object, Port, containers_of, parse, ports_of, selects
 
-BASE = Path(__file__).resolve().parents[2] / "configs/k8s"
+BASE = Path(__file__).resolve().parents[3] / "configs/k8s"
 NAMESPACE = "seam"
 
 

@@ -14,7 +14,7 @@
     reason = "a check fails by panicking"
 )]
 
-#[path = "../tests/support"]
+#[path = "../../tests/support"]
 #[allow(dead_code, reason = "each crate uses a part of the shared support")]
 mod support {
     pub(crate) mod common;
