@@ -11,8 +11,8 @@
 //!   └────── directory ◀── mesh events
 //! ```
 //!
-//! [`host`](crate::cores::host) decides what passes between these parts, and this module performs it. A module imports
-//! only from the rows below its own:
+//! [`host`](crate::cores::host) decides what passes between these parts, and this module carries that out. A module
+//! imports only from the rows below its own:
 //!
 //! | modules | job |
 //! | --- | --- |
@@ -98,7 +98,7 @@ use traffic::{probe, rails, transfer};
 
 /// Timeout for releasing leases during shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Shutdown's timeout for outgoing transfers, and for incoming ones that have a lease.
+/// How long shutdown waits for outgoing transfers, and for incoming ones that have a lease.
 const TRANSFER_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Timeout for flushing the journal during shutdown.
@@ -133,8 +133,8 @@ impl Agent {
         Ok(agent)
     }
 
-    /// An `async fn` is compiled into each crate that awaits it, with every task that it spawns. Behind a trait object
-    /// the agent is compiled once, and not again for each program and test.
+    /// Starts the agent, as a boxed future. An `async fn` is compiled into each crate that awaits it, with every task
+    /// that it spawns. Behind a trait object the agent is compiled once, and not again for each program and test.
     #[inline(never)]
     fn start_boxed(config: AgentConfig) -> BoxFuture<'static, Result<Self, StartError>> {
         Box::pin(async move {
@@ -160,12 +160,12 @@ impl Agent {
         let hold = || Folder::hold("node.data_dir", &config.node.data_dir, &node);
         let data_dir = (!config.fallbacks.no_data_dir).then(hold).transpose()?;
         let identity = Arc::new(identity(&config)?);
-        // Two ledgers would hand out the same pages.
+        // Lock the arena: two agents that shared it would lease out the same pages.
         let held = |arena: &ArenaConfig| HeldFile::hold("arena.path", &arena.path, &node);
         let held_arena = config.arena.as_ref().map(held).transpose()?;
         let arena = match &config.arena {
             Some(configured) => Arc::new(Arena::open(&configured.path, configured.size)?),
-            // An engine transfers the data, and probes need no arena.
+            // No arena is configured, so the engines transfer the KV caches. One page is enough as a placeholder.
             None => Arc::new(Arena::anonymous(PAGE_BYTES)?),
         };
         let (running, current) = watch::channel(config.clone());
@@ -375,7 +375,7 @@ impl Agent {
         stop_parts(&self.parts, &self.supervisor).await;
     }
 
-    /// Liveness check: whether every core still takes steps. The caller must apply a timeout.
+    /// Liveness check: whether every core still processes its inputs. The caller must apply a timeout.
     pub async fn alive(&self) -> bool {
         let Cores { health, policy, ledger, .. } = &*self.parts.cores;
         let health = async { OptionFuture::from(health.get().map(Owner::ping)).await != Some(false) };
@@ -422,7 +422,7 @@ async fn stop_parts(parts: &Parts, supervisor: &ActorRef<supervisor::Message>) {
     }
 }
 
-/// Releases every lease that this node holds on others, all at once.
+/// Releases, concurrently, every lease that this node holds on other nodes.
 async fn release_leases(cores: &Arc<Cores>, service: &Service, node: &NodeName) {
     let Ok(leases) = service.leases().await else { return };
     let held = leases.into_iter().map(|lease| lease.id).filter(|lease| lease.node != *node);

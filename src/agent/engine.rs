@@ -58,7 +58,8 @@ pub(crate) async fn resolve(url: &EngineUrl) -> Address {
     address
 }
 
-/// Whether a new status deserves a log line. Details that count seconds change on every poll, and do not.
+/// Whether a new status deserves a log line. A changed detail counts only for a dead engine, because other details
+/// contain a number of seconds that changes on every poll.
 fn is_worth_logging(old: &EngineStatus, new: &EngineStatus) -> bool {
     let ranks_differ = !old.ranks.iter().map(|rank| rank.state).eq(new.ranks.iter().map(|rank| rank.state));
     old.state != new.state || ranks_differ || new.state == State::Dead && old.detail != new.detail
@@ -77,7 +78,7 @@ fn log_status(engine: &NodeName, status: &EngineStatus) {
             tracing::warn!(%engine, %url, %detail, "engine is not ready and gets no new requests");
         }
         _ if status.is_late => {
-            tracing::warn!(%engine, %url, %detail, "engine does not answer and gets no new requests")
+            tracing::warn!(%engine, %url, %detail, "engine status poll timed out; it gets no new requests")
         }
         state => tracing::warn!(%engine, %url, state = state.as_str(), %detail, "engine is down and gets no requests"),
     }

@@ -54,10 +54,10 @@ pub enum StartError {
     #[error("{0}")]
     Api(#[from] ApiError),
     /// An actor did not start.
-    #[error("actor: {0}")]
+    #[error("failed to start an actor: {0}")]
     Actor(#[from] ractor::SpawnErr),
     /// The system's random number source failed.
-    #[error("random numbers: {0}")]
+    #[error("failed to get random numbers from the system: {0}")]
     Random(getrandom::Error),
 }
 
@@ -79,7 +79,7 @@ pub enum ServiceError {
     #[error("{0}")]
     Conflict(String),
     /// A queue or table is full.
-    #[error("{what} is full: {limit} waiting")]
+    #[error("{what}: limit of {limit} reached")]
     Overloaded {
         /// The name of the queue or table.
         what: &'static str,

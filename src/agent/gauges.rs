@@ -80,7 +80,7 @@ async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64
             .view()
             .loads(now)
             .map(|(node, load, _)| {
-                // A dead engine reports no capacity, which must not hide that of its pool.
+                // Count a draining host's unknown capacity as 0, so that a dead engine keeps its pool's gauge.
                 let kv_bytes = known_kv_bytes(load.kv_bytes_free).or(load.draining.then_some(0));
                 (node.clone(), load.max_sessions.saturating_sub(load.active_sessions), kv_bytes)
             })
@@ -107,7 +107,8 @@ async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64
     headroom(cores, &loads);
 }
 
-/// A source's GFS: the mean over its paths, weighted by this node's sessions on each, or unweighted if it has none.
+/// This node's Gray Failure Score as a source: the mean over its paths, weighted by this node's sessions on each, or
+/// unweighted if it has none.
 fn weighted_mean(lines: &[PathGauges], held: &BTreeMap<NodeName, u32>) -> Option<f64> {
     let sessions = |line: &PathGauges| f64::from(held.get(&line.path.destination).copied().unwrap_or(0));
     let total: f64 = lines.iter().map(sessions).sum();
@@ -162,12 +163,12 @@ fn excluded(cores: &Cores, lines: &[PathGauges], share: f64, over_limit: &mut BT
     }
 }
 
-/// One path of a pool may always be excluded.
+/// Whether more than `share` of a pool's paths are excluded. A single excluded path is always within the limit.
 fn is_over_limit(excluded: u32, all: u32, share: f64) -> bool {
     excluded > 1 && f64::from(excluded) > f64::from(all) * share
 }
 
-/// A pool with a host of unknown KV capacity has no series for its KV bytes.
+/// Exports each pool's free sessions and KV bytes. The KV gauge is omitted if any host's KV capacity is unknown.
 fn headroom(cores: &Cores, loads: &[(NodeName, u32, Option<u64>)]) {
     let mut pools: BTreeMap<String, (u64, Option<u64>)> = BTreeMap::new();
     for (node, sessions, kv_bytes) in loads {

@@ -46,7 +46,7 @@ pub(crate) struct SendError {
     pub(crate) reach: Reach,
 }
 
-/// How far a request without a response got.
+/// How far a failed request got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
     /// There was no connection, so the engine has not seen it.
@@ -108,7 +108,7 @@ impl EngineClient {
 pub(crate) fn parse_cas(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        let certificate = certificate.map_err(|error| format!("no valid PEM ({error})"))?;
+        let certificate = certificate.map_err(|error| format!("invalid PEM ({error})"))?;
         roots.add(certificate).map_err(|error| format!("a certificate that cannot be used ({error})"))?;
     }
     Ok(roots)

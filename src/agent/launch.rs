@@ -33,8 +33,8 @@ pub fn shutdown_timeout(agent: &Agent) -> Duration {
     agent.config.borrow().gateway.as_ref().map_or(MARGIN, |gateway| gateway.notice + gateway.drain + MARGIN)
 }
 
-/// The gateway's engines, once each that it watches itself has been polled, or after `timeout`. Their first statuses
-/// are not logged until this returns, so that the caller can print them.
+/// Waits up to `timeout` until every direct engine has been polled once, and returns the gateway's engines. Their first
+/// statuses are not logged until this returns, so that the caller can print them.
 pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView> {
     let (parts, cores) = (&agent.parts, &agent.parts.cores);
     let views = || cores.router.read(|fleet, now| fleet.views(now));

@@ -1,5 +1,5 @@
-//! The list of an agent's parts. Only the code that wires them up or reports on all of them takes it: startup, reload,
-//! the service and the gauges. A part itself gets the handles that it uses.
+//! The list of an agent's parts. Only the code that wires them up or reports on all of them uses this list: startup,
+//! reload, the service and the gauges. Each part gets only the handles that it needs.
 
 use std::sync::{Arc, OnceLock};
 

@@ -57,7 +57,7 @@ impl Agent {
         match &result {
             Ok(reloaded) => {
                 for key in &reloaded.at_next_start {
-                    tracing::warn!(%key, "this change takes effect at the next start");
+                    tracing::warn!(%key, "this config change takes effect at the next start");
                 }
                 let config = self.config.borrow().hash();
                 tracing::info!(
@@ -75,7 +75,11 @@ impl Agent {
             Err(error) => {
                 tracing::error!(%error, "reload failed; keeping the old configuration");
                 self.parts.cores.metrics.reloaded("refused");
-                self.parts.console.history.record(&self.node, Kind::Reload, format!("{} refused a reload", self.node));
+                self.parts.console.history.record(
+                    &self.node,
+                    Kind::Reload,
+                    format!("{} failed to reload its configuration", self.node),
+                );
             }
         }
         result
@@ -112,7 +116,8 @@ impl Agent {
         }
         config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         let reloaded = Reloaded { changed: differences(&old, &config), at_next_start: differences(&config, &new) };
-        // Before the cores get it, so that no decision carries a hash that the status does not show yet.
+        // Publish the configuration before the cores get it, so that no decision carries a hash that the status does
+        // not show yet.
         let config = Arc::new(config);
         self.parts.cores.metrics.configured(config.policy.profile.as_str(), &config.hash());
         self.config.send_replace(config.clone());
@@ -153,7 +158,7 @@ impl Agent {
     }
 }
 
-/// A disk that hangs must not stop the runtime, which may have one thread.
+/// Runs `read` on a blocking thread, because a disk that hangs must not stall the runtime, which may have one thread.
 async fn read_files<T: Send + 'static>(read: impl FnOnce() -> T + Send + 'static) -> T {
     tokio::task::spawn_blocking(read).await.unwrap_or_else(|ended| std::panic::resume_unwind(ended.into_panic()))
 }

@@ -38,7 +38,7 @@ pub(crate) enum Rpc {
     Begun { leases: Vec<LeaseId> },
     /// Timings of KV transfers from this prefill host to decode hosts: [`Ack`].
     Handovers { to: Vec<(NodeName, Handover)> },
-    /// Samples of fetches from this prefill host, by an engine whose steps take `step_ms`: a
+    /// Samples of KV fetches from this prefill host, by a decode engine whose scheduler steps take `step_ms`: a
     /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
     /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent
@@ -46,7 +46,8 @@ pub(crate) enum Rpc {
     News,
     /// This gateway's prefix index of the engine named `node`, which has one rank: each block with its tokens.
     Cached { node: NodeName },
-    /// The same for one of several ranks. Gateways of 0.2 have no such index, and do not know this RPC.
+    /// As `Cached`, for one rank of an engine with several. Gateways of version 0.2 have no such index, and do not know
+    /// this RPC.
     CachedOnRank { node: NodeName, rank: u16 },
     /// Looks up requests by request id or attempt name: [`Found`](crate::base::api::Found).
     Requests { names: Vec<String> },
@@ -54,7 +55,7 @@ pub(crate) enum Rpc {
     Report,
     /// This host's paths, or those to one host: a [`PathDetail`](crate::cores::console::PathDetail) for each.
     Paths { to: Option<NodeName> },
-    /// Its newest decisions: a [`Decided`](crate::cores::console::Decided) for each.
+    /// This host's newest decisions: a [`Decided`](crate::cores::console::Decided) for each.
     Decisions(DecisionFilter),
     /// An order that the calling agent has issued: [`Ack`], once it is applied.
     Order { order: Order, left_ms: u64 },

@@ -178,8 +178,8 @@ impl Service {
         Ok(released(changed, &lease))
     }
 
-    /// Asks the lease's decode host to extend it. On that decode host the call goes through the holder, because the
-    /// holder's expiry is the one that counts.
+    /// Asks the lease's decode host to extend it. If this is that decode host, the call goes through the lease's
+    /// holder, because the holder's expiry is the one that counts.
     ///
     /// # Errors
     /// Bad input, the lease is no longer waiting for its transfer, or its host does not respond.
@@ -215,7 +215,7 @@ impl Service {
             Some(_) => Err(ServiceError::Conflict(format!(
                 "lease {lease} cannot be renewed: it is not held by this node, or is no longer waiting for its transfer"
             ))),
-            None => Err(ServiceError::Conflict(format!("{} does not answer, or is not a member", lease.node))),
+            None => Err(ServiceError::Conflict(format!("{} does not respond, or is not a mesh member", lease.node))),
         }
     }
 
@@ -278,7 +278,9 @@ impl Service {
         let engines = inner.engine_views();
         let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
         let detail = match drained.map(|engine| &engine.name) {
-            Some(first) => format!("{detail}, except on drained engines: name each, as in `seamctl undrain {first}`"),
+            Some(first) => {
+                format!("{detail}, except on drained engines: undrain each by name, as in `seamctl undrain {first}`")
+            }
             None => detail.to_owned(),
         };
         Ok(Done { changed, detail })
@@ -317,7 +319,7 @@ impl Service {
         }
         let faults = serde_json::from_slice(&normalize_integers(body.to_string().as_bytes()));
         let faults: Faults = faults.map_err(|error| bad("faults", error.to_string()))?;
-        let detail = format!("rail {rail} has faults of mode {}", faults.mode.as_str());
+        let detail = format!("rail {rail} now injects faults in mode {}", faults.mode.as_str());
         switch.set(Some(faults)).map_err(|invalid| bad(invalid.field, invalid.to_string()))?;
         Ok(Done { changed: true, detail })
     }

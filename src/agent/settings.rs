@@ -141,6 +141,6 @@ mod tests {
             assert_eq!(health(&config).canary_bytes, canary_bytes, "{bulk}");
         }
         config.probe.bulk = 0;
-        assert_eq!(probe(&config, 0).bulk_bytes, 0, "none on a schedule");
+        assert_eq!(probe(&config, 0).bulk_bytes, 0, "no bulk probes are scheduled");
     }
 }

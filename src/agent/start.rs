@@ -53,7 +53,8 @@ pub(super) fn prepare_journal(
     journal::prepare_with(settings, cores.metrics.clone(), cores.clock, data_dir)
 }
 
-/// Without a configured address, a second gateway on one machine takes any free port.
+/// Starts the API. If no address is configured and the default port is in use, for example by another gateway on this
+/// machine, uses any free port.
 pub(super) async fn serve_api(
     config: &AgentConfig,
     service: &Service,
@@ -78,7 +79,8 @@ pub(super) fn identity(config: &AgentConfig) -> Result<NodeIdentity, TlsError> {
     Ok(identity.with_reset_secret(ResetSecret::load_or_create(&config.node.data_dir)?))
 }
 
-/// Reads the credentials that `config` names. A certificate from a secret keeps the key of `previous`.
+/// Reads the credentials that `config` names. A certificate issued from the cluster secret reuses the key of
+/// `previous`.
 pub(super) fn load_identity(config: &AgentConfig, previous: Option<&NodeIdentity>) -> Result<NodeIdentity, TlsError> {
     let (cluster, node) = (config.node.cluster.as_str(), &config.node.name);
     if let Some(secrets) = config.secrets()? {
@@ -121,7 +123,7 @@ pub(super) async fn start_mesh(
         let Some(prepared) = prepared else { return Ok(None) };
         let journal = prepared.begin(generation)?;
         let tape = journal.tape();
-        // Set once: this is called once.
+        // This closure runs only once, so `set` cannot fail.
         let _ = shared.journal.set(journal);
         Ok(tape)
     };

@@ -195,7 +195,7 @@ impl Store {
         found
     }
 
-    /// The newest decision without an admissible host, and whether it is the newest of all.
+    /// The newest decision without an admissible host, and whether no decision was made after it.
     pub(crate) fn last_refusal(&self) -> Option<(Arc<DecisionRecord>, bool)> {
         let records = self.records();
         records.refusal.as_ref().map(|(record, total)| (record.clone(), *total == records.total))

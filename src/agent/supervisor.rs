@@ -34,7 +34,7 @@ pub(crate) type Starter = Arc<dyn Fn(ActorCell) -> BoxFuture<'static, Result<Act
 pub(crate) enum Message {
     /// Start this actor, and restart it whenever it fails.
     Supervise(&'static str, Starter),
-    /// The same, after this many failed attempts.
+    /// As `Supervise`, after this many failed attempts to start the actor.
     Retry(&'static str, Starter, u32),
 }
 

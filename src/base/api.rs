@@ -15,7 +15,7 @@ pub use status::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 /// through [`RouteBody`], which rejects them.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RouteRequest {
-    /// The class.
+    /// The request's workload class.
     pub workload: WorkloadName,
     /// The number of KV bytes to transfer; at least 1.
     pub kv_bytes: u64,
@@ -25,8 +25,8 @@ pub struct RouteRequest {
     /// Restricts the choice to hosts that serve this model.
     #[serde(default)]
     pub model: Option<ModelName>,
-    /// The prefill host to decide for. A node with the `router` role forwards the request to it; on other nodes this is
-    /// allowed only in a dry run.
+    /// The prefill host that will send the KV cache. A node with the `router` role forwards the request to it; on other
+    /// nodes this is allowed only in a dry run.
     #[serde(default)]
     pub source: Option<NodeName>,
     /// Decode hosts to exclude.
@@ -98,7 +98,7 @@ pub struct TransferRequest {
 
 /// One chunk of a transfer. Each chunk is sent immediately. The wait for the next chunk does not count as transfer
 /// time, and may last up to `transfer.lease_ttl`. The chunks must add up to exactly the lease's size, except that a
-/// chunk that is both first and final is an ordinary transfer and may be smaller.
+/// chunk that is both first and final is treated as an unchunked transfer and may be smaller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Chunk {

@@ -1,5 +1,5 @@
-//! Binary encodings: bounded bincode with a version byte for the messages that the first release fixed, and MessagePack
-//! with field names ([`append_named`]) for everything that may evolve.
+//! Binary encodings: bounded bincode with a version byte for the messages whose format version 0.1 fixed, and
+//! MessagePack with field names ([`append_named`]) for everything that may evolve.
 //!
 //! bincode is unmaintained, so new messages do not use it. A bincode message is one version byte followed by the value.
 //! Its type sets its maximum size ([`Wire::LIMIT`]); a longer message is refused before decoding, and trailing bytes
@@ -172,7 +172,7 @@ fn limit_of<T: Wire>() -> usize {
 fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String> {
     let allowed = bytes.len().saturating_mul(8).max(MIN_ALLOCATION_LIMIT);
     let spent = MAX_ALLOCATION_LIMIT.checked_sub(allowed);
-    let spent = spent.ok_or_else(|| format!("{} bytes are more than any message has", bytes.len()))?;
+    let spent = spent.ok_or_else(|| format!("{} bytes exceed the maximum message size", bytes.len()))?;
     match bincode::borrow_decode_from_slice_with_context(bytes, CONFIG.with_limit::<MAX_ALLOCATION_LIMIT>(), spent) {
         Ok((Bounded(value), read)) => Ok((value, read)),
         Err(error) => Err(error.to_string()),
@@ -183,8 +183,8 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String
 const MIN_ALLOCATION_LIMIT: usize = 1024;
 const MAX_ALLOCATION_LIMIT: usize = 1 << 30;
 
-/// Imposes a run-time limit by claiming the excess up front. bincode's limit is a const parameter of the decoder, so
-/// each distinct limit would compile every message's decoder again.
+/// Imposes a run-time allocation limit, by using up the rest of bincode's fixed limit before decoding. bincode's limit
+/// is a const parameter of the decoder, so each distinct limit would compile every message's decoder again.
 struct Bounded<T>(T);
 
 impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Bounded<T> {

@@ -113,7 +113,7 @@ mod tests {
 
     #[test]
     fn degraded_has_one_outlier_in_twenty_between_four_and_eight_times_the_base() {
-        // So far from the rest that the two parts separate.
+        // With this base latency, the outliers do not overlap the other draws.
         let latencies = latencies_ms(FaultPattern::Degraded, 20.0);
         let (outliers, rest): (Vec<_>, Vec<_>) = latencies.into_iter().partition(|latency| *latency > 50.0);
         close(outliers.len() as f64 / DRAWS as f64, 0.05, 0.005);

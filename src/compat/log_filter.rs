@@ -1,4 +1,4 @@
-//! Keeps `RUST_LOG` filters working that name a module by its path in 0.2.
+//! Translates `RUST_LOG` filters that use the module paths of version 0.2, so that they keep working.
 
 /// The old and the new path of each moved module that logs. A row also applies to the module's descendants.
 const MOVED: &[(&str, &str)] = &[
@@ -41,7 +41,7 @@ pub fn with_moved_modules(filter: &str) -> String {
         let (target, level) = matching.max_by_key(|(target, _)| target.len())?;
         (!new.starts_with(target)).then(|| format!("{new}{level},"))
     });
-    // Of two directives with one target the later applies, so the user's own come last.
+    // If two directives have the same target, the later one wins, so the user's own come last.
     added.collect::<String>() + filter
 }
 

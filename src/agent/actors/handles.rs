@@ -25,7 +25,7 @@ use crate::cores::policy::CostedPolicy;
 use crate::cores::{health, ledger, policy};
 use crate::io::metrics::Metrics;
 
-/// The owner of a core, once it has started.
+/// The handle to a core's actor, set once the actor has started.
 type OwnerSlot<C, A> = OnceLock<Owner<C, A>>;
 
 /// Handles JSON requests from other agents.
@@ -34,8 +34,8 @@ pub(crate) trait RpcHandler: Send + Sync {
     fn handle(self: Arc<Self>, request: Vec<u8>, responses: mpsc::Sender<Vec<u8>>) -> BoxFuture<'static, ()>;
 }
 
-/// The cores of one agent, its view of the mesh, and the clock, metrics and journal that they use. It refers to no part
-/// that is built on the cores, so every such part can hold it.
+/// The cores of one agent, its view of the mesh, and the clock, metrics and journal that they use. It refers to none of
+/// the components that depend on the cores, so each of them can hold it without a reference cycle.
 pub(crate) struct Cores {
     /// The agent's main runtime. The mesh has its own.
     pub(crate) runtime: Handle,
@@ -123,7 +123,7 @@ impl Cores {
         directory.map_or_else(T::default, |directory| read(&directory))
     }
 
-    /// Records an external event, if the journal is enabled.
+    /// Records an external event (the result of a probe, transfer or lease call), if the journal is enabled.
     pub(crate) fn record_event(&self, event: impl FnOnce() -> Heard) {
         if let Some(journal) = self.journal.get() {
             journal.record_event(self.clock.now(), event);
@@ -150,7 +150,7 @@ impl Cores {
         offer("policy", &self.metrics, &self.policy, input.into());
     }
 
-    /// As [`send_to_ledger`](Self::send_to_ledger), if this host has one.
+    /// As [`send_to_ledger`](Self::send_to_ledger), but does nothing if this host has no ledger.
     pub(crate) fn send_to_own_ledger(&self, input: ledger::Input) {
         if self.ledger.get().is_some() {
             self.send_to_ledger(input);

@@ -76,7 +76,7 @@ pub struct Prepared {
     clock: Clock,
 }
 
-/// A running journal. Clones share it; it stops when the last clone and the last tape are dropped.
+/// A running journal. Clones share it; it stops when the last clone and the last input log are dropped.
 #[derive(Clone)]
 pub struct Journal {
     sender: Sender,
@@ -158,7 +158,7 @@ impl Journal {
         self.recorder::<C>(|_| Costs::default())
     }
 
-    /// The policy's tape, which also keeps the gateway's costs.
+    /// The policy's input log, which also records the per-host costs that the gateway sends with a route request.
     pub(crate) fn policy_input_log(&self) -> TapeOf<CostedPolicy> {
         self.recorder::<CostedPolicy>(|input| std::mem::take(&mut input.costs))
     }
@@ -203,14 +203,14 @@ impl Journal {
         }
     }
 
-    /// Waits until all earlier entries are written and synced. Returns false after `limit`.
+    /// Waits until all earlier entries are written and synced. Returns false if that takes longer than `limit`.
     #[must_use]
     pub fn flush(&self, limit: Duration) -> bool {
         self.sender.control.flush(limit)
     }
 
-    /// Writes all earlier entries, records a clean shutdown and stops the writer. Returns false after `limit`. Later
-    /// entries are discarded.
+    /// Writes all earlier entries, records a clean shutdown and stops the writer. Returns false if that takes longer
+    /// than `limit`. Later entries are discarded.
     #[must_use]
     pub fn close(&self, limit: Duration) -> bool {
         self.sender.control.close(limit)

@@ -84,7 +84,7 @@ pub(crate) struct LedgerLanding {
     pub(crate) cores: Arc<Cores>,
     pub(crate) inbound: Arc<Inbound>,
     pub(crate) backend: BackendKind,
-    /// The longest time in which a sender that is gone may still write.
+    /// How long an unreachable sender may still be writing to its lease.
     pub(crate) fence_max: Duration,
 }
 

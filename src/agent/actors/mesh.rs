@@ -82,8 +82,8 @@ struct Inner {
 }
 
 impl MeshHandle {
-    /// Listens, determines this incarnation's generation, and starts to join. Takes about a second if the seeds do not
-    /// respond. The join is retried in the background indefinitely.
+    /// Listens, determines this incarnation's generation, and starts to join. Startup takes about a second if the seeds
+    /// do not respond. The join is retried in the background indefinitely.
     ///
     /// # Errors
     /// See [`MeshStartError`].
@@ -263,7 +263,7 @@ impl MeshHandle {
         let _ = self.inner.ended.clone().wait_for(|ended| *ended).await;
     }
 
-    /// The cause of an unexpected stop, if known: an older process with the same name was found.
+    /// The cause of an unexpected stop, if known. The only such cause is an older process with the same node name.
     #[must_use]
     pub fn fault(&self) -> Option<&str> {
         self.inner.shared.fault.get().map(String::as_str)

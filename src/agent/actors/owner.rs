@@ -71,7 +71,7 @@ pub(crate) struct Full {
     pub(crate) limit: usize,
 }
 
-/// A handle to the actor. It limits admission, because ractor's mailboxes are unbounded.
+/// A handle to the actor. It limits the number of queued messages, because ractor's mailboxes are unbounded.
 pub(crate) struct Owner<C: Owned, A: Send + 'static> {
     actor: ActorRef<Message<C, A>>,
     waiting: Arc<AtomicUsize>,
@@ -262,7 +262,8 @@ impl<E: Effects> Actor for CoreActor<E> {
                 state.waiting.fetch_sub(1, Ordering::Relaxed);
             }
             Message::Request(make_input, sender) | Message::CancellableRequest(make_input, sender) => {
-                // A request counts until its response, so that open requests are bounded too.
+                // A request counts towards the mailbox limit until it has a response, so that open requests are bounded
+                // too.
                 state.next_key += 1;
                 state.pending.insert(state.next_key, sender);
                 state.step(now, make_input(state.next_key), None);

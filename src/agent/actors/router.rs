@@ -11,12 +11,12 @@ use crate::io::config::AgentConfig;
 
 /// The owner of the [`Router`].
 ///
-/// The other cores are actors. This one is behind a mutex, because a step takes microseconds and a request has four,
-/// each of which would otherwise wait for another task. The clock is read under the lock, so that steps are in time
-/// order.
+/// The other cores are actors. This one is behind a mutex, because a step takes microseconds and each request needs
+/// four steps, which as actor messages would each wait for another task. The clock is read under the lock, so that
+/// steps are in time order.
 pub(crate) struct RouterHandle {
     clock: Clock,
-    /// With a buffer for its outputs.
+    /// The router, and a reusable buffer for its outputs.
     router: Mutex<(Router, Vec<Output>)>,
     changed: watch::Sender<()>,
 }

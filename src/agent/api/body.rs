@@ -14,13 +14,13 @@ use super::state::ApiState;
 use crate::base::codec::normalize_integers;
 use crate::io::config::unknown_key;
 
-/// A JSON body of ordinary size.
+/// Reads a JSON body, up to the default size limit.
 pub(super) async fn json<T: DeserializeOwned>(api: &ApiState, request: Request) -> Result<T, Refusal> {
     let bytes = read(api, request, api.server.limits.body_bytes).await?;
     parse(&bytes)
 }
 
-/// A JSON body of ordinary size, or none.
+/// As [`json`], but returns the default value if the request has no body.
 pub(super) async fn optional_json<T: DeserializeOwned + Default>(
     api: &ApiState,
     request: Request,
@@ -33,7 +33,7 @@ pub(super) async fn optional_json<T: DeserializeOwned + Default>(
     json(api, request).await
 }
 
-/// A large JSON body. A semaphore limits how many are in memory.
+/// Reads a JSON body, up to the size limit for large bodies. A semaphore limits how many are in memory.
 pub(super) async fn large_json<T: DeserializeOwned>(api: &Arc<ApiState>, request: Request) -> Result<T, Refusal> {
     let Ok(_permit) = api.large_bodies.try_acquire() else {
         api.server.metrics.dropped("api_large_bodies");
@@ -58,7 +58,7 @@ pub(super) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, Refusal> {
     }
 }
 
-/// One segment of the path.
+/// Parses one segment of the URL path. An error names `field`.
 pub(super) fn segment<T: std::str::FromStr<Err = crate::base::model::InvalidName>>(
     field: &str,
     text: &str,

@@ -12,7 +12,7 @@ use super::problem::Refusal;
 use super::state::ApiState;
 use crate::agent::server::refuse_foreign_pages;
 
-/// Runs around every handler but those of `/`, `/healthz` and `/readyz`.
+/// Middleware for every route except `/`, `/healthz` and `/readyz`.
 pub(super) async fn guard(State(api): State<Arc<ApiState>>, request: Request, next: Next) -> Result<Response, Refusal> {
     let _permit = admit(&api, request.headers())?;
     Ok(next.run(request).await)

@@ -41,7 +41,7 @@ impl Refusal {
             StatusCode::UNAUTHORIZED,
             "/problems/unauthorized",
             "Authentication required",
-            "found no valid bearer token; send `Authorization: Bearer TOKEN` with the token of api.token_file",
+            "missing or invalid bearer token; send `Authorization: Bearer TOKEN` with the token in api.token_file",
         )
         .with(WWW_AUTHENTICATE, "Bearer")
     }
@@ -75,7 +75,7 @@ impl Refusal {
             StatusCode::PAYLOAD_TOO_LARGE,
             "/problems/too-large",
             "The body is too large",
-            format!("{found}allowed at most {limit} bytes"),
+            format!("request body: {found}allowed at most {limit} bytes"),
         )
         .with(CONNECTION, "close")
     }
@@ -132,11 +132,11 @@ impl IntoResponse for Refusal {
 /// The response for an unknown path.
 pub(super) async fn no_such_path(uri: axum::http::Uri) -> Refusal {
     let path: String = uri.path().chars().take(200).collect();
-    Refusal::not_found(format!("found {path}; GET /v1/openapi.json lists the paths"))
+    Refusal::not_found(format!("no route for {path}; GET /v1/openapi.json lists the routes"))
 }
 
 /// The response for an unsupported method; axum adds the Allow header.
 pub(super) async fn no_such_method(method: axum::http::Method, uri: axum::http::Uri) -> Refusal {
     let path: String = uri.path().chars().take(200).collect();
-    Refusal::wrong_method(format!("found {method} {path}; the Allow header lists what is allowed"))
+    Refusal::wrong_method(format!("{method} is not allowed on {path}; the Allow header lists the methods"))
 }

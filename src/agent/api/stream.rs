@@ -32,7 +32,8 @@ pub(super) async fn overviews(State(api): State<Arc<ApiState>>) -> Result<Respon
     Ok(stream(&api, permit, api.service.overviews().map(Ok), |seen| seen.json.to_string()))
 }
 
-/// Starts with the arrivals that still await the engine, so that a reader that connects late misses none.
+/// Streams completed transfers, starting with those that the engine has not adopted yet, so that a reader that connects
+/// late misses none.
 pub(super) async fn arrivals(State(api): State<Arc<ApiState>>) -> Result<Response, Refusal> {
     let permit = acquire_permit(&api)?;
     let (landed, receiver) = api.service.landed_and_arrivals().await?;

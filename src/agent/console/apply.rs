@@ -21,7 +21,8 @@ use crate::cores::policy::{CostedPolicy, Input};
 use crate::io::config::AgentConfig;
 
 /// Anti-entropy: an order's issuer may be gone, or be this host before a restart, so members are asked in turn for
-/// their orders. One is asked per second for the first `.0` requests, then one every `.1` seconds.
+/// their orders. The values are the number of initial requests, sent one per second, and the seconds between later
+/// requests.
 const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
 
 /// Applies orders to this host's drain state and policy.
@@ -77,7 +78,7 @@ impl OrderApplier {
         let cores = &self.cores;
         self.console.orders.insert(order, left_ms);
         let is_in_effect = self.console.orders.book().holding(cores.clock.now().mono).any(|(known, _)| known == order);
-        // Only for a fresh order: one that arrives late may predate a local drain.
+        // Only a new order ends a local drain: one that arrives late may be older than that drain.
         if is_in_effect && order.action == Action::Undrain && order.host.as_ref() == Some(&self.node) {
             cores.drain.set_operator(false, |input| cores.send_to_own_ledger(input));
         }
@@ -105,11 +106,11 @@ impl OrderApplier {
         applied.has_changes = true;
         let before = std::mem::replace(&mut applied.holding, holding);
         for (order, _) in before.iter().filter(|(order, ends)| *ends <= now && !order.action.is_end()) {
-            tracing::info!(%order, "order ended");
+            tracing::info!(%order, "operator order expired");
             self.console.history.record_shared(
                 order.host.as_ref().unwrap_or(&order.by),
                 Kind::Order,
-                format!("over: {order}"),
+                format!("order expired: {order}"),
             );
         }
         cores.drain.set_ordered(drains, |input| cores.send_to_own_ledger(input));
@@ -119,8 +120,9 @@ impl OrderApplier {
         is_reconciled
     }
 
-    /// Compares against the policy's actual state, not against earlier inputs: a path may have appeared, or an override
-    /// been withdrawn by hand. Returns `None` if the policy did not accept every change.
+    /// Updates the policy's modes and overrides to match the orders. Compares against the policy's actual state, not
+    /// against earlier inputs: a path may have appeared, or an override been withdrawn by hand. Returns `None` if the
+    /// policy did not accept every change.
     async fn reconcile_policy(&self, Applied { taken_out, .. }: &mut Applied) -> Option<()> {
         let (console, config) = (self.console.clone(), self.config.borrow().clone());
         let policy = self.cores.policy.get()?;

@@ -26,7 +26,7 @@ struct Events {
     /// Bounded by the number of paths in the health core.
     since_ms: BTreeMap<PathId, u64>,
     engine_since_ms: Option<u64>,
-    /// The totals at each of the last seconds.
+    /// The traffic totals, sampled once a second over the last minute.
     totals: VecDeque<Traffic>,
 }
 

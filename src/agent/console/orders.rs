@@ -58,7 +58,7 @@ impl Orders {
             Taken::New if left_ms == 0 => self.arrived.notify_one(),
             Taken::New => {
                 let text = OrderLine::of(order, now.wall_ms, left_ms.min(order.for_ms)).text;
-                tracing::warn!(by = %order.by, %text, "order");
+                tracing::warn!(by = %order.by, %text, "operator order received");
                 self.history.record_shared(order.host.as_ref().unwrap_or(&order.by), Kind::Order, text);
                 self.arrived.notify_one();
             }

@@ -81,7 +81,7 @@ impl Effects for HealthEffects {
                 self.executor.cores.metrics.transition(*from, *to);
                 self.executor.store.publish(&Event::transition(now.wall_ms, path, *from, *to));
                 self.executor.console.history.record_transition(now.wall_ms, path, *from, *to);
-                tracing::info!(%path, %from, %to, "path state");
+                tracing::info!(%path, %from, %to, "path state changed");
             }
             Output::Gone(path) => {
                 self.executor.cores.metrics.path_gone(path);

@@ -84,7 +84,7 @@ impl Executor {
                     let (state, left) = if alive { ("alive", false) } else { ("down", self.cores.has_left(&node)) };
                     self.store.publish(&Event::Member { ts: wall_ms(), node: &node, generation, state, left });
                     if !alive {
-                        let how = if left { "left" } else { "went" };
+                        let how = if left { "left" } else { "went down" };
                         self.console.history.record_shared(&node, Kind::Gone, format!("{node} {how}"));
                         self.traffic.closed_ports.forget(&node);
                     }

@@ -19,12 +19,12 @@ use crate::io::config::{AgentConfig, EngineUrl, MAX_ENGINES};
 pub struct NewEngine {
     /// Its base URL.
     pub url: String,
-    /// The legs that it serves.
+    /// Its role: prefill, decode or both.
     pub role: EngineRole,
     /// The port of its bootstrap server, if it differs from the reported or default port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bootstrap_port: Option<u16>,
-    /// Its API key. It never gets that of another engine.
+    /// Its API key. An added engine is never sent another engine's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key: Option<String>,
 }
@@ -52,7 +52,7 @@ impl EngineAdmin {
     /// The engine with this name or URL.
     pub(crate) fn find(&self, name_or_url: &str) -> Result<EngineView, ServiceError> {
         let cores = &self.direct.cores;
-        // An agent that has taken over an engine has its own name for it.
+        // If an agent has taken over a direct engine, the router knows the engine by the name that the agent reports.
         let direct = self.direct.find(name_or_url);
         let current = direct.and_then(|name| cores.router.read(|fleet, _| Some(fleet.contact(&name)?.name.clone())));
         let url = name_or_url.parse::<EngineUrl>().map(String::from).ok();
@@ -68,7 +68,7 @@ impl EngineAdmin {
         })
     }
 
-    /// Adds an engine until the gateway restarts.
+    /// Adds an engine. It is not persisted, so a restart of the gateway removes it.
     pub(crate) async fn add(&self, new: NewEngine) -> Result<EngineView, ServiceError> {
         if !self.has_gateway() {
             return Err(no_gateway());
@@ -96,7 +96,8 @@ impl EngineAdmin {
         self.find(name.as_str())
     }
 
-    /// Sends an engine no new requests, and returns its name. A configured one comes back with the next reload.
+    /// Removes an engine, so that it gets no new requests, and returns its name. A configured engine comes back with
+    /// the next reload.
     pub(crate) fn remove(&self, name_or_url: &str) -> Result<NodeName, ServiceError> {
         let engine = self.find(name_or_url)?;
         if let Some(agent) = engine.agent {
@@ -121,5 +122,5 @@ impl EngineAdmin {
 }
 
 fn no_gateway() -> ServiceError {
-    ServiceError::Conflict("this agent has no gateway; use one that has; see `seamctl members`".to_owned())
+    ServiceError::Conflict("this agent has no gateway; call an agent that has one (see `seamctl members`)".to_owned())
 }

@@ -16,7 +16,7 @@ use crate::engines::{Credentials, Health};
 pub(crate) struct StatusClient<'a> {
     pub(crate) pool: &'a EngineClient,
     pub(crate) credentials: &'a Credentials,
-    /// Without a trailing slash.
+    /// The engine's URL, without a trailing slash.
     pub(crate) base_url: String,
     pub(crate) timeout: Duration,
 }
@@ -26,9 +26,9 @@ pub(crate) struct StatusClient<'a> {
 pub(crate) enum StatusError {
     #[error("{}", http::NAMES_GATEWAY)]
     IsGateway,
-    #[error("GET {0}: 401 Unauthorized: write the engine's --api-key into a file, and name that in engine.token_file")]
+    #[error("GET {0}: 401 Unauthorized: put the engine's --api-key in a file, and set engine.token_file to it")]
     Unauthorized(String),
-    #[error("GET {0}: 401 Unauthorized: the engine rejects its key; correct engine.token_file")]
+    #[error("GET {0}: 401 Unauthorized: the engine rejected the API key; check engine.token_file")]
     WrongKey(String),
     #[error("GET {0}: {1}")]
     Status(String, StatusCode),
@@ -37,7 +37,8 @@ pub(crate) enum StatusError {
 }
 
 impl StatusClient<'_> {
-    /// The body of a successful response. The key goes with every request: engines accept it on open routes too.
+    /// Sends a GET request, and returns the body of a successful response. The API key is always sent, because engines
+    /// also accept it on routes that need no authentication.
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, StatusError> {
         let url = format!("{}{path}", self.base_url);
         let request = http::request(Method::GET, &url, self.credentials.key.as_ref()).body(Full::default());
@@ -55,11 +56,11 @@ impl StatusClient<'_> {
         join_all(routes.iter().map(|route| self.get(route))).await
     }
 
-    /// The results of [`get_all`](Self::get_all), for an adapter.
+    /// Converts the results of [`get_all`](Self::get_all) to the form that an engine adapter reads.
     pub(super) fn responses(&self, routes: &[&'static str], results: Vec<Result<Bytes, StatusError>>) -> Responses {
         let health = |error: StatusError| match error {
             StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE) => {
-                error.health("; it is still loading, or has failed")
+                error.health("; the engine is still loading, or has failed")
             }
             _ => error.health(""),
         };
@@ -73,7 +74,7 @@ impl StatusError {
         matches!(self, Self::Status(_, StatusCode::NOT_FOUND))
     }
 
-    /// What this failure says about the engine. `note` is appended to the message.
+    /// The engine health that this failure implies. `note` is appended to the message.
     pub(crate) fn health(&self, note: &str) -> Health {
         let message = format!("{self}{note}");
         if matches!(self, Self::NoResponse(_, NoResponse::Late(_))) {

@@ -26,7 +26,7 @@ pub(crate) fn load_all(specs: &[EngineSpec]) -> Result<Vec<Credentials>, ApiErro
     specs.iter().map(|spec| load(&spec.entry)).collect()
 }
 
-/// Checks that a key can stand in a header. The error does not show it.
+/// Checks that an API key is valid in an HTTP header. The error never contains the key.
 pub(crate) fn parse_key(text: &str) -> Result<Secret, String> {
     parse_bearer(text, MAX_KEY)
 }
@@ -36,23 +36,26 @@ fn parse_bearer(text: &str, max_bytes: usize) -> Result<Secret, String> {
     if key.is_empty() || key.len() > max_bytes || !key.bytes().all(|byte| byte.is_ascii_graphic()) {
         let bytes = text.len();
         return Err(format!(
-            "found {bytes} bytes, allowed one key of printable ASCII characters without space, {max_bytes} at most"
+            "found {bytes} bytes, allowed one key of 1 to {max_bytes} printable ASCII characters without spaces"
         ));
     }
     Ok(Secret(key.to_owned()))
 }
 
-/// A bearer token from the file that the configuration's `key` names.
+/// Reads a bearer token from a file. `key` is the config key, for errors.
 pub(super) fn read_key(key: &'static str, path: &Path, max_bytes: usize) -> Result<Secret, ApiError> {
     parse_bearer(&read(key, path)?, max_bytes).map_err(|detail| ApiError::File { key, path: path.to_owned(), detail })
 }
 
-/// The CA certificates from the file that the configuration's `key` names.
+/// Reads CA certificates from a file. `key` is the config key, for errors.
 pub(super) fn read_ca(key: &'static str, path: &Path) -> Result<Secret, ApiError> {
     let unusable = |detail: String| ApiError::File { key, path: path.to_owned(), detail };
     let text = read(key, path)?;
     if text.len() > MAX_CA {
-        return Err(unusable(format!("found {} bytes, allowed {MAX_CA}: name only the server's CA", text.len())));
+        return Err(unusable(format!(
+            "found {} bytes, allowed at most {MAX_CA}; include only the server's CA",
+            text.len()
+        )));
     }
     // The file may also hold a private key, which must not leave this host.
     let sections = text.split_inclusive(END).filter_map(|section| section.get(section.find(BEGIN)?..));

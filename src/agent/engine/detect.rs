@@ -19,7 +19,7 @@ pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mod
     detected.ok_or(problem)
 }
 
-/// The most specific explanation that these errors allow.
+/// Explains why detection failed, using the most informative of the errors.
 fn why_undetected(errors: &[&StatusError]) -> Health {
     let find = |is_it: fn(&StatusError) -> bool| errors.iter().find(|error| is_it(error));
     if let Some(error) =
@@ -27,13 +27,13 @@ fn why_undetected(errors: &[&StatusError]) -> Health {
     {
         error.health("")
     } else if find(|error| matches!(error, StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE))).is_some() {
-        Health::Broken("it responds with 503 Service Unavailable; it is probably still loading".to_owned())
+        Health::Broken("the engine responds with 503 Service Unavailable; it is probably still loading".to_owned())
     } else if let Some(StatusError::NoResponse(_, cause)) = find(|error| matches!(error, StatusError::NoResponse(..))) {
         let is_plain_http = cause.to_string().contains("InvalidContentType");
         let hint = if is_plain_http {
             "it does not speak TLS, so use http://"
         } else {
-            "it is still loading, or the URL is wrong"
+            "the engine is still loading, or the URL is wrong"
         };
         let message = format!("{cause}; {hint}");
         if matches!(cause, NoResponse::Late(_)) { Health::Late(message) } else { Health::Broken(message) }

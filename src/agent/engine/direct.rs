@@ -1,4 +1,5 @@
-//! The engines that a gateway watches itself, from its configuration, added at run time, or discovered.
+//! Direct engines: those that a gateway polls itself, without an agent. They are configured, added at run time, or
+//! discovered.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -22,14 +23,15 @@ use crate::cores::routing::{Address, Input, StatusUpdate};
 use crate::engines::{Credentials, EngineStatus, State};
 use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
 
-/// With more engines than this, idle ones are polled less often. The metrics of eight ranks are half a megabyte.
+/// With more engines than this, idle ones are polled less often. An engine with eight ranks returns half a megabyte of
+/// metrics per poll.
 const MAX_ENGINES_AT_FULL_RATE: usize = 16;
-/// Below the time for which idle connections are kept.
+/// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// How often a pause checks whether it should end: an agent has gone, or an idle engine has got a request.
+/// While an agent polls an engine, how often the gateway checks whether that agent is gone.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The engines that the gateway is to watch whenever no agent does.
+/// The engines that the gateway polls itself, except while an agent reports them.
 pub(crate) struct DirectEngines {
     pub(super) cores: Arc<Cores>,
     pub(super) console: Arc<Console>,
@@ -69,7 +71,7 @@ impl DirectEngine {
         }
     }
 
-    /// Of two entries for one engine, the one with the lower value stays.
+    /// The sort key for duplicates: of two entries for the same engine, the one with the lower key is kept.
     fn precedence(&self) -> (bool, bool, u64) {
         (self.pod().is_some(), self.origin == Origin::Added, self.number)
     }
@@ -105,7 +107,7 @@ impl DirectEngines {
         }
     }
 
-    /// Makes these the configured engines. Those added at run time stay.
+    /// Replaces the configured engines. Engines added at run time are kept.
     pub(crate) fn configure(&self, Loaded { engines: configured, discovery }: Loaded) {
         self.discovery.configure(discovery);
         let known = self.engines.borrow().clone();
@@ -128,7 +130,7 @@ impl DirectEngines {
         }
     }
 
-    /// Adds an engine at run time. It is untrusted: it gets no key but its own.
+    /// Adds an engine at run time. It is untrusted: it is only ever sent the API key that it was added with.
     pub(crate) async fn add(&self, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
         let address = resolve(&spec.entry.url).await;
         let engine =
@@ -153,15 +155,15 @@ impl DirectEngines {
         result
     }
 
-    /// Makes these the discovered engines, except where another engine has the name or the address. The pods that
-    /// served at the addresses `gone` will not come back.
+    /// Replaces the discovered engines, skipping any whose name or address another engine already has. `gone` lists the
+    /// addresses of pods that will not come back.
     pub(super) fn discover(&self, found: Vec<(PodEngine, EngineSpec, Credentials)>, gone: &[SocketAddr]) {
         self.engines.send_modify(|engines| {
             let wanted = BTreeMap::from_iter(found.iter().map(|(pod, spec, _)| (&spec.name, pod)));
             engines.retain(|name, engine| {
                 let stays = engine.pod().is_none_or(|pod| wanted.get(name) == Some(&pod));
                 if !stays {
-                    tracing::info!(engine = %name, "its pod is no longer ready; the engine gets no new requests");
+                    tracing::info!(engine = %name, "the engine's pod is no longer ready; it gets no new requests");
                     self.console.history.record_shared(name, Kind::Engine, format!("{name}: engine removed"));
                     self.cores.router.report(Input::EngineRemoved(name.clone()));
                 }
@@ -210,7 +212,7 @@ impl DirectEngines {
         Arc::new(DirectEngine { origin, spec, credentials, number, address: Mutex::new(address) })
     }
 
-    /// Sends an engine no new requests. Returns false if none has this name.
+    /// Removes an engine, so that it gets no new requests. Returns false if no engine has this name.
     pub(crate) fn remove(&self, name: &NodeName) -> bool {
         self.engines.send_if_modified(|engines| {
             let was_known = engines.remove(name).is_some();
@@ -235,7 +237,7 @@ impl DirectEngines {
     }
 
     fn report(&self, engine: &Arc<DirectEngine>, status: EngineStatus) {
-        // Held, so that a status cannot bring back an engine that is being removed.
+        // Hold the lock while reporting, so that a status cannot bring back an engine that is being removed.
         let engines = self.engines.borrow();
         match engines.get(&engine.spec.name) {
             Some(current) if Arc::ptr_eq(current, engine) => self.cores.router.report(engine.update(status)),
@@ -249,7 +251,7 @@ impl DirectEngines {
         self.engines.borrow().get(name).map(|engine| engine.spec.entry.stuck_after)
     }
 
-    /// Looks up an engine's address, which may show that two URLs name one engine.
+    /// Resolves an engine's host name. If another entry turns out to be the same engine, removes one of the two.
     async fn resolve(&self, engine: &DirectEngine) {
         let address = resolve(&engine.spec.entry.url).await;
         if address.ips.is_empty() {
@@ -316,8 +318,8 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
             }
             continue;
         }
-        // The drain of a host outlasts its agent, which is stopped next. An engine is no member, so it has no
-        // generation.
+        // A host's drain order still applies to its engine after the agent has stopped, which is the usual next step.
+        // An engine is not a mesh member, so its generation is 0.
         let is_drained = || {
             let (book, now) = (direct.console.orders.book(), direct.cores.clock.now().mono);
             former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
@@ -343,15 +345,15 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
     }
 }
 
-/// Returns the host of the agent, if there was one to wait for.
+/// Waits for as long as an agent reports this engine. Returns that agent's name, or `None` if there was none.
 async fn wait_while_agent_watches(direct: &DirectEngines, entry: &Arc<DirectEngine>) -> Option<NodeName> {
     let engine = &entry.spec.name;
     let agent = || direct.cores.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
     let host = agent()?;
-    tracing::info!(%engine, agent = %host, "an agent watches the engine now");
+    tracing::info!(%engine, agent = %host, "an agent now reports this engine; the gateway stops polling it");
     while direct.has(entry) {
         if agent().is_none() {
-            tracing::info!(%engine, agent = %host, "the engine's agent is gone; the gateway watches it again");
+            tracing::info!(%engine, agent = %host, "the engine's agent is gone; the gateway polls the engine again");
             break;
         }
         sleep(CHECK_INTERVAL).await;

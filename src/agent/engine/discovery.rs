@@ -6,7 +6,8 @@
 //!   └────────── is it still that pod? ◀── guard.rs ◀─────────┘
 //! ```
 //!
-//! Only a response of the API server changes the set of engines, so the last known ones serve while it is away.
+//! Only a response of the API server changes the set of engines, so the last known engines keep serving while the API
+//! server is unreachable.
 
 mod api;
 mod guard;
@@ -67,7 +68,7 @@ struct Watcher<'a> {
 }
 
 impl Watcher<'_> {
-    /// Never returns.
+    /// Lists and watches pods, retrying with exponential backoff; never returns.
     async fn run(mut self) {
         let Settings { api, config, .. } = self.settings;
         tracing::info!(api_server = api.url, namespace = api.namespace, "watching pods");
@@ -92,7 +93,7 @@ impl Watcher<'_> {
         }
     }
 
-    /// Returns when the API server ends the watch.
+    /// Lists the pods if `must_list` is set, then applies watch events until the API server ends the watch.
     async fn list_and_watch(&mut self, must_list: &mut bool) -> Result<(), Error> {
         let (Settings { api, config, .. }, cores) = (self.settings, &self.direct.cores);
         let (http, selector) = (&self.direct.discovery.http, config.common_selector());
@@ -105,10 +106,10 @@ impl Watcher<'_> {
         let version = self.pods.as_ref().map_or("", Pods::resource_version);
         let mut watch = api.watch(http, &selector, version, config.watch_timeout()).await?;
         if self.failure.take().is_some() {
-            tracing::info!("{NOTE_PREFIX}the watch of pods works again");
+            tracing::info!("{NOTE_PREFIX}the pod watch has recovered");
         }
         cores.metrics.set("seam_discovery_up", &[], 1.0);
-        // This also adds the engines whose name or address was taken until now.
+        // Publishing again adds any engine that was skipped earlier because its name or address was in use.
         self.publish();
         while let Some(event) = watch.next().await? {
             if self.pods.as_mut().is_some_and(|pods| pods.apply(config, event)) {
@@ -129,7 +130,7 @@ impl Watcher<'_> {
         self.publish_notes();
     }
 
-    /// Makes the ready pods the gateway's engines.
+    /// Replaces the gateway's discovered engines with those of the ready pods, and updates the metrics.
     fn publish(&mut self) {
         let (Settings { config, template, credentials, .. }, cores) = (self.settings, &self.direct.cores);
         let Some(pods) = &mut self.pods else { return };

@@ -1,8 +1,9 @@
-//! What a drain waits for in an engine.
+//! Decides when a draining engine has finished its work.
 //!
-//! Requests count for as long as the engine reports them and makes progress. Other figures cannot be confirmed: vLLM up
-//! to 0.19.1 leaves its KV gauge above zero when it is idle, and an engine whose status routes fail may be busy or not.
-//! Those count until they have not changed for twice `engine.stuck_after`, so that every drain ends.
+//! A drain waits for requests as long as the engine reports them and makes progress. Other metrics are unreliable: vLLM
+//! up to 0.19.1 leaves its KV gauge above zero when it is idle, and an engine whose status routes fail may be busy or
+//! not. A drain waits for those only until they have been unchanged for twice `engine.stuck_after`, so that every drain
+//! ends.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -16,19 +17,20 @@ use crate::base::model::{NodeName, Role};
 use crate::cores::routing::{EngineRole, EngineView};
 use crate::engines::{EngineStatus, State};
 
-/// The figures of one engine. Any change restarts its timer.
+/// The work that one engine reports. Any change restarts the engine's drain timer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct EngineWork {
-    /// Of the ranks that are up. A request gauge that stays stale after an abort makes its rank stuck.
+    /// Requests on the ranks that are up. If a gauge stays stale after an abort, its rank counts as stuck and is left
+    /// out.
     requests: u64,
     /// Whether `requests` is known to be current.
     is_confirmed: bool,
     kv_tokens: u64,
-    /// Whether decode engines fetch KV from it.
+    /// Whether decode engines fetch KV caches from this engine.
     offers_kv: bool,
-    /// It has reported its load before, and now its status routes fail or time out.
+    /// The engine has reported its load before, but now its status routes fail or time out.
     is_unreadable: bool,
-    /// These two only restart the timer.
+    /// This field and the next are not waited for; a change in them only restarts the timer.
     token_time_ms: Option<f64>,
     is_draining: bool,
 }
@@ -54,9 +56,10 @@ impl EngineWork {
     pub(crate) fn of_direct(engine: &EngineView) -> Self {
         let ranks = || engine.ranks.iter().filter(|rank| rank.state == State::Up);
         Self {
-            // An engine that is late or stopping counts as dead, and still has its streams.
+            // An engine that times out or is shutting down is marked dead, but may still be streaming responses.
             requests: engine.ranks.iter().filter(|it| it.state != State::Stuck).map(|it| u64::from(it.requests)).sum(),
-            // Without metrics these are the gateways' own counts. With them, they may be from a poll long ago.
+            // Without engine metrics, the request counts are the gateways' own and current. With them, they may be
+            // stale.
             is_confirmed: engine.state == State::Up && ranks().all(|rank| rank.kv_tokens == 0),
             kv_tokens: ranks().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
             offers_kv: engine.role == EngineRole::Prefill,
@@ -84,7 +87,7 @@ impl Pending {
         }
     }
 
-    /// Each count, with its label in `busy`.
+    /// Each count, with its label for the `busy` list of `GET /v1/status`.
     pub(crate) fn describe(self) -> impl Iterator<Item = (u64, &'static str)> {
         [
             (self.requests, "requests in its engine"),
@@ -97,12 +100,13 @@ impl Pending {
 
 type Timers = BTreeMap<NodeName, (EngineWork, Mono)>;
 
-/// The figures of each engine that this agent polls, and when they last changed.
+/// The reported work of each engine that this agent polls, and when it last changed.
 #[derive(Default)]
 pub(crate) struct DrainTimers(Mutex<Timers>);
 
 impl DrainTimers {
-    /// Runs once a second. `views` are the router's engines.
+    /// Restarts the timer of each engine whose work has changed. Called once a second. `views` are the router's
+    /// engines.
     pub(crate) fn update(&self, cores: &Cores, hosted: Option<&HostedEngines>, views: &[EngineView]) {
         let (report, is_draining) = (hosted.map(HostedEngines::report), cores.drain.is_draining());
         let hosted = report.iter().flat_map(|report| report.engines());
@@ -149,7 +153,7 @@ mod tests {
     use super::*;
     use crate::engines::{Load, RankStatus};
 
-    /// A prefill engine, by the state, the requests and the KV tokens in use of each rank.
+    /// A prefill engine. Each rank is given as (state, requests, KV tokens in use).
     fn engine(ranks: &[(State, u32, u64)]) -> EngineStatus {
         let rank = |&(state, running, used): &(State, u32, u64)| {
             let load = Load { running, kv_tokens: 1_000, kv_tokens_free: 1_000 - used, ..Load::default() };

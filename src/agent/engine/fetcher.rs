@@ -25,20 +25,20 @@ pub(super) struct Fetcher {
     /// The kind, once it is known.
     pub(super) kind: Option<EngineKind>,
     pub(super) settings: Settings,
-    /// From the last metrics that could be fetched.
+    /// Identifies the engine's process, as of the last successful fetch of its metrics.
     pub(super) incarnation: Incarnation,
-    /// What the bootstrap server lists.
+    /// The ranks that the engine's bootstrap server lists.
     pub(super) listed_ranks: Vec<(u32, String)>,
     /// Why the last fetch could not list the models.
     pub(super) models_error: Option<String>,
-    /// Why it could not read the load, if a route failed.
+    /// Why the last fetch could not read the load, if a route failed.
     pub(super) load_error: Option<String>,
 }
 
-/// How much one fetch asks, and for how long.
+/// The timeout and the optional steps of one fetch.
 #[derive(Clone, Copy)]
 pub(super) struct Effort {
-    /// Of each request.
+    /// The timeout of each request.
     pub(super) timeout: Duration,
     /// Detect the kind again, because another process may answer now.
     pub(super) detects: bool,
@@ -66,7 +66,7 @@ impl Fetcher {
         let kind = match (spec.entry.kind.or(self.kind.filter(|_| !effort.detects)), self.kind) {
             (Some(kind), _) => kind,
             (None, None) => detect(&client).await?.0,
-            // Of an engine that has served, its own routes give the better error.
+            // If detection fails for a known engine, keep its last kind: that kind's routes give a clearer error.
             (None, Some(last)) => match detect(&client).await {
                 Ok((kind, _)) => kind,
                 Err(timeout @ Health::Late(_)) => return Err(timeout),
@@ -80,7 +80,7 @@ impl Fetcher {
         let (mut results, models) = tokio::join!(client.get_all(adapter.load_routes), list_models(&client));
         for (route, result) in adapter.load_routes.iter().zip(&mut results) {
             match result {
-                // A gateway passes an engine's health check too.
+                // A Seam gateway would pass the health check, so reject it here.
                 Err(error @ StatusError::IsGateway) => return Err(error.health("")),
                 Err(StatusError::Status(_, StatusCode::NOT_FOUND))
                     if *route == adapter.health_route && adapter.is_health_route_optional =>
@@ -94,7 +94,7 @@ impl Fetcher {
         self.load_error = results.iter().find_map(|result| Some(result.as_ref().err()?.to_string()));
         let responses = client.responses(adapter.load_routes, results);
         let health = match responses.body(adapter.health_route) {
-            // Another route has shown that the server runs.
+            // The health check timed out, but another route responded, so the server is running.
             Err(Health::Late(_)) if has_answered => Health::Well,
             checked => checked.err().unwrap_or(Health::Well),
         };
@@ -107,14 +107,14 @@ impl Fetcher {
         }
         let mut ranks = (adapter.read_load)(&responses, &mut self.settings);
         let connector = spec.entry.connector_for(Some(kind));
-        // Only the NIXL connectors show in the metrics, so their absence says nothing about another one.
+        // Only NIXL connectors export metrics, so missing connector metrics matter only if NIXL is expected.
         let expects_nixl = connector.returns_parameters() && spec.entry.role != EngineRole::Both;
         ranks.iter_mut().for_each(|(_, metrics)| metrics.keeps_kv &= expects_nixl);
         if health != Health::Well {
             return Ok(Poll { health, ranks, models: None });
         }
         check_role(spec, self.settings.mode)?;
-        // On every poll, because the ranks get new ids when the engine restarts.
+        // Fetch the list of ranks on every poll, because they get new ids when the engine restarts.
         if let Some(directory) = connector.protocol().rank_directory.filter(|_| spec.roles.contains(&Role::Prefill)) {
             let (host, port) = self.bootstrap(spec);
             // The bootstrap server speaks plain HTTP, so it must not get the engine's key.
@@ -123,7 +123,10 @@ impl Fetcher {
             let body = client.get(directory.route).await.map_err(|error| error.health(" (engine.bootstrap)"))?;
             self.listed_ranks = (directory.parse)(&body);
             if self.listed_ranks.is_empty() {
-                return Err(Health::Broken(format!("GET {}{} names no engine", client.base_url, directory.route)));
+                return Err(Health::Broken(format!(
+                    "GET {}{}: the bootstrap server lists no engine",
+                    client.base_url, directory.route
+                )));
             }
         }
         self.models_error = models.as_ref().err().cloned();
@@ -148,9 +151,9 @@ fn check_role(spec: &EngineSpec, mode: Mode) -> Result<(), Health> {
     }
     let started_as = if role == Role::Prefill { "prefill" } else { "decode" };
     Err(Health::Broken(match spec.is_section {
-        true => format!("wrong role: it runs in the mode {started_as}, which node.roles does not name"),
+        true => format!("wrong role: the engine runs in {started_as} mode, which is not in node.roles"),
         false => {
-            format!("wrong role: it runs in the mode {started_as}, but is listed with the role {}", spec.entry.role)
+            format!("wrong role: the engine runs in {started_as} mode, but its configured role is {}", spec.entry.role)
         }
     }))
 }

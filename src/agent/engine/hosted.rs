@@ -1,4 +1,5 @@
-//! The engines that this agent reports to the mesh. They share its paths and its ledger, which gets their sum.
+//! Hosted engines: those that this agent polls and reports to the mesh. They share the agent's paths and its ledger,
+//! which tracks their combined load.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -20,15 +21,16 @@ use crate::cores::ledger::{self, EngineWord, Input};
 use crate::engines::{Credentials, EngineStatus, Health, Load, State};
 use crate::io::config::{AgentConfig, EngineSpec};
 
-/// The limit on leases whose requests no poll has shown yet: more than a ledger holds.
+/// Maximum leases whose requests have not appeared in a poll yet. A ledger never has more leases than this.
 const MAX_UNPOLLED_LEASES: usize = 65_536;
 /// How long a lease waits for an engine's metrics to show its request. Such a lease does not expire in the ledger.
 const MAX_LEASE_WAIT: Duration = Duration::from_secs(5);
 
-/// An agent's engines, as they cross the mesh. Gateways of 0.2 read only the first, without its name.
+/// The report of an agent's engines that is sent to gateways. Gateways of version 0.2 read only the first engine, and
+/// ignore its name.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct EngineReport {
-    /// `None` means the name of the agent.
+    /// The engine's name; `None` if it is the agent's own name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<NodeName>,
     #[serde(flatten)]
@@ -62,7 +64,7 @@ pub(crate) struct HostedEngines {
 
 #[derive(Default)]
 struct Shared {
-    /// In the order of the engines.
+    /// The credentials of each engine, in configuration order.
     credentials: Vec<Credentials>,
     /// The leases whose requests were sent after the last poll began.
     unpolled_leases: Vec<LeaseId>,
@@ -121,7 +123,8 @@ impl HostedEngines {
         Some(ledger::Settings { max_sessions: max_sessions.clamp(1, settings::MAX_SESSIONS), ..settings })
     }
 
-    /// The requests of these leases have been sent to an engine. Call it after telling the ledger.
+    /// Records that the requests of these leases were sent to an engine, so the next poll includes them. Call it after
+    /// notifying the ledger.
     pub(crate) fn add_unpolled(&self, cores: &Cores, leases: Vec<LeaseId>) {
         let unpolled = &mut self.shared().unpolled_leases;
         let free = MAX_UNPOLLED_LEASES.saturating_sub(unpolled.len());
@@ -140,7 +143,8 @@ impl HostedEngines {
         decodes: &[(&EngineSpec, EngineStatus)],
         polled_leases: Vec<LeaseId>,
     ) {
-        // While none is up the host is closed, and the figures of a stuck or sleeping engine are the best there are.
+        // If no engine is up, the host grants no leases, and the load of stuck or sleeping engines is the best
+        // estimate.
         let has_one_up = decodes.iter().any(|(_, status)| status.state == State::Up);
         let counts =
             |status: &&EngineStatus| if has_one_up { status.state == State::Up } else { status.state != State::Dead };
@@ -170,7 +174,7 @@ impl HostedEngines {
     }
 }
 
-/// An engine's load, without the figures that are left over from an earlier poll.
+/// An engine's load, with stale values reset if the last poll could not read it.
 fn current_load(status: &EngineStatus) -> Load {
     let load = status.load.clone();
     if load.is_read {
@@ -179,7 +183,7 @@ fn current_load(status: &EngineStatus) -> Load {
     Load { running: 0, waiting: 0, kv_tokens_free: load.kv_tokens, token_time_ms: None, fetch_ms: None, ..load }
 }
 
-/// A host is as fast as its fastest engine, because gateways avoid the slow ones.
+/// Adds up the engines' loads. The time per token is the fastest engine's, because gateways avoid the slow ones.
 fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
     let add = |total: Load, load: Load| Load {
         is_read: total.is_read && load.is_read,
@@ -194,15 +198,16 @@ fn total_load<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Load {
     engines.map(current_load).reduce(add).unwrap_or_default()
 }
 
-/// Passes polls on to the ledger, so that status routes that fail or hang hold no capacity for long.
+/// Passes poll results to the ledger. If an engine's status routes fail or hang, its leases are freed after
+/// `MAX_LEASE_WAIT`, so that they do not tie up capacity.
 struct LedgerFeed {
     updated_at: Instant,
-    /// The last update had no engine's figures.
+    /// No engine had reported its load in the last update.
     is_blank: bool,
 }
 
 impl LedgerFeed {
-    /// `leases` are those whose requests were sent before the poll began.
+    /// Updates the ledger with one poll's results. `leases` are those whose requests were sent before the poll began.
     async fn update(
         &mut self,
         (cores, hosted): (&Cores, &HostedEngines),
@@ -211,7 +216,7 @@ impl LedgerFeed {
         leases: Vec<LeaseId>,
     ) {
         let Some(ledger) = cores.ledger.get() else { return };
-        // An engine that has never had metrics says all that it can by passing its health check.
+        // For an engine that has never exported metrics, passing the health check counts as a report.
         let has_reported =
             |it: &Polled| it.health == Health::Well && (it.status.load.is_read || it.status.ranks.is_empty());
         let decodes: Vec<_> = engines.filter(|(spec, _)| spec.roles.contains(&Role::Decode)).collect();
@@ -222,7 +227,8 @@ impl LedgerFeed {
         self.updated_at = Instant::now();
         let is_blank = !decodes.iter().any(|(_, it)| has_reported(it));
         if std::mem::replace(&mut self.is_blank, is_blank) && is_blank {
-            // Another update would hide from the ledger that the engine is silent, which lowers the host's rank.
+            // Only release the leases. An update would count as a report, and the ledger must notice that the engine
+            // has stopped reporting, so that other hosts are preferred.
             let mut failed = Vec::new();
             for lease in leases {
                 let id = lease.clone();
@@ -241,7 +247,7 @@ impl LedgerFeed {
     }
 }
 
-/// Polls the hosted engines; never returns. A reload changes their settings, but not which they are.
+/// Polls the hosted engines; never returns. A reload can change their settings, but cannot add or remove engines.
 pub(crate) async fn watch(
     cores: Arc<Cores>,
     hosted: Arc<HostedEngines>,
@@ -270,10 +276,11 @@ pub(crate) async fn watch(
         if !config.has_pool && cores.ledger.get().is_some() {
             pool::follow_models(&cores, generation, polled.iter().map(|polled| &polled.status));
         }
-        // A decode host takes leases only for a decode engine.
+        // A decode host grants leases only while one of its decode engines is up.
         let counts = |spec: &EngineSpec| cores.ledger.get().is_none() || spec.roles.contains(&Role::Decode);
         let is_serving = specs.iter().zip(&polled).any(|(spec, it)| counts(spec) && it.status.state == State::Up);
-        // The ledger closes before it learns that a dead engine is empty, and opens after it has a live one's load.
+        // Order matters: drain before the ledger sees a dead engine as empty, and undrain only after the ledger has a
+        // live engine's load.
         if !is_serving {
             cores.drain.set_engine(true, |input| cores.send_to_own_ledger(input));
         }
@@ -293,7 +300,7 @@ fn announce(history: &History, host: &NodeName, engine: &NodeName, old: &EngineS
     if is_worth_logging(old, new) {
         log_status(engine, new);
     }
-    // Being found up at the start is no change.
+    // An engine that is up at its first poll is not an event.
     if new.state != old.state && (old.state, new.state) != (State::Unknown, State::Up) {
         history.record(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
     }

@@ -1,8 +1,8 @@
 //! Polls one engine, and derives its status.
 //!
-//! Each poll has a short timeout, so that a host that has vanished is noticed soon. Beside it, at most one *patient*
-//! fetch runs in the background. It refreshes the settings, whose route may wait for the engine's scheduler, and it
-//! stands in for the polls of an engine that answers, but always too late.
+//! Each poll has a short timeout, so that a host that has vanished is noticed soon. In addition, at most one *patient*
+//! fetch, with a long timeout, runs in the background. It refreshes the settings, whose route may wait for the engine's
+//! scheduler, and its result is used for an engine that responds, but always after the short timeout.
 
 use std::time::Duration;
 
@@ -24,24 +24,25 @@ use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 
 /// The timeout of each status request of a poll.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
-/// That of a patient fetch, in multiples of `engine.stuck_after`.
+/// The timeout of a patient fetch, in multiples of `engine.stuck_after`.
 const PATIENT_TIMEOUT_FACTOR: u32 = 4;
-/// Settings change only when an engine restarts, so they are fetched after a failed poll and after this many others.
+/// Settings change only when an engine restarts, so they are fetched only after a failed poll, and otherwise once per
+/// this many polls.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
-const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only whole requests";
+const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
 
 pub(crate) struct Poller {
     fetcher: Fetcher,
     tracker: StatusTracker,
-    /// The settings are those of the process that answers now, as far as polls can tell.
+    /// Whether the known settings belong to the engine's current process, as far as polls can tell.
     has_settings: bool,
     polls_until_refresh: u32,
     /// The patient fetch in flight, and when it began.
     patient: Option<(Instant, AbortOnDropHandle<(Fetcher, Poll)>)>,
     /// How long the last patient fetch took, while polls time out and patient fetches do not.
     usual_delay: Duration,
-    /// The trial of a stuck rank.
+    /// The trial request in flight to a stuck rank.
     trial: Option<AbortOnDropHandle<bool>>,
 }
 
@@ -64,7 +65,7 @@ impl Poller {
         }
     }
 
-    /// `clock` is read when the responses have arrived.
+    /// Polls the engine once, and returns its new status. `clock` is read when the responses have arrived.
     pub(crate) async fn poll(
         &mut self,
         spec: &EngineSpec,
@@ -91,7 +92,8 @@ impl Poller {
         Polled { status, health }
     }
 
-    /// Metrics without progress may only be stale, and an engine that gets no requests would never refresh them.
+    /// Sends a trial request to a rank that looks stuck. Its metrics may just be stale, and an engine that gets no
+    /// requests would never refresh them.
     async fn try_if_stuck(&mut self, spec: &EngineSpec, credentials: &Credentials, status: &EngineStatus) {
         if let Some(task) = self.trial.take_if(|task| task.is_finished() || status.state == State::Dead) {
             let is_answered = task.is_finished() && task.await.unwrap_or(false);
@@ -153,7 +155,7 @@ impl Poller {
                 (self.fetcher, self.has_settings) = (fetcher, true);
                 return Some((began.elapsed(), poll));
             }
-            // The next poll meets the same problem, if it lasts.
+            // If the problem persists, the next poll reports it.
             Health::Broken(_) => self.has_settings = false,
             Health::Late(_) => {}
         }
@@ -161,7 +163,7 @@ impl Poller {
         None
     }
 
-    /// Adds how the engine was started to its status: what it reported, and what the configuration says.
+    /// Adds the engine's launch settings to its status, both those that it reported and those that are configured.
     fn add_settings(&self, spec: &EngineSpec, status: &mut EngineStatus) {
         let (entry, Fetcher { kind, settings, listed_ranks, .. }) = (&spec.entry, &self.fetcher);
         let mut facts = settings.facts.clone();
@@ -200,7 +202,7 @@ impl Poller {
         }
     }
 
-    /// What explains the state of an engine that is up better than its metrics can.
+    /// The problem to show for an engine that is up: no model list, an unsupported version, or unreadable load.
     fn problem(&self, status: &EngineStatus) -> Option<String> {
         let Fetcher { kind, settings, models_error, load_error, .. } = &self.fetcher;
         let too_old = kind.zip(settings.version()).and_then(|(kind, version)| {

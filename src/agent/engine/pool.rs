@@ -1,6 +1,7 @@
-//! The pool of a decode host whose configuration names none: that of its model.
+//! The default pool of a decode host with no configured pool, which is named after the model that it serves.
 //!
-//! Token times are compared, exclusions limited and replacements sought within a pool, so a pool must not mix models.
+//! A pool must not mix models, because its hosts are compared by time per token, share one exclusion limit, and replace
+//! each other.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use crate::base::model::{Generation, NodeName, PoolName, Role};
 use crate::cores::policy;
 use crate::engines::EngineStatus;
 
-/// Moves this host to the pool of the models that its engines serve. While none is known it stays where it is.
+/// Moves this host to the pool of the models that its engines serve. Does nothing while no model is known.
 pub(super) fn follow_models<'a>(
     cores: &Cores,
     generation: Generation,
@@ -22,7 +23,7 @@ pub(super) fn follow_models<'a>(
     }
 }
 
-/// The name of the decode engines' base model, or of several in order, in the characters that a pool's name may have.
+/// The pool name for the decode engines' base models: their names, sorted, joined and sanitised.
 fn of_models<'a>(engines: impl Iterator<Item = &'a EngineStatus>) -> Option<PoolName> {
     let models: BTreeSet<&str> = engines
         .filter(|engine| engine.roles.contains(&Role::Decode))

@@ -1,5 +1,5 @@
-//! Asks an engine that is avoided as slow, silent or stuck for a few tokens. It gets no requests, so without these only
-//! a client could find out that it has recovered.
+//! Trial requests: active health checks that generate a few tokens on an engine that routing avoids as slow,
+//! unresponsive or stuck. Such an engine gets no traffic, so its recovery would otherwise go unnoticed.
 
 pub(crate) mod schedule;
 
@@ -17,10 +17,10 @@ use crate::cores::routing::Route;
 use crate::engines::Credentials;
 use crate::engines::adapter::RankSelector;
 
-/// Well below the time for which a token time stays valid.
+/// The interval between trials, well below the time for which a measured time per token stays valid.
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Enough for a token time of their own.
+/// Tokens generated per trial: enough to measure the time per token.
 const TOKENS: u32 = 8;
 
 pub(super) struct Trial {
@@ -31,7 +31,7 @@ pub(super) struct Trial {
 }
 
 impl Trial {
-    /// Sends it until it does not time out. Returns whether it has succeeded.
+    /// Sends the trial request, retrying after each timeout. Returns whether it succeeded.
     pub(super) async fn until_response(self, pool: Arc<EngineClient>) -> bool {
         loop {
             match self.send(&pool).await {
@@ -46,7 +46,8 @@ impl Trial {
         }
     }
 
-    /// Whether it was answered in time; `None` if it failed in another way.
+    /// Sends the trial request once. Returns `Some(true)` on success, `Some(false)` on a timeout, and `None` on any
+    /// other failure.
     async fn send(&self, pool: &EngineClient) -> Option<bool> {
         let url = format!("{}{}", self.url, Route::Completions.path());
         let mut request = http::request(Method::POST, &url, self.credentials.key.as_ref())

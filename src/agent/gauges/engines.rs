@@ -21,7 +21,7 @@ pub(super) struct Previous {
     forgotten: [u64; 3],
 }
 
-/// `interval` is the time between two calls.
+/// Updates the engine gauges and the drain timers. `interval` is the time between two calls.
 pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous) {
     let (cores, hosted) = (&parts.cores, parts.hosted.get().map(Arc::as_ref));
     let (engines, unreported) = cores.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
@@ -64,7 +64,7 @@ fn update_models(cores: &Cores, interval: Duration) {
     cores.metrics.expire_models(interval, |model| served.contains(model));
 }
 
-/// For the engines that this agent polls, for the mesh or for its own gateway.
+/// Sets `seam_engine_up` for the hosted and direct engines that this agent polls.
 fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[EngineView]) {
     let report = hosted.map(HostedEngines::report);
     let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));

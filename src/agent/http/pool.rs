@@ -1,6 +1,6 @@
 //! A keep-alive pool of HTTP/1.1 connections to engines.
 //!
-//! hyper-util's client does the same, but costs as many instructions as the HTTP exchange itself.
+//! hyper-util's client does the same, but uses as many CPU instructions as the HTTP exchange itself.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::error::Error as _;
@@ -85,7 +85,7 @@ impl Pool {
                 _ => {
                     let is_stale = is_reused && (sent.elapsed() < STALE_WITHIN || was_unread(error.error()));
                     if is_stale {
-                        // The others have been idle for longer.
+                        // The other pooled connections have been idle even longer, so they are probably closed too.
                         lock(&origin.idle).clear();
                     }
                     let reach = if is_stale { Reach::Stale } else { Reach::Sent };
@@ -190,7 +190,7 @@ impl Drop for ResponseBody {
     }
 }
 
-/// A socket that is closed with unread bytes resets its connection.
+/// Whether the engine closed the connection without reading the request, which causes a TCP reset.
 fn was_unread(error: &hyper::Error) -> bool {
     let kind = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
     matches!(kind, Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))

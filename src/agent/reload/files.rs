@@ -2,7 +2,7 @@
 //! issued to itself.
 //!
 //! It polls contents, because Kubernetes replaces files by swapping a symlink above them, and network file systems send
-//! no notifications. A poll goes by the configuration in effect, and never reads the configuration file.
+//! no notifications. A poll uses the paths of the configuration in effect, and never reads the configuration file.
 
 use std::fs::File;
 use std::io::Read as _;
@@ -23,7 +23,7 @@ use crate::io::config::AgentConfig;
 /// Changes beyond this many bytes of a file go unnoticed.
 const MAX_FILE_BYTES: u64 = 1 << 20;
 
-/// Files that are loaded together. A broken one does not hold up the other group.
+/// Files that are loaded together. An invalid file in one group does not block the other group.
 #[derive(Clone, Copy, Debug)]
 enum Group {
     Mesh,
@@ -75,7 +75,7 @@ impl Group {
 struct Versions {
     loaded: blake3::Hash,
     last_seen: blake3::Hash,
-    /// The one whose failure was logged.
+    /// The digest of the contents whose load failure has been logged.
     failed: Option<blake3::Hash>,
 }
 
@@ -96,8 +96,8 @@ impl Versions {
 #[derive(Debug)]
 pub struct FileWatcher {
     groups: [(Group, Versions); 2],
-    /// Each group's read, while it is in flight. A file system that hangs must not hold up renewal, or take more
-    /// threads.
+    /// Each group's read, while it is in flight. A file system that hangs must not delay renewal, or block one more
+    /// thread at every poll.
     reads: [Option<JoinHandle<blake3::Hash>>; 2],
     renewal_failed: bool,
 }
@@ -106,7 +106,8 @@ impl FileWatcher {
     /// The time between two calls of [`poll`](Self::poll).
     pub const INTERVAL: Duration = Duration::from_secs(1);
 
-    /// Call it before the agent starts, so that no change after the agent has read a file is missed.
+    /// Records the files' current contents. Call it before the agent starts, so that no change after the agent has read
+    /// a file is missed.
     #[must_use]
     pub fn new(config: &AgentConfig) -> Self {
         let groups = [Group::Mesh, Group::Listeners].map(|group| (group, Versions::new(digest(&group.paths(config)))));
@@ -136,7 +137,7 @@ impl FileWatcher {
                     agent.parts.cores.metrics.reloaded("ok");
                     agent.parts.console.history.record(node, Kind::Reload, format!("{node} reloaded {what}"));
                 }
-                // It is retried all the same: a certificate can become valid, and a token file be repaired.
+                // Already logged, but still retried: a certificate may become valid, or a token file be fixed.
                 Err(_) if versions.failed == Some(digest) => {}
                 Err(error) => {
                     versions.failed = Some(digest);
@@ -161,7 +162,8 @@ impl FileWatcher {
         Ok(reloaded)
     }
 
-    /// Uses the secrets in memory, so that a broken file cannot make the certificate expire.
+    /// Renews the self-issued certificate if it is due. Uses the secrets in memory, so that a broken file cannot make
+    /// the certificate expire.
     fn renew(&mut self, agent: &Agent, interval: Duration) {
         let Some(renewed) = agent.identity().and_then(|identity| identity.renew_if_due(interval)) else { return };
         let result = renewed.map_err(ReloadError::from).and_then(|identity| Ok(agent.set_identity(&identity)?));

@@ -13,7 +13,8 @@ use super::Rpc;
 use crate::agent::actors::handles::Cores;
 use crate::base::model::NodeName;
 
-/// The timeout of a call to an agent. One decision may ask eight hosts in turn.
+/// The timeout of a call to an agent. It allows for a route decision that requests a lease from up to eight hosts in
+/// turn.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The members' deadline, chosen so that the caller waits less than a second in total.
 const FAN_OUT_TIMEOUT: Duration = Duration::from_millis(850);
@@ -27,7 +28,7 @@ pub(crate) enum RpcResult<T> {
     Unreachable,
 }
 
-/// One call with one response, to another agent or to this one.
+/// Sends a unary RPC to another agent or to this one. Returns `None` on failure or timeout.
 pub(crate) async fn call_one<T: DeserializeOwned>(
     cores: &Arc<Cores>,
     own: &NodeName,

@@ -41,12 +41,12 @@ impl Access {
     }
 }
 
-/// The gateway's side of TLS.
+/// Loads the TLS acceptor of the gateway's listener, which offers HTTP/2 and HTTP/1.1.
 pub(in crate::agent) fn gateway_acceptor(files: &ApiTls) -> Result<TlsAcceptor, ApiError> {
     acceptor(files, ["gateway.tls.cert", "gateway.tls.key"], &["h2", "http/1.1"])
 }
 
-/// Errors name the files by their configuration keys.
+/// Builds a TLS acceptor from a certificate and a key file. `keys` are their config keys, for errors.
 fn acceptor(files: &ApiTls, keys: [&'static str; 2], protocols: &[&str]) -> Result<TlsAcceptor, ApiError> {
     let [cert_key, key_key] = keys;
     let bad_cert = |detail| ApiError::File { key: cert_key, path: files.cert.clone(), detail };
@@ -65,7 +65,7 @@ fn acceptor(files: &ApiTls, keys: [&'static str; 2], protocols: &[&str]) -> Resu
     Ok(TlsAcceptor::from(Arc::new(config)))
 }
 
-/// The sections of one kind in a PEM file; at least one.
+/// Reads all sections of one kind from a PEM file. Fails if there are none.
 fn read_pem<T: PemObject>(path: &Path, kind: &str) -> Result<Vec<T>, String> {
     let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);

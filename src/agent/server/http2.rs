@@ -26,9 +26,9 @@ use tokio_util::task::TaskTracker;
 use super::limits::{Admission, DEAD_PEER, HEAD_BYTES};
 use super::state::ServerState;
 
-/// Requests at once on one connection. A proxy opens another connection for more.
+/// Maximum concurrent requests on one connection. A proxy opens another connection for more.
 const MAX_STREAMS: u32 = 1_024;
-/// What is buffered for a client that reads slowly, for each response.
+/// Maximum bytes buffered per response for a client that reads slowly.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
 /// How long an idle connection may take to close after GOAWAY.
 const GOAWAY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -41,7 +41,8 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Transport for T {}
 pub(super) type Handler =
     Box<dyn Fn(Request<Incoming>) -> BoxFuture<'static, Result<Response, Infallible>> + Send + Sync>;
 
-/// Runs each request of a connection as a task. It counts against the limit on connections, as it would with HTTP/1.1.
+/// Runs each request of a connection as a task. Each request counts against the connection limit, as it would with
+/// HTTP/1.1.
 #[derive(Clone)]
 struct Streams {
     admission: Admission,
@@ -81,7 +82,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 }
 
 tokio::task_local! {
-    /// Set while a stream's response waits for its client. Each check of [`until_stalled`] that finds it set adds one.
+    /// The number of consecutive checks by [`until_stalled`] at which the response was waiting for its client to read.
+    /// `None` while it is not.
     static STALLED_CHECKS: Cell<Option<u32>>;
 }
 
@@ -103,7 +105,8 @@ async fn until_stalled(stream: impl Future<Output = ()>) {
     STALLED_CHECKS.scope(Cell::new(None), race).await;
 }
 
-/// A response body that records whom its stream waits for: hyper asks for more only when the client has taken the rest.
+/// A response body that records whether its stream is waiting for the client or for the engine. hyper polls for the
+/// next frame only once the client has accepted the previous one.
 struct Watched(Body);
 
 impl Watched {
@@ -139,7 +142,8 @@ impl hyper::body::Body for Watched {
     }
 }
 
-/// Serves a connection until its client closes it. It gets GOAWAY when it is idle, and from `stopping` on.
+/// Serves a connection until its client closes it. Sends GOAWAY when the connection is idle, or once `stopping` is
+/// cancelled.
 pub(super) async fn serve(
     transport: Box<dyn Transport>,
     handler: Handler,
@@ -163,7 +167,7 @@ pub(super) async fn serve(
         .max_send_buf_size(SEND_BUFFER_BYTES)
         .serve_connection(TokioIo::new(transport), service);
     let mut connection = std::pin::pin!(connection);
-    // A connection that is opened during the notice period is served first, or its client would reconnect in a loop.
+    // During the shutdown notice, send GOAWAY only after the first request, or the client would reconnect in a loop.
     let notice = async { tokio::join!(stopping.cancelled(), streams.is_used.cancelled()) };
     tokio::select! {
         _ = connection.as_mut() => return,
@@ -185,7 +189,7 @@ pub(super) async fn serve(
     }
 }
 
-/// Handlers read the host from its header, and HTTP/2 has it in the URI.
+/// Copies HTTP/2's `:authority` to the Host header, which is where the handlers read it.
 fn with_host(mut request: Request<Incoming>) -> Request<Incoming> {
     if let Some(host) = request.uri().authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
         request.headers_mut().entry(HOST).or_insert(host);

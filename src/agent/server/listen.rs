@@ -58,7 +58,7 @@ impl<S> HttpService for S where
 pub(crate) struct Protocols {
     /// Called for each connection, so that new ones get a renewed certificate.
     pub(crate) tls: Arc<dyn Fn() -> Option<TlsAcceptor> + Send + Sync>,
-    /// Enables HTTP/2. Once this is cancelled, its clients get GOAWAY.
+    /// Enables HTTP/2. Once this token is cancelled, HTTP/2 clients get GOAWAY.
     pub(crate) http2_until: Option<CancellationToken>,
 }
 
@@ -83,8 +83,8 @@ impl<S: HttpService> Connections<S> {
         Self { service, server, protocols, admission }
     }
 
-    /// Chooses the protocol by the first bytes. The rarer ones are boxed, because a task is as large as its largest
-    /// branch.
+    /// Chooses the protocol by the first bytes. The futures of the rarer protocols are boxed, because a task is as
+    /// large as its largest branch.
     async fn serve_tcp(self, stream: TcpStream, permit: OwnedSemaphorePermit) {
         let mut start = [0; HTTP2_PREFACE.len()];
         let peeked = tokio::select! {
@@ -139,7 +139,8 @@ impl<S: HttpService> Connections<S> {
     }
 }
 
-/// Reads on after the response, because closing a socket with unread bytes would reset it.
+/// Responds with 400 to plain HTTP on a TLS port. Keeps reading afterwards, because closing a socket with unread bytes
+/// would reset it.
 async fn refuse_plain(mut stream: TcpStream) -> io::Result<()> {
     stream.write_all(NEEDS_TLS).await?;
     stream.shutdown().await?;
@@ -153,7 +154,7 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
         let Some(permit) = connections.admission.admit() else { continue };
-        // Responses are single writes; a dead client must not hold its permit.
+        // Responses are single writes, so disable Nagle. The TCP timeout frees the permit of a dead client.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
         tasks.spawn(connections.clone().serve_tcp(stream, permit));

@@ -11,7 +11,7 @@ use crate::cores::console::{Condition, Host, Report, names};
 use crate::cores::routing::{EngineRole, EngineView};
 use crate::engines::State;
 
-/// Longer than the poll interval plus one poll timeout.
+/// How long to wait for a direct engine's drain order to apply. It exceeds the poll interval plus one poll timeout.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Service {
@@ -20,12 +20,12 @@ impl Service {
         self.inner()?.engine_admin.list()
     }
 
-    /// Adds an engine until the gateway restarts.
+    /// Adds an engine. It is not persisted, so a restart of the gateway removes it.
     pub(crate) async fn add_engine(&self, new: NewEngine) -> Result<EngineView, ServiceError> {
         self.inner()?.engine_admin.add(new).await
     }
 
-    /// Sends an engine no new requests, and returns its name.
+    /// Removes an engine, so that it gets no new requests, and returns its name.
     pub(crate) fn remove_engine(&self, name_or_url: &str) -> Result<NodeName, ServiceError> {
         self.inner()?.engine_admin.remove(name_or_url)
     }
@@ -56,7 +56,7 @@ impl ServiceInner {
         tokio::time::timeout(ORDER_TIMEOUT, applied).await.is_ok()
     }
 
-    /// The engines that the gateway watches, each as the member that its agent would be.
+    /// The direct engines, each presented as a mesh member with a report, as if it had an agent.
     pub(super) fn direct_members(&self) -> Vec<(MemberLine, Report)> {
         let (now_ms, orders) = (self.cores.clock.now().wall_ms, self.parts.console.orders.shared());
         let direct = self.engine_views().into_iter().filter(|engine| engine.agent.is_none());

@@ -80,7 +80,7 @@ impl ServiceInner {
         };
         match self.call_holder(holder.clone(), rpc).await? {
             true => Ok(()),
-            false => cannot(&format!("{holder}, which holds it, no longer needs it")),
+            false => cannot(&format!("its holder, {holder}, no longer needs it")),
         }
     }
 
@@ -92,8 +92,11 @@ impl ServiceInner {
 
     pub(super) async fn call_holder(&self, holder: NodeName, rpc: Rpc) -> Result<bool, ServiceError> {
         let ack: Option<Ack> = call_one(&self.cores, &self.node, &holder, &rpc).await;
-        let no_response =
-            || ServiceError::Conflict(format!("{holder}, which decided it, does not answer, or is not a member"));
+        let no_response = || {
+            ServiceError::Conflict(format!(
+                "{holder}, which routed this request, does not respond or is not a mesh member"
+            ))
+        };
         ack.map(|ack| ack.changed > 0).ok_or_else(no_response)
     }
 }
@@ -140,7 +143,7 @@ impl Service {
         }
         match named {
             Some(source) => {
-                let detail = format!("found {source}: its agent does not answer, is not a member, or runs version 0.1");
+                let detail = format!("the agent {source} does not respond, is not a mesh member, or runs version 0.1");
                 Err(ServiceError::BadInput { field: "source", detail })
             }
             None => {

@@ -29,7 +29,7 @@ impl Service {
         let now = cores.clock.now();
         let order = request.order(&inner.node, now, ttl.map(millis), &inner.parts.console.orders.book());
         let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
-        // An engine that this gateway watches can be drained like the host that it stands for.
+        // A direct engine can be drained by name, as if it were a host.
         let is_drain = matches!(order.action, Action::Drain | Action::Undrain);
         let direct = inner.direct_members().into_iter().map(|(member, _)| member).filter(|_| is_drain);
         let mut members: Vec<_> = direct.collect();
@@ -44,7 +44,7 @@ impl Service {
         if bytes > MAX_GIVEN_BYTES + if order.action.is_end() { ENDS_BYTES } else { 0 } {
             cores.metrics.dropped("orders");
             let why = format!(
-                "{} has given {} orders, which is its limit: send this one to another agent",
+                "{} has reached its limit with {} active orders; send this order to another agent",
                 inner.node,
                 given.len()
             );
@@ -75,7 +75,8 @@ impl Service {
 }
 
 impl ServiceInner {
-    /// Rejects unknown names, since such an order would appear to be in effect. Pins a drain to the host's incarnation.
+    /// Rejects unknown names, since such an order would appear to be in effect but do nothing. Pins a drain to the
+    /// host's incarnation.
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
         let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
@@ -96,14 +97,15 @@ impl ServiceInner {
                 let own = || self.config.borrow().rails.iter().map(|rail| rail.name.clone()).collect();
                 let rails: Vec<_> = rails.map_or_else(own, |rails| rails.into_iter().map(|rail| rail.name).collect());
                 if let Some(rail) = order.rail.as_ref().filter(|rail| !rails.is_empty() && !rails.contains(rail)) {
-                    let detail = format!("found the rail {rail}, allowed one of {source}: {}", names(&rails));
+                    let detail = format!("found the rail {rail}, allowed a rail of {source}: {}", names(&rails));
                     return Err(ServiceError::BadInput { field: "path", detail });
                 }
             }
             (Some(host), None) if order.action == Action::Drain => {
                 let takes_work = |it: &MemberLine| it.roles != [Role::Prefill] || it.engine_url.is_some();
-                order.life =
-                    Some(find("host", host, "a decode host, a gateway or one with an engine", &takes_work)?.generation);
+                order.life = Some(
+                    find("host", host, "a decode host, a gateway or a host with an engine", &takes_work)?.generation,
+                );
             }
             (Some(host), None) => _ = find("host", host, "a member", &|_| true)?,
             (None, _) => {}

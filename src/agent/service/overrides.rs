@@ -55,7 +55,7 @@ impl Service {
             reason.replace(char::is_control, " ")
         );
         inner.parts.console.history.record(&inner.node, Kind::Order, text);
-        tracing::warn!(%target, state = %request.state, ttl_ms, %reason, "override");
+        tracing::warn!(%target, state = %request.state, ttl_ms, %reason, "override set");
         let matches_a_path = match &target {
             OverrideTarget::Path(path) => self.paths().await?.iter().any(|line| line.path == *path),
             OverrideTarget::Node(node) => self.paths().await?.iter().any(|line| line.path.destination == *node),

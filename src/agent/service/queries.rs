@@ -175,8 +175,8 @@ fn count(number: usize) -> u32 {
 }
 
 impl ServiceInner {
-    /// Each member's engine, as far as known. For a member with several, one that is up, with the sum of their
-    /// requests.
+    /// Each member's engine, if known. For a member with several engines, shows one that is up, with the total requests
+    /// of all.
     fn engines(&self) -> BTreeMap<NodeName, EngineLine> {
         let mut views = self.engine_views();
         views.sort_by_key(|engine| engine.state != State::Up);
@@ -205,7 +205,7 @@ impl ServiceInner {
         let note = |(url, nodes): (String, BTreeSet<NodeName>)| {
             let names: Vec<&str> = nodes.iter().map(NodeName::as_str).collect();
             format!(
-                "{} name one engine, {url}: give each engine one agent (check `engine.url` and `engine.advertise`)",
+                "{} report the same engine, {url}: give each engine one agent (check engine.url and engine.advertise)",
                 names.join(" and ")
             )
         };
@@ -290,7 +290,7 @@ impl ServiceInner {
             pending.fold(Pending::default(), Pending::plus).describe().for_each(|(count, what)| note(count, what));
         }
         if let Some(gateway) = self.parts.gateway.get() {
-            note(gateway.requests_by_phase().map(|(_, count)| count as u64).sum(), "requests of its gateway");
+            note(gateway.requests_by_phase().map(|(_, count)| count as u64).sum(), "requests in its gateway");
         }
         busy
     }

@@ -12,16 +12,17 @@ use crate::cores::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
 use crate::cores::policy::explain::explain_candidate;
 use crate::engines::State;
 
-/// Milliseconds for which a refusal counts as current. If it is the newest decision, it counts for the whole minute.
+/// Milliseconds for which a refused request is reported as an ongoing problem. If no later decision was made, it is
+/// reported for a full minute.
 const REFUSED_FOR_MS: u64 = 10_000;
 const MINUTE_MS: u64 = 60_000;
 
-/// A [`Report`] as it crosses the mesh, with the fields that were added since 0.2.
+/// A [`Report`] as sent between agents, with the fields that were added since 0.2.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct HostReport {
     #[serde(flatten)]
     pub(super) report: Report,
-    /// Set on gateways.
+    /// The gateway's recent request failures; `None` if this host has no gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) failures: Option<Failures>,
     /// The rails without a configured bandwidth, and the default assumed for each.
@@ -71,7 +72,7 @@ impl Service {
             report.kv_used =
                 (load.is_read && load.kv_tokens > 0).then(|| 1.0 - load.kv_tokens_free as f64 / load.kv_tokens as f64);
             if status.state == State::Up && !status.detail.is_empty() {
-                report.notes.push(format!("the engine is up: {}", status.detail));
+                report.notes.push(format!("the engine is up, with a problem: {}", status.detail));
             }
         }
         let config = inner.config.borrow().clone();

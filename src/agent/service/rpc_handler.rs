@@ -21,7 +21,8 @@ use crate::cores::policy::record::DecisionRecord;
 
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
-/// Below `REPORT_VALID_MS` in `routing/fleet/orphans.rs`, after which gateways check the engine themselves.
+/// The maximum interval between engine status updates. It must be below `REPORT_VALID_MS` in
+/// `routing/fleet/orphans.rs`, after which gateways check the engine themselves.
 const ENGINE_HEARTBEAT: Duration = Duration::from_secs(1);
 
 impl RpcHandler for ServiceInner {
@@ -106,7 +107,8 @@ fn mark_begun(parts: &Parts, leases: Vec<LeaseId>) {
     hosted.add_unpolled(&parts.cores, leases);
 }
 
-/// Engines choose their own rail, so a handover counts for every path to that host.
+/// Passes the timing of an engine-to-engine KV transfer to the health core. Engines choose their own rail, so it counts
+/// for every path to that decode host.
 fn record_handover(cores: &Cores, decode: &NodeName, handover: Handover) {
     cores.read_directory(|directory| {
         for path in directory.paths().filter(|path| path.id.destination == *decode) {

@@ -42,7 +42,8 @@ impl Service {
     }
 
     /// Accepts samples of another engine's fetches from this host. Engines never approach line rate, so a successful
-    /// fetch counts as a handover, allowing for the engine steps (`step_ms`) in which it polls for completion.
+    /// fetch is submitted as a [`Handover`], not as a sample. Up to two engine steps (`step_ms`) of its duration may
+    /// have been spent polling for completion.
     pub(crate) async fn pulls(
         &self,
         reports: &[SampleReport],
@@ -88,7 +89,7 @@ impl ServiceInner {
                 let responses: Option<Vec<_>> =
                     call_one(&self.cores, &self.node, source, &Rpc::Pulls { reports, step_ms }).await;
                 let mut responses = responses.into_iter().flatten();
-                let no_response = || verdict(Err(format!("source: found {source}, allowed a member that answers")));
+                let no_response = || verdict(Err(format!("source: found {source}, allowed a reachable mesh member")));
                 some.iter_mut().for_each(|(_, verdict)| **verdict = responses.next().unwrap_or_else(no_response));
             }
         }
@@ -182,7 +183,7 @@ fn explain_discard(discard: Discard, duration_ms: f64, bytes: u64, gbps: f64) ->
         Discard::Reordered => {
             format!("age_ms: {discard}: older than the path's newest sample, or older than a minute")
         }
-        Discard::EarlierLife => format!("age_ms: {discard}: it started before its path existed"),
+        Discard::EarlierLife => format!("age_ms: {discard}: the transfer started before its path existed"),
         Discard::Late | Discard::Frozen => {
             format!("{discard}: this agent is being scheduled late; retry later")
         }

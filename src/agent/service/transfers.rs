@@ -19,7 +19,9 @@ impl Service {
     pub async fn transfer(&self, request: TransferRequest) -> Result<TransferAnswer, ServiceError> {
         let inner = self.inner()?;
         let Some(arena_bytes) = inner.arena_bytes else {
-            return Err(ServiceError::Conflict("this node has no arena: its engine moves the bytes".to_owned()));
+            return Err(ServiceError::Conflict(
+                "this node has no arena; its engine transfers KV caches itself".to_owned(),
+            ));
         };
         let bytes = check_blocks(&request.blocks, request.chunk, arena_bytes)?;
         if let Some(Chunk { index: 0, is_final: true }) = request.chunk {

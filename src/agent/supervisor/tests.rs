@@ -46,7 +46,7 @@ impl Effects for Nothing {
 }
 
 /// A ledger whose revision overflows after `SOUND` steps.
-fn wrong() -> Ledger {
+fn overflowing_ledger() -> Ledger {
     let settings = ledger::Settings {
         max_sessions: 2,
         soft_fraction: 0.75,
@@ -66,7 +66,7 @@ fn wrong() -> Ledger {
 }
 
 /// The child's body, which runs until the supervisor exits the process.
-async fn life(dir: PathBuf) {
+async fn run_child(dir: PathBuf) {
     let journal = JournalConfig {
         dir,
         segment_size: 64 << 20,
@@ -80,7 +80,8 @@ async fn life(dir: PathBuf) {
     let journal = prepare_with(settings, Arc::new(Metrics::new("mesh", 8)), clock, None).unwrap().unwrap();
     let journal = journal.begin(7).unwrap();
     let (supervisor, _) = start().await.unwrap();
-    let owner = Owner::spawn(supervisor.get_cell(), clock, (wrong(), journal.tape()), Nothing, 8).await.unwrap();
+    let owner =
+        Owner::spawn(supervisor.get_cell(), clock, (overflowing_ledger(), journal.tape()), Nothing, 8).await.unwrap();
     // In recovery, the ledger reports no free capacity until the engine reports.
     owner.send(Input::Recover(LongestLease { ttl_ms: 600_000, fence_max_ms: 5_000 }));
     (1..SOUND).for_each(|_| owner.send(Input::Tick));
@@ -90,11 +91,11 @@ async fn life(dir: PathBuf) {
 }
 
 #[test]
-#[ignore = "the process of the test below"]
+#[ignore = "run as a child process by the next test"]
 fn the_process_that_a_panicked_core_ends() {
     let Some(dir) = std::env::var_os(JOURNAL) else { return };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-    runtime.block_on(life(Path::new(&dir).to_owned()));
+    runtime.block_on(run_child(Path::new(&dir).to_owned()));
 }
 
 #[test]
@@ -118,7 +119,7 @@ fn core_panic_exits_with_70_and_is_the_last_journal_entry() {
     assert!(note.text.starts_with("the ledger core panicked at this input: Engine"), "{}", note.text);
     let ledger = &life.cores[2];
     assert!(ledger.verified >= SOUND && ledger.turns == ledger.verified, "{ledger:?}");
-    assert!(!ledger.not_verifiable.contains_key(&Lost::Panicked), "it is not played");
+    assert!(!ledger.not_verifiable.contains_key(&Lost::Panicked), "the panicked step must not be replayed");
 }
 
 /// Does no I/O.

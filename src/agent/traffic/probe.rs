@@ -55,7 +55,7 @@ enum Message {
 
 /// A probe's result.
 enum Observation {
-    /// With what the responder reported of its own load.
+    /// The measurement, and the load that the responder reported for itself.
     Measured(Measured, Interference),
     /// No probe on this path has ever had a response, so the mesh connection's round-trip time is used.
     ByMesh(Duration),
@@ -65,7 +65,7 @@ struct State {
     traffic: Arc<TrafficState>,
     settings: Settings,
     prober: Prober,
-    /// The version of the directory whose paths are followed.
+    /// The directory version from which the prober last took its paths.
     followed: Option<u64>,
 }
 
@@ -213,7 +213,7 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
         None => ProbeResult::Skipped,
     };
     traffic.cores.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
-    // Only for a path that has never responded: later losses are real.
+    // Fall back to the mesh's round-trip time only if the path has never responded: later losses are real.
     if small && !probe.warm && result == ProbeResult::Lost {
         // Only with a hosted engine: if Seam moves the data itself, it needs this port.
         if let Some(mesh) = traffic.cores.mesh.get().filter(|_| has_hosted_engines)
@@ -227,7 +227,7 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
     if !probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured)) {
         return Observation::Measured(measured, Interference::default());
     }
-    // A path that has gone silent must not delay its own report.
+    // After a timeout, wait only the minimum for the responder's load, so that the loss is reported promptly.
     let round_trip = if measured.ended == Ended::TimedOut { Duration::ZERO } else { elapsed };
     let remote = responder_load(rail, probe, start, round_trip).await.unwrap_or_default();
     tracing::debug!(

@@ -11,7 +11,7 @@ use crate::base::core::Mono;
 use crate::base::model::PathId;
 use crate::cores::host::probes::Hints;
 
-/// Outlives restarts of the probe and transfer actors.
+/// State that outlives restarts of the probe and transfer actors.
 pub(crate) struct TrafficState {
     pub(super) cores: Arc<Cores>,
     pub(crate) lateness: Lateness,

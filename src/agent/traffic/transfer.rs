@@ -204,7 +204,7 @@ pub(crate) fn check_blocks(blocks: &[Extent], chunk: Option<Chunk>, arena_bytes:
         let within = block.end().filter(|&end| block.bytes > 0 && end <= arena_bytes);
         let Some(end) = within else {
             return Err(bad(format!(
-                "block {index}: found {} bytes at offset {}, allowed 1 byte or more within the arena's {arena_bytes}",
+                "block {index}: found {} bytes at offset {}, allowed a non-empty range in the {arena_bytes}-byte arena",
                 block.bytes, block.offset
             )));
         };

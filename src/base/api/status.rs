@@ -17,7 +17,7 @@ pub struct Status {
     pub generation: Generation,
     /// This node's roles.
     pub roles: Vec<Role>,
-    /// The pool it decodes for.
+    /// Its decode pool, if it is a decode host.
     pub pool: Option<PoolName>,
     /// The version of this program.
     pub version: String,
@@ -34,7 +34,8 @@ pub struct Status {
     pub uptime_ms: u64,
     /// Whether it is drained and accepts no new work.
     pub draining: bool,
-    /// Whether it grants no leases until it knows what its previous incarnation granted.
+    /// Whether it is recovering from a crash, and grants no leases until those of its previous incarnation are
+    /// accounted for.
     #[serde(default)]
     pub recovering: bool,
     /// Whether it has reached a peer, or has no seeds to reach.
@@ -65,7 +66,7 @@ impl Status {
     /// The prefix of every note about pod discovery.
     pub(crate) const DISCOVERY_NOTE: &str = "discovery: ";
 
-    /// The notes on why Kubernetes pods are not engines of this agent's gateway.
+    /// The warnings from Kubernetes pod discovery, which explain why pods are not used as engines.
     pub fn discovery_notes(&self) -> impl Iterator<Item = &str> {
         self.notes.iter().map(String::as_str).filter(|note| note.starts_with(Self::DISCOVERY_NOTE))
     }
@@ -95,7 +96,8 @@ pub struct MemberLine {
     /// Its version and commit; `None` if it runs version 0.1, or until that is known.
     #[serde(default)]
     pub version: Option<String>,
-    /// Whether it has restarted and grants no leases until it knows what its previous incarnation granted.
+    /// Whether it is recovering from a crash, and grants no leases until those of its previous incarnation are
+    /// accounted for.
     #[serde(default)]
     pub recovering: bool,
     /// The URL of its inference engine, if known.

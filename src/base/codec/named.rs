@@ -27,7 +27,7 @@ pub fn append_named<T: Serialize + ?Sized>(
     })
 }
 
-/// Appends `value` without names, for bytes that are only compared with the same build's.
+/// Appends `value` without names, for bytes that are only compared with other output of the same build.
 ///
 /// # Errors
 /// The value cannot be encoded.
@@ -99,7 +99,7 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
 }
 
 /// As [`decode_named`], but type-erased: smaller and slower. A journal has hundreds of types, and a decoder compiled
-/// for each, with and without reporting, would be a sixth of `seamctl`.
+/// for each, with and without reporting, would be a sixth of the `seamctl` binary.
 #[cfg(feature = "agent")]
 pub(crate) fn decode_named_erased<'a, T: Deserialize<'a>>(
     what: &'static str,

@@ -79,7 +79,7 @@ impl<'a, T: DeserializeOwned + PartialEq> PacketReader<'a, T> {
                     records.push(record);
                     rest = after;
                 }
-                _ => return Err(malformed(format!("a record of {length} bytes where {} are left", rest.len()))),
+                _ => return Err(malformed(format!("invalid record length {length}, with {} bytes left", rest.len()))),
             }
         }
         Ok(Self { header, members, records, membership })

@@ -14,11 +14,12 @@ pub struct Capacity {
 }
 
 impl Capacity {
+    /// The session count from which the host is soft saturated:
     /// `max(1, max_capacity · soft_fraction rounded half to even)`.
     #[must_use]
     #[inline]
     pub fn soft_limit(&self) -> u32 {
-        // Doubles from here on have no fraction, so adding this rounds to an integer and leaves it in the low bits.
+        // An `f64` of at least 2^52 has no fraction, so adding 2^52 rounds to an integer, held in the low bits.
         const NO_FRACTION: f64 = (1_u64 << 52) as f64;
         let lifted = f64::from(self.max_capacity) * self.soft_fraction + NO_FRACTION;
         u32::try_from(lifted.to_bits().wrapping_sub(NO_FRACTION.to_bits())).map_or(1, |limit| limit.max(1))

@@ -368,7 +368,7 @@ mod tests {
             assert!(error.contains("1 to 253"), "{error}");
         }
         let decoded = crate::base::codec::decode_bare::<NodeName>("name", 100, &[&[72][..], host.as_bytes()].concat());
-        assert!(decoded.unwrap_err().to_string().contains("1 to 64"), "agents say names as they are");
+        assert!(decoded.unwrap_err().to_string().contains("1 to 64"), "binary formats must not shorten names");
     }
 
     #[test]

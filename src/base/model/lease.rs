@@ -98,7 +98,7 @@ coded!(
         Sessions = "sessions",
         /// Not enough KV bytes free.
         KvBytes = "kv_bytes",
-        /// More bytes than the arena has, or none.
+        /// The requested size is 0, or larger than the arena.
         Size = "size",
         /// The host is draining.
         Draining = "draining",

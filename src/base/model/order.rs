@@ -43,7 +43,7 @@ impl Action {
         }
     }
 
-    /// Returns the action that cancels this one. Actions with the same one replace each other.
+    /// Returns the action that cancels this one. Actions that are cancelled by the same action replace each other.
     #[must_use]
     pub fn end(self) -> Self {
         match self {
@@ -150,7 +150,7 @@ impl fmt::Display for Order {
             Action::Undrain => write!(f, "{host} is not drained"),
             Action::TakeOut => write!(f, "{path} is taken out"),
             Action::PutBack => write!(f, "{path} is put back"),
-            Action::Unknown => write!(f, "an order of a later version to {host}"),
+            Action::Unknown => write!(f, "unknown order from a later version for {host}"),
         }
     }
 }

@@ -75,7 +75,7 @@ coded!(
     }
 );
 
-/// A path's health as one decision reads it.
+/// A snapshot of a path's health, as used for one routing decision.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathHealth {
     /// The state after the last sample.
@@ -90,7 +90,7 @@ pub struct PathHealth {
     pub mean_drop_rate: f64,
     /// Samples in the window.
     pub sample_count: u32,
-    /// Achieved over expected bandwidth of its newest large samples, where there are any.
+    /// The ratio of achieved to expected bandwidth in the path's newest large samples, if there are any.
     #[serde(default)]
     pub bandwidth_ratio: Option<f64>,
     /// Size in bytes of the largest failed transfer, until one of that size succeeds; otherwise 0.
@@ -125,9 +125,9 @@ pub struct PathSpec {
 
 /// The paths from `source`, with its `rails`, to the host of `destination`.
 ///
-/// Rails pair within one rail group and one backend: the source's k-th rail of a group and backend
-/// meets the destination's k-th (modulo how many it has), so a host with eight rails on eight
-/// switches has eight paths to its peer, not sixty-four.
+/// Rails pair within one rail group and one backend: the source's k-th rail of a group and backend pairs with the
+/// destination's k-th (modulo how many it has), so a host with eight rails on eight switches has eight paths to its
+/// peer, not sixty-four.
 #[must_use]
 pub fn paths_between(source: &NodeName, rails: &[RailRecord], destination: &NodeRecord) -> Vec<PathSpec> {
     let mut paths = Vec::new();

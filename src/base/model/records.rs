@@ -34,7 +34,7 @@ impl Role {
 pub struct RailRecord {
     /// The rail's name on this node.
     pub name: RailName,
-    /// Rails pair within one group.
+    /// The rail's group. Paths connect only rails of the same group.
     pub group: RailName,
     /// The transport backend.
     pub backend: BackendKind,
@@ -51,7 +51,7 @@ pub struct NodeRecord {
     pub node: NodeName,
     /// The node's roles.
     pub roles: Vec<Role>,
-    /// The pool it decodes for.
+    /// Its decode pool, if it is a decode host.
     pub pool: Option<PoolName>,
     /// The model it serves.
     pub model: Option<ModelName>,
@@ -61,7 +61,7 @@ pub struct NodeRecord {
     pub risk_group: Option<RiskGroup>,
     /// Its rails, in order of preference.
     pub rails: Vec<RailRecord>,
-    /// Its certificate chain's end entity, DER.
+    /// Its leaf certificate, in DER.
     pub certificate: Vec<u8>,
 }
 
@@ -100,8 +100,8 @@ pub struct LoadRecord {
     pub draining: bool,
 }
 
-/// A host's status that 0.1 agents cannot read. It is encoded with field names: a later version may add fields, an
-/// earlier one skips them, and missing ones take their defaults.
+/// The part of a host's status that was added after version 0.1. It is encoded with field names: a later version may
+/// add fields, an earlier one skips them, and missing ones take their defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HostRecord {
@@ -148,7 +148,7 @@ pub struct ObservedPath {
     pub health: PathHealth,
 }
 
-/// An observer's paths that are not healthy, one bounded chunk of them.
+/// One size-limited chunk of the list of paths that an observer sees as unhealthy.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct PathsRecord {
     /// The chunk's number; it replaces the earlier chunk of that number.

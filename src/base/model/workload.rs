@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::WorkloadName;
 
-/// The degree to which Seam's decisions bind a class.
+/// How strictly Seam's decisions are enforced for a class.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Mode {
@@ -45,10 +45,10 @@ pub struct Workload {
     /// The size of a checkpoint in mebibytes, at least 0. Recorded, but not scored.
     #[serde(default)]
     pub checkpoint_size_mb: f64,
-    /// The request releases a result to the outside.
+    /// The class is on a release path: its results are released externally. Raises the criticality to at least 0.90.
     #[serde(default)]
     pub is_release_path: bool,
-    /// Prefill and decode wait for each other.
+    /// Prefill and decode are tightly synchronised. Raises the criticality to at least 0.60.
     #[serde(default)]
     pub is_prefill_decode_strict: bool,
     /// Whether decisions are enforced, advisory or only observed.

@@ -83,7 +83,7 @@ pub struct Ask {
 impl Ask {
     pub fn read(route: Route, body: Bytes) -> Result<Self, BadBody> {
         let request = Request::parse(route.real(), body)?;
-        // `Life` is never told the id of a response, so it could not find the engine that has it.
+        // `Life` never learns response ids, so it cannot route a follow-up to the engine that stores the response.
         match request.demand.previous_response {
             Some(_) => Err(BadBody::Stored("previous_response_id")),
             None => Ok(Self::of(route, request)),

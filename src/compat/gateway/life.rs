@@ -126,7 +126,7 @@ impl Life {
         Self { real: RequestState::new(ask.demand(), rules.real(), name.clone(), Class::FIRST, None), ask, rules, name }
     }
 
-    /// Call it before [`begin`](Self::begin).
+    /// Sets the request's class and deadline. Call it before [`begin`](Self::begin).
     #[must_use]
     pub fn within(self, class: Class, deadline: Option<Mono>) -> Self {
         Self {

@@ -89,7 +89,7 @@ impl Control {
         self.changed.notify_all();
     }
 
-    /// Whether a writer that is gone stopped unexpectedly. Logs an error the first time.
+    /// Called when the writer is gone. Returns true if no close was requested, and logs that failure once.
     pub(super) fn has_died(&self) -> bool {
         let mut state = self.state();
         if state.closing || std::mem::replace(&mut state.death_logged, true) {

@@ -7,7 +7,7 @@ use crate::io::journal::{Gap, Part};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Lost {
     count: u64,
-    /// Time of the first.
+    /// Time of the first dropped step.
     since: Now,
 }
 

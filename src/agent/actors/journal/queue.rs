@@ -18,7 +18,7 @@ use crate::io::journal::{Entry, Input, Part, Snapshot};
 
 /// The `queue` label of `seam_queue_dropped_total` for dropped steps.
 pub(super) const JOURNAL_QUEUE: &str = "journal";
-/// The same for decision records.
+/// The `queue` label for dropped decision records.
 pub(super) const RECORDS_QUEUE: &str = "records";
 
 /// Maximum number of queued entries.
@@ -116,8 +116,8 @@ impl Sender {
             && self.usage.bytes.load(Ordering::Relaxed) <= MAX_BYTES / 2
     }
 
-    /// Sends a message on its reservation. Returns false if it is lost because the writer died. After a requested
-    /// close, messages are discarded but do not count as lost.
+    /// Sends a message, using capacity that was reserved for it. Returns false if it is lost because the writer died.
+    /// After a requested close, messages are discarded but do not count as lost.
     #[must_use]
     pub(super) fn send(&self, reservation: Reservation, message: Message) -> bool {
         match self.queue.try_send(Queued { message, _reservation: reservation }) {

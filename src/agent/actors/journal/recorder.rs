@@ -22,7 +22,7 @@ pub(super) struct Recorder<C: Recorded> {
     take_costs: TakeCosts<C::Input>,
     /// The segment epoch at the core's last snapshot; 0 before the first.
     epoch: u64,
-    /// Steps that did not fit the queue. No further step is sent until a snapshot has been.
+    /// Steps that did not fit the queue. No further step is sent until a snapshot has been sent.
     lost: Option<Lost>,
     /// The step in progress. Without a reservation it is dropped, unless it panics.
     open: Option<(Now, C::Input, Option<Reservation>)>,

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-/// Deletes the oldest of `files`, which come oldest first, until those that are left have at most
-/// `limit` bytes. `kept` is never deleted.
+/// Deletes the oldest of `files`, which must be sorted oldest first, until the rest total at most `limit` bytes. `kept`
+/// is never deleted.
 pub(super) fn trim(files: impl IntoIterator<Item = PathBuf>, kept: &Path, limit: u64) {
     let size = |path: PathBuf| path.metadata().ok().map(|found| (path, found.len()));
     let sized: Vec<(PathBuf, u64)> = files.into_iter().filter(|path| path != kept).filter_map(size).collect();

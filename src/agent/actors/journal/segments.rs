@@ -7,10 +7,12 @@
 //!   └──── write fails: the buffered entries are lost ────────────────────┘
 //! ```
 //!
-//! After a core drops a step, none of its steps is written until its next snapshot, which a gap entry precedes.
+//! Once a step of a core is dropped, that core's later steps are dropped too. Recording resumes with a gap entry and a
+//! new snapshot.
 //!
-//! The recorders learn of a segment before it is opened. Steps that are already queued go into it without a snapshot,
-//! and are no later than the time in its header. Every later step follows its core's snapshot.
+//! The recorders are notified of a new segment before it is opened. Steps that were already queued are written to it
+//! ahead of any snapshot, and their timestamps are no later than the one in its header. Every later step follows its
+//! core's snapshot.
 
 use std::io;
 use std::path::PathBuf;
@@ -72,7 +74,7 @@ struct Open {
     gaps: u64,
     /// External events that are still buffered.
     unwritten_events: u64,
-    /// Bytes of snapshots in it.
+    /// Bytes of the snapshots in this segment.
     snapshots: u64,
     /// Bytes of the retention limit that are reserved for this segment.
     reserved: u64,
@@ -121,7 +123,7 @@ impl Segments {
         if !self.write_gap(part, now) {
             return;
         }
-        // Snapshots get their own pack, so that their size is known.
+        // Write the snapshot as a pack (a batch of entries) of its own, so that its size on disk can be measured.
         let before = self.packed_bytes();
         if self.append(&Entry::Snapshot(snapshot)) {
             let bytes = self.packed_bytes().saturating_sub(before);
@@ -223,7 +225,7 @@ impl Segments {
         self.open.iter_mut().for_each(|open| open.writer.get_mut().replace_file(file.try_clone().unwrap()));
     }
 
-    /// Bytes of the segment, once everything in it is packed.
+    /// Finishes the current pack of entries, and returns the segment's size in bytes.
     fn packed_bytes(&mut self) -> u64 {
         let Some(open) = &mut self.open else { return 0 };
         // This only writes to the buffer, so it cannot fail.
@@ -247,7 +249,7 @@ impl Segments {
         true
     }
 
-    /// Returns false if the entry is too large or no segment is open.
+    /// Appends an entry to the open segment. Returns false if the entry is too large or no segment is open.
     fn append(&mut self, entry: &Entry) -> bool {
         self.append_with_costs(entry, &Costs::default())
     }
@@ -285,7 +287,7 @@ impl Segments {
 
     /// Opens the next segment.
     fn open_next(&mut self) {
-        // This one will be about as large as the last.
+        // Assume that the new segment will be about as large as the previous one.
         let reserved = self.packed_bytes().max(self.config.segment_size);
         self.open = None;
         let first = !std::mem::replace(&mut self.has_tried_open, true);
@@ -333,7 +335,7 @@ impl Segments {
         Ok(writer)
     }
 
-    /// Deletes the oldest segments of this node, so that this one fits beside the others.
+    /// Deletes the oldest segments of this node, so that the open one fits within the retention limit.
     fn trim(&self) {
         let Some(open) = &self.open else { return };
         let Ok(segments) = list(self.folder.path()) else { return };

@@ -9,7 +9,7 @@ use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{self, CostedInput, CostedPolicy, Policy};
 use crate::io::journal::Taped;
 
-/// One path and its health, names shared.
+/// One path and its health, excluding names, which are shared.
 const PATH_BYTES: usize = 256;
 /// A path with its samples.
 const HISTORY_BYTES: usize = 7 * 1024;
@@ -22,13 +22,13 @@ const SETTINGS_BYTES: usize = 16 * 1024;
 
 /// A core whose steps the agent records.
 pub trait Recorded: Taped<Input: Send + 'static, Output: Send + 'static> + 'static {
-    /// Bytes of an input, its own size excluded.
+    /// Estimated heap bytes of an input.
     fn input_bytes(input: &Self::Input) -> usize;
 
-    /// Bytes of a step's outputs.
+    /// Estimated bytes of a step's outputs.
     fn output_bytes(outputs: &[Self::Output]) -> usize;
 
-    /// Bytes of the core.
+    /// Estimated bytes of a snapshot of the core.
     fn core_bytes(&self) -> usize;
 }
 
@@ -241,7 +241,7 @@ impl Recorded for MeshCore {
     }
 }
 
-/// Bytes of an external event, its own size excluded.
+/// Estimated heap bytes of an external event.
 pub(super) fn event_bytes(event: &Heard) -> usize {
     match event {
         Heard::Called { reply, .. } => match reply {

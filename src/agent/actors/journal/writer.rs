@@ -40,12 +40,13 @@ struct Pending {
     close: Option<u32>,
 }
 
-/// The rounds needed to drain all that was queued before the first of them, whatever arrives meanwhile. One round takes
-/// `MAX_ENTRIES`, and the queue can hold `SLACK` more.
+/// The number of rounds that is sure to write every entry queued before a flush or close request, even if more keep
+/// arriving. One round writes up to `MAX_ENTRIES` entries, and the queue can hold `SLACK` more.
 const ROUNDS: u32 = 2;
 
 impl Pending {
-    /// Accounts for a round that began with `requests`. Returns the flush that is due, and whether the close is.
+    /// Counts a round that began with `requests`. Returns the number of the flush that can complete now, and whether
+    /// the writer can close now.
     fn round(&mut self, requests: &Requests, queue_state: &QueueState) -> (Option<u64>, bool) {
         if requests.close {
             self.close.get_or_insert(0);
@@ -73,7 +74,7 @@ fn keep_freed_memory() {
     drop(std::hint::black_box(vec![1_u8; FREED_ONCE]));
 }
 
-/// More than the bytes of a burst.
+/// The size of the block that `keep_freed_memory` frees, which exceeds that of any burst.
 const FREED_ONCE: usize = 16 * 1024 * 1024;
 
 impl Writer {

@@ -3,7 +3,8 @@
 //!
 //! The marker is a file in `node.data_dir` that exists from an incarnation's first lease until its clean shutdown. It
 //! is not synced, because a machine crash also ends the engine that used the leases. It holds two numbers in
-//! milliseconds: the longest TTL, and the longest fence after it. A file with only the first is also accepted.
+//! milliseconds: the longest TTL, and the longest fence (the time after a lease ends in which its sender may still
+//! write). A file with only the first is also accepted.
 
 use std::io::{ErrorKind, Write};
 use std::path::{Path, PathBuf};
@@ -85,7 +86,7 @@ mod tests {
         LongestLease { ttl_ms, fence_max_ms }
     }
 
-    /// The first release reads the marker after a rollback, so it must have exactly two numbers.
+    /// Version 0.1 reads the marker after a rollback, so it must have exactly two numbers.
     #[test]
     fn marker_format_matches_the_first_release() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir");

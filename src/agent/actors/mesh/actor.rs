@@ -50,7 +50,7 @@ pub(super) struct Dependencies {
     pub(super) tape: TapeOf<MeshCore>,
     pub(super) clock: Clock,
     pub(super) signer: RecordSigner,
-    /// The certificate of the key that the signer has, DER.
+    /// The DER certificate of the signer's key.
     pub(super) certificate: Vec<u8>,
     pub(super) peers: Arc<Peers>,
     pub(super) latest: Arc<Latest>,
@@ -129,7 +129,7 @@ impl Actor for Gossip {
                 }
             }
             Message::View(view, _permit) => {
-                // The members are counted once a second, which also passes on a farewell that arrived late.
+                // This query runs once a second, so also use it to pick up leave announcements that arrived late.
                 if matches!(view, View::Counts(_)) {
                     state.share_departures();
                 }
@@ -208,7 +208,7 @@ impl State {
                     MemberState::Down => deps.peers.mark_down(&member.name),
                 }
                 let state = if deps.shared.has_left(&member.name) { "left" } else { state.as_str() };
-                tracing::info!(node = %member.name, generation = member.generation, state, "member");
+                tracing::info!(node = %member.name, generation = member.generation, state, "member state changed");
             }
             Output::Renewed(identity) => {
                 tracing::warn!(generation = identity.generation, renewals = identity.renewals, "rejoined the mesh");
@@ -217,7 +217,7 @@ impl State {
                     (deps.persist)(identity.generation);
                 }
             }
-            // One check at a time is enough, and the checks stop some time after startup.
+            // The report may be dropped: one name conflict check at a time is enough, and they only run after startup.
             Output::Rival { addr } => _ = deps.conflicts.try_send(addr),
             Output::Refused { reason, from } => {
                 deps.stats.count_refusal(reason);

@@ -1,4 +1,4 @@
-//! Unary RPCs to a peer: on the shared stream if it accepts the call, or else on a new stream.
+//! Unary RPCs to a peer: on the shared stream if that stream can take the call, or else on a new stream.
 
 use std::sync::Arc;
 

@@ -31,7 +31,7 @@ pub enum MeshStartError {
         source: InvalidHostPort,
     },
     /// The certificate does not match the configuration.
-    #[error("{field}: {configured:?} is configured, the certificate says {certificate:?}")]
+    #[error("{field}: configured as {configured:?}, but the node's certificate has {certificate:?}")]
     OtherIdentity {
         /// The config key.
         field: &'static str,

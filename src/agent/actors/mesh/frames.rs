@@ -23,7 +23,7 @@ pub(super) enum Kind {
     Lease = 3,
     /// See [`super::requests`].
     Json = 4,
-    /// As [`Sync`](Self::Sync), with named fields. The first release closes such a stream.
+    /// As [`Sync`](Self::Sync), with named fields. Agents of version 0.1 close such a stream.
     Named = 5,
     /// See [`super::shared_stream`].
     SharedStream = 6,
@@ -127,7 +127,7 @@ pub(super) async fn read_message<T: Wire>(stream: &mut (impl AsyncRead + Unpin))
 }
 
 /// Encodes a lease call as a request, and returns it with the call's size. A request ID that is too long for the call
-/// is shortened there and follows in full in a second frame, which agents of the first release do not read.
+/// is shortened there and follows in full in a second frame, which agents of version 0.1 do not read.
 pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamError> {
     let message = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
     let mut bytes = encode_request(Kind::Lease, &message)?;
@@ -139,7 +139,7 @@ pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamErr
     Ok((bytes, message.len()))
 }
 
-/// Reads a [`lease_call`], after the kind.
+/// Reads a [`lease_call`] whose kind byte has already been read. Returns it with its size.
 pub(super) async fn read_call(stream: &mut (impl AsyncRead + Unpin)) -> Result<(LeaseCall, usize), StreamError> {
     let bytes = read_bytes(stream, first::Call::LIMIT).await?;
     let mut call = LeaseCall::from(codec::decode::<first::Call>(&bytes).map_err(StreamError::broken)?);
@@ -169,7 +169,7 @@ pub(super) fn check_reply(node: &NodeName, call: &LeaseCall, reply: &LeaseCallRe
         LeaseReply::Refused { quote, .. } => quote.as_ref(),
     };
     match quote.and_then(|quote| quote.token_time_ms).filter(|ms| !(ms.is_finite() && *ms >= 0.0)) {
-        Some(found) => Err(StreamError(format!("quote.token_time_ms: found {found}, allowed a finite number from 0"))),
+        Some(found) => Err(StreamError(format!("quote.token_time_ms: found {found}, allowed a finite number >= 0"))),
         None => Ok(()),
     }
 }

@@ -10,9 +10,9 @@ use crate::cores::mesh::MAX_AHEAD_MS;
 
 const FILE: &str = "generation";
 
-/// Returns `max(persisted + 1, now, highest seen + 1)`, and stores it first. `now` is the latest of this node's clock
-/// and its peers' clocks. Peers' values are capped at `MAX_AHEAD_MS` ahead, because peers would refuse a larger
-/// generation: one faulty peer must not lock this node out.
+/// Computes, stores and returns the new generation: `max(persisted + 1, now, highest seen + 1)`. `now` is the latest of
+/// this node's clock and its peers' clocks. Peers' values are capped at `MAX_AHEAD_MS` ahead, because peers would
+/// refuse a larger generation: one faulty peer must not lock this node out.
 pub(super) fn next(data_dir: Option<&Path>, now_ms: u64, seen: SeedReport) -> Result<Generation, MeshStartError> {
     let above = |number: Option<Generation>| number.map_or(0, |number| number.saturating_add(1));
     let from_peers = seen.wall_ms.max(above(seen.generation)).min(now_ms.saturating_add(MAX_AHEAD_MS));
@@ -72,7 +72,7 @@ mod tests {
         }
     }
 
-    /// The first release reads the file after a rollback.
+    /// Version 0.1 reads the file after a rollback.
     #[test]
     fn file_format_matches_the_first_release() {
         let stored = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/data/release-57d8bda/data_dir").join(FILE);

@@ -65,7 +65,8 @@ impl ConflictWatch {
     }
 }
 
-/// Whether `mine` must exit in favour of `theirs`. Of any two, exactly one does.
+/// Whether this process must exit in favour of the other, given each one's uptime and address. Exactly one of the two
+/// exits.
 fn yields(mine: (u64, SocketAddr), theirs: (u64, SocketAddr)) -> bool {
     if mine.0.abs_diff(theirs.0) < TIE_MS { mine.1 > theirs.1 } else { mine.0 < theirs.0 }
 }

@@ -130,8 +130,8 @@ impl Peers {
         opened(opening).await
     }
 
-    /// The shared stream to a live member that is connected. The first caller's runtime drives it, so that the mesh's
-    /// thread is woken once per batch of calls.
+    /// Returns the shared RPC stream to a live, connected member, opening it if necessary. The first caller's runtime
+    /// drives it, so that the mesh's thread is woken once per batch of calls.
     pub(super) fn rpc_channel(&self, to: &NodeName) -> Option<Arc<RpcChannel>> {
         let mut table = self.lock();
         let peer = table.get_mut(to).filter(|peer| peer.is_up)?;
@@ -172,8 +172,8 @@ impl Peers {
         self.lock().get(to)?.open()
     }
 
-    /// Adds a new connection. After a simultaneous dial, both ends keep the one that the smaller name opened. Otherwise
-    /// the newer one wins.
+    /// Adds a new connection. After a simultaneous dial, both ends keep the one opened by the node whose name sorts
+    /// first. Otherwise the newer one wins.
     pub(super) fn adopt(&self, connection: Connection, initiator: &NodeName) {
         // The reader lives as long as the mesh, so this fails only if it is far behind. The peer will dial again.
         if self.opened.try_send(connection.clone()).is_err() {

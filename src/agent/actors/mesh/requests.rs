@@ -1,4 +1,4 @@
-//! Extensible RPCs between agents, for everything that the first release's protocol lacks. A stream carries one JSON
+//! Extensible RPCs between agents, for everything that the protocol of version 0.1 lacks. A stream carries one JSON
 //! request frame and any number of response frames.
 //!
 //! An agent that does not know this stream kind closes only that stream. An agent that does not know the request closes
@@ -54,13 +54,13 @@ impl Responses {
     pub(crate) async fn next(&mut self) -> Option<Vec<u8>> {
         let response = read_bytes(&mut self.receive, MAX_RESPONSE_BYTES).await;
         let response =
-            response.inspect_err(|error| tracing::debug!(node = %self.from, %error, "responses ended")).ok()?;
+            response.inspect_err(|error| tracing::debug!(node = %self.from, %error, "response stream ended")).ok()?;
         self.stats.received(TrafficKind::Question, response.len());
         Some(response)
     }
 }
 
-/// The first response of `server`.
+/// Passes a request to `server`, and returns its first response.
 pub(super) async fn first_response(server: &dyn LeaseServer, peer: &NodeName, request: Vec<u8>) -> Option<Vec<u8>> {
     let (responses, mut receiver) = mpsc::channel(1);
     tokio::select! {

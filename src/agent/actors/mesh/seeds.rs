@@ -27,8 +27,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Initial and maximum backoff for a seed that does not respond.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The backoff stays at or below `.0` for the first `.1` without a seed. A headless Service gets its addresses only as
-/// its pods start.
+/// A lower cap on the backoff, and how long it applies after startup or the last contact with the seed. Retries start
+/// fast because a headless Service gets its addresses only as its pods start.
 const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Interval between lookups of a connected seed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
@@ -60,9 +60,9 @@ impl OwnAddrs {
 /// Untrusted values that the seeds reported to a starting node.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct SeedReport {
-    /// The latest generation of its name.
+    /// The highest generation that the seeds know for this node's name.
     pub(super) generation: Option<Generation>,
-    /// The latest of their clocks, in milliseconds since the Unix epoch.
+    /// The latest time on the seeds' clocks, in milliseconds since the Unix epoch.
     pub(super) wall_ms: u64,
 }
 
@@ -175,9 +175,9 @@ pub(super) async fn follow(seed: HostPort, network: impl SeedNetwork) {
     }
 }
 
-/// Finds a node at one of the seed's addresses below `known`. A name may resolve to many agents, in a different order
-/// for each client. Nodes that kept their first result could form separate meshes; moving to the lowest address makes
-/// them converge.
+/// Looks for a node at one of the seed's addresses that sorts lower than `known`. A name may resolve to many agents, in
+/// a different order for each client. Nodes that kept their first result could form separate meshes; moving to the
+/// lowest address makes them converge.
 async fn find_lower(seed: &HostPort, network: &impl SeedNetwork, known: SocketAddr) -> Option<(NodeName, SocketAddr)> {
     let mut addrs = network.resolve(seed).await;
     addrs.retain(|addr| addr.is_ipv4() == known.is_ipv4() && *addr < known);
@@ -298,8 +298,8 @@ async fn resolve(seed: &HostPort, own: OwnAddrs) -> Vec<SocketAddr> {
     dial_order(found, own.bound.ip()).into_iter().map(|ip| SocketAddr::new(ip, seed.port)).collect()
 }
 
-/// Many systems resolve their own name to a loopback address, at which an agent that is bound to one address does not
-/// listen. Such a name stands for the bound address.
+/// Replaces a loopback address with the bound address if `host` appears to be this host's own name. Many systems
+/// resolve their own name to loopback, where an agent that is bound to another address does not listen.
 fn unalias(host: &str, found: IpAddr, bound: IpAddr) -> IpAddr {
     let is_name = host != "localhost" && host.parse::<IpAddr>().is_err();
     let is_alias = found == DEBIAN_HOST || found.is_loopback() && !bound.is_loopback();

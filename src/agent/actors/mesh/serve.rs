@@ -26,7 +26,7 @@ use crate::io::net::{Connection, Endpoint, RecvStream, SendStream};
 
 /// Maximum lease calls in flight, over all peers.
 const MAX_CALLS: usize = 2048;
-/// Maximum open JSON requests, over all peers. Each gateway keeps one open at each host while it runs.
+/// Maximum open JSON requests, over all peers. Each running gateway keeps one open to every host.
 const MAX_OPEN: usize = 4096;
 /// Maximum streams read concurrently per connection, so that a slow peer blocks only itself.
 const MAX_READ: usize = 8;

@@ -108,8 +108,8 @@ impl Drop for CloseGuard {
     }
 }
 
-/// The server end, after the kind byte. Handles each call in its own task until the stream ends. Stops reading while
-/// [`MAX_IN_FLIGHT`] responses are unwritten.
+/// Serves a shared stream whose kind byte has already been read. Handles each call in its own task until the stream
+/// ends. Stops reading while [`MAX_IN_FLIGHT`] responses are unwritten.
 pub(super) async fn serve<F: Future<Output = Vec<u8>> + Send + 'static>(
     mut send: impl AsyncWrite + Unpin,
     receive: impl AsyncRead + Unpin,

@@ -156,7 +156,7 @@ async fn deadline_fires_on_time_after_moving_later_and_earlier() {
         owner.request(move |key| Input::RingIn { key, ms }).await.unwrap().unwrap();
     }
     tokio::time::sleep(Duration::from_millis(199)).await;
-    assert!(recorded.0.lock().unwrap().is_empty(), "the alarm that was set for 100 ms is no deadline any more");
+    assert!(recorded.0.lock().unwrap().is_empty(), "the replaced deadline of 100 ms must not fire");
     tokio::time::sleep(Duration::from_millis(2)).await;
     let late_ms = recorded.0.lock().unwrap()[0].ms_since(started.plus_ms(200));
     assert_eq!(late_ms, 0);
@@ -183,7 +183,7 @@ async fn abandoned_request_is_skipped_and_unread_response_is_reported() {
     owner.ping().await;
     drop(requester);
     owner.ping().await;
-    assert_eq!(*recorded.1.lock().unwrap(), [0], "answered, and nobody took the answer");
+    assert_eq!(*recorded.1.lock().unwrap(), [0], "the unread response must be reported");
 
     let mut requester = Box::pin(owner.request_cancellable(|_| Input::Break));
     assert!(futures_util::poll!(&mut requester).is_pending());
@@ -221,7 +221,7 @@ async fn every_step_is_recorded_including_a_panic() {
     assert_eq!(owner.request(|key| Input::RingIn { key, ms: 1 }).await, Ok(Some(0)));
     tokio::time::sleep(Duration::from_millis(5)).await;
     owner.send(Input::Break);
-    assert!(!owner.ping().await, "a core that has panicked takes no turn");
+    assert!(!owner.ping().await, "a core that has panicked must not respond");
     let expected =
         ["0 rung, RingIn { key: 1, ms: 1 }", "1 outputs", "0 rung, Tick", "1 outputs", "1 rung, Break", "panicked"];
     assert_eq!(*written.0.lock().unwrap(), expected);

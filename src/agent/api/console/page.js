@@ -70,7 +70,7 @@ function showAge() {
   document.body.classList.toggle("stale", isOld);
   $("age").textContent = newest ? `as ${newest.by} saw the mesh at ${clock(newest.now_ms, true)} UTC, ${isOld ? `${seconds} s ago` : "live"}` : "";
   $("stale").hidden = !isOld && !trouble;
-  const old = newest && `Not live: showing data from ${clock(newest.now_ms, true)} UTC, and ${trouble || "the agent has sent nothing since"}. Every agent serves this page.`;
+  const old = newest && `Not live: showing data from ${clock(newest.now_ms, true)} UTC, and ${trouble || "the agent has sent nothing since"}. You can open this page on any other agent.`;
   show($("stale"), old ?? trouble, (text) => text);
   if (isOld) document.title = "Seam: not live";
 }

@@ -31,7 +31,7 @@ const MAX_EVENT_BYTES: usize = 8 << 20;
 const MAX_ERROR_BYTES: usize = 64 << 10;
 const MAX_TOKEN_BYTES: usize = 16 << 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// A watch that the API server has not ended this long after its timeout has lost its connection.
+/// If a watch is still open this long after its server-side timeout, its connection is considered dead.
 const WATCH_MARGIN: Duration = Duration::from_secs(5);
 
 /// Why a request failed.
@@ -53,7 +53,7 @@ pub(super) enum Error {
     Forbidden(String),
     #[error("the resource version has expired (410 Gone)")]
     Expired,
-    #[error("the API server fell silent (timeout)")]
+    #[error("timeout: the API server stopped responding")]
     Silent,
     #[error("invalid response: {0}")]
     Invalid(String),
@@ -95,7 +95,7 @@ impl From<Status> for Error {
     }
 }
 
-/// Where the pods are listed, and the files with the credentials for that.
+/// The Kubernetes API server's URL, the namespace to watch, and the credential files.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ApiServer {
     pub(super) url: String,
@@ -105,7 +105,7 @@ pub(super) struct ApiServer {
 }
 
 impl ApiServer {
-    /// Completes the configuration from the pod that this process runs in, and checks the credentials' files.
+    /// Fills in missing settings from the in-cluster environment, and checks that the credential files can be read.
     pub(super) fn locate(config: &DiscoveryConfig) -> Result<Self, ApiError> {
         let variable = |name| std::env::var(name).ok().filter(|value: &String| !value.is_empty());
         let port = variable("KUBERNETES_SERVICE_PORT").unwrap_or_else(|| "443".to_owned());
@@ -174,17 +174,17 @@ impl ApiServer {
         for _ in 0..MAX_PAGES {
             let mut page: PodList = self.fetch(http, &query, MAX_PAGE_BYTES).await?;
             if page.metadata.resource_version.is_empty() {
-                return Err(Error::Invalid("a list without a resource version".to_owned()));
+                return Err(Error::Invalid("the pod list has no resource version".to_owned()));
             }
             let next = page.metadata.r#continue.take().filter(|token| !token.is_empty());
             add(page);
             let Some(next) = next else { return Ok(()) };
             query = format!("{first}&continue={}", encode(&next));
         }
-        Err(Error::Invalid(format!("a list of more than {MAX_PAGES} pages")))
+        Err(Error::Invalid(format!("the pod list has more than {MAX_PAGES} pages")))
     }
 
-    /// The changes after `version`, until the API server ends the watch after `duration`.
+    /// Opens a watch from resource version `version`. The API server ends it after `duration`.
     pub(super) async fn watch(
         &self,
         http: &EngineClient,
@@ -205,7 +205,7 @@ impl ApiServer {
         let fetch = async {
             let body = Limited::new(self.open(http, suffix).await?, limit).collect().await;
             let body = body.map_err(|error| match error.is::<http_body_util::LengthLimitError>() {
-                true => Error::Invalid(format!("more than {} MiB", limit >> 20)),
+                true => Error::Invalid(format!("the body exceeds {} MiB", limit >> 20)),
                 false => Error::Unreachable(with_causes(&*error)),
             });
             parse(&body?.to_bytes())
@@ -213,7 +213,8 @@ impl ApiServer {
         timeout(REQUEST_TIMEOUT, fetch).await.map_err(|_| Error::Silent)?
     }
 
-    /// The body of a successful response. `suffix` follows the URL of the namespace's pods.
+    /// Sends a GET request, and returns the body of a successful response. `suffix` is appended to the URL of the
+    /// namespace's pods.
     async fn open(&self, http: &EngineClient, suffix: &str) -> Result<ResponseBody, Error> {
         let server = self.clone();
         // A disk that hangs must not stop the runtime, which may have one thread.
@@ -223,7 +224,7 @@ impl ApiServer {
         let request = http::request(Method::GET, &url, token.as_ref())
             .header(ACCEPT, "application/json")
             .header(USER_AGENT, concat!("seam-agent/", env!("CARGO_PKG_VERSION")))
-            // A kept connection may be as dead as the watch that has just timed out.
+            // A pooled connection may be as dead as the watch that has just timed out.
             .extension(NewConnection)
             .body(Full::default())
             .map_err(|error| Error::Unreachable(error.to_string()))?;
@@ -241,11 +242,12 @@ impl ApiServer {
 
 fn own_namespace(path: &Path) -> Result<String, ApiError> {
     let text = std::fs::read_to_string(path).map(|text| text.trim().to_owned());
-    let name = text.and_then(|it| if is_dns_label(&it) { Ok(it) } else { Err(io::Error::other("not a name")) });
+    let name =
+        text.and_then(|it| if is_dns_label(&it) { Ok(it) } else { Err(io::Error::other("invalid namespace name")) });
     name.map_err(|error| ApiError::File {
         key: "gateway.discovery.namespace",
         path: path.to_owned(),
-        detail: format!("{error}; name the pods' namespace with --service-discovery-namespace"),
+        detail: format!("{error}; set the pods' namespace with --service-discovery-namespace"),
     })
 }
 
@@ -281,14 +283,14 @@ impl Watch {
     }
 }
 
-/// The bytes of a watch that are not yet events.
+/// Bytes received from a watch that have not been parsed into events yet.
 #[derive(Default)]
 struct Lines {
     buffer: Vec<u8>,
 }
 
 impl Lines {
-    /// `None` until a line is complete.
+    /// Parses the next event. Returns `None` until a complete line is buffered.
     fn next_event(&mut self) -> Result<Option<Event>, Error> {
         while let Some(end) = memchr::memchr(b'\n', &self.buffer) {
             let line = Vec::from_iter(self.buffer.drain(..=end));
@@ -300,7 +302,7 @@ impl Lines {
             }
         }
         if self.buffer.len() > MAX_EVENT_BYTES {
-            return Err(Error::Invalid(format!("an event of more than {} MiB", MAX_EVENT_BYTES >> 20)));
+            return Err(Error::Invalid(format!("a watch event exceeds {} MiB", MAX_EVENT_BYTES >> 20)));
         }
         Ok(None)
     }

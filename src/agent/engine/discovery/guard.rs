@@ -16,7 +16,7 @@ use crate::engines::{Credentials, EngineStatus, Health, State};
 use crate::io::config::EngineSpec;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The least time between two requests for one pod to the API server.
+/// Minimum interval between requests to the API server about one pod.
 const CONFIRM_INTERVAL: Duration = Duration::from_secs(1);
 
 const REPLACED: &str = "another process answers at its address; waiting until Kubernetes reports a restart, or has \
@@ -31,19 +31,19 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// The API server has just reported the pod as ready.
+    /// Creates a guard for a pod that the API server has just reported as ready.
     pub(crate) fn new(pod: PodEngine, spec: &EngineSpec) -> Self {
         Self { pod, identity: Identity::default(), last: initial_status(spec), confirm_at: Instant::now() }
     }
 
-    /// Continues from the last report of the agent that has watched the engine.
+    /// Takes over from the agent that polled the engine until now, starting from that agent's last report.
     pub(crate) fn take_over(&mut self, cores: &Cores, spec: &EngineSpec) {
         let reported = cores.router.read(|fleet, _| fleet.status_of_direct(&spec.name).map(Process::of));
         self.identity = Identity::inherited(cores.clock.now().mono, reported.unwrap_or_default());
         self.last = initial_status(spec);
     }
 
-    /// As [`Poller::poll`], but the status is dead while there is a doubt.
+    /// As [`Poller::poll`], but reports the engine as dead while its identity is in doubt.
     pub(crate) async fn poll(
         &mut self,
         cores: &Cores,
@@ -52,7 +52,7 @@ impl Guard {
         spec: &EngineSpec,
         credentials: &Credentials,
     ) -> EngineStatus {
-        // A late engine may only be busy. Then its kernel still accepts connections.
+        // An engine whose polls time out may just be busy, in which case its kernel still accepts connections.
         if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
             self.verify(cores, discovery, spec, credentials).await;
         }
@@ -70,13 +70,13 @@ impl Guard {
             }
         }
         if self.identity.doubt().is_some() {
-            // This ends its requests in the background, which carry the key too.
+            // Replacing the poller aborts its background requests, which also carry the API key.
             *poller = Poller::new(spec);
         }
         self.last.clone()
     }
 
-    /// A failed connection raises a doubt.
+    /// Whether the address accepts a TCP connection. A failure puts the engine's identity in doubt.
     async fn accepts_connections(&mut self) -> bool {
         let error = match timeout(CONNECT_TIMEOUT, TcpStream::connect(self.pod.socket)).await {
             Ok(Ok(_)) => return true,
@@ -88,8 +88,8 @@ impl Guard {
         false
     }
 
-    /// Tries to settle a doubt about what listens at the address. The API server is asked last, because its response
-    /// says nothing about a process that appears later.
+    /// Checks whether the process at the address is still the pod's engine. The API server is asked last, because its
+    /// response says nothing about a process that appears later.
     async fn verify(&mut self, cores: &Cores, discovery: &Discovery, spec: &EngineSpec, credentials: &Credentials) {
         if Instant::now() < self.confirm_at {
             return;
@@ -110,7 +110,7 @@ impl Guard {
             Ok(false) => self.withhold("its pod is no longer ready at this address".to_owned()),
             Err(error) => {
                 cores.metrics.discovery_failed(error.reason());
-                let doubt = "its address may be another pod's by now, and the API server has not confirmed the pod";
+                let doubt = "its address may now belong to another pod, and the API server has not confirmed the pod";
                 self.withhold(format!("{doubt}: {error}"));
             }
         }

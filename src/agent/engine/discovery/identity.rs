@@ -1,20 +1,20 @@
-//! Whether the process at a discovered address may be taken for its pod's engine. No I/O.
+//! Tracks whether the process at a discovered address is still its pod's engine, since pod IPs are reused. No I/O.
 
 use std::collections::BTreeSet;
 
 use crate::base::core::Mono;
 use crate::engines::EngineStatus;
 
-/// The pods of a dead node stay ready until the node's heartbeats are overdue, by default for up to 50 s. Until then
-/// the API server cannot outweigh evidence of another process. In milliseconds.
+/// How long, in milliseconds, the API server's confirmation of a pod is not trusted once a different process has
+/// replaced the known one. The pods of a dead node stay ready until its heartbeats time out, by default up to 50 s.
 const NODE_GRACE_MS: u64 = 60_000;
 
-/// What a process has shown of itself. Either part may be unknown.
+/// What identifies an engine process. Either field may be unknown.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct Process {
     /// The digest of [`Incarnation::start`](crate::engines::Incarnation::start).
     started: Option<u64>,
-    /// Without adapters, which come and go.
+    /// The base models. LoRA adapters are left out, because they are loaded and unloaded at run time.
     models: BTreeSet<String>,
 }
 
@@ -34,24 +34,25 @@ impl Process {
 /// Why an address gets neither requests nor the engine key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Doubt {
-    /// Only an agent has watched it until now. It is enough that nothing contradicts that agent's last report.
+    /// Only an agent has polled the address so far. A poll that does not contradict that agent's last report clears
+    /// this.
     Unwatched,
     /// A connection has failed, so whatever listens next may be another pod.
     Unreachable,
-    /// Another process has answered.
+    /// A different process has responded at the address.
     Replaced,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Identity {
     known: Process,
-    /// When `known` last answered.
+    /// When the known process last responded.
     seen_at: Mono,
     doubt: Option<Doubt>,
 }
 
 impl Identity {
-    /// The gateway takes over from an agent, which has last seen this process.
+    /// The state when the gateway takes over from an agent. `known` is the process that the agent last saw.
     pub(super) fn inherited(now: Mono, known: Process) -> Self {
         Self { known, seen_at: now, doubt: Some(Doubt::Unwatched) }
     }
@@ -66,7 +67,7 @@ impl Identity {
         }
     }
 
-    /// A process has answered at the address.
+    /// Records that `process` responded at the address, which may raise or clear a doubt.
     pub(super) fn observe(&mut self, now: Mono, process: Process) {
         if self.known.contradicts(&process) {
             self.doubt = Some(Doubt::Replaced);
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_connection_needs_a_confirmation_which_does_not_cover_another_process() {
+    fn a_failed_connection_needs_confirmation_and_later_replacement_is_detected() {
         let mut identity = known();
         identity.note_unreachable();
         identity.observe(at(2_000), process(None, &[]));

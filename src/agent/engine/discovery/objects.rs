@@ -17,7 +17,8 @@ impl Pod {
         self.status.conditions.iter().flatten().any(|it| it.r#type == "Ready" && it.status == "True")
     }
 
-    /// Its containers will not run again. It still shows its IP address, which another pod may have by now.
+    /// Whether the pod's containers will never run again. Such a pod still shows its IP address, which another pod may
+    /// have by now.
     pub(super) fn has_ended(&self) -> bool {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
@@ -31,7 +32,7 @@ impl Pod {
     }
 }
 
-/// Of a pod or of a list.
+/// The metadata of a pod or of a list.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub(super) struct Metadata {
@@ -43,7 +44,7 @@ pub(super) struct Metadata {
     pub(super) deletion_timestamp: Option<String>,
     pub(super) labels: Option<BTreeMap<String, String>>,
     pub(super) annotations: Option<BTreeMap<String, String>>,
-    /// Names a list's next page.
+    /// The token for a list's next page.
     pub(super) r#continue: Option<String>,
 }
 
@@ -108,7 +109,7 @@ pub(super) struct Status {
 pub(super) enum Event {
     Added(Pod),
     Modified(Pod),
-    /// Also for a pod whose labels no longer match.
+    /// Also sent when a pod's labels no longer match the selector.
     Deleted(Pod),
     /// Has nothing but a resource version.
     Bookmark(Pod),

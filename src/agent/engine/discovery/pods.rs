@@ -1,4 +1,4 @@
-//! The selected pods, and the engines that they stand for. No I/O.
+//! The pods that match a selector, and the engines that run in them. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -12,9 +12,9 @@ use crate::io::config::discovery::{DEFAULT_PORT, DiscoveryConfig};
 const WORKER_PORTS: &str = "smg.ai/worker-ports";
 const BOOTSTRAP_PORTS: [&str; 2] = ["sglang.ai/bootstrap-port", "vllm.ai/bootstrap-port"];
 const MAX_PORTS: usize = 64;
-/// During a rollout, starting and terminating pods add to the ready ones.
+/// Maximum pods tracked. It exceeds the engine limit, because a rollout also has starting and terminating pods.
 const MAX_PODS: usize = 4 * MAX_ENGINES;
-/// Pods share their template's mistakes, so a few examples are enough.
+/// Maximum warnings about misconfigured pods. Pods of one template have the same mistakes, so a few are enough.
 const MAX_POD_NOTES: usize = 3;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ impl PodState {
     }
 }
 
-/// One port of one incarnation of a pod. Any difference makes another engine.
+/// One port of one incarnation of a pod. A change in any field means a different engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PodEngine {
     pub(super) name: NodeName,
@@ -54,7 +54,7 @@ pub(super) struct Pod {
     role: EngineRole,
     state: PodState,
     created: Option<String>,
-    /// Empty until it has an IP address.
+    /// The pod's engines; empty until it has an IP address.
     engines: Vec<PodEngine>,
     /// What is wrong with its ports.
     problem: Option<String>,
@@ -114,7 +114,7 @@ fn worker_ports(config: &DiscoveryConfig, pod: &objects::Pod, problem: &mut Opti
     vec![config.port.unwrap_or(DEFAULT_PORT)]
 }
 
-/// None, one for all of the pod's engines, or one for each.
+/// The bootstrap ports in the pod's annotations: none, one for all of its engines, or one per engine.
 fn bootstrap_ports(pod: &objects::Pod, engines: usize, problem: &mut Option<String>) -> Vec<u16> {
     let found = BOOTSTRAP_PORTS.into_iter().find_map(|key| Some((key, annotated_ports(pod, key, problem)?)));
     match found {
@@ -136,7 +136,7 @@ fn annotated_ports(pod: &objects::Pod, key: &str, problem: &mut Option<String>) 
     if ports.is_none() {
         let shown: String = text.chars().take(80).collect();
         *problem =
-            Some(format!("has {key}: {shown:?}, allowed 1 to {MAX_PORTS} ports, separated by commas; ignoring it"));
+            Some(format!("has {key}: {shown:?}, which is not 1 to {MAX_PORTS} comma-separated ports; ignoring it"));
     }
     ports
 }
@@ -154,7 +154,7 @@ pub(super) struct Pods {
 }
 
 impl Pods {
-    /// Where a watch continues.
+    /// The resource version from which to resume the watch.
     pub(super) fn resource_version(&self) -> &str {
         &self.resource_version
     }
@@ -170,7 +170,7 @@ impl Pods {
         self.resource_version = page.metadata.resource_version;
     }
 
-    /// Returns whether anything has changed that matters to routing.
+    /// Applies a watch event. Returns whether anything that affects routing has changed.
     pub(super) fn apply(&mut self, config: &DiscoveryConfig, event: Event) -> bool {
         let (has_changed, object) = match event {
             Event::Added(it) | Event::Modified(it) => (self.set(&it.metadata.name, Pod::select(config, &it)), it),
@@ -198,7 +198,8 @@ impl Pods {
         true
     }
 
-    /// Of two ready pods with one address the newer has it: the other's node has not reported in time.
+    /// The engines of the ready pods. If two have the same address, the newer pod wins: the older one's status is
+    /// stale.
     pub(super) fn ready(&self) -> Ready<'_> {
         let mut pods = Vec::from_iter(self.by_name.values().filter(|pod| pod.state == PodState::Ready));
         pods.sort_by_key(|pod| pod.created.as_deref());
@@ -217,7 +218,7 @@ impl Pods {
         self.by_name.values().filter(|pod| pod.role == role && pod.state == state).count()
     }
 
-    /// The selectors that give no engine, and some pods whose ports are wrong.
+    /// Warnings about selectors that match no ready pod, and about a few of the pods with misconfigured ports.
     pub(super) fn notes(&self, config: &DiscoveryConfig, namespace: &str) -> Vec<String> {
         let idle = config.selectors().filter(|(_, role, _)| self.count(*role, PodState::Ready) == 0);
         let of_selectors = idle.map(|(key, role, selector)| {
@@ -236,12 +237,13 @@ impl Pods {
     }
 }
 
-/// The engine that last served at each address, for as long as its pod exists. One that is only unready may come back.
+/// The engine that last served at each address, for as long as its pod exists. An engine whose pod is merely unready is
+/// kept, because it may come back.
 #[derive(Debug, Default)]
 pub(super) struct Served(BTreeMap<SocketAddr, PodEngine>);
 
 impl Served {
-    /// Returns the addresses whose engines are gone for good.
+    /// Records the ready engines, and returns the addresses whose previous engines are gone for good.
     pub(super) fn update(&mut self, pods: &Pods, ready: &Ready<'_>) -> Vec<SocketAddr> {
         let mut gone = Vec::new();
         self.0.retain(|socket, engine| {

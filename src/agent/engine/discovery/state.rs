@@ -15,7 +15,7 @@ use crate::io::config::{AgentConfig, EngineSpec};
 
 pub(super) const NOTE_PREFIX: &str = Status::DISCOVERY_NOTE;
 
-/// What to discover, with the files that the configuration names.
+/// The discovery configuration, with the credentials loaded from its files.
 #[derive(PartialEq)]
 pub(in crate::agent::engine) struct Settings {
     pub(super) config: DiscoveryConfig,
@@ -28,14 +28,14 @@ impl Settings {
     /// `None` if discovery is off.
     pub(in crate::agent::engine) fn load(agent: &AgentConfig) -> Result<Option<Self>, ApiError> {
         let Some(config) = &agent.gateway_options.discovery else { return Ok(None) };
-        // The configuration's check has refused an invalid template.
+        // Config validation has already rejected an invalid template.
         let Ok(template) = config.engine_template() else { return Ok(None) };
         let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template)?);
         Ok(Some(Self { config: config.clone(), api, template: agent.direct_engine(template), credentials }))
     }
 }
 
-/// How the rest of the agent reaches discovery.
+/// The handle through which the rest of the agent configures discovery and reads its warnings.
 #[derive(Default)]
 pub(crate) struct Discovery {
     pub(super) settings: watch::Sender<Option<Arc<Settings>>>,
@@ -45,14 +45,14 @@ pub(crate) struct Discovery {
 }
 
 impl Discovery {
-    /// Changed settings take effect once the pods have been listed with them.
+    /// Replaces the settings. They take effect once the pods have been listed with them.
     pub(in crate::agent::engine) fn configure(&self, new: Option<Settings>) {
         if self.settings.borrow().as_deref() != new.as_ref() {
             self.settings.send_replace(new.map(Arc::new));
         }
     }
 
-    /// What keeps pods from being engines, one sentence each.
+    /// The problems that prevent pods from being used as engines, one sentence each.
     pub(crate) fn notes(&self) -> Vec<String> {
         let is_on = self.settings.borrow().is_some();
         let pending = || is_on.then(|| format!("{NOTE_PREFIX}the API server has not listed the pods yet"));
@@ -67,7 +67,7 @@ impl Discovery {
         }
     }
 
-    /// Logs the notes that are new.
+    /// Replaces the warnings, and logs those that are new.
     pub(super) fn set_notes(&self, notes: impl Iterator<Item = String>) {
         let notes = Vec::from_iter(notes.map(|note| format!("{NOTE_PREFIX}{note}")));
         let old = self.notes.send_replace(Some(notes.clone())).unwrap_or_default();

@@ -13,8 +13,8 @@ use crate::cores::routing::Input;
 use crate::engines::{EngineKind, State};
 use crate::io::config::AgentConfig;
 
-/// Tries the endpoints that this agent's policy or its router avoids; never returns. The speed shows in the engines'
-/// metrics.
+/// Sends trial requests to the endpoints that this agent's policy or router avoids; never returns. The trials refresh
+/// the time per token in the engines' metrics.
 pub(crate) async fn run(
     cores: Arc<Cores>,
     hosted: Option<Arc<HostedEngines>>,

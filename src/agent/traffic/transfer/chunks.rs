@@ -8,7 +8,7 @@ use crate::base::model::{Extent, LeaseId};
 use crate::io::transport::Feed;
 
 /// Maximum blocks over all chunked transfers in flight, at about 50 bytes each. A prompt of a million tokens has five
-/// million, at 16 tokens per block for each of 80 layers.
+/// million blocks, at 16 tokens per block for each of 80 layers.
 pub(super) const MAX_BLOCKS: usize = 8_000_000;
 
 /// The chunks received so far.
@@ -70,7 +70,7 @@ impl Chunks {
             return bad("blocks", format!("found {all} in all chunks together, allowed at most {MAX_BLOCKS}"));
         }
         if all + others > MAX_BLOCKS {
-            return Err(ServiceError::Overloaded { what: "blocks of transfers in chunks", limit: MAX_BLOCKS });
+            return Err(ServiceError::Overloaded { what: "blocks in chunked transfers", limit: MAX_BLOCKS });
         }
         if let Some(block) = blocks.iter().find(|block| self.overlaps(block)) {
             return bad("blocks", format!("the block at offset {} overlaps one of an earlier chunk", block.offset));

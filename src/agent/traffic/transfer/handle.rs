@@ -93,7 +93,7 @@ impl Transfers {
         MAX_RUNNING - self.permits.available_permits().min(MAX_RUNNING)
     }
 
-    /// If the actor has stopped, the caller sees its response channel close.
+    /// Sends the actor a message. If the actor has stopped, the caller sees its response channel close.
     pub(super) fn send(&self, message: Message) {
         let actor = self.actor.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(actor) = actor.as_ref() {

@@ -207,7 +207,8 @@ async fn attempt(
     if result.is_ok() {
         traffic.cores.metrics.moved(rail.kind, Direction::Sent, bytes);
     }
-    // Count short transfers that ran entirely within this one, except for the share while it waited for chunks.
+    // Transfers that completed during this one shared the rail with it. Scale their bytes to exclude the time that this
+    // one spent waiting for chunks.
     let meanwhile = rail.landed(if result.is_ok() { bytes } else { 0 }).wrapping_sub(landed_before);
     let beside = if result.is_ok() { (meanwhile as f64 * elapsed.div_duration_f64(start.elapsed())) as u64 } else { 0 };
     let shared_here = shared_before.max(rail.in_flight_bytes()).max(beside);

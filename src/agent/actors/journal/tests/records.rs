@@ -3,7 +3,7 @@ use crate::agent::settings;
 use crate::cores::policy::{self, Policy};
 use crate::io::config::Config;
 
-/// A real record: one of a node without paths.
+/// A real decision record, made by a node that has no paths.
 fn record(number: u64) -> Arc<DecisionRecord> {
     let text = "[node]\nname = \"p0\"\nroles = [\"router\"]\n[tls]\ndev = true\n";
     let config = Config::from_toml(text, "p0").unwrap();
@@ -35,7 +35,7 @@ fn files(dir: &Path) -> Vec<String> {
 }
 
 #[test]
-fn each_decision_is_one_line_in_the_form_of_the_api_without_a_journal() {
+fn decisions_are_written_as_api_json_lines_even_without_a_journal() {
     let dir = TempDir::new().unwrap();
     let (journal, mut writer, _) = assembled(dir.path(), 1 << 20, 1 << 30);
     writer.round(Instant::now());

@@ -61,7 +61,7 @@ fn retention_deletes_only_this_nodes_oldest_segments() {
     assert!(segments.len() >= 3, "{}", segments.len());
     let tape: Vec<&Entry> =
         segments.iter().flatten().skip_while(|entry| !matches!(entry, Entry::Snapshot(_))).collect();
-    assert!(replay(tape) > 500, "it can be played from any snapshot on");
+    assert!(replay(tape) > 500, "replay must work from any snapshot");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn only_steps_queued_before_rotation_precede_the_snapshot() {
             waited += 1;
         }
     }
-    assert!(segments > 5 && waited > 0, "{segments} segments, {waited} turns waited");
+    assert!(segments > 5 && waited > 0, "{segments} segments, {waited} steps before a snapshot");
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn step_is_dropped_if_its_required_snapshot_does_not_fit() {
     }
     fixture.writer.round(Instant::now());
     fixture.writer.round(Instant::now());
-    // A tick fits what is left, and a snapshot does not.
+    // Leave enough queue capacity for a tick, but not for a snapshot.
     let rest = fixture.core.core_bytes() - 1;
     let held = fixture.journal.sender.reserve(queue::MAX_BYTES - rest).unwrap();
     fixture.step(Input::Tick);

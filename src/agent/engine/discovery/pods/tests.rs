@@ -81,7 +81,7 @@ fn annotations_name_the_ports() {
 }
 
 #[test]
-fn a_forgotten_port_is_named() {
+fn a_pod_that_declares_only_another_port_gets_a_warning() {
     let object = with(pod("a", "10.0.0.1"), "spec.containers", json!([{"ports": [{"containerPort": 30000}]}]));
     let config = toml::from_str("selector = 'app=llm'").unwrap();
     let pod = Pod::select(&config, &serde_json::from_value(object).unwrap()).unwrap();
@@ -90,7 +90,7 @@ fn a_forgotten_port_is_named() {
 }
 
 #[test]
-fn selectors_without_engines_are_named() {
+fn selectors_without_ready_pods_get_a_warning() {
     let expected = [
         "no pod in the namespace ns matches --prefill-selector app=llm,role=prefill; compare with \
          `kubectl -n ns get pods --show-labels`",
@@ -122,7 +122,7 @@ fn every_event_advances_the_version_but_only_some_are_changes() {
 }
 
 #[test]
-fn an_engine_is_gone_when_its_incarnation_or_its_address_is() {
+fn an_engine_is_gone_when_its_pod_restarts_or_loses_its_address() {
     let a = with(pod("a", "10.0.0.1"), "metadata.creationTimestamp", "2026-01-02T00:00:00Z".into());
     let created = |name, time: &str| with(pod(name, "10.0.0.1"), "metadata.creationTimestamp", time.into());
     for (later, is_gone) in [
