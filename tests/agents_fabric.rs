@@ -1,4 +1,4 @@
-//! Agent processes on loopback whose bytes NIXL or UCX moves. The libraries come from `SEAM_NIXL_LIBRARY` and
+//! Agent processes on loopback that transfer over NIXL or UCX. The libraries come from `SEAM_NIXL_LIBRARY` and
 //! `SEAM_UCX_LIBRARY`, or from the system. Tests are skipped if one is missing; `testbed/nixl/run` and
 //! `testbed/ucx/run` install them.
 #![cfg(any(feature = "nixl", feature = "ucx"))]
@@ -91,8 +91,8 @@ macro_rules! of {
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-            async fn a_sender_that_stood_still_under_way_does_not_go_on() {
-                super::a_sender_that_stood_still_under_way_does_not_go_on(super::$mover).await;
+            async fn a_sender_paused_mid_transfer_does_not_resume_writing() {
+                super::a_sender_paused_mid_transfer_does_not_resume_writing(super::$mover).await;
             }
 
             #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -136,7 +136,7 @@ async fn a_transfer_whose_host_is_killed_fails_over(mover: Mover) {
     with(mover, async |kit| kit.a_transfer_whose_host_is_killed_fails_over().await).await;
 }
 
-async fn a_sender_that_stood_still_under_way_does_not_go_on(mover: Mover) {
+async fn a_sender_paused_mid_transfer_does_not_resume_writing(mover: Mover) {
     with(mover, async |kit| kit.a_sender_that_stood_still_under_way_does_not_go_on().await).await;
 }
 
@@ -151,7 +151,7 @@ async fn a_host_reloads_its_config_and_shuts_down_cleanly(mover: Mover) {
     assert!(d0.log().contains("rail uses a transfer library"), "{}", d0.log());
     d0.rewrite("max_sessions = 4", "max_sessions = 9");
     d0.signal(Signal::HUP);
-    until("its configuration is read anew", async || d0.status().await.config_reloads == 1).await;
+    until("the config is reloaded", async || d0.status().await.config_reloads == 1).await;
     d0.signal(Signal::TERM);
     let status = d0.wait_for_exit().await;
     assert!(status.success(), "{status}: {}", d0.log());
@@ -187,7 +187,7 @@ async fn libraries_that_may_not_understand_each_other_come_to_an_end_within_the_
     let d0 = site.start("d0", Setup { rail: &old, ..Setup::DECODE }).await;
     let p0 = site.start("p0", Setup { rail: &new, ..Setup::PREFILL }).await;
     let mut line = None;
-    until("the path is judged", async || {
+    until("the path has five samples", async || {
         let lines: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();
         line = lines.into_iter().find(|line| line.health.sample_count >= 5);
         line.is_some()
@@ -195,8 +195,8 @@ async fn libraries_that_may_not_understand_each_other_come_to_an_end_within_the_
     .await;
     // Whatever the outcome, the mismatch is logged exactly once.
     let log = p0.log();
-    let told = "the peer's library is of another version";
-    assert_eq!(log.matches(told).count(), 1, "{log}");
+    let warning = "the peer's library is of another version";
+    assert_eq!(log.matches(warning).count(), 1, "{log}");
     assert!(log.contains(&format!("this side's {} is ", mover.backend.to_uppercase())), "{log}");
     // Either the versions interoperate, or the failure is detected and explained; nothing hangs.
     let line = line.unwrap();

@@ -1,4 +1,4 @@
-//! Agents whose bytes RDMA verbs move, over the devices in `SEAM_VERBS_DEVICES`: sender, receiver, then the same for a
+//! Agents that transfer over RDMA verbs. `SEAM_VERBS_DEVICES` lists the devices: sender, receiver, then the same for a
 //! second rail. Tests that need devices are skipped without them; `testbed/rdma-vm/run` creates some.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
@@ -21,7 +21,7 @@ use support::process::{Pace, Process, Setup, Site, request, until};
 const MORE: &str = "[transfer]\nbudget = \"40s\"\n[policy.thresholds]\nlatency_degraded_ms = 50\nlatency_restricted_ms = 150\n\
     latency_quarantine_ms = 400\njitter_degraded_ms = 20\njitter_restricted_ms = 80\n";
 
-/// The devices, sender and receiver of each rail.
+/// The (sender, receiver) devices of each rail.
 fn devices() -> Option<Vec<(String, String)>> {
     let named = std::env::var("SEAM_VERBS_DEVICES").ok().filter(|named| !named.is_empty());
     if named.is_none() {
@@ -31,7 +31,7 @@ fn devices() -> Option<Vec<(String, String)>> {
     Some(named.chunks(2).map(|pair| (pair[0].clone(), pair[pair.len() - 1].clone())).collect())
 }
 
-/// A node's end of the first `rails` rails.
+/// The config for a node's end of the first `rails` rails.
 fn rails(devices: &[(String, String)], rails: usize, node: &str) -> String {
     let one = |(at, (sender, receiver)): (usize, &(String, String))| {
         let device = if node.starts_with('d') { receiver } else { sender };
@@ -98,7 +98,7 @@ async fn served(p0: &Process, workload: &str, requests: usize) -> Vec<String> {
         let report =
             send_blocks(p0, &lease, vec![Extent { offset: at as u64 * 65_536 % (1 << 20), bytes: 65_536 }]).await;
         if report.result != TransferResult::Delivered {
-            panic!("{report:?}\nas decided: {}", decided(p0, &report).await);
+            panic!("{report:?}\ndecision records: {}", decided(p0, &report).await);
         }
         rails.push(report.attempts.last().unwrap().path.rail.as_str().to_owned());
         p0.client.delete::<seam::api::Done>(&format!("/v1/leases/{lease}")).await.unwrap();
@@ -118,9 +118,9 @@ impl Wire {
         program.map(Self)
     }
 
-    fn is(&self, word: &str) {
-        let status = Command::new(&self.0).arg(word).status().unwrap();
-        assert!(status.success(), "{} {word}: {status}", self.0);
+    fn set(&self, state: &str) {
+        let status = Command::new(&self.0).arg(state).status().unwrap();
+        assert!(status.success(), "{} {state}: {status}", self.0);
     }
 }
 
@@ -136,15 +136,15 @@ async fn strict_classes_avoid_a_path_with_jitter_and_loss_until_it_recovers() {
     let first = over.iter().filter(|rail| *rail == "r0").count();
     println!("batch: {} requests moved and verified, {first} of them over r0", over.len());
 
-    wire.is("bad");
+    wire.set("bad");
     until("r0 is no longer healthy", async || line(&p0, "r0").await.health.state != PathState::Healthy).await;
     println!("jitter and loss on r0: {:?}", line(&p0, "r0").await.health);
     let over = served(&p0, "interactive", 20).await;
     assert!(over.iter().all(|rail| rail == "r1"), "{over:?}");
 
-    wire.is("good");
+    wire.set("good");
     p0.settled(2).await;
-    println!("mended: {:?}", line(&p0, "r0").await.health.state);
+    println!("recovered: {:?}", line(&p0, "r0").await.health.state);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -156,15 +156,16 @@ async fn paths_fail_while_their_port_is_down_and_recover_with_it() {
     let pace = Pace::EMULATED_SMALL;
     let kit = Library { large: 4 << 20, blocks: 1, rail: &|node| rails(&devices, 2, node), more: MORE, pace };
     let (_hosts, p0) = kit.start(&site, &["d0"], 2).await;
-    wire.is("down");
-    // Until then r0 is only degraded, and strict classes would take it whenever r1 is briefly slow.
+    wire.set("down");
+    // Wait until r0 is out of service. Before that it is only degraded, and strict classes would take it whenever r1 is
+    // briefly slow.
     until("r0 carries nothing", async || !line(&p0, "r0").await.health.state.carries()).await;
-    let told = "seam_rail_device_errors_total{rail=\"r0\",counter=\"event_port\"}";
-    until("the port's event is counted", async || p0.metric(told).await.is_some_and(|count| count >= 1.0)).await;
+    let series = "seam_rail_device_errors_total{rail=\"r0\",counter=\"event_port\"}";
+    until("the port's event is counted", async || p0.metric(series).await.is_some_and(|count| count >= 1.0)).await;
     assert!(p0.log().contains("port 1 of rxe0 is in the state"), "{}", p0.log());
     let over = served(&p0, "interactive", 5).await;
     assert!(over.iter().all(|rail| rail == "r1"), "{over:?}");
-    wire.is("up");
+    wire.set("up");
     p0.settled(2).await;
     assert!(p0.log().contains("the port carries again"), "{}", p0.log());
 }
@@ -183,8 +184,8 @@ async fn a_host_without_library_or_device_logs_it_and_uses_its_other_rails() {
     let log = d0.log();
     assert!(log.contains("/nowhere/libibverbs.so.1: ") && log.contains("install it with its drivers"), "{log}");
     // This host may have no library, no device at all, or others.
-    let words = ["install it with its drivers", "this host has no RDMA device", "there is no RDMA device nosuch0"];
-    assert!(words.iter().any(|words| p0.log().contains(words)), "{}", p0.log());
+    let messages = ["install it with its drivers", "this host has no RDMA device", "there is no RDMA device nosuch0"];
+    assert!(messages.iter().any(|message| p0.log().contains(message)), "{}", p0.log());
     let lease = p0.leased(&request("batch", 70_000)).await;
     let report = send_blocks(&p0, &lease, vec![Extent { offset: 0, bytes: 70_000 }]).await;
     assert_eq!(report.result, TransferResult::Delivered, "{report:?}");

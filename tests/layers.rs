@@ -18,11 +18,11 @@ const LAYERS: [(&str, &[&str]); 8] = [
     ("tools", &["base", "engines", "cores", "io", "agent", "lab"]),
     ("compat", &["base", "engines", "cores", "io", "agent", "lab", "tools"]),
 ];
-/// The released configuration has a field of a released type, which lives in `compat`.
+/// The one allowed upward import: the released configuration has a field of a released type, which lives in `compat`.
 const EXCEPTION: (&str, &str) = ("io::config::engine", "compat::engine");
 const MAX_CYCLE: usize = 5;
 
-/// Paths are relative to the crate's root, as in `cores::routing::Router`.
+/// The imports of one source file. Paths are relative to the crate's root, as in `cores::routing::Router`.
 #[derive(Default)]
 struct Module {
     /// The paths that its code uses.
@@ -66,7 +66,7 @@ fn expand(tree: &str) -> Vec<String> {
     paths
 }
 
-/// `None` for a path into another crate.
+/// Resolves `path`, as written in `module`, against the crate's root. `None` for a path into another crate.
 fn absolute(module: &str, path: &str, sources: &BTreeMap<String, String>) -> Option<String> {
     let (first, rest) = path.split_once("::")?;
     let parent = module.rsplit_once("::").map(|(parent, _)| parent);

@@ -63,21 +63,19 @@ async fn ten_thousand_requests_that_nobody_releases_are_bounded_and_end_by_thems
         "{REQUESTS} requests in {took_s:.1} s, {leased} leased, {held} held at the end; anonymous memory of \
          prefill and decode host {before:?} B before, {during:?} B after"
     );
-    assert!(held <= SESSIONS, "never beyond what fits");
-    assert!(leased >= SESSIONS, "all that fits is granted");
-    assert!(leased < REQUESTS, "what does not fit is refused");
+    assert!(held <= SESSIONS, "the leases never exceed max_sessions");
+    assert!(leased >= SESSIONS, "every free session is granted");
+    assert!(leased < REQUESTS, "requests beyond the capacity are refused");
     let text = p0.client.text("/metrics").await.unwrap();
     let decisions = text.lines().filter(|line| line.starts_with("seam_decisions_total{workload=\"batch\""));
     let decided: usize = decisions.map(|line| line.rsplit_once(' ').unwrap().1.parse::<usize>().unwrap()).sum();
-    assert!(decided >= REQUESTS, "each is counted, {decided} are");
+    assert!(decided >= REQUESTS, "every request should be counted, but only {decided} are");
     for (before, during) in before.iter().zip(during) {
-        assert!(during < before + (256 << 20), "{} B more", during - before);
+        assert!(during < before + (256 << 20), "memory grew by {} B", during - before);
     }
 
-    until("all of them have ended on both sides", async || {
-        d0.leases().await.is_empty() && p0.leases().await.is_empty()
-    })
-    .await;
+    until("all leases have ended on both hosts", async || d0.leases().await.is_empty() && p0.leases().await.is_empty())
+        .await;
     p0.leased(&request("batch", 1)).await;
 }
 
@@ -109,21 +107,21 @@ async fn idle_connections_are_bounded_and_the_api_serves_beside_and_after_them()
     let site = Site::new();
     let d0 = site.start("d0", Setup::DECODE).await;
     let within = idle(&d0, 2_000).await;
-    assert!(d0.status().await.ready, "2,000 idle connections leave room");
+    assert!(d0.status().await.ready, "2,000 idle connections are below the limit");
     assert_eq!(d0.metric(REFUSED).await, None);
 
     // Fill up to the limit and 200 beyond it. The test's own client already holds one connection.
     let beyond = idle(&d0, LIMIT - 2_000 + 200).await;
-    until("those beyond the limit are counted", async || {
+    until("the connections beyond the limit are counted", async || {
         // The client reuses its existing connection.
         d0.metric(REFUSED).await.is_some_and(|refused| refused >= 200.0)
     })
     .await;
     let mut last = beyond.into_iter().last().unwrap();
-    assert_eq!(last.read(&mut [0]).await.unwrap_or(0), 0, "they are closed");
+    assert_eq!(last.read(&mut [0]).await.unwrap_or(0), 0, "connections beyond the limit are closed");
 
     drop(within);
-    until("it serves again", async || {
+    until("the API accepts connections again", async || {
         Client::new(&format!("http://{}", d0.api), None).unwrap().text("/healthz").await.is_ok()
     })
     .await;
@@ -139,10 +137,13 @@ async fn an_agent_survives_descriptor_exhaustion_and_then_serves_again() {
     rustix::process::prlimit(pid, Resource::Nofile, few).unwrap();
     assert!(d0.status().await.ready);
     let streams = idle(&d0, 100).await;
-    until("it is noticed", async || d0.log().contains("failed to accept a connection")).await;
-    assert!(d0.metric(REFUSED).await.is_some_and(|refused| refused >= 1.0), "over the connection of before");
+    until("the failed accept is logged", async || d0.log().contains("failed to accept a connection")).await;
+    assert!(
+        d0.metric(REFUSED).await.is_some_and(|refused| refused >= 1.0),
+        "the existing connection still serves the metrics"
+    );
     drop(streams);
-    until("it serves again", async || {
+    until("the API accepts connections again", async || {
         Client::new(&format!("http://{}", d0.api), None).unwrap().text("/healthz").await.is_ok()
     })
     .await;
@@ -177,14 +178,14 @@ impl Drop for SmallDisk {
     }
 }
 
-async fn fails_to_start(site: &Site, name: &str, from: &str, to: &Path, words: &[&str]) {
+async fn fails_to_start(site: &Site, name: &str, from: &str, to: &Path, messages: &[&str]) {
     let mut agent = site.spawn(name, Setup::DECODE, &[]);
     agent.kill();
     agent.rewrite(from, &to.display().to_string());
     agent.relaunch();
     assert_eq!(agent.wait_for_exit().await.code(), Some(1));
-    for word in words {
-        assert!(agent.log().contains(word), "{word} is not in\n{}", agent.log());
+    for message in messages {
+        assert!(agent.log().contains(message), "{message} is not in\n{}", agent.log());
     }
 }
 
@@ -247,23 +248,23 @@ async fn a_full_mailbox_returns_503_is_counted_and_recovers() {
         while waiting.join_next().await.is_some() {}
     });
     let body = serde_json::to_string(&request("batch", 1)).unwrap();
-    let ask = format!(
+    let raw_request = format!(
         "POST /v1/route HTTP/1.1\r\nhost: seam\r\nconnection: close\r\ncontent-type: application/json\r\n\
          content-length: {}\r\n\r\n{body}",
         body.len()
     );
     let api = p0.agent.api_addr();
     let mut answer = String::new();
-    until("a caller over HTTP is turned away", async || {
+    until("an HTTP request is rejected with 503", async || {
         // An accepted request waits behind all earlier ones, so many concurrent requests find the mailbox full.
-        let asks = (0..128).map(async |_| {
+        let requests = (0..128).map(async |_| {
             let mut stream = TcpStream::connect(api).await.unwrap();
-            tokio::io::AsyncWriteExt::write_all(&mut stream, ask.as_bytes()).await.unwrap();
+            tokio::io::AsyncWriteExt::write_all(&mut stream, raw_request.as_bytes()).await.unwrap();
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await.unwrap();
             answer
         });
-        let mut answers = futures_util::future::join_all(asks).await.into_iter();
+        let mut answers = futures_util::future::join_all(requests).await.into_iter();
         answer = answers.find(|answer| answer.contains("policy: limit of 16384 reached")).unwrap_or_default();
         answer.starts_with("HTTP/1.1 503")
     })
@@ -275,7 +276,10 @@ async fn a_full_mailbox_returns_503_is_counted_and_recovers() {
     let text = p0.client.text("/metrics").await.unwrap();
     let series = "seam_queue_dropped_total{queue=\"policy\"} ";
     let dropped: usize = text.lines().find_map(|line| line.strip_prefix(series)?.parse().ok()).unwrap();
-    assert!(dropped > refused.load(Ordering::Relaxed), "those in this process, and at least one over HTTP");
+    assert!(
+        dropped > refused.load(Ordering::Relaxed),
+        "the metric counts the in-process rejections and at least one over HTTP"
+    );
 
     // The leases granted meanwhile expire, which frees capacity.
     tokio::time::timeout(Duration::from_secs(60), async {

@@ -201,18 +201,18 @@ async fn a_client_that_never_finishes_its_head_is_cut_off() {
 async fn an_idle_connection_outlives_the_pools_of_clients() {
     let server = plain().await;
     let mut stream = TcpStream::connect(server.address()).await.unwrap();
-    let mut ask = async || {
+    let mut check_health = async || {
         stream.write_all(b"GET /healthz HTTP/1.1\r\nhost: seam\r\n\r\n").await.unwrap();
         let mut answer = Vec::new();
         while !answer.ends_with(b"ok\n") {
-            assert_ne!(stream.read_buf(&mut answer).await.unwrap(), 0, "closed");
+            assert_ne!(stream.read_buf(&mut answer).await.unwrap(), 0, "the server closed the connection");
         }
     };
-    ask().await;
+    check_health().await;
     tokio::time::pause();
     tokio::time::sleep(Duration::from_secs(120)).await;
     tokio::time::resume();
-    ask().await;
+    check_health().await;
     server.shutdown().await;
 }
 
@@ -225,9 +225,9 @@ async fn concurrent_requests_and_connections_are_bounded_and_counted() {
     let head = "POST /v1/route HTTP/1.1\r\nhost: seam\r\ncontent-type: application/json\r\n\
                 content-length: 10\r\nexpect: 100-continue\r\n\r\n";
     holder.write_all(head.as_bytes()).await.unwrap();
-    let mut go_on = [0; 25];
-    holder.read_exact(&mut go_on).await.unwrap();
-    assert!(go_on.starts_with(b"HTTP/1.1 100"));
+    let mut interim = [0; 25];
+    holder.read_exact(&mut interim).await.unwrap();
+    assert!(interim.starts_with(b"HTTP/1.1 100"));
     let (status, head, problem) = exchange(server.address(), "GET", "/v1/status", "", "").await;
     assert_eq!((status, &problem["type"]), (503, &json!("/problems/overloaded")));
     assert!(head.contains("retry-after: 1"));
@@ -400,48 +400,51 @@ fn response_types_match_the_openapi_document() {
     let path = json!({"source": "p0", "destination": "d0", "rail": "r0", "backend": "quic"});
     let health = json!({"state": "healthy", "gfs": 0.1, "p99_latency_ms": 1.0, "jitter_ms": 0.1,
         "mean_drop_rate": 0.0, "sample_count": 3});
-    fn again<T: serde::de::DeserializeOwned + serde::Serialize>(value: Value) -> Value {
+    fn round_trip<T: serde::de::DeserializeOwned + serde::Serialize>(value: Value) -> Value {
         serde_json::to_value(serde_json::from_value::<T>(value).unwrap()).unwrap()
     }
     use seam::api;
     let answers = [
-        ("Done", again::<api::Done>(json!({"changed": true, "detail": "x"}))),
-        ("Problem", again::<Problem>(json!({"type": "x", "title": "x", "status": 400, "detail": "x", "field": "x"}))),
-        ("SampleVerdict", again::<api::SampleVerdict>(json!({"accepted": false, "reason": "late"}))),
+        ("Done", round_trip::<api::Done>(json!({"changed": true, "detail": "x"}))),
+        (
+            "Problem",
+            round_trip::<Problem>(json!({"type": "x", "title": "x", "status": 400, "detail": "x", "field": "x"})),
+        ),
+        ("SampleVerdict", round_trip::<api::SampleVerdict>(json!({"accepted": false, "reason": "late"}))),
         (
             "Arrival",
-            again::<api::Arrival>(json!({"lease": "d0.1.2", "request_id": "r", "source": "p0", "bytes": 1,
+            round_trip::<api::Arrival>(json!({"lease": "d0.1.2", "request_id": "r", "source": "p0", "bytes": 1,
             "extents": [{"offset": 0, "bytes": 65536}], "hash": "00"})),
         ),
         (
             "TransferReport",
-            again::<api::TransferReport>(json!({"id": "d0.1.2", "request_id": "r",
+            round_trip::<api::TransferReport>(json!({"id": "d0.1.2", "request_id": "r",
             "result": "delivered", "attempts": [{"decision": "p0.1.1", "path": path, "lease": "d0.1.2",
             "result": "failed", "error": "x", "elapsed_ms": 1.0}], "lease": lease, "bytes": 1, "hash": "00",
             "elapsed_ms": 1.0})),
         ),
         (
             "Status",
-            again::<api::Status>(json!({"node": "p0", "cluster": "c", "generation": 1, "roles": ["decode"],
+            round_trip::<api::Status>(json!({"node": "p0", "cluster": "c", "generation": 1, "roles": ["decode"],
             "pool": "a", "version": "0", "profile": "reference", "mover": "seam", "config_hash": "0",
             "uptime_ms": 1, "draining": false, "ready": true, "mesh_addr": "x", "arena": ["/x", 1],
             "members_alive": 1, "paths": [["healthy", 1]], "decisions": 1, "leases_granted": 1, "leases_held": 1})),
         ),
         (
             "MemberLine",
-            again::<api::MemberLine>(json!({"node": "p0", "generation": 1, "state": "alive",
+            round_trip::<api::MemberLine>(json!({"node": "p0", "generation": 1, "state": "alive",
             "mesh_addr": "x", "roles": ["decode"], "pool": null, "sessions": [1, 2], "kv_bytes_free": 1,
             "draining": false, "engine": {"state": "up", "url": "http://h:1", "detail": "", "models": ["m"],
             "requests": 1}})),
         ),
         (
             "PathLine",
-            again::<api::PathLine>(json!({"path": path, "pool": "a", "health": health, "evidence": "own",
+            round_trip::<api::PathLine>(json!({"path": path, "pool": "a", "health": health, "evidence": "own",
             "age_ms": 1})),
         ),
         (
             "LeaseLine",
-            again::<api::LeaseLine>(json!({"id": "d0.1.2", "state": "granted", "holder": "p0",
+            round_trip::<api::LeaseLine>(json!({"id": "d0.1.2", "state": "granted", "holder": "p0",
             "request_id": "r", "kv_bytes": 1, "extents": [], "expires_in_ms": null})),
         ),
     ];

@@ -42,7 +42,7 @@ fn a_short_run_verifies_every_transfer_and_leaves_nothing() {
 }
 
 #[tokio::test]
-async fn a_kept_mesh_answers_until_it_is_interrupted() {
+async fn with_keep_the_demo_serves_until_it_is_interrupted() {
     let folder = tempfile::tempdir().unwrap();
     let mut child = demo(folder.path(), &["--requests", "20", "--prefill", "1", "--decode", "2", "--keep", "--json"])
         .stderr(Stdio::null())

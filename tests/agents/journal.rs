@@ -15,7 +15,7 @@ use serde_json::Value;
 const MIB: u64 = 1 << 20;
 
 /// The config sections that enable one host's journal and decision records.
-fn keeping(world: &World, name: &str) -> String {
+fn journal_config(world: &World, name: &str) -> String {
     let at = |what: &str| world.path().join(format!("{name}-{what}")).display().to_string();
     format!(
         "[journal]\ndir = \"{}\"\nsegment_size = \"64KiB\"\nfsync = \"20ms\"\n[records]\ndir = \"{}\"\n",
@@ -45,31 +45,31 @@ async fn decisions(host: &Host) -> Vec<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn both_ends_journals_replay_and_match_the_decision_records() {
     let mut world = World::new().await;
-    let (keep_d0, keep_p0) = (keeping(&world, "d0"), keeping(&world, "p0"));
+    let (keep_d0, keep_p0) = (journal_config(&world, "d0"), journal_config(&world, "p0"));
     let d0 = world.decode("d0", HostOptions { sessions: 64, more: &keep_d0, ..HostOptions::default() }).await;
     let p0 = world.prefill("p0", HostOptions { more: &keep_p0, ..HostOptions::default() }).await;
     p0.settled(1).await;
-    move_some(&p0, &d0).await;
+    run_transfers(&p0, &d0).await;
     until("both write their second segment", async || {
-        move_some(&p0, &d0).await;
+        run_transfers(&p0, &d0).await;
         let second = |name: &&str| seam::journal::list(&folder(&world, name, "journal")).unwrap().len() > 1;
         ["d0", "p0"].iter().all(second)
     })
     .await;
-    move_some(&p0, &d0).await;
+    run_transfers(&p0, &d0).await;
     let p0_decided = decisions(&p0).await;
     assert!(p0_decided.len() >= 20);
-    let mut lives = Vec::new();
+    let mut incarnations = Vec::new();
     for host in [&p0, &d0] {
         let status: seam::api::Status = host.client.get("/v1/status").await.unwrap();
-        lives.push((host.agent.node().clone(), status.config_hash, status.generation));
+        incarnations.push((host.agent.node().clone(), status.config_hash, status.generation));
     }
     for host in [p0, d0] {
         host.agent.shutdown().await;
     }
 
     assert!(lines(&folder(&world, "p0", "records")) == p0_decided);
-    for (node, config_hash, generation) in lives {
+    for (node, config_hash, generation) in incarnations {
         let name = node.as_str();
         let segments = read_segments(&folder(&world, name, "journal"));
         for (number, (header, _)) in segments.iter().enumerate() {
@@ -95,7 +95,7 @@ async fn both_ends_journals_replay_and_match_the_decision_records() {
     }
 }
 
-async fn move_some(p0: &Host, d0: &Host) {
+async fn run_transfers(p0: &Host, d0: &Host) {
     for number in 0..10 {
         let record = p0.route(&request(["batch", "interactive"][number % 2], MIB / 8)).await.unwrap();
         let Some(lease) = record.lease else { continue };
@@ -116,7 +116,7 @@ fn decision(said: Said) -> Option<Value> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_second_agent_on_one_directory_fails_to_start_and_names_the_owner() {
     let mut world = World::new().await;
-    let keep = keeping(&world, "d0");
+    let keep = journal_config(&world, "d0");
     let terms = HostOptions { more: &keep, ..HostOptions::default() };
     let d0 = world.decode("d0", terms).await;
     let start = async |name: &str, keep: &str| {
@@ -161,7 +161,7 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     let dir = site.path().join("journal");
     let more = format!("[journal]\ndir = \"{}\"\nfsync = \"10ms\"\n", dir.display());
     let mut d0 = site.start("d0", Setup { more: &more, ..Setup::DECODE }).await;
-    until("the first segment has turns of every core", async || {
+    until("the first segment has steps of every core", async || {
         let segments = crate::support::journals::read_segments_so_far(&dir);
         let entries = segments.iter().flat_map(|(_, entries)| entries);
         replay(entries, Start::FirstSnapshot).turns.len() >= 3
@@ -170,8 +170,8 @@ async fn a_killed_agents_journal_replays_and_a_restart_adds_a_segment() {
     d0.kill();
     // Truncate the last entry, as a power failure would.
     let first = seam::journal::list(&dir).unwrap().remove(0).path;
-    let whole = first.metadata().unwrap().len();
-    std::fs::File::options().write(true).open(&first).unwrap().set_len(whole - 1).unwrap();
+    let length = first.metadata().unwrap().len();
+    std::fs::File::options().write(true).open(&first).unwrap().set_len(length - 1).unwrap();
     d0.restart().await;
     assert!(d0.log().contains("newest journal segment ends in a partial entry"), "{}", d0.log());
     d0.signal(Signal::TERM);

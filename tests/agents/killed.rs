@@ -1,4 +1,4 @@
-//! Agents that are killed or stopped in the middle of something: processes, signals, loopback.
+//! Agent processes on loopback that are killed or stopped while they have leases or transfers in flight.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// Agents measure time: two sites at once would disturb each other.
+/// Runs the tests one at a time: agents measure latency, so two sites at once would disturb each other.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// The time within which a dead agent must disappear from every view.
@@ -50,7 +50,7 @@ async fn a_transfer_to_a_killed_host_fails_over_in_budget_and_records_both_attem
         site.start("d0", large(Setup::DECODE)).await,
         site.start("d1", large(Setup { first: false, ..Setup::DECODE })).await,
     ];
-    // A budget that a busy machine can keep: half of it is for the first attempt.
+    // A time budget that is long enough for a busy machine. The first attempt gets half of it.
     let more = "[transfer]\nbudget = \"40s\"\n";
     let p0 = site.start("p0", large(Setup { more, ..Setup::PREFILL })).await;
     p0.settled(2).await;
@@ -64,9 +64,9 @@ async fn a_transfer_to_a_killed_host_fails_over_in_budget_and_records_both_attem
     let victim = usize::from(lease.node.as_str() == "d1");
     let landing = first.lease.clone().unwrap().extents[0];
     let kill = async {
-        // In the middle of the transfer: its first bytes have landed, none is confirmed.
+        // Kill the host mid-transfer: the first bytes have arrived, but none are acknowledged yet.
         let arena = arena(lease.node.as_str());
-        until("bytes land", async || {
+        until("the first bytes have arrived", async || {
             let mut head = [0; 1000];
             arena.read_into(landing.offset, &mut head).unwrap();
             head == pattern[..1000]
@@ -91,7 +91,7 @@ async fn a_transfer_to_a_killed_host_fails_over_in_budget_and_records_both_attem
     if let Some(failed) = failed {
         assert!(failed.detail.as_ref().is_some_and(|detail| detail.contains("attempt 1 of this request failed here")));
     }
-    until("the event of the transfer", async || {
+    until("the transfer's event is emitted", async || {
         let event = events.next().await.unwrap().unwrap();
         event.data.contains("\"kind\":\"transfer\"") && event.data.contains("\"delivered\"")
     })
@@ -111,21 +111,21 @@ async fn a_killed_agent_and_its_leases_leave_every_view_and_it_can_rejoin() {
         prefill.settled(2).await;
     }
 
-    // A prefill host with leases on both.
+    // Kill a prefill host that has leases on both decode hosts.
     for other in ["d0", "d1"] {
         p1.leased(&without(other, 1)).await;
     }
     assert_eq!((d0.leases().await.len(), d1.leases().await.len()), (1, 1));
     p1.kill();
     let killed = Instant::now();
-    until("the sessions of the killed prefill host are back", async || {
+    until("the sessions of the killed prefill host are released", async || {
         d0.leases().await.is_empty() && d1.leases().await.is_empty()
     })
     .await;
-    println!("sessions of a killed prefill host back after {:.1} s", killed.elapsed().as_secs_f64());
+    println!("sessions of a killed prefill host released after {:.1} s", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < GONE_WITHIN);
 
-    // A decode host with a lease held by a live host.
+    // Kill a decode host that has granted a lease to a live host.
     p0.leased(&without("d1", 1)).await;
     for view in [&p0, &d1] {
         assert!(records_of(view, "d0").await > 0 && view.alive("d0").await.is_some());
@@ -144,9 +144,9 @@ async fn a_killed_agent_and_its_leases_leave_every_view_and_it_can_rejoin() {
     println!("a killed decode host gone from every view after {:.1} s", killed.elapsed().as_secs_f64());
     assert!(killed.elapsed() < GONE_WITHIN);
 
-    // It has lost its leases, so it grants none until its engine has reported.
+    // The restarted decode host has lost its leases, so it grants none until its engine has reported.
     d0.restart().await;
-    until("it is a member again, without room", async || {
+    until("d0 is a member again, with no free sessions", async || {
         p0.alive("d0").await.is_some_and(|member| member.sessions == Some((4, 4)))
     })
     .await;
@@ -163,7 +163,10 @@ async fn a_killed_agent_and_its_leases_leave_every_view_and_it_can_rejoin() {
     d0.signal(Signal::TERM);
     assert_eq!(d0.wait_for_exit().await.code(), Some(0));
     d0.restart().await;
-    assert!(d0.status().await.recovering, "its engine has a session that nobody knows of");
+    assert!(
+        d0.status().await.recovering,
+        "the engine may still have a session that the restarted agent does not know of"
+    );
     report(&d0, 0).await;
     p0.leased(&without("d1", 1)).await;
     d0.signal(Signal::TERM);
@@ -179,15 +182,19 @@ async fn the_first_transfer_to_a_restarted_decode_host_needs_no_retry() {
     let mut d0 = site.start("d0", Setup::DECODE).await;
     let p0 = site.start("p0", Setup::PREFILL).await;
     p0.settled(1).await;
-    for life in 0..4 {
-        if life > 0 {
+    for incarnation in 0..4 {
+        if incarnation > 0 {
             d0.kill();
             d0.restart().await;
             report(&d0, 0).await;
         }
         let lease = p0.leased(&request("batch", 100_000)).await;
         let moved = p0.transfer(&lease, 100_000).await.unwrap();
-        assert_eq!((moved.result, moved.attempts.len()), (TransferResult::Delivered, 1), "life {life}: {moved:?}");
+        assert_eq!(
+            (moved.result, moved.attempts.len()),
+            (TransferResult::Delivered, 1),
+            "incarnation {incarnation}: {moved:?}"
+        );
     }
 }
 
@@ -203,7 +210,7 @@ async fn a_terminating_decode_host_waits_for_its_granted_transfers() {
     let slow = json!({"rail": "r0", "mode": "collapse", "bandwidth_gbps": 0.0084});
     let _: Done = p0.client.put("/v1/faults", &slow).await.unwrap();
     let stop = async {
-        until("the transfer is under way", async || {
+        until("the transfer is in flight", async || {
             p0.transfer(&lease, 2 << 20).await.unwrap_err().to_string().contains("is being used")
         })
         .await;
@@ -237,24 +244,24 @@ async fn a_decode_host_stopped_for_ten_seconds_grants_nothing_twice() {
     let granted = async || -> Option<Lease> { p0.route(&request("batch", half)).await.unwrap().lease };
     let before = [p0.leased(&request("batch", half)).await, p0.leased(&request("batch", half)).await];
     assert_eq!(audit(&d0, 2).await, 2);
-    assert_eq!(granted().await, None, "full");
+    assert_eq!(granted().await, None, "the host is full");
 
     d0.signal(Signal::STOP);
     let stopped = Instant::now();
     while stopped.elapsed() < Duration::from_secs(10) {
-        assert_eq!(granted().await, None, "a host that stands still grants nothing");
+        assert_eq!(granted().await, None, "a stopped host grants nothing");
         sleep(Duration::from_millis(250)).await;
     }
     d0.signal(Signal::CONT);
 
     // Its old leases have expired, so their capacity goes to new ones, exactly once.
     let mut after = Vec::new();
-    until("both sessions are granted anew", async || {
+    until("both sessions are granted again", async || {
         after.extend(granted().await.map(|lease| lease.id));
         audit(&d0, 2).await == 2 && after.len() >= 2
     })
     .await;
-    println!("both sessions granted anew {:.1} s after it went on", stopped.elapsed().as_secs_f64() - 10.0);
+    println!("both sessions granted again {:.1} s after the host resumed", stopped.elapsed().as_secs_f64() - 10.0);
     assert!(after.iter().all(|lease| !before.contains(lease)));
     // The old leases are unusable, and the new ones work.
     for lease in &before {

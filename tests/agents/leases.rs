@@ -31,18 +31,22 @@ async fn a_new_arrivals_subscriber_gets_delivered_leases_not_yet_adopted() {
         let mut arrivals = d0.client.events("/v1/arrivals").await.unwrap();
         arrivals.next().await.unwrap().unwrap().json().unwrap()
     };
-    let heard = first().await;
-    assert_eq!((heard.lease, heard.source.as_str(), heard.bytes), (landed[0].clone(), "p0", 1000));
+    let arrival = first().await;
+    assert_eq!((arrival.lease, arrival.source.as_str(), arrival.bytes), (landed[0].clone(), "p0", 1000));
     let mut again = d0.client.events("/v1/arrivals").await.unwrap();
     let later = p0.route(&request("batch", 1000)).await.unwrap().lease.unwrap().id;
     p0.transfer(&later, &[(0, 1000)]).await.unwrap();
-    assert_eq!(again.next().await.unwrap().unwrap().json::<Arrival>().unwrap().lease, later, "each is told once");
-    // Arrivals are repeated only to an engine that reports its incarnation, since another could not spot a repeat.
+    assert_eq!(
+        again.next().await.unwrap().unwrap().json::<Arrival>().unwrap().lease,
+        later,
+        "each arrival is reported once"
+    );
+    // Arrivals are resent only to an engine that reports its incarnation; other engines could not detect a duplicate.
     let begins = json!({"active_sessions": 0, "started": 1});
     let _: Done = d0.client.put("/v1/capacity", &begins).await.unwrap();
     assert_eq!(first().await.lease, landed[0]);
-    let taken_up = json!({"active_sessions": 1, "adopted": [landed[0]]});
-    let _: Done = d0.client.put("/v1/capacity", &taken_up).await.unwrap();
+    let adopted = json!({"active_sessions": 1, "adopted": [landed[0]]});
+    let _: Done = d0.client.put("/v1/capacity", &adopted).await.unwrap();
     assert_eq!(first().await.lease, landed[1]);
     for host in [p0, d0] {
         host.agent.shutdown().await;
@@ -67,7 +71,7 @@ async fn a_lease_can_be_renewed_at_its_grantor_or_its_holder() {
         let _: Done = host.client.post(&renew, &json!({"ttl_ms": 60_000})).await.unwrap();
     }
     assert!(p0.release(&lease).await);
-    until("d0 has the lease no more", async || d0.leases().await.is_empty()).await;
+    until("d0 no longer has the lease", async || d0.leases().await.is_empty()).await;
     let error = d0.client.post::<Done>(&renew, &json!({})).await.unwrap_err().to_string();
     assert!(error.contains("not known here"), "{error}");
     for host in [p0, d0] {
@@ -92,7 +96,7 @@ async fn candidates_omitted_from_the_response_are_still_recorded() {
 
 /// A prefill host is stopped while more callers than there are sessions send a request and disconnect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn callers_that_hung_up_hold_nothing() {
+async fn callers_that_disconnected_keep_no_lease() {
     let site = Site::new();
     let d0 = site.start("d0", Setup::DECODE).await;
     let p0 = site.start("p0", Setup { more: LASTING, ..Setup::PREFILL }).await;
@@ -110,5 +114,5 @@ async fn callers_that_hung_up_hold_nothing() {
     }
     p0.signal(Signal::CONT);
     p0.leased(&request("batch", 1000)).await;
-    until("one lease is left, the caller's who is there", async || d0.leases().await.len() == 1).await;
+    until("only the connected caller's lease is left", async || d0.leases().await.len() == 1).await;
 }

@@ -1,4 +1,4 @@
-//! `seamctl load` against agents that are processes of their own.
+//! `seamctl load` against agents that run as separate processes.
 
 use std::process::{Child, Command, Stdio};
 
@@ -22,8 +22,8 @@ fn load(agents: &[&Process], more: &[&str]) -> Child {
 /// Waits for the process to exit. Returns its exit code, its summary and its stderr.
 async fn wait_for_exit(child: Child) -> (Option<i32>, Value, String) {
     let output = tokio::task::spawn_blocking(|| child.wait_with_output().unwrap()).await.unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default(), said)
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    (output.status.code(), serde_json::from_slice(&output.stdout).unwrap_or_default(), stderr)
 }
 
 fn number(summary: &Value, field: &str) -> u64 {
@@ -38,10 +38,10 @@ async fn load_releases_every_delivery_and_prints_its_summary_on_a_signal() {
     let p0 = site.start("p0", Setup::PREFILL).await;
     p0.settled(1).await;
 
-    let (status, summary, said) =
+    let (status, summary, stderr) =
         wait_for_exit(load(&[&p0, &d0], &["--rate", "40", "--duration", "1s", "--hold", "50ms", "--mix", "batch=1"]))
             .await;
-    assert_eq!((status, said.as_str()), (Some(0), ""), "{summary}");
+    assert_eq!((status, stderr.as_str()), (Some(0), ""), "{summary}");
     assert_eq!(number(&summary, "requests"), 40, "{summary}");
     for field in ["shed", "unanswered", "failed", "left"] {
         assert_eq!(number(&summary, field), 0, "{field}: {summary}");
@@ -54,8 +54,8 @@ async fn load_releases_every_delivery_and_prints_its_summary_on_a_signal() {
     let endless = load(&[&p0, &d0], &["--speedup", "20", "--hold", "1h", "--mix", "batch=1"]);
     until("a session is held", async || d0.leases().await.iter().any(|lease| lease.state == "delivered")).await;
     kill_process(Pid::from_child(&endless), Signal::TERM).unwrap();
-    let (status, summary, said) = wait_for_exit(endless).await;
-    assert_eq!((status, said.as_str()), (Some(0), ""), "{summary}");
+    let (status, summary, stderr) = wait_for_exit(endless).await;
+    assert_eq!((status, stderr.as_str()), (Some(0), ""), "{summary}");
     assert_eq!(number(&summary, "released"), number(&summary, "delivered"), "{summary}");
     until("no lease is left", async || d0.leases().await.is_empty() && p0.leases().await.is_empty()).await;
 }
@@ -82,11 +82,11 @@ async fn load_ends_the_sessions_left_by_unanswered_attempts() {
 async fn a_load_needs_a_prefill_host_and_a_trace_that_can_be_read() {
     let site = Site::new();
     let d0 = site.start("d0", Setup::DECODE).await;
-    let (status, _, said) = wait_for_exit(load(&[&d0], &[])).await;
+    let (status, _, stderr) = wait_for_exit(load(&[&d0], &[])).await;
     assert_eq!(status, Some(2));
-    assert!(said.contains("found no prefill host"), "{said}");
+    assert!(stderr.contains("found no prefill host"), "{stderr}");
     let p0 = site.start("p0", Setup::PREFILL).await;
-    let (status, _, said) = wait_for_exit(load(&[&p0], &["--trace", "no-such-trace"])).await;
+    let (status, _, stderr) = wait_for_exit(load(&[&p0], &["--trace", "no-such-trace"])).await;
     assert_eq!(status, Some(2));
-    assert!(said.contains("no-such-trace"), "{said}");
+    assert!(stderr.contains("no-such-trace"), "{stderr}");
 }

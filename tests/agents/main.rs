@@ -39,27 +39,29 @@ const MIB: u64 = 1 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
-    const ASKERS: usize = 8;
+    const REQUESTERS: usize = 8;
     const ROUNDS: usize = 200;
     let mut world = World::new().await;
     let decode = world.decode("d0", HostOptions { sessions: 1, ..HostOptions::default() }).await;
-    let mut askers = Vec::new();
+    let mut requesters = Vec::new();
     // Without samples no path leaves HEALTHY: sessions alone decide, however busy the machine is.
     let more = "[policy.thresholds]\nstale_after_ms = 10800000\nfresh_ms = 10800000\n";
     let terms = HostOptions { arena_bytes: MIB, probe: "1h", more, ..HostOptions::default() };
-    for number in 0..ASKERS {
-        askers.push(world.prefill(&format!("p{number}"), terms).await);
+    for number in 0..REQUESTERS {
+        requesters.push(world.prefill(&format!("p{number}"), terms).await);
     }
     for round in 0..ROUNDS {
         let mut records = Vec::new();
         // A requester that timed out returns any late grant and backs off, so retry.
-        until("one is granted a lease, or all are answered", async || {
+        until("one requester is granted a lease, or none has timed out", async || {
             until("the session is free", async || decode.leases().await.is_empty()).await;
-            for asker in &askers {
-                asker.believes("d0", (0, 1)).await;
+            for requester in &requesters {
+                requester.believes("d0", (0, 1)).await;
             }
-            let asks = askers.iter().map(|asker| async move { asker.route(&request("batch", 1000)).await.unwrap() });
-            records = futures_util::future::join_all(asks).await;
+            let calls = requesters
+                .iter()
+                .map(|requester| async move { requester.route(&request("batch", 1000)).await.unwrap() });
+            records = futures_util::future::join_all(calls).await;
             let mut candidates = records.iter().flat_map(|record| &record.candidates);
             records.iter().any(|record| record.lease.is_some())
                 || !candidates.any(|one| one.code == Reason::RejectedLeaseRefused && one.observed.is_none())
@@ -77,7 +79,7 @@ async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
         assert_eq!(decode.leases().await.len(), 1);
         assert!(decode.release(&granted[0]).await);
     }
-    for host in askers.into_iter().chain([decode]) {
+    for host in requesters.into_iter().chain([decode]) {
         host.agent.shutdown().await;
     }
 }
@@ -102,13 +104,14 @@ async fn a_gray_path_keeps_batch_loses_strict_classes_and_recovers_via_restored(
         line.health.jitter_ms > 3.5 && line.health.state != PathState::Healthy
     })
     .await;
-    let went = |record: &DecisionRecord| record.chosen.as_ref().and_then(|c| c.node.clone()).map(|n| n.to_string());
+    let chosen_node =
+        |record: &DecisionRecord| record.chosen.as_ref().and_then(|c| c.node.clone()).map(|n| n.to_string());
     for class in ["interactive", "release"] {
         let record = p0.route(&RouteRequest { dry_run: true, ..request(class, 1000) }).await.unwrap();
-        assert_eq!(went(&record).as_deref(), Some("d1"), "{class}: {record:?}");
+        assert_eq!(chosen_node(&record).as_deref(), Some("d1"), "{class}: {record:?}");
     }
     let record = p0.route(&RouteRequest { dry_run: true, ..request("batch", 1000) }).await.unwrap();
-    assert_eq!(went(&record).as_deref(), Some("d0"), "batch keeps what still works: {record:?}");
+    assert_eq!(chosen_node(&record).as_deref(), Some("d0"), "batch work stays on the degraded path: {record:?}");
     // Only the directed path is gray, not the same host from another source. On a busy machine, that other path may be
     // slow for a moment.
     until("p1>d0 is healthy", async || p1.state_of("d0").await == Some(PathState::Healthy)).await;
@@ -179,27 +182,32 @@ async fn bytes_land_where_the_lease_says_and_a_lease_is_used_once_by_its_holder(
 async fn waiting_for_chunks_uses_neither_the_budget_nor_the_lease_ttl() {
     let mut world = World::new().await;
     let d0 = world.decode("d0", HostOptions::default()).await;
-    // Shorter than the source takes below, like the budget, so both would expire if waiting counted.
+    // The source below takes longer than both this TTL and the transfer budget, so both would expire if the time spent
+    // waiting for chunks counted.
     let p0 =
         world.prefill("p0", HostOptions { more: "[transfer]\nlease_ttl = \"2s\"\n", ..HostOptions::default() }).await;
     p0.settled(1).await;
     let data: Vec<u8> = (0..MIB).map(|i| (i * 31 % 251) as u8).collect();
     let (third, half) = (MIB / 3, MIB / 2);
-    let ask = RouteRequest { transfer_budget_ms: Some(1_500), ..request("batch", MIB) };
-    let lease = p0.route(&ask).await.unwrap().lease.unwrap();
+    let route = RouteRequest { transfer_budget_ms: Some(1_500), ..request("batch", MIB) };
+    let lease = p0.route(&route).await.unwrap().lease.unwrap();
 
     let taken =
         |index, bytes| TransferAnswer::Taken(ChunkTaken { lease: lease.id.clone(), index, bytes, kv_bytes: MIB });
-    let word = |answer: Result<TransferAnswer, ClientError>| answer.unwrap_err().to_string();
-    let early = word(p0.chunk(&lease.id, (1, false), &[(0, 1)]).await);
+    let error_of = |answer: Result<TransferAnswer, ClientError>| answer.unwrap_err().to_string();
+    let early = error_of(p0.chunk(&lease.id, (1, false), &[(0, 1)]).await);
     assert!(early.contains("send chunk 0 first"), "{early}");
-    let alone = word(p0.chunk(&lease.id, (0, true), &[(0, half)]).await);
+    let incomplete = error_of(p0.chunk(&lease.id, (0, true), &[(0, half)]).await);
     let all = format!("chunk.final: found {half} bytes in all chunks, allowed exactly the lease's {MIB}");
-    assert!(alone.contains(&all), "{alone}");
+    assert!(incomplete.contains(&all), "{incomplete}");
     p0.write(4 * MIB, 0, &data[..third as usize]);
     assert_eq!(p0.chunk(&lease.id, (0, false), &[(0, third)]).await.unwrap(), taken(0, third));
-    assert_eq!(p0.chunk(&lease.id, (0, false), &[(0, third)]).await.unwrap(), taken(0, third), "said again");
-    let overlap = word(p0.chunk(&lease.id, (1, false), &[(third - 1, 2)]).await);
+    assert_eq!(
+        p0.chunk(&lease.id, (0, false), &[(0, third)]).await.unwrap(),
+        taken(0, third),
+        "resending a chunk is idempotent"
+    );
+    let overlap = error_of(p0.chunk(&lease.id, (1, false), &[(third - 1, 2)]).await);
     assert!(overlap.contains("overlaps"), "{overlap}");
     // The source is slow.
     for (index, from, to) in [(1, third, half), (2, half, MIB)] {
@@ -215,11 +223,15 @@ async fn waiting_for_chunks_uses_neither_the_budget_nor_the_lease_ttl() {
     let TransferAnswer::Ended(report) = answer else { panic!("{answer:?}") };
     assert_eq!((report.result, report.bytes, report.attempts.len()), (TransferResult::Delivered, MIB, 1), "{report:?}");
     assert_eq!(report.hash.as_deref(), Some(blake3::hash(&data).to_hex().as_str()));
-    assert_eq!(p0.chunk(&lease.id, (4, true), &[]).await.unwrap(), TransferAnswer::Ended(report), "too late for it");
+    assert_eq!(
+        p0.chunk(&lease.id, (4, true), &[]).await.unwrap(),
+        TransferAnswer::Ended(report),
+        "a chunk after the end gets the transfer's report"
+    );
 
     let lease = p0.route(&request("batch", MIB)).await.unwrap().lease.unwrap();
     p0.chunk(&lease.id, (0, false), &[(0, third)]).await.unwrap();
-    until("the transfer has ended for want of its rest", async || {
+    until("the transfer has timed out waiting for its next chunk", async || {
         p0.client.get::<TransferReport>(&format!("/v1/transfers/{}", lease.id)).await.is_ok()
     })
     .await;
@@ -244,12 +256,12 @@ async fn a_refused_transfer_never_blocks_a_valid_one() {
     for round in 0..50 {
         let lease = p0.route(&request("batch", 1000)).await.unwrap().lease.unwrap().id;
         let refused = (0..REFUSED).map(|_| p0.transfer(&lease, &[(0, 1001)]));
-        let (before, sound, after) = tokio::join!(
+        let (before, valid, after) = tokio::join!(
             futures_util::future::join_all(refused),
             p0.transfer(&lease, &[(0, 1000)]),
             futures_util::future::join_all((0..REFUSED).map(|_| p0.transfer(&lease, &[(0, 1001)]))),
         );
-        assert_eq!(sound.map(|report| report.result).unwrap(), TransferResult::Delivered, "round {round}");
+        assert_eq!(valid.map(|report| report.result).unwrap(), TransferResult::Delivered, "round {round}");
         for error in before.into_iter().chain(after).map(Result::unwrap_err) {
             assert!(matches!(error.status(), Some(400 | 409)), "round {round}: {error}");
         }
@@ -270,7 +282,7 @@ async fn an_unused_lease_expires_on_both_sides() {
     let lease = p0.route(&request("batch", 100)).await.unwrap().lease.unwrap();
     until("the session is free again", async || d0.leases().await.is_empty()).await;
     // The holder learned of the lease later, so it keeps it a little longer.
-    until("the holder has let go of it", async || p0.leases().await.is_empty()).await;
+    until("the holder has dropped the lease", async || p0.leases().await.is_empty()).await;
     let error = p0.transfer(&lease.id, &[(0, 100)]).await.unwrap_err();
     assert!(error.to_string().contains("has expired"), "{error}");
     for host in [p0, d0] {
@@ -285,15 +297,15 @@ async fn bad_input_is_named_and_has_no_effect() {
     let p0 = world.prefill("p0", HostOptions::default()).await;
     p0.settled(1).await;
     let before = d0.leases().await.len();
-    let refused = async |host: &Host, method: &str, path: &str, body: Value, status: u16, says: &[&str]| {
+    let refused = async |host: &Host, method: &str, path: &str, body: Value, status: u16, fragments: &[&str]| {
         let outcome: Result<Value, _> = match method {
             "PUT" => host.client.put(path, &body).await,
             _ => host.client.post(path, &body).await,
         };
         let error = outcome.expect_err(&format!("{method} {path} {body}"));
         assert_eq!(error.status(), Some(status), "{method} {path} {body}: {error}");
-        for word in says {
-            assert!(error.to_string().contains(word), "{method} {path} {body}: {error} does not say {word}");
+        for fragment in fragments {
+            assert!(error.to_string().contains(fragment), "{method} {path} {body}: {error} lacks {fragment}");
         }
     };
     let route = |workload: &str, kv_bytes: Value| json!({"workload": workload, "kv_bytes": kv_bytes});
@@ -305,7 +317,7 @@ async fn bad_input_is_named_and_has_no_effect() {
     refused(&p0, "POST", "/v1/route", json!({"workload": "batch"}), 400, &["kv_bytes"]).await;
     let typo = json!({"workload": "batch", "kv_bites": 1});
     refused(&p0, "POST", "/v1/route", typo, 400, &["kv_bites", "kv_bytes"]).await;
-    until("a decode host names who is to be asked for a route", async || {
+    until("the decode host's error names a prefill host to send the request to", async || {
         let error = d0.route(&request("batch", 1)).await.unwrap_err();
         error.status() == Some(409) && error.to_string().contains("ask a prefill host (p0)")
     })
@@ -369,12 +381,12 @@ async fn an_engine_that_moves_its_own_bytes_routes_reports_and_releases() {
     assert!(lease.extents.is_empty(), "the engine knows where its bytes go");
     let error = p0.transfer(&lease.id, &[(0, 1)]).await.unwrap_err();
     assert!(error.to_string().contains("belongs to the engine"), "{error}");
-    // Its transfers to d0 are far slower than the bandwidth explains, which alone turns the path gray.
+    // The engine's transfers to d0 are far slower than the bandwidth explains, which alone turns the path gray.
     let slow = json!({"destination": "d0", "duration_ms": 400.0, "bytes": MIB, "outcome": "ok"});
     let verdicts = p0.samples(&json!(vec![slow; 10])).await;
     assert!(verdicts.iter().all(|verdict| verdict.accepted), "{verdicts:?}");
     // Samples are accepted before they take effect.
-    until("release goes to d1", async || {
+    until("the release class is routed to d1", async || {
         let dry = p0.route(&RouteRequest { dry_run: true, ..request("release", MIB) }).await.unwrap();
         dry.chosen.and_then(|chosen| chosen.node).is_some_and(|node| node.as_str() == "d1")
     })
@@ -398,7 +410,7 @@ async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdic
     let p0 = world.prefill("p0", HostOptions { more, ..HostOptions::default() }).await;
     p0.settled(1).await;
     let item = |bytes: u64, outcome: &str, age_ms: u64| json!({"destination": "d0", "duration_ms": 80.0, "bytes": bytes, "outcome": outcome, "age_ms": age_ms});
-    until("the path was there two seconds ago", async || {
+    until("the path has existed for two seconds", async || {
         let verdicts = p0.samples(&json!([item(1, "ok", 2000)])).await;
         verdicts[0].reason.as_ref().is_none_or(|reason| !reason.contains("earlier_life"))
     })
@@ -408,7 +420,7 @@ async fn a_late_report_of_a_failed_transfer_counts_and_each_sample_gets_a_verdic
     let verdicts = p0.samples(&items).await;
     let accepted: Vec<bool> = verdicts.iter().map(|verdict| verdict.accepted).collect();
     assert_eq!(accepted, [true, true, false], "{verdicts:?}");
-    until("the path is put aside", async || p0.state_of("d0").await == Some(PathState::Quarantined)).await;
+    until("the path is quarantined", async || p0.state_of("d0").await == Some(PathState::Quarantined)).await;
     for host in [p0, d0] {
         host.agent.shutdown().await;
     }
@@ -433,7 +445,7 @@ async fn the_api_shows_decisions_members_paths_and_metrics() {
     assert!(foreign.is_empty(), "a decode host sends on no path");
     let about = RouteRequest { source: Some("p0".parse().unwrap()), dry_run: true, ..request("batch", 1) };
     let record = d0.route(&about).await.unwrap();
-    assert_eq!(record.candidates.len(), 1, "what d0 knows of p0's paths: the one to d0 itself");
+    assert_eq!(record.candidates.len(), 1, "of p0's paths, d0 knows only the one to itself");
     let metrics = p0.client.text("/metrics").await.unwrap();
     for line in [
         "# HELP seam_decisions_total",
@@ -449,7 +461,7 @@ async fn the_api_shows_decisions_members_paths_and_metrics() {
     })
     .await;
     let _: Done = d0.client.post("/v1/drain", &json!({})).await.unwrap();
-    until("p0 hears of the drain", async || {
+    until("p0 sees that d0 is draining", async || {
         let dry = p0.route(&RouteRequest { dry_run: true, ..request("batch", 1) }).await.unwrap();
         dry.candidates[0].code == Reason::RejectedDraining
     })
@@ -468,17 +480,17 @@ async fn a_path_override_emits_an_event_and_applies_until_withdrawn() {
     p0.settled(2).await;
     let mut events = p0.client.events("/v1/events").await.unwrap();
     let target = "p0>d0/r0/mock";
-    let word = json!({"target": target, "state": "quarantined", "ttl": "1m", "reason": "switch maintenance"});
-    let done: Done = p0.client.put("/v1/overrides", &word).await.unwrap();
+    let body = json!({"target": target, "state": "quarantined", "ttl": "1m", "reason": "switch maintenance"});
+    let done: Done = p0.client.put("/v1/overrides", &body).await.unwrap();
     assert_eq!((done.changed, done.detail.as_str()), (true, "p0>d0/r0/mock counts as quarantined for 60000 ms"));
-    let told: Value = loop {
+    let event: Value = loop {
         let event: Value = serde_json::from_str(&events.next().await.unwrap().unwrap().data).unwrap();
         if event["kind"] == "override" {
             break event;
         }
     };
-    assert_eq!((&told["target"], &told["state"]), (&json!(target), &json!("quarantined")));
-    assert_eq!(told["reason"], "switch maintenance");
+    assert_eq!((&event["target"], &event["state"]), (&json!(target), &json!("quarantined")));
+    assert_eq!(event["reason"], "switch maintenance");
     let dry = || RouteRequest { dry_run: true, ..request("batch", 1000) };
     let code_of = |record: &DecisionRecord, host: &str| {
         let of_host = |c: &&_| -> bool {
@@ -498,7 +510,7 @@ async fn a_path_override_emits_an_event_and_applies_until_withdrawn() {
     assert_eq!((listed.len(), listed[0].target.as_str()), (1, target));
     assert!((1..=60_000).contains(&listed[0].expires_in_ms));
     for (field, value) in [("target", "a b"), ("ttl", "soon"), ("ttl", "9days"), ("reason", " "), ("state", "fine")] {
-        let mut bad = word.clone();
+        let mut bad = body.clone();
         bad[field] = json!(value);
         let error = p0.client.put::<Done>("/v1/overrides", &bad).await.unwrap_err().to_string();
         assert!(error.contains(field), "{field}: {error}");

@@ -14,7 +14,7 @@ use seam::model::{
 };
 use seam::net::NodeIdentity;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 struct Node {
     mesh: MeshHandle,
@@ -89,17 +89,17 @@ async fn three(dir: &Path) -> [Node; 3] {
     let b = start(dir, "b", &[a.mesh.addr()]).await;
     let c = start(dir, "c", &[a.mesh.addr()]).await;
     let nodes = [a, b, c];
-    until("all know all", || nodes.iter().all(|node| node.knows().len() == 2)).await;
+    until("every node knows the other two", || nodes.iter().all(|node| node.knows().len() == 2)).await;
     nodes
 }
 
-async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+async fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let wait = async {
-        while !holds() {
+        while !condition() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.unwrap_or_else(|_| panic!("in vain: {what}"));
+    tokio::time::timeout(TIMEOUT, wait).await.unwrap_or_else(|_| panic!("timed out waiting until: {what}"));
 }
 
 impl Node {
@@ -109,11 +109,11 @@ impl Node {
 
     /// The latest load record that this node has received from another.
     fn load_of(&self, of: &str) -> Option<LoadRecord> {
-        let heard = |event: &MeshEvent| match event {
+        let select = |event: &MeshEvent| match event {
             MeshEvent::Load { node, record, .. } if *node == name(of) => Some(record.clone()),
             _ => None,
         };
-        self.events().iter().rev().find_map(heard)
+        self.events().iter().rev().find_map(select)
     }
 
     /// The live peers whose records this node has, with their generations.
@@ -156,16 +156,16 @@ async fn three_nodes_join_see_each_others_records_and_notice_who_leaves() {
     let path = "b>c/r0/quic".parse().unwrap();
     let paths = vec![ObservedPath { path, health: PathHealth { gfs: 0.4, ..PathHealth::UNKNOWN } }];
     b.mesh.publish_paths(vec![PathsRecord { chunk: 0, paths: paths.clone() }]);
-    until("a and b hear c's load", || {
+    until("a and b receive c's load", || {
         [&a, &b].iter().all(|node| {
-            let heard = |event: &MeshEvent| matches!(event, MeshEvent::Load { record, .. } if *record == load(3));
-            node.events().iter().any(heard)
+            let select = |event: &MeshEvent| matches!(event, MeshEvent::Load { record, .. } if *record == load(3));
+            node.events().iter().any(select)
         })
     })
     .await;
-    until("a hears b's paths", || {
-        let heard = |event: &MeshEvent| matches!(event, MeshEvent::Paths { record, .. } if record.paths == paths);
-        a.events().iter().any(heard)
+    until("a receives b's paths", || {
+        let select = |event: &MeshEvent| matches!(event, MeshEvent::Paths { record, .. } if record.paths == paths);
+        a.events().iter().any(select)
     })
     .await;
 
@@ -176,9 +176,9 @@ async fn three_nodes_join_see_each_others_records_and_notice_who_leaves() {
 
     c.mesh.leave().await;
     let gone = MeshEvent::Gone { node: name("c"), generation: c.mesh.generation() };
-    until("a and b notice", || a.events().contains(&gone) && b.events().contains(&gone)).await;
+    until("a and b notice that c has left", || a.events().contains(&gone) && b.events().contains(&gone)).await;
     let counts = || MemberState::ALL.map(|state| a.mesh.stats().members(state));
-    until("it is counted neither as alive nor as down", || counts() == [2, 0, 0]).await;
+    until("c is counted neither as alive nor as down", || counts() == [2, 0, 0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -191,7 +191,7 @@ async fn a_lease_call_reaches_the_other_nodes_ledger_and_names_the_caller() {
     assert_eq!(b.mesh.call_lease(&name("c"), release("a"), deadline).await, Some(LeaseCallReply::Changed(false)));
     let (sent, received) =
         (a.mesh.stats().messages_out(TrafficKind::Lease), a.mesh.stats().messages_in(TrafficKind::Lease));
-    assert_eq!((sent, received), (1, 1), "the answer counts as the question does");
+    assert_eq!((sent, received), (1, 1), "both the request and its response are counted");
 
     let ask = |holder: &str| LeaseAsk {
         holder: name(holder),
@@ -205,7 +205,11 @@ async fn a_lease_call_reaches_the_other_nodes_ledger_and_names_the_caller() {
     let refused = LeaseReply::Refused { refusal: LeaseRefusal::Draining, quote: None };
     let reply = a.mesh.call_lease(&name("b"), LeaseCall::Ask(ask("a")), deadline).await;
     assert_eq!(reply, Some(LeaseCallReply::Lease(refused)));
-    assert_eq!(a.mesh.call_lease(&name("b"), LeaseCall::Ask(ask("c")), deadline).await, None, "in another's name");
+    assert_eq!(
+        a.mesh.call_lease(&name("b"), LeaseCall::Ask(ask("c")), deadline).await,
+        None,
+        "a call in another node's name gets no response"
+    );
     assert_eq!(a.mesh.call_lease(&name("nobody"), release("a"), deadline).await, None);
 }
 
@@ -217,7 +221,7 @@ async fn each_of_a_thousand_concurrent_calls_gets_its_own_response() {
     let call = async |number: usize| {
         let (is_own, to) = (number.is_multiple_of(3), name("b"));
         let lease = format!("{}.1.{number}", if is_own { "a" } else { "c" }).parse().unwrap();
-        let reply = a.mesh.call_lease(&to, LeaseCall::Release(lease), PATIENCE).await;
+        let reply = a.mesh.call_lease(&to, LeaseCall::Release(lease), TIMEOUT).await;
         assert_eq!(reply, Some(LeaseCallReply::Changed(is_own)), "{number}");
     };
     // The first round starts without a shared stream.
@@ -234,19 +238,19 @@ async fn a_renewed_certificate_covers_new_connections_and_records_without_disrup
     until("the load is known", || a.load_of("b") == Some(load(1))).await;
     let renewed = NodeIdentity::dev("live", &name("b"), dir.path()).unwrap();
     b.mesh.set_identity(&renewed).unwrap();
-    let holds = |events: &[MeshEvent]| {
+    let has_new_certificate = |events: &[MeshEvent]| {
         let certificate = |event: &MeshEvent| match event {
             MeshEvent::Node { record, .. } => record.certificate == renewed.certificate_der(),
             _ => false,
         };
         events.iter().any(certificate)
     };
-    until("the new certificate is known", || holds(&a.events())).await;
+    until("the new certificate is known", || has_new_certificate(&a.events())).await;
     b.mesh.publish_load(load(2));
-    until("what the new key signs is believed", || a.load_of("b") == Some(load(2))).await;
+    until("a record signed with the new key is accepted", || a.load_of("b") == Some(load(2))).await;
     // A node that joins now sees only the new certificate.
     let d = start(dir.path(), "d", &[b.mesh.addr()]).await;
-    until("a newcomer believes it too", || d.load_of("b") == Some(load(2))).await;
+    until("the new node accepts the record too", || d.load_of("b") == Some(load(2))).await;
     for node in [&a, &b, &d] {
         assert!(!node.events().iter().any(|event| matches!(event, MeshEvent::Gone { .. })));
     }
@@ -287,9 +291,9 @@ async fn a_duplicate_node_name_fails_to_start_and_names_the_holder() {
 async fn a_duplicate_node_name_found_late_ends_the_newer_process() {
     let dir = tempfile::tempdir().unwrap();
     let [a, b, _c] = three(dir.path()).await;
-    // If two started within a second of each other, the address would decide which stays.
+    // If the two processes started within a second of each other, their addresses would decide which one stays.
     let known = std::time::Instant::now();
-    until("the first one is the older one", || known.elapsed() > Duration::from_secs(1)).await;
+    until("the first process is more than a second old", || known.elapsed() > Duration::from_secs(1)).await;
     // The seed does not respond yet, so the second process starts.
     let late = std::net::UdpSocket::bind(loopback()).unwrap();
     let at = late.local_addr().unwrap();
@@ -300,17 +304,17 @@ async fn a_duplicate_node_name_found_late_ends_the_newer_process() {
     drop(late);
     let seed = MeshSettings { bind: at, ..settings(dir.path(), "d", &[a.mesh.addr()]) };
     let _seed = start_with(dir.path(), seed).await.unwrap();
-    tokio::time::timeout(PATIENCE, second.mesh.ended()).await.expect("the younger one ends");
-    let fault = second.mesh.fault().expect("it says why").to_owned();
+    tokio::time::timeout(TIMEOUT, second.mesh.ended()).await.expect("the newer process should exit");
+    let fault = second.mesh.fault().expect("the newer process should report why it exited").to_owned();
     assert!(fault.contains("b is already a mesh member") && fault.contains(&b.mesh.addr().to_string()), "{fault}");
     assert!(b.mesh.fault().is_none());
-    until("the first one is in its place", || {
-        let life = b.mesh.generation();
-        a.knows().contains(&(name("b"), life))
+    until("a knows the first process as b", || {
+        let incarnation = b.mesh.generation();
+        a.knows().contains(&(name("b"), incarnation))
     })
     .await;
-    let reply = a.mesh.call_lease(&name("b"), LeaseCall::Release("a.1.1".parse().unwrap()), PATIENCE).await;
-    assert_eq!(reply, Some(LeaseCallReply::Changed(true)), "and is used");
+    let reply = a.mesh.call_lease(&name("b"), LeaseCall::Release("a.1.1".parse().unwrap()), TIMEOUT).await;
+    assert_eq!(reply, Some(LeaseCallReply::Changed(true)), "calls still reach the first process");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -332,8 +336,8 @@ async fn a_node_restarted_at_its_address_is_not_taken_for_a_duplicate() {
     let c = started.unwrap();
     assert!(c.mesh.generation() > before);
     let later = (name("c"), c.mesh.generation());
-    until("all know the later life", || [&a, &b].iter().all(|node| node.knows().contains(&later))).await;
-    let reply = a.mesh.call_lease(&name("c"), LeaseCall::Release("a.1.1".parse().unwrap()), PATIENCE).await;
+    until("every node knows the new incarnation", || [&a, &b].iter().all(|node| node.knows().contains(&later))).await;
+    let reply = a.mesh.call_lease(&name("c"), LeaseCall::Release("a.1.1".parse().unwrap()), TIMEOUT).await;
     assert_eq!(reply, Some(LeaseCallReply::Changed(true)));
     assert_eq!(c.mesh.fault(), None);
 }
@@ -348,10 +352,10 @@ async fn a_crashed_node_rejoins_with_a_higher_generation_even_without_its_data()
     let c = start(dir.path(), "c", &[b.mesh.addr()]).await;
     assert!(c.mesh.generation() > before);
     let later = (name("c"), c.mesh.generation());
-    until("all know the later life", || [&a, &b].iter().all(|node| node.knows().contains(&later))).await;
+    until("every node knows the new incarnation", || [&a, &b].iter().all(|node| node.knows().contains(&later))).await;
     let gone = MeshEvent::Gone { node: name("c"), generation: before };
     assert!(a.events().contains(&gone) && b.events().contains(&gone));
-    let reply = a.mesh.call_lease(&name("c"), LeaseCall::Release("a.1.1".parse().unwrap()), PATIENCE).await;
+    let reply = a.mesh.call_lease(&name("c"), LeaseCall::Release("a.1.1".parse().unwrap()), TIMEOUT).await;
     assert_eq!(reply, Some(LeaseCallReply::Changed(true)));
 }
 
@@ -365,8 +369,8 @@ async fn a_node_that_changes_address_keeps_its_incarnation_and_is_found() {
         ..settings(dir.path(), "c", &[a.mesh.addr(), b.mesh.addr()])
     };
     let c = start_with(dir.path(), everywhere).await.unwrap();
-    let life = (name("c"), c.mesh.generation());
-    until("both know it", || [&a, &b].iter().all(|node| node.knows().contains(&life))).await;
+    let incarnation = (name("c"), c.mesh.generation());
+    until("a and b know c", || [&a, &b].iter().all(|node| node.knows().contains(&incarnation))).await;
     c.mesh.set_addr(SocketAddr::from(([127, 0, 0, 2], 0)));
     let moved = SocketAddr::from(([127, 0, 0, 2], c.mesh.addr().port()));
     assert_eq!(c.mesh.addr(), moved);
@@ -380,13 +384,16 @@ async fn a_node_that_changes_address_keeps_its_incarnation_and_is_found() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, found).await.expect("all learn where it is");
+        tokio::time::timeout(TIMEOUT, found).await.expect("every node should learn c's new address");
     }
     c.mesh.publish_load(load(5));
-    until("what it says is heard", || [&a, &b, &d].iter().all(|node| node.load_of("c") == Some(load(5)))).await;
-    assert_eq!(c.mesh.generation(), life.1);
+    until("every node receives c's load", || [&a, &b, &d].iter().all(|node| node.load_of("c") == Some(load(5)))).await;
+    assert_eq!(c.mesh.generation(), incarnation.1);
     let gone = |event: &MeshEvent| matches!(event, MeshEvent::Gone { node, .. } if *node == name("c"));
-    assert!(![&a, &b, &d].iter().any(|node| node.events().iter().any(gone)), "its leases would be void");
+    assert!(
+        ![&a, &b, &d].iter().any(|node| node.events().iter().any(gone)),
+        "c must not be reported as gone, which would void its leases"
+    );
 }
 
 #[tokio::test]

@@ -25,7 +25,8 @@ async fn sighup_applies_a_changed_config_and_rejects_an_invalid_one() {
     d0.rewrite("max_sessions = 4", "max_sessions = 9");
     d0.signal(Signal::HUP);
     until("the reload is complete", async || d0.metric(OK).await == Some(1.0)).await;
-    until("the new limit is told to the mesh", async || d0.alive("d0").await.unwrap().sessions == Some((0, 9))).await;
+    until("the new limit is published to the mesh", async || d0.alive("d0").await.unwrap().sessions == Some((0, 9)))
+        .await;
     let changed = d0.status().await;
     assert_eq!(changed.config_reloads, 1);
     assert_ne!(changed.config_hash, before.config_hash);
@@ -43,11 +44,11 @@ async fn sighup_applies_a_changed_config_and_rejects_an_invalid_one() {
     d0.rewrite("soft_fraction = 7.0", "soft_fraction = 0.5");
     d0.rewrite("pool-d0", "pool-other");
     d0.signal(Signal::HUP);
-    until("the rest is taken", async || d0.metric(OK).await == Some(2.0)).await;
-    assert_eq!(d0.status().await.pool.unwrap().as_str(), "pool-d0", "a pool stays until the next start");
-    until("the limit", async || d0.alive("d0").await.unwrap().sessions == Some((0, 7))).await;
+    until("the reloadable changes are applied", async || d0.metric(OK).await == Some(2.0)).await;
+    assert_eq!(d0.status().await.pool.unwrap().as_str(), "pool-d0", "a pool change needs a restart");
+    until("the new limit is in effect", async || d0.alive("d0").await.unwrap().sessions == Some((0, 7))).await;
     let warned = d0.log().lines().any(|line| line.contains("WARN") && line.contains("decode.pool"));
-    assert!(warned, "what stays is named:\n{}", d0.log());
+    assert!(warned, "a warning names the key that needs a restart:\n{}", d0.log());
 }
 
 #[tokio::test]
@@ -69,21 +70,21 @@ async fn the_policy_uses_the_reloaded_config() {
 struct Manager(UnixDatagram);
 
 impl Manager {
-    async fn hears(&self, what: &str) -> String {
-        let mut heard = String::new();
-        until(&format!("{what} is told"), async || {
+    async fn wait_for(&self, what: &str) -> String {
+        let mut received = String::new();
+        until(&format!("systemd receives {what}"), async || {
             let mut buffer = [0; 200];
             while let Ok(count) = self.0.recv(&mut buffer) {
-                heard = String::from_utf8(buffer[..count].to_vec()).unwrap();
-                if heard.starts_with(what) {
+                received = String::from_utf8(buffer[..count].to_vec()).unwrap();
+                if received.starts_with(what) {
                     return true;
                 }
-                assert!(heard == "WATCHDOG=1", "{heard} instead of {what}");
+                assert!(received == "WATCHDOG=1", "received {received} instead of {what}");
             }
             false
         })
         .await;
-        heard
+        received
     }
 }
 
@@ -99,17 +100,17 @@ async fn systemd_is_notified_of_start_reload_watchdog_and_stop() {
     let manager = manager(UnixDatagram::bind(&path).unwrap());
     let env = [("NOTIFY_SOCKET", path.to_str().unwrap()), ("WATCHDOG_USEC", "400000")];
     let mut d0 = site.start_with("d0", Setup::DECODE, &env).await;
-    manager.hears("READY=1").await;
-    manager.hears("WATCHDOG=1").await;
+    manager.wait_for("READY=1").await;
+    manager.wait_for("WATCHDOG=1").await;
     d0.signal(Signal::HUP);
-    let reloading = manager.hears("RELOADING=1\nMONOTONIC_USEC=").await;
+    let reloading = manager.wait_for("RELOADING=1\nMONOTONIC_USEC=").await;
     let at: u64 = reloading.rsplit_once('=').unwrap().1.parse().unwrap();
     let uptime = std::fs::read_to_string("/proc/uptime").unwrap();
     let uptime_s: f64 = uptime.split(' ').next().unwrap().parse().unwrap();
     assert!(at > 0 && at as f64 / 1e6 <= uptime_s + 1.0, "{at} of {uptime_s}");
-    manager.hears("READY=1").await;
+    manager.wait_for("READY=1").await;
     d0.signal(Signal::TERM);
-    manager.hears("STOPPING=1").await;
+    manager.wait_for("STOPPING=1").await;
     assert_eq!(d0.wait_for_exit().await.code(), Some(0));
 }
 
@@ -124,10 +125,10 @@ async fn systemd_is_notified_over_an_abstract_socket_too() {
     let socket = format!("@{name}");
     let env = [("NOTIFY_SOCKET", socket.as_str()), ("WATCHDOG_USEC", "1000"), ("WATCHDOG_PID", "1")];
     let mut d0 = site.start_with("d0", Setup::DECODE, &env).await;
-    manager.hears("READY=1").await;
+    manager.wait_for("READY=1").await;
     d0.signal(Signal::INT);
     let mut next = [0; 200];
-    until("anything more is told", async || manager.0.recv(&mut next).is_ok()).await;
+    until("systemd receives another notification", async || manager.0.recv(&mut next).is_ok()).await;
     assert!(next.starts_with(b"STOPPING=1"), "{}", String::from_utf8_lossy(&next));
     assert_eq!(d0.wait_for_exit().await.code(), Some(0));
 }
@@ -143,7 +144,7 @@ async fn sigterm_returns_leases_leaves_the_mesh_and_exits_with_zero() {
     assert_eq!(d0.leases().await.len(), 1);
     p0.signal(Signal::TERM);
     assert_eq!(p0.wait_for_exit().await.code(), Some(0), "{}", p0.log());
-    assert!(d0.leases().await.is_empty(), "handed back before the process ended");
+    assert!(d0.leases().await.is_empty(), "the lease is released before the process exits");
     until("p0 has left", async || d0.alive("p0").await.is_none()).await;
     for agent in [&d0, &p0] {
         for line in agent.log().lines() {
@@ -167,12 +168,12 @@ async fn a_second_signal_does_not_wait_for_the_shutdown() {
     let blocks = json!({"lease": moving, "blocks": [{"offset": 0, "bytes": 1 << 20}]});
     let transfer = tokio::spawn(async move { client.post::<Value>("/v1/transfers", &blocks).await });
     // An oversized transfer is refused for its size until the real one has begun.
-    until("the transfer is under way", async || {
+    until("the transfer is in flight", async || {
         p0.transfer(&lease, 2 << 20).await.unwrap_err().to_string().contains("is being used")
     })
     .await;
     p0.signal(Signal::TERM);
-    until("it shuts down", async || p0.log().contains("shutting down")).await;
+    until("the agent starts to shut down", async || p0.log().contains("shutting down")).await;
     p0.signal(Signal::TERM);
     assert_eq!(p0.wait_for_exit().await.code(), Some(1), "{}", p0.log());
     assert!(p0.log().contains("interrupted by a second signal"));
@@ -186,18 +187,18 @@ async fn the_api_socket_of_a_killed_agent_is_replaced_and_that_of_a_live_one_is_
     let part = format!("socket = \"{}\"", socket.display());
     let mut d0 = site.start("d0", Setup { api: &part, ..Setup::DECODE }).await;
     let client = Client::new(&format!("unix://{}", socket.display()), None).unwrap();
-    until("it answers there", async || client.text("/healthz").await.is_ok()).await;
+    until("the API responds on the socket", async || client.text("/healthz").await.is_ok()).await;
     assert_eq!(std::fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o660);
 
     let mut other = site.spawn("d1", Setup { api: &part, first: false, ..Setup::DECODE }, &[]);
     assert_eq!(other.wait_for_exit().await.code(), Some(1));
     assert!(other.log().contains("api.socket") && other.log().contains("another process is listening on it"));
-    assert_eq!(client.text("/healthz").await.unwrap(), "ok\n", "the live one is not disturbed");
+    assert_eq!(client.text("/healthz").await.unwrap(), "ok\n", "the running agent is not disturbed");
 
     d0.kill();
-    assert!(socket.exists(), "nobody was there to remove it");
+    assert!(socket.exists(), "a killed agent leaves its socket file behind");
     d0.restart().await;
-    until("it answers there again", async || client.text("/healthz").await.is_ok()).await;
+    until("the API responds on the socket again", async || client.text("/healthz").await.is_ok()).await;
     d0.signal(Signal::TERM);
     assert_eq!(d0.wait_for_exit().await.code(), Some(0));
     assert!(!socket.exists());
@@ -274,11 +275,11 @@ async fn the_apis_certificate_and_token_are_reloaded_on_sighup() {
     assert_eq!(presented(&d0).await.as_ref(), Some(&first));
     let second = self_signed(site.path());
     d0.signal(Signal::HUP);
-    until("the new one is presented", async || presented(&d0).await.as_ref() == Some(&second)).await;
+    until("the new certificate is presented", async || presented(&d0).await.as_ref() == Some(&second)).await;
     // An invalid certificate and key pair is refused, and the previous pair stays in use.
     std::fs::write(site.path().join("api-key.pem"), "no key").unwrap();
     d0.signal(Signal::HUP);
-    until("they are refused", async || d0.log().contains("api.tls.key")).await;
+    until("the invalid key is rejected", async || d0.log().contains("api.tls.key")).await;
     assert_eq!(presented(&d0).await.as_ref(), Some(&second));
 
     let token_file = site.path().join("token");
@@ -291,7 +292,7 @@ async fn the_apis_certificate_and_token_are_reloaded_on_sighup() {
     assert_eq!(new.get::<Value>("/v1/status").await.unwrap_err().status(), Some(401));
     std::fs::write(&token_file, "another-horse-battery\n").unwrap();
     d1.signal(Signal::HUP);
-    until("the new token opens", async || new.get::<Value>("/v1/status").await.is_ok()).await;
+    until("the new token is accepted", async || new.get::<Value>("/v1/status").await.is_ok()).await;
     assert_eq!(old.get::<Value>("/v1/status").await.unwrap_err().status(), Some(401));
 }
 
@@ -317,7 +318,7 @@ async fn a_renewed_node_certificate_is_loaded_on_sighup_without_dropping_peers()
     }
     issue("d0");
     d0.signal(Signal::HUP);
-    until("it is taken", async || d0.metric(OK).await >= Some(1.0)).await;
+    until("the new certificate is loaded", async || d0.metric(OK).await >= Some(1.0)).await;
 
     // An existing peer stays connected and a new one is admitted; both can transfer.
     let p1 = site.start("p1", Setup { tls: Some(&tls("p1")), ..Setup::PREFILL }).await;
@@ -332,7 +333,7 @@ async fn a_renewed_node_certificate_is_loaded_on_sighup_without_dropping_peers()
         std::fs::copy(site.path().join(from), site.path().join(to)).unwrap();
     }
     d0.signal(Signal::HUP);
-    until("it is refused", async || d0.metric(REFUSED).await >= Some(1.0)).await;
+    until("the reload is rejected", async || d0.metric(REFUSED).await >= Some(1.0)).await;
     assert!(d0.alive("p1").await.is_some());
 }
 

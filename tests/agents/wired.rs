@@ -99,13 +99,13 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
     }
     let [d0, d1, d2, p0, p1, p2] = &mut hosts[..] else { unreachable!() };
     let inputs_of = |names: &[&str]| -> BTreeSet<String> {
-        let incarnations = names.iter().flat_map(|name| lives(read_segments_so_far(&journal(name))));
+        let incarnations = names.iter().flat_map(|name| by_incarnation(read_segments_so_far(&journal(name))));
         incarnations
             .flat_map(|(header, entries)| check_wiring(&header.node, header.generation, &entries).inputs)
             .collect()
     };
 
-    // A caller disconnects while the only host that it would take is stopped.
+    // A caller disconnects while the only decode host that its request allows is stopped.
     let only_d1 = RouteRequest { exclude: vec!["d0".parse().unwrap(), "d2".parse().unwrap()], ..request("batch", 1) };
     until("a lease is granted to a caller that has left", async || {
         release(p2, &p2.leased(&only_d1).await).await;
@@ -128,14 +128,14 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
 
     work(p1).await;
     work(p2).await;
-    // Not on p1, which is killed and may lose the end of its journal.
-    speak_of(d1, p2).await;
+    // Use p2 rather than p1, which is killed and may lose the end of its journal.
+    call_engine_and_operator_apis(d1, p2).await;
 
     // One host dies while it has granted leases, and comes back.
     let only_d2 = RouteRequest { exclude: vec!["d0".parse().unwrap(), "d1".parse().unwrap()], ..request("batch", MIB) };
     p2.transfer(&p2.leased(&only_d2).await, MIB).await.unwrap();
     fail(p2).await;
-    // Only an exchange with the dead host fails. Peers are drawn at random, so this may take another round.
+    // A mesh sync fails only if its peer is the dead host. Peers are drawn at random, so this may take several rounds.
     for _ in 0..10 {
         d2.kill();
         until("d2 is down", async || p0.alive("d2").await.is_none() && d0.alive("d2").await.is_none()).await;
@@ -146,7 +146,7 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
         }
     }
     p1.kill();
-    until("d0 has lost a holder", async || d0.alive("p1").await.is_none()).await;
+    until("d0 sees that p1, a lease holder, is gone", async || d0.alive("p1").await.is_none()).await;
 
     until("every input but the shutdown is in the journals", async || {
         let seen = inputs_of(&names);
@@ -166,7 +166,7 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
 
     let (mut senders, mut seen) = (BTreeSet::new(), BTreeSet::new());
     for name in names {
-        for (header, entries) in lives(read_segments(&journal(name))) {
+        for (header, entries) in by_incarnation(read_segments(&journal(name))) {
             let found = check_wiring(&header.node, header.generation, &entries);
             println!("{name} {}: {:?}", header.generation, found.told);
             senders.extend(found.told.into_keys());
@@ -179,15 +179,15 @@ async fn the_recorded_core_inputs_of_six_hosts_match_the_wiring() {
 }
 
 /// Merges the segments of each incarnation.
-fn lives(segments: Vec<(seam::journal::Header, Vec<Entry>)>) -> Vec<(seam::journal::Header, Vec<Entry>)> {
-    let mut lives: Vec<(seam::journal::Header, Vec<Entry>)> = Vec::new();
+fn by_incarnation(segments: Vec<(seam::journal::Header, Vec<Entry>)>) -> Vec<(seam::journal::Header, Vec<Entry>)> {
+    let mut merged: Vec<(seam::journal::Header, Vec<Entry>)> = Vec::new();
     for (header, entries) in segments {
-        match lives.last_mut().filter(|(last, _)| last.generation == header.generation) {
+        match merged.last_mut().filter(|(last, _)| last.generation == header.generation) {
             Some((_, all)) => all.extend(entries),
-            None => lives.push((header, entries)),
+            None => merged.push((header, entries)),
         }
     }
-    lives
+    merged
 }
 
 /// Exercises every call that a client makes.
@@ -226,14 +226,14 @@ async fn fail(host: &Process) {
 }
 
 /// Exercises the calls that an engine and an operator make.
-async fn speak_of(decode: &Process, prefill: &Process) {
+async fn call_engine_and_operator_apis(decode: &Process, prefill: &Process) {
     let _: serde_json::Value = decode.client.put("/v1/capacity", &json!({"active_sessions": 0})).await.unwrap();
     let _: Done = decode.client.post("/v1/drain", &json!({})).await.unwrap();
     let _: Done = decode.client.delete("/v1/drain").await.unwrap();
     let none: Result<Done, _> = decode.client.delete(&format!("/v1/leases/{}.1.1", decode.name)).await;
     assert!(none.is_ok_and(|done| !done.changed));
-    let word = json!({"target": decode.name, "state": "quarantined", "ttl": "1m", "reason": "a test"});
-    let _: serde_json::Value = prefill.client.put("/v1/overrides", &word).await.unwrap();
+    let body = json!({"target": decode.name, "state": "quarantined", "ttl": "1m", "reason": "a test"});
+    let _: serde_json::Value = prefill.client.put("/v1/overrides", &body).await.unwrap();
     let _: Done = prefill.client.delete(&format!("/v1/overrides?target={}", decode.name)).await.unwrap();
     for (host, from, to) in [(decode, "max_sessions = 4", "max_sessions = 5"), (prefill, "250ms", "260ms")] {
         let before = host.status().await;

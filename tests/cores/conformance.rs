@@ -26,7 +26,7 @@ fn float(value: &Value) -> f64 {
     value.as_f64().unwrap()
 }
 
-fn whole(value: &Value) -> u32 {
+fn integer(value: &Value) -> u32 {
     u32::try_from(value.as_u64().unwrap()).unwrap()
 }
 
@@ -93,16 +93,16 @@ fn the_cores_reproduce_every_decision_of_the_prototype() {
         for given in list(&case["pools"]) {
             let mut pool = Pool::new(
                 text(&given["pool_id"]),
-                whole(&given["max_capacity"]),
+                integer(&given["max_capacity"]),
                 float(&given["soft_capacity_fraction"]),
             );
             for (sample, expected) in list(&given["samples"]).iter().zip(list(&given["expect_states"])) {
                 let health = pool.track.feed(&thresholds, point(&sample[0], &sample[1]));
                 assert_eq!(health.state.as_str(), text(expected), "case {number}");
             }
-            assert_eq!(pool.track.state().bad_windows, whole(&given["expect_bad_windows"]), "case {number}");
-            assert_eq!(pool.track.state().clean_windows, whole(&given["expect_clean_windows"]), "case {number}");
-            pool.capacity.active_sessions = whole(&given["active_sessions"]);
+            assert_eq!(pool.track.state().bad_windows, integer(&given["expect_bad_windows"]), "case {number}");
+            assert_eq!(pool.track.state().clean_windows, integer(&given["expect_clean_windows"]), "case {number}");
+            pool.capacity.active_sessions = integer(&given["active_sessions"]);
             pools.push(pool);
         }
         let (candidates, decision) = route(&pools, &thresholds, &workload);
@@ -122,8 +122,8 @@ fn the_cores_reproduce_every_decision_of_the_prototype() {
             close(health.p99_latency_ms, &expected["p99_latency_ms"], &what);
             close(health.jitter_ms, &expected["jitter_ms"], &what);
             close(health.mean_drop_rate, &expected["mean_drop_rate"], &what);
-            assert_eq!(health.sample_count, whole(&expected["sample_count"]), "{what}");
-            assert_eq!(found.alternates.available, whole(&expected["available_alternates"]), "{what}");
+            assert_eq!(health.sample_count, integer(&expected["sample_count"]), "{what}");
+            assert_eq!(found.alternates.available, integer(&expected["available_alternates"]), "{what}");
             assert_eq!(found.verdict.admits(), expected["admissible"], "{what}");
             assert_eq!(found.verdict.code.as_str(), text(&expected["code"]), "{what}");
             let policy = found.rank.map(|rank| rank.policy.as_str());
@@ -137,7 +137,7 @@ fn the_cores_reproduce_every_decision_of_the_prototype() {
 }
 
 /// The case as a JSON line, without its `expect` fields.
-fn question(case: &Value) -> String {
+fn input_line(case: &Value) -> String {
     let mut line = case.clone();
     line.as_object_mut().unwrap().retain(|name, _| !name.starts_with("expect"));
     for pool in line["pools"].as_array_mut().unwrap() {
@@ -149,7 +149,7 @@ fn question(case: &Value) -> String {
 #[test]
 fn what_if_records_reproduce_every_decision_of_the_prototype() {
     for (number, case) in lines("tests/data/decisions.jsonl.gz").iter().enumerate() {
-        let record = decide_line(&question(case), Profile::Reference, number as u64).unwrap();
+        let record = decide_line(&input_line(case), Profile::Reference, number as u64).unwrap();
         let json = serde_json::to_value(&record).unwrap();
         let expect = &case["expect"];
         assert_eq!(json["outcome"], expect["outcome"], "case {number}");
@@ -205,14 +205,14 @@ impl Episode {
     fn play(&mut self, operation: &Value) {
         match text(&operation[0]) {
             "pool" => {
-                self.pools.push(Pool::new(text(&operation[1]), whole(&operation[2]), float(&operation[3])));
+                self.pools.push(Pool::new(text(&operation[1]), integer(&operation[2]), float(&operation[3])));
             }
             "sample" => {
                 let thresholds = self.thresholds.clone();
                 let health = self.pool(&operation[1]).track.feed(&thresholds, point(&operation[2], &operation[3]));
                 self.states.push(health.state);
             }
-            "active" => self.pool(&operation[1]).capacity.active_sessions = whole(&operation[2]),
+            "active" => self.pool(&operation[1]).capacity.active_sessions = integer(&operation[2]),
             "release" => self.pool(&operation[1]).capacity.active_sessions -= 1,
             "route" => self.route(&operation[1], &operation[2]),
             other => panic!("operation {other}"),

@@ -30,7 +30,7 @@ fn rail() -> RailRecord {
     RailRecord { name, group, backend: BackendKind::Mock, address: "192.0.2.1:7000".to_owned(), bandwidth_gbps: 100.0 }
 }
 
-/// Mesh cores on a network without delay. The first, p0, is the seed, and its events are kept.
+/// Mesh cores on a network without delay. The first node, p0, is the seed, and only its events are recorded.
 struct Cluster {
     authority: Authority,
     nodes: BTreeMap<NodeName, (MeshCore, Arc<RecordSigner>)>,
@@ -148,7 +148,7 @@ impl Cluster {
 fn a_departed_member_is_never_shown_down_and_a_dead_one_is_for_ten_minutes() {
     let mut cluster = Cluster::of(&["p0", "p1", "left", "older", "died"]);
     cluster.leave(&name("left"), None);
-    // The farewell of 0.1 and 0.2.
+    // Releases 0.1 and 0.2 announced a departure this way.
     cluster.give(&name("older"), Input::Leave);
     cluster.nodes.retain(|node, _| !["older", "died"].contains(&node.as_str()));
     assert_eq!((cluster.down("p0"), cluster.core("p0").live_count()), (vec![], 2));
@@ -200,7 +200,7 @@ fn a_thousand_replacements_reach_no_limit_and_leave_nothing_in_any_core() {
         } else {
             cluster.leave(&pod, None);
         }
-        assert!(cluster.core("p0").members().count() < 270, "256 tombstones, and the members");
+        assert!(cluster.core("p0").members().count() < 270, "at most 256 tombstones are kept besides the live members");
         assert!(cluster.down("p0").iter().all(|node| killed.iter().any(|killed| killed == node)));
     }
     cluster.run(11 * MINUTE);

@@ -34,7 +34,7 @@ fn outputs_are_reproduced_byte_for_byte_with_no_extra_files() {
     let made = artifacts::all().unwrap();
     for artifact in &made {
         let path = format!("outputs/{}", artifact.path);
-        assert!(read(&path) == artifact.text, "{path} is not what `seamctl evaluate` makes");
+        assert!(read(&path) == artifact.text, "{path} differs from the output of `seamctl evaluate`");
     }
     let mut expected: BTreeSet<String> = made.iter().map(|artifact| format!("outputs/{}", artifact.path)).collect();
     // Recorded from a real run and not reproducible; see docs/replay.md.
@@ -54,9 +54,9 @@ fn rows(text: &str) -> Vec<Vec<String>> {
 fn every_row_of_the_evaluations_results_is_a_row_of_the_committed_tables() {
     let made = rows(&read("outputs/compare/mooncake/tables.md"));
     let page = read("docs/evaluation.md");
-    let told = rows(page.split("\n## ").find(|section| section.starts_with("Results")).unwrap());
-    assert!(told.len() > 20, "{}", told.len());
-    for row in told {
+    let documented = rows(page.split("\n## ").find(|section| section.starts_with("Results")).unwrap());
+    assert!(documented.len() > 20, "{}", documented.len());
+    for row in documented {
         assert!(made.contains(&row), "docs/evaluation.md: no row {row:?} in outputs/compare/mooncake/tables.md");
     }
 }
@@ -66,8 +66,8 @@ fn the_example_in_the_decision_model_matches_the_trace() {
     let trace = read("outputs/scenarios/scenario-e.jsonl");
     let records: Vec<DecisionRecord> = trace.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let mesh: Vec<&DecisionRecord> = records.iter().filter(|record| record.profile == Profile::Mesh).collect();
-    let told = rows(&read("docs/decision-model.md"));
-    let row = |head: &str| told.iter().find(|row| row[0] == head).unwrap_or_else(|| panic!("no row {head:?}"));
+    let documented = rows(&read("docs/decision-model.md"));
+    let row = |head: &str| documented.iter().find(|row| row[0] == head).unwrap_or_else(|| panic!("no row {head:?}"));
     let batch = &mesh[0].candidates;
     assert_eq!(mesh[0].workload.name.as_str(), "batch");
     assert_eq!((batch[0].target.pool.as_str(), batch[1].target.pool.as_str()), ("jitter", "clean"));
@@ -122,7 +122,7 @@ fn every_file_that_a_document_names_exists() {
         let text: String = read(&document).split("```").step_by(2).collect();
         let folder = root().join(&document).parent().unwrap().to_owned();
         for (name, path) in named_files(&text, &folder) {
-            assert!(path.exists(), "{document} names {name}, which is not there");
+            assert!(path.exists(), "{document} names {name}, which does not exist");
             seen += 1;
         }
     }

@@ -56,7 +56,11 @@ fn the_profiles_differ_in_admissibility_only_just_after_a_severe_state() {
         points.into_iter().map(|point| point.admissibility_rate_pct).collect::<Vec<_>>()
     });
     assert_eq!(published[..5], mesh[..5]);
-    assert_eq!((published[5]["batch"], mesh[5]["batch"]), (100.0, 94.4), "one of 18 steps down two windows later");
+    assert_eq!(
+        (published[5]["batch"], mesh[5]["batch"]),
+        (100.0, 94.4),
+        "under the mesh profile, one of 18 paths leaves its severe state two windows later"
+    );
     assert_eq!(
         (&published[5]["interactive"], &published[5]["release"]),
         (&mesh[5]["interactive"], &mesh[5]["release"])

@@ -153,7 +153,7 @@ impl Bench {
     }
 
     /// The host that a request of this class would be routed to.
-    fn goes(&mut self, class: &str) -> String {
+    fn routed_to(&mut self, class: &str) -> String {
         let request = RouteRequest {
             workload: class.parse().unwrap(),
             kv_bytes: 1 << 20,
@@ -200,23 +200,27 @@ fn turns_gray_and_clears(profile: Profile) {
             bench.round(FaultMode::Jitter);
             if bench.bad_windows > persistence {
                 for class in ["interactive", "release"] {
-                    assert_ne!(bench.goes(class), "d0", "seed {seed}, {class} after {} bad", bench.bad_windows);
+                    assert_ne!(bench.routed_to(class), "d0", "seed {seed}, {class} after {} bad", bench.bad_windows);
                 }
                 match bench.state() {
                     PathState::DegradedUsable | PathState::DegradedRestricted | PathState::Restored => {
-                        assert_eq!(bench.goes("batch"), "d0", "seed {seed}: it still works for those who bear it");
+                        assert_eq!(
+                            bench.routed_to("batch"),
+                            "d0",
+                            "seed {seed}: batch work still uses the degraded path"
+                        );
                         kept += 1;
                     }
-                    // A window of unlucky draws: a few in a thousand.
+                    // A few windows in a thousand draw such bad samples that the path is taken out of service.
                     PathState::QuarantineCandidate | PathState::Quarantined => {
-                        assert_ne!(bench.goes("batch"), "d0", "seed {seed}");
+                        assert_ne!(bench.routed_to("batch"), "d0", "seed {seed}");
                         unlucky += 1;
                     }
-                    PathState::Healthy => panic!("seed {seed}: it looks healthy while it is gray"),
+                    PathState::Healthy => panic!("seed {seed}: the gray path is reported as healthy"),
                 }
             }
         }
-        assert!(bench.bad_windows > persistence, "seed {seed}: jitter at 7 ms is seen");
+        assert!(bench.bad_windows > persistence, "seed {seed}: jitter at 7 ms is detected");
 
         bench.transitions.clear();
         for _ in 0..60 {

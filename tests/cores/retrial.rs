@@ -15,12 +15,12 @@ use seam::sim::{Action, Arrivals, Fault, World};
 use seam::trace::Traffic;
 
 const SECOND: u64 = 1_000;
-/// The worst of a hundred interactive requests decides p99. With this seed none takes the gray path before Seam has
-/// detected it or while it recovers, and some do under other rules.
+/// A seed with a clear result. The worst of a hundred interactive requests decides p99. With this seed none takes the
+/// gray path before Seam has detected it or while it recovers, and some do under other rules.
 const CLEAR_CASE: u64 = 5;
 
 /// The journal of a prefill host with three decode hosts, one of whose paths jitters from 6 s to 14 s.
-fn life(seed: u64) -> Vec<Entry> {
+fn journal(seed: u64) -> Vec<Entry> {
     let class = |name: &str| name.parse().unwrap();
     let arrivals = Arrivals {
         per_s: 12.0,
@@ -94,7 +94,7 @@ fn interactive_p99_ms(report: &Report, chooser: Chooser) -> f64 {
 
 #[test]
 fn under_the_recorded_rules_each_request_is_tried_once_and_nothing_changes() {
-    let entries = life(1);
+    let entries = journal(1);
     let decided = first_decisions(&entries).len() as u64;
     let same = Rules { profile: Some(Profile::Mesh), ..Rules::default() };
     let (report, _) = tried(&entries, Settings { rules: same, ..settings() });
@@ -105,7 +105,8 @@ fn under_the_recorded_rules_each_request_is_tried_once_and_nothing_changes() {
     let all = [Chooser::Recorded, Chooser::Seam, Chooser::Changed].map(|chooser| (chooser, decided));
     assert_eq!(choosers, all);
     assert_eq!(report.choosers[1].differs + report.choosers[2].differs, 0);
-    // In the recording, ties and quotes decided between equals. Health and load rank before both.
+    // The recording may differ where tie-breaks and lease quotes chose between equal candidates. Health and load rank
+    // before both, so most choices match.
     assert!(report.as_first_chosen * 2 > decided, "{} of {decided}", report.as_first_chosen);
     let classes: u64 = report.classes.iter().map(|class| class.row.requests).sum();
     assert_eq!(classes, 3 * decided);
@@ -113,14 +114,14 @@ fn under_the_recorded_rules_each_request_is_tried_once_and_nothing_changes() {
 
 #[test]
 fn a_changed_threshold_moves_work_on_the_gray_path_and_each_change_has_a_rule() {
-    let entries = life(CLEAR_CASE);
+    let entries = journal(CLEAR_CASE);
     let (report, _) = tried(&entries, Settings { rules: blind(), ..settings() });
     assert!(!report.changes.is_empty());
     let changed = report.choosers.iter().find(|row| row.chooser == Chooser::Changed).unwrap();
     assert_eq!(changed.differs, report.changes.len() as u64);
     for (number, change) in report.changes.iter().enumerate() {
         assert_ne!(change.from, change.to);
-        assert_eq!(change.estimate, number > 0, "only the first rests on the history as it was");
+        assert_eq!(change.estimate, number > 0, "only the first change is exact; later ones are estimates");
         let ends = [&change.from, &change.to].map(Option::is_some);
         let said = [change.why.contains("changed rules: "), change.why.contains("recorded rules: ")];
         assert_eq!(said, ends, "{}", change.why);
@@ -140,26 +141,29 @@ fn a_changed_threshold_moves_work_on_the_gray_path_and_each_change_has_a_rule() 
 
 #[test]
 fn baselines_choose_from_known_state_and_are_scored_on_observed_state() {
-    let entries = life(CLEAR_CASE);
+    let entries = journal(CLEAR_CASE);
     let policies = vec![Rival::LowestLatency, Rival::RoundRobin, Rival::P2cEwma, Rival::RoundRobin, Rival::Seam];
     let rivals_see = Choosable::UpAndNotFull;
     let (report, _) = tried(&entries, Settings { policies, rivals_see, ..settings() });
-    let rivals: Vec<_> = report.choosers.iter().skip(2).collect();
-    let names: Vec<_> = rivals.iter().map(|row| row.chooser).collect();
+    let baselines: Vec<_> = report.choosers.iter().skip(2).collect();
+    let names: Vec<_> = baselines.iter().map(|row| row.chooser).collect();
     assert_eq!(names, [Rival::LowestLatency, Rival::RoundRobin, Rival::P2cEwma].map(Chooser::Rival));
     let seam = &report.choosers[1];
-    let rotating = rivals[1];
+    let rotating = baselines[1];
     assert!(rotating.strict_on_degraded > 0 && seam.strict_on_degraded == 0, "{rotating:?}");
     let p99_ms = |chooser| interactive_p99_ms(&report, chooser);
     assert!(p99_ms(Chooser::Rival(Rival::RoundRobin)) > 2.0 * p99_ms(Chooser::Seam));
     for row in &report.choosers {
         assert_eq!(row.requests, report.requests);
-        assert!(row.not_observed * 20 < row.requests, "probes follow within the wait: {row:?}");
+        assert!(
+            row.not_observed * 20 < row.requests,
+            "nearly every choice is followed by a probe in time to score it: {row:?}"
+        );
     }
     let (again, _) = tried(
         &entries,
         Settings {
-            policies: rivals
+            policies: baselines
                 .iter()
                 .filter_map(|row| match row.chooser {
                     Chooser::Rival(policy) => Some(policy),
@@ -175,7 +179,7 @@ fn baselines_choose_from_known_state_and_are_scored_on_observed_state() {
 
 #[test]
 fn a_request_is_explained_as_it_was_and_as_it_would_be() {
-    let entries = life(2);
+    let entries = journal(2);
     let (report, _) = tried(&entries, Settings { rules: blind(), ..settings() });
     let change = &report.changes[0];
     let wanted: RequestId = change.request_id.clone();
@@ -193,7 +197,7 @@ fn a_request_is_explained_as_it_was_and_as_it_would_be() {
 
 #[test]
 fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
-    let entries = life(2);
+    let entries = journal(2);
     let classes = seam::model::builtin_workloads().into_iter().filter(|class| class.name.as_str() != "batch");
     let rules = Rules { workloads: Some(classes.map(Arc::new).collect()), ..Rules::default() };
     let (report, _) = tried(&entries, Settings { rules: rules.clone(), ..settings() });
@@ -206,8 +210,8 @@ fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
     assert!(batch.requests > 0 && batch.refused == batch.requests);
     for change in &report.changes {
         assert_eq!((change.workload.as_str(), &change.to), ("batch", &None));
-        let words = "changed rules: refused, workload: found \"batch\", known are ";
-        assert!(change.why.starts_with(words), "{}", change.why);
+        let prefix = "changed rules: refused, workload: found \"batch\", known are ";
+        assert!(change.why.starts_with(prefix), "{}", change.why);
         assert_eq!((change.now, change.then), (None, None));
     }
     let wanted = report.changes[0].request_id.clone();
@@ -218,21 +222,21 @@ fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
 
 #[test]
 fn after_a_gap_nothing_is_tried_until_the_next_snapshot() {
-    let entries = life(4);
+    let entries = journal(4);
     let middle = entries.len() / 2;
     let now = Now::default();
     let gap = |part| Entry::Gap(Gap { part, lost: 1, since: now, until: now });
     let mut broken = entries.clone();
     broken.insert(middle, gap(Part::Policy));
-    let (whole, _) = tried(&entries, settings());
+    let (complete, _) = tried(&entries, settings());
     let (cut, _) = tried(&broken, settings());
     assert!(cut.requests > 0 && cut.not_tried > 0);
-    assert_eq!(cut.requests + cut.not_tried, whole.requests);
+    assert_eq!(cut.requests + cut.not_tried, complete.requests);
     // Without the health core's input log, the recorded reports are used.
     broken[middle] = gap(Part::Health);
     let (reported, _) = tried(&broken, settings());
-    assert_eq!((reported.requests, reported.not_tried), (whole.requests, 0));
-    assert_eq!(reported.choosers, whole.choosers);
+    assert_eq!((reported.requests, reported.not_tried), (complete.requests, 0));
+    assert_eq!(reported.choosers, complete.choosers);
 }
 
 #[test]
@@ -247,21 +251,23 @@ fn invalid_settings_are_rejected_with_the_cause() {
 
 #[test]
 fn a_repeated_request_counts_once_and_the_first_change_is_the_earliest_overall() {
-    let (mut later, entries) = (life(2), life(2));
-    let question = |entry: &Entry| match entry {
+    let (mut later, entries) = (journal(2), journal(2));
+    let is_route = |entry: &Entry| match entry {
         Entry::Turn(turn) => matches!(turn.input, seam::journal::Input::Policy(seam::policy::Input::Route { .. })),
         _ => false,
     };
-    let Some(Entry::Turn(first)) = entries.iter().find(|entry| question(entry)) else { panic!("a question") };
-    let Some(Entry::Turn(last)) = entries.last() else { panic!("a turn") };
-    // Ten seconds on, long after its decision.
+    let Some(Entry::Turn(first)) = entries.iter().find(|entry| is_route(entry)) else {
+        panic!("expected a route request")
+    };
+    let Some(Entry::Turn(last)) = entries.last() else { panic!("expected a step") };
+    // Repeat the first request ten seconds after the end, long after it was decided.
     let mut again = first.clone();
     again.now = Now { mono: last.now.mono.plus_ms(10_000), wall_ms: last.now.wall_ms + 10_000 };
     again.said.clear();
-    let (whole, _) = tried(&entries, settings());
+    let (complete, _) = tried(&entries, settings());
     let (asked_again, _) = tried(&[entries.clone(), vec![Entry::Turn(again)]].concat(), settings());
-    assert_eq!((asked_again.requests, asked_again.not_decided), (whole.requests, 1));
-    assert_eq!(asked_again.choosers, whole.choosers);
+    assert_eq!((asked_again.requests, asked_again.not_decided), (complete.requests, 1));
+    assert_eq!(asked_again.choosers, complete.choosers);
 
     // The same incarnation an hour later, which is read first.
     for entry in &mut later {
@@ -294,7 +300,7 @@ fn trace(requests: u64) -> String {
 
 #[test]
 fn trace_requests_are_routed_over_the_recorded_paths() {
-    let (entries, dir) = (life(5), tempfile::tempdir().unwrap());
+    let (entries, dir) = (journal(5), tempfile::tempdir().unwrap());
     let policies = vec![Rival::RoundRobin];
     let settings = Settings {
         policies: policies.clone(),
@@ -306,11 +312,15 @@ fn trace_requests_are_routed_over_the_recorded_paths() {
     assert_eq!((imported.lives, imported.cut_short, imported.refused), (1, 0, 0));
     assert_eq!((report.requests, report.not_tried, report.not_decided), (200, 0, 0));
     let choosers: Vec<_> = report.choosers.iter().map(|row| (row.chooser, row.requests)).collect();
-    assert_eq!(choosers, [(Chooser::Seam, 200), (Chooser::Rival(Rival::RoundRobin), 200)], "nothing was recorded");
-    // The gray path is one of three, and gray while half of the requests come.
+    assert_eq!(
+        choosers,
+        [(Chooser::Seam, 200), (Chooser::Rival(Rival::RoundRobin), 200)],
+        "a trace's requests have no recorded choice"
+    );
+    // The gray path is one of three, and is gray while half of the requests arrive.
     let (seam, rotating) = (&report.choosers[0], &report.choosers[1]);
     assert_eq!(seam.strict_on_degraded, 0, "{seam:?}");
-    assert!(seam.refused < 20, "only until the paths have been probed often enough: {seam:?}");
+    assert!(seam.refused < 20, "requests are refused only until the paths have enough samples: {seam:?}");
     assert!(rotating.strict_on_degraded > 5, "{rotating:?}");
     assert!(seam.not_observed * 20 < seam.requests, "{seam:?}");
 
@@ -322,10 +332,10 @@ fn trace_requests_are_routed_over_the_recorded_paths() {
 
 #[test]
 fn a_long_trace_is_truncated_and_restarts_for_each_incarnation() {
-    let (entries, dir) = (life(6), tempfile::tempdir().unwrap());
+    let (entries, dir) = (journal(6), tempfile::tempdir().unwrap());
     let settings = import(&dir, &trace(10_000), Traffic { mix: "batch=1".parse().unwrap(), ..Traffic::default() });
     let (one, _) = tried(&entries, settings.clone());
-    // Twenty seconds, less what it takes until a path is known, at 20 a second.
+    // 20 requests a second for 20 seconds, less the time until the first path is known.
     assert!((300..=401).contains(&one.requests), "{}", one.requests);
     assert_eq!(one.imported.clone().map(|imported| (imported.lives, imported.cut_short)), Some((1, 1)));
     assert_eq!(one.classes.iter().map(|class| class.workload.as_str()).collect::<Vec<_>>(), ["batch"]);
@@ -341,7 +351,7 @@ fn a_long_trace_is_truncated_and_restarts_for_each_incarnation() {
 
 #[test]
 fn invalid_requests_are_counted_and_a_broken_trace_is_an_error() {
-    let (entries, dir) = (life(7), tempfile::tempdir().unwrap());
+    let (entries, dir) = (journal(7), tempfile::tempdir().unwrap());
     let large = Traffic { kv_scale: 1_000.0, ..Traffic::default() };
     let (report, _) = tried(&entries, import(&dir, &trace(10), large));
     let imported = report.imported.unwrap();

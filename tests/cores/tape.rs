@@ -31,7 +31,7 @@ fn replays_the_same<C: Core>(core: C, tape: &[(Now, C::Input)], middle: usize) -
 
     let tape: Vec<_> = tape.iter().map(|(now, input)| (*now, stored(input))).collect();
     assert_eq!(play(&mut C::restore(first), &tape), outputs, "from the first snapshot");
-    assert_eq!(play(&mut C::restore(halfway), &tape[middle..]), outputs[middle..], "from turn {middle}");
+    assert_eq!(play(&mut C::restore(halfway), &tape[middle..]), outputs[middle..], "from step {middle}");
     outputs
 }
 

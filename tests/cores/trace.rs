@@ -83,15 +83,15 @@ fn qwen_bailian_looks_like_mooncake_and_counts_in_seconds() {
 }
 
 #[test]
-fn a_later_turn_comes_its_delay_after_the_one_before_it() {
+fn a_turns_delay_counts_from_the_previous_turn_of_its_session() {
     let text = r#"{"session_id": "a", "timestamp": 0, "input_length": 1, "output_length": 1}
         {"session_id": "a", "delay": 500.0, "input_length": 2, "output_length": 1}
         {"session_id": "a", "delay": 1000, "input_length": 3, "output_length": 1}
         {"session_id": "b", "timestamp": 1000, "input_length": 4, "output_length": 1}
         {"session_id": "b", "timestamp": 1200, "input_length": 5, "output_length": 1}
         {"timestamp": 1100, "input_length": 6, "output_length": 1}"#;
-    let came: Vec<_> = read(text).unwrap().iter().map(|turn| (turn.arrival_ms, turn.input_tokens)).collect();
-    assert_eq!(came, [(0.0, 1), (500.0, 2), (1_000.0, 4), (1_100.0, 6), (1_200.0, 5), (1_500.0, 3)]);
+    let arrivals: Vec<_> = read(text).unwrap().iter().map(|turn| (turn.arrival_ms, turn.input_tokens)).collect();
+    assert_eq!(arrivals, [(0.0, 1), (500.0, 2), (1_000.0, 4), (1_100.0, 6), (1_200.0, 5), (1_500.0, 3)]);
     for lonely in [r#"{"session_id": "c", "delay": 5, "input_length": 1}"#, r#"{"delay": 5, "input_length": 1}"#] {
         let error = read(lonely).unwrap_err().to_string();
         let expected =
@@ -101,7 +101,7 @@ fn a_later_turn_comes_its_delay_after_the_one_before_it() {
 }
 
 #[test]
-fn whole_numbers_may_have_a_point() {
+fn whole_numbers_may_have_a_decimal_point() {
     assert_eq!(read(MOONCAKE.replace("6758", "6758.0").replace("1]", "1.0]")).unwrap(), read(MOONCAKE).unwrap());
     assert_eq!(read(SERVEGEN.replace("954", "954.0")).unwrap(), read(SERVEGEN).unwrap());
     let error = read(MOONCAKE.replace("6758", "6758.5")).unwrap_err().to_string();
@@ -209,7 +209,7 @@ fn a_long_trace_is_read_line_by_line() {
 #[test]
 fn recorded_traces_are_read_to_their_last_request() {
     let Some(folder) = std::env::var_os("SEAM_TRACE_DIR").map(std::path::PathBuf::from) else {
-        println!("skipped: SEAM_TRACE_DIR does not say where the recorded traces lie");
+        println!("skipped: SEAM_TRACE_DIR is not set");
         return;
     };
     for (file, requests, format) in [
@@ -223,7 +223,7 @@ fn recorded_traces_are_read_to_their_last_request() {
         let mut count = 0;
         for request in reader {
             let request = request.unwrap();
-            assert!(request.arrival_ms >= last_ms, "{file}: request {count} comes before the one before it");
+            assert!(request.arrival_ms >= last_ms, "{file}: request {count} arrives earlier than the previous one");
             last_ms = request.arrival_ms;
             count += 1;
         }

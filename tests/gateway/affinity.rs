@@ -92,7 +92,7 @@ fn error(status: StatusCode, message: &str) -> (StatusCode, Json<Value>) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_prompt_that_an_engine_finds_too_long_goes_to_a_longer_one() {
-    // Its tokenizer has a token for each letter, so the gateway's estimate is far too low.
+    // This engine's tokenizer has a token for each letter, so the gateway's estimate is far too low.
     let with_context = |limit: u64| {
         scripted(limit, PLAIN, move |body| match body["prompt"].as_str().unwrap().len() as u64 {
             0 => error(StatusCode::BAD_REQUEST, &format!("the prompt is empty, says {limit}")),

@@ -34,7 +34,11 @@ async fn class_comes_from_header_key_model_or_route_and_sets_the_engine_priority
         let reply = gateway.ask_with(&headers, &body).await;
         assert_eq!((reply.status, gateway.record(&reply).await.workload.as_str()), (200, class));
         assert_eq!(d0.engine().newest().pop().unwrap().json()["priority"], priority);
-        assert_eq!(p0.engine().newest().pop().unwrap().json()["priority"], body["priority"], "it takes none");
+        assert_eq!(
+            p0.engine().newest().pop().unwrap().json()["priority"],
+            body["priority"],
+            "the prefill engine gets the client's priority unchanged"
+        );
     }
     end([gateway, p0, d0]).await;
 }
@@ -49,7 +53,7 @@ async fn batch_queues_at_the_reserve_until_its_deadline_while_interactive_is_ser
     let (gateway, hasty) = (mesh.gateway().await, mesh.gateway_with("g1", "wait = \"0s\"").await);
     tokio::join!(gateway.knows(2), hasty.knows(2));
     let (batch, body) = ([("x-seam-workload", "batch")], plain(0));
-    until("batch is told to come back", async || {
+    until("batch requests get a 503 with Retry-After", async || {
         let reply = hasty.ask_with(&batch, &body).await;
         reply.status == 503 && reply.headers.contains_key("retry-after") && reply.text().contains("gateway.reserve")
     })
@@ -61,7 +65,7 @@ async fn batch_queues_at_the_reserve_until_its_deadline_while_interactive_is_ser
             let reply = gateway.ask_with(&[batch[0], ("x-seam-deadline-ms", deadline)], &body).await;
             assert!(reply.status == status && reply.text().contains("x-seam-deadline-ms: "), "{}", reply.text());
         }
-        assert_eq!(p0.engine().legs(Leg::Prefill), computed, "nothing was begun");
+        assert_eq!(p0.engine().legs(Leg::Prefill), computed, "no prefill leg was started");
         assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "600000")], &body).await.status, 200);
         d0.engine().set_faults(|faults| faults.extra_running = 0);
     });

@@ -13,15 +13,17 @@ use crate::support::common::until;
 use crate::support::http::{json_request, open};
 
 /// Sends raw bytes to the gateway and returns its response, read until the connection closes.
-async fn says(gateway: &Host, head: &str, body: &[u8]) -> String {
+async fn exchange(gateway: &Host, head: &str, body: &[u8]) -> String {
     let mut stream = TcpStream::connect(gateway.agent.gateway_addr().unwrap()).await.unwrap();
     stream.write_all(head.as_bytes()).await.unwrap();
     let (mut reads, mut writes) = stream.split();
     let mut answer = Vec::new();
     // The gateway may reject the request and close before the write completes; the response is still readable.
     let sends = async { _ = writes.write_all(body).await };
-    let hears = async { _ = reads.read_to_end(&mut answer).await };
-    timeout(Duration::from_secs(30), async { tokio::join!(sends, hears) }).await.expect("it is closed");
+    let receives = async { _ = reads.read_to_end(&mut answer).await };
+    timeout(Duration::from_secs(30), async { tokio::join!(sends, receives) })
+        .await
+        .expect("the gateway should close the connection");
     String::from_utf8_lossy(&answer).into_owned()
 }
 
@@ -34,17 +36,17 @@ async fn oversized_or_malformed_requests_are_rejected_without_affecting_others()
     let mut held = TcpStream::connect(gateway.agent.gateway_addr().unwrap()).await.unwrap();
     held.write_all(&post.as_bytes()[..40]).await.unwrap();
 
-    let large = says(&gateway, &format!("{post}content-length: 100000000\r\n\r\n"), &[b' '; 1 << 20]).await;
+    let large = exchange(&gateway, &format!("{post}content-length: 100000000\r\n\r\n"), &[b' '; 1 << 20]).await;
     assert!(large.starts_with("HTTP/1.1 413") && large.contains("body_too_large"), "{large}");
     let chunk = [b"100000\r\n".as_slice(), &[b' '; 1 << 20], b"\r\n"].concat();
-    let endless = says(&gateway, &format!("{post}transfer-encoding: chunked\r\n\r\n"), &chunk.repeat(40)).await;
+    let endless = exchange(&gateway, &format!("{post}transfer-encoding: chunked\r\n\r\n"), &chunk.repeat(40)).await;
     assert!(endless.is_empty() || endless.starts_with("HTTP/1.1 413"), "{endless}");
     let many: String = (0..2_000).map(|number| format!("x-{number}: y\r\n")).collect();
-    let headers = says(&gateway, &format!("{post}{many}\r\n"), b"").await;
+    let headers = exchange(&gateway, &format!("{post}{many}\r\n"), b"").await;
     assert!(headers.starts_with("HTTP/1.1 431"), "{headers}");
-    let long = says(&gateway, &format!("{post}x: {}\r\n\r\n", "y".repeat(1 << 20)), b"").await;
+    let long = exchange(&gateway, &format!("{post}x: {}\r\n\r\n", "y".repeat(1 << 20)), b"").await;
     assert!(long.is_empty() || long.starts_with("HTTP/1.1 431"), "{long}");
-    let garbage = says(&gateway, "\u{16}\u{3}\u{1} not HTTP at all\r\n\r\n", b"").await;
+    let garbage = exchange(&gateway, "\u{16}\u{3}\u{1} not HTTP at all\r\n\r\n", b"").await;
     assert!(garbage.starts_with("HTTP/1.1 400"), "{garbage}");
 
     assert_eq!(gateway.ask(PLAIN, &plain(1)).await.choice(0), expected_text(&plain(1)));
@@ -53,7 +55,7 @@ async fn oversized_or_malformed_requests_are_rejected_without_affecting_others()
     held.write_all(format!("content-length: {}\r\n\r\n{body}", body.len()).as_bytes()).await.unwrap();
     let mut answer = String::new();
     held.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200"), "a slow one is served too: {answer}");
+    assert!(answer.starts_with("HTTP/1.1 200"), "the slow client is served too: {answer}");
     for host in [gateway, d0] {
         host.ends().await;
     }
@@ -70,17 +72,20 @@ async fn a_stalled_reader_blocks_only_its_own_response() {
     let long = json!({"model": "tiny", "prompt": "Once", "max_tokens": 200_000, "stream": true});
     let mut slow = open(&gateway.url(), json_request(PLAIN, &long)).await.unwrap();
     let first = slow.part().await.unwrap().unwrap();
-    let said = async || {
+    let sample_tokens = async || {
         let text = d0.engine().counters()[0].output_tokens;
         tokio::time::sleep(Duration::from_millis(300)).await;
         (text, d0.engine().counters()[0].output_tokens)
     };
     until("the engine waits for its reader", async || {
-        let (before, after) = said().await;
+        let (before, after) = sample_tokens().await;
         before == after
     })
     .await;
-    assert!(d0.engine().counters()[0].output_tokens < 200_000, "the gateway does not take what its client does not");
+    assert!(
+        d0.engine().counters()[0].output_tokens < 200_000,
+        "the gateway passes the client's backpressure on to the engine"
+    );
     for number in 0..8 {
         assert_eq!(gateway.ask(PLAIN, &plain(number)).await.choice(0), expected_text(&plain(number)));
     }

@@ -12,11 +12,11 @@ use crate::support::common::until;
 /// SGLang's `max_req_input_len`.
 const MAX_INPUT: usize = 500;
 /// SGLang's `max_running_requests`.
-const ROOMS: usize = 4;
+const SLOTS: usize = 4;
 
 fn sglang(role: Role) -> Options {
     let adapters = vec!["polite".to_owned()];
-    Options { kind: Kind::Sglang, role, adapters, max_model_len: Some(MAX_INPUT), max_seqs: ROOMS, ..options() }
+    Options { kind: Kind::Sglang, role, adapters, max_model_len: Some(MAX_INPUT), max_seqs: SLOTS, ..options() }
 }
 
 fn bodies(engine: &Engine) -> Vec<Value> {
@@ -35,7 +35,7 @@ impl Fleet {
         (Self { mesh, hosts: Vec::new() }, gateway)
     }
 
-    /// `URL` in `more` stands for the engine's.
+    /// Starts an engine and its agent. `more` is extra config, in which `URL` stands for the engine's URL.
     async fn add(&mut self, options: Options, role: &str, more: &str) -> Arc<Engine> {
         let number = self.hosts.len();
         let engine = self.mesh.engines.start(options);
@@ -84,10 +84,10 @@ async fn both_sglang_legs_get_the_client_body_and_a_gateway_chosen_room() {
     let reply = gateway.ask(PLAIN, &json!({"prompt": "government ".repeat(400)})).await;
     assert!(reply.text().contains("1100 prompt and 16 output tokens"), "the gateway passes it on: {}", reply.text());
 
-    let alone = fleet.sglang(Role::Both).await;
+    let aggregated = fleet.sglang(Role::Both).await;
     gateway.knows(3).await;
     assert_eq!(gateway.ask(PLAIN, &beam).await.choice(0), expected_text(&beam));
-    assert_eq!(bodies(&alone), [with(beam, &json!({"priority": 70}))]);
+    assert_eq!(bodies(&aggregated), [with(beam, &json!({"priority": 70}))]);
     fleet.ends(gateway).await;
 }
 
@@ -111,7 +111,7 @@ async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
         }
         failing.clear_faults();
     }
-    let _sound = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
+    let _healthy = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(4).await;
     let mut number = 0;
     for failing in [&decode, &prefill] {
@@ -136,13 +136,13 @@ async fn a_disconnect_closes_both_legs_and_their_capacity_stays_reserved() {
     prefill.set_faults(|faults| faults.stall = true);
     let body = plain(0);
     tokio::select! {
-        replies = futures_util::future::join_all((0..ROOMS).map(|_| gateway.ask(PLAIN, &body))) => panic!("{replies:?}"),
-        () = until("all rooms are taken", async || decode.in_flight() == ROOMS) => {}
+        done = futures_util::future::join_all((0..SLOTS).map(|_| gateway.ask(PLAIN, &body))) => panic!("{done:?}"),
+        () = until("the decode engine is at capacity", async || decode.in_flight() == SLOTS) => {}
     }
     until("both legs are closed", async || prefill.in_flight() + decode.in_flight() == 0).await;
     prefill.clear_faults();
     assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "2000")], &body).await.status, 504);
-    assert_eq!(decode.requests(PLAIN), ROOMS as u64);
+    assert_eq!(decode.requests(PLAIN), SLOTS as u64);
     fleet.ends(gateway).await;
 }
 
@@ -151,7 +151,10 @@ async fn an_engine_mode_that_conflicts_with_the_agents_role_is_reported() {
     let (mut fleet, gateway) = Fleet::new().await;
     let _engine = fleet.add(sglang(Role::Prefill), "decode", "kind = 'sglang'").await;
     let notes = async || fleet.hosts[0].client.get::<Status>("/v1/status").await.unwrap().notes.concat();
-    until("it is named", async || notes().await.contains("the mode prefill, which node.roles does not name")).await;
+    until("the status reports the conflict", async || {
+        notes().await.contains("the mode prefill, which node.roles does not name")
+    })
+    .await;
     fleet.ends(gateway).await;
 }
 
@@ -171,7 +174,10 @@ async fn mooncake_legs_share_a_transfer_id_and_name_the_prefill_rank() {
         reply.choice(0) == expected_text(&plain(number)) && all_fetched && ranks.iter().all(|rank| rank.finished > 0)
     })
     .await;
-    assert!(decode.counters().iter().all(|rank| rank.failed_fetches == 0), "decode was told the right rank");
+    assert!(
+        decode.counters().iter().all(|rank| rank.failed_fetches == 0),
+        "the decode leg names the right prefill rank"
+    );
     assert!(bodies(&prefill).iter().all(|leg| leg["max_tokens"] == 1 && leg["stream"] == false));
     fleet.ends(gateway).await;
 }

@@ -16,7 +16,7 @@ async fn four(mesh: &mut Mesh) -> [Host; 4] {
     let hosts = [p0, mesh.host("d0", "decode").await, mesh.host("d1", "decode").await, g0];
     hosts[3].knows(3).await;
     for host in &hosts {
-        host.sees("four hosts that are ready", |mesh| {
+        host.sees("four hosts are ready", |mesh| {
             words(mesh) == ["ready"; 4] && mesh.rows.iter().any(|row| row.cells.len() == 2)
         })
         .await;
@@ -42,7 +42,7 @@ impl Host {
     }
 
     async fn has_mode(&self, class: &str, mode: Mode) {
-        until("the mode is that", async || self.decides(class).await.mode == mode).await;
+        until("the class is in the expected mode", async || self.decides(class).await.mode == mode).await;
     }
 
     async fn is_draining(&self) -> bool {
@@ -64,8 +64,10 @@ async fn any_member_reports_findings_changes_and_routing_explanations() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     d1.engine().kill().await;
-    d0.sees("the dead engine", |mesh| mesh.findings.iter().any(|one| one.text.starts_with("d1: engine dead since ")))
-        .await;
+    d0.sees("the dead engine is a finding", |mesh| {
+        mesh.findings.iter().any(|one| one.text.starts_with("d1: engine dead since "))
+    })
+    .await;
     g0.knows(2).await;
     let id = "<b>a/b</b> & c";
     assert_eq!(g0.ask_with(&[("x-request-id", id)], &plain(1)).await.status, 200);
@@ -83,7 +85,7 @@ async fn any_member_reports_findings_changes_and_routing_explanations() {
 
     g0.order(json!({"action": "take_out", "path": "p0>d1", "ttl": "1h", "reason": "r"})).await;
     p0.ends().await;
-    g0.sees("that p0 left", |mesh| mesh.history.iter().any(|one| one.text == "p0 left")).await;
+    g0.sees("the history shows that p0 left", |mesh| mesh.history.iter().any(|one| one.text == "p0 left")).await;
     let mesh: Overview = g0.documented("/v1/mesh", "Overview").await;
     assert_eq!(mesh.traffic.requests, 1);
     for (kind, text) in
@@ -107,7 +109,7 @@ async fn a_mode_order_reaches_new_hosts_outlives_its_issuer_and_expires() {
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     d0.order(json!({"action": "advise", "ttl": "1h", "reason": "a bad night"})).await;
     p0.has_mode("release", Mode::Advise).await;
-    until("it is in the giver's signed record", async || {
+    until("the order is in its issuer's signed record", async || {
         let records: Vec<Value> = p0.client.get("/v1/records").await.unwrap();
         records.iter().any(|one| one["origin"] == "d0" && one["record"]["orders"][0]["reason"] == "a bad night")
     })
@@ -122,7 +124,7 @@ async fn a_mode_order_reaches_new_hosts_outlives_its_issuer_and_expires() {
     g0.order(json!({"action": "advise", "ttl": "1s", "reason": "r"})).await;
     p0.has_mode("batch", Mode::Enforce).await;
     p1.has_mode("release", Mode::Enforce).await;
-    g0.sees("its end", |mesh| {
+    g0.sees("the order has expired", |mesh| {
         mesh.orders.is_empty() && mesh.history.iter().any(|one| one.text == "over: every host only advises")
     })
     .await;
@@ -135,12 +137,16 @@ async fn a_drained_host_gets_no_work_reports_when_empty_and_serves_after_a_resta
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     let drain = json!({"action": "drain", "host": "d1", "ttl": "1h", "reason": "r"});
     d1.engine().set_faults(|faults| faults.extra_running = 2);
-    until("its requests count", async || !d1.busy().await.is_empty()).await;
+    until("the engine's requests are counted", async || !d1.busy().await.is_empty()).await;
     p0.order(drain.clone()).await;
-    g0.sees("what is left", |mesh| words(mesh)[1].contains("(requests in its engine: 2")).await;
+    g0.sees("the draining host shows its remaining requests", |mesh| {
+        words(mesh)[1].contains("(requests in its engine: 2")
+    })
+    .await;
     d1.engine().set_faults(|faults| faults.extra_running = 0);
-    g0.sees("that it is empty", |mesh| words(mesh)[1] == "draining: empty now, you can stop it").await;
-    until("p0 knows", async || {
+    g0.sees("the draining host is shown as empty", |mesh| words(mesh)[1] == "draining: empty now, you can stop it")
+        .await;
+    until("p0 sees that d1 is draining", async || {
         p0.decides("batch").await.candidates.iter().any(|one| one.code == Reason::RejectedDraining)
     })
     .await;
@@ -150,16 +156,19 @@ async fn a_drained_host_gets_no_work_reports_when_empty_and_serves_after_a_resta
     assert_eq!(d1.engine().legs(Leg::Decode), 0);
 
     d1.client.delete::<Value>("/v1/drain").await.unwrap();
-    assert!(!d1.is_draining().await, "its own word lifts an order");
+    assert!(!d1.is_draining().await, "a local undrain lifts a drain order");
     d1.client.post_empty::<Value>("/v1/drain").await.unwrap();
     g0.order(json!({"action": "undrain", "host": "d1"})).await;
-    until("an order lifts its own word", async || !d1.is_draining().await).await;
+    until("an undrain order lifts a local drain", async || !d1.is_draining().await).await;
 
     g0.order(drain).await;
-    until("it is drained", async || d1.is_draining().await).await;
+    until("d1 is draining", async || d1.is_draining().await).await;
     d1.ends().await;
     let d1 = mesh.host("d1", "decode").await;
-    g0.sees("its next life", |mesh| words(mesh) == ["ready"; 4] && mesh.orders.is_empty()).await;
+    g0.sees("the restarted host is ready and the order is gone", |mesh| {
+        words(mesh) == ["ready"; 4] && mesh.orders.is_empty()
+    })
+    .await;
     end([p0, d0, d1, g0]).await;
 }
 
@@ -172,18 +181,23 @@ async fn a_path_taken_out_of_service_is_unused_until_restored() {
     let by_hand = json!({"target": paths[0].path.to_string(), "state": "restored", "ttl": "1h", "reason": "by hand"});
     p0.client.put::<Value>("/v1/overrides", &by_hand).await.unwrap();
     d0.order(json!({"action": "take_out", "path": "p0>d1", "ttl": "1h", "reason": "new optics"})).await;
-    until("it is out", async || overrides().await.iter().any(|word| word.reason == "new optics")).await;
+    until("the path is out of service", async || overrides().await.iter().any(|line| line.reason == "new optics"))
+        .await;
     let record = p0.decides("batch").await;
     let out = record.candidates.iter().filter(|one| one.code == Reason::RejectedOverride);
     assert_eq!(out.map(|one| one.target.node.as_ref().unwrap().as_str()).collect::<Vec<_>>(), ["d1"]);
     assert_eq!(p0.client.put::<Value>("/v1/overrides", &by_hand).await.unwrap_err().status(), Some(409));
     g0.order(json!({"action": "take_out", "path": "p0>d0", "ttl": "1h", "reason": "r"})).await;
-    until("both are out", async || overrides().await.len() == 2).await;
+    until("both paths are out of service", async || overrides().await.len() == 2).await;
     g0.order(json!({"action": "put_back", "path": "p0>d0"})).await;
     g0.order(json!({"action": "put_back", "path": "p0>d1"})).await;
-    until("all is as it was", async || matches!(&overrides().await[..], [word] if word.reason == "by hand")).await;
+    until(
+        "only the manual override is left",
+        async || matches!(&overrides().await[..], [line] if line.reason == "by hand"),
+    )
+    .await;
 
-    for (order, said) in [
+    for (order, message) in [
         (json!({"action": "drain", "host": "d7"}), "host: found d7, allowed a decode host"),
         (json!({"action": "take_out", "path": "d1>p0"}), "path: found d1, allowed a prefill host before the >: p0"),
         (json!({"action": "take_out", "path": "p0>d1/r9"}), "path: found the rail r9"),
@@ -191,7 +205,7 @@ async fn a_path_taken_out_of_service_is_unused_until_restored() {
     ] {
         let order = crate::mesh::with(order, &json!({"ttl": "1m", "reason": "r"}));
         let error = g0.client.post::<Value>("/v1/orders", &order).await.unwrap_err();
-        assert!(error.status() == Some(400) && error.to_string().contains(said), "{error}");
+        assert!(error.status() == Some(400) && error.to_string().contains(message), "{error}");
     }
     end([p0, d0, d1, g0]).await;
 }

@@ -1,4 +1,4 @@
-//! Diagnostics for operators, and that drains and leases end whatever an engine reports.
+//! Diagnostics for operators. Also checks that drains and leases end, whatever an engine reports.
 
 use std::os::unix::net::UnixDatagram;
 use std::process::{Command, Stdio};
@@ -98,8 +98,8 @@ async fn failed_requests_are_a_finding_on_every_member_and_client_errors_are_not
         text.contains("1 of 3 requests failed in the last minute at g0; last error: 50")
             && text.contains("run: seamctl explain 'order 7'")
     };
-    until("the gateway says so", async || is_reported(&seamctl(&gateway, &["status"]).await)).await;
-    until("other members say so", async || {
+    until("the gateway reports the failure", async || is_reported(&seamctl(&gateway, &["status"]).await)).await;
+    until("other members report the failure", async || {
         let text = seamctl(&d0, &["status", "--all"]).await;
         is_reported(&text) && !text.contains("all well")
     })
@@ -117,7 +117,7 @@ async fn a_stream_that_breaks_after_status_200_is_a_failure() {
     stream.part().await.unwrap();
     engine.kill().await;
     assert!(stream.read_to_end().await.is_err());
-    until("it is a finding", async || {
+    until("the broken stream is a finding", async || {
         let findings = overview(&gateway).await.findings;
         findings.iter().any(|it| it.text.starts_with("1 of 1 request failed") && it.text.contains("after status 200"))
     })
@@ -136,7 +136,7 @@ async fn an_ejected_engine_is_not_listed_as_ready() {
             assert_eq!(gateway.ask(PLAIN, &plain(number)).await.status, 200);
         }
     };
-    let listed = until("it is listed as ejected", async || {
+    let listed = until("the engine is listed as ejected", async || {
         let hosts = overview(&gateway).await.hosts;
         hosts.iter().any(|host| host.words == "engine ejected" && host.roles.len() == 2 && !host.takes_work())
     });
@@ -211,12 +211,12 @@ async fn a_dead_engine_is_not_called_draining_and_has_no_sessions() {
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let sessions = async || member(&p0, "d0").await.and_then(|member| member.sessions).map(|(used, _)| used);
     d0.engine().set_faults(|faults| faults.extra_running = 3);
-    until("its requests count", async || sessions().await == Some(3)).await;
+    until("the engine's requests are counted", async || sessions().await == Some(3)).await;
     d0.engine().kill().await;
-    until("they count no more", async || sessions().await == Some(0)).await;
-    assert!(member(&p0, "d0").await.unwrap().draining, "the field means that it takes no new work");
+    until("the dead engine's requests are no longer counted", async || sessions().await == Some(0)).await;
+    assert!(member(&p0, "d0").await.unwrap().draining, "`draining` is set whenever a host takes no new work");
     for host in [&p0, &d0] {
-        until("members names the cause", async || {
+        until("`seamctl members` shows the dead engine", async || {
             let text = seamctl(host, &["members"]).await;
             assert!(!text.contains("draining"), "{text}");
             text.contains("d0 alive, engine dead decode tiny - - ")
@@ -224,8 +224,10 @@ async fn a_dead_engine_is_not_called_draining_and_has_no_sessions() {
         .await;
     }
     seamctl(&d0, &["drain", "--wait", "--within", "60s"]).await;
-    until("both are shown", async || seamctl(&p0, &["members"]).await.contains("d0 alive, draining, engine dead"))
-        .await;
+    until("both the drain and the dead engine are shown", async || {
+        seamctl(&p0, &["members"]).await.contains("d0 alive, draining, engine dead")
+    })
+    .await;
     end([p0, d0]).await;
 }
 
@@ -262,7 +264,8 @@ async fn a_drain_ends_although_gauges_stay_stale_or_metrics_fail() {
     let run = async |after: Option<String>| {
         let (mut mesh, engine) = (Mesh::new(), Scripted::start(gauges(0, 0.25)).await);
         let p0 = engine.host(&mut mesh, "p0", "prefill", "stuck_after = '2s'").await;
-        until("its KV counts", async || p0.busy().await.concat().contains("tokens of KV in use")).await;
+        until("the engine's KV usage is counted", async || p0.busy().await.concat().contains("tokens of KV in use"))
+            .await;
         *engine.metrics.lock().unwrap() = after;
         seamctl(&p0, &["drain", "--wait", "--within", "60s"]).await;
         p0.ends().await;
@@ -277,14 +280,15 @@ async fn failing_metrics_hold_neither_leases_nor_the_last_session_count() {
     let gateway = mesh.gateway().await;
     gateway.knows(1).await;
     let sessions = async || member(&d0, "d0").await.unwrap().sessions.map(|(used, _)| used);
-    until("its requests count", async || sessions().await == Some(3)).await;
+    until("the engine's requests are counted", async || sessions().await == Some(3)).await;
     *engine.metrics.lock().unwrap() = None;
     until("the stale count is dropped", async || sessions().await == Some(0)).await;
     let url = gateway.url();
     let request =
         AbortOnDropHandle::new(tokio::spawn(async move { open(&url, json_request(PLAIN, &plain(1))).await.is_ok() }));
-    until("it has its lease and is sent", async || engine.has_request.load(Ordering::Relaxed)).await;
-    until("the lease ends while its request goes on", async || d0.leases().await.is_empty()).await;
+    until("the request has its lease and has reached the engine", async || engine.has_request.load(Ordering::Relaxed))
+        .await;
+    until("the lease ends while its request is still in flight", async || d0.leases().await.is_empty()).await;
     assert!(!request.is_finished());
     drop(request);
     end([gateway, d0]).await;

@@ -63,11 +63,12 @@ async fn a_pool_of_both_kinds_survives_a_dead_engine_and_uses_it_again() {
         serves(&gateway, &plain(number)).await;
     }
     let has_note = |status: Status| status.notes.iter().any(|note| note.contains("is dead"));
-    until("the status names it", async || has_note(gateway.client.get("/v1/status").await.unwrap())).await;
+    until("the status reports the dead engine", async || has_note(gateway.client.get("/v1/status").await.unwrap()))
+        .await;
     gateway.shows("seam_engine_up{kind=\"vllm\"} 0").await;
     vllm.restart().await.unwrap();
     let mut number = 100;
-    until("it serves again", async || {
+    until("the restarted engine serves again", async || {
         number += 1;
         serves(&gateway, &plain(number)).await;
         vllm.legs(Leg::Aggregated) > 0
@@ -83,7 +84,7 @@ async fn a_slow_engine_is_avoided_and_used_again_when_it_recovers() {
     let gateway = Host::direct(&pool.each_ref().map(|engine| (&**engine, Both)), &[]).await;
     pool[0].set_faults(|faults| faults.slow = 25.0);
     let mut number = 0;
-    until("it counts as slow", async || {
+    until("the engine counts as slow", async || {
         number += 1;
         serves(&gateway, &with(plain(number), &json!({"max_tokens": 10}))).await;
         gateway.engines().await[0].ranks[0].slow.is_some()
@@ -97,7 +98,8 @@ async fn a_slow_engine_is_avoided_and_used_again_when_it_recovers() {
         assert!(explained.contains(": whole, status 200") && explained.contains(&avoided), "{explained}");
     }
     pool[0].clear_faults();
-    until("it recovers without a client", async || gateway.engines().await[0].ranks[0].slow.is_none()).await;
+    until("the engine recovers without client traffic", async || gateway.engines().await[0].ranks[0].slow.is_none())
+        .await;
     gateway.ends().await;
 }
 
@@ -262,7 +264,7 @@ async fn a_disconnect_after_the_last_event_counts_as_a_completed_request() {
     assert_eq!(opened.part().await.unwrap().unwrap(), events);
     drop(opened);
     let ended = async || gateway.found("mine").await.requests.pop().unwrap().ended;
-    until("it has ended", async || ended().await.is_some()).await;
+    until("the request has ended", async || ended().await.is_some()).await;
     assert_eq!(ended().await.as_deref(), Some("answered"));
     gateway.ends().await;
 }

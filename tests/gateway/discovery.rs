@@ -40,7 +40,7 @@ fn terminating(mut pod: Value) -> Value {
 }
 
 impl ApiServer {
-    /// A gateway for the pods with `app=llm`. `more` is as for `--set`.
+    /// A gateway for the pods with `app=llm`. `more` holds extra settings, in the syntax of `--set`.
     async fn gateway(&self, more: &[&str]) -> Host {
         let url = format!("gateway.discovery.api_server=http://{}", self.address);
         let settings = [&url, "gateway.discovery.namespace=llm", "gateway.discovery.selector=app=llm"];
@@ -70,8 +70,8 @@ impl Host {
         self.client.get::<Status>("/v1/status").await.unwrap().discovery_notes().collect()
     }
 
-    async fn notes(&self, words: &str) {
-        until(words, async || self.discovery_notes().await.contains(words)).await;
+    async fn notes(&self, text: &str) {
+        until(text, async || self.discovery_notes().await.contains(text)).await;
     }
 }
 

@@ -20,18 +20,21 @@ use table::{Case, Sameness, cases};
 use tokio::time::timeout;
 
 /// Timeout for one response. A real engine on two CPUs is slow.
-const PATIENCE: Duration = Duration::from_secs(120);
-const AT_ONCE: usize = 6;
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
+const CONCURRENCY: usize = 6;
 
 async fn ask(url: &str, case: &Case, body: &str) -> Reply {
     let request = Request::builder().method(case.method).uri(case.route).header(CONTENT_TYPE, case.form);
     let request = request.body(Full::from(body.to_owned())).unwrap();
     let answer = async { open(url, request).await?.read_to_end().await };
-    timeout(PATIENCE, answer).await.unwrap_or_else(|_| panic!("{}: no answer", case.name)).unwrap()
+    timeout(RESPONSE_TIMEOUT, answer)
+        .await
+        .unwrap_or_else(|_| panic!("{}: timed out waiting for the response", case.name))
+        .unwrap()
 }
 
 /// Fields that differ in every response, or may differ in their last bits.
-const NEW: [&str; 9] = [
+const VOLATILE_FIELDS: [&str; 9] = [
     "cache_write_tokens",
     "cached_tokens",
     "completed_at",
@@ -46,16 +49,16 @@ const NEW: [&str; 9] = [
 /// Of SGLang's `meta_info`, only these and the logprobs are compared. The rest is times and cache statistics.
 const META_INFO: [&str; 3] = ["completion_tokens", "finish_reason", "prompt_tokens"];
 
-fn without_what_is_new(mut value: Value) -> Value {
+fn without_volatile_fields(mut value: Value) -> Value {
     if let Some(Value::Object(meta)) = value.get_mut("meta_info") {
         meta.retain(|name, _| META_INFO.contains(&name.as_str()) || name.contains("logprobs"));
     }
     match value {
         Value::Object(fields) => {
-            let stay = fields.into_iter().filter(|(name, _)| !NEW.contains(&name.as_str()));
-            Value::Object(stay.map(|(name, value)| (name, without_what_is_new(value))).collect())
+            let stay = fields.into_iter().filter(|(name, _)| !VOLATILE_FIELDS.contains(&name.as_str()));
+            Value::Object(stay.map(|(name, value)| (name, without_volatile_fields(value))).collect())
         }
-        Value::Array(items) => items.into_iter().map(without_what_is_new).collect(),
+        Value::Array(items) => items.into_iter().map(without_volatile_fields).collect(),
         // Logprobs vary with the other requests in the engine's batch.
         Value::Number(number) if !number.is_i64() && !number.is_u64() => "a fraction".into(),
         other => other,
@@ -107,11 +110,11 @@ fn joined_by_name(text: &str) -> Value {
     json!({"text": parts.collect::<String>(), "last": events.last()})
 }
 
-fn told(reply: &Reply) -> Value {
+fn normalized(reply: &Reply) -> Value {
     // The gateway keeps a slow stream alive with comments or empty lines, which clients ignore.
     let events = reply.text().split_inclusive("\n\n").filter(|event| !event.starts_with(':'));
     let reply = Reply { body: events.collect::<String>().trim_start().to_owned().into(), ..reply.clone() };
-    without_what_is_new(match reply.text() {
+    without_volatile_fields(match reply.text() {
         text if text.starts_with("data: ") => joined(reply.events()),
         text if text.starts_with("event: ") => joined_by_name(text),
         text => serde_json::from_str(text).unwrap_or_default(),
@@ -121,9 +124,9 @@ fn told(reply: &Reply) -> Value {
 /// The kind of engines behind the gateway.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fleet {
-    /// With either connector.
+    /// vLLM engines, with NIXL or Mooncake.
     Vllm,
-    /// Prefill and decode engines only.
+    /// SGLang prefill and decode engines, with no aggregated one.
     Sglang,
 }
 
@@ -154,7 +157,7 @@ impl Comparison {
             }
             return wrong;
         }
-        let (expected, found) = (told(&engine), told(&gateway));
+        let (expected, found) = (normalized(&engine), normalized(&gateway));
         let difference = match case.sameness {
             _ if engine.status != gateway.status => Some(format!(
                 "the engine sent {} {}, the gateway {} {}",
@@ -181,14 +184,14 @@ impl Comparison {
             let status = if self.fleet == Fleet::Sglang { case.sglang } else { case.vllm }?;
             Some(self.check(case, status))
         });
-        let results: Vec<_> = stream::iter(checks).buffer_unordered(AT_ONCE).collect().await;
+        let results: Vec<_> = stream::iter(checks).buffer_unordered(CONCURRENCY).collect().await;
         let wrong = results.concat();
-        assert!(wrong.is_empty(), "{} are wrong:\n{}", wrong.len(), wrong.join("\n"));
+        assert!(wrong.is_empty(), "{} mismatches:\n{}", wrong.len(), wrong.join("\n"));
         results.len()
     }
 }
 
-/// The start of a text, for a message.
+/// Truncates a text for use in a failure message.
 fn cut(text: &str) -> String {
     text.chars().take(400).collect()
 }
@@ -218,12 +221,12 @@ async fn check_common_cases(fleet: Fleet, reference: &Engine, gateway: &Host) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_answers_as_one_engine_does() {
     let mut mesh = Mesh::new();
-    let alone = mesh.engines.start(options());
+    let reference = mesh.engines.start(options());
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway_with("g0", "local_below_tokens = 64").await;
     gateway.knows(2).await;
-    check_common_cases(Fleet::Vllm, &alone, &gateway).await;
-    assert!(mesh.engines.kv().fetched > 10, "many were split");
+    check_common_cases(Fleet::Vllm, &reference, &gateway).await;
+    assert!(mesh.engines.kv().fetched > 10, "more than ten cases should have been split");
     assert_eq!(mesh.engines.kv().held, 0);
     for host in [gateway, p0, d0] {
         host.ends().await;
@@ -239,7 +242,7 @@ async fn check_pair(fleet: Fleet, options: Options, settings: &[&str]) {
         [serves_by_itself, Role::Prefill, Role::Decode].map(|role| engines.start(Options { role, ..options.clone() }));
     let gateway = Host::direct(&[(&prefill, EngineRole::Prefill), (&decode, EngineRole::Decode)], settings).await;
     check_common_cases(fleet, &reference, &gateway).await;
-    assert!(engines.kv().fetched > 10, "many were split");
+    assert!(engines.kv().fetched > 10, "more than ten cases should have been split");
     until("no KV is held", async || engines.kv().held == 0).await;
     assert_eq!(get(&prefill.url(), "/health").await.unwrap().status, 200);
     gateway.ends().await;

@@ -146,12 +146,12 @@ async fn mooncakes_prefill_leg_outlives_its_client_and_unwanted_kv_is_fetched() 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_that_never_answers_is_avoided_until_it_answers_a_trial() {
     let engines = Engines::default();
-    let (silent, sound) = (engines.start(aggregated()), engines.start(aggregated()));
+    let (silent, healthy) = (engines.start(aggregated()), engines.start(aggregated()));
     silent.set_faults(|faults| faults.stall = true);
-    let gateway = Host::pool_with(&[&silent.url(), &sound.url()], &["engine.stuck_after=1h"]).await;
+    let gateway = Host::pool_with(&[&silent.url(), &healthy.url()], &["engine.stuck_after=1h"]).await;
     let is_ejected = async || gateway.engines().await.iter().any(|engine| engine.ranks[0].ejected);
     let mut number = 0;
-    until("it is avoided", async || {
+    until("the silent engine is ejected", async || {
         number += 1;
         let _ = tokio::time::timeout(Duration::from_secs(1), gateway.ask(PLAIN, &plain(number))).await;
         is_ejected().await
@@ -161,6 +161,6 @@ async fn an_engine_that_never_answers_is_avoided_until_it_answers_a_trial() {
         serves(&gateway, &chat(number)).await;
     }
     silent.clear_faults();
-    until("it is back", async || !is_ejected().await).await;
+    until("the engine is no longer ejected", async || !is_ejected().await).await;
     gateway.ends().await;
 }

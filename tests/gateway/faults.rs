@@ -17,8 +17,8 @@ const RUNS: u64 = 20;
 const REQUESTS: usize = 6;
 
 /// Injects a random, temporary fault into an engine.
-async fn trouble(engine: &Engine, rng: &mut ChaCha8Rng) {
-    let while_it_lasts = Duration::from_millis(rng.random_range(0..300));
+async fn inject_fault(engine: &Engine, rng: &mut ChaCha8Rng) {
+    let duration = Duration::from_millis(rng.random_range(0..300));
     match rng.random_range(0..8) {
         0 => engine.set_faults(|faults| faults.hang = true),
         1 => engine.set_faults(|faults| faults.error_status = Some(503)),
@@ -29,7 +29,7 @@ async fn trouble(engine: &Engine, rng: &mut ChaCha8Rng) {
         6 => engine.set_faults(|faults| faults.sleep = true),
         _ => engine.kill().await,
     }
-    tokio::time::sleep(while_it_lasts).await;
+    tokio::time::sleep(duration).await;
     engine.clear_faults();
     if !engine.is_alive() {
         engine.restart().await.unwrap();
@@ -77,7 +77,7 @@ async fn a_response_stalled_in_a_frozen_engine_is_aborted() {
     let mut answer = open(&gateway.url(), json_request(route(&body), &body)).await.unwrap();
     assert!(answer.part().await.unwrap().is_some());
     d0.engine().set_faults(|faults| faults.hang = true);
-    assert!(answer.read_to_end().await.is_err(), "no client takes it for the end");
+    assert!(answer.read_to_end().await.is_err(), "the client sees an error, not a normal end of stream");
     d0.engine().set_faults(|faults| faults.hang = false);
     for host in [gateway, p0, d0] {
         host.ends().await;
@@ -107,18 +107,22 @@ async fn whatever_fails_no_answer_is_wrong_and_nothing_is_left_over() {
         });
         let clients = futures_util::future::join_all(clients.collect::<Vec<_>>());
         let engine = hosts[rng.random_range(0..4)].engine();
-        tokio::join!(clients, trouble(engine, &mut rng));
+        tokio::join!(clients, inject_fault(engine, &mut rng));
     }
     gateway.knows(4).await;
     until("every request has ended", async || gateway.busy().await.is_empty()).await;
     until("no KV is held", async || mesh.engines.kv().held == 0).await;
-    assert_eq!(mesh.engines.kv().fetched_twice, 0, "it would have been another prompt's");
+    assert_eq!(
+        mesh.engines.kv().fetched_twice,
+        0,
+        "no KV is fetched twice; the second fetch would read another prompt's KV"
+    );
     for host in &hosts {
         until("no lease is left", async || host.leases().await.is_empty()).await;
-        until("no connection is left but its agent's", async || host.engine().connections() <= 3).await;
+        until("only the agent's connections to the engine are left", async || host.engine().connections() <= 3).await;
     }
     let answered = hosts.iter().map(|host| host.engine().legs(Leg::Decode)).sum::<u64>();
-    assert!(answered > runs, "most were split: {answered} of {} requests", runs * REQUESTS as u64);
+    assert!(answered > runs, "too few requests were split: {answered} of {} requests", runs * REQUESTS as u64);
     hosts.push(gateway);
     for host in hosts {
         host.ends().await;

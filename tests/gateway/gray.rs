@@ -12,8 +12,8 @@ use crate::support::http::post;
 
 /// A prefill host's current assessment of a decode host.
 async fn seen(prefill: &Host, decode: &str) -> Option<CandidateRecord> {
-    let question = json!({"workload": "interactive", "kv_bytes": 1, "dry_run": true});
-    let record: DecisionRecord = prefill.client.post("/v1/route", &question).await.unwrap();
+    let dry_run = json!({"workload": "interactive", "kv_bytes": 1, "dry_run": true});
+    let record: DecisionRecord = prefill.client.post("/v1/route", &dry_run).await.unwrap();
     record.candidates.into_iter().find(|line| line.target.node.as_ref().is_some_and(|node| node.as_str() == decode))
 }
 
@@ -45,7 +45,7 @@ async fn an_agent_detects_its_slow_engines_recovery_without_client_traffic() {
     .await;
     let asked = d1.engine().legs(Leg::Aggregated);
     d1.engine().set_faults(|faults| faults.slow = 1.0);
-    until("d1 was tried, and is known to be well", async || {
+    until("d1 got a trial request and is no longer slow", async || {
         works(&d0).await;
         d1.engine().legs(Leg::Aggregated) > asked && ratio().await.is_some_and(|ratio| ratio < 2.0)
     })
@@ -73,7 +73,7 @@ async fn slow_kv_transfers_count_only_against_the_path_between_the_two_engines()
         d0.engine().set_faults(|faults| _ = faults.slow_fetch_ms.insert(from.engine().name().to_owned(), ms));
     };
     slow_fetch(&p1, 200);
-    until("what is usual is known of both paths", async || {
+    until("both paths have a bandwidth baseline", async || {
         ask(&gateway, &mut number, 1).await;
         ratio(&p0).await.is_some() && ratio(&p1).await.is_some()
     })

@@ -137,28 +137,31 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
     // Keep sending until after the engine has died: on a busy machine the other one may be preferred for long.
     let is_dead = AtomicBool::new(false);
     let requests = async {
-        let (mut under_way, mut after) = (tokio::task::JoinSet::new(), 0);
+        let (mut in_flight, mut after) = (tokio::task::JoinSet::new(), 0);
         while after < 30 {
-            under_way.spawn(request(under_way.len()));
+            in_flight.spawn(request(in_flight.len()));
             tokio::time::sleep(Duration::from_millis(20)).await;
             after += usize::from(is_dead.load(Ordering::Relaxed));
         }
-        under_way.join_all().await
+        in_flight.join_all().await
     };
     let dies = async {
-        until("the engine answers", async || d0.engine().legs(Leg::Decode) > 3).await;
+        until("d0 has received several decode legs", async || d0.engine().legs(Leg::Decode) > 3).await;
         d0.engine().kill().await;
         is_dead.store(true, Ordering::Relaxed);
     };
     let (ended, ()) = tokio::join!(requests, dies);
-    assert!(ended.iter().all(|(stream, broken)| *stream || !broken), "a plain answer is whole or another engine's");
+    assert!(
+        ended.iter().all(|(stream, broken)| *stream || !broken),
+        "a non-streaming request completes, on another engine if necessary"
+    );
     let broken = ended.iter().filter(|(_, broken)| *broken).count();
     assert_eq!((gateway.unfinished("broken").await, gateway.unfinished("left").await), (broken, 0));
     gateway.knows(2).await;
     let before = d0.engine().legs(Leg::Decode);
     d0.engine().restart().await.unwrap();
     gateway.knows(3).await;
-    until("it is given requests again", async || {
+    until("the restarted engine gets requests again", async || {
         let body = plain(99);
         assert_eq!(gateway.ask(PLAIN, &body).await.choice(0), expected_text(&body));
         d0.engine().legs(Leg::Decode) > before
@@ -180,7 +183,7 @@ async fn each_request_is_counted_exactly_once() {
         let members: Vec<MemberLine> = d0.client.get("/v1/members").await.unwrap();
         members.iter().find(|member| member.node.as_str() == "d0").and_then(|member| member.sessions).unwrap().0
     };
-    let asks = (0..5).map(|number| {
+    let requests = (0..5).map(|number| {
         let mut body = plain(number);
         body["max_tokens"] = 20.into();
         let gateway = &gateway;
@@ -188,24 +191,27 @@ async fn each_request_is_counted_exactly_once() {
     });
     let watched = async {
         // Never more than five, and exactly five once the engine has been polled.
-        until("all of them count", async || {
+        until("all five requests are counted", async || {
             let counted = sessions().await;
             assert!(counted <= 5, "{counted} sessions of 5 requests");
             counted == 5
         })
         .await;
-        until("no lease stands beside the engine's own count", async || d0.leases().await.is_empty()).await;
+        until("the engine's own count has replaced the leases", async || d0.leases().await.is_empty()).await;
         assert_eq!(sessions().await, 5);
     };
-    let (statuses, ()) = tokio::join!(futures_util::future::join_all(asks), watched);
+    let (statuses, ()) = tokio::join!(futures_util::future::join_all(requests), watched);
     assert_eq!(statuses, [200; 5]);
-    until("none counts any more", async || sessions().await == 0).await;
+    until("no session is counted", async || sessions().await == 0).await;
     let (url, mut body) = (gateway.url(), plain(5));
     body["max_tokens"] = 20.into();
     let waits = tokio::spawn(async move { post(&url, PLAIN, &body).await });
-    until("it is with the engine", async || sessions().await == 1).await;
+    until("the request has reached the engine", async || sessions().await == 1).await;
     waits.abort();
-    until("a client that left without an answer is counted", async || gateway.unfinished("left").await == 1).await;
+    until("the client that disconnected before its response is counted", async || {
+        gateway.unfinished("left").await == 1
+    })
+    .await;
     for host in [gateway, p0, d0] {
         host.ends().await;
     }
@@ -226,11 +232,18 @@ async fn any_agent_explains_a_request_by_its_client_request_id() {
         let found = host.found("order%2066%2F7").await;
         let [record] = &found.requests[..] else { panic!("{found:?}") };
         assert_eq!((record.way, record.why, record.workload.as_str()), (Some(Way::Split), None, "batch"));
-        let [this] = &record.tries[..] else { panic!("{record:?}") };
-        assert_eq!((this.prefill.as_ref().unwrap().as_str(), this.decode.as_ref().unwrap().as_str()), ("p0", "d0"));
+        let [attempt] = &record.tries[..] else { panic!("{record:?}") };
+        assert_eq!(
+            (attempt.prefill.as_ref().unwrap().as_str(), attempt.decode.as_ref().unwrap().as_str()),
+            ("p0", "d0")
+        );
         let [decision] = &found.decisions[..] else { panic!("{found:?}") };
-        assert_eq!((Some(&decision.id), decision.workload.name.as_str()), (this.decision.as_ref(), "batch"));
-        assert_eq!(host.found(&this.name).await.requests.len(), 1, "by the try's own name too");
+        assert_eq!((Some(&decision.id), decision.workload.name.as_str()), (attempt.decision.as_ref(), "batch"));
+        assert_eq!(
+            host.found(&attempt.name).await.requests.len(),
+            1,
+            "the request is also found by its attempt's name"
+        );
     }
     assert_eq!(
         p0.engine().newest()[0].headers["x-request-id"],
@@ -278,7 +291,7 @@ async fn a_prefill_host_that_has_just_started_is_used_at_once() {
     gateway.knows(2).await;
     let body = plain(2);
     assert_eq!(gateway.ask(PLAIN, &body).await.choice(0), expected_text(&body));
-    assert_eq!(p0.engine().legs(Leg::Prefill), 1, "its paths have hardly been measured");
+    assert_eq!(p0.engine().legs(Leg::Prefill), 1, "p0 is used although its paths have few samples");
     for host in [gateway, p0, d0] {
         host.ends().await;
     }
@@ -303,11 +316,11 @@ async fn errors_use_the_openai_format_and_give_the_next_step() {
         (CHAT, json!([1]), 400, "invalid_body", "not a JSON object"),
         ("/v1/sleep", json!({"model": "tiny"}), 404, "unknown_url", "POST /v1/chat/completions"),
     ];
-    for (route, body, status, code, words) in cases {
+    for (route, body, status, code, message) in cases {
         let reply = gateway.ask(route, &body).await;
         let error = &reply.json()["error"];
         assert_eq!((reply.status, error["code"].as_str()), (status, Some(code)), "{}", reply.text());
-        assert!(error["message"].as_str().unwrap().contains(words), "{}", reply.text());
+        assert!(error["message"].as_str().unwrap().contains(message), "{}", reply.text());
         assert!(reply.headers.contains_key("x-request-id"));
     }
     let mut request = json_request(PLAIN, &plain(1));
@@ -334,7 +347,7 @@ async fn a_gateway_forwards_route_requests_and_a_polled_engine_needs_no_reports(
     let mut lease = None;
     until("p0 knows its path", async || {
         let record: DecisionRecord = gateway.client.post("/v1/route", &route).await.unwrap();
-        assert_eq!(record.node.as_ref().unwrap().as_str(), "p0", "it decides for its own paths");
+        assert_eq!(record.node.as_ref().unwrap().as_str(), "p0", "the source host makes the decision");
         lease = record.lease.map(|lease| lease.id);
         lease.is_some()
     })
@@ -368,7 +381,7 @@ async fn requests_shorter_than_a_poll_interval_free_their_capacity_when_they_end
         let body = plain(number);
         assert_eq!(gateway.ask(PLAIN, &body).await.choice(0), expected_text(&body));
     }
-    assert_eq!(d0.engine().legs(Leg::Decode), 80, "one after the other they never fill it");
+    assert_eq!(d0.engine().legs(Leg::Decode), 80, "sequential requests never fill the engine");
     for host in [gateway, p0, d0] {
         host.ends().await;
     }

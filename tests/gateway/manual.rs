@@ -42,14 +42,14 @@ async fn hosts_set_up_by_init_split_a_request() {
     let (mut agents, mut engines) = (Vec::<Agent>::new(), Vec::new());
     for role in ["prefill", "decode", "gateway"] {
         let engine = mocks.start(options());
-        let mut words = format!("init --role {role} --name {role} --certs certs --address 127.0.0.1 --out {role}");
-        words += " --set mesh.bind=127.0.0.1:0 --set api.bind=127.0.0.1:0";
-        words.extend(agents.iter().map(|agent| format!(" --seed {}", agent.mesh_addr().unwrap())));
+        let mut args = format!("init --role {role} --name {role} --certs certs --address 127.0.0.1 --out {role}");
+        args += " --set mesh.bind=127.0.0.1:0 --set api.bind=127.0.0.1:0";
+        args.extend(agents.iter().map(|agent| format!(" --seed {}", agent.mesh_addr().unwrap())));
         if role == "gateway" {
-            seamctl(dir.path(), &format!("{words} --set gateway.bind=127.0.0.1:0")).await;
+            seamctl(dir.path(), &format!("{args} --set gateway.bind=127.0.0.1:0")).await;
         } else {
-            let said = seamctl(dir.path(), &format!("{words} --engine {}", engine.url())).await;
-            assert!(said.contains(&format!("\nengine   vllm at {}\n", engine.url())), "{said}");
+            let output = seamctl(dir.path(), &format!("{args} --engine {}", engine.url())).await;
+            assert!(output.contains(&format!("\nengine   vllm at {}\n", engine.url())), "{output}");
         }
         agents.push(Agent::start(Config::load(&dir.path().join(role).join("agent.toml")).unwrap()).await.unwrap());
         engines.push(engine);
@@ -57,15 +57,15 @@ async fn hosts_set_up_by_init_split_a_request() {
     split_a_request(agents, &mocks).await;
 }
 
-async fn seamctl(dir: &Path, words: &str) -> String {
+async fn seamctl(dir: &Path, args: &str) -> String {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
-    command.args(words.split(' ')).current_dir(dir);
+    command.args(args.split(' ')).current_dir(dir);
     let done = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
-    assert!(done.status.success(), "{words}: {}", String::from_utf8_lossy(&done.stderr));
+    assert!(done.status.success(), "{args}: {}", String::from_utf8_lossy(&done.stderr));
     String::from_utf8(done.stdout).unwrap()
 }
 
-/// The third agent is the gateway.
+/// Waits until a request is split, then shuts the agents down. The third agent must be the gateway.
 async fn split_a_request(agents: Vec<Agent>, mocks: &Engines) {
     let gateway = format!("http://{}", agents[2].gateway_addr().unwrap());
     until("a request is split", async || {

@@ -90,7 +90,8 @@ impl Mesh {
 }
 
 impl Host {
-    /// A gateway without a file or agents, once it has polled its engines. `settings` are as for `--set`.
+    /// Starts a gateway without a config file or agents, and waits for its first poll. `settings` use the syntax of
+    /// `--set`.
     pub(crate) async fn direct(engines: &[(&Engine, EngineRole)], settings: &[&str]) -> Self {
         let mut source = ConfigSource::default();
         for (engine, role) in engines {
@@ -142,7 +143,7 @@ impl Host {
         self.shows(&format!("seam_gateway_engines{{state=\"up\"}} {engines}")).await;
     }
 
-    /// Waits until its metrics have this line.
+    /// Waits until this host's metrics contain this line.
     pub(crate) async fn shows(&self, wanted: &str) {
         until(wanted, async || self.client.text("/metrics").await.unwrap().lines().any(|line| line == wanted)).await;
     }

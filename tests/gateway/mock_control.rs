@@ -68,11 +68,11 @@ async fn kv_moves_between_processes_and_is_lost_in_a_restart() {
     let body = decode_leg().await;
     assert_eq!(prefill.post("/mock/restart", &json!({"after": 1})).await.status, 400);
     assert_eq!(prefill.post("/mock/restart", &json!({"after_ms": 20})).await.status, 200);
-    until("it is back", async || prefill.status("/health").await == Some(200)).await;
+    until("the engine has restarted", async || prefill.status("/health").await == Some(200)).await;
     assert_eq!(decode.post(PLAIN, &body).await.status, 500);
 
     assert_eq!(prefill.post("/mock/kill", &json!({})).await.status, 200);
-    until("it has exited", async || prefill.child.try_wait().unwrap().is_some()).await;
+    until("the engine has exited", async || prefill.child.try_wait().unwrap().is_some()).await;
     assert_eq!(prefill.child.wait().unwrap().code(), Some(1));
 }
 

@@ -58,7 +58,11 @@ async fn the_rank_header_is_a_local_index_and_each_rank_has_its_own_cache() {
     for (rank, status) in [("2", 400), ("4", 400), ("-1", 400), ("first", 200)] {
         assert_eq!(send_to_rank(&engine, rank, PLAIN, &body).await.status, status, "{rank}");
     }
-    assert_eq!(send_to_rank(&engine, "9", RESPONSES, &json!({"input": "Why?"})).await.status, 200, "it is ignored");
+    assert_eq!(
+        send_to_rank(&engine, "9", RESPONSES, &json!({"input": "Why?"})).await.status,
+        200,
+        "this route ignores the rank header"
+    );
 }
 
 #[tokio::test]
@@ -71,7 +75,7 @@ async fn without_the_header_idle_ranks_take_turns_and_a_loaded_one_is_avoided() 
     engine.set_rank_faults(1, |faults| faults.stall = true);
     let body = plain(0);
     let (stalled, ()) = tokio::join!(send_to_rank(&engine, "1", PLAIN, &body), async {
-        until("rank 1 has it", async || engine.counters()[1].requests == 2).await;
+        until("rank 1 has received the request", async || engine.counters()[1].requests == 2).await;
         for _ in 0..6 {
             assert_eq!(send(&engine, PLAIN, &body).await.status, 200);
             assert_ne!(last_rank(&engine), Some(1));
@@ -143,7 +147,7 @@ async fn a_decode_leg_that_is_cancelled_before_its_fetch_frees_the_kv() {
     decode.set_faults(|faults| faults.sleep = true);
     tokio::select! {
         reply = send(&decode, PLAIN, &body) => panic!("{reply:?}"),
-        () = until("it waits", async || decode.counters()[0].requests == 1) => assert_eq!(prefill.kv().held, 1),
+        () = until("the leg waits", async || decode.counters()[0].requests == 1) => assert_eq!(prefill.kv().held, 1),
     }
     until("the KV is freed", async || prefill.kv().held == 0).await;
     assert_eq!((prefill.kv().released, prefill.kv().expired), (1, 0));
@@ -192,7 +196,12 @@ async fn sglangs_room_selects_the_prefill_rank_unless_both_legs_name_another() {
     assert_eq!(second.json()["usage"]["prompt_tokens_details"]["cached_tokens"], 432, "{}", second.text());
     for (room, first) in [(8, pinned), (6, json!({}))] {
         let (first, second) = legs(room, first, json!({})).await;
-        assert_eq!((first.status, second.status), (500, 500), "a wrong rank, a used room: {}", second.text());
+        assert_eq!(
+            (first.status, second.status),
+            (500, 500),
+            "a wrong rank or a reused room fails both legs: {}",
+            second.text()
+        );
     }
     for (more, status) in [
         (json!({"routed_dp_rank": 2}), 500),
@@ -221,16 +230,16 @@ async fn legs_in_different_rooms_both_fail_at_the_timeout() {
 async fn only_sglangs_prefill_leg_has_the_prompts_logprobs_and_too_many_crash_it() {
     let [prefill, decode, both] = [Role::Prefill, Role::Decode, Role::Both].map(|role| start(Kind::Sglang, role, 1));
     let body = json!({"prompt": "one two six ", "max_tokens": 2, "echo": true, "logprobs": 128, "rid": "mine"});
-    let whole = send(&both, PLAIN, &body).await.json();
+    let aggregated = send(&both, PLAIN, &body).await.json();
     let tokens = |answer: &Value| answer["choices"][0]["logprobs"]["tokens"].as_array().unwrap().clone();
-    let expected = tokens(&whole);
-    assert_eq!((&whole["id"], &expected[0], expected.len()), (&json!("mine"), &json!("one "), 5));
+    let expected = tokens(&aggregated);
+    assert_eq!((&aggregated["id"], &expected[0], expected.len()), (&json!("mine"), &json!("one "), 5));
 
     let leg = in_room(body.clone(), &prefill, 1);
     let (first, second) = tokio::join!(send(&prefill, PLAIN, &leg), send(&decode, PLAIN, &leg));
     assert_eq!(tokens(&first.json()), expected[..4]);
     assert_eq!(tokens(&second.json()), expected[3..]);
-    assert_eq!(second.json()["choices"][0]["text"], whole["choices"][0]["text"]);
+    assert_eq!(second.json()["choices"][0]["text"], aggregated["choices"][0]["text"]);
 
     let too_many = with(body, &json!({"logprobs": 129}));
     assert_eq!(send(&both, PLAIN, &too_many).await.status, 200);
@@ -269,11 +278,12 @@ async fn a_prefill_stalls_the_batch_whatever_the_stream_interval() {
     for stream_interval in [1, 1_000] {
         let (prefill_time, token_time) = (Duration::from_secs(1), Duration::from_millis(100));
         let engine = Engine::start(Options { prefill_time, token_time, stream_interval, ..options() }).unwrap();
-        // The first decodes for 10 s. The second is prefilled for 20 s meanwhile, during which a step takes 1.124 s.
+        // The first request decodes for 10 s. The second is prefilled for 20 s meanwhile, during which a step takes
+        // 1.124 s.
         let bodies =
             [json!({"prompt": "x", "max_tokens": 101}), json!({"prompt": "y".repeat(80_000), "max_tokens": 1})];
         let start = tokio::time::Instant::now();
-        // A paused clock jumps to the first timer, so yield until the engine has come this far.
+        // A paused clock jumps to the first timer, so yield until the engine has produced this many tokens.
         let send_after = async |output_tokens: u64, body: &Value| {
             while engine.counters()[0].output_tokens < output_tokens {
                 tokio::time::advance(Duration::from_micros(10)).await;

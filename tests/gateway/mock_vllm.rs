@@ -37,7 +37,10 @@ fn route(body: &Value) -> &'static str {
 }
 
 async fn answered(engine: &Engine, body: &Value) -> Reply {
-    timeout(Duration::from_secs(10), post(&engine.url(), route(body), body)).await.expect("an answer").unwrap()
+    timeout(Duration::from_secs(10), post(&engine.url(), route(body), body))
+        .await
+        .expect("the engine should respond")
+        .unwrap()
 }
 
 /// Sends the prefill leg and returns the transfer parameters for the decode leg.
@@ -69,8 +72,11 @@ async fn two_legs_give_the_text_that_one_engine_gives() {
         let expected = expected_text(&body);
         assert_eq!(expected.split_whitespace().count() as u64, body["max_tokens"].as_u64().unwrap());
         for engine in [&prefill, &decode] {
-            let alone = answered(engine, &body).await;
-            assert_eq!((alone.choice(0), &alone.json()["kv_transfer_params"]), (expected.clone(), &Value::Null));
+            let aggregated = answered(engine, &body).await;
+            assert_eq!(
+                (aggregated.choice(0), &aggregated.json()["kv_transfer_params"]),
+                (expected.clone(), &Value::Null)
+            );
         }
         for more in [json!({}), json!({"stream": true, "stream_options": {"include_usage": true}})] {
             let object = prefilled(&prefill, &body).await;
@@ -90,15 +96,16 @@ async fn two_legs_give_the_text_that_one_engine_gives() {
 async fn decode_accepts_the_token_ids_from_the_prefill_leg() {
     let (mocks, prefill, decode) = two();
     let chat = json!({"model": "tiny", "max_tokens": 3, "messages": [{"role": "user", "content": "Why?"}]});
-    let ask = json!({"max_tokens": 1, "return_token_ids": true, "kv_transfer_params": {"do_remote_decode": true}});
-    let leg = answered(&prefill, &with(&chat, ask)).await.json();
+    let leg_fields =
+        json!({"max_tokens": 1, "return_token_ids": true, "kv_transfer_params": {"do_remote_decode": true}});
+    let leg = answered(&prefill, &with(&chat, leg_fields)).await.json();
     let object = with(&leg["kv_transfer_params"], json!({"prompt_token_ids": leg["prompt_token_ids"]}));
     let otherwise_rendered = with(&chat, json!({"chat_template_kwargs": {"enable_thinking": false}}));
     assert_eq!(decoded(&decode, &otherwise_rendered, &object).await.choice(0), expected_text(&chat));
 
     let object = prefilled(&prefill, &chat).await;
     let refused = decoded(&decode, &with(&chat, json!({"model": "else"})), &object).await;
-    assert_eq!((refused.status, mocks.kv().held), (404, 0), "what is refused is given back");
+    assert_eq!((refused.status, mocks.kv().held), (404, 0), "a rejected decode leg releases its KV");
 }
 
 #[tokio::test]
@@ -112,8 +119,8 @@ async fn output_depends_on_the_whole_prompt_and_resumes_after_a_partial_response
     ];
     let texts: std::collections::BTreeSet<String> = others.iter().chain([&body]).map(expected_text).collect();
     assert_eq!(texts.len(), 5, "{texts:?}");
-    let whole = expected_text(&body);
-    let (begin, rest) = whole.split_at(8);
+    let full_text = expected_text(&body);
+    let (begin, rest) = full_text.split_at(8);
     let more = with(&prompt(&format!("Once upon a time{begin}")), json!({"max_tokens": 3}));
     assert_eq!(expected_text(&more), rest);
 }
@@ -130,7 +137,7 @@ async fn a_decode_engine_crashes_on_the_same_inputs_as_a_real_one() {
         let error = if stream { reply.events().remove(0) } else { reply.json() };
         assert_eq!((reply.status, &error["error"]["code"]), (if stream { 200 } else { 500 }, &json!(500)));
         assert!(!decode.is_alive());
-        assert!(get(&decode.url(), "/health").await.is_err(), "the port refuses");
+        assert!(get(&decode.url(), "/health").await.is_err(), "the port refuses connections");
         decode.restart().await.unwrap();
         assert_eq!(get(&decode.url(), "/health").await.unwrap().status, 200);
     }
@@ -140,7 +147,7 @@ async fn a_decode_engine_crashes_on_the_same_inputs_as_a_real_one() {
     let request = with(&body, json!({"kv_transfer_params": nameless}));
     let url = decode.url();
     assert!(timeout(Duration::from_millis(100), post(&url, PLAIN, &request)).await.is_err());
-    timeout(Duration::from_secs(10), decode.exited()).await.expect("it ends when the client leaves");
+    timeout(Duration::from_secs(10), decode.exited()).await.expect("the engine should exit on disconnect");
 }
 
 #[tokio::test]
@@ -161,7 +168,7 @@ async fn reading_the_wrong_kv_gives_wrong_text_with_status_200() {
     assert_eq!((reply.choice(0), reply.choice(1)), (right.clone(), right.to_uppercase()));
     let list = with(&body, json!({"prompt": ["one", "two"]}));
     let object = prefilled(&prefill, &list).await;
-    assert_eq!(mocks.kv().held, 2, "one object for both");
+    assert_eq!(mocks.kv().held, 2, "two prompts hold two KV entries, but share one kv_transfer_params");
     let reply = decoded(&decode, &list, &object).await;
     let [one, two] = <[String; 2]>::try_from(expected_texts(&list)).unwrap();
     assert_eq!((reply.choice(0), reply.choice(1), mocks.kv().held), (one, two.to_uppercase(), 1));
@@ -182,7 +189,7 @@ async fn unfetched_kv_occupies_the_prefill_cache_until_it_expires() {
     assert_eq!((mocks.kv().held, metric(&prefill, "vllm:kv_cache_usage_perc").await), (1, 0.75));
     let url = prefill.url();
     let waits = tokio::spawn(async move { post(&url, PLAIN, &prompt(&text)).await.unwrap().status });
-    until("it waits", async || metric(&prefill, "vllm:num_requests_waiting").await > 0.0).await;
+    until("the second request is queued", async || metric(&prefill, "vllm:num_requests_waiting").await > 0.0).await;
     tokio::time::pause();
     tokio::time::advance(Duration::from_secs(30)).await;
     tokio::time::resume();
@@ -306,11 +313,11 @@ async fn an_engine_can_be_killed_and_made_to_hang_refuse_stall_and_sleep() {
     prefill.kill().await;
     assert_eq!(prefill.connections(), 0);
     while let Ok(part) = stream.part().await {
-        assert!(part.is_some(), "a broken stream has no end");
+        assert!(part.is_some(), "a broken stream ends in an error, not a normal end of body");
     }
     assert!(get(&prefill.url(), "/health").await.is_err());
     let reply = decoded(&decode, &body, &object).await;
-    assert_eq!((reply.status, decode.is_alive()), (500, true), "the KV is gone with its holder");
+    assert_eq!((reply.status, decode.is_alive()), (500, true), "the KV was lost when the prefill engine was killed");
     prefill.restart().await.unwrap();
     assert_eq!((health().await, answered(&prefill, &body).await.status), (200, 200));
 }
@@ -323,9 +330,9 @@ async fn a_client_disconnect_aborts_its_request() {
         let url = engine.url();
         let request =
             tokio::spawn(async move { open(&url, json_request(PLAIN, &long)).await.unwrap().read_to_end().await });
-        until("it runs", async || metric(&engine, "vllm:num_requests_running").await > 0.0).await;
+        until("the request is running", async || metric(&engine, "vllm:num_requests_running").await > 0.0).await;
         request.abort();
-        until("it has ended", async || metric(&engine, "vllm:num_requests_running").await == 0.0).await;
+        until("the request is aborted", async || metric(&engine, "vllm:num_requests_running").await == 0.0).await;
         assert_eq!(metric(&engine, "vllm:kv_cache_usage_perc").await, 0.0);
     }
 }
@@ -357,8 +364,14 @@ async fn an_engine_closes_idle_connections_and_stops_when_dropped() {
     let keep_alive = Some(Duration::from_millis(50));
     let engine = Engine::start(Options { keep_alive, ..options() }).unwrap();
     let mut idle = TcpStream::connect(engine.address()).await.unwrap();
-    assert_eq!(timeout(Duration::from_secs(10), idle.read(&mut [0])).await.expect("it is closed").unwrap(), 0);
+    assert_eq!(
+        timeout(Duration::from_secs(10), idle.read(&mut [0]))
+            .await
+            .expect("the engine should close the connection")
+            .unwrap(),
+        0
+    );
     let url = engine.url();
     drop(engine);
-    until("the port refuses", async || get(&url, "/health").await.is_err()).await;
+    until("the port refuses connections", async || get(&url, "/health").await.is_err()).await;
 }

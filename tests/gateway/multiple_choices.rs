@@ -19,19 +19,19 @@ async fn each_choice_gets_its_own_legs_and_the_response_matches_one_engine() {
     let mut choices = 0;
     for body in [list(3), list(34), with(chat(0), &json!({"n": 3}))] {
         let usage = post(&d0.engine().url(), route(&body), &body).await.unwrap().json()["usage"].clone();
-        let whole = gateway.ask(route(&body), &body).await;
+        let unstreamed = gateway.ask(route(&body), &body).await;
         let last_decision = p0.client.text("/v1/decisions?limit=1").await.unwrap();
-        assert_eq!(whole.status, 200, "{}\n{last_decision}", whole.text());
+        assert_eq!(unstreamed.status, 200, "{}\n{last_decision}", unstreamed.text());
         let streamed = with(body.clone(), &json!({"stream": true, "stream_options": {"include_usage": true}}));
         let streamed = gateway.ask(route(&body), &streamed).await;
         for (index, text) in expected_texts(&body).into_iter().enumerate() {
-            assert_eq!((whole.choice(index), streamed.choice(index)), (text.clone(), text));
+            assert_eq!((unstreamed.choice(index), streamed.choice(index)), (text.clone(), text));
             choices += 2;
         }
         let events = streamed.events();
-        assert_eq!((&whole.json()["usage"], &events.last().unwrap()["usage"]), (&usage, &usage));
+        assert_eq!((&unstreamed.json()["usage"], &events.last().unwrap()["usage"]), (&usage, &usage));
         assert!(events.iter().all(|event| event["id"] == events[0]["id"]));
-        assert!(gateway.record(&whole).await.tries.iter().all(|this| this.choice.is_some()));
+        assert!(gateway.record(&unstreamed).await.tries.iter().all(|attempt| attempt.choice.is_some()));
     }
     // If a decode placement comes too late, the KV is fetched only to free it, and is computed again.
     until("no KV is left behind", async || mesh.engines.kv().held == 0).await;
@@ -59,8 +59,8 @@ async fn an_invalid_part_or_a_client_disconnect_cancels_all_parts() {
     let opened = open(&gateway.url(), json_request(PLAIN, &endless)).await.unwrap();
     gateway.shows("seam_gateway_requests{state=\"answering\"} 3").await;
     drop(opened);
-    until("nothing is under way", async || gateway.busy().await.is_empty()).await;
-    assert_eq!(gateway.unfinished("left").await, 0, "parts are no clients");
+    until("nothing is in flight", async || gateway.busy().await.is_empty()).await;
+    assert_eq!(gateway.unfinished("left").await, 0, "cancelled parts do not count as client disconnects");
     end([gateway, p0, d0]).await;
 }
 

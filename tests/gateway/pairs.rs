@@ -26,10 +26,10 @@ async fn during_an_upgrade_only_compatible_engines_are_paired() {
     let gateway = mesh.gateway().await;
     gateway.knows(6).await;
     let mut number = 0;
-    until("both halves have served several", async || {
+    until("the old and the new decode engine have each served several requests", async || {
         number += 1;
-        for this in gateway.record(&gateway.ask(PLAIN, &plain(number)).await).await.tries {
-            if let (Some(prefill), Some(decode)) = (this.prefill, this.decode) {
+        for attempt in gateway.record(&gateway.ask(PLAIN, &plain(number)).await).await.tries {
+            if let (Some(prefill), Some(decode)) = (attempt.prefill, attempt.decode) {
                 assert_eq!(prefill.as_str()[..3], decode.as_str()[..3]);
             }
         }
@@ -55,7 +55,10 @@ async fn push_connectors_get_nixl_legs_and_shared_cache_connectors_get_plain_leg
             hosts.push(mesh.beside(role, role, engine, &format!("connector = {connector:?}")).await);
         }
         let gateway = mesh.gateway_with("g0", "local = false").await;
-        until("it is served", async || gateway.ask(PLAIN, &plain(0)).await.choice(0) == expected_text(&plain(0))).await;
+        until("a request is served", async || {
+            gateway.ask(PLAIN, &plain(0)).await.choice(0) == expected_text(&plain(0))
+        })
+        .await;
         for (host, tokens) in hosts.iter().zip([1, 6]) {
             let mut legs = host.engine().newest().into_iter().map(|seen| seen.json());
             let leg = legs.find(|leg| leg["max_tokens"] == tokens).unwrap();
@@ -77,11 +80,14 @@ async fn fetches_that_an_engine_reports_count_against_the_path_from_their_source
         verdicts.iter().all(|verdict| verdict.accepted)
     };
     let ratio = async || {
-        let question = json!({"workload": "batch", "kv_bytes": 1, "dry_run": true});
-        let record: DecisionRecord = p0.client.post("/v1/route", &question).await.unwrap();
+        let dry_run = json!({"workload": "batch", "kv_bytes": 1, "dry_run": true});
+        let record: DecisionRecord = p0.client.post("/v1/route", &dry_run).await.unwrap();
         record.candidates.first()?.health.bandwidth_ratio
     };
-    until("a tenth of the wire is usual", async || pulls("p0", 900.0, 12).await && ratio().await == Some(1.0)).await;
+    until("a tenth of the line rate is the path's baseline", async || {
+        pulls("p0", 900.0, 12).await && ratio().await == Some(1.0)
+    })
+    .await;
     assert!(pulls("p0", 9_000.0, 3).await && !pulls("nobody", 900.0, 1).await && !pulls("p0", -1.0, 1).await);
     until("the path is slow", async || ratio().await.is_some_and(|ratio| ratio < 0.2)).await;
     end([p0, d0]).await;

@@ -4,17 +4,17 @@ use crate::mesh::{Host, Mesh, PLAIN, end, plain};
 use crate::support::common::until;
 
 /// Sends a prompt. Returns whether the gateway expected a cache hit, and the prefill engine that it chose.
-async fn goes(gateway: &Host, number: usize) -> (bool, String) {
-    let this = gateway.record(&gateway.ask(PLAIN, &plain(number)).await).await.tries.remove(0);
-    (!this.prefill_why.contains(", 0 of "), this.prefill.unwrap().to_string())
+async fn send(gateway: &Host, number: usize) -> (bool, String) {
+    let attempt = gateway.record(&gateway.ask(PLAIN, &plain(number)).await).await.tries.remove(0);
+    (!attempt.prefill_why.contains(", 0 of "), attempt.prefill.unwrap().to_string())
 }
 
 /// Waits until the gateway routes one of these prompts, all new to it, to the engine that has it cached.
 async fn knows_one_of(gateway: &Host, mut prompts: impl Iterator<Item = (usize, String)>) {
     until("a gateway knows what another one sent", async || {
-        let (number, host) = prompts.next().expect("it has learned of none");
-        let (is_cached, went) = goes(gateway, number).await;
-        assert!(!is_cached || went == host);
+        let (number, host) = prompts.next().expect("the gateway learned of none of the cached prompts");
+        let (is_cached, chosen) = send(gateway, number).await;
+        assert!(!is_cached || chosen == host);
         is_cached
     })
     .await;
@@ -28,7 +28,7 @@ async fn cached_prefixes_are_shared_with_current_and_later_gateways() {
     tokio::join!(first.knows(3), second.knows(3));
     let mut sent = Vec::new();
     for number in 0..250 {
-        sent.push((number, goes(&first, number).await.1));
+        sent.push((number, send(&first, number).await.1));
     }
     let mut sent = sent.into_iter().rev();
     knows_one_of(&second, &mut sent).await;

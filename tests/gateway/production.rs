@@ -27,18 +27,18 @@ async fn client_keys_stop_at_the_gateway_and_engines_get_their_own() {
     let (agent, client) = mesh.agent("g0", "router", &gateway).await;
     let gateway = Host { agent, engine: None, client };
     gateway.knows(2).await;
-    let shows = async |key: &str| {
+    let send_with_key = async |key: &str| {
         let mut request = json_request(PLAIN, &plain(1));
         request.headers_mut().insert("authorization", format!("Bearer {key}").parse().unwrap());
         open(&gateway.url(), request).await.unwrap().read_to_end().await.unwrap()
     };
-    let reply = shows("the-first-key-of-ann").await;
+    let reply = send_with_key("the-first-key-of-ann").await;
     assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&plain(1))), "{}", reply.text());
     let id = reply.headers["x-request-id"].to_str().unwrap();
     assert_eq!(gateway.found(id).await.requests[0].client.as_deref(), Some("ann"));
     assert_eq!(p0.engine().newest()[0].headers["authorization"], "Bearer engine-key");
     for wrong in ["engine-key", "the-first-key-of-ann2", ""] {
-        let reply = shows(wrong).await;
+        let reply = send_with_key(wrong).await;
         assert_eq!((reply.status, reply.json()["error"]["code"].as_str()), (401, Some("invalid_api_key")), "{wrong}");
     }
     assert_eq!(get(&gateway.url(), "/v1/models").await.unwrap().status, 401);
@@ -63,15 +63,15 @@ async fn misconfigurations_appear_in_status_notes() {
     );
     let gateway = mesh.gateway().await;
     let notes = async |host: &Host| host.client.get::<Status>("/v1/status").await.unwrap().notes.join("\n");
-    until("the engine's key is asked for", async || notes(&d0).await.contains("engine.token_file")).await;
+    until("the status asks for the engine's key", async || notes(&d0).await.contains("engine.token_file")).await;
     until("the closed port is named", async || notes(&p0).await.contains("the mesh does: the port seems blocked"))
         .await;
-    until("its paths are measured all the same", async || {
+    until("p0's paths are measured despite the blocked port", async || {
         let paths: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();
         paths.iter().any(|line| line.health.state == PathState::Healthy && line.health.sample_count > 3)
     })
     .await;
-    until("the gateway says who cannot serve", async || {
+    until("the gateway names the engine that cannot serve", async || {
         let reply = gateway.ask(PLAIN, &json!({"model": "other", "prompt": "a"})).await;
         reply.text().contains("d0 lists no models") || reply.status == 404
     })
@@ -108,15 +108,18 @@ async fn a_stopping_gateway_reports_it_while_still_serving() {
     let url = gateway.url();
     let metrics = format!("http://{}", gateway.agent.metrics_addr().unwrap());
     assert!(get(&metrics, "/metrics").await.unwrap().text().contains("seam_gateway_engines"));
-    assert_eq!(get(&metrics, "/v1/status").await.unwrap().status, 404, "it has nothing else");
+    assert_eq!(get(&metrics, "/v1/status").await.unwrap().status, 404, "the metrics port does not serve the API");
     let served = async {
-        until("it says that it ends", async || get(&url, "/health").await.is_ok_and(|reply| reply.status == 503)).await;
+        until("/health reports the shutdown", async || {
+            get(&url, "/health").await.is_ok_and(|reply| reply.status == 503)
+        })
+        .await;
         let body = plain(1);
         let reply = open(&url, json_request(PLAIN, &body)).await.unwrap().read_to_end().await.unwrap();
         assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&body)), "{}", reply.text());
     };
     tokio::join!(gateway.agent.shutdown(), served);
-    assert!(get(&url, "/health").await.is_err(), "nobody listens any more");
+    assert!(get(&url, "/health").await.is_err(), "the port is closed after the shutdown");
     for host in [p0, d0] {
         host.ends().await;
     }
@@ -129,11 +132,11 @@ async fn a_drained_host_gets_no_requests_and_reports_remaining_work() {
     let (d0, gateway) = (mesh.host("d0", "decode").await, mesh.gateway().await);
     gateway.knows(3).await;
     p0.engine().set_faults(|faults| faults.extra_running = 1);
-    until("it says what it has", async || p0.busy().await == ["requests in its engine: 1"]).await;
+    until("p0 reports its running request", async || p0.busy().await == ["requests in its engine: 1"]).await;
     let done: Value = p0.client.post("/v1/drain", &json!({})).await.unwrap();
     assert_eq!(done["changed"], true);
     let before = async || p0.engine().legs(Leg::Prefill);
-    until("the gateway has heard of it", async || {
+    until("the gateway stops routing to the draining host", async || {
         let asked = before().await;
         for number in 0..4 {
             assert_eq!(gateway.ask(PLAIN, &plain(number)).await.status, 200);
@@ -142,10 +145,10 @@ async fn a_drained_host_gets_no_requests_and_reports_remaining_work() {
     })
     .await;
     p0.engine().set_faults(|faults| faults.extra_running = 0);
-    until("nobody needs it", async || p0.busy().await.is_empty()).await;
+    until("p0 has no work left", async || p0.busy().await.is_empty()).await;
     let _: Value = gateway.client.post("/v1/drain", &json!({})).await.unwrap();
     assert_eq!(get(&gateway.url(), "/health").await.unwrap().status, 503);
-    assert_eq!(gateway.ask(PLAIN, &plain(9)).await.status, 200, "who has not heard of it is served");
+    assert_eq!(gateway.ask(PLAIN, &plain(9)).await.status, 200, "a draining gateway still serves requests");
     for host in [gateway, p0, p1, d0] {
         host.ends().await;
     }
@@ -174,10 +177,10 @@ async fn agents_restart_beside_running_engines_and_no_request_fails() {
         number / 10
     };
     let restarts = async {
-        for (place, (name, role)) in ROLES.iter().enumerate() {
-            let Host { agent, engine, .. } = hosts.remove(place);
+        for (index, (name, role)) in ROLES.iter().enumerate() {
+            let Host { agent, engine, .. } = hosts.remove(index);
             agent.shutdown().await;
-            hosts.insert(place, mesh.beside(name, role, engine.unwrap(), "").await);
+            hosts.insert(index, mesh.beside(name, role, engine.unwrap(), "").await);
         }
         gateway.knows(4).await;
         let (agents, engines): (Vec<_>, Vec<_>) =
@@ -190,7 +193,7 @@ async fn agents_restart_beside_running_engines_and_no_request_fails() {
         is_over.store(true, Ordering::Relaxed);
     };
     let (one, other, third, ()) = tokio::join!(load(0), load(1), load(2), restarts);
-    assert!(one + other + third > 10, "there was a load");
+    assert!(one + other + third > 10, "requests were sent during the restarts");
     hosts.push(gateway);
     for host in hosts {
         host.ends().await;
@@ -232,6 +235,6 @@ async fn a_stopping_gateway_refuses_new_connections_while_streams_finish() {
         stream.read_to_end().await.unwrap()
     };
     let ((), rest) = tokio::join!(gateway.agent.shutdown(), ends);
-    assert!(rest.text().ends_with("data: [DONE]\n\n"), "the stream went on to its end");
+    assert!(rest.text().ends_with("data: [DONE]\n\n"), "the stream ran to completion");
     d0.ends().await;
 }

@@ -36,9 +36,9 @@ async fn a_hanging_server_info_is_requested_once_and_does_not_mark_the_engine_de
     };
     let engine = Scripted::start(sglang(), script).await;
     let gateway = Host::pool(&[&engine.url]).await;
-    until("the settings are asked for", async || asked.load(Ordering::Relaxed) > 0).await;
+    until("/server_info is requested", async || asked.load(Ordering::Relaxed) > 0).await;
     let before = polls.load(Ordering::Relaxed);
-    until("more polls have passed than make an engine dead", async || polls.load(Ordering::Relaxed) > before + 10)
+    until("enough polls have passed to mark an engine dead", async || polls.load(Ordering::Relaxed) > before + 10)
         .await;
     assert!(is_up(&gateway).await && asked.load(Ordering::Relaxed) == 1);
     gateway.ends().await;
@@ -54,7 +54,7 @@ async fn an_engine_whose_status_is_always_late_is_used() {
     };
     let engine = Scripted::start(aggregated(), script).await;
     let gateway = Host::pool(&[&engine.url]).await;
-    until("it is up", async || is_up(&gateway).await).await;
+    until("the engine is up", async || is_up(&gateway).await).await;
     serves(&gateway, &plain(0)).await;
     gateway.ends().await;
 }
@@ -64,7 +64,10 @@ async fn metrics_that_are_frozen_at_full_load_do_not_keep_an_engine_out() {
     let script = async |path: String, _| (path == "/metrics").then(|| "vllm:num_requests_running 4\n".into_response());
     let engine = Scripted::start(aggregated(), script).await;
     let gateway = Host::pool_with(&[&engine.url], &["engine.stuck_after=2s", "decode.max_sessions=4"]).await;
-    until("they are ignored", async || gateway.engines().await[0].detail.contains("its metrics do not change")).await;
+    until("the frozen metrics are ignored", async || {
+        gateway.engines().await[0].detail.contains("its metrics do not change")
+    })
+    .await;
     serves(&gateway, &plain(0)).await;
     gateway.ends().await;
 }

@@ -33,7 +33,7 @@ async fn each_tls_engine_is_verified_against_its_own_ca() {
         assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&plain(number))), "{}", reply.text());
     }
     assert_eq!((mesh.engines.kv().fetched, mesh.engines.kv().held), (8, 0), "all were split");
-    until("whoever is not trusted is named", async || {
+    until("d1 reports its engine's untrusted certificate", async || {
         let status: Status = d1.client.get("/v1/status").await.unwrap();
         status.notes.iter().any(|note| note.contains("certificate"))
     })

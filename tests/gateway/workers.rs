@@ -93,7 +93,8 @@ async fn an_added_worker_gets_neither_the_configured_key_nor_a_clients() {
     let gateway = Host::direct(&[(&known, Both)], &[OPT_IN, &key_file]).await;
     let key = [("authorization", "Bearer engine-key")];
     assert_eq!(send(&gateway, "POST", "/workers", &key, &json!({"url": added.url()})).await.status, 202);
-    until("it is up", async || gateway.engines().await.iter().all(|engine| !engine.models.is_empty())).await;
+    until("the added engine is up", async || gateway.engines().await.iter().all(|engine| !engine.models.is_empty()))
+        .await;
     for number in 0..4 {
         assert_eq!(gateway.ask_with(&key, &plain(number)).await.status, 200);
     }

@@ -53,7 +53,7 @@ impl Gateway {
         Self { child, dir }
     }
 
-    /// Returns once the whole banner is printed.
+    /// Starts the process and waits until the whole banner is printed.
     async fn start(line: &str) -> Self {
         let mut gateway = Self::spawn(line);
         until("the banner is printed", async || {
@@ -89,7 +89,7 @@ impl Gateway {
         only_line(&self.banner(), &format!(" {} ", engine.url()))
     }
 
-    /// Sends a prompt that is long enough to be split, checks the text, and returns who served it.
+    /// Sends a prompt that is long enough to be split, checks the text, and returns which engines served it.
     async fn complete(&self) -> String {
         let body = json!({"model": "tiny", "prompt": "Once upon a time. ".repeat(200), "max_tokens": 4});
         let reply = post(&self.origin(), "/v1/completions", &body).await.unwrap();
@@ -98,7 +98,7 @@ impl Gateway {
         reply.json()["system_fingerprint"].as_str().unwrap().to_owned()
     }
 
-    /// The banner shows the first poll, which can time out on a busy machine.
+    /// Waits until `count` engines are up. The banner shows only the first poll, which can time out on a busy machine.
     async fn wait_until_up(&self, count: usize) {
         let api = self.url("Console", "/");
         let is_up =
@@ -189,12 +189,12 @@ async fn a_port_in_use_is_a_failure() {
 }
 
 #[tokio::test]
-async fn it_writes_no_file() {
+async fn a_gateway_started_by_flags_writes_no_file() {
     let worker = worker();
     let mut gateway = Gateway::start(&format!("{FREE_PORTS} --worker-urls {}", worker.url())).await;
     gateway.complete().await;
     gateway.stop().await;
-    // Root could write there despite the mode.
+    // Check the directory too, because root could write to it although it is read-only.
     assert_eq!(fs::read_dir(gateway.dir.path().join("home")).unwrap().count(), 0);
     assert!(!gateway.log().contains("WARN") && !gateway.log().contains("ERROR"), "{}", gateway.log());
 }
@@ -312,7 +312,7 @@ async fn a_file_without_direct_engines_prints_nothing() {
     let path = dir.path().join("seam.toml");
     fs::write(&path, mesh_config(&dir)).unwrap();
     let mut gateway = Gateway::spawn(&format!("--config {}", path.display()));
-    until("it runs", async || gateway.log().contains("the agent runs")).await;
+    until("the agent is running", async || gateway.log().contains("the agent runs")).await;
     gateway.stop().await;
     assert_eq!(gateway.banner(), "");
 }

@@ -44,12 +44,12 @@ impl Member {
         Self { process, name: name.to_owned(), flags, secret_file, _dir: dir }
     }
 
-    /// The flag with which others join through it.
+    /// The `--seed` flag with which other members join through this one.
     fn seed(&self) -> String {
         format!("--seed {}", mesh_addr(&self.process))
     }
 
-    /// Returns once the running process uses them.
+    /// Rewrites the secret file and waits until the running process has reloaded it.
     async fn set_secrets(&self, secrets: &str) {
         let changes = || self.process.log().matches("the cluster secret changed").count();
         let before = changes();
@@ -67,7 +67,7 @@ impl Member {
         get(&self.process.url("Console", "/"), route).await.unwrap().json().as_array().unwrap().clone()
     }
 
-    /// The generation and sequence number of the node record of `other` that it has verified.
+    /// The generation and sequence number of `other`'s node record, as verified by this member.
     async fn record_of(&self, other: &Self) -> Option<(u64, u64)> {
         let records = self.api("/v1/records").await;
         let record = records.iter().find(|record| record["origin"] == *other.name && record["kind"] == "node")?;
@@ -83,7 +83,7 @@ fn mesh_addr(process: &Gateway) -> String {
     only_line(&process.banner(), "Mesh").split_whitespace().nth(1).unwrap().to_owned()
 }
 
-/// Waits until each has verified what every other says of itself now.
+/// Waits until every member has verified the current node record of every other member.
 async fn converge(members: &[&Member]) {
     for origin in members {
         until("the origin has its own record", async || origin.record_of(origin).await.is_some()).await;
@@ -201,16 +201,25 @@ async fn running_agents_rotate_the_secret_without_a_failed_request() {
     }
     under_load(&gateway, async {
         for member in [&gateway, &agent] {
-            until("the holder of the old secret is out", async || !member.is_in_mesh_with(&left_behind).await).await;
-            until("it has lost the others too", async || !left_behind.is_in_mesh_with(member).await).await;
+            until("the member with the old secret is out of the mesh", async || {
+                !member.is_in_mesh_with(&left_behind).await
+            })
+            .await;
+            until("the member with the old secret has lost its peers too", async || {
+                !left_behind.is_in_mesh_with(member).await
+            })
+            .await;
         }
     })
     .await;
 
-    // On a busy machine it can be abandoned for another reason first.
+    // On a busy machine, the gateway may first stop using that member's engine for another reason.
     let is_final = |detail: &str| detail.starts_with("its agent is gone, and") && !detail.contains("nothing proves");
     let is_abandoned = |engine: &Value| engine["name"] == "old" && is_final(engine["detail"].as_str().unwrap());
-    until("its engine is out too", async || gateway.api("/v1/engines").await.iter().any(is_abandoned)).await;
+    until("the gateway stops using that member's engine", async || {
+        gateway.api("/v1/engines").await.iter().any(is_abandoned)
+    })
+    .await;
 
     let newcomer = Member::agent("d1", &new, ("both", &workers[1]), &agent.seed()).await;
     converge(&[&gateway, &agent, &newcomer]).await;
@@ -244,7 +253,7 @@ async fn certificates_are_renewed_even_while_the_secret_file_is_broken() {
 
     let renewals = || agent.process.log().matches("renewed the mesh certificate").count();
     let (before, record) = (renewals(), agent.record_of(&agent).await);
-    under_load(&gateway, until("it renews", async || renewals() >= before + 3)).await;
+    under_load(&gateway, until("the certificate is renewed three times", async || renewals() >= before + 3)).await;
     until("the gateway has the new certificate", async || gateway.record_of(&agent).await > record).await;
     only_line(&agent.process.log(), "failed to reload");
     for member in [&gateway, &agent] {
@@ -261,7 +270,10 @@ async fn the_engine_of_a_killed_agent_with_an_accepted_secret_still_serves() {
     let agent = Member::agent("d0", &secret, ("both", &worker), &gateway.seed()).await;
     gateway.process.wait_until_up(1).await;
     agent.process.signal(Signal::KILL);
-    until("the engine is proven", async || gateway.process.log().contains("the same process still answers")).await;
+    until("the gateway has verified that the engine is the same process", async || {
+        gateway.process.log().contains("the same process still answers")
+    })
+    .await;
     assert_eq!(gateway.process.complete().await, worker.name());
 }
 

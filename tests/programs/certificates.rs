@@ -56,7 +56,7 @@ fn the_output_directory_has_every_file_that_the_node_needs() {
         certs::issue(dir.path(), &out, &name(node), &[]).unwrap();
         load(&out, node).unwrap();
     }
-    // A node whose certificate has the file name of the CA's.
+    // A node named `ca`, whose certificate would have the same file name as the CA's.
     let issued = certs::issue(dir.path(), &dir.path().join("named"), &name("ca"), &[]).unwrap();
     NodeIdentity::load("c", &name("ca"), &issued.ca, &issued.cert, &issued.key).unwrap();
 
@@ -132,22 +132,22 @@ fn each_identity_error_has_its_own_message_and_names_the_file() {
     let (other_ca, other_cert, other_key) = paths(other.path(), "n");
     let n = name("n");
     let try_load = |ca: &Path, cert: &Path, key: &Path| NodeIdentity::load("c", &n, ca, cert, key).unwrap_err();
-    let says = |error: TlsError, words: &str, file: &Path| {
+    let assert_error = |error: TlsError, message: &str, file: &Path| {
         let text = error.to_string();
-        assert!(text.contains(words) && text.contains(file.to_str().unwrap()), "{text}");
+        assert!(text.contains(message) && text.contains(file.to_str().unwrap()), "{text}");
     };
 
-    says(try_load(&ca, &missing, &key), "No such file", &missing);
-    says(try_load(&ca, &garbage, &key), "expected a certificate", &garbage);
-    says(try_load(&ca, &cert, &garbage), "expected a PKCS#8 private key", &garbage);
-    says(try_load(&garbage, &cert, &key), "expected a certificate", &garbage);
-    says(try_load(&ca, &cert, &other_key), "not the private key of", &other_key);
-    says(try_load(&ca, &other_cert, &other_key), "not signed by the CA", &other_cert);
-    says(try_load(&other_ca, &cert, &key), "not signed by the CA", &cert);
+    assert_error(try_load(&ca, &missing, &key), "No such file", &missing);
+    assert_error(try_load(&ca, &garbage, &key), "expected a certificate", &garbage);
+    assert_error(try_load(&ca, &cert, &garbage), "expected a PKCS#8 private key", &garbage);
+    assert_error(try_load(&garbage, &cert, &key), "expected a certificate", &garbage);
+    assert_error(try_load(&ca, &cert, &other_key), "not the private key of", &other_key);
+    assert_error(try_load(&ca, &other_cert, &other_key), "not signed by the CA", &other_cert);
+    assert_error(try_load(&other_ca, &cert, &key), "not signed by the CA", &cert);
     let (_, m_cert, m_key) = paths(dir.path(), "m");
-    says(try_load(&ca, &m_cert, &m_key), "is for spiffe://seam/c/m, expected spiffe://seam/c/n", &m_cert);
+    assert_error(try_load(&ca, &m_cert, &m_key), "is for spiffe://seam/c/m, expected spiffe://seam/c/n", &m_cert);
     let error = NodeIdentity::load("d", &n, &ca, &cert, &key).unwrap_err();
-    says(error, "expected spiffe://seam/d/n", &cert);
+    assert_error(error, "expected spiffe://seam/d/n", &cert);
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn agents_that_start_at_once_in_one_directory_share_one_development_ca() {
     });
     assert!(identities.iter().all(|identity| identity.ca_der() == identities[0].ca_der()));
     let leftovers = fs::read_dir(dir.path()).unwrap().count();
-    assert_eq!(leftovers, 1, "drafts of the losers are gone");
+    assert_eq!(leftovers, 1, "the agents that lost the race removed their temporary files");
 }
 
 async fn connect_pair(
@@ -270,7 +270,7 @@ fn a_new_certificate_is_valid_for_hosts_whose_clocks_are_an_hour_off() {
             .is_ok()
     };
     assert!([now - 3_600, now, now + 3_600].into_iter().all(valid));
-    assert!(!valid(now - 2 * 86_400) && !valid(now + 366 * 86_400), "its time has ends");
+    assert!(!valid(now - 2 * 86_400) && !valid(now + 366 * 86_400), "the validity period is bounded at both ends");
 }
 
 /// Another certificate of `node` of the CA in `dir`, with a new key.
@@ -321,7 +321,7 @@ async fn a_ca_whose_certificate_was_renewed_with_its_key_is_the_same() {
 
     let endpoint = Endpoint::bind(local(), &a, Traffic::Mesh).unwrap();
     endpoint.set_identity(&new_a).unwrap();
-    // The other still has the old file.
+    // Node b still has the old CA file.
     for (from, to) in [(&new_a, &b), (&b, &new_a)] {
         connect_pair(from, to, None, Traffic::Mesh).await.0.unwrap();
     }

@@ -259,8 +259,8 @@ fn an_agent_that_cannot_start_says_why_once() {
     std::fs::write(&config, text).unwrap();
     let output = seam_agent(&["--config", config.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(1));
-    let words = err(&output) + &out(&output);
-    let failed = words.lines().find(|line| line.contains("the agent failed to start")).unwrap();
+    let printed = err(&output) + &out(&output);
+    let failed = printed.lines().find(|line| line.contains("the agent failed to start")).unwrap();
     assert_eq!(failed.matches("os error").count(), 1, "{failed}");
 }
 
@@ -308,18 +308,18 @@ fn doctor_reports_unusable_settings_and_the_next_step() {
     };
     let file = config.to_str().unwrap();
     std::fs::write(&config, text("127.0.0.1:0")).unwrap();
-    let well = seamctl(&["doctor", "--config", file]);
-    assert_eq!(well.status.code(), Some(0), "{}", err(&well));
-    assert!(out(&well).lines().all(|line| line.chars().count() <= 100), "{}", out(&well));
+    let passing = seamctl(&["doctor", "--config", file]);
+    assert_eq!(passing.status.code(), Some(0), "{}", err(&passing));
+    assert!(out(&passing).lines().all(|line| line.chars().count() <= 100), "{}", out(&passing));
 
     std::fs::write(&config, text("192.0.2.1:7981")).unwrap();
-    let ill = seamctl(&["doctor", "--config", file, "--json"]);
-    assert_eq!((ill.status.code(), err(&ill).as_str()), (Some(1), "seamctl: 1 finding to fix\n"));
-    let findings: Vec<serde_json::Value> = serde_json::from_slice(&ill.stdout).unwrap();
+    let failing = seamctl(&["doctor", "--config", file, "--json"]);
+    assert_eq!((failing.status.code(), err(&failing).as_str()), (Some(1), "seamctl: 1 finding to fix\n"));
+    let findings: Vec<serde_json::Value> = serde_json::from_slice(&failing.stdout).unwrap();
     let failed: Vec<_> = findings.iter().filter(|finding| finding["verdict"] == "fail").collect();
     assert_eq!((failed.len(), &failed[0]["what"]), (1, &"mesh port".into()));
     assert_eq!(failed[0]["remedy"], "set mesh.bind to an address that ip addr shows");
-    assert!(!dir.path().join("data").exists() && !dir.path().join("arena").exists(), "nothing is made");
+    assert!(!dir.path().join("data").exists() && !dir.path().join("arena").exists(), "doctor creates no files");
 
     let output = seamctl(&["doctor", "--config", "/nowhere.toml"]);
     assert_eq!(output.status.code(), Some(2));

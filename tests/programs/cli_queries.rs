@@ -122,8 +122,8 @@ pub(crate) async fn agent() -> String {
     url
 }
 
-/// Runs `seamctl` against it: status, standard output, standard error.
-async fn ask(url: &str, args: &[&str]) -> (i32, String, String) {
+/// Runs `seamctl` against the agent at `url`. Returns its exit status, standard output and standard error.
+async fn seamctl(url: &str, args: &[&str]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
     command.args(args).env("SEAM_AGENT", url).env_remove("SEAM_TOKEN_FILE").stdin(Stdio::null());
     let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
@@ -147,7 +147,7 @@ async fn tables_fit_a_hundred_columns_and_say_what_to_look_at_next() {
         &["explain", "what-if.0.7"],
     ];
     for args in cases {
-        let (status, out, err) = ask(&url, args).await;
+        let (status, out, err) = seamctl(&url, args).await;
         assert_eq!((status, err.as_str()), (0, ""), "{args:?}");
         assert!(out.lines().all(|line| line.chars().count() <= 100), "{out}");
         assert!(out.contains("\nNext: ") || out.contains(". Next: "), "{out}");
@@ -162,18 +162,18 @@ async fn json_output_is_the_unmodified_response() {
     let url = agent().await;
     for args in [&["status", "--json"][..], &["members", "--json"], &["paths", "--json"], &["lease", "list", "--json"]]
     {
-        let (status, out, _) = ask(&url, args).await;
+        let (status, out, _) = seamctl(&url, args).await;
         assert_eq!(status, 0);
         assert!(serde_json::from_str::<Value>(&out).is_ok(), "{args:?}: {out}");
     }
-    let (_, out, _) = ask(&url, &["explain", "what-if.0.7", "--json"]).await;
+    let (_, out, _) = seamctl(&url, &["explain", "what-if.0.7", "--json"]).await;
     assert_eq!(serde_json::from_str::<Value>(&out).unwrap(), record());
 }
 
 #[tokio::test]
 async fn route_sends_what_was_asked_for() {
     let url = agent().await;
-    let (status, out, err) = ask(&url, &["route", "interactive", "--bytes", "2MiB", "--exclude", "decode-1"]).await;
+    let (status, out, err) = seamctl(&url, &["route", "interactive", "--bytes", "2MiB", "--exclude", "decode-1"]).await;
     assert_eq!(status, 0, "{err}");
     assert!(out.starts_with("decision what-if.0.7"), "{out}");
 }
@@ -181,12 +181,12 @@ async fn route_sends_what_was_asked_for() {
 #[tokio::test]
 async fn follow_prints_matching_decisions_and_reports_missed_events() {
     let url = agent().await;
-    let (status, out, err) = ask(&url, &["decisions", "--follow", "--class", "interactive"]).await;
+    let (status, out, err) = seamctl(&url, &["decisions", "--follow", "--class", "interactive"]).await;
     assert_eq!(status, 0, "{err}");
     assert_eq!(out.lines().count(), 1, "{out}");
     assert!(out.starts_with("00:00:00.123  what-if.0.7  interactive  "), "{out}");
     assert!(err.contains("3 events were missed"), "{err}");
-    let (_, out, _) = ask(&url, &["decisions", "--follow", "--json"]).await;
+    let (_, out, _) = seamctl(&url, &["decisions", "--follow", "--json"]).await;
     assert_eq!(out.lines().count(), 2);
     assert_eq!(serde_json::from_str::<Value>(out.lines().next().unwrap()).unwrap(), of_class("batch"));
 }
@@ -194,7 +194,7 @@ async fn follow_prints_matching_decisions_and_reports_missed_events() {
 #[tokio::test]
 async fn an_unknown_decision_gives_exit_status_1_and_the_agents_error() {
     let url = agent().await;
-    let (status, out, err) = ask(&url, &["explain", "p0.1.2"]).await;
+    let (status, out, err) = seamctl(&url, &["explain", "p0.1.2"]).await;
     assert_eq!((status, out.as_str()), (1, ""));
     assert!(err.contains("There is no such thing (404): decision p0.1.2 is not known here"), "{err}");
 }
@@ -202,10 +202,10 @@ async fn an_unknown_decision_gives_exit_status_1_and_the_agents_error() {
 /// An agent of the first release does not list its remaining work, only the number of leases granted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drain_waits_for_the_leases_of_an_agent_of_the_first_release() {
-    let asked = Arc::new(AtomicU64::new(0));
-    let looks = asked.clone();
+    let polls = Arc::new(AtomicU64::new(0));
+    let counter = polls.clone();
     let status = move || {
-        let leases = 2_u64.saturating_sub(looks.fetch_add(1, Ordering::Relaxed));
+        let leases = 2_u64.saturating_sub(counter.fetch_add(1, Ordering::Relaxed));
         async move {
             Json(json!({"node": "d0", "cluster": "seam", "generation": 17, "roles": ["decode"], "pool": "a",
                 "version": "0.1.0", "profile": "mesh", "mover": "seam", "config_hash": "0", "uptime_ms": 1,
@@ -218,10 +218,10 @@ async fn a_drain_waits_for_the_leases_of_an_agent_of_the_first_release() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move { axum::serve(listener, router).await });
-    let (code, out, error) = ask(&url, &["drain", "--wait"]).await;
+    let (code, out, error) = seamctl(&url, &["drain", "--wait"]).await;
     assert_eq!(code, 0, "{error}");
     assert!(out.contains("the host is idle and can be stopped"), "{out}");
-    assert_eq!(asked.load(Ordering::Relaxed), 3, "it looked until there was no lease");
+    assert_eq!(polls.load(Ordering::Relaxed), 3, "seamctl polls until no lease is left");
 }
 
 #[tokio::test]
@@ -234,10 +234,10 @@ async fn a_missing_token_error_names_the_token_option() {
     let metrics = Arc::new(Metrics::new("reference", 1));
     let server = serve(&config, Service::closed(), metrics, Limits::default()).await.unwrap();
     let url = format!("http://{}", server.address());
-    let (status, _, err) = ask(&url, &["status"]).await;
+    let (status, _, err) = seamctl(&url, &["status"]).await;
     assert!(status == 1 && err.contains("401") && err.contains("--token-file FILE"), "{err}");
     // The agent behind the API has stopped, which only authenticated callers learn.
-    let (_, _, err) = ask(&url, &["status", "--token-file", token.to_str().unwrap()]).await;
+    let (_, _, err) = seamctl(&url, &["status", "--token-file", token.to_str().unwrap()]).await;
     assert!(err.contains("503") && !err.contains("--token-file"), "{err}");
     server.shutdown().await;
 }

@@ -61,7 +61,7 @@ fn a_trace_of_one_request_with_one_seed_and_one_policy_has_tables() {
 #[test]
 fn plan_errors_name_the_field() {
     let folder = tempfile::tempdir().unwrap();
-    for (plan, args, said) in [
+    for (plan, args, message) in [
         ("loads = [35, 400]", &[][..], "plan.toml:1: loads: found 400, allowed 5 to 150"),
         ("faults = ['jiter']", &[], "allowed one of none, jitter"),
         ("policies = []", &[], "policies: found 0 entries, allowed 1 to 16"),
@@ -72,7 +72,7 @@ fn plan_errors_name_the_field() {
     ] {
         let output = compare(folder.path(), plan, args);
         let error = String::from_utf8(output.stderr).unwrap();
-        assert!(output.status.code() == Some(2) && error.contains(said), "{plan}: {error}");
+        assert!(output.status.code() == Some(2) && error.contains(message), "{plan}: {error}");
     }
 }
 

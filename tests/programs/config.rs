@@ -74,7 +74,7 @@ fn the_advertised_address_may_differ_from_the_bind_address() {
         let text = MINIMAL.replace("[tls]", &format!("[mesh]\n{mesh}\n[tls]\nallow_insecure_dev = true"));
         Config::from_toml(&text.replace("bind = \"127.0.0.1:7982\"", rail), "seam.toml").unwrap()
     };
-    let told = |config: &Config| {
+    let advertised = |config: &Config| {
         let rail = config.rail_advertise(&config.rails[0]).map(String::from);
         (config.mesh.advertise.clone().map(String::from), rail)
     };
@@ -98,7 +98,7 @@ fn the_advertised_address_may_differ_from_the_bind_address() {
         ),
     ] {
         let config = read(mesh, rail);
-        assert_eq!(told(&config), expected, "{mesh} {rail}");
+        assert_eq!(advertised(&config), expected, "{mesh} {rail}");
         assert_eq!(Config::from_toml(&config.to_toml(), "again").unwrap(), config);
     }
     assert_eq!(read("", "bind = \"localhost:7982\"").rails[0].bind, "127.0.0.1:7982".parse().unwrap());
@@ -306,9 +306,9 @@ fn the_default_prs_threshold_follows_the_profile() {
     let limit = |config: &Config| config.policy.thresholds.prs_reject_threshold;
     assert_eq!(limit(&read("[policy]\nprofile = \"reference\"\n")), 0.75);
     assert_eq!(limit(&read("[policy]\nprofile = \"mesh\"\n")), 0.25);
-    let said = read("[policy]\nprofile = \"mesh\"\nthresholds = {prs_reject_threshold = 0.75}\n");
-    assert_eq!(limit(&said), 0.75);
-    assert_eq!(Config::from_toml(&said.to_toml(), "again").unwrap(), said);
+    let explicit = read("[policy]\nprofile = \"mesh\"\nthresholds = {prs_reject_threshold = 0.75}\n");
+    assert_eq!(limit(&explicit), 0.75);
+    assert_eq!(Config::from_toml(&explicit.to_toml(), "again").unwrap(), explicit);
 }
 
 #[test]
@@ -340,10 +340,10 @@ fn fence_max_must_outlast_writes_on_rails_that_cannot_revoke_access() {
     };
     for backend in ["nixl", "ucx"] {
         let error = read("decode", backend, "fence_max = \"9999ms\"");
-        let words = format!(
+        let message = format!(
             "transfer.fence_max: found 9s 999ms, allowed at least 10s beside the {backend} rail r0: an abandoned"
         );
-        assert!(error.contains(&words), "{error}");
+        assert!(error.contains(&message), "{error}");
         let allowed = [
             read("decode", backend, "fence_max = \"10s\""),
             read("prefill", backend, "fence_max = \"1s\""),
@@ -392,14 +392,14 @@ fn schema() -> BTreeMap<&'static str, Vec<String>> {
     sections.insert("rails.verbs", known("[[rails]]\nverbs = {zzz = 1}\n".to_owned()));
     sections.insert("decode.engine", known("[decode]\nengine = {zzz = 1}\n".to_owned()));
     sections.insert("api.tls", known("[api]\ntls = {zzz = 1}\n".to_owned()));
-    // An entry takes the keys of `[engine]` too, which are documented once.
+    // An `[[engines]]` entry takes the keys of `[engine]` too, which are documented once.
     let mut own = known("[[engines]]\nzzz = 1\n".to_owned());
     assert!(sections["engine"].iter().all(|key| own.contains(key)), "{own:?}");
     own.retain(|key| !sections["engine"].contains(key));
     sections.insert("engines", own);
     let mut top = known("zzz = 1\n".to_owned());
     top.retain(|section| !sections.contains_key(section.as_str()));
-    assert!(top.is_empty(), "sections without a place in this test: {top:?}");
+    assert!(top.is_empty(), "sections that this test does not cover: {top:?}");
     sections
 }
 
@@ -455,7 +455,7 @@ fn the_default_file_lists_every_key_with_its_default() {
     "#;
     assert_eq!(written, Config::from_toml(required, "required").unwrap());
 
-    // Every commented example is legal in itself: no key of it is unknown or unreadable.
+    // Every commented-out example is valid by itself: it has no unknown key and no unparsable value.
     let uncommented: String = text
         .lines()
         .map(|line| line.strip_prefix('#').filter(|rest| !rest.starts_with([' ', '#'])).unwrap_or(line))

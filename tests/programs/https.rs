@@ -30,26 +30,26 @@ async fn a_tls_agent_needs_a_trusted_ca_and_failures_give_the_cause() {
     let (ca, other) = (dir.path().join(CA_CERT), other.path().join(CA_CERT));
     let (https, http) = (format!("https://{}", front.address), format!("http://{}", front.address));
 
-    let well = (0, String::new());
-    assert_eq!(status(&https, Some(&ca), &other).await, well);
-    assert_eq!(status(&https, None, &ca).await, well, "the system trusts it");
+    let success = (0, String::new());
+    assert_eq!(status(&https, Some(&ca), &other).await, success);
+    assert_eq!(status(&https, None, &ca).await, success, "a CA in the system trust store needs no --ca");
 
     let no_tls = format!("https://{address}");
     let gone = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let gone = format!("https://{gone}");
     let key = dir.path().join("ca-key.pem");
-    for (url, ca, words) in [
+    for (url, ca, message) in [
         (&https, &other, "--ca FILE or SEAM_CA"),
         (&https, &other, "certificate: UnknownIssuer"),
         (&no_tls, &ca, "the server does not speak TLS; try http://"),
         (&http, &ca, "the server does not speak plain HTTP; try https://"),
         (&gone, &ca, "is the agent running?"),
     ] {
-        let (status, said) = status(url, Some(ca), &other).await;
-        assert_eq!(status, 1, "{said}");
-        assert!(said.contains(words) && said.contains(&format!("GET {url}/v1/status")), "{said}");
+        let (status, stderr) = status(url, Some(ca), &other).await;
+        assert_eq!(status, 1, "{stderr}");
+        assert!(stderr.contains(message) && stderr.contains(&format!("GET {url}/v1/status")), "{stderr}");
     }
-    let (status, said) = status(&https, Some(&key), &other).await;
-    assert_eq!(status, 2, "{said}");
-    assert!(said.contains("ca-key.pem: found no certificate, allowed certificates in PEM form"), "{said}");
+    let (status, stderr) = status(&https, Some(&key), &other).await;
+    assert_eq!(status, 2, "{stderr}");
+    assert!(stderr.contains("ca-key.pem: found no certificate, allowed certificates in PEM form"), "{stderr}");
 }

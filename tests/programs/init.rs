@@ -11,23 +11,23 @@ use seam::model::Role;
 use tempfile::TempDir;
 
 /// Runs `seamctl` and returns its exit status and combined output.
-fn seamctl(dir: &TempDir, words: &str) -> (i32, String) {
-    seamctl_with(dir, words, &[])
+fn seamctl(dir: &TempDir, args: &str) -> (i32, String) {
+    seamctl_with(dir, args, &[])
 }
 
-fn seamctl_with(dir: &TempDir, words: &str, env: &[(&str, &str)]) -> (i32, String) {
+fn seamctl_with(dir: &TempDir, args: &str, env: &[(&str, &str)]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
-    command.args(words.split(' ')).current_dir(dir).env("HOME", dir.path()).stdin(Stdio::null());
+    command.args(args.split(' ')).current_dir(dir).env("HOME", dir.path()).stdin(Stdio::null());
     // The tests themselves may run in a pod.
     command.env_remove("KUBERNETES_SERVICE_HOST").envs(env.iter().copied());
     let done = command.output().unwrap();
     (done.status.code().unwrap(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
 }
 
-fn done(dir: &TempDir, words: &str) -> String {
-    let (status, said) = seamctl(dir, words);
-    assert_eq!(status, 0, "{words}: {said}");
-    said
+fn done(dir: &TempDir, args: &str) -> String {
+    let (status, output) = seamctl(dir, args);
+    assert_eq!(status, 0, "{args}: {output}");
+    output
 }
 
 fn config(dir: &TempDir, out: &str) -> Config {
@@ -49,10 +49,13 @@ fn no_engine() -> u16 {
 #[test]
 fn two_agents_on_one_machine_share_only_a_ca() {
     let (dir, port) = (TempDir::new().unwrap(), no_engine());
-    let said = done(&dir, &format!("init --role Prefill,gateway --engine {port} --cluster try --out p"));
-    assert!(said.contains("; not responding") && said.contains("  seam-agent --config p/agent.toml &\n"), "{said}");
-    let said = done(&dir, &format!("init --engine localhost:{port}/v1 --port 7991 --seed localhost --out d"));
-    assert!(said.ends_with("  seamctl status --all --agent http://127.0.0.1:7990\n"), "{said}");
+    let output = done(&dir, &format!("init --role Prefill,gateway --engine {port} --cluster try --out p"));
+    assert!(
+        output.contains("; not responding") && output.contains("  seam-agent --config p/agent.toml &\n"),
+        "{output}"
+    );
+    let output = done(&dir, &format!("init --engine localhost:{port}/v1 --port 7991 --seed localhost --out d"));
+    assert!(output.ends_with("  seamctl status --all --agent http://127.0.0.1:7990\n"), "{output}");
     let (first, second) = (config(&dir, "p"), config(&dir, "d"));
     assert_eq!(
         (&first.node.roles[..], &second.node.roles[..]),
@@ -72,9 +75,12 @@ fn hosts_can_be_added_and_each_gets_only_its_own_key() {
     let dir = TempDir::new().unwrap();
     done(&dir, "init --hosts a,b --cluster prod");
     let key = fs::read(dir.path().join("certs/b-key.pem")).unwrap();
-    let said = done(&dir, "init --hosts b c");
-    assert!(said.starts_with("kept ./certs/b.pem and b-key.pem\nwrote ./certs/c.pem and c-key.pem\n"), "{said}");
-    assert!(said.contains("c-key.pem c:\n") && said.contains(" --seed a "), "it joins those before it: {said}");
+    let output = done(&dir, "init --hosts b c");
+    assert!(output.starts_with("kept ./certs/b.pem and b-key.pem\nwrote ./certs/c.pem and c-key.pem\n"), "{output}");
+    assert!(
+        output.contains("c-key.pem c:\n") && output.contains(" --seed a "),
+        "a new host uses an earlier one as its seed: {output}"
+    );
     assert_eq!(names(dir.path()), ["authority", "certs"]);
     done(&dir, "init --role gateway --name b --address 192.0.2.2 --certs certs --out b");
     let own = dir.path().join("b");
@@ -87,23 +93,23 @@ fn hosts_can_be_added_and_each_gets_only_its_own_key() {
     assert_eq!((config.node.name.as_str(), config.node.cluster.as_str()), ("b", "prod"));
     assert_eq!(config.tls.key, Some(own.join("b-key.pem")));
     assert_eq!(fs::read(own.join("b-key.pem")).unwrap(), key);
-    let (status, said) = seamctl(&dir, "init --hosts d --out b");
-    assert!(status == 2 && said.contains("found b/ca.pem, from a cluster whose CA is not here"), "{said}");
+    let (status, output) = seamctl(&dir, "init --hosts d --out b");
+    assert!(status == 2 && output.contains("found b/ca.pem, from a cluster whose CA is not here"), "{output}");
 }
 
 #[test]
 fn a_host_without_certificates_is_told_how_to_get_them() {
     let dir = TempDir::new().unwrap();
-    let said = done(&dir, "init --role gateway --name front --address 192.0.2.2 --seed 192.0.2.1");
-    assert!(said.contains("  seamctl init --hosts front\n"), "at an authority of any cluster: {said}");
+    let output = done(&dir, "init --role gateway --name front --address 192.0.2.2 --seed 192.0.2.1");
+    assert!(output.contains("  seamctl init --hosts front\n"), "the suggested command names no cluster: {output}");
     assert_eq!(config(&dir, ".").tls.cert, Some(dir.path().join("front.pem")));
 }
 
 #[test]
 fn the_next_steps_in_a_pod_need_no_host_tools() {
     let dir = TempDir::new().unwrap();
-    let in_pod = |words| {
-        let (status, output) = seamctl_with(&dir, words, &[("KUBERNETES_SERVICE_HOST", "127.0.0.1")]);
+    let in_pod = |args| {
+        let (status, output) = seamctl_with(&dir, args, &[("KUBERNETES_SERVICE_HOST", "127.0.0.1")]);
         assert_eq!(status, 0, "{output}");
         let next = output.split_once("Next:").unwrap().1.to_owned();
         assert!(["scp", "sudo", "useradd", "systemctl"].iter().all(|tool| !next.contains(tool)), "{next}");
@@ -118,11 +124,11 @@ fn the_next_steps_in_a_pod_need_no_host_tools() {
 #[tokio::test]
 async fn an_engine_that_was_started_for_the_other_role_is_refused() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let words = format!("init --role decode --engine {}", listener.local_addr().unwrap());
+    let args = format!("init --role decode --engine {}", listener.local_addr().unwrap());
     let engine = axum::Router::new().fallback(|| async { r#"{"disaggregation_mode": "prefill"}"# });
     tokio::spawn(axum::serve(listener, engine).into_future());
-    let (status, said) = tokio::task::spawn_blocking(move || seamctl(&TempDir::new().unwrap(), &words)).await.unwrap();
-    assert!(status == 2 && said.contains("was started for prefill; allowed prefill"), "{said}");
+    let (status, output) = tokio::task::spawn_blocking(move || seamctl(&TempDir::new().unwrap(), &args)).await.unwrap();
+    assert!(status == 2 && output.contains("was started for prefill; allowed prefill"), "{output}");
 }
 
 #[test]
@@ -134,7 +140,7 @@ fn invalid_input_is_reported_and_nothing_is_written() {
     fs::copy(dir.path().join("certs/ca.pem"), dir.path().join("other/certs/ca.pem")).unwrap();
     fs::write(dir.path().join("other/a-key.pem"), "somebody's").unwrap();
     let before = fs::read(dir.path().join("taken/agent.toml")).unwrap();
-    for (words, expected) in [
+    for (args, expected) in [
         ("--role gateway --out taken --port 7991", "taken/agent.toml exists already; --force"),
         ("--role gateway --certs certs --name a --out other", "other/a-key.pem exists already; --force"),
         ("--role gateway --certs other/certs", "other/certs/a.pem"),
@@ -158,8 +164,8 @@ fn invalid_input_is_reported_and_nothing_is_written() {
         ("--hosts c,d/e", "--hosts: "),
         ("--hosts ca", "--hosts: found \"ca\""),
     ] {
-        let (status, said) = seamctl(&dir, &format!("init {words}"));
-        assert!(status == 2 && said.contains(expected), "{words}: {status}, {said}");
+        let (status, output) = seamctl(&dir, &format!("init {args}"));
+        assert!(status == 2 && output.contains(expected), "{args}: {status}, {output}");
     }
     assert_eq!(names(dir.path()), ["authority", "certs", "other", "taken"]);
     assert_eq!(names(&dir.path().join("certs")).len(), 5);
@@ -209,6 +215,6 @@ fn the_helm_chart_is_written_whole_and_has_the_programs_version() {
     let version = env!("CARGO_PKG_VERSION");
     assert!(written["Chart.yaml"].contains(&format!("\nversion: {version}\nappVersion: \"{version}\"\n")));
 
-    let (status, said) = seamctl(&dir, "files helm");
-    assert!(status == 2 && said.contains("--out DIR"), "{status}, {said}");
+    let (status, output) = seamctl(&dir, "files helm");
+    assert!(status == 2 && output.contains("--out DIR"), "{status}, {output}");
 }

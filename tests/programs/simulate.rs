@@ -23,7 +23,7 @@ fn objects(args: &[&str]) -> Vec<Value> {
 }
 
 #[test]
-fn gray_failure_and_capacity_pressure_read_as_before_in_both_profiles() {
+fn gray_failure_and_capacity_pressure_match_their_snapshots() {
     for scenario in ["E", "F"] {
         for profile in ["reference", "mesh"] {
             let text = shown(&["--scenario", scenario, "--profile", profile]);
@@ -63,7 +63,7 @@ fn json_is_one_object_a_line_with_the_numbers_of_the_table_and_the_records() {
                 format!("{:.2}", number("jitter_ms")),
                 pool["state"].as_str().unwrap().to_owned(),
             ] {
-                assert!(text.split_whitespace().any(|word| word == cell), "{cell} in {text}");
+                assert!(text.split_whitespace().any(|message| message == cell), "{cell} in {text}");
             }
         }
         let records = object["records"].as_array().unwrap();
@@ -92,11 +92,11 @@ fn bad_usage_is_status_two_and_says_what_is_allowed() {
         (&["--seed", "-1"], "'-1'"),
         (&["--profile", "mash"], "allowed: reference, mesh"),
     ];
-    for (args, word) in cases {
+    for (args, message) in cases {
         let output = simulate(args);
         let error = String::from_utf8(output.stderr).unwrap();
         assert_eq!(output.status.code(), Some(2), "{args:?}: {error}");
-        assert!(error.contains(word), "{args:?}: {error}");
+        assert!(error.contains(message), "{args:?}: {error}");
         assert!(output.stdout.is_empty());
     }
 }
@@ -109,7 +109,7 @@ fn a_decision_trace_has_the_records_of_both_profiles_one_a_line() {
         for profile in ["reference", "mesh"] {
             for object in objects(&["--scenario", name.as_str(), "--profile", profile, "--json"]) {
                 for record in object["records"].as_array().unwrap() {
-                    // The order of the fields is that of the record.
+                    // Round-trip through the record type to restore its field order.
                     let record: DecisionRecord = serde_json::from_value(record.clone()).unwrap();
                     expected.push_str(&(serde_json::to_string(&record).unwrap() + "\n"));
                 }
@@ -129,8 +129,11 @@ fn the_only_deviation_from_the_published_placements_is_documented() {
         for route in tally["routes"].as_array().unwrap() {
             let (class, held) = (text(&route["workload"]), route["held"].as_u64().unwrap());
             if held != 200 {
-                let said = format!("{scenario}, `{class}`, {profile} profile: {held} of 200");
-                assert!(include_str!("../../docs/prototype.md").contains(&said), "docs/prototype.md lacks {said:?}");
+                let expected = format!("{scenario}, `{class}`, {profile} profile: {held} of 200");
+                assert!(
+                    include_str!("../../docs/prototype.md").contains(&expected),
+                    "docs/prototype.md lacks {expected:?}"
+                );
                 missed += 1;
             }
         }

@@ -95,7 +95,7 @@ fn states_match_the_health_core_and_lanes_are_ordered_by_first_fault() {
     });
     let decided = said.flatten().filter(|said| matches!(said, Said::Decided(_))).count();
     assert_eq!(picture.decisions, decided as u64);
-    assert_eq!(lanes(&svg, "member").len(), 1, "only the host that died moved");
+    assert_eq!(lanes(&svg, "member").len(), 1, "only the host that died changed its member state");
 }
 
 /// The first decision of a named request from this time on.
@@ -223,7 +223,11 @@ fn journal_gaps_are_drawn_as_unknown_and_reported() {
     let svg = xml::read(&picture.svg);
     for lane in lanes(&svg, "path") {
         let unknown = spans(lane).into_iter().filter(|span| span.2.starts_with("not known, "));
-        assert!(unknown.count() >= 2, "before the first word, and from the gap on: {:#?}", spans(lane));
+        assert!(
+            unknown.count() >= 2,
+            "a lane is unknown before its first report and after the gap: {:#?}",
+            spans(lane)
+        );
     }
 }
 
@@ -285,7 +289,7 @@ fn starts_and_damaged_ends_are_labelled() {
     let whole = picture(&[(header.clone(), entries.clone())]).svg;
     assert!(whole.contains("08:00:00.000 p0 started, life "), "{whole}");
     for words in ["recorded from here on", "a process was frozen", "missing in the journal"] {
-        assert!(!whole.contains(words), "{words}: what is not drawn needs no explanation");
+        assert!(!whole.contains(words), "{words}: the legend should list only what is drawn");
     }
     let mut timeline = Timeline::new(Options::default()).unwrap();
     timeline.life(&Header { segment: 3, ..header.clone() });
@@ -309,7 +313,7 @@ fn starts_and_damaged_ends_are_labelled() {
         assert!(late.contains(words), "{words}\n{late}");
     }
     assert!(!late.contains("p0: the journal ends here without a word"), "{late}");
-    // A newest segment without a single entry, and those before it gone.
+    // The newest segment has no entries, and the segment before it is missing.
     let mut timeline = Timeline::new(Options::default()).unwrap();
     timeline.life(&header);
     entries[..200].iter().for_each(|entry| timeline.entry(entry));
@@ -431,7 +435,7 @@ fn the_command_draws_directories_and_files_as_svg_or_self_contained_html() {
         assert_eq!(run_next(next), Some(0), "{next}");
     }
     let entries: Vec<_> = std::fs::read_dir(dir.path()).unwrap().collect();
-    assert_eq!(entries.len(), 3, "nothing unfinished is left behind: {entries:?}");
+    assert_eq!(entries.len(), 3, "no temporary file is left behind: {entries:?}");
 }
 
 #[test]

@@ -15,7 +15,7 @@ pub(crate) fn wait_timeout() -> Duration {
 pub(crate) async fn until<F: AsyncFnMut() -> bool>(what: &str, mut condition: F) {
     let (start, wait_timeout) = (Instant::now(), wait_timeout());
     while !condition().await {
-        assert!(start.elapsed() < wait_timeout, "still not true: {what}");
+        assert!(start.elapsed() < wait_timeout, "timed out waiting until: {what}");
         sleep(Duration::from_millis(5)).await;
     }
 }

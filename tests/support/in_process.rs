@@ -18,7 +18,7 @@ use tokio::sync::{Mutex, MutexGuard};
 
 pub(crate) use super::common::{request, until};
 
-/// Agents measure time: two worlds at once would disturb each other.
+/// Runs the tests one at a time: agents measure latency, so two worlds at once would disturb each other.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 pub(crate) struct World {
@@ -172,7 +172,7 @@ impl Host {
     /// Reports samples, and retries while the agent rejects them because its own host was stalled.
     pub(crate) async fn samples(&self, items: &serde_json::Value) -> Vec<SampleVerdict> {
         let mut verdicts: Vec<SampleVerdict> = Vec::new();
-        until("this host is on time", async || {
+        until("the agent no longer considers its own host frozen", async || {
             verdicts = self.client.post("/v1/samples", items).await.unwrap();
             !verdicts.iter().any(|verdict| verdict.reason.as_ref().is_some_and(|reason| reason.contains("frozen")))
         })
@@ -185,7 +185,7 @@ impl Host {
         paths.iter().find(|line| line.path.destination.as_str() == destination).map(|line| line.health.state)
     }
 
-    /// Waits until this host has a whole window of samples of each path and all are healthy.
+    /// Waits until this host has a full window of samples of each path and all are healthy.
     pub(crate) async fn settled(&self, paths: usize) {
         until(&format!("{}: {paths} healthy paths", self.name), async || {
             let lines = self.paths().await;
@@ -195,9 +195,9 @@ impl Host {
         .await;
     }
 
-    /// Waits until this host sees `decode` at `sessions`: active, then maximum.
+    /// Waits until this host's view of the host `decode` shows the session counts `sessions`: (active, maximum).
     pub(crate) async fn believes(&self, decode: &str, sessions: (u32, u32)) {
-        until(&format!("{} believes {decode} at {sessions:?}", self.name), async || {
+        until(&format!("{} sees {decode} with (active, maximum) sessions {sessions:?}", self.name), async || {
             let dry = self.route(&RouteRequest { dry_run: true, ..request("batch", 1) }).await.unwrap();
             dry.candidates.iter().any(|c| {
                 c.target.node.as_ref().is_some_and(|node| node.as_str() == decode)

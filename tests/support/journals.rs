@@ -22,14 +22,11 @@ pub(crate) fn read_segments_so_far(dir: &Path) -> Vec<(Header, Vec<Entry>)> {
     read(dir, Result::ok)
 }
 
-fn read(
-    dir: &Path,
-    sound: impl Fn(Result<Entry, seam::journal::Damage>) -> Option<Entry>,
-) -> Vec<(Header, Vec<Entry>)> {
+fn read(dir: &Path, keep: impl Fn(Result<Entry, seam::journal::Damage>) -> Option<Entry>) -> Vec<(Header, Vec<Entry>)> {
     let mut segments = Vec::new();
     for segment in list(dir).unwrap_or_default() {
         let Ok(reader) = Reader::open(BufReader::new(File::open(segment.path).unwrap())) else { continue };
-        segments.push((reader.header().clone(), reader.map_while(&sound).collect()));
+        segments.push((reader.header().clone(), reader.map_while(&keep).collect()));
     }
     segments
 }
@@ -64,7 +61,7 @@ pub(crate) fn replay<'e>(entries: impl IntoIterator<Item = &'e Entry>, start: St
                 Snapshot::Policy(snapshot) => restore(&mut policy, *snapshot, start),
                 Snapshot::Ledger(snapshot) => restore(&mut ledger, *snapshot, start),
                 Snapshot::Mesh(snapshot) => restore(&mut mesh, *snapshot, start),
-                Snapshot::MeshRunning => assert!(mesh.is_some(), "it ran before its first snapshot"),
+                Snapshot::MeshRunning => assert!(mesh.is_some(), "the mesh core ran before its first snapshot"),
             },
             Entry::Turn(turn) => match turn.input.clone() {
                 Input::Health(input) => replay_step(&mut health, input, turn, &mut replayed),
@@ -86,7 +83,7 @@ fn restore<C: Core>(core: &mut Option<C>, snapshot: C::Snapshot, start: Start) {
 }
 
 fn replay_step<C: Taped>(core: &mut Option<C>, input: C::Input, turn: &Turn, replayed: &mut Replayed) {
-    let core = core.as_mut().unwrap_or_else(|| panic!("a turn before any snapshot of its core: {turn:?}"));
+    let core = core.as_mut().unwrap_or_else(|| panic!("a step comes before any snapshot of its core: {turn:?}"));
     let mut out = Vec::new();
     core.step(turn.now, input, &mut out);
     let outputs: Vec<Said> = out.iter().filter_map(C::said).collect();

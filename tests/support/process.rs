@@ -1,4 +1,4 @@
-//! Agents that are processes of their own, so that they can be signalled, stopped and killed.
+//! Agents that run as separate processes, so that they can be signalled, stopped and killed.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -27,11 +27,11 @@ pub(crate) struct Site {
 /// The settings that differ between agents.
 #[derive(Clone, Copy)]
 pub(crate) struct Setup<'a> {
-    /// The first agent of a site is the others' seed.
+    /// Whether this is the site's first agent, which is the seed for the others.
     pub(crate) first: bool,
-    /// Part of `[decode]`; none for a prefill host.
+    /// Extra lines for the `[decode]` section; `None` for a prefill host.
     pub(crate) decode: Option<&'a str>,
-    /// Part of `[api]`.
+    /// Extra lines for the `[api]` section.
     pub(crate) api: &'a str,
     /// The `[tls]` section, in place of a throwaway CA.
     pub(crate) tls: Option<&'a str>,
@@ -47,23 +47,24 @@ pub(crate) struct Setup<'a> {
 /// Mesh and probe timing.
 #[derive(Clone, Copy)]
 pub(crate) struct Pace {
-    /// `mesh.size`.
+    /// The value of `mesh.size`.
     size: &'static str,
-    /// Part of `[probe]`.
+    /// The lines of the `[probe]` section.
     probe: &'static str,
 }
 
 impl Pace {
     pub(crate) const DEFAULT: Self = Self { size: "local", probe: "interval = \"50ms\"" };
-    /// A few small probes, for tests that need samples and no verdict.
+    /// A few small probes, for tests that need samples but do not depend on a path's health state.
     pub(crate) const SPARSE: Self = Self { size: "local", probe: "interval = \"250ms\"\nbulk = \"0B\"" };
-    /// Too few probes for a host to find itself frozen. `stale_after_ms` and `fresh_ms` must be three hours.
+    /// So few probes that a host never considers itself frozen. Set `stale_after_ms` and `fresh_ms` to three hours.
     pub(crate) const UNPROBED: Self = Self { size: "local", probe: "interval = \"1h\"\nbulk = \"0B\"" };
-    /// With the usual timing, an emulated machine would declare members dead and do nothing but probe.
+    /// Slow timing for emulated machines. With the usual timing, an emulated machine would declare members dead and do
+    /// nothing but probe.
     pub(crate) const EMULATED: Self = Self { size: "wan", probe: "interval = \"250ms\"\nbulk = \"1MiB\"" };
-    /// As [`EMULATED`](Self::EMULATED), for three hosts: more probes would keep a slow machine late all the time.
+    /// As [`EMULATED`](Self::EMULATED), for three hosts: more probes would overload a slow machine.
     pub(crate) const EMULATED_RARE: Self = Self { size: "wan", probe: "interval = \"1s\"\nbulk = \"1MiB\"" };
-    /// As [`EMULATED`](Self::EMULATED), with small probes alone.
+    /// As [`EMULATED`](Self::EMULATED), with only small probes.
     pub(crate) const EMULATED_SMALL: Self = Self { size: "wan", probe: "interval = \"250ms\"\nbulk = \"0B\"" };
 }
 
@@ -184,7 +185,7 @@ impl Process {
             let stat = std::fs::read_to_string(task.unwrap().path().join("stat")).unwrap();
             stat.rsplit(") ").next().is_some_and(|rest| rest.starts_with('T'))
         };
-        until(&format!("{} stands still", self.name), async || {
+        until(&format!("{} has stopped", self.name), async || {
             std::fs::read_dir(format!("/proc/{}/task", self.pid())).unwrap().all(stopped)
         })
         .await;
@@ -204,7 +205,7 @@ impl Process {
 
     /// As [`restart`](Self::restart), without waiting, for one that may fail to start.
     pub(crate) fn relaunch(&mut self) {
-        assert!(!self.is_running(), "{} still runs", self.name);
+        assert!(!self.is_running(), "{} is still running", self.name);
         self.child = launch(&self.config, &self.log, &self.env);
         self.client = Client::new(&format!("http://{}", self.api), None).unwrap();
     }
@@ -216,7 +217,7 @@ impl Process {
             if let Some(status) = self.child.try_wait().unwrap() {
                 return status;
             }
-            assert!(start.elapsed() < wait_timeout(), "{} does not end:\n{}", self.name, self.log());
+            assert!(start.elapsed() < wait_timeout(), "timed out waiting for {} to exit:\n{}", self.name, self.log());
             sleep(Duration::from_millis(10)).await;
         }
     }
@@ -228,9 +229,9 @@ impl Process {
 
     /// Waits until its API is reachable. Panics if the process exits first.
     pub(crate) async fn wait_for_api(&mut self) {
-        until(&format!("{} answers", self.name), async || {
+        until(&format!("{} accepts API connections", self.name), async || {
             let ended = self.child.try_wait().unwrap();
-            assert!(ended.is_none(), "{} has ended before it answered: {ended:?}", self.name);
+            assert!(ended.is_none(), "{} exited before its API was reachable: {ended:?}", self.name);
             tokio::net::TcpStream::connect(self.api).await.is_ok()
         })
         .await;
@@ -239,7 +240,7 @@ impl Process {
     /// The log of all its incarnations.
     pub(crate) fn log(&self) -> String {
         if !self.log.is_file() {
-            return "its log is no file".to_owned();
+            return "(the log is not a regular file)".to_owned();
         }
         std::fs::read_to_string(&self.log).unwrap()
     }
@@ -284,7 +285,7 @@ impl Process {
         value.parse().ok()
     }
 
-    /// Waits until this host has a whole window of samples of each path and all are healthy.
+    /// Waits until this host has a full window of samples of each path and all are healthy.
     pub(crate) async fn settled(&self, paths: usize) {
         until(&format!("{}: {paths} healthy paths", self.name), async || {
             let lines: Vec<PathLine> = self.client.get("/v1/paths").await.unwrap();

@@ -88,7 +88,7 @@ pub(crate) fn check_wiring(node: &NodeName, generation: u64, entries: &[Entry]) 
         }
     }
     let lost = |(at, _, told): &&(Mono, Sender, Told)| end.ms_since(*at) > LATE_MS && !is_published(told);
-    assert_eq!(incarnation.in_flight.iter().find(lost), None, "{node} never heard it");
+    assert_eq!(incarnation.in_flight.iter().find(lost), None, "{node}: an input never reached its core");
     found
 }
 
@@ -115,7 +115,7 @@ fn own_record<'e>(node: &NodeName, entries: &'e [Entry]) -> &'e NodeRecord {
         },
         _ => None,
     });
-    own.unwrap_or_else(|| panic!("{node}: its own record is the first that its policy hears"))
+    own.unwrap_or_else(|| panic!("{node}: the policy core never received the node's own record"))
 }
 
 /// The host record that the host published at start.
@@ -180,7 +180,7 @@ impl Incarnation {
                 _ => None,
             };
             if let Some(told) = told {
-                let sender = self.sender(&told).unwrap_or_else(|| panic!("nobody says {told:?}"));
+                let sender = self.sender(&told).unwrap_or_else(|| panic!("no component is known to send {told:?}"));
                 self.in_flight.push((now.mono, sender, told));
             }
         }
@@ -206,18 +206,18 @@ impl Incarnation {
             Heard::Probed(probed) => {
                 probed.sample().into_iter().for_each(|said| enqueue(Sender::Probes, sample(said)));
             }
-            Heard::Missed(count) => panic!("{count} are not on the tape"),
+            Heard::Missed(count) => panic!("{count} events are missing from the journal"),
         }
     }
 
     /// The component that sends such an input; `None` if it comes from outside.
     fn sender(&self, told: &Told) -> Option<Sender> {
         use policy::Input as P;
-        let whose = |node: &NodeName| if *node == self.node { Sender::Headroom } else { Sender::Directory };
+        let sender_for = |node: &NodeName| if *node == self.node { Sender::Headroom } else { Sender::Directory };
         match told {
             Told::Policy(P::Peer { record, .. }) => (record.node != self.node).then_some(Sender::Directory),
             Told::Policy(P::PeerGone { .. } | P::Paths { .. }) => Some(Sender::Directory),
-            Told::Policy(P::Load { node, .. } | P::Host { node, .. }) => Some(whose(node)),
+            Told::Policy(P::Load { node, .. } | P::Host { node, .. }) => Some(sender_for(node)),
             Told::Policy(P::Report(_)) => Some(Sender::Reports),
             Told::Policy(P::LeaseAnswer { .. }) => Some(Sender::Calls),
             Told::Policy(P::TransferFailed { .. } | P::TransferEnded { .. }) => Some(Sender::Attempts),
@@ -248,20 +248,20 @@ impl Incarnation {
         };
         let waiting: Vec<usize> =
             (0..self.in_flight.len()).filter(|&index| same_channel(&self.in_flight[index])).collect();
-        let place = waiting.iter().position(|&index| self.in_flight[index].2 == told);
-        let Some(place) = place else {
+        let position = waiting.iter().position(|&index| self.in_flight[index].2 == told);
+        let Some(position) = position else {
             let next: Vec<_> = waiting.iter().take(2).map(|&index| &self.in_flight[index].2).collect();
-            panic!("{} heard what nobody said: {told:?}; {sender:?} has said {next:?}", self.node);
+            panic!("{} received an input that was never sent: {told:?}; pending from {sender:?}: {next:?}", self.node);
         };
         let is_unordered = matches!(sender, Sender::Calls | Sender::Attempts | Sender::Probes);
         assert!(
-            place == 0 || is_unordered || is_published(&told),
-            "{} heard {told:?} before what was said first",
+            position == 0 || is_unordered || is_published(&told),
+            "{} received {told:?} ahead of an input that was sent earlier",
             self.node
         );
         // Superseded publications are never delivered.
-        let first = if is_published(&told) { 0 } else { place };
-        waiting[first..=place].iter().rev().for_each(|&index| _ = self.in_flight.remove(index));
+        let first = if is_published(&told) { 0 } else { position };
+        waiting[first..=position].iter().rev().for_each(|&index| _ = self.in_flight.remove(index));
         *found.told.entry(sender).or_default() += 1;
     }
 }

@@ -40,7 +40,7 @@ async fn bare_connection_as(
 }
 
 /// Sends `bytes` as one stream and returns all that comes back.
-async fn say(connection: &quinn::Connection, bytes: &[u8]) -> Result<Vec<u8>, String> {
+async fn exchange(connection: &quinn::Connection, bytes: &[u8]) -> Result<Vec<u8>, String> {
     let talk = async {
         let (mut out, mut back) = connection.open_bi().await.map_err(|error| error.to_string())?;
         // The receiver may stop the stream before everything is sent.
@@ -57,7 +57,7 @@ fn write_request(bytes: u8) -> Vec<u8> {
     [&u32::try_from(message.len()).unwrap().to_le_bytes()[..], &message].concat()
 }
 
-async fn serves_as_ever(world: &World, d: &Node) {
+async fn assert_still_serves(world: &World, d: &Node) {
     let p = world.node("p", 1_000);
     d.ledger.grant(lease(1), "p", &[extent(10, 100)]);
     p.probe(&d.peer, 64).await.unwrap();
@@ -76,7 +76,7 @@ async fn random_datagrams_change_nothing() {
         // A full socket buffer only loses garbage.
         let _ = socket.send_to(&datagram, d.addr);
     }
-    serves_as_ever(&world, &d).await;
+    assert_still_serves(&world, &d).await;
     assert!(d.untouched_outside(&[extent(10, 100)]));
 }
 
@@ -103,13 +103,13 @@ async fn garbage_on_the_streams_of_a_member_changes_nothing() {
         garbage.extend([payload, framed]);
     }
     for bytes in &garbage {
-        assert_eq!(say(&connection, bytes).await.ok(), None, "{bytes:?} was answered");
+        assert_eq!(exchange(&connection, bytes).await.ok(), None, "{bytes:?} was answered");
     }
     assert_eq!(d.quic().counters().malformed, garbage.len() as u64);
     assert!(d.quic().refusals().contains(&("malformed", garbage.len() as u64)), "{:?}", d.quic().refusals());
     assert_eq!(d.ledger.of(&lease(1)).opened, 0);
     assert!(d.untouched_outside(&[]));
-    serves_as_ever(&world, &d).await;
+    assert_still_serves(&world, &d).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -129,13 +129,13 @@ async fn a_write_with_a_wrong_length_or_hash_is_not_delivered() {
     ];
     for (index, (case, body, expected)) in cases.iter().enumerate() {
         d.ledger.grant(lease(1), "p", &[extent(10, 100)]);
-        let answer = say(&connection, &[&write_request(100)[..], body].concat()).await.unwrap();
+        let answer = exchange(&connection, &[&write_request(100)[..], body].concat()).await.unwrap();
         assert!(answer.windows(expected.len()).any(|part| part == *expected), "{case}: {answer:?}");
         let granted = d.ledger.of(&lease(1));
         assert_eq!((granted.delivered, granted.opened, granted.quiet), (None, 1, 1), "{case} ({index})");
     }
     assert!(d.untouched_outside(&[extent(10, 100)]));
-    serves_as_ever(&world, &d).await;
+    assert_still_serves(&world, &d).await;
 }
 
 /// Accepts any server certificate, as a misbehaving member could.
@@ -197,7 +197,7 @@ async fn fabric_sessions_are_limited_per_peer() {
         }
     }
     assert_eq!((streams.len(), refusals.len()), (8, 4), "{refusals:?}");
-    assert!(refusals.iter().all(|words| words == "x has 8 sessions open, no more are allowed"), "{refusals:?}");
+    assert!(refusals.iter().all(|refusal| refusal == "x has 8 sessions open, no more are allowed"), "{refusals:?}");
     assert_eq!(d.refusals("refused"), 4);
     // The limit is per peer.
     world.node("p", 1_000).probe(&d.peer, 64).await.unwrap();

@@ -10,8 +10,8 @@ use crate::world::{Node, World, extent, lease, name};
 use crate::{AMPLE, MIB};
 
 const BYTES: u64 = 64 * MIB;
-/// The most attempts, since a write may finish before it is aborted, or be aborted before it starts.
-const TRIES: u64 = 20;
+/// Tests need several attempts, because a write may finish before it is aborted, or be aborted before it starts.
+const MAX_ATTEMPTS: u64 = 20;
 
 /// Grants `lease(number)` and starts writing fresh data into it.
 fn begin(p: &Node, d: &Node, number: u64, deadline: Duration) -> tokio::task::JoinHandle<Result<(), PathError>> {
@@ -23,13 +23,13 @@ fn begin(p: &Node, d: &Node, number: u64, deadline: Duration) -> tokio::task::Jo
 }
 
 /// Waits until the write has ended. Returns true if it was aborted before all its bytes landed.
-async fn was_met_under_way(p: &Node, d: &Node, number: u64) -> bool {
+async fn was_aborted_in_flight(p: &Node, d: &Node, number: u64) -> bool {
     d.ledger.until(&lease(number), |granted| granted.quiet + granted.unfinished == 1).await;
     d.bytes(&[extent(0, BYTES)]) != p.bytes(&[extent(0, BYTES)])
 }
 
 /// Checks that the lease is quiet rather than fenced, and that no byte lands afterwards.
-async fn ends_for_good(p: &Node, d: &Node, number: u64) {
+async fn assert_stays_quiet(p: &Node, d: &Node, number: u64) {
     let granted = d.ledger.of(&lease(number));
     assert_eq!((granted.delivered, granted.quiet, granted.unfinished, d.refusals("fenced")), (None, 1, 0, 0));
     let at_quiet = d.bytes(&[extent(0, BYTES)]);
@@ -46,18 +46,18 @@ async fn ends_for_good(p: &Node, d: &Node, number: u64) {
 pub(crate) async fn a_large_write_cancelled_in_flight_is_quiet_and_nothing_lands_later(world: World) {
     let (p, d) = (world.node("p", BYTES), world.node("d", BYTES));
     p.probe(&d.peer, 64).await.unwrap();
-    for number in 1..=TRIES {
+    for number in 1..=MAX_ATTEMPTS {
         let writing = begin(&p, &d, number, AMPLE);
         let sent = p.bytes(&[extent(0, 1_000)]);
         while d.bytes(&[extent(0, 1_000)]) != sent {
             tokio::task::yield_now().await;
         }
         writing.abort();
-        if was_met_under_way(&p, &d, number).await {
-            return ends_for_good(&p, &d, number).await;
+        if was_aborted_in_flight(&p, &d, number).await {
+            return assert_stays_quiet(&p, &d, number).await;
         }
     }
-    panic!("{TRIES} writes had landed before they could be cancelled");
+    panic!("{MAX_ATTEMPTS} writes had landed before they could be cancelled");
 }
 
 pub(crate) async fn a_large_write_that_times_out_leaves_the_lease_quiet(world: World) {
@@ -65,7 +65,7 @@ pub(crate) async fn a_large_write_that_times_out_leaves_the_lease_quiet(world: W
     let begun = std::time::Instant::now();
     begin(&p, &d, 100, AMPLE).await.unwrap().unwrap();
     let mut deadline = begun.elapsed() / 2;
-    for number in 1..=TRIES {
+    for number in 1..=MAX_ATTEMPTS {
         let result = begin(&p, &d, number, deadline).await.unwrap();
         let Err(error) = result else {
             deadline = deadline * 2 / 3;
@@ -75,11 +75,11 @@ pub(crate) async fn a_large_write_that_times_out_leaves_the_lease_quiet(world: W
         assert_eq!(error, PathError::TimedOut { peer: name("d"), limit_ms, doubt: None });
         if d.ledger.of(&lease(number)).opened == 0 {
             deadline = deadline * 5 / 4;
-        } else if was_met_under_way(&p, &d, number).await {
-            return ends_for_good(&p, &d, number).await;
+        } else if was_aborted_in_flight(&p, &d, number).await {
+            return assert_stays_quiet(&p, &d, number).await;
         } else {
             deadline = deadline * 2 / 3;
         }
     }
-    panic!("of {TRIES} writes all had landed before their deadline, or not begun by then");
+    panic!("none of {MAX_ATTEMPTS} writes timed out in flight: each had either finished or not started");
 }

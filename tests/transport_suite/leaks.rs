@@ -19,16 +19,16 @@ const TRANSFERS: u64 = 10_000;
 /// Transfers before the baseline is taken: enough of every size for all buffers to have grown.
 const WARM_UP: u64 = 2_000;
 /// Short-lived senders that run after the main phase.
-const LIVES: u64 = 5;
+const SHORT_SENDERS: u64 = 5;
 /// Transfers per short-lived sender.
-const LIFE: u64 = 100;
+const TRANSFERS_PER_SENDER: u64 = 100;
 const AT_ONCE: u64 = 4;
 const LARGEST_BYTES: u64 = 256 * 1024;
 /// The memory that the allocator may keep: buffers for the largest transfer at both ends for each concurrent write,
 /// plus 1 MiB of noise. A leak of 315 bytes per transfer exceeds it.
 const SLACK_BYTES: u64 = 2 * AT_ONCE * LARGEST_BYTES + MIB;
 
-/// Each run measures the whole process.
+/// Runs the tests one at a time, because each measures the whole process.
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 /// The process's resource usage.
@@ -50,7 +50,7 @@ fn held() -> Held {
 impl Held {
     /// Waits until the descriptor and thread counts are back at this baseline, since closing takes a moment. Returns
     /// the usage then.
-    async fn no_more(self, what: &str) -> Self {
+    async fn wait_for_baseline(self, what: &str) -> Self {
         let until = Instant::now() + AMPLE;
         loop {
             let now = held();
@@ -74,7 +74,7 @@ pub(crate) async fn run(world: World) {
         next - transfers..next
     };
     // The first sender triggers one-time initialisation.
-    life(&world, &d, some(LIFE), &mut rng).await;
+    short_lived_sender(&world, &d, some(TRANSFERS_PER_SENDER), &mut rng).await;
     let before = held();
 
     let p = world.node("p", MIB);
@@ -82,20 +82,20 @@ pub(crate) async fn run(world: World) {
     transfers(&p, &d, some(WARM_UP), &mut rng).await;
     let warm = held();
     transfers(&p, &d, some(TRANSFERS), &mut rng).await;
-    let after = warm.no_more(&format!("{TRANSFERS} transfers")).await;
+    let after = warm.wait_for_baseline(&format!("{TRANSFERS} transfers")).await;
     assert!(after.rss_bytes <= warm.rss_bytes + SLACK_BYTES, "memory: {warm:?}, {after:?}");
     p.backend.close().await;
     drop(p);
 
     // Each of the allocator's pools may keep a sender's worth of memory, so check only descriptors and threads.
-    for _ in 0..LIVES {
-        life(&world, &d, some(LIFE), &mut rng).await;
+    for _ in 0..SHORT_SENDERS {
+        short_lived_sender(&world, &d, some(TRANSFERS_PER_SENDER), &mut rng).await;
     }
-    before.no_more(&format!("{LIVES} senders")).await;
+    before.wait_for_baseline(&format!("{SHORT_SENDERS} senders")).await;
 }
 
 /// Starts a sender, runs its transfers, and closes it.
-async fn life(world: &World, d: &Node, numbers: Range<u64>, rng: &mut ChaCha8Rng) {
+async fn short_lived_sender(world: &World, d: &Node, numbers: Range<u64>, rng: &mut ChaCha8Rng) {
     let p = world.node("p", MIB);
     p.fill(numbers.start);
     transfers(&p, d, numbers, rng).await;
@@ -120,7 +120,7 @@ async fn transfer(p: &Node, d: &Node, number: u64, at: u64, blocks: &[Extent]) {
     d.ledger.forget(&lease(number));
 }
 
-/// From 1 byte to the largest size, log-uniformly, in up to 16 blocks.
+/// The blocks of a random transfer: up to 16, with a log-uniform total of 1 byte to `LARGEST_BYTES`.
 fn blocks(rng: &mut ChaCha8Rng) -> Vec<Extent> {
     let most = 1 << rng.random_range(0..=LARGEST_BYTES.ilog2());
     let count = rng.random_range(1..=16_u64.min(most));

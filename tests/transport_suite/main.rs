@@ -66,7 +66,7 @@ macro_rules! any_backend {
         );
 
         #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-        #[ignore = "takes its time, and looks at the whole process: run by name"]
+        #[ignore = "slow, and measures the whole process; run it by name"]
         async fn ten_thousand_transfers_leave_nothing_behind() {
             if super::Kind::$kind.is_here() {
                 super::leaks::run(super::World::new(super::Kind::$kind)).await;
@@ -171,7 +171,7 @@ async fn a_thousand_scattered_blocks_arrive_in_order_and_nothing_else_changes(wo
     let written = p.write(&d.peer, lease(1), &blocks).await.unwrap();
 
     let sent = p.bytes(&blocks);
-    assert!(d.bytes(&extents) == sent, "other bytes landed than were sent");
+    assert!(d.bytes(&extents) == sent, "the bytes that landed differ from those sent");
     assert!(d.untouched_outside(&extents));
     assert_eq!(written.bytes, bytes);
     assert_eq!(written.hash, *blake3::hash(&sent).as_bytes());
@@ -230,20 +230,20 @@ async fn a_write_to_an_unusable_lease_is_refused_with_the_ledgers_reason(world: 
     d.ledger.grant(lease(1), "q", &into);
     d.ledger.grant(lease(2), "p", &into);
     let block = [extent(0, 1_000)];
-    let words = refusal(p.write(&d.peer, lease(9), &block).await);
-    assert_eq!(words, "d.1.9 is unknown");
-    let words = refusal(p.write(&d.peer, lease(1), &block).await);
-    assert_eq!(words, "d.1.1 is not held by p");
-    let words = refusal(p.write(&d.peer, lease(2), &[extent(0, 1_001)]).await);
-    assert_eq!(words, "1001 bytes, d.1.2 has 1000");
+    let detail = refusal(p.write(&d.peer, lease(9), &block).await);
+    assert_eq!(detail, "d.1.9 is unknown");
+    let detail = refusal(p.write(&d.peer, lease(1), &block).await);
+    assert_eq!(detail, "d.1.1 is not held by p");
+    let detail = refusal(p.write(&d.peer, lease(2), &[extent(0, 1_001)]).await);
+    assert_eq!(detail, "1001 bytes, d.1.2 has 1000");
     // Larger than any buffer on the path, so the refusal must arrive while bytes still flow.
-    let words = refusal(p.write(&d.peer, lease(2), &[extent(0, 12 * MIB)]).await);
-    assert!(words.contains("d.1.2 has 1000"), "{words}");
+    let detail = refusal(p.write(&d.peer, lease(2), &[extent(0, 12 * MIB)]).await);
+    assert!(detail.contains("d.1.2 has 1000"), "{detail}");
     assert!(d.untouched_outside(&[]));
 
     p.write(&d.peer, lease(2), &block).await.unwrap();
-    let words = refusal(p.write(&d.peer, lease(2), &[extent(5_000, 1_000)]).await);
-    assert_eq!(words, "d.1.2 is in use");
+    let detail = refusal(p.write(&d.peer, lease(2), &[extent(5_000, 1_000)]).await);
+    assert_eq!(detail, "d.1.2 is in use");
     assert!(d.bytes(&into) == p.bytes(&block), "the refused write has changed nothing");
     assert_eq!(d.ledger.of(&lease(1)).quiet, 0);
 }
@@ -252,8 +252,8 @@ async fn a_lease_that_ends_in_flight_fails_the_transfer(world: World) {
     let (p, d) = (world.node("p", MIB), world.node("d", MIB));
     d.ledger.grant(lease(1), "p", &[extent(0, 1_000)]);
     d.ledger.end(&lease(1));
-    let words = refusal(p.write(&d.peer, lease(1), &[extent(0, 1_000)]).await);
-    assert_eq!(words, "d.1.1 has ended");
+    let detail = refusal(p.write(&d.peer, lease(1), &[extent(0, 1_000)]).await);
+    assert_eq!(detail, "d.1.1 has ended");
     let granted = d.ledger.of(&lease(1));
     assert_eq!((granted.delivered, granted.quiet), (None, 1));
 }
@@ -274,7 +274,7 @@ async fn a_write_waiting_for_the_ledger_blocks_neither_probes_nor_other_writes(w
     };
     tokio::select! {
         biased;
-        result = &mut waiting => panic!("the ledger was not asked: {result:?}"),
+        result = &mut waiting => panic!("the write did not wait for the ledger: {result:?}"),
         () = meanwhile => {}
     }
     assert_eq!(d.ledger.of(&lease(1)).opened, 0);
@@ -392,8 +392,8 @@ async fn a_peer_of_another_name_is_refused(world: World) {
     let (p, d) = (world.node("p", MIB), world.node("d", MIB));
     d.ledger.grant(lease(1), "p", &[extent(0, 100)]);
     let pretended = Peer { node: name("e"), ..d.peer.clone() };
-    let words = refusal(p.probe(&pretended, 64).await);
-    assert!(words.contains("this is d, expected e"), "{words}");
+    let detail = refusal(p.probe(&pretended, 64).await);
+    assert!(detail.contains("this is d, expected e"), "{detail}");
     refusal(p.write(&pretended, lease(1), &[extent(0, 100)]).await);
     assert_eq!(d.ledger.of(&lease(1)).opened, 0);
 }
@@ -468,7 +468,7 @@ async fn a_peer_that_restarted_is_used_again(world: World) {
     let addr = d.addr;
     kill(runtime).await;
     drop(d);
-    // The sender has not been told, so its cached connections lead to the old incarnation.
+    // The sender does not know of the restart, so its cached connections lead to the old incarnation.
     let again = world.node_at(addr, "d", MIB);
     for (number, blocks) in [(2, in_chunks(&[extent(5, 60), extent(200, 40)])), (3, Blocks::from(vec![extent(0, 100)]))]
     {
@@ -504,7 +504,7 @@ async fn a_cancelled_write_leaves_the_lease_quiet_and_no_byte_lands_later(world:
         }
     };
     tokio::time::timeout(AMPLE, served).await.expect("the stream was never ended");
-    assert_eq!(d.quic().counters().refused, 0, "given up, not merely cut short");
+    assert_eq!(d.quic().counters().refused, 0, "a cancelled write counts as broken, not as refused");
     let at_quiet = d.bytes(&[extent(0, 16 * MIB)]);
     // After a full round trip on the same connections, anything that was in flight has arrived.
     let through = Peer { address: proxy.addr.to_string(), ..peer };

@@ -231,14 +231,14 @@ impl Drop for Node {
 }
 
 impl Node {
-    /// Its rail over QUIC.
+    /// The node's QUIC rail. Panics on a fabric backend.
     pub(crate) fn quic(&self) -> &QuicRail {
         self.rail.as_ref().unwrap()
     }
 
     /// The backend's count of refusals for `reason`.
     pub(crate) fn refusals(&self, reason: &str) -> u64 {
-        self.backend.refusals().into_iter().find(|(word, _)| *word == reason).unwrap().1
+        self.backend.refusals().into_iter().find(|(label, _)| *label == reason).unwrap().1
     }
 
     pub(crate) fn bytes(&self, extents: &[Extent]) -> Vec<u8> {
@@ -361,7 +361,7 @@ impl Ledger {
                 changes.changed().await.unwrap();
             }
         };
-        tokio::time::timeout(AMPLE, reached).await.expect("the lease never got there");
+        tokio::time::timeout(AMPLE, reached).await.expect("timed out waiting for the lease's state");
     }
 
     fn change<T>(&self, id: &LeaseId, change: impl FnOnce(&mut Granted) -> T) -> Option<T> {
@@ -383,15 +383,15 @@ impl Landing for Ledger {
                 self.until(lease, |granted| !granted.held).await;
             }
             let opened = self.change(lease, |granted| {
-                let room: u64 = granted.extents.iter().map(|extent| extent.bytes).sum();
+                let capacity: u64 = granted.extents.iter().map(|extent| extent.bytes).sum();
                 if granted.holder != *sender {
                     return Err(format!("{lease} is not held by {sender}"));
                 }
                 if granted.is_open || granted.delivered.is_some() {
                     return Err(format!("{lease} is in use"));
                 }
-                if bytes > room {
-                    return Err(format!("{bytes} bytes, {lease} has {room}"));
+                if bytes > capacity {
+                    return Err(format!("{bytes} bytes, {lease} has {capacity}"));
                 }
                 granted.is_open = true;
                 granted.opened += 1;

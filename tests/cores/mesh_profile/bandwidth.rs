@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// A second of probes, and one large sample that moves at `gbps`.
+/// Simulates second `s`: one probe and, every fifth second, one large sample at `gbps`.
 fn second(bench: &mut Bench, s: u64, kind: SampleKind, bytes: u64, gbps: f64) {
     bench.until(s * 1000);
     bench.sample(probe(0, 0.3));
@@ -29,7 +29,7 @@ fn an_rdma_to_tcp_fallback_is_detected_by_bandwidth_and_recovers_in_stages() {
     }
     assert_eq!(bench.state(0), PathState::QuarantineCandidate, "{:?}", bench.transitions);
     let caught = bench.transitions[0].0;
-    assert!(caught <= 75_000, "{caught} ms: the median of five needs three");
+    assert!(caught <= 75_000, "{caught} ms: three slow samples move the median of five");
 
     // The path carries no traffic, so bulk probes supply the evidence.
     bench.transitions.clear();
@@ -83,7 +83,7 @@ fn large_samples_do_not_measure_latency_nor_small_ones_bandwidth() {
     bench.sample(moved(0, SampleKind::Transfer, 4 * MIB, 20.0));
     let health = bench.health(&path(0));
     assert_eq!(health.sample_count, 1);
-    assert!(health.bandwidth_ratio.unwrap() > 0.95, "4 MiB are 3.4 ms on this wire: too few");
+    assert!(health.bandwidth_ratio.unwrap() > 0.95, "4 MiB take 3.4 ms on this link, too short to measure bandwidth");
 }
 
 #[test]
@@ -102,7 +102,7 @@ fn a_quic_bulk_probe_on_a_much_faster_link_does_not_count_as_jitter() {
 fn one_long_transfer_proves_a_rail_and_a_slow_half_second_shows_a_collapse() {
     let after = |transfers: [(u64, f64); 2]| {
         let mut bench = Bench::new(Profile::Mesh, 1, 100.0);
-        // The first is too old to count in a median with the second.
+        // The first transfer is too old to be in the same median as the second.
         for (at_ms, (mib, gbps)) in [10_000, 80_000].into_iter().zip(transfers) {
             bench.until(at_ms);
             bench.sample(moved(0, SampleKind::Transfer, mib * MIB, (mib * MIB) as f64 * 8.0 / (gbps * 1e6)));
@@ -110,7 +110,15 @@ fn one_long_transfer_proves_a_rail_and_a_slow_half_second_shows_a_collapse() {
         bench.state(0)
     };
     assert_eq!(after([(2_048, 98.0), (2_048, 30.0)]), PathState::DegradedUsable);
-    assert_eq!(after([(2_048, 98.0), (32, 0.4)]), PathState::Healthy, "a short one that met a pause");
+    assert_eq!(
+        after([(2_048, 98.0), (32, 0.4)]),
+        PathState::Healthy,
+        "a short, slow transfer may just have hit a pause"
+    );
     assert_eq!(after([(2_048, 98.0), (1_024, 30.0)]), PathState::Healthy, "286 ms may be a hiccup");
-    assert_eq!(after([(32, 98.0), (2_048, 30.0)]), PathState::Healthy, "a short one proves nothing");
+    assert_eq!(
+        after([(32, 98.0), (2_048, 30.0)]),
+        PathState::Healthy,
+        "a short transfer does not establish the rail's bandwidth"
+    );
 }

@@ -21,7 +21,7 @@ impl Bench {
     }
 }
 
-/// A path that takes 100 ms, twenty times what the wire would.
+/// A path whose handovers are known to take 100 ms, twenty times the time at line rate.
 fn known(profile: Profile) -> Bench {
     let mut bench = Bench::new(profile, 2, 100.0);
     assert_eq!(bench.hand_over(12, took(100.0, 0)), PathState::Healthy);
@@ -34,7 +34,11 @@ fn three_tenfold_slower_handovers_restrict_a_path_and_it_recovers_while_idle() {
     assert_eq!(bench.hand_over(2, took(1_000.0, 0)), PathState::Healthy);
     assert_eq!(bench.hand_over(1, took(1_000.0, 0)), PathState::DegradedRestricted);
     assert_eq!(bench.newest.as_ref().unwrap().health.bandwidth_ratio, Some(0.175));
-    assert_eq!(bench.hand_over(100, took(1_000.0, 0)), PathState::DegradedRestricted, "it does not become usual");
+    assert_eq!(
+        bench.hand_over(100, took(1_000.0, 0)),
+        PathState::DegradedRestricted,
+        "the slow time does not become the baseline"
+    );
     for _ in 0..71 {
         bench.until(bench.ms() + 1_000);
         bench.sample(probe(0, 0.2));
@@ -48,8 +52,8 @@ fn load_size_and_uncertain_timing_do_not_count_against_a_path() {
     for (handover, why) in [
         (took(500.0, 3), "four at once"),
         (Handover { bytes: 640 * MIB, ..took(1_000.0, 0) }, "ten times the bytes"),
-        (Handover { bytes: MIB, new_bytes: MIB, ..took(100.0, 0) }, "few bytes take as long"),
-        (Handover { least_ms: 0.0, ..took(5_000.0, 0) }, "it may have been the engine"),
+        (Handover { bytes: MIB, new_bytes: MIB, ..took(100.0, 0) }, "a small handover that takes the usual time"),
+        (Handover { least_ms: 0.0, ..took(5_000.0, 0) }, "the delay may have been in the engine"),
     ] {
         let mut bench = known(Profile::Mesh);
         bench.hand_over(20, handover);

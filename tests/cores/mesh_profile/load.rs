@@ -21,13 +21,13 @@ struct Rail {
     next_ms: f64,
     now_ms: f64,
     /// The total and the unsent bytes of each transfer.
-    under_way: std::collections::VecDeque<(f64, f64)>,
+    in_flight: std::collections::VecDeque<(f64, f64)>,
 }
 
 impl Rail {
     fn new(seed: u64, load: f64) -> Self {
         let rng = ChaCha8Rng::seed_from_u64(seed);
-        Self { rng, load, next_ms: 0.0, now_ms: 0.0, under_way: Default::default() }
+        Self { rng, load, next_ms: 0.0, now_ms: 0.0, in_flight: Default::default() }
     }
 
     fn exponential(&mut self, mean: f64) -> f64 {
@@ -37,13 +37,13 @@ impl Rail {
     fn serve(&mut self, ms: f64) {
         let mut bytes = (ms - self.now_ms) * BYTES_PER_MS;
         self.now_ms = ms;
-        while let Some((_, left)) = self.under_way.front_mut() {
+        while let Some((_, left)) = self.in_flight.front_mut() {
             if *left > bytes {
                 *left -= bytes;
                 return;
             }
             bytes -= *left;
-            self.under_way.pop_front();
+            self.in_flight.pop_front();
         }
     }
 
@@ -51,7 +51,7 @@ impl Rail {
         while self.next_ms <= ms {
             self.serve(self.next_ms);
             let bytes = self.exponential(MEAN_TRANSFER_BYTES);
-            self.under_way.push_back((bytes, bytes));
+            self.in_flight.push_back((bytes, bytes));
             let between_ms = MEAN_TRANSFER_BYTES / BYTES_PER_MS / self.load;
             self.next_ms += self.exponential(between_ms);
         }
@@ -60,8 +60,8 @@ impl Rail {
 
     /// A small probe's queueing delay in milliseconds, and the bytes that this host has in flight.
     fn ahead(&self) -> (f64, u64) {
-        let left: f64 = self.under_way.iter().map(|(_, left)| left).sum();
-        let all: f64 = self.under_way.iter().map(|(bytes, _)| bytes).sum();
+        let left: f64 = self.in_flight.iter().map(|(_, left)| left).sum();
+        let all: f64 = self.in_flight.iter().map(|(bytes, _)| bytes).sum();
         (left.min(RAIL_QUEUE_BYTES as f64) / BYTES_PER_MS, all as u64)
     }
 }
@@ -112,10 +112,13 @@ fn a_gray_path_does_not_hide_behind_own_load() {
     for load in [0.35, 3.0] {
         let mesh = run(Profile::Mesh, load, true, 30.0);
         let reference = run(Profile::Reference, load, true, 30.0);
-        println!("a path 30 ms slower at load {load}: {mesh:?}; with all bytes in flight taken out: {reference:?}");
+        println!("a path 30 ms slower at load {load}: {mesh:?}; under the reference profile: {reference:?}");
         assert!(mesh.degraded * 100 >= mesh.samples * 99, "{mesh:?}");
         if load > 1.0 {
-            assert!(reference.degraded * 20 < reference.samples, "once the rail is always busy, it hid: {reference:?}");
+            assert!(
+                reference.degraded * 20 < reference.samples,
+                "the reference profile misses it on a saturated rail: {reference:?}"
+            );
         }
     }
 }

@@ -84,11 +84,11 @@ fn large_samples_do_not_keep_a_path_proven_without_small_ones() {
     }
     bench.until(19_500);
     let health = bench.sample(moved(0, SampleKind::Transfer, 64 * MIB, 56.0));
-    assert_eq!(health.sample_count, 5, "of 0 s to 9 s, those younger than 15 s");
+    assert_eq!(health.sample_count, 5, "of the probes at 0 s to 9 s, only those younger than 15 s count");
     bench.until(24_000);
     assert_eq!(bench.sample(moved(0, SampleKind::Transfer, 64 * MIB, 56.0)).sample_count, 0);
     let report = bench.newest.as_ref().unwrap();
-    assert_eq!((report.age_ms, report.health.sample_count), (0, 0), "young, and unproven");
+    assert_eq!((report.age_ms, report.health.sample_count), (0, 0), "the report is fresh, but the path is unproven");
 }
 
 #[test]

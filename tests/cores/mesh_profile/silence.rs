@@ -24,7 +24,7 @@ fn answered(number: usize, latency_ms: f64, late_ms: f64) -> Sample {
     Sample { late_ms, ..probe(number, latency_ms + late_ms) }
 }
 
-/// On time for 20 s, with this latency on the first path, and late from then until 30 s.
+/// A frozen host: it runs on time for 20 s and is late from then until 30 s. The first path has `latency_ms`.
 fn frozen(latency_ms: f64) -> Bench {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, 0.0, |_| Some(answered(0, latency_ms, 0.0)));
@@ -51,12 +51,12 @@ fn a_cut_path_goes_down_and_recovers_while_its_host_stays_frozen() {
 
         run(&mut bench, 260_000, 30.0, |_| Some(answered(0, 2.0, 300.0)));
         assert_eq!(bench.states(0)[3..], [Restored, Healthy]);
-        assert_eq!(bench.health(&path(0)), before, "its time was not believed");
+        assert_eq!(bench.health(&path(0)), before, "the latency of late probes is ignored");
         assert_eq!((bench.transitions.len(), &bench.frozen[..]), (5, &[true][..]));
 
         bench.discarded.clear();
         bench.sample(answered(0, 2.0, 300.0));
-        assert_eq!(bench.discarded, [Discard::Late], "it is frozen like the others again");
+        assert_eq!(bench.discarded, [Discard::Late], "the recovered path's late samples are discarded again");
     }
 }
 
@@ -76,7 +76,7 @@ fn a_refusing_path_goes_down_on_a_frozen_host_and_stays_down_at_half_refusals() 
     let mut bench = frozen(2.0);
     let refused = Sample { outcome: SampleOutcome::Failed, bytes: 0, ..answered(0, 1.0, 30.0) };
     run(&mut bench, 30_500, 30.0, |_| Some(refused.clone()));
-    assert_eq!(bench.transitions, [], "one refusal says nothing");
+    assert_eq!(bench.transitions, [], "one refusal does not change the state");
     run(&mut bench, 32_000, 30.0, |_| Some(refused.clone()));
     assert_eq!(bench.state(0), Quarantined);
     run(&mut bench, 200_000, 30.0, |ms| Some(if ms % 1_000 == 0 { refused.clone() } else { answered(0, 2.0, 30.0) }));
@@ -90,7 +90,7 @@ fn a_path_that_went_down_before_its_host_froze_still_recovers() {
     run(&mut bench, 40_000, 0.0, cut(0.0));
     bench.sample(stuck(0, SampleKind::Bulk, MIB, 2_000.0));
     run(&mut bench, 100_000, 30.0, |_| Some(answered(0, 2.0, 30.0)));
-    assert_eq!(bench.state(0), Quarantined, "until as many bytes arrive as were lost");
+    assert_eq!(bench.state(0), Quarantined, "the path stays down until as many bytes arrive as were lost");
     bench.sample(Sample { late_ms: 30.0, ..moved(0, SampleKind::Bulk, MIB, 90.0) });
     run(&mut bench, 110_000, 30.0, |_| Some(answered(0, 2.0, 30.0)));
     assert_eq!((bench.state(0), &bench.frozen[..]), (Healthy, &[true][..]));
@@ -170,7 +170,7 @@ fn a_frozen_host_blames_no_path_for_losses_it_may_have_caused() {
     // Short deadlines that the host sometimes misses.
     let missed = Sample { elapsed_ms: 250.0, late_ms: 100.0, ..lost(0) };
     run(&mut bench, 60_000, 30.0, |ms| Some(if ms % 1_000 == 0 { missed.clone() } else { answered(0, 2.0, 30.0) }));
-    // Transfers, which need its CPU.
+    // Lost transfers, which depend on this host's CPU.
     let hung = Sample { late_ms: 700.0, ..stuck(1, SampleKind::Transfer, 64 * MIB, 2_000.0) };
     run(&mut bench, 90_000, 30.0, |ms| Some(if ms % 2_000 == 0 { hung.clone() } else { answered(0, 2.0, 30.0) }));
     // A sample older than the newest response.

@@ -1,4 +1,4 @@
-//! The observer's own stalls.
+//! Stalls of the host that sends the probes must not be blamed on its paths.
 
 use std::fs::File;
 use std::io::{BufRead, BufReader};
@@ -10,7 +10,7 @@ use super::*;
 
 const PATHS: usize = 10;
 
-/// Probes every path once a second, until `to_ms`; `stalled` says how late this host was.
+/// Probes every path once a second, until `to_ms`; `late_ms` gives how late this host is at a given time.
 fn run(bench: &mut Bench, to_ms: u64, late_ms: impl Fn(u64) -> f64) {
     let mut ms = bench.ms() + 100;
     while ms <= to_ms {
@@ -83,7 +83,7 @@ fn an_engines_reports_neither_keep_a_stalled_host_from_freezing_nor_thaw_it() {
         }
     };
     busy(&mut bench, 0, 200);
-    assert!(bench.frozen.is_empty(), "two late ones are too few");
+    assert!(bench.frozen.is_empty(), "two late probes are too few to freeze the host");
     busy(&mut bench, 200, 300);
     assert_eq!(bench.frozen, [true]);
     busy(&mut bench, 300, 10_000);
@@ -114,7 +114,7 @@ fn a_brief_stall_late_in_a_long_wait_does_not_excuse_a_lost_probe() {
     let mut bench = Bench::new(Profile::Mesh, PATHS, 10.0);
     run(&mut bench, 20_000, |ms| if ms == 19_900 { 8.0 } else { 0.0 });
     assert_eq!(bench.sample(Sample { late_ms: 8.0, ..lost(0) }).state, PathState::DegradedRestricted);
-    assert_eq!(bench.discarded, [Discard::Late], "the probe that it did delay");
+    assert_eq!(bench.discarded, [Discard::Late], "only the probe that the stall delayed is discarded");
 }
 
 /// The fixture holds the health core inputs of a prefill agent of the first release, as `seamctl journal cat --part
@@ -135,7 +135,7 @@ fn a_host_that_clears_its_backlog_after_a_pause_blames_no_path() {
         bench.transitions
     };
     assert_eq!(transitions(5.0), []);
-    assert!(!transitions(1e9).is_empty(), "if it did not know how late it was");
+    assert!(!transitions(1e9).is_empty(), "without the lateness check, paths are blamed");
 }
 
 #[test]
@@ -159,7 +159,11 @@ fn a_late_success_clears_a_failure_but_gives_no_measurement() {
     run_one(&mut bench, 20_000, 300.0);
     assert_eq!(bench.frozen, [true]);
     assert_eq!(bench.state(0), PathState::DegradedRestricted);
-    assert_eq!(bench.sample(refused).state, PathState::DegradedRestricted, "what fails says nothing then");
+    assert_eq!(
+        bench.sample(refused).state,
+        PathState::DegradedRestricted,
+        "a failure on a frozen host changes nothing"
+    );
     assert_eq!(bench.sample(late(30.0)).state, PathState::Restored);
 }
 

@@ -37,7 +37,11 @@ fn a_path_with_hanging_transfers_gets_one_canary_per_hold_and_holds_grow() {
     }
     assert!(pauses.len() >= expected.len(), "{pauses:?}");
     for (_, canary) in &bench.canaries {
-        assert_eq!((canary.bytes, canary.deadline_ms), (8 * MIB, 250), "short, whatever the transfer's was");
+        assert_eq!(
+            (canary.bytes, canary.deadline_ms),
+            (8 * MIB, 250),
+            "a canary's deadline is short, whatever the transfer's deadline was"
+        );
     }
 
     bench.transitions.clear();
@@ -65,8 +69,12 @@ fn a_late_report_of_a_failed_transfer_counts_despite_newer_probes() {
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.failed_bytes), (PathState::Quarantined, 64 * MIB));
     assert_eq!(bench.discarded, []);
-    assert_eq!(bench.newest.as_ref().unwrap().age_ms, 0, "the probe's age, not the report's");
-    assert_eq!(bench.core.deadline(), Some(Mono(0).plus_ms(20_000)), "the hold runs from when it failed");
+    assert_eq!(bench.newest.as_ref().unwrap().age_ms, 0, "the age is that of the newest probe, not of the late report");
+    assert_eq!(
+        bench.core.deadline(),
+        Some(Mono(0).plus_ms(20_000)),
+        "the quarantine hold starts when the transfer failed"
+    );
 }
 
 #[test]
@@ -82,7 +90,7 @@ fn late_transfer_reports_are_ordered_within_their_own_track() {
     assert_eq!(bench.discarded, [Discard::Reordered]);
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.failed_bytes), (PathState::Healthy, 0));
-    assert!(health.bandwidth_ratio.unwrap() > 0.95, "no ratio of 0 beside it: {health:?}");
+    assert!(health.bandwidth_ratio.unwrap() > 0.95, "the discarded failure does not lower the ratio: {health:?}");
     // A small transfer measures latency, and the probe is newer.
     bench.sample(ended(99_500, moved(0, SampleKind::Reported, 4096, 300.0)));
     assert_eq!(bench.discarded, [Discard::Reordered; 2]);
@@ -91,14 +99,18 @@ fn late_transfer_reports_are_ordered_within_their_own_track() {
     bench.sample(ended(40_000, stuck(0, SampleKind::Reported, 512 * MIB, 5000.0)));
     assert_eq!(bench.discarded, [Discard::Reordered; 3]);
     bench.sample(ended(40_001, stuck(0, SampleKind::Reported, 512 * MIB, 5000.0)));
-    assert_eq!(bench.state(0), PathState::Healthy, "as large as a canary has worked since");
+    assert_eq!(
+        bench.state(0),
+        PathState::Healthy,
+        "a transfer of at least canary size has succeeded since the failure"
+    );
     bench.sample(ended(99_001, stuck(0, SampleKind::Reported, 512 * MIB, 5000.0)));
     assert_eq!(bench.state(0), PathState::Quarantined);
 }
 
 #[test]
 fn an_implausibly_fast_canary_restores_the_path_but_gives_no_measurement() {
-    // 1 Gb/s is configured where the wire does 10: 8 MiB take 7 ms instead of 67.
+    // The path is configured as 1 Gb/s, but the link runs at 10: 8 MiB take 7 ms instead of 67.
     let mut bench = Bench::new(Profile::Mesh, 1, 1.0);
     run(&mut bench, 10, true);
     bench.sample(stuck(0, SampleKind::Transfer, 512 * MIB, 9000.0));
@@ -107,11 +119,15 @@ fn an_implausibly_fast_canary_restores_the_path_but_gives_no_measurement() {
     assert_eq!(bench.canaries.len(), 1);
     bench.until(20_007);
     bench.sample(moved(0, SampleKind::Bulk, 8 * MIB, 7.0));
-    assert_eq!(bench.discarded, [Discard::Implausible], "still counted");
+    assert_eq!(bench.discarded, [Discard::Implausible], "the sample still counts as discarded");
     let health = bench.health(&path(0));
     assert_eq!((health.state, health.failed_bytes), (PathState::Restored, 0));
-    assert_eq!((health.sample_count, health.bandwidth_ratio), (before.sample_count, None), "the lost one is forgiven");
-    assert_eq!(bench.newest.as_ref().unwrap().health, health, "and the policy hears of it");
+    assert_eq!(
+        (health.sample_count, health.bandwidth_ratio),
+        (before.sample_count, None),
+        "the failure is cleared without a new measurement"
+    );
+    assert_eq!(bench.newest.as_ref().unwrap().health, health, "the new health is reported to the policy");
 
     // Without an earlier failure, the same sample is only discarded.
     bench.newest = None;
@@ -131,6 +147,10 @@ fn one_refused_transfer_restricts_and_a_success_of_the_same_size_restores() {
         assert_eq!(bench.sample(moved(0, kind, 5 * MIB, 5.0)).state, PathState::DegradedRestricted);
         assert_eq!(bench.sample(moved(0, kind, 6 * MIB, 6.0)).state, PathState::Restored);
         assert_eq!(bench.sample(refused(6 * MIB)).state, PathState::DegradedRestricted);
-        assert_eq!(bench.sample(refused(6 * MIB)).state, PathState::Quarantined, "twice in a row");
+        assert_eq!(
+            bench.sample(refused(6 * MIB)).state,
+            PathState::Quarantined,
+            "two refusals in a row quarantine the path"
+        );
     }
 }

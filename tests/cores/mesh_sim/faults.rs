@@ -10,7 +10,7 @@ const MINUTE: u64 = 60 * SECOND;
 /// A mesh that has settled.
 fn settled(count: usize, seed: u64) -> Net {
     let mut net = Net::of(count, seed);
-    net.run_until(8 * SECOND, Net::whole).unwrap();
+    net.run_until(8 * SECOND, Net::converged).unwrap();
     net.run(3 * SECOND);
     net
 }
@@ -30,7 +30,7 @@ fn healthy_nodes_stayed_up(net: &Net, faulty: &[usize]) {
     let faulty: Vec<_> = faulty.iter().map(|index| name(*index)).collect();
     for node in net.running().filter(|node| !faulty.contains(&node.name)) {
         let wrong: Vec<_> = node.gone.iter().filter(|(gone, _)| !faulty.contains(gone)).collect();
-        assert!(wrong.is_empty(), "{} took {wrong:?} for down", node.name);
+        assert!(wrong.is_empty(), "{} declared {wrong:?} down", node.name);
     }
 }
 
@@ -47,8 +47,8 @@ fn one_deaf_node_of_fifty_takes_nobody_healthy_down() {
     healthy_nodes_stayed_up(&net, &[7]);
     assert!(net.running().filter(|node| node.name != name(7)).all(|node| node.gone == [(name(7), WALL0)]));
     net.world.act(Action::Heal);
-    let took = net.run_until(15 * SECOND, Net::whole);
-    println!("deaf node hears again: whole after {took:?} ms");
+    let took = net.run_until(15 * SECOND, Net::converged);
+    println!("deaf node can receive again: converged after {took:?} ms");
     assert!(took.is_some());
     healthy_nodes_stayed_up(&net, &[7]);
     healthy_nodes_never_rejoined(&net, 7);
@@ -69,13 +69,13 @@ fn one_node_of_fifty_that_half_the_others_cannot_reach_takes_nobody_down() {
 
 #[test]
 #[ignore = "slow; .ci/run simulation runs it"]
-fn one_node_of_a_hundred_that_loses_half_of_everything_takes_nobody_healthy_down() {
+fn one_node_of_a_hundred_with_50_percent_loss_takes_no_healthy_node_down() {
     let mut net = settled(100, 33);
     net.lose(7, 0.5);
     net.run(2 * MINUTE);
     let rejoined: u32 = net.nodes.iter().map(|node| node.renewals).sum();
     println!(
-        "node 0 took the lossy node for down {} times; {rejoined} rejoined, the lossy one {} times; it took {} for down",
+        "node 0 declared the lossy node down {} times; {rejoined} rejoins; lossy node: {} rejoins, {} declared down",
         net.nodes[0].gone.len(),
         net.nodes[7].renewals,
         net.nodes[7].gone.len()
@@ -88,37 +88,37 @@ fn sixty_nodes_converge_within_15_s_after_a_two_minute_partition() {
     let mut net = settled(60, 35);
     net.world.act(Action::Partition((30..60).collect()));
     net.run(2 * MINUTE);
-    assert!(net.running().all(|node| node.nodes.len() == 29), "each half knows itself alone");
+    assert!(net.running().all(|node| node.nodes.len() == 29), "each half knows only its own nodes");
     for index in 0..60 {
         net.give(index, Input::PublishLoad(load(2)));
     }
     net.run(2 * SECOND);
     net.world.act(Action::Heal);
-    let took = net.run_until(15 * SECOND, |net| net.whole() && net.know_all_loads(2));
-    println!("parted for two minutes: whole, records too, after {took:?} ms");
+    let took = net.run_until(15 * SECOND, |net| net.converged() && net.know_all_loads(2));
+    println!("two-minute partition: members and records converged after {took:?} ms");
     assert!(took.is_some());
 }
 
 #[test]
 #[ignore = "slow; .ci/run simulation runs it"]
-fn two_hundred_nodes_that_start_at_once_and_start_again_at_once_are_whole_within_five_seconds() {
+fn two_hundred_nodes_converge_within_5_s_of_a_mass_start_or_restart() {
     let mut net = Net::of(200, 36);
-    let took = net.run_until(5 * SECOND, Net::whole);
-    println!("join storm of 200: whole after {took:?} ms");
+    let took = net.run_until(5 * SECOND, Net::converged);
+    println!("join storm of 200: converged after {took:?} ms");
     assert!(took.is_some());
     net.run(2 * SECOND);
     for index in 0..200 {
         net.kill(index);
     }
     net.run(300);
-    let life = WALL0 + net.now_ms();
+    let restarted = WALL0 + net.now_ms();
     for index in 0..200 {
-        net.start(index, life);
+        net.start(index, restarted);
     }
     let took = net.run_until(5 * SECOND, |net| {
-        net.whole() && net.running().all(|node| node.nodes.values().all(|generation| *generation == life))
+        net.converged() && net.running().all(|node| node.nodes.values().all(|generation| *generation == restarted))
     });
-    println!("mass restart of 200: whole after {took:?} ms");
+    println!("mass restart of 200: converged after {took:?} ms");
     assert!(took.is_some());
 }
 
@@ -132,10 +132,10 @@ fn a_killed_node_of_forty_and_its_records_are_gone_in_time_with_and_without_loss
         net.run(SECOND);
         net.kill(5);
         let gone = |net: &Net| {
-            net.whole()
+            net.converged()
                 && (0..40).filter(|node| *node != 5).all(|node| {
-                    let holds = |kind| net.holds(node, &name(5), kind);
-                    !holds(RecordKind::Node) && !holds(RecordKind::Load)
+                    let has_record = |kind| net.has_record(node, &name(5), kind);
+                    !has_record(RecordKind::Node) && !has_record(RecordKind::Load)
                 })
         };
         let took = net.run_until(6_500, gone);
@@ -152,11 +152,11 @@ fn a_sync_between_nodes_in_agreement_sends_few_bytes() {
     let mut net = settled_with_loads(40, 50);
     net.run(8 * SECOND);
     let before: usize = net.nodes.iter().map(|node| node.sync_bytes).sum();
-    let asked = |net: &Net| net.nodes.iter().map(|node| node.syncs).sum::<usize>();
-    let exchanges = asked(&net);
+    let total_syncs = |net: &Net| net.nodes.iter().map(|node| node.syncs).sum::<usize>();
+    let exchanges = total_syncs(&net);
     net.run(2 * SECOND);
     let bytes = net.nodes.iter().map(|node| node.sync_bytes).sum::<usize>() - before;
-    let exchanges = asked(&net) - exchanges;
+    let exchanges = total_syncs(&net) - exchanges;
     println!("{exchanges} rounds, {bytes} bytes: {} a round", bytes / exchanges);
     assert!(exchanges > 20 && bytes / exchanges <= 48, "{exchanges} rounds, {bytes} bytes");
 
@@ -169,6 +169,6 @@ fn a_sync_between_nodes_in_agreement_sends_few_bytes() {
         SyncAsk::Entries { member_buckets: !0, members: members.clone(), record_buckets: !0, digest: digest.collect() };
     let reply = SyncReply::Delta { members, records: Vec::new(), want: Vec::new() };
     let flat = seam::codec::encode(&ask).unwrap().len() + seam::codec::encode(&reply).unwrap().len();
-    println!("everything of 100 nodes told each other: {flat} bytes");
+    println!("a full state exchange of 100 nodes: {flat} bytes");
     assert!(flat > 100 * bytes / exchanges);
 }

@@ -37,27 +37,27 @@ fn sign(net: &Net, by: usize, envelope: &mut Envelope) {
 fn quiet() -> Net {
     let mut net = Net::of(4, 21);
     net.give(1, Input::PublishLoad(load(7)));
-    net.run_until(5 * SECOND, |net| net.whole() && net.nodes[0].loads.contains_key(&name(1))).unwrap();
+    net.run_until(5 * SECOND, |net| net.converged() && net.nodes[0].loads.contains_key(&name(1))).unwrap();
     net
 }
 
 /// Node 0's view of the mesh.
-fn belief(net: &Net) -> Vec<String> {
+fn view(net: &Net) -> Vec<String> {
     let core = net.core(0);
     let records = core.records(net.now()).map(|record| format!("{:?}", record.envelope));
     let members = core.members().map(|(member, state)| format!("{member:?} {state:?}"));
-    let mut belief: Vec<_> = records.chain(members).collect();
-    belief.sort();
-    belief
+    let mut view: Vec<_> = records.chain(members).collect();
+    view.sort();
+    view
 }
 
 /// Pushes a record from node 3 to node 0 and asserts that it is refused.
 fn refused(net: &mut Net, reason: Refusal, envelope: Envelope) {
-    let (before, count) = (belief(net), net.refusals(reason));
+    let (before, count) = (view(net), net.refusals(reason));
     let loads = net.nodes[0].loads.clone();
     net.push(3, 0, vec![envelope]);
     assert_eq!(net.refusals(reason), count + 1, "{reason}: {:?}", net.nodes[0].refused);
-    assert_eq!(belief(net), before, "{reason}");
+    assert_eq!(view(net), before, "{reason}");
     assert_eq!(net.nodes[0].loads, loads, "{reason}");
 }
 
@@ -124,23 +124,27 @@ fn a_relay_cannot_expire_records_by_inflating_their_age() {
         [record(net, 1, 1, RecordKind::Load, known + 1, &Load::from(load(8))), node]
     };
 
-    let before = (belief(&net), net.nodes[0].loads.clone());
+    let before = (view(&net), net.nodes[0].loads.clone());
     for (age_ms, refused) in [(u32::MAX, 2), (300_000, 4), (60_000, 5)] {
         let aged = newer(&net).into_iter().map(|envelope| Aged { age_ms, envelope });
         // An age of a minute is possible for a node record.
         let aged = aged.filter(|aged| age_ms > 60_000 || aged.envelope.kind == RecordKind::Load).collect();
         net.push_aged(3, 0, aged);
         assert_eq!(net.refusals(Refusal::Stale), refused, "{age_ms}");
-        assert_eq!((belief(&net), net.nodes[0].loads.clone()), before);
+        assert_eq!((view(&net), net.nodes[0].loads.clone()), before);
     }
 
     let aged = newer(&net).into_iter().map(|envelope| Aged { age_ms: envelope.ttl_ms - 1, envelope });
     net.push_aged(3, 0, aged.collect());
-    assert_eq!(net.nodes[0].loads[&name(1)].1, load(8), "the numbers were not noted");
+    assert_eq!(net.nodes[0].loads[&name(1)].1, load(8), "the refused records did not use up their sequence numbers");
     net.run(29 * SECOND);
-    assert_eq!(net.record(0, &name(1), RecordKind::Load).seq, known + 1, "its origin had its time");
+    assert_eq!(
+        net.record(0, &name(1), RecordKind::Load).seq,
+        known + 1,
+        "the record is kept long enough for its origin to refresh it"
+    );
     net.run(110 * SECOND);
-    assert!(net.holds(0, &name(1), RecordKind::Node));
+    assert!(net.has_record(0, &name(1), RecordKind::Node));
     assert!(net.nodes[0].gone.is_empty());
 }
 
@@ -156,17 +160,17 @@ fn a_live_member_whose_node_record_expires_is_not_gone_and_its_load_stays_known(
     short.ttl_ms = 1_000;
     sign(&net, 1, &mut short);
     net.push(3, 0, vec![short]);
-    net.run_until(3 * SECOND, |net| !net.holds(0, &name(1), RecordKind::Node)).unwrap();
+    net.run_until(3 * SECOND, |net| !net.has_record(0, &name(1), RecordKind::Node)).unwrap();
 
     let known = |net: &Net| {
-        assert!(net.nodes[0].gone.is_empty(), "its leases would be void");
+        assert!(net.nodes[0].gone.is_empty(), "the member must not be reported as gone, which would void its leases");
         assert_eq!(net.nodes[0].nodes[&name(1)], WALL0);
         assert_eq!(net.nodes[0].loads[&name(1)], load);
         assert_eq!(net.nodes[0].paths[&(name(1), 0)], chunk);
     };
     known(&net);
     net.push(3, 0, vec![record(&net, 1, 1, RecordKind::Node, seq + 2, &Node::from(node.clone()))]);
-    assert!(net.holds(0, &name(1), RecordKind::Node));
+    assert!(net.has_record(0, &name(1), RecordKind::Node));
     known(&net);
 }
 
@@ -203,23 +207,23 @@ fn a_node_record_needs_a_certificate_of_this_cluster_in_its_own_name() {
 #[test]
 fn an_incarnation_too_far_in_the_future_never_joins() {
     let mut net = Net::of_which_started(5, 4, 22);
-    net.run_until(5 * SECOND, Net::whole).unwrap();
+    net.run_until(5 * SECOND, Net::converged).unwrap();
     net.start(4, u64::MAX);
     net.run(5 * SECOND);
     assert!(net.refusals(Refusal::FutureGeneration) > 0);
     net.kill(4);
-    assert!(net.whole());
+    assert!(net.converged());
 
     net.start(4, WALL0 + net.now_ms() + 500_000);
-    assert!(net.run_until(3 * SECOND, Net::whole).is_some(), "a clock a little ahead is fine");
+    assert!(net.run_until(3 * SECOND, Net::converged).is_some(), "a clock a little ahead is fine");
 
     // A member claims such an incarnation for another node and for itself.
     for victim in [1, 3] {
         let claim = Member { name: name(victim), addr: super::net::addr(victim), generation: u64::MAX, renewals: 0 };
-        let before = (belief(&net), net.refusals(Refusal::FutureGeneration));
+        let before = (view(&net), net.refusals(Refusal::FutureGeneration));
         claims(&mut net, 3, 0, vec![foca::Member::alive(claim)]);
         assert_eq!(net.refusals(Refusal::FutureGeneration), before.1 + 1);
-        assert_eq!(belief(&net), before.0);
+        assert_eq!(view(&net), before.0);
     }
 }
 
@@ -233,12 +237,12 @@ fn claims(net: &mut Net, from: usize, to: usize, members: Vec<foca::Member<Membe
 fn a_flood_of_false_down_claims_is_refused_and_the_node_stays_up() {
     let (liar, victim) = (3, 5);
     let mut net = Net::of(12, 23);
-    net.run_until(5 * SECOND, Net::whole).unwrap();
+    net.run_until(5 * SECOND, Net::converged).unwrap();
     net.give(victim, Input::PublishLoad(load(7)));
     net.run(2 * SECOND);
-    let told: Vec<_> = (0..12).filter(|index| *index != liar).collect();
+    let targets: Vec<_> = (0..12).filter(|index| *index != liar).collect();
     for ms in 0..10_000 {
-        let to = told[ms % told.len()];
+        let to = targets[ms % targets.len()];
         let core = net.core(victim);
         // The liar always knows its victim's current identity.
         let claim = foca::Member::new(core.identity().clone(), 7, foca::State::Down);
@@ -248,17 +252,17 @@ fn a_flood_of_false_down_claims_is_refused_and_the_node_stays_up() {
     let refused = net.refusals(Refusal::UnprovenDown);
     println!("{refused} of 10000 claims refused, the victim rejoined {} times", net.nodes[victim].renewals);
     assert!(refused > 9_000);
-    assert!(net.nodes[victim].renewals <= 3, "at most once in five seconds");
-    assert!(net.running().all(|node| node.gone.is_empty()), "nobody believed it");
+    assert!(net.nodes[victim].renewals <= 3, "the victim rejoins at most once in five seconds");
+    assert!(net.running().all(|node| node.gone.is_empty()), "no node accepted the false claim");
     assert!(net.running().filter(|node| node.name != name(victim)).all(|node| node.loads.contains_key(&name(victim))));
-    assert!(net.run_until(5 * SECOND, Net::whole).is_some());
+    assert!(net.run_until(5 * SECOND, Net::converged).is_some());
 }
 
 #[test]
 fn repeated_suspicions_do_not_make_a_false_down_claim_count() {
     let (liar, victim) = (3, 5);
     let mut net = Net::of(12, 24);
-    net.run_until(5 * SECOND, Net::whole).unwrap();
+    net.run_until(5 * SECOND, Net::converged).unwrap();
     net.run(2 * SECOND);
     for round in 0..2_000_u16 {
         let core = net.core(victim);
@@ -270,7 +274,7 @@ fn repeated_suspicions_do_not_make_a_false_down_claim_count() {
     }
     println!("the victim rejoined {} times", net.nodes[victim].renewals);
     assert!(net.refusals(Refusal::UnprovenDown) > 1_000);
-    assert!(net.running().all(|node| node.gone.is_empty()), "nobody believed it");
+    assert!(net.running().all(|node| node.gone.is_empty()), "no node accepted the false claim");
 }
 
 #[test]
@@ -278,12 +282,12 @@ fn a_packets_source_must_match_its_senders_certificate() {
     let mut net = quiet();
     net.run(SECOND);
     let packet = |input: &(Now, Input)| matches!(&input.1, Input::Packet { from, .. } if *from == name(1));
-    let (_, packet) = net.heard_by_first().iter().find(|input| packet(input)).unwrap().clone();
+    let (_, packet) = net.inputs_of_first().iter().find(|input| packet(input)).unwrap().clone();
     let Input::Packet { bytes, .. } = packet else { unreachable!() };
-    let before = belief(&net);
+    let before = view(&net);
     net.give(0, Input::Packet { from: name(3), bytes });
     assert_eq!(net.refusals(Refusal::WrongSource), 1);
-    assert_eq!(belief(&net), before);
+    assert_eq!(view(&net), before);
 }
 
 #[test]
@@ -304,18 +308,18 @@ fn the_member_count_is_bounded() {
 #[test]
 fn unsolicited_responses_are_refused() {
     let mut net = quiet();
-    let before = belief(&net);
+    let before = view(&net);
     net.give(0, Input::SyncReplied { exchange: 999, from: name(3), bytes: Blob(vec![1, 0, 0, 0]) });
     assert_eq!(net.refusals(Refusal::Unasked), 1);
     net.give(0, Input::Signed { kind: RecordKind::Load, seq: 1, signature: Blob(vec![0; 64]) });
-    assert_eq!(belief(&net), before);
+    assert_eq!(view(&net), before);
 }
 
 #[test]
 fn damaged_packets_change_no_record_and_stop_nobody() {
     let mut net = quiet();
     net.run(3 * SECOND);
-    let packets: Vec<_> = net.heard_by_first().iter().map(|(_, input)| input.clone()).collect();
+    let packets: Vec<_> = net.inputs_of_first().iter().map(|(_, input)| input.clone()).collect();
     let mut rng = ChaCha8Rng::seed_from_u64(5);
     for mut input in packets.iter().cycle().take(3_000).cloned() {
         let (Input::Packet { bytes, .. }
@@ -339,12 +343,14 @@ fn damaged_packets_change_no_record_and_stop_nobody() {
     net.nodes[0].loads.clear();
     net.give(1, Input::PublishLoad(load(8)));
     let known = |net: &Net| net.nodes[0].loads.get(&name(1)).is_some_and(|(_, record)| *record == load(8));
-    assert!(net.run_until(20 * SECOND, |net| net.whole() && known(net)).is_some());
+    assert!(net.run_until(20 * SECOND, |net| net.converged() && known(net)).is_some());
 }
 
 proptest! {
     #[test]
-    fn arbitrary_bytes_from_a_peer_are_refused_or_decoded(bytes in prop::collection::vec(any::<u8>(), 0..1300), way in 0..4) {
+    fn arbitrary_bytes_from_a_peer_are_refused_or_decoded(
+        bytes in prop::collection::vec(any::<u8>(), 0..1300), kind in 0..4
+    ) {
         let settings = Settings {
             node: NodeName::new("n0").unwrap(),
             cluster: CLUSTER.to_owned(),
@@ -360,7 +366,7 @@ proptest! {
             *first = codec::VERSION;
         }
         let (from, bytes) = (name(1), Blob(bytes));
-        let input = match way {
+        let input = match kind {
             0 => Input::Packet { from, bytes },
             1 => Input::SyncAsked { exchange: 0, from, bytes },
             2 => Input::SyncPushed { from, bytes },

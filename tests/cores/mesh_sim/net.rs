@@ -19,7 +19,7 @@ pub(crate) const CLUSTER: &str = "test";
 pub(crate) const WALL0: u64 = START_MS;
 pub(crate) const SECOND: u64 = 1_000;
 /// Polling interval for conditions, in milliseconds.
-const LOOK_MS: u64 = 20;
+const POLL_MS: u64 = 20;
 
 /// A cluster's CA.
 pub(crate) struct Authority {
@@ -66,7 +66,7 @@ pub(crate) struct Net {
     pub(crate) authority: Authority,
     pub(crate) nodes: Vec<Node>,
     pub(crate) world: World,
-    said: Receiver<(usize, Output)>,
+    outputs: Receiver<(usize, Output)>,
 }
 
 pub(crate) fn name(index: usize) -> NodeName {
@@ -101,9 +101,9 @@ impl Net {
         let link = Link { latency_ms: 0.2, jitter_ms: 0.8, loss: 0.0 };
         let taped = Some(name(0).as_str().to_owned());
         let mut world = World::new(Settings { gossip, link, taped, ..Settings::new(seed, count, 0) }).unwrap();
-        let (watch, said) = channel();
+        let (watch, outputs) = channel();
         world.watch_mesh(watch);
-        Self { authority, nodes, world, said }
+        Self { authority, nodes, world, outputs }
     }
 
     /// As [`of`](Self::of), but the nodes from `first` on have yet to start.
@@ -175,7 +175,7 @@ impl Net {
     }
 
     /// Whether the mesh has converged: each running node has the records of exactly the other running nodes.
-    pub(crate) fn whole(&self) -> bool {
+    pub(crate) fn converged(&self) -> bool {
         let all: BTreeSet<_> = self.running().map(|node| &node.name).collect();
         let live = |index: usize| !self.runs(index) || self.core(index).live_count() + 1 == all.len();
         (0..self.nodes.len()).all(live)
@@ -217,7 +217,7 @@ impl Net {
         self.learn();
     }
 
-    /// Runs until `until` holds and returns the milliseconds elapsed, or `None` after `at_most_ms`.
+    /// Runs until the condition `until` is true, and returns the milliseconds elapsed, or `None` after `at_most_ms`.
     pub(crate) fn run_until(&mut self, at_most_ms: u64, until: impl Fn(&Self) -> bool) -> Option<u64> {
         let start = self.now_ms();
         self.learn();
@@ -226,7 +226,7 @@ impl Net {
             if left_ms == 0 {
                 return None;
             }
-            self.world.run(left_ms.min(LOOK_MS));
+            self.world.run(left_ms.min(POLL_MS));
             self.learn();
         }
         Some(self.now_ms() - start)
@@ -238,17 +238,17 @@ impl Net {
     }
 
     /// Every mesh input of the first node since the simulation began.
-    pub(crate) fn heard_by_first(&self) -> &[(Now, Input)] {
+    pub(crate) fn inputs_of_first(&self) -> &[(Now, Input)] {
         &self.world.tapes().unwrap().mesh.inputs
     }
 
     fn learn(&mut self) {
-        for (index, output) in self.said.try_iter() {
-            self.nodes[index].said(output);
+        for (index, output) in self.outputs.try_iter() {
+            self.nodes[index].record_output(output);
         }
     }
 
-    pub(crate) fn holds(&self, index: usize, origin: &NodeName, kind: RecordKind) -> bool {
+    pub(crate) fn has_record(&self, index: usize, origin: &NodeName, kind: RecordKind) -> bool {
         let mut records = self.core(index).records(self.now());
         records.any(|record| record.envelope.origin == *origin && record.envelope.kind == kind)
     }
@@ -260,7 +260,7 @@ impl Net {
 }
 
 /// Asserts that a message in the first release's format names nothing unknown to that release.
-fn plain<T: Wire + std::fmt::Debug>(bytes: &[u8]) {
+fn assert_compatible<T: Wire + std::fmt::Debug>(bytes: &[u8]) {
     if Form::of(bytes) == Form::First {
         let message = format!("{:?}", codec::decode::<T>(bytes).unwrap());
         assert!(!message.contains("Host"), "{message}");
@@ -284,20 +284,20 @@ impl Node {
         }
     }
 
-    fn said(&mut self, output: Output) {
+    fn record_output(&mut self, output: Output) {
         match output {
             Output::Packet { bytes, .. } => assert!(bytes.len() <= seam::mesh::MAX_PACKET),
             Output::SyncAsk { bytes, .. } => {
-                plain::<SyncAsk>(&bytes);
+                assert_compatible::<SyncAsk>(&bytes);
                 self.sync_bytes += bytes.len();
                 self.syncs += 1;
             }
             Output::SyncReply { bytes, .. } => {
-                plain::<SyncReply>(&bytes);
+                assert_compatible::<SyncReply>(&bytes);
                 self.sync_bytes += bytes.len();
             }
             Output::SyncPush { bytes, .. } => {
-                plain::<SyncPush>(&bytes);
+                assert_compatible::<SyncPush>(&bytes);
                 self.sync_bytes += bytes.len();
             }
             Output::Event(event) => self.learn(event),

@@ -18,7 +18,7 @@ struct Mixed {
 }
 
 impl Mixed {
-    fn becomes(&mut self, index: usize, first: bool) {
+    fn set_release(&mut self, index: usize, first: bool) {
         match first {
             true => self.first.insert(index),
             false => self.first.remove(&index),
@@ -27,7 +27,7 @@ impl Mixed {
     }
 
     /// Publishes a node's load and, on a newer node, the records that the first release lacks.
-    fn speak(&mut self, index: usize) {
+    fn publish(&mut self, index: usize) {
         self.net.give(index, Input::PublishLoad(load(7)));
         if !self.first.contains(&index) {
             let record = HostRecord { build: format!("0.2.0+{index}"), ..HostRecord::default() };
@@ -45,7 +45,7 @@ impl Mixed {
                 let known: BTreeSet<_> = net.nodes[index].hosts.keys().cloned().collect();
                 known == if later(&index) { hosts(index).map(name).collect() } else { BTreeSet::new() }
             };
-            net.whole() && net.know_all_loads(7) && (0..net.nodes.len()).all(knows)
+            net.converged() && net.know_all_loads(7) && (0..net.nodes.len()).all(knows)
         })
     }
 }
@@ -55,25 +55,25 @@ fn a_rolling_upgrade_from_the_first_release_and_a_rollback_converge() {
     for seed in 0..8 {
         let mut mixed = Mixed { net: Net::of_which_started(6, 0, seed), first: BTreeSet::new() };
         for index in 0..6 {
-            mixed.becomes(index, true);
+            mixed.set_release(index, true);
             mixed.net.start(index, WALL0);
-            mixed.speak(index);
+            mixed.publish(index);
         }
         mixed.until_all_is_known(5 * SECOND).unwrap();
         let steps = (0..6).map(|index| (index, false)).chain((0..6).map(|index| (index, true)));
-        for (index, back) in steps {
+        for (index, rollback) in steps {
             mixed.net.kill(index);
             mixed.net.run(200);
-            mixed.becomes(index, back);
+            mixed.set_release(index, rollback);
             mixed.net.start(index, mixed.net.now().wall_ms);
-            mixed.speak(index);
+            mixed.publish(index);
             let took = mixed.until_all_is_known(5 * SECOND);
-            assert!(took.is_some(), "seed {seed}, node {index}, back {back}");
+            assert!(took.is_some(), "seed {seed}, node {index}, rollback {rollback}");
         }
         for reason in FAULTS {
             assert_eq!(mixed.net.refusals(reason), 0, "seed {seed}: {reason}");
         }
-        assert!((0..6).all(|node| !mixed.net.holds(node, &name(0), RecordKind::Host)));
+        assert!((0..6).all(|node| !mixed.net.has_record(node, &name(0), RecordKind::Host)));
     }
 }
 
@@ -81,13 +81,13 @@ fn a_rolling_upgrade_from_the_first_release_and_a_rollback_converge() {
 fn a_newer_agent_mistaken_for_the_first_release_is_detected() {
     let mut mixed = Mixed { net: Net::of_which_started(4, 3, 3), first: BTreeSet::new() };
     // Only the first release's format gets through for a while.
-    mixed.becomes(3, true);
+    mixed.set_release(3, true);
     mixed.net.start(3, WALL0);
-    (0..4).for_each(|index| mixed.speak(index));
+    (0..4).for_each(|index| mixed.publish(index));
     mixed.until_all_is_known(5 * SECOND).unwrap();
-    mixed.becomes(3, false);
-    mixed.speak(3);
+    mixed.set_release(3, false);
+    mixed.publish(3);
     let took = mixed.until_all_is_known(70 * SECOND);
-    println!("found out after {took:?} ms");
+    println!("detected after {took:?} ms");
     assert!(took.is_some());
 }

@@ -23,19 +23,19 @@ pub(crate) fn seamctl(dir: &Path, args: &[&str]) -> Output {
 }
 
 /// Masks the values that change with the cores: the build name, byte counts and the output hash.
-fn lasting(text: &str) -> String {
+fn masked(text: &str) -> String {
     let text = text.replace(seam::BUILD, "BUILD");
-    let (mut lasting, mut before) = (String::new(), "");
+    let (mut masked, mut before) = (String::new(), "");
     for word in text.split_inclusive([' ', '\n']) {
         let digits = word.find(|letter: char| !letter.is_ascii_hexdigit()).unwrap_or(word.len());
         match before {
-            "byte " => lasting.extend(["N", &word[digits..]]),
-            "outputs: " => lasting.extend(["HASH", &word[digits..]]),
-            _ => lasting.push_str(word),
+            "byte " => masked.extend(["N", &word[digits..]]),
+            "outputs: " => masked.extend(["HASH", &word[digits..]]),
+            _ => masked.push_str(word),
         }
         before = word;
     }
-    lasting
+    masked
 }
 
 fn out(output: &Output) -> String {
@@ -47,12 +47,12 @@ fn err(output: &Output) -> String {
 }
 
 /// A small journal of this build.
-static SOUND: LazyLock<Vec<u8>> = LazyLock::new(|| bytes(&header("n0", 0), &played_today()));
+static INTACT: LazyLock<Vec<u8>> = LazyLock::new(|| bytes(&header("n0", 0), &played_today()));
 
 /// A directory with that journal, and a copy with one decision and one digest altered.
 fn folder() -> tempfile::TempDir {
     let dir = tempfile::tempdir().unwrap();
-    std::fs::write(dir.path().join("sound.journal"), &*SOUND).unwrap();
+    std::fs::write(dir.path().join("sound.journal"), &*INTACT).unwrap();
     let mut entries = played_today();
     let decided = entries.iter_mut().find_map(|entry| match entry {
         Entry::Turn(turn) => turn.said.iter_mut().find_map(|said| match said {
@@ -88,16 +88,16 @@ fn a_verified_journal_and_a_different_one_are_shown() {
         assert_eq!(output.status.code(), Some(status), "{}", err(&output));
         text.push_str(&format!("$ seamctl {}\n{}{}\n", args.join(" "), out(&output), err(&output)));
     }
-    insta::assert_snapshot!("seamctl_replay_journals", lasting(&text));
+    insta::assert_snapshot!("seamctl_replay_journals", masked(&text));
 }
 
 #[test]
 fn a_damaged_journal_is_not_identical_but_one_with_a_torn_end_is() {
     let dir = folder();
     let write = |name: &str, bytes: &[u8]| std::fs::write(dir.path().join(name), bytes).unwrap();
-    let sound = SOUND.clone();
-    let middle = sound.len() / 2;
-    let mut bytes = sound.clone();
+    let intact = INTACT.clone();
+    let middle = intact.len() / 2;
+    let mut bytes = intact.clone();
     bytes[middle] ^= 1;
     write("damaged.journal", &bytes);
     bytes = std::fs::read(dir.path().join("changed.journal")).unwrap();
@@ -105,7 +105,7 @@ fn a_damaged_journal_is_not_identical_but_one_with_a_torn_end_is() {
     bytes[last] ^= 1;
     write("both.journal", &bytes);
     // As after a power failure: the file has its full length, but the last data is missing.
-    bytes = sound;
+    bytes = intact;
     bytes[middle..].fill(0);
     write("zeros.journal", &bytes);
     for (name, status, begins) in [
@@ -153,16 +153,16 @@ fn json_output_is_one_object_with_the_same_result() {
 #[test]
 fn checksums_are_verified_per_file() {
     let dir = tempfile::tempdir().unwrap();
-    let sound = std::fs::read(SECOND).unwrap();
-    std::fs::write(dir.path().join("sound.journal"), &sound).unwrap();
-    let mut bytes = sound.clone();
+    let intact = std::fs::read(SECOND).unwrap();
+    std::fs::write(dir.path().join("sound.journal"), &intact).unwrap();
+    let mut bytes = intact.clone();
     let middle = bytes.len() / 2;
     bytes.truncate(bytes.len() - 5);
     std::fs::write(dir.path().join("torn.journal"), &bytes).unwrap();
     bytes[middle] ^= 1;
     std::fs::write(dir.path().join("damaged.journal"), &bytes).unwrap();
     std::fs::write(dir.path().join("n0-1800000000000-000002.journal"), self::bytes(&header("n0", 2), &[])).unwrap();
-    let mut newer = sound;
+    let mut newer = intact;
     newer[8] = 3;
     std::fs::write(dir.path().join("newer.journal"), &newer).unwrap();
     // A crash can leave these before a segment's header reaches the disk.
@@ -238,7 +238,7 @@ fn entries_are_shown_as_json_lines_and_filtered() {
 #[test]
 fn cat_prints_the_readable_part_of_a_damaged_journal_and_then_fails() {
     let dir = folder();
-    let mut bytes = SOUND.clone();
+    let mut bytes = INTACT.clone();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(dir.path().join("damaged.journal"), &bytes).unwrap();
@@ -268,7 +268,7 @@ fn journals_and_traces_are_told_apart_and_not_mixed() {
     std::fs::write(dir.path().join("trace.csv"), "timestamp,request_id\n").unwrap();
     std::fs::create_dir(dir.path().join("empty")).unwrap();
     std::fs::write(dir.path().join("other.journal"), "something else").unwrap();
-    for (args, words) in [
+    for (args, message) in [
         (&["replay", "sound.journal", "trace.csv"] as &[&str], "give either journals or CSV traces"),
         (&["replay", "trace.csv", "--verify"], "--verify is for journals, and no journal is given"),
         (&["replay", "trace.csv", "--explain", "r1"], "--explain is for journals, and no journal is given"),
@@ -289,7 +289,7 @@ fn journals_and_traces_are_told_apart_and_not_mixed() {
     ] {
         let output = seamctl(dir.path(), args);
         assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""), "{args:?}");
-        assert!(err(&output).contains(words), "{args:?}: {}", err(&output));
+        assert!(err(&output).contains(message), "{args:?}: {}", err(&output));
     }
 }
 
@@ -313,7 +313,11 @@ fn replay_applies_other_rules_and_policies_and_explains_a_request() {
     std::fs::write(dir.path().join("rules.toml"), "[policy]\nthresholds.jitter_restricted_ms = 3\n").unwrap();
     let under = report(&["--config", "rules.toml"]);
     let changed = &under["thresholds_changed"];
-    assert_eq!(changed.as_array().unwrap().len(), 1, "a file with the table alone changes what it names: {changed}");
+    assert_eq!(
+        changed.as_array().unwrap().len(),
+        1,
+        "a file with only [policy] changes only the keys it sets: {changed}"
+    );
     assert_eq!(
         (changed[0]["name"].as_str(), changed[0]["changed"].as_f64()),
         (Some("jitter_restricted_ms"), Some(3.0))
@@ -334,8 +338,9 @@ fn replay_applies_other_rules_and_policies_and_explains_a_request() {
     let row = &tried["choosers"][1];
     let counts = ["strict", "tolerant", "neither"].map(|kind| row[kind].as_u64().unwrap());
     assert_eq!(counts.iter().sum::<u64>(), requests);
-    let words = format!("{} strict, {} tolerant, {} neither.\nStrict are the classes", counts[0], counts[1], counts[2]);
-    assert!(out(&output).contains(&words), "{}", out(&output));
+    let message =
+        format!("{} strict, {} tolerant, {} neither.\nStrict are the classes", counts[0], counts[1], counts[2]);
+    assert!(out(&output).contains(&message), "{}", out(&output));
 
     let decided = played_today().into_iter().find_map(|entry| match entry {
         Entry::Turn(turn) => turn.said.into_iter().find_map(|said| match said {
@@ -359,12 +364,12 @@ fn replay_applies_other_rules_and_policies_and_explains_a_request() {
 fn a_class_missing_from_the_config_is_reported_as_a_change() {
     let dir = folder();
     let mut entries = played_today();
-    let (place, mut settings) = entries
+    let (position, mut settings) = entries
         .iter()
         .enumerate()
-        .find_map(|(place, entry)| match entry {
+        .find_map(|(position, entry)| match entry {
             Entry::Snapshot(Snapshot::Policy(core)) => {
-                Some((place, Policy::restore((**core).clone()).settings().clone()))
+                Some((position, Policy::restore((**core).clone()).settings().clone()))
             }
             _ => None,
         })
@@ -382,13 +387,13 @@ fn a_class_missing_from_the_config_is_reported_as_a_change() {
     }
     let now = entries.iter().find_map(Entry::now).unwrap();
     let configured = Input::Policy(policy::Input::Configure(Box::new(settings)));
-    entries.insert(place + 1, Entry::Turn(Turn { now, input: configured, said: Vec::new(), digest: 0 }));
+    entries.insert(position + 1, Entry::Turn(Turn { now, input: configured, said: Vec::new(), digest: 0 }));
     std::fs::write(dir.path().join("own.journal"), bytes(&header("n0", 0), &entries)).unwrap();
     // A policy table alone keeps the class; a full configuration removes it.
     std::fs::write(dir.path().join("table.toml"), "[policy]\nprofile = \"mesh\"\n").unwrap();
-    let whole = "[node]\nname = \"n0\"\nroles = [\"prefill\"]\n[tls]\ndev = true\n\
+    let full_config = "[node]\nname = \"n0\"\nroles = [\"prefill\"]\n[tls]\ndev = true\n\
                  [[rails]]\nname = \"r0\"\nbind = \"127.0.0.1:0\"\n[arena]\npath = \"/dev/shm/n0\"\nsize = \"1GiB\"\n";
-    std::fs::write(dir.path().join("rules.toml"), whole).unwrap();
+    std::fs::write(dir.path().join("rules.toml"), full_config).unwrap();
     let table = seamctl(dir.path(), &["replay", "own.journal", "--config", "table.toml"]);
     assert!(out(&table).contains("No first choice differs under the changed rules."), "{}", out(&table));
     let run = |args: &[&str]| {
@@ -396,13 +401,13 @@ fn a_class_missing_from_the_config_is_reported_as_a_change() {
         assert_eq!(output.status.code(), Some(0), "{}", err(&output));
         out(&output)
     };
-    let words = "workload: found \"own\", known are ";
+    let message = "workload: found \"own\", known are ";
     let text = run(&[]);
     assert!(text.contains(" (own): nothing instead of "), "{text}");
-    assert!(text.contains(&format!("\n  changed rules: refused, {words}")), "{text}");
+    assert!(text.contains(&format!("\n  changed rules: refused, {message}")), "{text}");
     let text = run(&["--explain", wanted.unwrap().as_str()]);
     assert!(text.contains("Under the changed rules it would be refused, before any path is looked at:\n"), "{text}");
-    assert!(text.contains(words), "{text}");
+    assert!(text.contains(message), "{text}");
 }
 
 #[test]
@@ -434,15 +439,15 @@ fn a_traces_requests_are_replayed_against_a_journal() {
         (&["--verify"], "cannot be used with"),
         (&["--config", "nobody.toml"], "nobody.toml"),
     ];
-    for (args, words) in bad {
+    for (args, message) in bad {
         let output = run(args);
         assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""), "{args:?}");
-        assert!(err(&output).contains(words), "{args:?}: {}", err(&output));
+        assert!(err(&output).contains(message), "{args:?}: {}", err(&output));
     }
     std::fs::write(dir.path().join("trace.csv"), "a,b\n1,2\n").unwrap();
     let output = run(&[]);
     assert_eq!(output.status.code(), Some(2));
     assert!(err(&output).contains("trace.csv"), "{}", err(&output));
     let output = seamctl(dir.path(), &["replay", "sound.journal", "--speedup", "2"]);
-    assert_eq!(output.status.code(), Some(2), "it says how a trace is asked, and none is given");
+    assert_eq!(output.status.code(), Some(2), "--speedup needs --trace");
 }

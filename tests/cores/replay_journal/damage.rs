@@ -8,7 +8,7 @@ use seam::journal::{Entry, Header, Input, Part, Taped};
 use seam::model::PathSpec;
 use seam::replay::journal::{History, LifeReport, Lost, Noted, Report, Verifier, segment_items};
 
-use super::recorder::{LIFE, STORY, bytes, header, node, turns, verify, write};
+use super::recorder::{GENERATION, STORY, bytes, header, node, turns, verify, write};
 
 #[test]
 fn a_missing_segment_is_reported_and_every_core_but_the_mesh_resumes() {
@@ -18,15 +18,15 @@ fn a_missing_segment_is_reported_and_every_core_but_the_mesh_resumes() {
     std::fs::remove_file(&paths[1]).unwrap();
     let report = verify(&[dir.path()]);
     assert!(!report.is_identical() && report.differences() == 0 && report.is_damaged());
-    let life = &report.lives[0];
-    assert_eq!(life.overview.notes[0].text, "segment 1 is missing before this one");
-    assert_eq!(life.overview.tally.missing_segments, 1);
+    let incarnation = &report.lives[0];
+    assert_eq!(incarnation.overview.notes[0].text, "segment 1 is missing before this one");
+    assert_eq!(incarnation.overview.tally.missing_segments, 1);
     for part in [Part::Health, Part::Policy, Part::Ledger] {
         assert_eq!(turns(&report, part).2, 0, "{part}");
     }
     let (all, verified, lost) = turns(&report, Part::Mesh);
     assert!(lost > 0 && verified + lost == all);
-    assert_eq!(life.cores[3].not_verifiable.keys().collect::<Vec<_>>(), [&Lost::MeshRunning]);
+    assert_eq!(incarnation.cores[3].not_verifiable.keys().collect::<Vec<_>>(), [&Lost::MeshRunning]);
 
     // A missing first segment is not damage, but leaves no mesh core to verify.
     std::fs::remove_file(&paths[0]).unwrap();
@@ -144,7 +144,7 @@ fn steps_queued_before_the_oldest_remaining_segment_opened_are_not_damage() {
     assert!(earlier.is_damaged() && why(&earlier, Lost::NoSnapshot) > 0);
 }
 
-/// A small journal of one core, and its reports as text.
+/// A small journal of the health core, as bytes.
 fn small() -> Vec<u8> {
     let mut core = HealthCore::default();
     let id: seam::model::PathId = "p0>d0/r0/quic".parse().unwrap();
@@ -176,42 +176,42 @@ fn small() -> Vec<u8> {
 }
 
 fn played(bytes: &[u8]) -> LifeReport {
-    let mut verifier = Verifier::new(node("n0"), LIFE);
+    let mut verifier = Verifier::new(node("n0"), GENERATION);
     segment_items(Path::new("small"), bytes, true).for_each(|item| verifier.take(item));
     verifier.finish()
 }
 
 /// Whether the report shows any problem.
-fn is_found(life: &LifeReport) -> bool {
-    let tally = &life.overview.tally;
-    life.differences() > 0 || life.overview.is_damaged() || tally.torn_end || tally.other_formats > 0
+fn is_found(incarnation: &LifeReport) -> bool {
+    let tally = &incarnation.overview.tally;
+    incarnation.differences() > 0 || incarnation.overview.is_damaged() || tally.torn_end || tally.other_formats > 0
 }
 
 #[test]
 fn every_flipped_bit_of_a_journal_is_found() {
     let bytes = small();
-    let sound = played(&bytes);
-    assert!(!is_found(&sound) && sound.cores[0].verified == 3 && sound.overview.tally.closed);
+    let intact = played(&bytes);
+    assert!(!is_found(&intact) && intact.cores[0].verified == 3 && intact.overview.tally.closed);
     for bit in 0..bytes.len() * 8 {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let life = played(&bytes);
-        assert!(is_found(&life), "bit {bit} goes unnoticed");
-        assert_eq!(life.differences(), 0, "bit {bit}: nothing unsound is played");
+        let incarnation = played(&bytes);
+        assert!(is_found(&incarnation), "bit {bit} goes unnoticed");
+        assert_eq!(incarnation.differences(), 0, "bit {bit}: no damaged entry is replayed");
     }
 }
 
 #[test]
 fn every_truncation_is_detected_or_falls_between_two_entries() {
     let bytes = small();
-    let mut whole = 0;
+    let mut undetected = 0;
     for length in 0..bytes.len() {
-        let life = played(&bytes[..length]);
-        assert_eq!(life.differences(), 0, "cut at {length}");
-        if !is_found(&life) {
-            assert!(!life.overview.tally.closed, "cut at {length}: the end is missing");
-            whole += 1;
+        let incarnation = played(&bytes[..length]);
+        assert_eq!(incarnation.differences(), 0, "cut at {length}");
+        if !is_found(&incarnation) {
+            assert!(!incarnation.overview.tally.closed, "cut at {length}: the end is missing");
+            undetected += 1;
         }
     }
-    assert_eq!(whole, 5, "after the head, the snapshot and each turn");
+    assert_eq!(undetected, 5, "only cuts after the header, the snapshot or one of the three steps go undetected");
 }

@@ -44,8 +44,8 @@ fn a_changed_decision_is_reported_by_field_and_the_core_resumes_at_a_snapshot() 
     };
     let names: Vec<&str> = fields.iter().map(|field| field.field.as_str()).collect();
     assert!(names.contains(&"attempt") && names.contains(&"candidates[1].gfs"), "{names:?}");
-    let words = differences(&report, dir.path());
-    assert!(words.contains("attempt: 3 recorded, 1 replayed"), "{words}");
+    let text = differences(&report, dir.path());
+    assert!(text.contains("attempt: 3 recorded, 1 replayed"), "{text}");
     for part in [Part::Health, Part::Ledger, Part::Mesh] {
         assert_eq!(turns(&report, part).2, 0, "{part}");
     }
@@ -76,15 +76,15 @@ fn for_another_build_only_recorded_outputs_are_compared_and_changes_are_notes() 
     }
     write_as("0.1.9+abc", dir.path(), "n0", &segments);
     let report = verify(&[dir.path()]);
-    let life = &report.lives[0];
-    let lines: Vec<&str> = life.overview.notes.iter().map(|note| note.text.as_str()).collect();
+    let incarnation = &report.lives[0];
+    let lines: Vec<&str> = incarnation.overview.notes.iter().map(|note| note.text.as_str()).collect();
     assert_eq!(lines.len(), expected.len(), "one for each snapshot: {lines:?}");
     assert!(lines.iter().zip(&expected).all(|(line, begin)| line.starts_with(begin)), "{lines:?}");
     assert_eq!((report.differences(), report.departures()), (0, 3));
     assert!(!report.is_identical() && !report.is_damaged());
-    let policy = &life.cores[1];
+    let policy = &incarnation.cores[1];
     assert_eq!(policy.not_verifiable.keys().collect::<Vec<_>>(), [&Lost::OtherRules]);
-    assert!(policy.verified > 0 && [0, 2, 3].iter().all(|core| life.cores[*core].unverifiable() == 0));
+    assert!(policy.verified > 0 && [0, 2, 3].iter().all(|core| incarnation.cores[*core].unverifiable() == 0));
 }
 
 #[test]
@@ -96,8 +96,8 @@ fn a_changed_digest_says_which_outputs_the_replay_gives() {
     write(dir.path(), "n0", &segments);
     let report = verify(&[dir.path()]);
     assert_eq!(report.differences(), 1);
-    let words = differences(&report, dir.path());
-    assert!(words.contains("outputs replayed: 1 Report; their digest differs from the recorded one"), "{words}");
+    let text = differences(&report, dir.path());
+    assert!(text.contains("outputs replayed: 1 Report; their digest differs from the recorded one"), "{text}");
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn other_outputs_than_recorded_are_listed_on_both_sides() {
     let at = find(&segments[0], |turn| matches!(turn.said.as_slice(), [Said::Transition { .. }]));
     turn_mut(&mut segments[0][at]).said = vec![Said::Frozen(true)];
     write(dir.path(), "n0", &segments);
-    let words = differences(&verify(&[dir.path()]), dir.path());
-    assert!(words.contains("recorded: Frozen(true)\n  replayed: Transition {"), "{words}");
+    let text = differences(&verify(&[dir.path()]), dir.path());
+    assert!(text.contains("recorded: Frozen(true)\n  replayed: Transition {"), "{text}");
 }
 
 #[test]
@@ -124,9 +124,9 @@ fn a_snapshot_that_differs_from_the_replayed_core_is_a_difference() {
     assert!(health.differences >= 1);
     let found = health.first_difference.as_ref().unwrap();
     assert!(found.input.is_none());
-    let words = found.to_string();
-    assert!(words.contains("health core, snapshot after step "), "{words}");
-    assert!(words.contains("\n    reports: "), "{words}");
+    let text = found.to_string();
+    assert!(text.contains("health core, snapshot after step "), "{text}");
+    assert!(text.contains("\n    reports: "), "{text}");
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn an_input_that_was_changed_changes_what_follows() {
     let mut segments = STORY.segments(&[]);
     let at = find(&segments[0], |turn| matches!(turn.input, Input::Health(health::Input::Sample(_))));
     let Input::Health(health::Input::Sample(sample)) = &mut turn_mut(&mut segments[0][at]).input else {
-        panic!("a sample")
+        panic!("expected a sample")
     };
     sample.elapsed_ms += 40.0;
     write(dir.path(), "n0", &segments);
@@ -159,7 +159,7 @@ fn a_core_that_panics_in_the_replay_is_reported() {
     }
     write(dir.path(), "n0", &segments);
     let report = verify(&[dir.path()]);
-    let words = differences(&report, dir.path());
-    assert!(words.contains("the core panicked in the replay: attempt to add with overflow"), "{words}");
-    assert_eq!(turns(&report, Part::Policy).2, 0, "the others go on");
+    let text = differences(&report, dir.path());
+    assert!(text.contains("the core panicked in the replay: attempt to add with overflow"), "{text}");
+    assert_eq!(turns(&report, Part::Policy).2, 0, "the other cores still replay");
 }

@@ -37,7 +37,7 @@ fn entries(path: &Path) -> Vec<Entry> {
 /// The golden journal as this build would write it, with every step run again.
 pub(crate) fn played_today() -> Vec<Entry> {
     let (mut health, mut policy, mut ledger, mut mesh) = (None, None, None, None);
-    let mut again = |entry| match entry {
+    let mut rerun = |entry| match entry {
         Entry::Snapshot(snapshot) => {
             match snapshot.clone() {
                 Snapshot::Health(snapshot) => health = Some(HealthCore::restore(*snapshot)),
@@ -59,22 +59,22 @@ pub(crate) fn played_today() -> Vec<Entry> {
         }
         other => other,
     };
-    entries(Path::new(GOLDEN)).into_iter().map(&mut again).collect()
+    entries(Path::new(GOLDEN)).into_iter().map(&mut rerun).collect()
 }
 
 #[test]
 fn a_format_1_journal_replays_with_the_same_outputs() {
     let report = verify(&[GOLDEN]);
-    let life = &report.lives[0];
-    assert!(!report.is_of_this_build() && life.overview.tally.builds == ["0.1.0"]);
-    assert_eq!((report.differences(), report.departures()), (0, 0), "{life:#?}");
-    assert!(report.is_identical() && life.overview.tally.closed);
-    for core in &life.cores {
+    let incarnation = &report.lives[0];
+    assert!(!report.is_of_this_build() && incarnation.overview.tally.builds == ["0.1.0"]);
+    assert_eq!((report.differences(), report.departures()), (0, 0), "{incarnation:#?}");
+    assert!(report.is_identical() && incarnation.overview.tally.closed);
+    for core in &incarnation.cores {
         assert_eq!((core.verified, core.unverifiable()), (core.turns, 0), "{}", core.part);
         assert!(core.verified > 0, "{}", core.part);
     }
-    assert!(life.overview.tally.decisions > 0 && life.overview.tally.gaps == 1);
-    assert!(life.overview.tally.skipped.is_empty());
+    assert!(incarnation.overview.tally.decisions > 0 && incarnation.overview.tally.gaps == 1);
+    assert!(incarnation.overview.tally.skipped.is_empty());
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_journal_of_format_two_is_read_value_by_value() {
     }
 }
 
-/// The journals of the release, unpacked.
+/// The journals of the first release, unpacked.
 fn released() -> (tempfile::TempDir, Vec<PathBuf>) {
     let dir = tempfile::tempdir().unwrap();
     let mut files = Vec::new();
@@ -192,15 +192,17 @@ fn every_journal_of_the_first_release_opens_and_replays() {
     assert!(["gap", "mesh running", "snapshot", "closed"].iter().all(|kind| kinds.contains_key(kind)), "{kinds:?}");
 
     let report = verify(&[dir.path()]);
-    let tally =
-        |of: fn(&seam::replay::journal::Tally) -> bool| report.lives.iter().any(|life| of(&life.overview.tally));
+    let tally = |of: fn(&seam::replay::journal::Tally) -> bool| {
+        report.lives.iter().any(|incarnation| of(&incarnation.overview.tally))
+    };
     assert!(tally(|tally| tally.torn_end) && tally(|tally| !tally.closed) && tally(|tally| tally.decisions > 0));
     assert_eq!(report.differences(), 0);
     assert!(!report.is_damaged(), "{report:#?}");
     // These match that release's own report. A mesh core cannot resume after lost steps.
-    let unverifiable: u64 = report.lives.iter().flat_map(|life| &life.cores).map(|core| core.unverifiable()).sum();
+    let unverifiable: u64 =
+        report.lives.iter().flat_map(|incarnation| &incarnation.cores).map(|core| core.unverifiable()).sum();
     assert_eq!((report.verified(), unverifiable), (688, 132));
-    let departures = report.lives.iter().flat_map(|life| &life.overview.notes);
+    let departures = report.lives.iter().flat_map(|incarnation| &incarnation.overview.notes);
     let departures: Vec<&str> =
         departures.filter(|note| note.noted == Noted::OtherRules).map(|note| note.text.as_str()).collect();
     assert_eq!(departures, [""; 0]);
@@ -223,7 +225,7 @@ fn every_journal_command_accepts_first_release_journals() {
     assert!(dir.path().join("picture.svg").metadata().unwrap().len() > 1_000);
 }
 
-/// Covers the sync messages of that release and the records in them.
+/// Covers the sync messages of the first release and the records in them.
 #[test]
 fn the_exchanges_of_the_first_release_are_read_and_written_byte_for_byte() {
     fn same<T: Wire>(bytes: &[u8]) -> T {
@@ -239,7 +241,7 @@ fn the_exchanges_of_the_first_release_are_read_and_written_byte_for_byte() {
             RecordKind::Node => drop(NodeRecord::from(same::<first::Node>(&body.0))),
             RecordKind::Load => drop(LoadRecord::from(same::<first::Load>(&body.0))),
             RecordKind::Paths(_) => drop(PathsRecord::from(same::<first::Paths>(&body.0))),
-            RecordKind::Host => panic!("that release has none"),
+            RecordKind::Host => panic!("the first release has no host records"),
         }
         *records.entry(kind.as_str()).or_insert(0) += 1;
     };

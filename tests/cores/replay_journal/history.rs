@@ -6,7 +6,7 @@ use seam::journal::{Entry, Input, Turn, segment_name};
 use seam::replay::journal::{History, What};
 use seam::sim::START_MS;
 
-use super::recorder::{LIFE, bytes, header, node};
+use super::recorder::{GENERATION, bytes, header, node};
 
 fn tick(mono: u64, wall_ms: u64) -> Entry {
     let now = Now { mono: Mono(mono), wall_ms };
@@ -44,9 +44,9 @@ fn invalid_histories_are_rejected_with_the_cause() {
     let [one, two] = ["one.journal", "two.journal"].map(|name| dir.path().join(name));
     std::fs::write(&one, bytes(&header("n0", 3), &[])).unwrap();
     std::fs::write(&two, bytes(&header("n0", 3), &[])).unwrap();
-    let words = refused(&[&one, &two]);
-    assert!(words.starts_with("segment 3 of n0, incarnation 1800000000000, is given twice: "), "{words}");
-    assert!(words.contains("one.journal and ") && words.ends_with("two.journal"), "{words}");
+    let message = refused(&[&one, &two]);
+    assert!(message.starts_with("segment 3 of n0, incarnation 1800000000000, is given twice: "), "{message}");
+    assert!(message.contains("one.journal and ") && message.ends_with("two.journal"), "{message}");
     assert!(refused(&[&one, &one]).contains("is given twice"));
     std::fs::write(&two, "timestamp,request_id").unwrap();
     assert!(refused(&[&two]).contains("not a journal: it begins with"));
@@ -56,7 +56,7 @@ fn invalid_histories_are_rejected_with_the_cause() {
 #[test]
 fn a_segment_of_another_format_is_reported_in_its_place() {
     let dir = tempfile::tempdir().unwrap();
-    let file = |number| dir.path().join(segment_name(&node("n0"), LIFE, number));
+    let file = |number| dir.path().join(segment_name(&node("n0"), GENERATION, number));
     let mut newer = bytes(&header("n0", 1), &[]);
     newer[8] = 3;
     std::fs::write(file(0), bytes(&header("n0", 0), &[])).unwrap();
@@ -67,9 +67,9 @@ fn a_segment_of_another_format_is_reported_in_its_place() {
         What::Broken(broken) => Some((item.place, broken.fault.to_string())),
         _ => None,
     });
-    let (place, words) = broken.unwrap();
+    let (place, message) = broken.unwrap();
     assert_eq!(&*place.path, file(1));
-    assert_eq!(words, "journal format 3: this program reads formats 1 to 2; a newer Seam wrote it");
+    assert_eq!(message, "journal format 3: this program reads formats 1 to 2; a newer Seam wrote it");
     let report = history.verify(|_| ());
     assert!(!report.is_damaged() && !report.is_identical() && report.other_formats() == 1);
 }
@@ -78,7 +78,7 @@ fn a_segment_of_another_format_is_reported_in_its_place() {
 fn clock_jumps_do_not_reorder_merged_incarnations() {
     let dir = tempfile::tempdir().unwrap();
     const MS: u64 = 1_000_000;
-    // The clock of n0 is set back by an hour after its first turn; n1 began 5 ms later on another
+    // The clock of n0 is set back by an hour after its first step; n1 began 5 ms later on another
     // monotonic clock.
     let back = START_MS - 3_600_000;
     let first = [tick(MS, START_MS + 1), tick(8 * MS, back), tick(20 * MS, back + 12)];

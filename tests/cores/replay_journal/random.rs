@@ -19,7 +19,7 @@ use seam::policy;
 use seam::replay::journal::{Verifier, segment_items};
 use seam::sim::{Gossip, Settings, World};
 
-use super::recorder::{Cores, LIFE, STORY, bytes, header, node};
+use super::recorder::{Cores, GENERATION, STORY, bytes, header, node};
 use crate::world::common::cores;
 
 static GOSSIP: LazyLock<Gossip> = LazyLock::new(|| cores(MeshSize::Local, 2, 2));
@@ -36,21 +36,21 @@ fn recorded_and_played(mut cores: Cores, tape: Vec<(Now, Input)>) -> Result<(), 
     }
     let turns = entries.iter().filter(|entry| matches!(entry, Entry::Turn(_))).count();
     let bytes = bytes(&header("n0", 0), &entries);
-    let mut verifier = Verifier::new(node("n0"), LIFE);
+    let mut verifier = Verifier::new(node("n0"), GENERATION);
     segment_items(Path::new("random"), bytes.as_slice(), true).for_each(|item| verifier.take(item));
-    let life = verifier.finish();
-    for core in &life.cores {
+    let report = verifier.finish();
+    for core in &report.cores {
         prop_assert!(core.first_difference.is_none(), "{}", core.first_difference.as_ref().unwrap());
         prop_assert!(turns == 0 || core.snapshots_compared == 1);
     }
-    prop_assert_eq!(life.cores.iter().map(|core| core.verified).sum::<u64>(), turns as u64);
-    prop_assert!(!life.overview.is_damaged() && !life.overview.tally.torn_end);
+    prop_assert_eq!(report.cores.iter().map(|core| core.verified).sum::<u64>(), turns as u64);
+    prop_assert!(!report.overview.is_damaged() && !report.overview.tally.torn_end);
     Ok(())
 }
 
-/// Inputs with the pauses before them.
+/// Turns (pause in milliseconds, input) pairs into timestamped inputs.
 fn timed(inputs: Vec<(u64, Input)>) -> Vec<(Now, Input)> {
-    let mut now = Now { mono: Mono(1), wall_ms: LIFE };
+    let mut now = Now { mono: Mono(1), wall_ms: GENERATION };
     let step = |(ms, input): (u64, Input)| {
         now = Now { mono: now.mono.plus_ms(ms), wall_ms: now.wall_ms + ms };
         (now, input)
@@ -89,7 +89,7 @@ fn health_input() -> impl Strategy<Value = health::Input> {
 }
 
 fn lease(host: u32, number: u64) -> LeaseId {
-    LeaseId { node: node(&format!("d{host}")), generation: LIFE, number }
+    LeaseId { node: node(&format!("d{host}")), generation: GENERATION, number }
 }
 
 fn policy_input() -> impl Strategy<Value = policy::Input> {
@@ -133,7 +133,7 @@ fn policy_input() -> impl Strategy<Value = policy::Input> {
     });
     let load = (0..2u32, 1..50u64, 0..9u32).prop_map(|(host, revision, active_sessions)| policy::Input::Load {
         node: node(&format!("d{host}")),
-        generation: LIFE,
+        generation: GENERATION,
         record: LoadRecord {
             revision,
             active_sessions,
@@ -167,7 +167,9 @@ fn policy_input() -> impl Strategy<Value = policy::Input> {
         2 => (which(), any::<bool>()).prop_map(|(lease, delivered)| policy::Input::TransferEnded { lease, delivered }),
         1 => (which(), 0..2_000u64).prop_map(|(lease, ms)| policy::Input::TransferWaited { lease, ms }),
         1 => which().prop_map(|lease| policy::Input::Release { key: 4, lease }),
-        1 => (0..2u32).prop_map(|host| policy::Input::PeerGone { node: node(&format!("d{host}")), generation: LIFE - 1 }),
+        1 => (0..2u32).prop_map(|host| {
+            policy::Input::PeerGone { node: node(&format!("d{host}")), generation: GENERATION - 1 }
+        }),
         2 => Just(policy::Input::Tick),
     ]
 }
@@ -256,7 +258,7 @@ fn mesh_tape(steps: &[(u64, u8)]) -> Vec<(Now, Input)> {
     tape
 }
 
-/// Cores that know two decode hosts from the beginning of a story.
+/// Cores that already know the two decode hosts of `STORY`.
 fn warm() -> Cores {
     let mut cores = STORY.cores();
     let knows = |input: &Input| matches!(input, Input::Policy(policy::Input::Peer { .. }));

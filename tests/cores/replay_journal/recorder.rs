@@ -13,9 +13,9 @@ use seam::policy::Policy;
 use seam::replay::journal::{History, Report};
 use seam::sim::{Action, Fault, Gossip, START_MS, Settings, World};
 
-use crate::world::common::{MIB, SECOND, cores, mixed, sound};
+use crate::world::common::{MIB, SECOND, assert_safe, cores, mixed};
 
-pub(crate) const LIFE: Generation = 1_800_000_000_000;
+pub(crate) const GENERATION: Generation = 1_800_000_000_000;
 
 /// The four cores of one node.
 pub(crate) struct Cores {
@@ -85,8 +85,8 @@ impl Story {
     }
 }
 
-/// A prefill host's health, policy and mesh, and a decode host's ledger: all four cores as one node, from
-/// two runs of one seed.
+/// Builds an input log that covers all four cores as if they were one node's. It combines a prefill host's health,
+/// policy and mesh inputs with a decode host's ledger inputs, from two runs of the same seed.
 pub(crate) fn story(gossip: Gossip, seconds: u64) -> Story {
     let run = |taped: &str| {
         let arrivals = Some(mixed(6.0, 16 * MIB, 60 * SECOND));
@@ -96,7 +96,7 @@ pub(crate) fn story(gossip: Gossip, seconds: u64) -> Story {
         let gray = world.path(world.prefill(0), world.decode(0)).unwrap();
         world.at(4 * SECOND, Action::Fault { path: gray, fault: Some(Fault::Jitter { base_ms: 9.0 }) });
         world.run(seconds * SECOND);
-        sound(&world, "the run");
+        assert_safe(&world, "the run");
         world
     };
     let (source, target) = (run("p0"), run("d0"));
@@ -111,7 +111,7 @@ pub(crate) fn story(gossip: Gossip, seconds: u64) -> Story {
     Story { prefill: fresh.prefill(0), decode: fresh.decode(0), fresh, tape }
 }
 
-/// Ten seconds of one node, built once.
+/// Ten seconds of one node's inputs, built once.
 pub(crate) static STORY: LazyLock<Story> = LazyLock::new(|| story(cores(MeshSize::Local, 2, 2), 10));
 
 pub(crate) fn node(name: &str) -> NodeName {
@@ -121,7 +121,7 @@ pub(crate) fn node(name: &str) -> NodeName {
 pub(crate) fn header(name: &str, segment: u64) -> Header {
     Header {
         node: node(name),
-        generation: LIFE,
+        generation: GENERATION,
         segment,
         build: seam::BUILD.into(),
         config_hash: "c0ffee".into(),
@@ -149,7 +149,7 @@ pub(crate) fn write(dir: &Path, name: &str, segments: &[Vec<Entry>]) -> Vec<Path
 pub(crate) fn write_as(build: &str, dir: &Path, name: &str, segments: &[Vec<Entry>]) -> Vec<PathBuf> {
     let file = |(number, entries): (usize, &Vec<Entry>)| {
         let number = number as u64;
-        let path = dir.join(segment_name(&node(name), LIFE, number));
+        let path = dir.join(segment_name(&node(name), GENERATION, number));
         let header = Header { build: build.to_owned(), ..header(name, number) };
         std::fs::write(&path, bytes(&header, entries)).unwrap();
         path

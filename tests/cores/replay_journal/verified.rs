@@ -18,15 +18,15 @@ fn all_four_cores_replay_identically_wherever_the_segments_are_split() {
         std::fs::create_dir_all(&folder).unwrap();
         write(&folder, "n0", &STORY.segments(&splits));
         let report = verify(&[&folder]);
-        let life = &report.lives[0];
-        assert!(report.is_identical(), "{:?}", life.overview.notes);
+        let incarnation = &report.lives[0];
+        assert!(report.is_identical(), "{:?}", incarnation.overview.notes);
         assert_eq!((report.verified(), report.unverifiable()), (count as u64, 0));
         for part in Part::ALL {
             assert!(turns(&report, *part).1 > 20, "{part}: {:?}", turns(&report, *part));
         }
-        let compared: Vec<u64> = life.cores.iter().map(|core| core.snapshots_compared).collect();
+        let compared: Vec<u64> = incarnation.cores.iter().map(|core| core.snapshots_compared).collect();
         assert_eq!(compared, [splits.len() as u64; 4]);
-        assert!(life.overview.tally.closed && life.overview.tally.decisions > 20);
+        assert!(incarnation.overview.tally.closed && incarnation.overview.tally.decisions > 20);
         hashes.push(report.hash);
     }
     hashes.dedup();
@@ -36,7 +36,7 @@ fn all_four_cores_replay_identically_wherever_the_segments_are_split() {
 /// A snapshot may omit state that can be derived from it.
 #[test]
 fn a_core_restored_from_a_serialised_snapshot_behaves_identically() {
-    fn again<C: Taped>(core: &mut C)
+    fn round_trip<C: Taped>(core: &mut C)
     where
         C::Snapshot: Serialize + DeserializeOwned,
     {
@@ -47,12 +47,12 @@ fn a_core_restored_from_a_serialised_snapshot_behaves_identically() {
     let (mut cores, mut copies) = (STORY.cores(), STORY.cores());
     for (index, (now, input)) in STORY.tape.iter().enumerate() {
         match index % 3 {
-            0 => again(&mut copies.health),
-            1 => again(&mut copies.policy),
-            _ => again(&mut copies.ledger),
+            0 => round_trip(&mut copies.health),
+            1 => round_trip(&mut copies.policy),
+            _ => round_trip(&mut copies.ledger),
         }
         let (turn, copy) = (cores.turn(*now, input.clone()), copies.turn(*now, input.clone()));
-        assert_eq!((&turn.said, turn.digest), (&copy.said, copy.digest), "turn {index}: {input:?}");
+        assert_eq!((&turn.said, turn.digest), (&copy.said, copy.digest), "step {index}: {input:?}");
     }
 }
 
@@ -100,7 +100,7 @@ fn after_a_gap_every_core_but_the_mesh_resumes_at_its_next_snapshot() {
     let mesh = &report.lives[0].cores[3];
     assert!(mesh.not_verifiable[&Lost::MeshRunning] > 0 && mesh.verified > 0, "{mesh:?}");
     let others: u64 = report.lives[0].cores[..3].iter().map(|core| core.unverifiable()).sum();
-    assert!(others <= 1, "only what stands before the snapshots: {others}");
+    assert!(others <= 1, "only the step before the snapshots is unverifiable: {others}");
     let noted: Vec<Noted> = report.lives[0].overview.notes.iter().map(|note| note.noted).collect();
     assert_eq!(noted, [Noted::Gap, Noted::Gap, Noted::Gap, Noted::Gap, Noted::MeshRunning]);
 }

@@ -43,16 +43,16 @@ pub(crate) fn mixed(per_s: f64, median_bytes: u64, until_ms: u64) -> Arrivals {
 }
 
 /// Asserts the safety invariants.
-pub(crate) fn sound(world: &World, what: &str) {
+pub(crate) fn assert_safe(world: &World, what: &str) {
     let audit = world.audit();
     assert_eq!(audit.over_commits, 0, "{what}: over-commits");
     assert_eq!(audit.double_grants, 0, "{what}: pages granted twice");
-    assert_eq!(audit.late_writes, 0, "{what}: pages granted while somebody could write into them");
-    assert_eq!(world.refused(), 0, "{what}: the simulator itself ran out of room");
+    assert_eq!(audit.late_writes, 0, "{what}: pages granted while a sender could still write to them");
+    assert_eq!(world.refused(), 0, "{what}: the simulator itself ran out of capacity");
     assert_eq!(audit.settings_refused, 0, "{what}");
 }
 
-/// The state of a path as its source's health core has it.
+/// The state of a path according to its source's health core.
 pub(crate) fn state(world: &World, node: usize, path: &PathId) -> PathState {
     world.health(node).unwrap().paths().find(|(id, _)| *id == path).unwrap().1.state
 }

@@ -4,9 +4,9 @@ use seam::ledger::Stage;
 use seam::mesh::MeshSize;
 use seam::sim::{Action, Settings, Then, World};
 
-use super::common::{MIB, SECOND, class, cores, held, mixed, settings, sound, warm};
+use super::common::{MIB, SECOND, assert_safe, class, cores, held, mixed, settings, warm};
 
-/// Leases of `d0` that a host holds, in whatever stage but delivered.
+/// The number of undelivered leases that `holder` has on `d0`.
 fn held_by(world: &World, holder: &str) -> usize {
     let ledger = world.ledger(world.decode(0)).unwrap();
     ledger.held().filter(|held| held.ask.holder.as_str() == holder && held.stage != Stage::Delivered).count()
@@ -51,18 +51,18 @@ fn a_killed_prefill_hosts_leases_are_freed_by_ttl_or_the_down_notice() {
             // A lease being written was extended for as long as the write may take, so the down notice ends it first.
             // If the notice comes after the TTL, only such leases wait for it.
             if ttl_ms < 5_000 {
-                assert!(held_by(&world, "p0") <= 3, "seed {seed}: the unused ones have expired");
+                assert!(held_by(&world, "p0") <= 3, "seed {seed}: the unused leases have expired");
                 let left = world.run_until(5 * SECOND, |world| held_by(world, "p0") == 0);
-                assert!(left.is_some(), "seed {seed}: the written ones go with the notice");
+                assert!(left.is_some(), "seed {seed}: leases being written are freed by the down notice");
             } else {
-                assert!(took.is_some(), "seed {seed}, ttl {ttl_ms}: not all are back after {within_ms} ms");
+                assert!(took.is_some(), "seed {seed}, ttl {ttl_ms}: not all leases are freed after {within_ms} ms");
             }
             let fenced = world.audit().stages.iter().filter(|(_, _, _, to)| *to == Some(Stage::Fenced)).count();
-            println!("prefill killed, ttl {ttl_ms} ms, seed {seed}: all back after {took:?} ms, {fenced} fenced");
-            assert!(fenced >= 3, "seed {seed}: what was being written is fenced first");
+            println!("prefill killed, ttl {ttl_ms} ms, seed {seed}: all freed after {took:?} ms, {fenced} fenced");
+            assert!(fenced >= 3, "seed {seed}: leases being written are fenced first");
             world.run(5 * SECOND);
             assert!(world.audit().placed.iter().any(|p| p.path.source.as_str() == "p1"), "p1 is served");
-            sound(&world, "prefill killed");
+            assert_safe(&world, "prefill killed");
         }
     }
 }
@@ -82,9 +82,9 @@ fn a_decode_host_paused_for_10_s_handles_overdue_deadlines_first() {
         world.act(Action::Stop(host));
         let stopped = world.now_ms();
         world.run(1_000);
-        // p1 knows it as full by gossip, p0 by its own leases; a third answer can only come later.
+        // Both prefill hosts see the decode host as full: p1 through gossip, and p0 through its own leases.
         world.run(9_000);
-        // Two lease requests are in flight to it as it resumes.
+        // A new request is routed just as the host resumes.
         world.act(Action::Continue(host));
         let late = world.route(1, &class("batch"), 64 * MIB, None, Then::Hold);
         world.run(2 * SECOND);
@@ -98,8 +98,8 @@ fn a_decode_host_paused_for_10_s_handles_overdue_deadlines_first() {
         world.run(5 * SECOND);
         let again = world.route(1, &class("batch"), 64 * MIB, None, Then::Transfer { after_ms: 1 }).unwrap();
         world.run(2 * SECOND);
-        assert!(world.audit().requests[&again].delivered_ms.is_some(), "seed {seed}: it takes work again");
-        sound(&world, "decode stopped");
+        assert!(world.audit().requests[&again].delivered_ms.is_some(), "seed {seed}: the host takes work again");
+        assert_safe(&world, "decode stopped");
     }
 }
 
@@ -122,12 +122,12 @@ fn a_lease_request_to_a_paused_host_finds_the_expired_sessions_free() {
         world.act(Action::Continue(host));
         world.run(50);
         let asked = &world.audit().asked[before..];
-        println!("an ask that waited, seed {seed}: {asked:?}");
+        println!("a delayed lease request, seed {seed}: {asked:?}");
         assert!(!asked.is_empty() && asked.iter().all(|asked| asked.refusal.is_none()), "seed {seed}: {asked:?}");
         // The requester has stopped waiting, so the granted lease is released.
         world.run(SECOND);
         assert_eq!(held(&world, host), 0, "seed {seed}");
-        sound(&world, "an ask that waited");
+        assert_safe(&world, "a delayed lease request");
     }
 }
 
@@ -167,7 +167,7 @@ fn a_restarted_decode_host_is_used_again_and_keeps_no_old_leases() {
                 let policy = world.policy(peer).unwrap();
                 assert_eq!(policy.view().generation(world.name(host).unwrap()), Some(new), "seed {seed}");
             }
-            sound(&world, "decode restarted");
+            assert_safe(&world, "decode restarted");
         }
     }
 }
@@ -194,7 +194,7 @@ fn a_transfer_that_outlives_its_lease_fails_and_is_never_announced() {
         assert!(world.audit().announced.is_empty(), "seed {seed}");
         world.run(10 * SECOND);
         assert_eq!(held(&world, host), 0, "seed {seed}");
-        sound(&world, "outlived");
+        assert_safe(&world, "outlived");
 
         // The lease holder is declared down during the transfer.
         let mut base = settings(seed, 2, 1);
@@ -206,12 +206,12 @@ fn a_transfer_that_outlives_its_lease_fails_and_is_never_announced() {
         world.run(SECOND);
         world.act(Action::Partition(vec![source]));
         world.run(7 * SECOND);
-        assert_eq!(held(&world, host), 0, "seed {seed}: fenced, quiet, free");
+        assert_eq!(held(&world, host), 0, "seed {seed}: the lease is fenced, then freed once its sender is silent");
         world.act(Action::Heal);
         world.run(60 * SECOND);
         let fate = &world.audit().requests[&request];
         let first = fate.lease.as_ref().unwrap();
         assert!(world.audit().announced.iter().all(|(_, lease)| lease != first), "seed {seed}: {fate:?}");
-        sound(&world, "outlived its holder");
+        assert_safe(&world, "outlived its holder");
     }
 }

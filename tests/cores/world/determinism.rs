@@ -6,7 +6,7 @@ use seam::mesh::{MeshCore, MeshSize};
 use seam::policy::Policy;
 use seam::sim::{Action, Fault, Gossip, Settings, Tapes, World};
 
-use super::common::{MIB, SECOND, cores, mixed, sound, world};
+use super::common::{MIB, SECOND, assert_safe, cores, mixed, world};
 
 fn busy(seed: u64, gossip: Gossip) -> World {
     let arrivals = Some(mixed(4.0, 16 * MIB, 20 * SECOND));
@@ -31,12 +31,12 @@ fn the_same_seed_gives_the_same_decisions_byte_for_byte_and_another_seed_others(
     let direct = Settings::new(1, 3, 4).gossip;
     for gossip in [direct, cores(MeshSize::Local, 3, 4)] {
         let (one, same, other) = (busy(1, gossip.clone()), busy(1, gossip.clone()), busy(2, gossip));
-        sound(&one, "seed 1");
+        assert_safe(&one, "seed 1");
         println!("{} decisions, {} delivered", one.audit().decisions.len(), one.audit().delivered);
         assert!(one.audit().decisions.len() > 100 && one.audit().delivered > 100);
         assert!(decisions(&one) == decisions(&same), "two runs of one seed differ");
         assert_eq!(one.audit().transitions, same.audit().transitions);
-        assert!(decisions(&one) != decisions(&other), "the seed changes nothing");
+        assert!(decisions(&one) != decisions(&other), "different seeds gave the same decisions");
     }
 }
 
@@ -58,13 +58,13 @@ fn replaying_a_nodes_input_logs_gives_the_same_outputs() {
     assert_eq!(play(HealthCore::default(), &health.inputs), health.outputs);
 
     // A node's initial state is its state before any input.
-    let fresh = world_of_age_zero(gossip);
+    let fresh = unstarted_world(gossip);
     let snapshot = |policy: &Policy| policy.snapshot();
     assert_eq!(play(Policy::restore(snapshot(fresh.policy(0).unwrap())), &policy.inputs), policy.outputs);
     let first = MeshCore::restore(fresh.mesh(0).unwrap().snapshot());
     assert_eq!(play(first, &mesh.inputs), mesh.outputs);
 }
 
-fn world_of_age_zero(gossip: Gossip) -> World {
+fn unstarted_world(gossip: Gossip) -> World {
     world(Settings { gossip, ..Settings::new(3, 3, 4) })
 }

@@ -9,17 +9,19 @@ use seam::mesh::MeshSize;
 use seam::model::{LeaseId, PathState};
 use seam::sim::{Action, Then, World};
 
-use super::common::{MIB, SECOND, cores, held, mixed, settings, sound, warm};
+use super::common::{MIB, SECOND, assert_safe, cores, held, mixed, settings, warm};
 
 /// Schedules per run, half for each test. `SEAM_LIVES_RUNS` overrides it.
 const RUNS: u64 = 8;
 const PREFILL: usize = 3;
 const DECODE: usize = 4;
-/// Anything sent to a paused or dead host has ended after this long.
+/// Any probe or transfer sent to a paused or dead host has finished after this long.
 const ENDED_MS: u64 = 6 * SECOND;
-/// An unused lease expires at its TTL. One being written is extended for as long as the write may take.
+/// The longest that a lease may stay granted. An unused lease expires at its TTL. One being written is extended for as
+/// long as the write may take.
 const GRANTED_MS: u64 = 16 * SECOND;
-/// An abandoned write ends at its deadline, or once its sender has been silent for long enough.
+/// The longest that a lease may stay fenced. An abandoned write ends at its deadline, or once its sender has been
+/// silent for long enough.
 const FENCED_MS: u64 = 6 * SECOND;
 
 /// A period in which a host was paused or dead.
@@ -76,19 +78,19 @@ fn play(seed: u64, hosts: usize) -> (World, Vec<Trouble>) {
 }
 
 /// Asserts that no lease is granted twice, delivered twice or held too long, not counting its host's pauses.
-fn leases_are_sound(world: &World, troubles: &[Trouble], what: &str) {
+fn assert_leases_valid(world: &World, troubles: &[Trouble], what: &str) {
     let mut given = BTreeSet::new();
     let mut stages: BTreeMap<&LeaseId, (u64, Stage)> = BTreeMap::new();
     let mut delivered = Vec::new();
     for (at_ms, lease, from, to) in &world.audit().stages {
         let host = (PREFILL..PREFILL + DECODE).find(|node| world.name(*node) == Some(&lease.node)).unwrap();
         if from.is_none() {
-            assert!(given.insert(lease), "{what}: {lease} was given twice");
+            assert!(given.insert(lease), "{what}: {lease} was granted twice");
         }
         if let Some((since_ms, stage)) = stages.remove(lease) {
-            let stood_ms: u64 =
+            let paused_ms: u64 =
                 troubles.iter().filter(|trouble| trouble.node == host).map(|t| t.within(since_ms, *at_ms)).sum();
-            let lasted_ms = at_ms - since_ms - stood_ms;
+            let lasted_ms = at_ms - since_ms - paused_ms;
             let most_ms = match stage {
                 Stage::Granted => GRANTED_MS,
                 Stage::Fenced => FENCED_MS,
@@ -100,7 +102,7 @@ fn leases_are_sound(world: &World, troubles: &[Trouble], what: &str) {
         delivered.extend((*to == Some(Stage::Delivered)).then_some(lease));
     }
     let announced: Vec<&LeaseId> = world.audit().announced.iter().map(|(_, lease)| lease).collect();
-    assert_eq!(announced, delivered, "{what}: each arrival is announced once, and none that came too late");
+    assert_eq!(announced, delivered, "{what}: each delivery is announced once, and no late one is");
 }
 
 /// Asserts that a path left HEALTHY only because of a fault at its destination.
@@ -114,17 +116,17 @@ fn no_source_blames_its_paths(world: &World, troubles: &[Trouble], what: &str) {
 
 fn check(seed: u64, hosts: usize) {
     let (world, troubles) = play(seed, hosts);
-    let (what, audit) = (format!("lives of {hosts} hosts, seed {seed}"), world.audit());
+    let (what, audit) = (format!("faults on {hosts} hosts, seed {seed}"), world.audit());
     let (asked, failed) = (audit.requests.len(), audit.failed);
-    println!("{what}: {} troubles, {asked} requests, {} delivered, {failed} failed", troubles.len(), audit.delivered);
-    sound(&world, &what);
-    leases_are_sound(&world, &troubles, &what);
+    println!("{what}: {} faults, {asked} requests, {} delivered, {failed} failed", troubles.len(), audit.delivered);
+    assert_safe(&world, &what);
+    assert_leases_valid(&world, &troubles, &what);
     no_source_blames_its_paths(&world, &troubles, &what);
     // A decode host whose engine does not report waits out every lease that its earlier incarnation may have granted.
     let share = if hosts == PREFILL || reports(seed) { 2 } else { 10 };
     assert!(audit.delivered * share > asked as u64, "{what}: {} of {asked}", audit.delivered);
     for host in PREFILL..PREFILL + DECODE {
-        assert_eq!(held(&world, host), 0, "{what}: {:?} still holds something", world.name(host));
+        assert_eq!(held(&world, host), 0, "{what}: {:?} still has leases", world.name(host));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use seam::sim::{Settings, World};
 
-use super::common::{MIB, SECOND, mixed, settings, sound, world};
+use super::common::{MIB, SECOND, assert_safe, mixed, settings, world};
 
 /// Runs senders that use about a third of their rails. Also returns the measured fraction.
 fn a_third(seed: u64, prefill: usize, minutes: u64) -> (World, f64) {
@@ -18,7 +18,7 @@ fn a_third(seed: u64, prefill: usize, minutes: u64) -> (World, f64) {
     let bytes: u64 = delivered.map(|fate| fate.bytes).sum();
     let share = bytes as f64 * 8.0 / (25e9 * 60.0 * minutes as f64 * prefill as f64);
     assert!(share > 0.3, "seed {seed}: {share}");
-    sound(&world, "own load");
+    assert_safe(&world, "own load");
     (world, share)
 }
 
@@ -45,7 +45,7 @@ fn a_sender_that_uses_a_third_of_its_rail_excludes_no_healthy_path() {
 
 #[test]
 #[ignore = "slow; .ci/run simulation runs it"]
-fn senders_that_meet_at_their_receivers_exclude_no_sound_path() {
+fn senders_that_share_receivers_exclude_no_healthy_path() {
     const MINUTES: u64 = 10;
     for seed in 2..5 {
         let (world, share) = a_third(seed, 3, MINUTES);

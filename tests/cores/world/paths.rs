@@ -3,7 +3,7 @@
 use seam::model::{Blame, NodeName, PathId, PathState};
 use seam::sim::{Action, Fault, Link, Probing, Settings, Then, World};
 
-use super::common::{MIB, SECOND, class, for_a_while, held, mixed, settings, sound, state, warm};
+use super::common::{MIB, SECOND, assert_safe, class, for_a_while, held, mixed, settings, state, warm};
 
 fn first_path(world: &World) -> PathId {
     world.path(world.prefill(0), world.decode(0)).unwrap()
@@ -43,7 +43,7 @@ fn one_failure_does_not_exclude_a_path_for_long() {
         let took = world.run_until(60 * SECOND, |world| state(world, 0, &path) == PathState::Healthy);
         println!("one failure, seed {seed}: healthy again {took:?} ms later");
         assert!(took.is_some(), "seed {seed}: {:?}", world.audit().transitions);
-        sound(&world, "one failure");
+        assert_safe(&world, "one failure");
     }
 }
 
@@ -71,17 +71,17 @@ fn a_flapping_path_is_quarantined_once_per_episode_with_growing_holds() {
         for (from, until) in quarantines(&world, &path, since) {
             lasted.extend(until.map(|until| until - from));
         }
-        // Once it is steady it comes back, however often it flapped.
+        // A path that has become stable recovers, however often it flapped.
         let back = world.run_until(700 * SECOND, |world| state(world, 0, &path) == PathState::Healthy);
         let last = quarantines(&world, &path, since).last().and_then(|(from, until)| Some((*until)? - from));
         println!("flapping with {period_s} s: quarantined for {lasted:?}, then {last:?} ms, healthy {back:?} ms later");
-        assert!(!quarantines(&world, &path, since).is_empty(), "period {period_s} s: it is quarantined at all");
-        assert!(back.is_some(), "period {period_s} s: it is never trusted again");
+        assert!(!quarantines(&world, &path, since).is_empty(), "period {period_s} s: the path was never quarantined");
+        assert!(back.is_some(), "period {period_s} s: the path never recovered");
         lasted.extend(last);
-        // A quarantine lasts for its hold, or as long as the fault and a few clean windows, whichever
-        // is longer: where that is the fault, two may be as long.
+        // A quarantine lasts for its hold, or for the fault plus a few clean windows, whichever is longer. In the
+        // second case, two quarantines in a row may be equally long.
         assert!(lasted.windows(2).all(|two| two[1] + SECOND > two[0]), "period {period_s} s: {lasted:?}");
-        sound(&world, "flapping");
+        assert_safe(&world, "flapping");
     }
 }
 
@@ -103,13 +103,13 @@ fn a_stall_of_the_observer_itself_moves_no_path() {
         println!("stalled observer, seed {seed}: discarded {:?}", world.audit().discarded);
         assert!(left.is_empty(), "seed {seed}: {left:?}");
         discarded += world.audit().discarded.values().sum::<u64>();
-        sound(&world, "stalled observer");
+        assert_safe(&world, "stalled observer");
     }
-    assert!(discarded > 0, "some samples were taken while it stood still");
+    assert!(discarded > 0, "some samples were taken while the observer was paused");
 }
 
 #[test]
-fn a_path_that_stalls_large_writes_costs_one_canary_a_hold_and_the_hold_doubles() {
+fn a_path_that_stalls_large_writes_gets_one_canary_per_hold_and_holds_double() {
     for seed in 0..2 {
         let mut base = settings(seed, 1, 3);
         base.policy.transfer_budget_ms = 2_000;
@@ -128,7 +128,7 @@ fn a_path_that_stalls_large_writes_costs_one_canary_a_hold_and_the_hold_doubles(
             .map(|m| m.at_ms - since)
             .collect();
         println!("stalls large writes, seed {seed}: tried after {begun:?} ms");
-        // Bounded by its budget, whatever the path does.
+        // Every request ends within its transfer budget, whatever the path does.
         for fate in world.audit().requests.values().filter(|fate| fate.at_ms + 5_000 < world.now_ms()) {
             let ended = fate.delivered_ms.or(fate.failed_ms);
             assert!(fate.lease.is_none() || ended.is_some_and(|at| at - fate.at_ms <= 2_500), "seed {seed}: {fate:?}");
@@ -137,19 +137,19 @@ fn a_path_that_stalls_large_writes_costs_one_canary_a_hold_and_the_hold_doubles(
         let canaries: Vec<_> = world.audit().canaries.iter().filter(|(_, canary)| canary.path == path).collect();
         let sent: Vec<u64> = canaries.iter().map(|(at, _)| at - since).collect();
         println!("stalls large writes, seed {seed}: canaries after {sent:?} ms");
-        assert!(begun.len() <= 3, "seed {seed}: {} tries in 150 s", begun.len());
+        assert!(begun.len() <= 3, "seed {seed}: {} attempts in 150 s", begun.len());
         assert!(canaries.iter().all(|(_, canary)| canary.deadline_ms <= SECOND), "{canaries:?}");
         let holds: Vec<u64> = begun.iter().chain(&sent).copied().collect();
         let holds: Vec<u64> = holds.windows(2).map(|two| two[1] - two[0]).collect();
         assert!(sent.len() >= 3 && holds.windows(2).all(|two| two[1] * 10 >= two[0] * 16), "seed {seed}: {holds:?}");
         world.act(Action::Fault { path: path.clone(), fault: None });
         let back = world.run_until(300 * SECOND, |world| state(world, 0, &path) == PathState::Healthy);
-        println!("stalls large writes, seed {seed}: mended, healthy {back:?} ms later");
-        assert!(back.is_some(), "seed {seed}: it is used again");
+        println!("stalls large writes, seed {seed}: fault cleared, healthy {back:?} ms later");
+        assert!(back.is_some(), "seed {seed}: the path recovers");
         // Slots and extents are freed.
         world.run(60 * SECOND);
         assert_eq!(held(&world, world.decode(0)), 0, "seed {seed}");
-        sound(&world, "stalls large writes");
+        assert_safe(&world, "stalls large writes");
     }
 }
 
@@ -167,9 +167,9 @@ fn a_hung_write_ends_at_its_budget_and_frees_its_session() {
         let took = fate.failed_ms.map(|at| at - fate.at_ms);
         println!("never completes, seed {seed}: failed after {took:?} ms");
         assert!(took.is_some_and(|ms| ms <= 2_200), "seed {seed}: {fate:?}");
-        assert_eq!(held(&world, world.decode(0)), 0, "seed {seed}: session and extents are back");
+        assert_eq!(held(&world, world.decode(0)), 0, "seed {seed}: the session and its extents are freed");
         assert!(world.audit().announced.is_empty(), "seed {seed}");
-        sound(&world, "never completes");
+        assert_safe(&world, "never completes");
     }
 }
 
@@ -194,12 +194,12 @@ fn one_broken_edge_restricts_that_edge_alone() {
             used("p1", "d0"),
             used("p0", "d1")
         );
-        assert_eq!(used("p0", "d0"), 0, "seed {seed}: strict work keeps off it");
+        assert_eq!(used("p0", "d0"), 0, "seed {seed}: strict work avoids the gray path");
         assert!(used("p1", "d0") + used("p2", "d0") > 0, "seed {seed}: others still use the destination");
         assert!(used("p0", "d1") + used("p0", "d2") > 0, "seed {seed}: the source still uses others");
         let others: Vec<_> = world.audit().transitions.iter().filter(|(_, which, ..)| *which != path).collect();
         assert!(others.is_empty(), "seed {seed}: {others:?}");
-        sound(&world, "one edge");
+        assert_safe(&world, "one edge");
     }
 }
 

@@ -7,11 +7,11 @@ use rand_chacha::ChaCha8Rng;
 use seam::model::LeaseRefusal;
 use seam::sim::{Action, Settings, Then};
 
-use super::common::{MIB, SECOND, class, mixed, settings, sound, warm};
+use super::common::{MIB, SECOND, assert_safe, class, mixed, settings, warm};
 
 #[test]
 fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts() {
-    const ASKS: usize = 32;
+    const REQUESTS: usize = 32;
     let mut worst: f64 = 0.0;
     for seed in 0..6 {
         for work in ["batch", "interactive", "release"] {
@@ -19,7 +19,8 @@ fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts()
             base.ledger.max_sessions = 16;
             let mut world = warm(base);
             let mut rng = ChaCha8Rng::seed_from_u64(seed);
-            let mut turns: Vec<(u64, usize)> = (0..ASKS).map(|turn| (rng.random_range(0..100), turn % 16)).collect();
+            let mut turns: Vec<(u64, usize)> =
+                (0..REQUESTS).map(|turn| (rng.random_range(0..100), turn % 16)).collect();
             turns.sort_unstable();
             let start = world.now_ms();
             for (at_ms, source) in turns {
@@ -31,11 +32,11 @@ fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts()
             for placed in &world.audit().placed {
                 *got.entry(placed.path.destination.to_string()).or_default() += 1;
             }
-            assert_eq!(got.values().sum::<usize>(), ASKS, "seed {seed}, {work}: all are placed");
-            let times = *got.values().max().unwrap() as f64 / (ASKS as f64 / 8.0);
+            assert_eq!(got.values().sum::<usize>(), REQUESTS, "seed {seed}, {work}: all are placed");
+            let times = *got.values().max().unwrap() as f64 / (REQUESTS as f64 / 8.0);
             println!("burst, seed {seed}, {work}: {got:?}, the fullest has {times:.2} times its share");
             worst = worst.max(times);
-            sound(&world, "burst");
+            assert_safe(&world, "burst");
         }
     }
     println!("burst: at worst {worst:.2} times the fair share");
@@ -64,14 +65,17 @@ fn a_full_host_with_stale_load_gets_at_most_one_request_per_peer_and_interval() 
             *intervals.entry((ask.asker, ask.at_ms / 100)).or_default() += 1;
         }
         let most = intervals.values().max().copied().unwrap_or(0);
-        println!("stale idle, seed {seed}: {} asks of 6 hosts in 10 s, at most {most} an interval", asked.len());
-        assert!(most <= 1, "seed {seed}: {most} asks of one host within one interval");
+        println!(
+            "stale idle, seed {seed}: {} lease requests from 6 hosts in 10 s, at most {most} per interval",
+            asked.len()
+        );
+        assert!(most <= 1, "seed {seed}: {most} lease requests from one host within one interval");
         let askers: BTreeSet<usize> = asked.iter().map(|asked| asked.asker).collect();
-        assert_eq!(askers.len(), 6, "seed {seed}: every host finds out, by asking");
-        assert!(asked.len() <= 6 * 2, "seed {seed}: {} refused asks", asked.len());
+        assert_eq!(askers.len(), 6, "seed {seed}: every host learns of the load from a refused lease request");
+        assert!(asked.len() <= 6 * 2, "seed {seed}: {} refused lease requests", asked.len());
         let placed = world.audit().placed.iter().filter(|placed| placed.at_ms > since).count();
         assert!(placed > 100, "seed {seed}: work goes on elsewhere: {placed}");
-        sound(&world, "stale idle");
+        assert_safe(&world, "stale idle");
     }
 }
 
@@ -92,9 +96,9 @@ fn only_tolerant_work_is_admitted_until_a_probe_blackout_ends() {
         }
         world.act(Action::Probing(false));
         world.run(20 * SECOND);
-        assert!(placed(&mut world, "batch"), "seed {seed}: batch in the dark");
+        assert!(placed(&mut world, "batch"), "seed {seed}: batch during the blackout");
         for work in ["interactive", "release"] {
-            assert!(!placed(&mut world, work), "seed {seed}: {work} in the dark");
+            assert!(!placed(&mut world, work), "seed {seed}: {work} during the blackout");
             let record = world.audit().decisions.last().unwrap();
             let codes: Vec<_> = record.candidates.iter().map(|candidate| candidate.code.as_str()).collect();
             assert!(codes.iter().all(|code| *code == "rejected_stale"), "seed {seed}, {work}: {codes:?}");
@@ -104,6 +108,6 @@ fn only_tolerant_work_is_admitted_until_a_probe_blackout_ends() {
         for work in ["batch", "interactive", "release"] {
             assert!(placed(&mut world, work), "seed {seed}: {work} afterwards");
         }
-        sound(&world, "blackout");
+        assert_safe(&world, "blackout");
     }
 }

@@ -6,10 +6,10 @@ use seam::ledger::EngineWord;
 use seam::mesh::MeshSize;
 use seam::sim::{Action, Fault, Settings, Then, World};
 
-use super::common::{MIB, SECOND, class, cores, held, mixed, settings, sound, warm, world};
+use super::common::{MIB, SECOND, assert_safe, class, cores, held, mixed, settings, warm, world};
 
 /// Schedules a random fault and its repair.
-fn mischief(world: &mut World, rng: &mut ChaCha8Rng, prefill: usize, decode: usize) {
+fn inject_fault(world: &mut World, rng: &mut ChaCha8Rng, prefill: usize, decode: usize) {
     let (at, lasts) = (world.now_ms(), rng.random_range(200..9_000));
     let any = rng.random_range(0..prefill + decode);
     let (source, host) = (rng.random_range(0..prefill), prefill + rng.random_range(0..decode));
@@ -51,7 +51,7 @@ fn soak(base: Settings, run_s: u64) -> World {
     let mut world = world(base);
     world.run(3 * SECOND);
     while world.now_ms() < run_s * SECOND {
-        mischief(&mut world, &mut rng, prefill, decode);
+        inject_fault(&mut world, &mut rng, prefill, decode);
         world.run(rng.random_range(500..3_000));
     }
     // All faults are repaired. Wait for held capacity to be freed.
@@ -59,7 +59,7 @@ fn soak(base: Settings, run_s: u64) -> World {
     world
 }
 
-/// A host of four sessions whose engine runs four, killed and started again.
+/// A world whose decode agent was killed and restarted while its engine ran four of four sessions.
 fn full_and_restarted(engine_word_ms: u64) -> (World, usize) {
     let mut base = settings(3, 2, 1);
     base.ledger.max_sessions = 4;
@@ -81,22 +81,22 @@ fn full_and_restarted(engine_word_ms: u64) -> (World, usize) {
 
 #[test]
 fn an_agent_restart_over_commits_only_if_the_engine_misreports() {
-    let ask = |world: &mut World| {
+    let request_lease = |world: &mut World| {
         world.route(0, &class("batch"), MIB, None, Then::Hold).unwrap();
         world.run(2 * SECOND);
     };
     let (mut honest, host) = full_and_restarted(100);
     assert!(!honest.ledger(host).unwrap().is_recovering());
-    ask(&mut honest);
+    request_lease(&mut honest);
     assert_eq!(held(&honest, host), 0, "all four sessions still run");
-    sound(&honest, "an engine that says what it runs");
+    assert_safe(&honest, "an engine that reports correctly");
 
     let (mut lying, host) = full_and_restarted(100_000_000);
     lying.engine_word(host, EngineWord::default());
     lying.run(SECOND);
-    ask(&mut lying);
-    assert_eq!(held(&lying, host), 1, "it says that it runs none");
-    assert_eq!(lying.audit().over_commits, 1, "and runs four");
+    request_lease(&mut lying);
+    assert_eq!(held(&lying, host), 1, "the engine reports no sessions, so a lease is granted");
+    assert_eq!(lying.audit().over_commits, 1, "the engine really runs four sessions, so that lease is an over-commit");
 }
 
 #[test]
@@ -112,14 +112,14 @@ fn twelve_schedules_of_random_faults_lead_to_no_over_commit_and_leave_nothing_he
         let world = soak(base, 60);
         let audit = world.audit();
         println!(
-            "soak, seed {seed}: {} requests, {} delivered, {} failed, {} asks, {} leases",
+            "soak, seed {seed}: {} requests, {} delivered, {} failed, {} lease requests, {} leases",
             audit.requests.len(),
             audit.delivered,
             audit.failed,
             audit.asked.len(),
             audit.stages.iter().filter(|(_, _, from, _)| from.is_none()).count()
         );
-        sound(&world, &format!("soak, seed {seed}"));
+        assert_safe(&world, &format!("soak, seed {seed}"));
         assert!(audit.delivered > 100, "seed {seed}: {}", audit.delivered);
         for host in 4..9 {
             let held: Vec<_> = world.ledger(host).into_iter().flat_map(|ledger| ledger.held()).collect();
@@ -137,7 +137,7 @@ fn random_faults_over_the_real_mesh_lead_to_no_over_commit() {
         base.arrivals = Some(mixed(3.0, 64 * MIB, 15 * SECOND));
         let world = soak(base, 15);
         println!("soak over the real mesh, seed {seed}: {} delivered", world.audit().delivered);
-        sound(&world, &format!("soak over the real mesh, seed {seed}"));
+        assert_safe(&world, &format!("soak over the real mesh, seed {seed}"));
         assert!(world.audit().delivered > 30, "seed {seed}");
     }
 }
@@ -159,6 +159,6 @@ fn forty_hosts_serve_their_stream_while_two_of_them_die_with_either_gossip() {
             audit.failed
         );
         assert!(audit.delivered * 2 > audit.requests.len() as u64, "{} of {}", audit.delivered, audit.requests.len());
-        sound(&world, "forty hosts");
+        assert_safe(&world, "forty hosts");
     }
 }

@@ -18,7 +18,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::mesh::listen;
 
 const PAGE_PODS: usize = 2;
-/// Needs escaping in a query, as base64 does.
+/// Part of every `continue` token. Like the base64 in real tokens, it needs escaping in a query.
 const CONTINUE: &str = "a+b/=&";
 
 #[derive(Default)]
@@ -142,8 +142,8 @@ fn open_watch(cluster: &mut Cluster, changes: watch::Receiver<Cluster>, version:
     let (number, epoch) = (cluster.watches.len(), cluster.epoch);
     cluster.watches.push(version);
     let lines = stream::unfold((changes, version), move |(mut changes, sent)| async move {
-        let has_news = |it: &Cluster| number >= it.silenced && (it.epoch != epoch || it.lines.len() > sent);
-        let line = changes.wait_for(has_news).await.ok()?.lines.get(sent).cloned()?;
+        let has_update = |it: &Cluster| number >= it.silenced && (it.epoch != epoch || it.lines.len() > sent);
+        let line = changes.wait_for(has_update).await.ok()?.lines.get(sent).cloned()?;
         Some((Ok::<_, Infallible>(line), (changes, sent + 1)))
     });
     Body::from_stream(lines).into_response()

@@ -41,9 +41,10 @@ impl Stranger {
 
 impl Host {
     /// Waits until the gateway's only engine is dead for this reason.
-    async fn withholds(&self, words: &str) {
-        let is_it = async || self.engines().await.iter().any(|it| it.state == State::Dead && it.detail.contains(words));
-        until(words, is_it).await;
+    async fn wait_until_dead(&self, reason: &str) {
+        let is_dead =
+            async || self.engines().await.iter().any(|it| it.state == State::Dead && it.detail.contains(reason));
+        until(reason, is_dead).await;
     }
 }
 
@@ -68,7 +69,7 @@ async fn discovered_engines_get_the_operators_key_and_ca() {
     gateway.lists(&["a"]).await;
     let reply = gateway.ask_with(&[("authorization", "Bearer sk-engine")], &plain(0)).await;
     assert_eq!(reply.status, 200, "{}", reply.text());
-    assert_eq!(gateway.engines().await[0].models, ["tiny"], "listing them takes the key");
+    assert_eq!(gateway.engines().await[0].models, ["tiny"], "the gateway needs the key to list the models");
     gateway.ends().await;
 }
 
@@ -88,9 +89,9 @@ async fn a_server_that_reuses_an_address_gets_no_request_and_no_key() {
         api.fail(failure);
         api.change(|cluster| cluster.pods.retain(|_, _| !is_deleted));
         engine.kill().await;
-        gateway.withholds("refused").await;
+        gateway.wait_until_dead("refused").await;
         let stranger = Stranger::start(engine.address(), model).await;
-        gateway.withholds(reason).await;
+        gateway.wait_until_dead(reason).await;
         assert_eq!(gateway.ask(PLAIN, &plain(0)).await.status, 503);
         let requests = stranger.requests.lock().unwrap().clone();
         assert!(requests.iter().all(|(path, has_key)| path != PLAIN && !has_key), "{requests:?}");
@@ -104,10 +105,10 @@ async fn an_engine_that_listens_late_serves_once_its_pod_is_confirmed() {
     engine.kill().await;
     api.put(&pod("a", "any", engine.address()));
     let gateway = api.gateway(&[]).await;
-    gateway.withholds("refused").await;
+    gateway.wait_until_dead("refused").await;
     api.fail(Some(503));
     engine.restart().await.unwrap();
-    gateway.withholds("the API server has not confirmed the pod").await;
+    gateway.wait_until_dead("the API server has not confirmed the pod").await;
     api.fail(None);
     gateway.lists(&["a"]).await;
     serves(&gateway, &plain(0)).await;
@@ -122,7 +123,7 @@ async fn a_restarted_engine_serves_once_kubernetes_reports_the_restart() {
     let gateway = api.gateway(&[]).await;
     gateway.lists(&["a"]).await;
     engine.restart().await.unwrap();
-    gateway.withholds("another process answers").await;
+    gateway.wait_until_dead("another process answers").await;
     assert_eq!(gateway.ask(PLAIN, &plain(0)).await.status, 503);
     pod["status"]["containerStatuses"] = json!([{"restartCount": 1}]);
     api.put(&pod);

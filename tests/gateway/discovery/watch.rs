@@ -20,7 +20,7 @@ async fn a_watch_resumes_from_a_bookmark_and_replaces_a_silent_connection() {
     let gateway = api.gateway(&["gateway.discovery.watch_timeout=1s"]).await;
     api.change(|cluster| cluster.send("BOOKMARK", json!({"spec": {"containers": null}})));
     api.fail(None);
-    until("it watches from the bookmark", async || api.read(|it| it.watches.last() == Some(&1))).await;
+    until("the gateway watches from the bookmark", async || api.read(|it| it.watches.last() == Some(&1))).await;
     api.change(|cluster| cluster.silenced = cluster.watches.len());
     api.put(&pod("a", "any", engine.address()));
     gateway.lists(&["a"]).await;
@@ -85,7 +85,10 @@ async fn known_engines_serve_while_the_api_server_refuses_or_is_down() {
     gateway.notes("resources: [pods], verbs: [get, list, watch]").await;
     serves(&gateway, &plain(0)).await;
     drop(tls);
-    until("it is unreachable", async || gateway.agent.metrics().render().contains("{reason=\"unreachable\"}")).await;
+    until("the API server is reported as unreachable", async || {
+        gateway.agent.metrics().render().contains("{reason=\"unreachable\"}")
+    })
+    .await;
     gateway.shows("seam_discovery_up 0").await;
     serves(&gateway, &plain(1)).await;
     gateway.ends().await;

@@ -9,7 +9,7 @@ pub(crate) enum Sameness {
     Whole,
     /// Only the token counts, because the text is sampled.
     Counts,
-    /// The status, and both bodies contain this. The rest of the error counts the fields of the request.
+    /// The status, and both bodies must contain this text. The rest of the error depends on the request's field count.
     Mentions(&'static str),
     /// Only the status, because the error body names the program that sent it.
     Status,
@@ -31,9 +31,10 @@ const UNKNOWN_MODEL: Deviation = Deviation { status: 404, text: "else" };
 const TOO_MANY_LOGPROBS: Deviation = Deviation { status: 400, text: "128" };
 /// SGLang reports its limit, so the gateway refuses a prompt that cannot fit.
 const PROMPT_TOO_LONG: Deviation = Deviation { status: 400, text: "context_length_exceeded" };
-/// The gateway writes the legs' bodies again, without what SGLang's parser rejects.
+/// The gateway re-serializes the body for each leg, which drops the bytes that SGLang's parser rejects.
 const ACCEPTED: Deviation = Deviation { status: 200, text: "choices" };
-/// SGLang reports it in a stream with status 200. The gateway reads that far before it sends a status.
+/// SGLang reports an exceeded context as an event in a stream with status 200. The gateway reads that event before it
+/// sends its own status.
 const CONTEXT_EXCEEDED: Deviation = Deviation { status: 400, text: "context length" };
 
 #[derive(Clone, Debug)]
@@ -48,7 +49,7 @@ pub(crate) struct Case {
     pub(crate) vllm: Option<u16>,
     /// The status of one SGLang engine in mode `null`, or `None` if the case is not sent to SGLang.
     pub(crate) sglang: Option<u16>,
-    /// Where a gateway that has only SGLang's prefill and decode engines differs from that engine on purpose.
+    /// The response of a gateway with only SGLang prefill and decode engines, if it deliberately differs.
     pub(crate) sglang_deviation: Option<Deviation>,
     /// The mock engine supports this case too.
     pub(crate) is_common: bool,
@@ -110,7 +111,9 @@ fn long(text: &str) -> String {
 }
 
 fn with(body: Value, more: Value) -> Value {
-    let (Value::Object(mut body), Value::Object(more)) = (body, more) else { panic!("both have fields") };
+    let (Value::Object(mut body), Value::Object(more)) = (body, more) else {
+        panic!("both values must be JSON objects")
+    };
     body.extend(more);
     body.into()
 }
@@ -135,7 +138,7 @@ fn chat(name: &'static str, more: Value, status: u16) -> Case {
 }
 
 /// A chat case with these messages.
-fn says(name: &'static str, messages: Value, status: u16) -> Case {
+fn chat_with(name: &'static str, messages: Value, status: u16) -> Case {
     chat(name, json!({"messages": messages}), status)
 }
 
@@ -144,34 +147,38 @@ fn user(content: Value) -> Value {
 }
 
 pub(crate) fn cases() -> impl Iterator<Item = Case> {
-    let common = answered().into_iter().chain(drawn()).chain(refused()).chain(odd());
+    let common = deterministic().into_iter().chain(sampled()).chain(refused()).chain(odd());
     common.chain(logprobs()).chain(first_token_ends()).chain(sglang_native()).chain(of_other_routes())
 }
 
 /// Cases whose output is determined by the prompt.
-fn answered() -> Vec<Case> {
+fn deterministic() -> Vec<Case> {
     let usage = json!({"include_usage": true});
     let tool = json!([{"type": "function", "function": {"name": "now", "parameters": {"type": "object"}}}]);
     let call = json!([{"id": "c1", "type": "function", "function": {"name": "now", "arguments": "{}"}}]);
     vec![
         chat("a chat", json!({}), 200),
-        chat("a chat in pieces", json!({"stream": true}), 200),
-        chat("pieces and a count", json!({"stream": true, "stream_options": usage}), 200),
-        chat("tools that are not to be used", json!({"tools": tool, "tool_choice": "none"}), 200),
-        chat("the newer word for a limit", json!({"max_completion_tokens": 5, "max_tokens": null}), 200),
-        chat("the tokens of a chat too", json!({"return_token_ids": true}), 200),
-        chat("how likely the words of a chat were", json!({"logprobs": true, "top_logprobs": 2}), 200),
-        says("a short chat", user(json!("Why?")), 200),
-        says("parts", user(json!([{"type": "text", "text": long("a")}, {"type": "text", "text": "b"}])), 200),
-        says("signs beyond ASCII", user(json!(long("Grüße, 世界, 👩‍🚀 \u{1} \"quoted\" \\"))), 200),
-        says("a newer role", json!([{"role": "developer", "content": long("a")}]), 200),
-        says(
-            "more beside a message",
+        chat("a chat, streamed", json!({"stream": true}), 200),
+        chat("a chat, streamed with usage", json!({"stream": true, "stream_options": usage}), 200),
+        chat("tools with tool_choice none", json!({"tools": tool, "tool_choice": "none"}), 200),
+        chat("max_completion_tokens", json!({"max_completion_tokens": 5, "max_tokens": null}), 200),
+        chat("return_token_ids in a chat", json!({"return_token_ids": true}), 200),
+        chat("logprobs in a chat", json!({"logprobs": true, "top_logprobs": 2}), 200),
+        chat_with("a short chat", user(json!("Why?")), 200),
+        chat_with(
+            "content parts",
+            user(json!([{"type": "text", "text": long("a")}, {"type": "text", "text": "b"}])),
+            200,
+        ),
+        chat_with("non-ASCII characters", user(json!(long("Grüße, 世界, 👩‍🚀 \u{1} \"quoted\" \\"))), 200),
+        chat_with("the developer role", json!([{"role": "developer", "content": long("a")}]), 200),
+        chat_with(
+            "extra fields in a message",
             json!([{"role": "user", "name": "ann", "mood": "good", "content": long("a")}]),
             200,
         ),
-        says(
-            "a tool's answer",
+        chat_with(
+            "a tool result",
             json!([
                 {"role": "user", "content": long("a")},
                 {"role": "assistant", "content": null, "tool_calls": call},
@@ -180,48 +187,48 @@ fn answered() -> Vec<Case> {
             200,
         ),
         plain("a prompt", json!({}), 200),
-        plain("a prompt in pieces", json!({"stream": true}), 200),
-        plain("a prompt, pieces and a count", json!({"stream": true, "stream_options": usage}), 200),
+        plain("a prompt, streamed", json!({"stream": true}), 200),
+        plain("a prompt, streamed with usage", json!({"stream": true, "stream_options": usage}), 200),
         plain("one token", json!({"max_tokens": 1}), 200),
-        plain("no limit", json!({"max_tokens": null}), 200).sglang(400),
+        plain("max_tokens null", json!({"max_tokens": null}), 200).sglang(400),
         plain("two prompts", json!({"prompt": [long("one"), long("two")]}), 200),
-        plain("two prompts in pieces", json!({"prompt": [long("one"), long("two")], "stream": true}), 200),
-        plain("a list of one", json!({"prompt": [long("one")]}), 200),
-        plain("tokens", json!({"prompt": (0..120).map(|n| 100 + n % 50).collect::<Vec<_>>()}), 200),
+        plain("two prompts, streamed", json!({"prompt": [long("one"), long("two")], "stream": true}), 200),
+        plain("a list of one prompt", json!({"prompt": [long("one")]}), 200),
+        plain("a prompt of token ids", json!({"prompt": (0..120).map(|n| 100 + n % 50).collect::<Vec<_>>()}), 200),
         plain("two lists of tokens", json!({"prompt": [vec![7; 100], vec![8; 100]]}), 200),
-        plain("fields that nobody knows", json!({"future": {"nested": [1, 2.5, null]}, "x-y": true}), 200),
+        plain("unknown fields", json!({"future": {"nested": [1, 2.5, null]}, "x-y": true}), 200),
         plain(
-            "a list of texts as a stream",
+            "two prompts, streamed with usage",
             json!({"prompt": [long("a"), long("b")], "stream": true, "stream_options": {"include_usage": true}}),
             200,
         ),
-        plain("who asks", json!({"user": "ann", "metadata": {"a": "b"}}), 200),
-        plain("an end to stop at", json!({"stop": ["\n"], "include_stop_str_in_output": true}), 200),
+        plain("user and metadata", json!({"user": "ann", "metadata": {"a": "b"}}), 200),
+        plain("a stop string", json!({"stop": ["\n"], "include_stop_str_in_output": true}), 200),
         plain("a seed", json!({"seed": 7, "temperature": 0.0, "top_p": 1}), 200),
         plain("no model named", json!({"model": null}), 200).sglang(400),
-        plain("a cache of its own", json!({"cache_salt": "mine"}), 200),
-        plain("a bias", json!({"logit_bias": {"50": -100}}), 200),
-        plain("the tokens too", json!({"return_token_ids": true}), 200),
-        plain("how likely it was", json!({"logprobs": 2}), 200),
+        plain("cache_salt", json!({"cache_salt": "mine"}), 200),
+        plain("a logit_bias", json!({"logit_bias": {"50": -100}}), 200),
+        plain("return_token_ids", json!({"return_token_ids": true}), 200),
+        plain("logprobs 2", json!({"logprobs": 2}), 200),
         plain("ignore_eos", json!({"ignore_eos": true}), 200),
         plain("best_of", json!({"best_of": 2}), 200),
         plain("echo", json!({"echo": true}), 200),
         plain("echo, streamed", json!({"echo": true, "stream": true}), 200),
-        plain("numbers as words", json!({"max_tokens": "8", "temperature": "0"}), 200),
-        plain("yes as a word", json!({"stream": "true"}), 200),
-        chat("yes as a number", json!({"stream": 1}), 200),
-        plain("a limit as a fraction", json!({"max_tokens": 8.0}), 200),
+        plain("numbers as strings", json!({"max_tokens": "8", "temperature": "0"}), 200),
+        plain("stream as a string", json!({"stream": "true"}), 200),
+        chat("stream as a number", json!({"stream": 1}), 200),
+        plain("max_tokens as a float", json!({"max_tokens": 8.0}), 200),
     ]
 }
 
 /// Cases whose output is sampled.
-fn drawn() -> impl Iterator<Item = Case> {
+fn sampled() -> impl Iterator<Item = Case> {
     let several = |n: Value| json!({"n": n, "temperature": 1, "ignore_eos": true});
     let cases = [
         plain("two choices", several(json!(2)), 200),
-        plain("two as a word", several(json!("2")), 200),
-        plain("two as a fraction", several(json!(2.0)), 200),
-        chat("two answers of a chat", several(json!(2)), 200),
+        plain("n as a string", several(json!("2")), 200),
+        plain("n as a float", several(json!(2.0)), 200),
+        chat("two choices in a chat", several(json!(2)), 200),
     ];
     cases.into_iter().map(|case| case.same(Sameness::Counts))
 }
@@ -230,26 +237,26 @@ fn drawn() -> impl Iterator<Item = Case> {
 fn refused() -> Vec<Case> {
     let tool = json!([{"type": "function", "function": {"name": "now"}}]);
     vec![
-        plain("no tokens", json!({"max_tokens": 0}), 400),
-        plain("a limit below nothing", json!({"max_tokens": -1}), 400),
-        plain("a fraction of a token", json!({"max_tokens": 8.5}), 400),
-        plain("more than fits", json!({"max_tokens": 1_000_000_000}), 400),
-        plain("a count without pieces", json!({"stream_options": {"include_usage": true}}), 400).sglang(200),
-        plain("more at least than at most", json!({"min_tokens": 9}), 400),
-        plain("two choices that are the same", json!({"n": 2}), 400).sglang(200),
+        plain("max_tokens 0", json!({"max_tokens": 0}), 400),
+        plain("negative max_tokens", json!({"max_tokens": -1}), 400),
+        plain("fractional max_tokens", json!({"max_tokens": 8.5}), 400),
+        plain("max_tokens beyond the context", json!({"max_tokens": 1_000_000_000}), 400),
+        plain("stream_options without stream", json!({"stream_options": {"include_usage": true}}), 400).sglang(200),
+        plain("min_tokens above max_tokens", json!({"min_tokens": 9}), 400),
+        plain("two choices at temperature 0", json!({"n": 2}), 400).sglang(200),
         plain("no choices", json!({"n": 0}), 400),
         plain("an empty list of prompts", json!({"prompt": []}), 400),
-        plain("no words", json!({"prompt": ""}), 400),
+        plain("an empty prompt", json!({"prompt": ""}), 400),
         plain("mixed prompts", json!({"prompt": ["a", [1, 2]]}), 400).sglang_deviation(CANNOT_SPLIT),
         plain("a negative temperature", json!({"temperature": -1}), 400),
         plain("a suffix", json!({"suffix": "the end"}), 400).sglang(200),
-        chat("tools at will", json!({"tools": tool, "tool_choice": "auto"}), 400).sglang(200),
-        chat("a template of its own", json!({"chat_template": "{{ messages[0]['content'] }}"}), 400).sglang(200),
-        says("no messages at all", json!([]), 400),
-        says("messages of no kind", json!("hello"), 400),
-        says("a message without a role", json!([{"content": long("a")}]), 400),
-        says(
-            "a picture for a model without eyes",
+        chat("tools with tool_choice auto", json!({"tools": tool, "tool_choice": "auto"}), 400).sglang(200),
+        chat("a custom chat_template", json!({"chat_template": "{{ messages[0]['content'] }}"}), 400).sglang(200),
+        chat_with("no messages at all", json!([]), 400),
+        chat_with("messages as a string", json!("hello"), 400),
+        chat_with("a message without a role", json!([{"content": long("a")}]), 400),
+        chat_with(
+            "an image for a text-only model",
             user(json!([{"type": "image_url", "image_url": {"url": DOT}}])),
             400,
         ),
@@ -259,33 +266,31 @@ fn refused() -> Vec<Case> {
 /// Malformed or unusual requests that some clients send.
 fn odd() -> impl Iterator<Item = Case> {
     let body = || prompt(json!({})).to_string();
-    let taken = [
-        plain("a mark of the byte order", json!({}), 200)
+    let forwarded = [
+        plain("a byte order mark", json!({}), 200)
             .sglang(400)
             .sglang_deviation(ACCEPTED)
             .written(format!("\u{feff}{}", body())),
-        plain("a field twice", json!({}), 200).written(body().replacen('{', "{\"max_tokens\": 2, ", 1)),
-        plain("a form with its signs", json!({}), 200).of("application/json; charset=utf-8"),
-        plain("another form", json!({}), 400).of("text/plain"),
+        plain("a duplicate field", json!({}), 200).written(body().replacen('{', "{\"max_tokens\": 2, ", 1)),
+        plain("a content type with a charset", json!({}), 200).of("application/json; charset=utf-8"),
+        plain("content type text/plain", json!({}), 400).of("text/plain"),
     ];
     // The gateway can respond to these without an engine.
     let known = [
-        plain("a model that nobody has", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
+        plain("an unknown model", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
         plain("the model name default", json!({"model": "default"}), 404).sglang(200),
-        chat("a chat with a model that nobody has", json!({"model": "else"}), 404)
-            .sglang(200)
-            .sglang_deviation(UNKNOWN_MODEL),
-        plain("a model that is no name", json!({"model": 7}), 400),
+        chat("a chat with an unknown model", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
+        plain("model as a number", json!({"model": 7}), 400),
         Case::new("no prompt", PLAIN, &json!({"model": "MODEL"}), 400),
         Case::new("no messages", CHAT, &json!({"model": "MODEL"}), 400),
-        plain("half of a body", json!({}), 400).written("{\"model\": \"MODEL\", \"prompt\": "),
+        plain("a truncated body", json!({}), 400).written("{\"model\": \"MODEL\", \"prompt\": "),
         plain("no body", json!({}), 400).written(""),
-        plain("a list", json!({}), 400).written("[1, 2]"),
-        plain("no number", json!({}), 400).written(body().replacen(":0", ":NaN", 1)),
+        plain("a JSON array as the body", json!({}), 400).written("[1, 2]"),
+        plain("NaN in the body", json!({}), 400).written(body().replacen(":0", ":NaN", 1)),
         Case { method: "GET", ..chat("the wrong method", json!({}), 405).written("") },
-        Case::new("a route that nobody has", OTHER, &json!({}), 404),
+        Case::new("an unknown route", OTHER, &json!({}), 404),
     ];
-    taken.into_iter().chain(known.map(|case| case.same(Sameness::Status)))
+    forwarded.into_iter().chain(known.map(|case| case.same(Sameness::Status)))
 }
 
 /// Logprobs of the prompt, which only the engine that computes it has, and more logprobs than a KV transfer carries.
@@ -366,7 +371,7 @@ fn of_other_routes() -> impl Iterator<Item = Case> {
     let message = |more| with(json!({"model": "MODEL", "messages": user(json!(long("Why?"))), "temperature": 0}), more);
     let tool = json!({"name": "now", "description": "The time", "input_schema": {"type": "object"}});
     let named_tool = json!({"max_tokens": 8, "tools": [tool], "tool_choice": {"type": "tool", "name": "now"}});
-    // Each engine refuses it: vLLM for a budget above the limit, and SGLang for want of a reasoning parser.
+    // Each engine refuses it: vLLM for a budget above the limit, and SGLang because it has no reasoning parser.
     let thinking = json!({"max_tokens": 8, "thinking": {"type": "enabled", "budget_tokens": 1_024}});
     // The real engines have a context of 1,024 tokens.
     let too_long =
@@ -387,15 +392,15 @@ fn of_other_routes() -> impl Iterator<Item = Case> {
             ..Case::new("a message with a limit beyond the context, streamed", MESSAGES, &high_limit, 200)
         }
         .sglang_deviation(CONTEXT_EXCEEDED),
-        Case::new("an answer with a custom tool", RESPONSES, &answer(custom_tool), 200),
-        Case::new("an answer", RESPONSES, &answer(json!({})), 200),
-        Case::new("an answer in pieces", RESPONSES, &answer(json!({"stream": true})), 200),
+        Case::new("the Responses API with a custom tool", RESPONSES, &answer(custom_tool), 200),
+        Case::new("the Responses API", RESPONSES, &answer(json!({})), 200),
+        Case::new("the Responses API, streamed", RESPONSES, &answer(json!({"stream": true})), 200),
         Case::new("a message", MESSAGES, &message(json!({"max_tokens": 8})), 200),
-        Case::new("a message in pieces", MESSAGES, &message(json!({"max_tokens": 8, "stream": true})), 200),
+        Case::new("a message, streamed", MESSAGES, &message(json!({"max_tokens": 8, "stream": true})), 200),
         Case::new("a message without a limit", MESSAGES, &message(json!({})), 400).same(Sameness::Status),
-        Case::new("tokens counted", "/v1/messages/count_tokens", &message(json!({})), 200),
-        Case::new("the tokens of a text", "/tokenize", &json!({"model": "MODEL", "prompt": "Why?"}), 200),
-        Case::new("the text of tokens", "/detokenize", &json!({"model": "MODEL", "tokens": [500, 600]}), 200),
+        Case::new("count_tokens", "/v1/messages/count_tokens", &message(json!({})), 200),
+        Case::new("tokenize", "/tokenize", &json!({"model": "MODEL", "prompt": "Why?"}), 200),
+        Case::new("detokenize", "/detokenize", &json!({"model": "MODEL", "tokens": [500, 600]}), 200),
         Case::new(
             "embeddings of a model that has none",
             "/v1/embeddings",
@@ -405,20 +410,23 @@ fn of_other_routes() -> impl Iterator<Item = Case> {
         .sglang(400)
         .sglang_deviation(CANNOT_SPLIT),
         Case::new(
-            "ranks by a model that has none",
+            "rerank with a model that does not support it",
             "/rerank",
             &json!({"model": "MODEL", "query": "a", "documents": []}),
             404,
         )
         .sglang_deviation(CANNOT_SPLIT),
-        plain("an echo alone", json!({"echo": true, "max_tokens": 0, "logprobs": 1}), 200).sglang(400),
+        plain("echo with max_tokens 0", json!({"echo": true, "max_tokens": 0, "logprobs": 1}), 200).sglang(400),
         plain("beam search", json!({"use_beam_search": true, "n": 2}), 200),
-        plain("a prompt cut to its end", json!({"truncate_prompt_tokens": 20}), 200),
+        plain("truncate_prompt_tokens", json!({"truncate_prompt_tokens": 20}), 200),
         // SGLang 0.5.23 does not check token ids, in any mode, so they would reach its model.
-        Case { sglang: None, ..plain("tokens beyond the model's", json!({"prompt": vec![99_999_999; 300]}), 400) },
-        plain("JSON wanted", json!({"response_format": {"type": "json_object"}}), 200),
+        Case {
+            sglang: None,
+            ..plain("token ids outside the vocabulary", json!({"prompt": vec![99_999_999; 300]}), 400)
+        },
+        plain("response_format json_object", json!({"response_format": {"type": "json_object"}}), 200),
         chat(
-            "a chat that goes on",
+            "continue_final_message",
             json!({
                 "messages": [{"role": "user", "content": long("a")}, {"role": "assistant", "content": "Once"}],
                 "continue_final_message": true, "add_generation_prompt": false,

@@ -29,7 +29,10 @@ async fn an_engine_serves_without_its_agent_until_its_process_is_replaced() {
         let host = mesh.beside("d0", "decode", engine.clone(), more).await;
         gateway.knows(1).await;
         host.ends().await;
-        until("the engine is proven", async || has_proven_orphan(&gateway).await).await;
+        until("the gateway has verified that the engine is still the same process", async || {
+            has_proven_orphan(&gateway).await
+        })
+        .await;
         assert_eq!(gateway.ask(PLAIN, &plain(1)).await.choice(0), expected_text(&plain(1)));
 
         engine.restart().await.unwrap();
@@ -48,16 +51,16 @@ async fn a_server_that_reuses_an_address_gets_neither_prompt_nor_key() {
     std::fs::write(&key, "engine-key").unwrap();
     let engine = mesh.engines.start(Options { api_key: Some("engine-key".to_owned()), ..options() });
     // The gateway reaches another server with the same model at the address that the agent advertises.
-    let heir = mesh.engines.start(options());
+    let other = mesh.engines.start(options());
     let (seen, keys) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicUsize::new(0)));
-    let state = (seen.clone(), keys.clone(), heir.url());
+    let state = (seen.clone(), keys.clone(), other.url());
     let (address, _server) = listen(axum::Router::new().fallback(move |request: axum::extract::Request| {
-        let (seen, keys, heir) = state.clone();
+        let (seen, keys, other) = state.clone();
         async move {
             let path = request.uri().path().to_owned();
             keys.fetch_add(usize::from(request.headers().contains_key("authorization")), Ordering::Relaxed);
             seen.lock().unwrap().push(path.clone());
-            get(&heir, &path).await.unwrap().body
+            get(&other, &path).await.unwrap().body
         }
     }))
     .await;
@@ -81,7 +84,7 @@ async fn hosts_that_left_are_in_no_list_and_no_series() {
     for number in 0..3 {
         let pod = format!("pod-{number}");
         let host = mesh.host(&pod, "decode").await;
-        until("it has a path and serves", async || {
+        until("the new host has a path and serves requests", async || {
             let reply = gateway.ask(PLAIN, &plain(number)).await;
             assert_eq!(reply.status, 200, "{}", reply.text());
             host.engine().requests(PLAIN) > 0 && p0.client.text("/metrics").await.unwrap().contains(&pod)
@@ -90,7 +93,7 @@ async fn hosts_that_left_are_in_no_list_and_no_series() {
         host.ends().await;
     }
     for host in [&gateway, &p0] {
-        until("nothing names them", async || {
+        until("no list or metric names the departed hosts", async || {
             let members: Vec<MemberLine> = host.client.get("/v1/members").await.unwrap();
             let overview: Overview = host.client.get("/v1/mesh").await.unwrap();
             let mut text = format!("{members:?} {:?} {:?}", overview.hosts, overview.findings);
@@ -108,7 +111,7 @@ async fn hosts_that_left_are_in_no_list_and_no_series() {
     assert!(overview.history.iter().any(|event| event.text == "pod-2 left"), "{:?}", overview.history);
     assert_eq!(readiness(&gateway).await, 200);
     p0.ends().await;
-    until("it is not ready", async || readiness(&gateway).await == 503).await;
+    until("the gateway is not ready", async || readiness(&gateway).await == 503).await;
     gateway.ends().await;
 }
 

@@ -14,13 +14,17 @@ fn the_policy_table_is_read_by_itself_or_from_a_whole_configuration() {
     assert_eq!((said.profile, said.max_excluded_fraction, said.thresholds), (true, false, vec!["fae_max"]));
     let expected = Thresholds { fae_max: 3.0, ..Thresholds::of(Profile::Reference) };
     assert_eq!(alone.policy.thresholds, expected);
-    // The one threshold whose default depends on the profile follows it, unless it is named.
+    // The default of `prs_reject_threshold` follows the profile, unless the file sets the key.
     let limit = |read: PolicyText, profile| read.under(profile).policy.thresholds.prs_reject_threshold;
     let of = |profile| Thresholds::of(profile).prs_reject_threshold;
     assert_eq!(limit(alone.clone(), Profile::Mesh), of(Profile::Mesh));
     assert_eq!(limit(read("[policy.thresholds]\nprs_reject_threshold = 0.1\n").unwrap(), Profile::Reference), 0.1);
     let whole = read(&with("[policy]\nprofile = \"reference\"\nthresholds = {fae_max = 3}\n")).unwrap();
-    assert_eq!((whole.policy, whole.said), (alone.policy, None), "a whole configuration is meant as a whole");
+    assert_eq!(
+        (whole.policy, whole.said),
+        (alone.policy, None),
+        "a full configuration replaces every policy key, not only those that it sets"
+    );
     assert_eq!(read(MINIMAL).unwrap().policy, PolicyConfig::default());
     let class =
         "[[policy.workloads]]\nname = \"nightly\"\ncriticality = 0.2\nlatency_sla = \"1s\"\njitter_tolerance = 1.0\n";

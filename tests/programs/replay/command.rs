@@ -93,9 +93,9 @@ fn broken_compression_names_the_file_and_its_fault_once() {
     std::fs::write(&broken, bytes).unwrap();
     let output = seamctl(&[broken.to_str().unwrap()]);
     assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""));
-    let words = err(&output);
-    let fault = words.trim_end().strip_prefix(&format!("seamctl: {}: ", broken.display())).unwrap();
-    assert!(!fault.is_empty() && !fault.contains(':'), "{words}");
+    let message = err(&output);
+    let fault = message.trim_end().strip_prefix(&format!("seamctl: {}: ", broken.display())).unwrap();
+    assert!(!fault.is_empty() && !fault.contains(':'), "{message}");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn replay_uses_the_profile_and_thresholds_of_a_config_file() {
     // The flag overrides the file's profile, and the file's thresholds still apply.
     assert_eq!(decided(stricter, &["--profile", "reference"]), ("reference".to_owned(), 1.into()));
 
-    for (text, words) in [
+    for (text, message) in [
         ("[policy]\nprofil = \"mesh\"\n", "policy.profil: unknown key"),
         (
             "[policy.thresholds]\nlatency_quarantine_ms = \"high\"\n",
@@ -140,7 +140,7 @@ fn replay_uses_the_profile_and_thresholds_of_a_config_file() {
         std::fs::write(&config, text).unwrap();
         let output = seamctl(&[PUBLISHED, "--config", config.to_str().unwrap()]);
         assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""));
-        assert!(err(&output).starts_with("seamctl: --config ") && err(&output).contains(words), "{}", err(&output));
+        assert!(err(&output).starts_with("seamctl: --config ") && err(&output).contains(message), "{}", err(&output));
     }
 }
 
@@ -156,11 +156,11 @@ fn a_policy_only_file_is_accepted_and_its_changes_are_reported() {
     assert_eq!(json["config"], serde_json::json!({ "file": config, "thresholds_changed": changed }));
     assert_eq!(json["profile"], "mesh");
     let output = seamctl(&[PUBLISHED, "--config", config, "--out", dir.to_str().unwrap()]);
-    let words = format!(
+    let message = format!(
         "Rules: --config {config}, which changes of the profile's thresholds:\n  \
          latency_quarantine_ms 18 (40 in mesh)\n"
     );
-    assert!(out(&output).contains(&words), "{}", out(&output));
+    assert!(out(&output).contains(&message), "{}", out(&output));
     let written: Value = serde_json::from_str(&read(&dir.join("replay.json"))).unwrap();
     assert_eq!(written, json);
 

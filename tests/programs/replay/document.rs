@@ -7,7 +7,7 @@ const DOCUMENT: &str = include_str!("../../../docs/replay.md");
 #[test]
 fn the_documented_output_matches_the_command() {
     let blocks: Vec<&str> = DOCUMENT.split("```\n$ seamctl replay ").skip(1).collect();
-    assert_eq!(blocks.len(), 2, "one of a trace and one of a journal");
+    assert_eq!(blocks.len(), 2, "the document has one example for a trace and one for a journal");
     for block in blocks {
         let (args, shown) = block.split("```").next().unwrap().split_once('\n').unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
@@ -17,8 +17,11 @@ fn the_documented_output_matches_the_command() {
         let shown: Vec<&str> = shown.lines().filter(|line| *line != " …").collect();
         assert!(shown.len() > 10, "{block}");
         for line in shown {
-            // In the order printed; only what the ellipsis stands for is left out.
-            assert!(printed.any(|found| found == line), "docs/replay.md shows {line:?}, which is not printed there");
+            // The documented lines must appear in the order printed; lines in between may be left out.
+            assert!(
+                printed.any(|found| found == line),
+                "docs/replay.md shows {line:?}, which the command does not print at that position"
+            );
         }
     }
 }

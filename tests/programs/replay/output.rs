@@ -17,12 +17,12 @@ fn names(dir: &Path) -> Vec<String> {
 #[test]
 fn an_input_is_never_overwritten_whatever_links_lead_to_it() {
     let folder = tempfile::tempdir().unwrap();
-    let place = |name: &str| {
+    let make_dir = |name: &str| {
         let dir = folder.path().join(name);
         std::fs::create_dir(&dir).unwrap();
         dir
     };
-    let (same, hard, soft, config) = (place("same"), place("hard"), place("soft"), place("config"));
+    let (same, hard, soft, config) = (make_dir("same"), make_dir("hard"), make_dir("soft"), make_dir("config"));
     let input = same.join("choices.csv");
     std::fs::write(&input, TRACE).unwrap();
     std::fs::hard_link(&input, hard.join("replay.csv")).unwrap();
@@ -40,8 +40,8 @@ fn an_input_is_never_overwritten_whatever_links_lead_to_it() {
         let args = [&[input.to_str().unwrap(), "--out", dir.to_str().unwrap()], args].concat();
         let output = seamctl(&args);
         assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""), "{name}");
-        let words = format!("--out {0}: {0}/{name} is the same file as the input", dir.display());
-        assert!(err(&output).contains(&words), "{}", err(&output));
+        let message = format!("--out {0}: {0}/{name} is the same file as the input", dir.display());
+        assert!(err(&output).contains(&message), "{}", err(&output));
         assert_eq!(names(dir), before);
     }
     let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
@@ -70,7 +70,7 @@ fn an_unwritable_output_is_a_usage_error_and_leaves_no_files() {
     // The last of the three files already exists as a directory.
     std::fs::create_dir_all(taken.join("choices.csv")).unwrap();
     let below = file.join("below");
-    for (dir, words) in [
+    for (dir, message) in [
         (file.as_path(), "cannot be written: "),
         (below.as_path(), "cannot be written: "),
         (taken.as_path(), "choices.csv: cannot be written: is a directory"),
@@ -78,8 +78,11 @@ fn an_unwritable_output_is_a_usage_error_and_leaves_no_files() {
     ] {
         let output = seamctl(&[PUBLISHED, "--out", dir.to_str().unwrap()]);
         assert_eq!((output.status.code(), out(&output).as_str()), (Some(2), ""), "{}", dir.display());
-        let said = err(&output);
-        assert!(said.starts_with(&format!("seamctl: --out {}: ", dir.display())) && said.contains(words), "{said}");
+        let stderr = err(&output);
+        assert!(
+            stderr.starts_with(&format!("seamctl: --out {}: ", dir.display())) && stderr.contains(message),
+            "{stderr}"
+        );
     }
     assert_eq!(names(&taken), ["choices.csv"]);
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "mine");
@@ -100,7 +103,7 @@ fn a_signal_ends_a_replay_as_usual_and_leaves_nothing_behind() {
         // Once its file exists, the command has started and is waiting for more input.
         child.stdin.as_mut().unwrap().write_all(TRACE.as_bytes()).unwrap();
         while !dir.is_dir() || names(&dir).is_empty() {
-            assert!(child.try_wait().unwrap().is_none(), "it has ended too soon");
+            assert!(child.try_wait().unwrap().is_none(), "the command exited too early");
             std::thread::yield_now();
         }
         // Keep its input open until it exits.
@@ -129,7 +132,7 @@ fn a_signal_that_the_caller_ignores_stays_ignored() {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     child.stdin.as_mut().unwrap().write_all(TRACE.as_bytes()).unwrap();
     while names(folder.path()).is_empty() {
-        assert!(child.try_wait().unwrap().is_none(), "it has ended too soon");
+        assert!(child.try_wait().unwrap().is_none(), "the command exited too early");
         std::thread::yield_now();
     }
     kill_process(Pid::from_child(&child), Signal::HUP).unwrap();

@@ -70,7 +70,7 @@ fn a_request_is_strict_by_class_and_tolerant_by_class_or_criticality() {
         request("r3", "release", "0.9", "true"),
         request("r4", "batch", "0.9", "false"),
         request("r5", "nightly", "0.35", "false"),
-        // Neither: raised to 0.60, and of another class.
+        // Neither strict nor tolerant: the strict flag raises r6's criticality to 0.60, and r7 is of another class.
         request("r6", "nightly", "0.35", "true"),
         request("r7", "interactive-sync", "0.72", "true"),
     ];

@@ -13,7 +13,7 @@ fn line_ends_byte_order_mark_gzip_quotes_and_further_columns_change_nothing() {
     let python = TRACE.replace("true", "True").replace("false", "False");
     let (header, rows) = TRACE.split_once('\n').unwrap();
     let capitals = format!("{}\n{rows}", header.to_uppercase().replace('_', " "));
-    // Sessions in use, those that fit, and alternates: columns 7, 8 and 15 from 0.
+    // Write `occupancy`, `max_capacity` and `alternate_count` (columns 7, 8 and 15, from 0) as floats, as pandas does.
     let pandas: String = rows
         .lines()
         .map(|row| {
@@ -35,8 +35,8 @@ fn line_ends_byte_order_mark_gzip_quotes_and_further_columns_change_nothing() {
         ("quotes", quoted.into_bytes()),
         ("further columns", further.into_bytes()),
         ("a first column that looks like JSON", like_json.into_bytes()),
-        ("Python's flags", python.into_bytes()),
-        ("a line for spreadsheets", format!("sep=,\r\n{TRACE}").into_bytes()),
+        ("Python's booleans", python.into_bytes()),
+        ("a spreadsheet's sep= line", format!("sep=,\r\n{TRACE}").into_bytes()),
         ("names in capitals", capitals.into_bytes()),
         ("whole numbers with a point", pandas.into_bytes()),
         ("tabs", tabs.into_bytes()),
@@ -144,7 +144,7 @@ fn trace_errors_give_file_line_and_column() {
             "t.csv, line 1, the header: found no column latency_ms, allowed each of the columns once, in any order",
         ),
         (
-            // All of them, however many.
+            // The error lists every missing column.
             HEADER.replace('_', "."),
             "t.csv, line 1, the header: found no column request_id, workload_type, pool_id, latency_ms, jitter_ms, \
              drop_rate, max_capacity, soft_capacity_fraction, sla_ms, jitter_tolerance, is_release_path, \
@@ -294,8 +294,8 @@ fn a_request_has_a_bounded_number_of_candidates() {
 
 #[test]
 fn replay_streams_its_input_and_stops_when_the_sink_fails() {
-    struct Tired(u32);
-    impl Sink for Tired {
+    struct FailingSink(u32);
+    impl Sink for FailingSink {
         fn placed(&mut self, _: &Placed<'_>) -> std::io::Result<()> {
             self.0 += 1;
             if self.0 < 1_000 { Ok(()) } else { Err(std::io::Error::other("enough")) }
@@ -304,8 +304,8 @@ fn replay_streams_its_input_and_stops_when_the_sink_fails() {
     // The input after the rows is endless, so a reader with unbounded lookahead would never return.
     let rows: Vec<String> = (0..2_000).map(|request| row(&[("request_id", &format!("r{request}"))])).collect();
     let endless = Cursor::new(trace(&rows)).chain(std::io::repeat(b'x'));
-    let mut tired = Tired(0);
-    let error = replay("t.csv", endless, reference(), &mut tired).unwrap_err();
+    let mut sink = FailingSink(0);
+    let error = replay("t.csv", endless, reference(), &mut sink).unwrap_err();
     assert!(matches!(error, ReplayError::Sink(_)), "{error}");
-    assert_eq!(tired.0, 1_000);
+    assert_eq!(sink.0, 1_000);
 }

@@ -36,7 +36,7 @@ pub(crate) fn read(document: &str) -> Element {
     let root = Element { name: "root".into(), attributes: BTreeMap::new(), text: String::new(), inside: Vec::new() };
     let mut open = vec![root];
     for piece in document.split('<').skip(1) {
-        let (tag, text) = piece.split_once('>').unwrap_or_else(|| panic!("no end of {piece:?}"));
+        let (tag, text) = piece.split_once('>').unwrap_or_else(|| panic!("unterminated tag {piece:?}"));
         assert!(!text.contains('>'), "{piece:?}");
         for entity in text.split('&').skip(1) {
             let known = ["amp;", "lt;", "gt;", "quot;", "apos;"];
@@ -48,7 +48,7 @@ pub(crate) fn read(document: &str) -> Element {
             open.last_mut().unwrap().inside.push(done);
         } else {
             let (empty, tag) = tag.strip_suffix('/').map_or((false, tag), |tag| (true, tag));
-            let mut element = begun(tag);
+            let mut element = parse_start_tag(tag);
             element.text = text.to_owned();
             match empty {
                 true => open.last_mut().unwrap().inside.push(element),
@@ -56,18 +56,21 @@ pub(crate) fn read(document: &str) -> Element {
             }
         }
     }
-    let [root] = &open[..] else { panic!("still open: {:?}", open.last().unwrap().name) };
+    let [root] = &open[..] else { panic!("unclosed element {:?}", open.last().unwrap().name) };
     let [document] = &root.inside[..] else { panic!("{} elements at the root", root.inside.len()) };
     document.clone()
 }
 
-fn begun(tag: &str) -> Element {
+fn parse_start_tag(tag: &str) -> Element {
     let (name, mut rest) = tag.split_once(' ').unwrap_or((tag, ""));
     let mut attributes = BTreeMap::new();
     while !rest.trim().is_empty() {
         let (key, value) = rest.split_once("=\"").unwrap_or_else(|| panic!("{tag:?}"));
         let (value, after) = value.split_once('"').unwrap_or_else(|| panic!("{tag:?}"));
-        assert!(attributes.insert(key.trim().to_owned(), value.to_owned()).is_none(), "twice {key} in {tag:?}");
+        assert!(
+            attributes.insert(key.trim().to_owned(), value.to_owned()).is_none(),
+            "duplicate attribute {key} in {tag:?}"
+        );
         rest = after;
     }
     Element { name: name.to_owned(), attributes, text: String::new(), inside: Vec::new() }
