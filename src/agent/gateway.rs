@@ -59,7 +59,7 @@ pub(crate) use members::follow;
 pub(crate) use peers::stream_updates;
 use state::Gateway;
 
-/// The limit on all bodies together, in KiB: ten thousand conversations of 400 KB.
+/// The memory limit for all request bodies together, in KiB: enough for ten thousand conversations of 400 KB.
 const MAX_BODIES_KIB: usize = 4 << 20;
 
 /// What a gateway shares with the rest of its agent.
@@ -70,7 +70,7 @@ pub(crate) struct Dependencies {
     pub(crate) engines: EngineAdmin,
 }
 
-/// Starts to listen.
+/// Binds the gateway's address and starts serving requests.
 ///
 /// # Errors
 /// The address cannot be bound.

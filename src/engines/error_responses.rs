@@ -41,7 +41,8 @@ fn status_of_name(name: &str) -> Option<u16> {
     })
 }
 
-/// On `/v1/responses`, an engine may report any failure as 400, with the real status at the start of the message.
+/// The real status of an error on `/v1/responses`, where an engine may report any failure as 400 and put the real
+/// status at the start of the message.
 pub(crate) fn wrapped_status(body: &Value) -> Option<u16> {
     let (status, _) = error_object(body).get("message")?.as_str()?.split_once(": ")?;
     status.parse().ok().filter(|status| (400..600).contains(status))
@@ -54,7 +55,7 @@ pub(crate) fn is_about_length(body: &[u8]) -> bool {
 }
 
 /// Whether a request failed schema validation, before the engine read its KV transfer parameters. After any later
-/// rejection the decode engine has the prefill engine free the KV cache, so a second fetch would never complete.
+/// rejection, the decode engine tells the prefill engine to free the KV cache, so a second fetch would never complete.
 pub(crate) fn is_schema_error(body: &[u8]) -> bool {
     let body: Value = serde_json::from_slice(body).unwrap_or_default();
     let message = error_object(&body).get("message").and_then(Value::as_str).unwrap_or_default();

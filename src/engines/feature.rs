@@ -29,7 +29,7 @@ pub enum Feature {
     NativeRoute,
 }
 
-/// The logprobs of the first token cross from prefill to decode in a buffer of this size.
+/// The size of the buffer that carries the first token's logprobs from the prefill to the decode engine.
 pub(crate) const MAX_TRANSFERRED_LOGPROBS: usize = 128;
 
 impl Feature {

@@ -1,6 +1,6 @@
 //! A Prometheus histogram, used to bound the observations made between two scrapes.
 
-/// Buckets kept; vLLM has thirteen. Larger observations are bounded only by the sum.
+/// The maximum number of buckets kept; vLLM has thirteen. Larger observations are bounded only by the sum.
 const BOUNDS: usize = 16;
 
 /// One histogram, summed over its label sets.

@@ -1,7 +1,8 @@
 //! A mock of vLLM and SGLang: their routes, metrics and KV transfers, with timers in place of a model.
 //!
-//! The mock is as strict as the real engines at their worst. KV that another request could have overwritten always has
-//! been, and transfer parameters that crash vLLM crash the mock.
+//! The mock is as strict as the real engines at their worst. If a real engine could have overwritten KV blocks with
+//! another request's, the mock always treats them as overwritten, and transfer parameters that crash vLLM crash the
+//! mock.
 //!
 //! A request passes through `server`, `request` and `connector` (parsing), `generation` (its time on a `rank`) and
 //! `response`. An engine keeps KV for its peers in `store`, and they fetch it through `transfer`.

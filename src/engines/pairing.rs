@@ -27,7 +27,7 @@ pub struct Pairing {
 }
 
 impl Pairing {
-    /// `None` if the engine has not reported where decode engines reach it.
+    /// The server at which decode engines reach this engine; `None` if the engine has not reported it.
     pub(crate) fn bootstrap_server(&self) -> Option<BootstrapServer<'_>> {
         let (host, port) = self.bootstrap.as_ref()?;
         Some(BootstrapServer { host, port: *port, ranks: &self.ranks })

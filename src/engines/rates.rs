@@ -5,12 +5,12 @@ use std::collections::VecDeque;
 use super::EngineMetrics;
 use crate::base::core::Mono;
 
-/// Samples kept: five seconds at the usual poll interval.
+/// The number of samples kept: five seconds at the usual poll interval.
 const MAX_SAMPLES: usize = 10;
-/// The token time uses the shortest window with this many tokens. In a longer one, the many tokens of a healthy past
-/// would hide the few of an engine that has just become slow.
+/// The token time uses the shortest window with this many tokens. In a longer window, many earlier fast tokens would
+/// hide a slowdown that has just begun.
 const MIN_TOKENS: f64 = 6.0;
-/// The shortest window, in samples. A single prefill delays all tokens of a shorter one.
+/// The shortest window, in samples. In a shorter one, a single prefill could delay all tokens.
 const MIN_SAMPLES: usize = 2;
 /// The last token time expires after this many milliseconds without new tokens. A slow engine gets no requests, and
 /// would otherwise look normal at once.

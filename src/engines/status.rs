@@ -25,7 +25,8 @@ pub struct EngineStatus {
     pub version: String,
     /// The engine's base URL for gateways, without a trailing slash.
     pub url: String,
-    /// Distinguishes this process from a later one at the same URL. Unknown without metrics, and from agents of 0.2.
+    /// Distinguishes this process from a later one at the same URL. Unknown if the engine has no metrics, or its agent
+    /// runs Seam 0.2.
     #[serde(skip_serializing_if = "Incarnation::is_unknown")]
     pub incarnation: Incarnation,
     /// The legs that the engine serves. An engine for aggregated requests has the role decode.
@@ -42,7 +43,7 @@ pub struct EngineStatus {
     /// in flight are not stuck.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_finishing: bool,
-    /// The engine's `engine.stuck_after` in milliseconds; `None` from agents of 0.2.
+    /// The engine's `engine.stuck_after` in milliseconds; `None` if its agent runs Seam 0.2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stuck_after_ms: Option<u64>,
     /// The engine takes no part in KV transfers.
@@ -62,9 +63,9 @@ pub struct EngineStatus {
     pub draining: bool,
     /// The engine's models and LoRA adapters.
     pub models: Vec<Model>,
-    /// The load summed over all ranks. Gateways of 0.2 read only this, and so treat the engine as one endpoint.
+    /// The load summed over all ranks. Gateways of Seam 0.2 read only this, and so treat the engine as one endpoint.
     pub load: Load,
-    /// The data-parallel ranks, in ascending order. Empty without metrics, and from agents of 0.2.
+    /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics, or its agent runs Seam 0.2.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ranks: Vec<RankStatus>,
 }
@@ -87,7 +88,7 @@ impl EngineStatus {
 
     /// The features that the engine's kind and version cannot split.
     pub(crate) fn unsplittable(&self) -> Features {
-        // Agents of 0.2 report the version only as a pairing fact.
+        // Agents of Seam 0.2 report the version only in `pairing.facts`.
         let version = Version::parse(&self.version).or_else(|| Version::parse(self.pairing.facts.get("version")?));
         EngineKind::from_name(&self.kind).map_or_else(Features::default, |kind| kind.adapter().unsplittable(version))
     }
@@ -109,7 +110,7 @@ impl From<&EngineStatus> for EngineLine {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RankStatus {
-    /// The number in the whole deployment. Requests select a rank by its position in [`EngineStatus::ranks`].
+    /// The rank's number in the whole deployment. Requests select a rank by its position in [`EngineStatus::ranks`].
     pub id: u32,
     /// A rank can be stuck or asleep while its siblings are up.
     pub state: State,

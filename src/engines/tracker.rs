@@ -8,7 +8,7 @@ const NO_METRICS: &str = "GET /metrics has no request counts: start the engine w
     sure that the URL names the engine itself, not a proxy";
 const STALE_METRICS: &str = "it answers requests, but its metrics do not change; its load is unknown";
 const FINISHING: &str = "it is stopping or paused, and may finish the requests that it has";
-const NO_CONNECTOR: &str = "its metrics show no NixlConnector, so no request is split over it: start it with \
+const NO_CONNECTOR: &str = "its metrics show no NixlConnector, so it gets no split requests: start it with \
     --kv-transfer-config, or name another connector in engine.connector";
 /// An engine counts as dead after this many timeouts in a row.
 const MAX_TIMEOUTS: u32 = 3;
@@ -146,7 +146,8 @@ impl StatusTracker {
                 (State::Dead, error)
             }
             Health::Well if ranks.is_empty() => {
-                // Otherwise an engine that was full when its metrics stopped would stay full for good.
+                // Forget the last load, or an engine that was full when its metrics stopped would count as full
+                // forever.
                 if self.missed_metrics >= MAX_MISSED_METRICS {
                     self.reset();
                 }
@@ -163,7 +164,7 @@ impl StatusTracker {
         &self.status
     }
 
-    /// Engines stamp each model with the time of the request, so keep the first stamp.
+    /// Stores the model list. Engines set `created` to the time of each request, so the first value seen is kept.
     fn set_models(&mut self, mut models: Vec<Model>) {
         for model in &mut models {
             if let Some(known) = self.status.models.iter().find(|known| known.id == model.id) {

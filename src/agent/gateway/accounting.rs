@@ -18,10 +18,11 @@ use crate::cores::routing::{Attempt, Demand, RequestRecord, ServingMode, Span, T
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
 
-/// The attempts kept over all parts of a request. As many again are kept if they failed.
+/// The maximum number of attempts in the record of a request that is served in parts. Failed attempts are kept up to
+/// twice this number.
 const MAX_ATTEMPTS: usize = 16;
 
-/// The most of an unknown path that a record keeps.
+/// A record truncates an unknown URL path to this many characters.
 const MAX_PATH_CHARS: usize = 100;
 
 /// How a request ended.
@@ -42,7 +43,7 @@ pub(super) enum Ending<'a> {
 }
 
 impl Ending<'_> {
-    /// The record's field `ended`, whose values were released.
+    /// The text for the record's `ended` field. These values are part of the released API, and must not change.
     fn text(self, status: u16) -> String {
         match self {
             Self::Complete if status >= 400 => "refused by an engine",
@@ -78,9 +79,9 @@ pub(super) struct Accounting {
     /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
     choice: Option<usize>,
     span: Option<Span>,
-    /// Its model, if that is a known one. Metrics must not have names that clients make up.
+    /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
     model: Option<Arc<str>>,
-    /// Whether keep-alives have begun its response, if it may get any.
+    /// For a request that may get keep-alive comments: whether one has been sent, which commits the response to 200.
     pub(super) has_keep_alives: Option<Arc<AtomicBool>>,
 }
 
@@ -150,7 +151,7 @@ impl Accounting {
         }
     }
 
-    /// The client's response begins.
+    /// Records the status and the time to first byte, when the response to the client begins.
     pub(super) fn first_byte(&self, status: StatusCode) {
         if self.choice.is_some() {
             return;
@@ -167,7 +168,7 @@ impl Accounting {
         }
     }
 
-    /// Only the first call counts.
+    /// Completes the record, and emits the request's metrics, span and log line. Later calls have no effect.
     pub(super) fn close(&self, ending: Ending<'_>) {
         let mut record = self.record();
         if self.choice.is_some() || record.ended.is_some() {
@@ -219,7 +220,8 @@ impl Drop for Accounting {
     }
 }
 
-/// Responds to a request that was not routed, and keeps a record of it. `client` is the name of its key.
+/// Rejects a request before routing, and counts, logs and records it. `sender` holds the request's path and the name of
+/// the client's key.
 pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
     gateway.cores.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
     gateway.log.count_rejected(error.status.as_u16(), &error.message);
@@ -227,7 +229,7 @@ pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>)
     refuse_uncounted(gateway, id, sender, error)
 }
 
-/// The same for a request that asked for nothing that the gateway serves.
+/// Like [`refuse`], but without metrics or a log line. Used for unknown paths and wrong methods.
 pub(super) fn refuse_uncounted(
     gateway: &Gateway,
     id: &str,

@@ -1,4 +1,4 @@
-//! Reads a client's request body within the limits on size, memory and time, and unpacks it.
+//! Reads a client's request body within the limits on size, memory and time, and decompresses it.
 
 use std::io::Read;
 use std::pin::Pin;
@@ -21,10 +21,10 @@ use super::error::GatewayError;
 use super::state::Gateway;
 use crate::io::config::{GatewayOptions, format_size};
 
-/// How long the rest of a refused body is read and thrown away, and how long it may pause.
+/// How long the rest of a rejected request's body is read and discarded, and the longest pause allowed in it.
 const LINGER: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(2);
-/// A body is unpacked in steps of this many bytes.
+/// A body is decompressed in steps of this many bytes.
 const UNPACK_STEP: u64 = 256 << 10;
 
 /// Why a body was not read.
@@ -36,7 +36,7 @@ enum BodyError {
     Broken(String),
 }
 
-/// The memory of one body.
+/// The memory that is reserved for one body, and the limit on the body's size.
 struct Allowance {
     permit: OwnedSemaphorePermit,
     max_bytes: usize,
@@ -68,7 +68,8 @@ enum Encoding {
     Deflate,
 }
 
-/// Reads a body, and returns it with the permit for its memory. Removes the header of an encoding that it has undone.
+/// Reads a body, and returns it with the permit for its memory. A compressed body is decompressed, and its
+/// `Content-Encoding` header is removed.
 pub(super) async fn read(
     gateway: &Gateway,
     headers: &mut HeaderMap,
@@ -86,7 +87,7 @@ pub(super) async fn read(
         unpacked.await.unwrap_or_else(|error| Err(BodyError::Broken(error.to_string())))
     };
     let Ok(result) = timeout(limit, read).await else {
-        let message = format!("the body was not complete within {} s (gateway.read_timeout)", limit.as_secs());
+        let message = format!("the request body did not arrive within {} s (gateway.read_timeout)", limit.as_secs());
         return Err(GatewayError::new(StatusCode::REQUEST_TIMEOUT, "slow_body", message));
     };
     result.map_err(|error| explain(gateway, error))
@@ -103,7 +104,8 @@ fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
         BodyError::TooLarge => {
             let max = gateway.option(GatewayOptions::max_body);
             let size = format_size(max as u64);
-            let message = format!("the body is too large: allowed at most {max} bytes (gateway.max_body is {size})");
+            let message =
+                format!("the request body is larger than the limit of {max} bytes (gateway.max_body is {size})");
             GatewayError::new(StatusCode::PAYLOAD_TOO_LARGE, "body_too_large", message)
         }
         BodyError::NoMemory => {
@@ -134,7 +136,8 @@ fn take_encoding(headers: &mut HeaderMap) -> Result<Option<Encoding>, GatewayErr
     }
 }
 
-/// Each frame is dropped as it arrives, so that nothing is held twice and the connection reuses its buffer.
+/// Collects a body into one buffer. Each frame is dropped once it is copied, so that no data is stored twice and the
+/// connection can reuse its buffer.
 async fn collect(mut body: Body, declared: Option<usize>, allowance: &mut Allowance) -> Result<Bytes, BodyError> {
     let mut all = Vec::new();
     while let Some(frame) = body.frame().await {
@@ -144,7 +147,7 @@ async fn collect(mut body: Body, declared: Option<usize>, allowance: &mut Allowa
         if all.is_empty() && body.is_end_stream() {
             return Ok(piece);
         }
-        // If the reservation fails, the buffer grows with what arrives.
+        // If preallocation fails, the buffer grows as data arrives.
         let _ = all.try_reserve_exact(declared.unwrap_or(0).saturating_sub(all.len()));
         all.extend_from_slice(&piece);
     }
@@ -157,8 +160,7 @@ fn unpack(encoding: Encoding, packed: &[u8], allowance: &mut Allowance) -> Resul
         Encoding::Gzip => ("gzip", Box::new(MultiGzDecoder::new(packed))),
         Encoding::Deflate => ("deflate", Box::new(ZlibDecoder::new(packed))),
     };
-    let broken =
-        |error| BodyError::Broken(format!("content-encoding is {name}, but unpacking the body failed: {error}"));
+    let broken = |error| BodyError::Broken(format!("content-encoding is {name}, but decompression failed: {error}"));
     let mut all = Vec::new();
     while reader.by_ref().take(UNPACK_STEP).read_to_end(&mut all).map_err(broken)? > 0 {
         allowance.grow_to(all.len())?;
@@ -167,8 +169,8 @@ fn unpack(encoding: Encoding, packed: &[u8], allowance: &mut Allowance) -> Resul
     Ok(all.into())
 }
 
-/// A request whose body is read to its end even if the request is refused. Most clients read a response only once they
-/// have sent everything, and closing the connection before that would reset it, with the response.
+/// Wraps a request so that its body is drained even if the request is rejected (lingering close). Most clients read the
+/// response only after they have sent everything; closing earlier would reset the connection and lose the response.
 pub(super) fn lingering(request: Request<Incoming>) -> Request {
     let is_sending = !request.headers().contains_key(EXPECT);
     request.map(|body| Body::new(Lingering { body: Some(body), is_sending }))
@@ -176,7 +178,7 @@ pub(super) fn lingering(request: Request<Incoming>) -> Request {
 
 struct Lingering {
     body: Option<Incoming>,
-    /// False while the client waits for `100 Continue`, and after the end.
+    /// Whether the client is sending the body. False while it waits for `100 Continue`, and after the body has ended.
     is_sending: bool,
 }
 
@@ -238,7 +240,7 @@ mod tests {
         }
         let one = Bytes::from(vec![7; 100]);
         let collected = collect(one.clone().into(), Some(100), &mut allowance(1)).await.unwrap();
-        assert_eq!(collected.as_ptr(), one.as_ptr(), "it is not copied");
+        assert_eq!(collected.as_ptr(), one.as_ptr(), "a single frame must not be copied");
         for (kib, error) in [(2_048, BodyError::TooLarge), (1_023, BodyError::NoMemory)] {
             let long = in_pieces(vec![vec![0; MAX].into(), "x".into()]);
             assert_eq!(collect(long, None, &mut allowance(kib)).await, Err(error));

@@ -26,11 +26,11 @@ use crate::cores::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Looku
 use crate::engines::adapter::RankSelector;
 use crate::engines::{EngineKind, Features, error_responses};
 
-/// The limit on a response that is read whole. A prefill response may have the logprobs of its prompt.
+/// The size limit of a buffered response. It is large because a prefill response may include the prompt's logprobs.
 const MAX_BUFFERED: usize = 64 << 20;
-/// The limit on the start of a stream that is held back until it has content.
+/// The maximum number of bytes that are buffered at the start of a stream while waiting for its first content.
 const MAX_HELD_BACK: usize = 256 << 10;
-/// How often it is checked whether the engine has lost the request.
+/// The interval between checks for whether the engine has lost the request.
 const LOSS_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Call<'a> {
@@ -38,11 +38,11 @@ pub(super) struct Call<'a> {
     target: &'a Target,
     request: &'a Request,
     caller: &'a Caller,
-    /// The id that the engine gets.
+    /// The request id that is sent to the engine.
     attempt: &'a str,
-    /// The index of the rank that has to serve it.
+    /// The index of the data-parallel rank that must serve the request.
     pub(super) rank: Option<u32>,
-    /// An earlier attempt has found a kept connection closed.
+    /// Set if an earlier attempt found a pooled connection closed.
     pub(super) needs_new_connection: bool,
 }
 
@@ -58,7 +58,7 @@ impl From<Failure> for CallError {
     }
 }
 
-/// What an engine made of a request.
+/// The outcome of a call in which the engine was not at fault.
 pub(super) enum Outcome<T> {
     Served(T),
     /// The request is at fault, so the client gets this response and no other engine is tried.
@@ -103,7 +103,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Sends a leg, and waits for the first bytes of its response. A client error may count as a response.
+    /// Sends a leg, and waits for the first bytes of its response. A 4xx response may be returned as `Served` too.
     pub(super) async fn start(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let response = self.send(leg, false).await?;
@@ -115,13 +115,13 @@ impl<'a> Call<'a> {
             let mut start = Bytes::new();
             loop {
                 let frame = rest.frame().await.transpose();
-                let frame =
-                    frame.map_err(|error| Cause::Disconnected.because(format!("the response never began: {error}")))?;
+                let frame = frame
+                    .map_err(|error| Cause::Disconnected.because(format!("reading the response failed: {error}")))?;
                 let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else { break };
                 start = if start.is_empty() { data } else { [start, data].concat().into() };
                 let found = match route {
                     _ if is_stream => stream_start(&start),
-                    // Its status follows the tools and instructions of the request.
+                    // The response's `status` field comes after the echoed tools and instructions, so keep reading.
                     Route::Responses => StreamStart::Preamble,
                     _ => StreamStart::Content,
                 };
@@ -167,7 +167,7 @@ impl<'a> Call<'a> {
         Ok(body)
     }
 
-    /// Takes the whole body out of a response.
+    /// Reads the rest of a started response, and returns its complete body.
     pub(super) async fn read_rest(&self, started: &mut Started) -> Result<Bytes, CallError> {
         let first = started.first.take().and_then(|frame| frame.into_data().ok()).unwrap_or_default();
         let rest = pin!(async { Ok(collect_body(&mut started.rest, MAX_BUFFERED).await?) });
@@ -196,7 +196,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// `is_read_here`: the gateway parses the response, so it must not be compressed.
+    /// Sends a leg, and waits for the response headers. Set `is_read_here` if the gateway parses the response, which
+    /// must then not be compressed.
     async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<ResponseBody>, Failure> {
         identity::confirm(self.gateway, &self.target.engine).await?;
         let (pool, ca) = (&self.gateway.pool, self.target.engine.credentials.ca.as_ref());
@@ -208,11 +209,11 @@ impl<'a> Call<'a> {
             (Reach::Unreached, _) => Cause::Connect,
             (Reach::Sent, _) => Cause::Disconnected,
             (Reach::Stale, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache) => {
-                // If that fails too, the first request may have crashed the engine.
+                // Retry once on a new connection. If that fails too, the first request may have crashed the engine.
                 let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, ca)).await;
                 return again.map_err(|_| Cause::Disconnected.because(error.how));
             }
-            // In case it did arrive, a KV cache must not be asked for twice.
+            // Do not resend: the request may have arrived, and a KV cache must not be fetched twice.
             (Reach::Stale, Leg::Decode { .. } | Leg::Discard { .. } | Leg::Concurrent(_)) => Cause::StaleConnection,
         };
         Err(cause.because(error.how))
@@ -253,8 +254,8 @@ impl<'a> Call<'a> {
         Ok(request)
     }
 
-    /// Whether the body of a response has to be read to know whose fault it is. Other errors go to the client as they
-    /// come, because they may quote a request of any size.
+    /// Whether the body of a response has to be read to know whose fault it is. Other errors are streamed to the client
+    /// unbuffered, because they may quote a request of any size.
     fn may_be_engines_fault(&self, response: &Response<ResponseBody>) -> bool {
         let is_small = || response.body().size_hint().lower() <= MAX_ERROR as u64;
         let may_be_wrapped = self.request.demand.route == Route::Responses;
@@ -264,7 +265,7 @@ impl<'a> Call<'a> {
                 && (may_be_wrapped || self.fits_elsewhere(false))
     }
 
-    /// The failure that a status means; `None` for a success, or if the client is at fault.
+    /// The cause of failure for an HTTP status; `None` for a success, or if the client is at fault.
     fn cause(&self, status: StatusCode) -> Option<Cause> {
         let Demand { route, previous_response, lookup, .. } = self.request.demand;
         // Only one engine has a stored response, and this gateway may not know which.
@@ -280,7 +281,7 @@ impl<'a> Call<'a> {
         })
     }
 
-    /// Whether a request that is too long for this engine is not for another.
+    /// Whether another engine or pair has a longer context than this engine, so that the request may fit there.
     fn fits_elsewhere(&self, is_prefill: bool) -> bool {
         let longer = |fleet: &Fleet, _| fleet.longer_context(&self.request.demand, self.target, is_prefill);
         self.gateway.cores.router.read(longer).is_some()
@@ -299,7 +300,7 @@ impl<'a> Call<'a> {
         let has_crashed = || crash_message.is_some_and(|text| memchr::memmem::find(body, text.as_bytes()).is_some());
         let failure = match self.cause(status) {
             Some(Cause::ServerError) if has_crashed() => Cause::Disconnected.because("the engine has crashed"),
-            // The other server errors come from proxies, and say nothing about the request.
+            // Only a 500 gets a signature: other 5xx statuses come from proxies, and say nothing about the request.
             Some(cause) => Failure {
                 signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then(|| error_responses::signature(500, body)),
                 ..cause.because(format!("the engine returned {status}"))
@@ -334,7 +335,7 @@ fn error_response(route: Route, event: &Value) -> Response<Bytes> {
     response
 }
 
-/// An engine's buffered response, for the client.
+/// Converts an engine's buffered response into the response for the client.
 pub(super) fn to_client(response: Response<Bytes>) -> Response {
     let (mut parts, body) = response.into_parts();
     headers::to_client(&mut parts.headers);

@@ -14,16 +14,16 @@ use crate::cores::routing::Class;
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
-    /// The name of its key, if the gateway has keys. That key is not in `headers`.
+    /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
-    /// Its own id for the request, as far as that can be part of the ids that engines log.
+    /// The client's own request id, shortened and sanitized for use in the ids that engines log.
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
     pub(super) arrived: Now,
     pub(super) deadline: Option<Mono>,
-    /// Set if it gets keep-alives.
+    /// The request's calls in flight to engines. Set only if the client gets keep-alive comments.
     pub(super) calls: Option<EngineCalls>,
-    /// Set for a request in parts. Notified when a part has passed its prefill engine.
+    /// Set for a request that is served in parts. Notified when a part has finished its prefill and starts generating.
     pub(super) prefilled: Option<Arc<Notify>>,
 }

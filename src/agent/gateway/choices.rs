@@ -22,9 +22,9 @@ use super::state::{FromEngine, Gateway};
 use super::{body, headers};
 use crate::cores::routing::{MergeError, Parts, ResponseMerger};
 
-/// The parts of one request that are in flight at once.
+/// The maximum number of parts of one request that are in flight at once.
 const MAX_IN_FLIGHT: usize = 64;
-/// No further part begins while their bodies have this many bytes together.
+/// No further part starts while the bodies of the parts in flight add up to this many bytes.
 const MAX_BYTES_IN_FLIGHT: usize = 32 << 20;
 
 /// The events of one part, in this order.
@@ -32,7 +32,7 @@ enum Event {
     Head(response::Parts),
     Bytes(Bytes),
     End,
-    /// Instead of the others: the gateway had no capacity or no time for it, and made this response.
+    /// Replaces the other events if the gateway itself rejected the part with 503 or 504. Holds that response.
     Deferred(Response),
 }
 
@@ -54,7 +54,8 @@ struct Choices {
     in_flight: usize,
     /// 1 until a part has been prefilled, so that a request that crashes engines does not reach all of them at once.
     max_in_flight: usize,
-    /// No part was deferred since the last one ended, and those in flight are not too large together.
+    /// Whether another part may start: none was deferred since the last one ended, and the bodies in flight are within
+    /// the size limit.
     may_begin: bool,
     tasks: JoinSet<()>,
     sender: mpsc::Sender<Received>,
@@ -63,7 +64,7 @@ struct Choices {
     _permit: OwnedSemaphorePermit,
 }
 
-/// Serves all parts. The first error is the request's.
+/// Serves all parts, and merges their responses. If a part fails, the request fails with that part's error.
 pub(super) async fn serve(
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
@@ -93,7 +94,7 @@ pub(super) async fn serve(
             Err(error) => return choices.refuse(*error),
         }
     };
-    // The response has begun in time.
+    // The response began before the deadline, so the deadline does not apply to the remaining parts.
     Arc::make_mut(&mut choices.caller).deadline = None;
     head.headers.remove(CONTENT_LENGTH);
     let is_stream = headers::is_stream(&head.headers);
@@ -151,7 +152,7 @@ impl Choices {
         Ok(())
     }
 
-    /// The error becomes the request's if no part is left to wait for.
+    /// Requeues a part until another one ends. If no other part is in flight, the request fails with `refusal`.
     fn defer(&mut self, index: usize, refusal: Response) -> Result<(), Box<ChoiceError>> {
         self.pending.insert(index);
         self.may_begin = false;
@@ -161,7 +162,7 @@ impl Choices {
     fn begin(&mut self, index: usize) -> Result<(), GatewayError> {
         let (mut request, sender) = (self.parts.part(index)?, self.sender.clone());
         self.gateway.cores.router.read(|fleet, _| fleet.prepare(&mut request.demand));
-        // Each has a copy of its prompt.
+        // Each part has its own copy of the prompt, so limit their total size.
         self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
         let (permit, accounting) = (body::permit(&self.gateway, request.len())?, self.accounting.for_choice(index));
         let response = Proxy::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
@@ -189,7 +190,8 @@ impl Choices {
         Ok(None)
     }
 
-    /// An error after the status ends the stream with an error event, as engines do.
+    /// Streams the merged response. The status has been sent, so a failure ends the stream with an error event, as in
+    /// engines.
     fn stream(self, merger: ResponseMerger) -> Body {
         Body::from_stream(stream::unfold(Some((self, merger)), |state| async {
             let (mut choices, mut merger) = state?;
@@ -217,7 +219,7 @@ impl Choices {
 }
 
 impl ChoiceError {
-    /// The error event for a stream, on one line; an error if the stream can only be cut off.
+    /// Formats the failure as the one-line data of an error event. Returns `Err` if the stream must be aborted instead.
     async fn event(self) -> Result<String, axum::BoxError> {
         match self {
             Self::Merge(MergeError::Error(event)) => Ok(event),

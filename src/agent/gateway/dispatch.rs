@@ -21,7 +21,7 @@ use super::{accounting, headers, intake, keys, workers};
 use crate::cores::routing::{Route, Router};
 use crate::engines::Model;
 
-/// How long one of the gateway's own responses waits for an engine's CORS headers.
+/// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
 const CORS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a request without a body that is passed to any engine.
 const PASS_THROUGH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -58,13 +58,13 @@ impl<'a> Resource<'a> {
         }
     }
 
-    /// Whether web pages may use it where engines let them.
+    /// Whether browsers may access this resource cross-origin, subject to the engines' CORS policy.
     fn is_for_browsers(self) -> bool {
         !matches!(self, Self::Workers | Self::Worker(_))
     }
 }
 
-/// Responds to every request.
+/// The entry point for every HTTP request: authenticates the client, and dispatches by method and path.
 pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Result<Response, Infallible> {
     let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.next_request().1);
     let (method, uri) = (request.method().clone(), request.uri().clone());
@@ -80,7 +80,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         authenticate(&gateway, request.headers_mut()).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
     let response = match (&method, resource, client) {
         _ if headers::has_passed(request.headers(), &gateway.node) => {
-            let message = "this request has passed this gateway before: an engine's URL names a gateway";
+            let message = "routing loop detected; check that no engine's URL points to a gateway";
             GatewayError::new(StatusCode::LOOP_DETECTED, "loop", message).into_response()
         }
         (&Method::GET | &Method::HEAD, Some(Resource::Readiness), _) => readiness(&gateway),
@@ -110,9 +110,9 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         }
         (_, None, Ok(client)) => {
             let message = format!(
-                "{path} is not served here; there are POST /v1/chat/completions, /v1/completions, /v1/responses, \
-                 /v1/messages, /generate and /inference/v1/generate, the routes of single engines (/v1/embeddings, \
-                 /tokenize, …), and GET /v1/models, /workers, /readiness and /liveness. Seam's own API and its \
+                "no route for {path}; the gateway serves POST /v1/chat/completions, /v1/completions, /v1/responses, \
+                 /v1/messages, /generate and /inference/v1/generate, auxiliary routes such as /v1/embeddings and \
+                 /tokenize, and GET /v1/models, /workers, /readiness and /liveness. Seam's own API and its \
                  /metrics are at api.bind (port 7980 by default)"
             );
             let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
@@ -125,7 +125,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         let _ = tokio::time::timeout(CORS_TIMEOUT, copy).await;
     }
     headers::set_request_id(response.headers_mut(), &id);
-    // Load balancers move only new connections. HTTP/2 has GOAWAY for this.
+    // While stopping, ask the client to reconnect: load balancers redirect only new connections. HTTP/2 uses GOAWAY.
     if is_http1 && gateway.handle.is_stopping() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
@@ -136,7 +136,8 @@ fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
     percent_encoding::percent_decode_str(segment).decode_utf8_lossy()
 }
 
-/// The name of the client's key, if the gateway has keys. Such a key is removed, so that no engine gets it.
+/// Checks the client's API key, and returns its name; `None` if the gateway has no keys. The key is removed from
+/// `headers`, so that it never reaches an engine.
 fn authenticate(gateway: &Gateway, headers: &mut HeaderMap) -> Result<Option<String>, GatewayError> {
     let access = gateway.handle.access();
     let Some(keys) = &access.keys else { return Ok(None) };
@@ -144,7 +145,7 @@ fn authenticate(gateway: &Gateway, headers: &mut HeaderMap) -> Result<Option<Str
     let had_key = headers.remove(AUTHORIZATION).is_some() | headers.remove(keys::API_KEY).is_some();
     owner.map(Some).ok_or_else(|| {
         let problem = if had_key { "the API key is not valid for this gateway" } else { "no API key was sent" };
-        let message = format!("{problem}: send `Authorization: Bearer KEY` with a key from its operator");
+        let message = format!("{problem}: send `Authorization: Bearer KEY` with a key from the gateway's operator");
         GatewayError::new(StatusCode::UNAUTHORIZED, "invalid_api_key", message)
     })
 }
@@ -161,7 +162,7 @@ fn readiness(gateway: &Gateway) -> Response {
     if gateway.cores.router.read_router(Router::is_ready) {
         return ok();
     }
-    let message = "no engine, or pair of engines, is up; `seamctl engines` shows why";
+    let message = "no aggregated engine or prefill/decode pair is up; `seamctl engines` shows why";
     GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "no_engine", message).retry_later().into_response()
 }
 
@@ -195,7 +196,7 @@ async fn models(gateway: &Gateway, id: Option<&str>, client: &HeaderMap) -> Resp
     }
 }
 
-/// Lets a web page read one of the gateway's own responses if an engine would let it.
+/// Copies an engine's CORS headers for `origin` onto a response that the gateway generated itself.
 async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, response: &mut HeaderMap) {
     let preflight =
         HeaderMap::from_iter([(ORIGIN, origin), (ACCESS_CONTROL_REQUEST_METHOD, HeaderValue::from_static("GET"))]);
@@ -207,7 +208,7 @@ async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, r
     }
 }
 
-/// Any engine's response to a request without a body.
+/// Forwards a request without a body to any engine that is up, and returns its response.
 async fn pass_to_any_engine(gateway: &Gateway, method: Method, path: &str, client: &HeaderMap) -> Response {
     let Some(engine) = gateway.cores.router.read(|fleet, _| fleet.any_engine().cloned()) else {
         return readiness(gateway);

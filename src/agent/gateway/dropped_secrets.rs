@@ -1,7 +1,7 @@
-//! Stops routing to the engines of agents that had only a dropped secret.
+//! Stops routing to an engine once the mesh no longer accepts any secret that the engine's agent had.
 //!
-//! Such an agent is cut off from the mesh, but its engines would go on receiving prompts as orphans for as long as they
-//! prove to be the same process.
+//! Such an agent is cut off from the mesh. Without this check, its engines would still receive prompts as orphans
+//! (engines whose agent is gone), for as long as their processes keep running.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,15 +11,16 @@ use crate::agent::actors::mesh::MeshHandle;
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::routing::{Input, Proof};
 
-/// It continues "its agent is gone, and".
-const WHY: &str = "had only a secret that is no longer accepted";
+/// The reason shown to operators. It completes the sentence "its agent is gone, and …".
+const WHY: &str = "that agent's mesh secret is no longer accepted";
 
 /// The last record, with its certificate, of each member and of each agent that has left orphans.
 #[derive(Default)]
 pub(super) struct LastRecords(BTreeMap<NodeName, Arc<NodeRecord>>);
 
 impl LastRecords {
-    /// Call it before checks of new orphans start, so that none is proven in between.
+    /// Abandons each orphan whose agent had no secret that is still accepted. Call this before the checks of new
+    /// orphans start, so that no check can put such an orphan back into service first.
     pub(super) fn abandon_untrusted_orphans(&mut self, cores: &Cores) {
         let identity = cores.mesh.get().map(MeshHandle::identity);
         let Some(identity) = identity.filter(|identity| identity.secrets().is_some()) else { return };
@@ -37,7 +38,7 @@ impl LastRecords {
         }
         for (id, host) in orphans {
             if !records.get(&host).is_some_and(|record| identity.accepts_secret_of(&record.certificate)) {
-                tracing::warn!(agent = %host, "an engine gets no more requests: its agent {WHY}");
+                tracing::warn!(agent = %host, "stopped routing to an engine: its agent is gone, and {WHY}");
                 cores.router.report(Input::Proof(id, Proof::Refuted(WHY.to_owned())));
             }
         }

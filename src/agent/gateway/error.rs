@@ -9,15 +9,15 @@ use serde_json::{Map, Value, json};
 use crate::cores::routing::{BadBody, Rejection, Route};
 use crate::engines::error_responses::error_object;
 
-/// The limit on an engine's error response, in bytes. It is kept in case no other engine does better.
+/// The size limit of an engine's error response, in bytes. It is buffered for the client in case the retries fail too.
 pub(super) const MAX_ERROR: usize = 1 << 20;
-/// The most of an error that is not JSON which an event repeats.
+/// An error event quotes at most this many characters of an error body that is not JSON.
 const MAX_QUOTED_CHARS: usize = 500;
 
 #[derive(Clone, Debug)]
 pub(super) struct GatewayError {
     pub(super) status: StatusCode,
-    /// Stable across releases.
+    /// The machine-readable error code, which is stable across releases.
     code: &'static str,
     /// What happened, and what to do.
     pub(super) message: String,
@@ -73,7 +73,8 @@ impl IntoResponse for GatewayError {
     }
 }
 
-/// Gives one of the gateway's own errors the form of the API that has this path. Other responses stay as they are.
+/// Converts one of the gateway's own errors to Anthropic's format if `path` belongs to that API. Other responses are
+/// returned unchanged.
 pub(super) fn in_form_of(path: &str, mut response: Response) -> Response {
     match path.starts_with(Route::Messages.path()).then(|| response.extensions_mut().remove::<GatewayError>()).flatten()
     {
@@ -96,7 +97,7 @@ fn anthropic_type(status: StatusCode) -> &'static str {
     }
 }
 
-/// The end of a stream that says what a response with this status and body would have.
+/// Formats an error response as the final events of a stream whose status 200 has already been sent.
 pub(super) fn event(route: Route, status: StatusCode, body: &[u8]) -> String {
     let parsed: Value = serde_json::from_slice(body).unwrap_or_default();
     let mut error = match error_object(&parsed) {
@@ -110,7 +111,8 @@ pub(super) fn event(route: Route, status: StatusCode, body: &[u8]) -> String {
     error.entry("code").or_insert_with(|| status.as_u16().into());
     match route {
         Route::Messages => format!("event: error\ndata: {}\n\n", json!({"type": "error", "error": error})),
-        // The API has these fields at the top, and its client raises an error only for the nested ones.
+        // The Responses API defines these fields at the top level, but its client library raises only for a nested
+        // `error`, so send both.
         Route::Responses => {
             let [code, message, param] = ["code", "message", "param"].map(|name| error.get(name));
             let event = json!({"type": "error", "code": code, "message": message, "param": param, "error": error});

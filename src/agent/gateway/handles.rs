@@ -65,7 +65,7 @@ impl GatewayHandle {
         self.stopping.is_cancelled()
     }
 
-    /// Counts a request in another phase; `None` before it begins and after it ends.
+    /// Moves a request between the per-phase counters. The phase is `None` before the request begins and after it ends.
     pub(super) fn change_phase(&self, from: Option<Phase>, to: Option<Phase>) {
         let counter = |phase: Phase| self.phases.get(phase as usize);
         if let Some(counter) = from.and_then(counter) {

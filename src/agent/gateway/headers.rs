@@ -30,12 +30,13 @@ static RESERVED: [HeaderName; 6] =
     [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID, RANK, HeaderName::from_static("x-vllm-priority")];
 /// Lists the gateways that a request has passed, to detect loops.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
-/// Name a conversation that should stay on its endpoint. The second is sglang-router's.
+/// The headers that carry a session key, for session affinity. The second is the one that sglang-router uses.
 const SESSION: [HeaderName; 2] =
     [HeaderName::from_static("x-session-id"), HeaderName::from_static("x-smg-routing-key")];
 /// A longer request id is ignored.
 const MAX_ID: usize = 1_024;
-/// With the name of a node and the numbers around it, this fits into the 256 bytes of an attempt's id.
+/// The maximum length of a client's id inside an attempt id. With the node name and counters added, it fits the limit
+/// of 256 bytes.
 const MAX_LOGGED_ID: usize = 128;
 
 /// The client's id for a request.
@@ -44,7 +45,7 @@ pub(super) fn request_id(headers: &HeaderMap) -> Option<String> {
     (!id.is_empty() && id.len() <= MAX_ID).then(|| id.to_owned())
 }
 
-/// The same, short and without characters that mean something in a log, a URL or an engine's KV transfer.
+/// The client's request id, truncated, and with characters replaced that are special in logs, URLs or KV transfer ids.
 pub(super) fn loggable_request_id(headers: &HeaderMap) -> Option<String> {
     let plain = |letter: char| if letter.is_ascii_alphanumeric() || "-_.:".contains(letter) { letter } else { '_' };
     Some(request_id(headers)?.chars().take(MAX_LOGGED_ID).map(plain).collect())
@@ -55,8 +56,8 @@ pub(super) fn session(headers: &HeaderMap) -> Option<&[u8]> {
     SESSION.into_iter().filter_map(|name| headers.get(name)).map(HeaderValue::as_bytes).find(|key| !key.is_empty())
 }
 
-/// A number that stands for a client: for the name of its key at the gateway, or else for the key that it sends to the
-/// engines. The hash is cryptographic, so that the router's state does not give that key away.
+/// A hash that identifies a client: of its key's name if the gateway has keys, and otherwise of the key that it sends
+/// to the engines. The hash is cryptographic, so that the router's state does not reveal that key.
 pub(super) fn client(headers: &HeaderMap, name: Option<&str>) -> u64 {
     let key = || headers.get(AUTHORIZATION).or_else(|| headers.get(API_KEY)).map(HeaderValue::as_bytes);
     let hash = name.map(str::as_bytes).or_else(key).map(blake3::hash);
@@ -76,7 +77,7 @@ pub(super) fn set_request_id(headers: &mut HeaderMap, id: &str) {
     }
 }
 
-/// The client's headers for an engine, with `name` as the request id.
+/// Builds the headers to send to an engine from the client's headers, with `name` as the request id.
 pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read_here: bool) -> HeaderMap {
     let passes = |name: &HeaderName| {
         let is_reserved = RESERVED.contains(name) || name.as_str().starts_with("x-override-");
@@ -102,7 +103,8 @@ pub(super) fn authorize(headers: &mut HeaderMap, engine: &Credentials, is_authen
             key.and_then(|key| HeaderValue::try_from(format!("Bearer {key}")).ok()).map(|it| (AUTHORIZATION, it)),
         );
     } else if engine.is_untrusted {
-        // The client's key is that of the other engines. Hashes compare in constant time.
+        // The client's key is meant for the other engines, so forward it only if it equals this engine's own key.
+        // Hashes compare in constant time.
         let is_own =
             |shown: &str| key.is_some_and(|key| blake3::hash(key.as_bytes()) == blake3::hash(shown.as_bytes()));
         if !bearer(headers).is_some_and(is_own) {

@@ -1,4 +1,4 @@
-//! Checks, just before a request is sent, that an engine whose agent has fallen silent is still the same process.
+//! Checks, just before a request is sent, that an engine whose agent has stopped reporting is still the same process.
 //!
 //! The mesh needs seconds to declare a host down. Kubernetes can give its address to another pod sooner than that.
 
@@ -10,15 +10,15 @@ use crate::agent::http::EngineClient;
 use crate::cores::routing::{Cause, Contact, Failure, Input};
 use crate::engines::{Credentials, Health, Incarnation};
 
-/// Above the timeout of a connect, because this request stands in for the client's.
+/// Longer than the connect timeout, because a failure of this check fails the client's attempt.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns at once unless the engine's last report is stale.
+/// Verifies that the engine's process has not been replaced. Returns at once unless the engine's last report is stale.
 ///
 /// # Errors
-/// Why the engine must get neither the request nor its key.
+/// The process was replaced or could not be identified, so neither the request nor the API key may be sent to it.
 pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), Failure> {
-    // The gateway's own agent reports only changes, and cannot die alone.
+    // The local agent's reports need no check: it reports only changes, and runs in the same process as the gateway.
     if engine.agent.as_ref().is_none_or(|host| *host == gateway.node) {
         return Ok(());
     }
@@ -26,7 +26,7 @@ pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), F
     let Some((id, expected)) = router.read(|fleet, now| fleet.unconfirmed_process(now, &engine.name)) else {
         return Ok(());
     };
-    // Boxed, because few requests get here and the future of each would grow.
+    // Boxed, because few requests get here and it would otherwise enlarge every request's future.
     let (cause, why) = match Box::pin(read_incarnation(&gateway.pool, engine, TIMEOUT)).await {
         Ok(found) => {
             router.report(Input::ProcessFound(id, found));
@@ -40,7 +40,7 @@ pub(super) async fn confirm(gateway: &Gateway, engine: &Contact) -> Result<(), F
         Err(Health::Broken(error)) => (Cause::Connect, format!("reading its metrics failed: {error}")),
         Err(Health::Well) => (Cause::Connect, "it has no metrics".to_owned()),
     };
-    Err(cause.because(format!("its agent is silent, and {why}")))
+    Err(cause.because(format!("its agent has stopped reporting, and {why}")))
 }
 
 /// Reads which process answers at an engine's address, without sending the engine's key.

@@ -24,7 +24,7 @@ const DEADLINE: &str = "x-seam-deadline-ms";
 /// A day. A larger value is probably a timestamp.
 const MAX_DEADLINE_MS: f64 = 86_400_000.0;
 
-/// Serves a request with the id `id`, from the owner of the key `client`.
+/// Parses a request and serves it. `client` is the name of the client's API key, if the gateway has keys.
 pub(super) async fn serve(
     gateway: Arc<Gateway>,
     route: Route,
@@ -49,7 +49,7 @@ pub(super) async fn serve(
     let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
     let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
     if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs {
-        // The gateway parses the response, or sends its headers before the engine does.
+        // Ask for an uncompressed response: the gateway will parse it, or sends its own headers before the engine does.
         caller.headers.remove(ACCEPT_ENCODING);
     }
     caller.calls = keep_alive.as_ref().map(|keep_alive| keep_alive.calls.clone());
@@ -96,7 +96,8 @@ fn is_multipart(headers: &HeaderMap) -> bool {
     kind.trim_start().to_ascii_lowercase().starts_with("multipart/")
 }
 
-/// The class that the client names, or that of the first matching rule, or the default.
+/// Selects the request's class: the one that the client names, else that of the first matching rule, else the default.
+/// A rule for the client's key caps the criticality.
 fn class(
     gateway: &Gateway,
     named: Option<&HeaderValue>,
@@ -109,7 +110,7 @@ fn class(
         let is_like = |class: &&Workload| name.eq_ignore_ascii_case(class.name.as_str().as_bytes());
         all.iter().find(is_named).or_else(|| all.iter().find(is_like)).ok_or_else(|| {
             let known: Vec<&str> = all.iter().map(|class| class.name.as_str()).collect();
-            bad_header(WORKLOAD, "unknown_workload", name, &format!("known are {}", known.join(", ")))
+            bad_header(WORKLOAD, "unknown_workload", name, &format!("allowed one of {}", known.join(", ")))
         })
     };
     gateway.configured(|config| {
@@ -130,7 +131,7 @@ fn class(
 fn deadline_ms(declared: &HeaderValue) -> Result<u64, GatewayError> {
     let ms = declared.to_str().ok().and_then(|text| text.trim_end_matches("ms").trim().parse::<f64>().ok());
     ms.filter(|ms| (0.0..=MAX_DEADLINE_MS).contains(ms)).map(|ms| ms as u64).ok_or_else(|| {
-        let allowed = format!("allowed the milliseconds from now until the first token, 0 to {MAX_DEADLINE_MS}");
+        let allowed = format!("allowed 0 to {MAX_DEADLINE_MS} (milliseconds from now until the first token)");
         bad_header(DEADLINE, "invalid_deadline", declared.as_bytes(), &allowed)
     })
 }

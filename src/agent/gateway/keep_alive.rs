@@ -1,7 +1,7 @@
-//! Comments on a stream that waits long for its first token, so that proxies do not close it as idle.
+//! Sends SSE comments while a stream waits for its first token, so that proxies do not close it as idle.
 //!
 //! The first comment commits the response to status 200. So it is sent only when an engine has had the request for a
-//! while, and a request that is only queued keeps its 503 or 504. Retries go on behind the comments.
+//! while, and a request that is only queued can still get a 503 or 504. Retries continue while comments are being sent.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::cores::routing::{Phase, Route};
 /// A response that has not begun.
 pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
 
-/// Counts the parts of one request that an engine has.
+/// Counts the parts of one request that are currently in flight on an engine.
 #[derive(Clone, Default)]
 pub(super) struct EngineCalls(Arc<AtomicUsize>);
 
@@ -49,15 +49,16 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new(route: Route, interval: Duration, client: &HeaderMap) -> Self {
-        // aiohttp has no parser for events, and its users, such as SGLang's benchmark, take each line with text for
-        // JSON.
+        // aiohttp has no SSE parser, and programs that use it, such as SGLang's benchmark, parse every non-empty line
+        // as JSON. So they get blank lines instead of comments.
         let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
         let text = if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n\n" };
         Self { route, interval, text, calls: EngineCalls::default(), has_begun: Arc::default() }
     }
 
-    /// The response, or a stream of comments that continues with it. That starts when an engine has had the request for
-    /// between half of the interval and all of it.
+    /// Returns the response if it begins soon enough. Otherwise returns a stream that sends comments until the response
+    /// begins, and then relays it. The comments start once an engine has had the request for 50 to 100 % of the
+    /// interval.
     pub(super) async fn bridge(self, mut response: Pending) -> Response {
         let Self { route, interval, text, calls, has_begun } = self;
         let mut checks_in_engine = 0;
@@ -80,7 +81,7 @@ impl KeepAlive {
     }
 }
 
-/// The body of a response whose status and headers can no longer be sent.
+/// Converts a response into stream events, after keep-alives have already sent the status and headers.
 async fn events(response: Response, route: Route) -> Body {
     if response.status().is_success() && headers::is_stream(response.headers()) {
         return response.into_body();

@@ -29,7 +29,7 @@ impl Keys {
     /// Reads the key file. Returns `None` if none is configured.
     ///
     /// # Errors
-    /// [`ApiError::File`] says which line cannot be used, and never shows a key.
+    /// [`ApiError::File`] names the invalid line, and never includes a key.
     pub(crate) fn load(path: Option<&Path>) -> Result<Option<Self>, ApiError> {
         let Some(path) = path else { return Ok(None) };
         let unusable = |detail: String| ApiError::File { key: "gateway.token_file", path: path.to_owned(), detail };
@@ -38,7 +38,8 @@ impl Keys {
             return Err(unusable(format!("found {size} bytes, allowed at most {MAX_FILE}")));
         }
         let text = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
-        let text = String::from_utf8(text).map_err(|_| unusable("found no UTF-8 text: save it as UTF-8".to_owned()))?;
+        let text = String::from_utf8(text)
+            .map_err(|_| unusable("the file is not valid UTF-8; save it as UTF-8".to_owned()))?;
         Self::read(&text).map(Some).map_err(unusable)
     }
 
@@ -51,35 +52,34 @@ impl Keys {
         for (index, (number, line)) in lines.enumerate() {
             // What follows a key after a space and a # is a comment.
             let line = line.split(" #").next().unwrap_or(line).trim_end();
-            let refuse = |found: &str| Err(format!("line {}: {found}, allowed a name and a key", number + 1));
+            let refuse = |problem: &str| Err(format!("line {}: {problem}", number + 1));
             let Some((name, secret)) = parts(line) else {
-                return refuse("found one word");
+                return refuse("found one word, allowed a name followed by a key");
             };
             if index == 0 && ["key", "token"].contains(&secret.to_lowercase().as_str()) {
                 // A header row.
                 continue;
             }
             if name.contains(['{', '}', '[', ']']) || secret.ends_with('}') {
-                return refuse("found JSON, or another form with brackets");
+                return refuse("found JSON or other text with brackets, allowed a name followed by a key");
             }
             if name.is_empty() || name.len() > MAX_NAME {
-                return refuse(&format!("found a name of {} bytes, of which 1 to {MAX_NAME} are allowed", name.len()));
+                return refuse(&format!("found a name of {} bytes, allowed 1 to {MAX_NAME} bytes", name.len()));
             }
             if secret.len() < MIN_KEY || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
                 return refuse(&format!(
-                    "found a key of {} bytes, which has to have at least {MIN_KEY} printable ASCII characters without \
-                     space",
+                    "found a key of {} bytes, allowed at least {MIN_KEY} printable ASCII characters, without spaces",
                     secret.len()
                 ));
             }
             if let Some(other) = keys.names.insert(keys.tag(secret), name.to_owned())
                 && other != name
             {
-                return Err(format!("line {}: the key of {other} is repeated for {name}", number + 1));
+                return Err(format!("line {}: {name} has the same key as {other}", number + 1));
             }
         }
         if keys.names.is_empty() {
-            return Err("found no key, allowed a name and a key a line".to_owned());
+            return Err("found no keys; write a name and a key on each line".to_owned());
         }
         Ok(keys)
     }
@@ -94,7 +94,7 @@ impl Keys {
         for client in
             gateway.classes.iter().filter_map(|rule| rule.client.as_ref()).filter(|name| !names.contains(name))
         {
-            tracing::warn!(client, "gateway.classes has a rule for a name that gateway.token_file does not have");
+            tracing::warn!(client, "a rule in gateway.classes names a client that is not in gateway.token_file");
         }
         Ok(keys)
     }
@@ -126,12 +126,12 @@ fn parts(line: &str) -> Option<(&str, &str)> {
 mod tests {
     use super::*;
 
-    fn shows(name: &'static str, value: &str) -> HeaderMap {
+    fn header(name: &'static str, value: &str) -> HeaderMap {
         HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())])
     }
 
     #[test]
-    fn a_file_is_read_as_people_write_it() {
+    fn key_files_are_accepted_in_common_formats() {
         let files = [
             "ann 0123456789abcdef\nbob fedcba9876543210\n",
             "\u{feff}# who has a key\r\nann\t0123456789abcdef\r\n\r\nbob   fedcba9876543210",
@@ -143,29 +143,29 @@ mod tests {
         ];
         for text in files {
             let keys = Keys::read(text).unwrap();
-            assert_eq!(keys.owner(&shows("authorization", "bearer 0123456789abcdef")), Some("ann"), "{text}");
-            assert_eq!(keys.owner(&shows("x-api-key", "fedcba9876543210")), Some("bob"), "{text}");
+            assert_eq!(keys.owner(&header("authorization", "bearer 0123456789abcdef")), Some("ann"), "{text}");
+            assert_eq!(keys.owner(&header("x-api-key", "fedcba9876543210")), Some("bob"), "{text}");
             for wrong in ["Bearer 0123456789abcde", "Basic 0123456789abcdef", "Bearer", "Bearer ann"] {
-                assert_eq!(keys.owner(&shows("authorization", wrong)), None, "{wrong}");
+                assert_eq!(keys.owner(&header("authorization", wrong)), None, "{wrong}");
             }
             assert_eq!(keys.owner(&HeaderMap::new()), None);
         }
         let keys = Keys::read("Änn Lee 0123456789abcdef\nBob von B,fedcba9876543210").unwrap();
-        assert_eq!(keys.owner(&shows("x-api-key", "0123456789abcdef")), Some("Änn Lee"));
-        assert_eq!(keys.owner(&shows("x-api-key", "fedcba9876543210")), Some("Bob von B"));
+        assert_eq!(keys.owner(&header("x-api-key", "0123456789abcdef")), Some("Änn Lee"));
+        assert_eq!(keys.owner(&header("x-api-key", "fedcba9876543210")), Some("Bob von B"));
         let keys = Keys::read("ann: q2VjcmV0LWtleS1vZi1hbm4=\n").unwrap();
-        assert_eq!(keys.owner(&shows("authorization", "Bearer q2VjcmV0LWtleS1vZi1hbm4=")), Some("ann"));
+        assert_eq!(keys.owner(&header("authorization", "Bearer q2VjcmV0LWtleS1vZi1hbm4=")), Some("ann"));
     }
 
     #[test]
-    fn a_line_at_fault_is_named_and_its_key_is_not() {
+    fn an_error_names_the_invalid_line_but_never_its_key() {
         for (text, words) in [
             ("", "found no key"),
             ("ann 0123456789abcdef\nverysecretverysecret", "line 2: found one word"),
             (r#"{"ann": "0123456789secret"}"#, "line 1: found JSON"),
             ("ann secret", "line 1: found a key of 6 bytes"),
-            ("ann,secret of several words", "at least 16 printable ASCII characters without space"),
-            ("ann 0123456789secret\nbob 0123456789secret", "line 2: the key of ann is repeated for bob"),
+            ("ann,secret of several words", "at least 16 printable ASCII characters, without spaces"),
+            ("ann 0123456789secret\nbob 0123456789secret", "line 2: bob has the same key as ann"),
         ] {
             let error = Keys::read(text).err().unwrap();
             assert!(error.contains(words) && !error.contains("secret"), "{error}");

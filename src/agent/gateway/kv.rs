@@ -24,7 +24,7 @@ pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
 pub(crate) const SIDE_CHANNEL: &str =
     "start it with VLLM_NIXL_SIDE_CHANNEL_HOST set to the address at which other hosts reach this one";
 
-/// What a prefill response has for the decode leg. It may be used only once.
+/// The KV transfer parameters that a prefill response offers to the decode leg. An offer may be used only once.
 pub(crate) struct KvOffer {
     pub(super) parameters: String,
     /// The prompt's token ids, if the engine returned them.
@@ -50,7 +50,7 @@ impl KvOffer {
         if was_aborted(response) {
             return Err(Cause::Lost.because(ABORTED));
         }
-        // Its one token may be half a character.
+        // The single output token may be a partial UTF-8 character, so decode lossily.
         let text = std::str::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
         let outline = Outline::of(&text);
         let response: Prefilled<'_> = outline
@@ -66,7 +66,8 @@ impl KvOffer {
         Ok(Self { parameters, tokens: tokens.map(original) })
     }
 
-    /// The offer's address, if it is a loopback one and the engines at these URLs are on different hosts.
+    /// Returns the offer's address if the decode engine cannot reach it: it is a loopback address, and the two engine
+    /// URLs name different hosts.
     pub(crate) fn unreachable_address(&self, prefill: &str, decode: &str) -> Option<String> {
         #[derive(Deserialize)]
         struct Remote {
@@ -85,7 +86,8 @@ impl KvOffer {
     }
 }
 
-/// Why a leg for one token has left no KV cache, if it did not end by that limit.
+/// The failure of a one-token prefill leg that was aborted, or that stopped before reaching its token limit. Such a leg
+/// leaves no KV cache.
 pub(super) fn first_token_failure(response: &[u8]) -> Option<Failure> {
     if was_aborted(response) {
         return Some(Cause::Lost.because(ABORTED));
@@ -128,7 +130,8 @@ impl Drop for HeldKv {
             let Some(target) = target.filter(is_reachable) else { return };
             let (parameters, tokens) = (offer.parameters.as_str(), offer.tokens.as_deref());
             if request.demand.features.intersects(Features::NEED_OUTPUT) {
-                // One token would be refused. A stream that is closed after its first has the same effect.
+                // The engine would reject a limit of one token. Instead, open a stream and close it after its first
+                // token.
                 let stream = Request::clone(&request).with_field("stream", "true");
                 let call = Call::new(&gateway, &target, &stream, &caller, &attempt);
                 let _ = timeout(KV_EXPIRY, call.start(Leg::Decode { parameters, tokens })).await;
@@ -145,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_offer_keeps_its_parameters_as_they_came() {
+    fn an_offer_keeps_its_parameters_byte_for_byte() {
         let response = br#"{"choices": [{"prompt_token_ids": [1, 2]}], "kv_transfer_params": {"remote_port":  7}}"#;
         let found = KvOffer::parse(&Bytes::from_static(response)).unwrap();
         assert_eq!(found.parameters, r#"{"remote_port":  7}"#);
@@ -153,7 +156,7 @@ mod tests {
         let none =
             |text: &'static str| KvOffer::parse(&Bytes::from_static(text.as_bytes())).err().unwrap().cause.label();
         assert_eq!(none(r#"{"choices": [], "kv_transfer_params": null}"#), "no_kv");
-        assert_eq!(none(r#"{"choices": [{"finish_reason": "stop"}]}"#), "absent", "no fault of its host");
+        assert_eq!(none(r#"{"choices": [{"finish_reason": "stop"}]}"#), "absent", "the engine is not at fault");
         let half = b"{\"choices\": [{\"text\": \"\xe2\x82\"}], \"kv_transfer_params\": {}}";
         assert_eq!(KvOffer::parse(&Bytes::from_static(half)).unwrap().parameters, "{}", "half a character");
         let chat = br#"{"prompt_token_ids": [3], "choices": [{}], "kv_transfer_params": {}}"#;

@@ -1,5 +1,5 @@
-//! Leases on decode hosts with agents. For a split request the prefill host's agent takes one, because only it knows
-//! its paths. For an aggregated request the gateway asks the decode host itself.
+//! Leases on decode hosts that have agents. For a split request, the prefill host's agent takes the lease, because only
+//! that agent knows its network paths. For an aggregated request, the gateway asks the decode host directly.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,16 +20,17 @@ use crate::base::model::{
 use crate::cores::routing::{NoPlacement, Placement};
 
 const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
-/// How long a lease lives until its request has reached the engine, in milliseconds.
+/// The TTL of a lease whose request has not reached the engine yet, in milliseconds.
 const TTL_MS: u64 = 10_000;
 /// The limit on unsent notices: more than the requests that can be in flight.
 const MAX_UNSENT: usize = 65_536;
-/// By then a poll of the engine has replaced the lease of a request that was sent.
+/// This long after a request was sent, the agent's poll of the engine counts it, and its lease is no longer needed.
 const POLLED_AFTER: Duration = Duration::from_secs(3);
 /// Notices within this time share one message. One message per request would cost as much as the request.
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const MAX_BATCH: usize = 1_024;
-/// The policy on the same host numbers its lease requests from 1, so the gateway's start here.
+/// The first id of the gateway's lease requests. It avoids collisions with the policy on the same host, whose ids start
+/// at 1.
 const FIRST_LEASE_REQUEST: u64 = 1 << 62;
 
 /// A placement whose lease a prefill host holds. If it is dropped unused, the lease is released.
@@ -49,7 +50,7 @@ impl HeldPlacement {
         }
     }
 
-    /// The request is being sent to the engine.
+    /// Activates the lease. Call this when the request is sent to the engine.
     pub(super) fn activate(mut self) -> Option<ActiveLease> {
         self.placement.lease.take().map(|lease| self.leases.activate(lease))
     }
@@ -63,8 +64,8 @@ impl Drop for HeldPlacement {
     }
 }
 
-/// The lease of a request that was sent. If it is dropped before a poll can have replaced it, it is released, so that
-/// short requests do not count for longer than they last.
+/// The lease of a request that was sent to its engine. Dropping it within [`POLLED_AFTER`] releases the lease, so that
+/// a short request stops counting as load when it ends.
 pub(super) struct ActiveLease {
     notices: mpsc::Sender<Notice>,
     lease: LeaseId,
@@ -80,7 +81,7 @@ impl Drop for ActiveLease {
     }
 }
 
-/// What a decode host is told about the request of a lease.
+/// A notification to a decode host that the request of a lease was sent, or has ended.
 enum Notice {
     Sent(LeaseId),
     Ended(LeaseId),
@@ -110,7 +111,7 @@ impl Leases {
         let response: Option<RouteResponse> = call_one(&self.cores, &self.node, prefill, &Rpc::Route(rpc)).await;
         let routed = response.ok_or(NoPlacement::Silent)?;
         if let Some(error) = routed.error {
-            // Without a field at fault, the agent is shutting down or overloaded, and has decided nothing.
+            // An error that names no field means that the agent is shutting down or overloaded, and made no decision.
             return Err(error
                 .field
                 .map_or(NoPlacement::Silent, |_| NoPlacement::Refused(format!("{prefill}: {}", error.detail))));
@@ -125,14 +126,14 @@ impl Leases {
         Ok(HeldPlacement { placement, ttl, leases: self.clone(), holder: prefill.clone() })
     }
 
-    /// If the message is lost, the lease expires.
+    /// Sends an RPC without waiting for the response. If the RPC is lost, the lease expires by itself.
     fn notify(&self, node: NodeName, rpc: Rpc) {
         let (cores, own) = (self.cores.clone(), self.node.clone());
         self.cores.runtime.spawn(async move { call_one::<Ack>(&cores, &own, &node, &rpc).await });
     }
 
     /// Asks a decode host for a lease for an aggregated request. `Ok(None)` if its agent does not respond, or grants no
-    /// leases: its engine may serve all the same.
+    /// leases: its engine may still be able to serve the request.
     pub(super) async fn acquire(
         &self,
         host: &NodeName,

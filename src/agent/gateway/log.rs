@@ -11,7 +11,7 @@ use crate::agent::settings::millis;
 use crate::cores::console::failures::{Failures, LastFailure};
 use crate::cores::routing::RequestRecord;
 
-/// The records kept, of a few KB each.
+/// The maximum number of records kept. Each takes a few KB.
 const MAX_REQUESTS: usize = 10_000;
 /// Failures count for this long.
 const WINDOW: Duration = Duration::from_secs(60);
@@ -23,7 +23,7 @@ pub(crate) type Entry = Arc<Mutex<RequestRecord>>;
 
 #[derive(Default)]
 pub(crate) struct Log {
-    /// The newest last.
+    /// The request records, oldest first.
     entries: Mutex<VecDeque<Entry>>,
     window: Mutex<Window>,
 }
@@ -80,7 +80,7 @@ fn error_of(record: &RequestRecord) -> Option<String> {
     if status < 500 && !is_broken {
         return None;
     }
-    // Later attempts often fail only because the first has used up an engine.
+    // Report the first failure: later attempts often fail only because the first one's engine is excluded.
     let attempt = record.tries.iter().find_map(|attempt| attempt.failed.as_deref());
     // The earlier attempts of a broken stream were retried, and are not why it broke.
     let cause = attempt.filter(|cause| !is_broken && !ended.contains(cause));
@@ -88,7 +88,7 @@ fn error_of(record: &RequestRecord) -> Option<String> {
     Some(if is_broken { format!("{ended}, after status {status}") } else { format!("{status}, {ended}{cause}") })
 }
 
-/// Errors quote engines, so they are cut to one short line.
+/// Builds a failure entry. The error may quote an engine's response, so it is truncated to one short line.
 fn failure(error: &str, request_id: Option<&str>) -> LastFailure {
     let error = error.chars().take(MAX_ERROR_CHARS).map(|c| if c.is_control() { ' ' } else { c }).collect();
     LastFailure { age_ms: 0, error, request_id: request_id.map(str::to_owned) }

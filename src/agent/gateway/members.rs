@@ -17,10 +17,11 @@ use crate::cores::routing::{Address, Input, StatusUpdate};
 
 /// How often the members are compared with the subscriptions.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// The blamed hosts and the awaited models are refreshed every this many rounds.
+/// The hosts blamed for degraded paths, and the models of engines that are not up, are refreshed once in this many
+/// rounds.
 const ROUNDS_PER_BLAME: u32 = 4;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
-/// For a member that has never reported an engine. One of 0.1 never will.
+/// The backoff limit for a member that has never reported an engine. Agents of Seam 0.1 never do.
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
 /// After this many failed subscriptions in a row, an agent counts as gone.
@@ -54,7 +55,7 @@ pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>
         // This also catches a last report that arrived while its task was being aborted.
         let is_gone = |host: &&NodeName| **host != node && !engine_hosts.0.contains_key(*host);
         let gone = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.agent_hosts().filter(is_gone).cloned()));
-        // That a member has left may become known after it has been declared down.
+        // A member's clean departure may become known only after it has been declared down, so check those hosts again.
         let lost = cores.router.read(|fleet, _| BTreeSet::from_iter(fleet.lost_hosts().cloned()));
         for host in gone.union(&lost) {
             if cores.has_left(host) {
@@ -76,7 +77,7 @@ pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>
         cores.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(cores.clone(), host))));
         if has_gateway {
-            // Any agent may have a gateway, and no record says so.
+            // Any agent may run a gateway, and its member record does not show that, so subscribe to all members.
             let members = cores.hosts(|_| true);
             gateways.keep_only(&members);
             gateways.add_missing(members, |member| tasks.spawn(peers::subscribe(cores.clone(), node.clone(), member)));
@@ -128,7 +129,7 @@ impl Subscriptions {
 struct Forwarder {
     cores: Arc<Cores>,
     host: NodeName,
-    /// The URL of each of its engines, and what that resolved to.
+    /// The URL of each of the agent's engines, and its resolved address.
     addresses: Vec<(String, Address)>,
     resolved_at: Instant,
 }
@@ -175,7 +176,7 @@ async fn subscribe(mut forwarder: Forwarder) {
         sleep(backoff).await;
         failures = failures.saturating_add(1);
         if has_engine && failures == MAX_FAILURES {
-            // It may still be a member for others, but its last report is stale.
+            // Other members may still reach the agent, but its last report to this gateway is stale.
             cores.router.report(Input::AgentGone(host.clone()));
         }
         backoff = (backoff * 2).min(if has_engine { MAX_BACKOFF_WITH_ENGINE } else { MAX_BACKOFF });

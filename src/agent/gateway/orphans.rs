@@ -15,7 +15,8 @@ use crate::cores::routing::{Contact, EngineId, Input, Proof};
 use crate::engines::{Health, Incarnation};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// Of each request. It is below the timeout of a connect, so that a silent host counts as late, not as refusing.
+/// The timeout of each request of a check. It is shorter than the connect timeout, so that an unresponsive host counts
+/// as a timeout, not as a failed connection.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
 
 /// One task for each orphan that can be checked.
@@ -52,13 +53,13 @@ async fn keep_checking(cores: Arc<Cores>, pool: Arc<EngineClient>, id: EngineId)
     }
 }
 
-/// The engine's key is sent only after the process has been recognized.
+/// Checks an orphan's identity, health and models. Its API key is sent only after the process has been recognized.
 async fn check(pool: &EngineClient, contact: &Contact, expected: Incarnation) -> Proof {
     let Some(kind) = contact.kind else { return Proof::Refuted("its kind is unknown".to_owned()) };
     let adapter = kind.adapter();
     let incarnation = match read_incarnation(pool, contact, TIMEOUT).await {
         Ok(incarnation) => incarnation,
-        Err(Health::Broken(error)) => return Proof::Refuted(format!("it does not answer as before ({error})")),
+        Err(Health::Broken(error)) => return Proof::Refuted(format!("reading its metrics failed ({error})")),
         Err(Health::Late(_) | Health::Well) => return Proof::Missing,
     };
     if !expected.is_continued_by(incarnation) {

@@ -15,7 +15,7 @@ use crate::cores::routing::{Input, PeerUpdate};
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
-/// An agent of 0.1 never responds.
+/// The limit on the resubscription backoff. It is long because agents of Seam 0.1 never respond.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Sends updates to another gateway for as long as it listens.
@@ -36,7 +36,7 @@ pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>)
     }
 }
 
-/// Receives a member's updates. Returns only if it says that it has no gateway.
+/// Subscribes to a member's gateway updates. Returns only if the member responds that it has no gateway.
 pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName) {
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::News), cores.mesh.get()) else { return };
     let mut backoff = FIRST_BACKOFF;
@@ -63,12 +63,13 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
     }
 }
 
-/// Asks a peer once for each endpoint which prompts went there before this subscription; never returns.
+/// Copies a peer's prefix index once for each endpoint, to learn of prompts routed before this subscription. Never
+/// returns.
 async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName) {
     let mut inherited = BTreeSet::<(NodeName, u16)>::new();
     loop {
         let endpoints: BTreeSet<_> = cores.router.read(|fleet, _| {
-            // Not again for an engine that restarts: it has lost its cache, and the peer may not know that yet.
+            // Do not copy again after an engine restarts: it has lost its cache, and the peer may not know that yet.
             inherited.retain(|(engine, _)| fleet.contact(engine).is_some());
             fleet
                 .prompt_engines()
@@ -80,7 +81,7 @@ async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName
             let rpc = if has_siblings { Rpc::CachedOnRank { node, rank } } else { Rpc::Cached { node } };
             match call_one(cores, own, gateway, &rpc).await {
                 Some(blocks) => _ = cores.router.step(Input::PeerPrefixes(engine.clone(), rank, blocks)),
-                // A gateway of 0.2 will never answer that.
+                // A gateway of Seam 0.2 does not support the per-rank RPC, so do not retry.
                 None if has_siblings => {}
                 None => continue,
             }
@@ -90,7 +91,7 @@ async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName
     }
 }
 
-/// A gateway that is subscribed to. When this is dropped, its requests no longer count.
+/// A peer gateway with an active subscription. Dropping this removes the peer's load from the router.
 struct Peer<'a> {
     cores: &'a Cores,
     gateway: &'a NodeName,

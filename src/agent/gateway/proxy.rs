@@ -30,16 +30,16 @@ use crate::cores::routing::{
     Rejection, Request, Route, Step, StepResult, Target, Usage, response_key,
 };
 
-/// A waiting request looks for capacity at least this often, because the end of a backoff sends no notification.
+/// A queued request polls for capacity at least this often, because backoff expiry sends no notification.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
     gateway: Arc<Gateway>,
-    /// Its number in the router.
+    /// The request's id in the router.
     id: u64,
     caller: Arc<Caller>,
-    /// Covers the memory of its body.
+    /// Reserves the memory of the request body.
     body_permit: OwnedSemaphorePermit,
     accounting: Accounting,
     phase: Option<Phase>,
@@ -48,12 +48,13 @@ pub(super) struct Proxy {
     lease: Option<ActiveLease>,
     /// The endpoint that generates the response, and whether the request selected its rank.
     responder: Option<(EndpointId, bool)>,
-    /// The last error response of an engine, which says more than the gateway's own.
+    /// The last error response from an engine. If all attempts fail, it is more useful to the client than the gateway's
+    /// own error.
     last_error: Option<Box<Response<Bytes>>>,
     route: Route,
-    /// No engine has reported the usage of its prompt yet.
+    /// No engine has reported the prompt's token usage yet.
     awaits_usage: bool,
-    /// A kept connection to an engine was found closed.
+    /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
     is_over: bool,
 }
@@ -65,7 +66,7 @@ struct Attempt<'a> {
     name: &'a str,
 }
 
-/// What a step led to.
+/// The outcome of one step.
 enum Next {
     /// The client's response has begun.
     Relay(Started),
@@ -85,7 +86,8 @@ impl Proxy {
         body_permit: OwnedSemaphorePermit,
     ) -> Response {
         let ((id, mut name), request) = (gateway.next_request(), Arc::new(request));
-        // After the unique part, so that no client can make its id a prefix of another's: engines abort by prefix.
+        // Append the client's id after the unique part, so that no client can make its id a prefix of another request's
+        // id: engines abort requests by prefix.
         name.extend(caller.id.iter().flat_map(|id| ["-", id]));
         let mut changes = gateway.cores.router.subscribe();
         let mut demand = request.demand.clone();
@@ -246,7 +248,7 @@ impl Proxy {
         Next::Report(StepResult::Waited)
     }
 
-    /// What follows from the outcome of the leg that generates the response.
+    /// Handles the outcome of the leg that generates the response.
     fn on_response(&mut self, target: &Target, outcome: Result<Outcome<Started>, CallError>) -> Next {
         match outcome {
             Ok(Outcome::Served(started)) => {
@@ -280,7 +282,7 @@ impl Proxy {
             }
         }
         self.accounting.first_byte(parts.status);
-        // A stream may last for minutes, and needs nothing of what the client sent.
+        // A stream may last for minutes, so free the request data, which is no longer needed.
         (self.kv, self.last_error) = (None, None);
         drop(self.body_permit.split(self.body_permit.num_permits()));
         if let Some(caller) = Arc::get_mut(&mut self.caller) {
@@ -289,7 +291,7 @@ impl Proxy {
         Response::from_parts(parts, Relay::body(first, rest, self))
     }
 
-    /// Tells the router the usage of the prompt, if this part of a response has it.
+    /// Reports the prompt's token usage to the router, if this chunk of the response contains it.
     pub(super) fn read_usage(&mut self, part: &[u8]) {
         if let Some(usage) = self.awaits_usage.then(|| Usage::find(self.route, part)).flatten() {
             self.awaits_usage = false;
@@ -323,7 +325,7 @@ impl Proxy {
         self.gateway.cores.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
     }
 
-    /// The response has ended. Only the first call counts.
+    /// Records that the response has ended, and releases the request's resources. Later calls have no effect.
     pub(super) fn end(&mut self, ending: Ending<'_>) {
         if ending != Ending::Complete && !self.is_over {
             let cause = if ending == Ending::EngineDisconnected { Cause::Disconnected } else { Cause::ServerError };

@@ -15,12 +15,12 @@ use super::proxy::Proxy;
 use super::stream_start::{ABORTED, is_error_event, was_aborted};
 use crate::agent::http::ResponseBody;
 
-/// After this long without a byte, the engine's status is checked. It is the least `engine.stuck_after`.
+/// After this long without a byte, the engine's status is checked. Equals the minimum value of `engine.stuck_after`.
 const STALL: Duration = Duration::from_secs(1);
 
-/// The request counts on its endpoint until this body has ended, or is dropped.
+/// The response body for the client. The request counts as load on its endpoint until this body ends or is dropped.
 pub(super) struct Relay {
-    /// What was read to know that the response has begun.
+    /// The first frame, which was already read to detect that the response had begun.
     first: Option<Frame<Bytes>>,
     rest: ResponseBody,
     proxy: Box<Proxy>,
@@ -34,12 +34,14 @@ impl Relay {
         Body::new(Self { first, rest, proxy, last_frame_at: Instant::now(), stall_check: None })
     }
 
-    /// Clients disconnect as soon as they have read the last event, which may be before the engine ends the body.
+    /// Whether this frame completes the response. Clients disconnect as soon as they have read the last event, which
+    /// may be before the engine ends the body.
     fn is_last(&self, frame: &Frame<Bytes>) -> bool {
         self.rest.is_end_stream() || frame.data_ref().is_some_and(|data| data.ends_with(b"data: [DONE]\n\n"))
     }
 
-    /// Why nothing more will arrive, if that is known. Schedules the next check.
+    /// Returns the reason if the stream has stalled because its engine is dead or stuck. Otherwise schedules the next
+    /// check.
     fn poll_death(&mut self, context: &mut Context<'_>) -> Option<String> {
         let check = self.stall_check.get_or_insert_with(|| Box::pin(sleep(STALL)));
         while check.as_mut().poll(context).is_ready() {
@@ -82,7 +84,7 @@ impl hyper::body::Body for Relay {
                 self.proxy.end(Ending::EngineFailed);
             }
             Poll::Ready(None) => self.proxy.end(Ending::Complete),
-            // The client's stream breaks too, so that it does not take this for the end.
+            // Pass the error on, so that the client does not mistake a truncated stream for a complete one.
             Poll::Ready(Some(Err(_))) => self.proxy.end(Ending::EngineDisconnected),
             Poll::Ready(Some(Ok(frame))) if self.is_last(frame) => self.proxy.end(Ending::Complete),
             Poll::Ready(Some(Ok(_))) => self.last_frame_at = Instant::now(),

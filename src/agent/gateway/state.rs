@@ -41,13 +41,13 @@ pub(super) struct Gateway {
 pub(super) struct FromEngine;
 
 impl Gateway {
-    /// A number and a name that no other request has; the name not even on other gateways.
+    /// Allocates a request id that is unique in this gateway, and a request name that is unique across all gateways.
     pub(super) fn next_request(&self) -> (u64, String) {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         (number, [self.name_prefix.as_str(), &number.to_string()].concat())
     }
 
-    /// Reads the current `[gateway]`.
+    /// Reads the current `[gateway]` section of the configuration.
     pub(super) fn configured<T>(&self, read: impl FnOnce(&GatewayConfig) -> T) -> T {
         match &self.config.borrow().gateway {
             Some(config) => read(config),
@@ -55,7 +55,7 @@ impl Gateway {
         }
     }
 
-    /// Reads the keys that were added to it since 0.2.
+    /// Reads the `[gateway]` keys that were added after Seam 0.2, which are stored separately.
     pub(super) fn option<T>(&self, read: impl FnOnce(&GatewayOptions) -> T) -> T {
         read(&self.config.borrow().gateway_options)
     }

@@ -5,11 +5,12 @@ use std::sync::LazyLock;
 use memchr::memmem::{Finder, FinderRev};
 use serde_json::Value;
 
-/// An engine that stops or goes to sleep aborts its requests, with status 200 and partial text.
+/// The error text for an aborted request. An engine that stops or goes to sleep aborts its requests, with status 200
+/// and partial text.
 pub(super) const ABORTED: &str = "the engine aborted the request";
 
 pub(super) fn was_aborted(response: &[u8]) -> bool {
-    // Inside a string, the quotes would be escaped.
+    // Generated text cannot match: inside a JSON string, the quotes would be escaped.
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
     FINDER.find(response).is_some()
 }
@@ -20,14 +21,14 @@ pub(super) fn is_error_event(frame: &[u8]) -> bool {
     STARTS.iter().any(|start| frame.starts_with(start)) && matches!(stream_start(frame), StreamStart::Error(_))
 }
 
-/// A whole response of `/v1/responses` that has failed in spite of its status 200.
+/// Returns the parsed body if a non-streamed `/v1/responses` response has failed despite its status 200.
 pub(super) fn failed_response(response: &[u8]) -> Option<Value> {
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""failed""#));
     let parsed: Value = FINDER.find(response).and_then(|_| serde_json::from_slice(response).ok())?;
     (parsed.get("status")? == "failed").then_some(parsed)
 }
 
-/// The output tokens in the usage of a whole response.
+/// The number of output tokens in the `usage` of a non-streamed response.
 pub(super) fn output_tokens(response: &[u8]) -> Option<u64> {
     static NAMES: LazyLock<[FinderRev<'_>; 2]> =
         LazyLock::new(|| ["\"completion_tokens\":", "\"output_tokens\":"].map(FinderRev::new));
@@ -65,7 +66,7 @@ pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
         if let Some(name) = line.strip_prefix("event:") {
             event = name.trim();
         } else if let Some(data) = line.strip_prefix("data:") {
-            // Most events are output, so only those with this key near their start are parsed.
+            // Most events are output, so only those with the key `error` near their start are parsed.
             let is_named = ["error", "response.failed"].contains(&event);
             let may_be_error = is_named || data.get(..48).unwrap_or(data).contains("\"error\"");
             if let Some(data) = may_be_error.then(|| serde_json::from_str::<Value>(data).ok()).flatten()

@@ -16,14 +16,14 @@ use crate::cores::routing::{RequestRecord, Span};
 pub(super) const MAX_UNSENT: usize = 16_384;
 /// Maximum number of spans in one export.
 const MAX_BATCH: usize = 512;
-/// The pause after an export that was not full.
+/// The pause after exporting a batch that was not full.
 const BATCH_WINDOW: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the collector's response, in bytes.
 const MAX_RESPONSE: usize = 1 << 20;
 const TRACEPARENT: &str = "traceparent";
 
-/// Starts a request's span if it is to have one, and puts it into the headers.
+/// Starts a request's span if tracing is on and the trace is sampled, and sets the `traceparent` header to it.
 pub(super) fn begin(gateway: &Gateway, headers: &mut HeaderMap) -> Option<Span> {
     if gateway.configured(|config| config.otlp.is_none()) {
         return None;
@@ -56,7 +56,7 @@ pub(super) async fn export(gateway: Weak<Gateway>, mut unsent: mpsc::Receiver<(S
             if !has_warned {
                 tracing::warn!(
                     error,
-                    "span export to gateway.otlp failed: is a collector there, for HTTP (4318, not 4317)?"
+                    "span export to gateway.otlp failed; check that it is an OTLP/HTTP port (4318, not 4317)"
                 );
             }
         }

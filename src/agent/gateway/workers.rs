@@ -1,7 +1,7 @@
 //! `/workers`: the engines, in the form that callers of sglang-router expect.
 //!
 //! An added worker receives other clients' prompts. So changes need the API's token or an explicit opt-in, even on
-//! loopback, and are refused to foreign web pages.
+//! loopback, and cross-origin requests from browsers are rejected.
 
 use std::time::Duration;
 
@@ -55,7 +55,8 @@ fn worker(engine: &EngineView) -> Value {
     })
 }
 
-/// Launch scripts wait until the counts reach the size of their fleet, so only healthy engines count.
+/// Handles `GET /workers`. The per-role counts include only healthy engines, because launch scripts wait until the
+/// counts reach the size of their fleet.
 pub(super) fn list(gateway: &Gateway) -> Response {
     let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
     let count = |role| engines.iter().filter(|engine| engine.role == role && is_healthy(engine)).count();
@@ -80,9 +81,7 @@ pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) 
     let body = body.map_err(|_| invalid("reading the body timed out".to_owned()))?;
     let body = body.map_err(|error| invalid(format!("reading the body failed: {error}")))?;
     let NewWorker { url, worker_type, bootstrap_port, api_key } = serde_json::from_slice(&body).map_err(|error| {
-        invalid(format!(
-            r#"{error}; allowed an object such as {{"url": "http://gpu-0:8000", "worker_type": "decode"}}"#
-        ))
+        invalid(format!(r#"{error}; send an object such as {{"url": "http://gpu-0:8000", "worker_type": "decode"}}"#))
     })?;
     let role = match worker_type.as_deref().map(str::to_ascii_lowercase).as_deref() {
         None | Some("regular" | "both") => EngineRole::Both,
@@ -109,7 +108,7 @@ pub(super) fn remove(
     Ok(json(StatusCode::ACCEPTED, &json!({"status": "accepted", "worker_id": name})))
 }
 
-/// `is_operator`: the request has the API's token.
+/// Checks that the caller may add or remove workers. `is_operator` means that the request has the API's token.
 fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
     let forbidden = |message: &str| GatewayError::new(StatusCode::FORBIDDEN, "forbidden", message);
     refuse_foreign_pages(headers, is_operator).map_err(forbidden)?;

@@ -22,7 +22,8 @@ impl Address {
         self.ips.iter().map(|ip| SocketAddr::new(*ip, self.port))
     }
 
-    /// Two unrelated names for one IP address count as different engines: an ingress may route them by `Host`.
+    /// Whether both addresses name the same engine. Two unrelated names for one IP address count as different engines,
+    /// because an ingress may route them by `Host`.
     pub(crate) fn is_same_engine(&self, other: &Self) -> bool {
         if self.host.is_empty() || self.port != other.port || self.path != other.path {
             return false;

@@ -27,7 +27,7 @@ impl Class {
         Self { urgency: urgency(workload), leaves: above.filter_map(|other| reserve.get(&other.name)).sum() }
     }
 
-    /// Whether no person waits for the response, so that the client can simply retry later.
+    /// Whether the class is non-interactive: no person waits for the response, so the client can simply retry later.
     pub(super) fn is_patient(self) -> bool {
         self.urgency < hundredths(STRICT_FROM)
     }

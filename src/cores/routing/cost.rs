@@ -1,4 +1,4 @@
-//! The cost of serving a request on one endpoint. Every choice takes the endpoint with the lowest.
+//! The cost of serving a request on one endpoint. The router always chooses the endpoint with the lowest cost.
 //!
 //! The weights were tuned on the parts of Mooncake's conversation trace that the published comparison does not use.
 //! They are not sensitive: in a queueing model of that comparison, halving or doubling any one changed the mean time to
@@ -26,7 +26,7 @@ pub(super) enum Work {
     Decode { transfer_us: u64 },
     /// Prefill and decode, on an aggregated engine.
     Aggregated,
-    /// Prefill and decode, on a decode engine, whose streams disaggregation is meant to protect.
+    /// Prefill and decode, on a decode engine. This stalls the streams that disaggregation is meant to protect.
     Local,
 }
 
@@ -80,7 +80,7 @@ pub(super) struct Cost {
 
 impl Quote {
     /// The cost of a prompt with this many uncached tokens. No product overflows: a body has at most 2^35 tokens, and a
-    /// pace is at most a second per token.
+    /// token takes at most a second.
     #[inline]
     pub(super) fn cost(&self, uncached_tokens: u64) -> Cost {
         let session = if self.leaves_session { SESSION_US } else { 0 };
@@ -129,7 +129,7 @@ impl Cost {
     }
 }
 
-/// Such as `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.
+/// Formats a cost like `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { queue, compute, cache, stall, transfer, batch, session } = *self;
@@ -181,7 +181,7 @@ mod tests {
     }
 
     proptest! {
-        /// The search skips endpoints by this bound.
+        /// The search relies on this bound to skip endpoints.
         #[test]
         fn cached_tokens_never_save_more_than_the_bound(
             work in prop::sample::select(vec![

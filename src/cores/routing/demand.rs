@@ -28,7 +28,7 @@ pub struct Demand {
     pub max_output_tokens: Option<u64>,
     /// The minimum context length, in tokens. Raised when an engine rejects the request as too long.
     pub min_context: u64,
-    /// The first byte of the response comes with the first token, not with the last.
+    /// The response is streamed, so its first byte is sent with the first token rather than the last.
     pub is_streamed: bool,
     /// The reason why the request needs a single engine, if any.
     pub unsplittable: Option<Unsplittable>,
@@ -88,14 +88,14 @@ impl Demand {
         (prefix::tokens_of(count) * self.tokens / self.block_tokens.max(1)).min(self.tokens)
     }
 
-    /// The minimum match in a prefix index for this many prompt tokens to be cached. At least 1.
+    /// Converts prompt tokens to prefix index tokens: the shortest match at which `tokens` are cached. At least 1.
     #[inline]
     pub(super) fn block_tokens_of(&self, tokens: u64) -> u64 {
         (tokens * self.block_tokens / self.tokens.max(1)).max(1)
     }
 }
 
-/// The hash by which the router knows a name or an id.
+/// Hashes a name or an id into the key under which the router stores it.
 pub(super) fn key_of(text: &[u8]) -> u64 {
     FixedState::default().hash_one(text)
 }
@@ -111,7 +111,7 @@ pub enum Lookup {
     Listed,
     /// No engine lists the model, but any may load it on demand.
     Unknown,
-    /// An engine has loaded the model on demand. So can all engines whose base model has this key.
+    /// An engine has loaded the model on demand, so every engine whose base model has this key can load it too.
     OnDemand(u64),
 }
 

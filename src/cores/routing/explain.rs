@@ -43,7 +43,8 @@ pub(crate) fn summarize(request: &RequestRecord) -> String {
     [headline(request)].into_iter().chain(failed).chain(prefill).chain(decode).collect::<Vec<_>>().join("; ")
 }
 
-/// In a pool of aggregated engines there are no legs, and so no reason for not splitting.
+/// The label for an attempt's last leg. An attempt in a pool of aggregated engines has no decode leg, and is recognized
+/// by its empty `prefill_why`.
 fn last_leg(attempt: &Attempt) -> &'static str {
     match attempt.prefill.is_none() && attempt.prefill_why.is_empty() {
         true if attempt.failed.is_some() => "tried",
@@ -71,7 +72,7 @@ fn lines(attempt: &Attempt) -> Vec<String> {
         None => {}
     }
     if let Some(engine) = &attempt.decode {
-        // After the agent's outcome comes the router's choice among the endpoints of that host.
+        // `decode_why` has the agent's outcome, then the router's choice among the endpoints of that host.
         let why = match (&attempt.decision, attempt.decode_why.split_once("; ")) {
             (Some(decision), Some((_, endpoint))) => format!("decision {decision}; {endpoint}"),
             (Some(decision), None) => format!("decision {decision}"),

@@ -83,17 +83,17 @@ const STARTUP_MS: u64 = 10_000;
 pub(super) enum NoEndpoint {
     /// No endpoint that is up can serve the request.
     None,
-    /// All endpoints that can are temporarily full, backing off or ejected.
+    /// All endpoints that could serve the request are temporarily full, backing off or ejected.
     Busy,
 }
 
 /// The engines of one gateway, and all that it has learned about them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Fleet {
-    /// By ascending id. A vector, because every request scans it several times.
+    /// The engines, sorted by id. A vector, because every request scans it several times.
     engines: Vec<Engine>,
     last_id: u32,
-    /// The engines that agents report, by the names that those give them.
+    /// The engines that agents report, by the name that the agent uses.
     by_agent_name: BTreeMap<NodeName, EngineId>,
     /// The engines that the gateway polls directly, by their configured names.
     by_direct_name: BTreeMap<NodeName, EngineId>,
@@ -118,7 +118,8 @@ pub struct Fleet {
     pub(super) suspect_retry_budget: RetryBudget,
     pub(super) queues: Queues,
     demand: DemandMeter,
-    /// Counts choices. It orders endpoints by their last use, and drives the policy `random` with `seed`.
+    /// The sequence number of the last routing choice. It orders endpoints by their last use and, with `seed`, drives
+    /// the `random` policy.
     choices: u64,
     seed: u64,
     /// The time of the last input, for public methods that take no time argument.
@@ -147,7 +148,7 @@ impl Fleet {
         self.position(id).and_then(|at| self.engines.get_mut(at))
     }
 
-    /// `None` if the engine has been removed, or has restarted with fewer ranks.
+    /// The endpoint with this id; `None` if its engine has been removed, or has restarted with fewer ranks.
     fn endpoint_mut(&mut self, id: EndpointId) -> Option<&mut Endpoint> {
         self.engine_mut(id.engine)?.endpoints.get_mut(usize::from(id.rank))
     }
@@ -157,7 +158,7 @@ impl Fleet {
         self.by_agent_name.get(name).or_else(|| self.by_direct_name.get(name)).copied()
     }
 
-    /// The other available engines that do the same work.
+    /// The other available engines with the same base model and a role in common.
     fn peers_of<'a>(&'a self, engine: &'a Engine) -> impl Iterator<Item = &'a Engine> {
         self.engines.iter().filter(move |peer| {
             peer.id != engine.id
@@ -198,7 +199,7 @@ impl Fleet {
         self.queues.is_empty() && self.engines.iter().all(Engine::is_idle)
     }
 
-    /// A few of the engines that cannot serve, with their state.
+    /// Describes up to five engines that cannot serve, for an error message.
     pub(super) fn problems(&self) -> String {
         let problem = |engine: &Engine| match engine.status.state {
             State::Up if engine.status.models.is_empty() => Some(format!("{} lists no models", engine.contact.name)),
@@ -207,12 +208,12 @@ impl Fleet {
             _ if engine.orphan().is_some() => Some(format!("{} has lost its agent", engine.contact.name)),
             state => Some(format!("{} is {}", engine.contact.name, state.as_str())),
         };
-        let unreported = self.unreported_hosts.iter().map(|host| format!("{host} is unknown"));
+        let unreported = self.unreported_hosts.iter().map(|host| format!("{host} has not reported"));
         let listed = self.engines.iter().filter(|engine| engine.is_listed());
         listed.filter_map(problem).chain(unreported).take(5).collect::<Vec<_>>().join(", ")
     }
 
-    /// Whether some engines may just not have reported yet.
+    /// Whether the gateway has only just started, and some engines have not reported their status yet.
     pub(super) fn is_starting(&self, now: Mono) -> bool {
         let is_early = self.first_status_at.is_none_or(|at| now.ms_since(at) < STARTUP_MS);
         let is_unknown = |engine: &Engine| engine.status.state == State::Unknown;

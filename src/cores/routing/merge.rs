@@ -24,14 +24,14 @@ pub enum MergeError {
     #[error("an engine failed: {0}")]
     Error(String),
     /// The responses exceed the buffer limit.
-    #[error("the responses have more than {MAX_BUFFERED} bytes together: ask for fewer, or for a stream")]
+    #[error("the merged response exceeds {MAX_BUFFERED} bytes; request fewer choices, or use streaming")]
     TooLarge,
 }
 
 /// Merges the responses of all parts as their bytes arrive.
 #[derive(Debug, Default)]
 pub struct ResponseMerger {
-    /// Choices per prompt.
+    /// The number of choices per prompt.
     choices: usize,
     is_stream: bool,
     parts: BTreeMap<usize, Part>,
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_become_one_wherever_their_bytes_are_cut() {
+    fn streams_are_merged_wherever_their_chunks_are_split() {
         let word = |id, index| json!({"id": id, "choices": [{"index": index, "text": "é"}]});
         let last = |id, completions| json!({"id": id, "choices": [], "usage": usage(1, completions)});
         let stream = |id| format!(": ping\n\ndata: {}\r\n\r\ndata: {}\n\ndata: [DONE]\n\n", word(id, 0), last(id, 1));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_part_that_is_not_whole_spoils_all() {
+    fn an_incomplete_or_failed_part_fails_the_merge() {
         let mut merger = ResponseMerger::new(1, true);
         assert_eq!(merger.end(0), Err(MergeError::BrokeOff(0)));
         assert_eq!(merger.more(1, b"data: {\"error\":1}\n"), Err(MergeError::Error(r#"{"error":1}"#.to_owned())));

@@ -154,13 +154,13 @@ fn lanes(bytes: &[u8], at: usize) -> u8x16 {
     u8x16::new(bytes.get(at..).and_then(<[u8]>::first_chunk).copied().unwrap_or_default())
 }
 
-/// All bits set in the lanes that are `byte`, and none in the others.
+/// A mask with all bits set in the lanes that equal `byte`, and none in the others.
 #[inline(always)]
 fn is(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.cmp_eq(u8x16::splat(byte))
 }
 
-/// All bits set in the lanes that are at most `byte`, and none in the others.
+/// A mask with all bits set in the lanes that are at most `byte`, and none in the others.
 #[inline(always)]
 fn at_most(bytes: u8x16, byte: u8) -> u8x16 {
     bytes.cmp_eq(bytes.min(u8x16::splat(byte)))
@@ -203,7 +203,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(4096))]
 
         #[test]
-        fn an_outline_is_read_as_the_whole_text_is(
+        fn parsing_an_outline_matches_parsing_the_whole_text(
             words in pieces(
                 &["a", "né", "\\\"", "\\n", "\\\\", "\\/", "\\u00e9", "[1,2", ":"],
                 &["\"", "\\", "\n", "\\x", "\\u12", "\",\"k\":\"", "\":\""],

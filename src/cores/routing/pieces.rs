@@ -10,7 +10,7 @@ use bytes::{Buf, Bytes};
 pub struct Pieces(Box<[Bytes; 3]>);
 
 impl Pieces {
-    /// `own`, with `shared` inserted before its byte `at`.
+    /// Builds a body from `own`, with `shared` inserted at byte offset `at`.
     pub(super) fn around(mut own: Bytes, at: usize, shared: Bytes) -> Self {
         Self(Box::new([own.split_to(at), shared, own]))
     }

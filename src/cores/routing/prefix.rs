@@ -18,7 +18,7 @@ const BLOCKS_PER_SIZE: usize = 64;
 const MAX_BLOCKS: usize = 11 * BLOCKS_PER_SIZE;
 /// The most blocks in one index, however large the cache is.
 const MAX_INDEXED: usize = 65_536;
-/// The list of uses is compacted when it has this many more than twice the number of blocks.
+/// The list of uses is compacted when its length exceeds twice the number of blocks by this much.
 const COMPACTION_SLACK: usize = 1_024;
 
 /// The hashes of a prompt's blocks, in order.
@@ -65,7 +65,7 @@ pub(super) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u
 /// has its whole prefix present too.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PrefixIndex {
-    /// The number of each block's last use.
+    /// The sequence number of each block's last use.
     last_use: HashMap<u64, u64, FixedState>,
     /// All uses, oldest first. Only a block's last one counts.
     uses: VecDeque<Use>,
@@ -91,12 +91,12 @@ impl PrefixIndex {
         }
     }
 
-    /// The number of a block's last use.
+    /// The sequence number of a block's last use.
     pub(super) fn last_use(&self, block: u64) -> Option<u64> {
         self.last_use.get(&block).copied()
     }
 
-    /// The number of the newest use.
+    /// The sequence number of the newest use.
     pub(super) fn use_count(&self) -> u64 {
         self.use_count
     }
@@ -153,8 +153,8 @@ impl PrefixIndex {
         }
     }
 
-    /// Removes the blocks of the `count` uses after use `number`, unless they were used again. Those blocks are the end
-    /// of the prompt that was inserted then.
+    /// Undoes an insert: removes the blocks of the `count` uses after sequence number `number`, unless they were used
+    /// again. Those blocks are the end of the inserted prompt.
     pub(super) fn undo(&mut self, number: u64, count: u64) {
         let first = self.uses.partition_point(|one| one.number <= number);
         for one in self.uses.range(first..).take_while(|one| one.number <= number + count) {
@@ -165,7 +165,7 @@ impl PrefixIndex {
         }
     }
 
-    /// Evicts the blocks that were not used after the use with this number.
+    /// Evicts the blocks whose last use has this sequence number or a lower one.
     pub(super) fn evict_through(&mut self, number: u64) {
         while self.uses.front().is_some_and(|oldest| oldest.number <= number) {
             self.drop_oldest_use();
@@ -210,8 +210,8 @@ mod tests {
         let mut cache = PrefixIndex::default();
         cache.insert(&prompt(&[1, 2, 3]), 10_000);
         assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 4])), 2 * BLOCK_TOKENS);
-        assert_eq!(cache.cached_tokens(&prompt(&[2, 3])), 0, "the same text elsewhere is another");
-        assert_eq!(cache.cached_tokens(&blocks(["other", ""], &[1; BLOCK_BYTES])), 0, "of another model");
+        assert_eq!(cache.cached_tokens(&prompt(&[2, 3])), 0, "the same text at another position");
+        assert_eq!(cache.cached_tokens(&blocks(["other", ""], &[1; BLOCK_BYTES])), 0, "another model");
         cache.clear();
         assert_eq!(cache.cached_tokens(&prompt(&[1])), 0);
     }
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_prompt_has_few_blocks_and_counts_whole() {
+    fn a_long_prompt_has_few_blocks_that_cover_nearly_all_of_it() {
         let text = vec![b'a'; 32 << 20];
         let long = blocks(["m"], &text);
         assert!(long.len() <= MAX_BLOCKS);

@@ -52,7 +52,7 @@ pub enum BadBody {
     #[error("the body is not a JSON object: {0}")]
     NotJson(String),
     /// The body has too many top-level fields.
-    #[error("the body has {0} fields, allowed at most {MAX_FIELDS}")]
+    #[error("the body has {0} top-level fields, but the limit is {MAX_FIELDS}")]
     Many(usize),
     /// A required field is missing.
     #[error("the field `{0}` is missing")]
@@ -69,8 +69,8 @@ pub enum BadBody {
     },
     /// This field refers to state that only one engine has.
     #[error(
-        "{0}: responses stored by one engine are unknown to the others; send the whole conversation, and wait for \
-         the response"
+        "{0}: not supported, because a stored response exists on only one engine; send the whole conversation \
+         in a foreground request"
     )]
     Stored(&'static str),
 }
@@ -104,9 +104,10 @@ pub struct Request {
     pub demand: Demand,
     /// The engine downloads media before it counts the request as running.
     pub fetches_media: bool,
-    /// The response has the logprobs of the prompt, in a place from which they can be copied into another.
+    /// The response includes prompt logprobs, in a form that can be copied from the prefill into the decode response.
     pub(crate) needs_prompt_logprobs: bool,
-    /// The prompt's token ids can replace it. Engines that are given token ids skip the prompt's media and text.
+    /// The prompt can be replaced by its token ids, because it is only text. Engines that get token ids skip the
+    /// prompt's media and text.
     is_only_tokens: bool,
 }
 
@@ -117,7 +118,7 @@ impl Request {
     /// The body is not a JSON object, has no prompt, or has a field that the gateway cannot serve.
     pub fn parse(route: Route, mut body: Bytes) -> Result<Self, BadBody> {
         if body.starts_with(BYTE_ORDER_MARK) {
-            // Engines skip it too.
+            // Engines also skip a byte order mark.
             body = body.slice(BYTE_ORDER_MARK.len()..);
         }
         let text = std::str::from_utf8(&body).map_err(|error| BadBody::NotJson(format!("it is not UTF-8: {error}")))?;
@@ -233,7 +234,7 @@ fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
     model.map(|Text(model)| model.into()).ok_or_else(|| BadBody::Field {
         field: "model",
         found: text.chars().take(40).collect(),
-        allowed: "the name of a model, as text of at most 1024 bytes",
+        allowed: "a model name of at most 1024 bytes",
     })
 }
 

@@ -20,7 +20,7 @@ const UPKEEP_MS: u64 = 250;
 /// What the gateway reports to its router. No input holds text of a prompt, and credentials are not serialized.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum Input {
-    /// Only time has passed. Send it a few times a second: the demand is sampled on it.
+    /// A timer tick. Send it a few times a second: it samples the autoscaling demand.
     Tick,
     /// The configuration, at the start and after a reload. Requests in flight keep the rules that they began with.
     Configure(Rules, Box<Thresholds>),
@@ -28,7 +28,7 @@ pub enum Input {
     Status(Box<StatusUpdate>),
     /// The gateway no longer watches the engine with this name.
     EngineRemoved(NodeName),
-    /// The status of such an engine while it finishes its requests.
+    /// The status of a removed engine that is still finishing its requests.
     StatusOfRemoved(NodeName, Box<EngineStatus>),
     /// An agent is down, or no longer reports.
     AgentGone(NodeName),
@@ -36,7 +36,7 @@ pub enum Input {
     AgentLeft(NodeName),
     /// The gateway has checked an engine whose agent is gone.
     Proof(EngineId, Proof),
-    /// The gateway has read which process has the address of an engine whose agent is silent.
+    /// The identity of the process found at the address of an engine whose agent has stopped reporting.
     ProcessFound(EngineId, Incarnation),
     /// The mesh members with the role decode.
     DecodeHosts(BTreeSet<NodeName>),
@@ -48,14 +48,14 @@ pub enum Input {
     ConfiguredModels(BTreeSet<String>),
     /// The models of the mesh members whose engines are not up.
     MemberModels(BTreeSet<String>),
-    /// An endpoint has answered a trial request of the gateway's own, or let it time out.
+    /// The result of a trial request that the gateway sent to a silent or slow endpoint.
     Trial {
         /// The endpoint.
         endpoint: EndpointId,
-        /// Which of the two.
+        /// Whether the endpoint responded before the timeout.
         is_answered: bool,
     },
-    /// The hosts whose outgoing paths are degraded by their own fault.
+    /// The hosts that are blamed for their degraded outgoing network paths.
     Blamed(Vec<NodeName>),
     /// Another gateway's newest prompts and current load. An empty update means that it is gone.
     Peer(NodeName, PeerUpdate),
@@ -67,23 +67,23 @@ pub enum Input {
         prefill: NodeName,
         /// The name of the receiving engine.
         decode: NodeName,
-        /// Its duration and size.
+        /// The transfer's duration and size.
         handover: Handover,
     },
     /// A request has arrived.
     Begin {
-        /// Identifies it in later inputs and outputs.
+        /// The request's id in later inputs and outputs.
         request: u64,
-        /// Unique among the requests of all gateways. Attempts are named after it.
+        /// A name that is unique among the requests of all gateways. Attempt names are derived from it.
         name: String,
-        /// What it needs.
+        /// The request's properties that routing depends on.
         demand: Demand,
-        /// Its priority.
+        /// The request's priority.
         class: Class,
-        /// When its response must have begun.
+        /// The time by which the response must begin.
         deadline: Option<Mono>,
     },
-    /// A request's last step has a result.
+    /// The result of a request's current step.
     Result(u64, StepResult),
     /// The prefill leg of a request's [`Step::Concurrent`] has succeeded.
     PrefillDone(u64),
@@ -103,14 +103,14 @@ pub enum Input {
     Cancel(u64),
 }
 
-/// What the router wants done.
+/// An output of the router: a step for the gateway to perform, or a request's routing record.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output {
     /// The next step of a request, after [`Input::Begin`] and [`Input::Result`].
     Step {
         /// The request.
         request: u64,
-        /// What engines and agents call its current attempt.
+        /// The id of the request's current attempt, as sent to engines and agents.
         attempt: String,
         /// What to do.
         step: Step,
@@ -130,7 +130,7 @@ pub struct Router {
 }
 
 impl Router {
-    /// `seed` is for the policy `random`.
+    /// Creates a router without engines. `seed` seeds the `random` policy.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { fleet: Fleet::new(seed), ..Self::default() }
@@ -151,7 +151,7 @@ impl Router {
         self.fleet.can_serve(self.rules.local)
     }
 
-    /// The least time between two looks of a waiting request for capacity, in milliseconds.
+    /// The minimum time between two capacity polls of a queued request, in milliseconds.
     pub(crate) fn pause_ms(&self, request: u64) -> u64 {
         self.requests.get(&request).map_or(0, |state| state.pause_ms(&self.fleet))
     }

@@ -61,7 +61,8 @@ impl Default for Rules {
 impl Rules {
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
     pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &Demand, parts: &Parts) -> bool {
-        // An engine that implements these ranks the choices against each other.
+        // Keep these on one engine: an engine that implements `best_of` or beam search ranks the choices against each
+        // other.
         if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch])) && !fleet.can_split(demand)
         {
             return false;

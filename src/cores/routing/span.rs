@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use super::RequestRecord;
 use crate::base::model::NodeName;
 
-/// OTLP's numbers for a server's span, and for the status of one that failed.
+/// OTLP's enum values for the span kind "server" and the status code "error".
 const SERVER: u8 = 2;
 const ERROR: u8 = 2;
 

@@ -69,7 +69,7 @@ pub(crate) struct RequestState {
     outcome: Outcome,
     /// No attempt starts before this time.
     not_before: Mono,
-    /// The consecutive times that the request got no decode endpoint although not all were full.
+    /// The number of consecutive attempts that got no decode endpoint although some had capacity.
     unplaced: u32,
     ticket: Ticket,
     waiting_since: Option<Mono>,
@@ -114,7 +114,7 @@ enum DecodePlan {
     Router,
 }
 
-/// The next attempt of a request, once it may start.
+/// Describes a request's next attempt, for when it may start.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Resume {
     split: bool,
@@ -255,7 +255,7 @@ impl RequestState {
                 fleet.record_model(&self.demand, target);
             }
         }
-        // A stream may last for minutes, and will not be routed again.
+        // Free the block hashes: a stream may last for minutes, and will not be routed again.
         self.demand.blocks = Blocks::default();
     }
 
@@ -385,7 +385,7 @@ impl RequestState {
         let not_split = self.local_costs.map_or_else(
             || not_split.to_owned(),
             |(local, split)| {
-                format!("most of the prompt is cached on a decode engine: cost {local} ms there, {split} ms split")
+                format!("most of the prompt is cached on a decode engine: cost {local} ms there, {split} ms if split")
             },
         );
         self.start_attempt();
@@ -397,7 +397,8 @@ impl RequestState {
         Step::Aggregated { target }
     }
 
-    /// Whether nothing has failed yet and an engine is only late with its status, so that it may soon serve again.
+    /// Whether the request should wait for an engine to return: no attempt has failed yet, and an engine is down only
+    /// because its status is late.
     fn may_outwait(&self, now: Mono, fleet: &Fleet) -> bool {
         self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand)
     }
@@ -414,7 +415,7 @@ impl RequestState {
     fn start_attempt(&mut self) {
         self.attempt_count += 1;
         if self.attempts.len() >= MAX_ATTEMPTS {
-            // Keep the first and the newest.
+            // Keep the first attempt and the newest ones.
             self.attempts.remove(1);
         }
         let name = [&self.name, ".", &self.attempt_count.to_string()].concat();

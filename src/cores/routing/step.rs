@@ -40,7 +40,7 @@ pub enum Step {
         prefill: Target,
         /// The endpoint that generates the response.
         decode: Target,
-        /// As for `Decode`.
+        /// Whether `decode` is on the host that the agent chose, so that its lease applies.
         is_placed: bool,
     },
     /// Send the whole request to one endpoint, with a lease if it has an agent.
@@ -105,7 +105,7 @@ pub struct PlacementQuery {
 pub struct Placement {
     /// The host.
     pub node: NodeName,
-    /// The lease held there; `None` if the request's class is only observed.
+    /// The lease held there; `None` if the request's class is in observe mode.
     pub lease: Option<LeaseId>,
     /// The agent's decision record.
     pub decision: Option<DecisionId>,
@@ -127,9 +127,9 @@ pub enum NoPlacement {
 pub struct Failure {
     /// Decides what is retried, and what is avoided afterwards.
     pub cause: Cause,
-    /// For logs and `explain`.
+    /// The error text, for logs and `explain`.
     pub detail: String,
-    /// Equal for similar errors. `None` unless the request itself may have caused the failure.
+    /// A hash that is equal for similar errors. `None` unless the request itself may have caused the failure.
     pub signature: Option<u64>,
 }
 
@@ -138,7 +138,7 @@ pub struct Failure {
 pub enum Cause {
     /// No connection was made, so the engine has not seen the request.
     Connect,
-    /// The connection broke, or the engine said that it has crashed.
+    /// The connection broke, or the engine's error response shows that it has crashed.
     Disconnected,
     /// A pooled connection was found closed, and the leg could not simply be sent again.
     StaleConnection,

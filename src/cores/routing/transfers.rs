@@ -12,9 +12,10 @@ use crate::engines::Load;
 
 /// The decode engine's status includes a finished transfer after this many milliseconds.
 const POLLED_AFTER_MS: u64 = 1_000;
-/// The unreported transfers kept per pair: as many as a path's state depends on.
+/// The maximum number of unreported transfers per pair. It equals the number of samples that determine a path's state.
 const MAX_UNREPORTED: usize = crate::cores::health::live::BULK_SAMPLES;
-/// The engine's own share is known to within this factor: its token time is a mean, from a second later.
+/// The engine's share of the elapsed time is known only to within this factor, because its token time is a mean, read a
+/// second later.
 const TOKEN_TIME_UNCERTAINTY: f64 = 2.0;
 
 /// A KV transfer from one engine to another.
@@ -142,14 +143,18 @@ mod tests {
         for (tokens, fetch_ms, expected, why) in [
             (1, Some((0.0, 5_000.0)), Some((960.0, 990.0)), "a stream"),
             (1, Some((0.0, 25.0)), Some((5.0, 20.0)), "it waited in the engine"),
-            (49, Some((0.0, 5_000.0)), Some((0.0, 750.0)), "a whole answer hides its fetch"),
-            (49, Some((300.0, 500.0)), Some((280.0, 495.0)), "unless all of that host are slow"),
+            (49, Some((0.0, 5_000.0)), Some((0.0, 750.0)), "a non-streamed response hides its transfer time"),
+            (49, Some((300.0, 500.0)), Some((280.0, 495.0)), "unless all transfers to that engine are slow"),
             (1, None, None, "nothing was fetched"),
         ] {
             let mut handovers = TransferTimer::default();
             let pending = handovers.begin(NOW, transfer("p0", "d0"));
             handovers.end(NOW.plus_ms(1_000), pending, Some(tokens));
-            assert_eq!(reported(&mut handovers, NOW.plus_ms(1_999), fetch_ms), [], "the engine has not been read");
+            assert_eq!(
+                reported(&mut handovers, NOW.plus_ms(1_999), fetch_ms),
+                [],
+                "the engine has not been polled yet"
+            );
             let found = reported(&mut handovers, NOW.plus_ms(2_000), fetch_ms).pop();
             assert_eq!(found.map(|found| (found.least_ms, found.most_ms)), expected, "{why}");
         }

@@ -42,7 +42,7 @@ impl Usage {
     }
 }
 
-/// The key of the id at the start of a response of `/v1/responses`.
+/// The hash of the response id at the start of a `/v1/responses` body.
 pub(crate) fn response_key(start: &[u8]) -> Option<u64> {
     const NAME: &[u8] = b"\"id\":";
     let id = start.get(memmem::find(start, NAME)? + NAME.len()..)?.trim_ascii_start().strip_prefix(b"\"")?;

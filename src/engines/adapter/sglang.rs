@@ -9,7 +9,7 @@ use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",
-    // The first version with `/ready`.
+    // This is the first version with `/ready`.
     oldest_version: Version(0, 5, 20),
     // Prompt logprobs can be split, because the connector merges them from the prefill leg.
     split_limits: &[(Feature::ManyLogprobs, None), (Feature::PromptOutputs, None)],
@@ -38,9 +38,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model,
 };
 
-const NOT_SGLANG: &str = "the response is not that of SGLang 0.5 or later";
+const NOT_SGLANG: &str = "unexpected response; expected SGLang 0.5 or later";
 
-/// Pairing facts, and the fields of `/server_info` that hold them.
+/// The properties that paired engines must share, each with its field in `/server_info`.
 const FACTS: [(&str, &str); 5] = [
     ("version", "version"),
     ("block_size", "page_size"),

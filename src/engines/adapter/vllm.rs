@@ -12,7 +12,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // The first version that exports the time per output token under its current name.
     oldest_version: Version(0, 11, 0),
     split_limits: &[
-        // The decode engine never computes those logits. Some versions crash, and later ones ignore the KV cache.
+        // The decode engine never computes the prompt's logits. Some versions crash, and later ones ignore the KV
+        // cache.
         (Feature::PromptLogprobs, None),
         (Feature::PromptOutputs, None),
         (Feature::BestOf, None),
@@ -39,7 +40,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     is_health_route_optional: false,
     load_routes: &["/health", "/metrics"],
     read_load,
-    // Missing with several API servers, which is the default with data parallelism.
+    // vLLM omits this metric when it runs several API servers, which is the default with data parallelism.
     start_metric: "process_start_time_seconds",
     token_counter: "vllm:prompt_tokens_total",
     settings_routes: &["/version"],
@@ -91,7 +92,8 @@ struct Rank {
     metrics: EngineMetrics,
     has_request_count: bool,
     kv_usage: f64,
-    /// This version has the external prefix cache's series, so it would also export a connector's series from startup.
+    /// This vLLM version exports the external prefix cache metrics, so it would also export a connector's metrics if it
+    /// had one.
     would_show_connector: bool,
     has_nixl: bool,
 }
@@ -245,7 +247,7 @@ process_start_time_seconds 1.7e9
     }
 
     #[test]
-    fn only_a_version_that_would_show_a_connector_is_known_to_lack_one() {
+    fn a_missing_connector_is_detected_only_in_versions_that_export_its_metrics() {
         let only = |more: &str| parse_metrics(&format!("vllm:num_requests_running 0\n{more}")).0[0].1;
         let old = only("vllm:engine_sleep_state{sleep_state=\"awake\"} 0");
         assert!(old.asleep && !old.keeps_kv);

@@ -1,4 +1,5 @@
-//! vLLM's MooncakeConnector: both legs carry one transfer id, and decode is told which prefill rank has the KV.
+//! vLLM's MooncakeConnector: both legs carry one transfer id, and the decode leg names the prefill rank that has the
+//! KV.
 
 use std::collections::BTreeMap;
 

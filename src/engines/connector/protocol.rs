@@ -46,7 +46,7 @@ pub(crate) enum Calls {
 /// The server at which decode engines reach a prefill engine.
 #[derive(Clone, Copy)]
 pub(crate) struct BootstrapServer<'a> {
-    /// Without brackets.
+    /// The host name or IP address, without IPv6 brackets.
     pub(crate) host: &'a str,
     pub(crate) port: u16,
     /// The ranks that the server lists, with the id that decode engines know each by.

@@ -1,4 +1,4 @@
-//! A KV cache that vLLM engines share, such as LMCache: two ordinary requests, of which the second hits the cache.
+//! A KV cache that vLLM engines share, such as LMCache: both legs are plain requests, and the second hits the cache.
 
 use super::{Calls, Protocol};
 

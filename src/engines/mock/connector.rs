@@ -23,7 +23,7 @@ pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, option
     }
 }
 
-/// The way in which a request obtains or hands over its KV.
+/// How a request obtains or hands over its KV.
 #[derive(Clone)]
 pub(super) enum Plan {
     /// Computes its own KV.
@@ -138,7 +138,7 @@ fn sglang(leg: Leg, body: &Value, rank: &Rank, options: &Options) -> Result<Plan
     }))
 }
 
-/// A room is a positive signed 64-bit number.
+/// The request's `bootstrap_room`, which must be a positive signed 64-bit number.
 fn room(body: &Value) -> Option<u64> {
     field(body, "bootstrap_room").as_i64().filter(|room| *room > 0).map(i64::unsigned_abs)
 }

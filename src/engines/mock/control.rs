@@ -53,7 +53,10 @@ pub(super) async fn handle(connection: &Connection, head: &Parts, body: &[u8]) -
             json!({})
         }
         (method, path) => {
-            return Err(ApiError::new(StatusCode::NOT_FOUND, format!("no route {method} {path}; known are {ROUTES}")));
+            return Err(ApiError::new(
+                StatusCode::NOT_FOUND,
+                format!("no route for {method} {path}; the routes are {ROUTES}"),
+            ));
         }
     };
     Ok(response(StatusCode::OK, JSON, result.to_string()))
@@ -92,7 +95,7 @@ async fn restart(shared: Arc<Shared>, old: Arc<Process>, delay: Duration) {
     let is_dropped = shared.dropped.run_until_cancelled(tokio::time::sleep(delay)).await.is_none();
     // The engine's owner may have killed or restarted it meanwhile.
     if !is_dropped && !*shared.exited.borrow() && Arc::ptr_eq(&shared.process(), &old) {
-        // A failure shows as the engine's exit.
+        // If listening fails, the engine counts as exited.
         _ = server::relisten(&shared);
     }
 }

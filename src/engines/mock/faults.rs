@@ -23,7 +23,7 @@ pub struct Faults {
     pub hang: bool,
     /// New requests wait and running ones pause. vLLM shows it in its metrics, SGLang by a 503 from `/ready`.
     pub sleep: bool,
-    /// Generation requests fail with this status. If every rank of vLLM has it, so does `/v1/models`.
+    /// Generation requests fail with this status. In vLLM, `/v1/models` fails too if every rank has this fault.
     pub error_status: Option<u16>,
     /// The engine's health checks return 503, while it goes on serving.
     pub unhealthy: bool,

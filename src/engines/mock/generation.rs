@@ -283,7 +283,8 @@ impl Generation {
     /// Takes the time of `count` decode steps. A single step keeps the length that it began with. Several follow the
     /// batch and the prefills as those change, so the stream interval does not affect how long a response takes.
     ///
-    /// Records progress on the way, but never the last step. Returns how many steps it has recorded, and until when.
+    /// Records progress while it waits, but never the last step. Returns how many steps it has recorded, and until
+    /// when.
     async fn decode_steps(&mut self, count: usize) -> (usize, Instant) {
         let (mut recorded, mut since) = (0, Instant::now());
         let mut from = self.due + self.due.elapsed().saturating_sub(MAX_CATCH_UP);

@@ -12,7 +12,7 @@ const MAX_BUCKETS: usize = 20;
 #[derive(Clone, Copy)]
 pub(super) struct Histogram {
     pub(super) bounds: &'static [f64],
-    /// Not cumulative.
+    /// The count in each bucket; not cumulative.
     pub(super) buckets: [u64; MAX_BUCKETS],
     pub(super) count: u64,
     pub(super) sum: f64,

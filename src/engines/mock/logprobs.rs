@@ -43,7 +43,7 @@ impl Logprobs {
     }
 }
 
-/// The first token has no logprob.
+/// Pairs each prompt token with its logprob. The first token has none.
 fn scored_prompt(tokens: &[u32]) -> impl Iterator<Item = (Option<f64>, u32)> {
     scored_output(tokens).enumerate().map(|(index, (value, token))| (value.filter(|_| index > 0), token))
 }

@@ -94,7 +94,8 @@ pub struct Options {
     pub stream_interval: usize,
     /// Adds `sent_us`, the Unix time in microseconds, to the events of chat and completion streams.
     pub timestamps: bool,
-    /// Closes a connection that is idle for this long. Use `None` under a paused clock, which would jump to it.
+    /// Closes a connection that is idle for this long. Use `None` with Tokio's paused clock, which would skip ahead to
+    /// this timeout.
     pub keep_alive: Option<Duration>,
     /// The faults that every rank starts with.
     pub faults: Faults,

@@ -23,7 +23,7 @@ pub(super) struct Shared {
     pub(super) options: Options,
     pub(super) address: SocketAddr,
     pub(super) name: String,
-    /// By local rank.
+    /// The faults of each rank, by local index.
     pub(super) faults: watch::Sender<Vec<Faults>>,
     pub(super) log: Mutex<RequestLog>,
     pub(super) store: KvStore,

@@ -138,7 +138,7 @@ impl Sequence {
         self.tokens.get(first..).unwrap_or_default()
     }
 
-    /// The text needs no escaping in JSON.
+    /// The output text from token `first` on. It needs no escaping in JSON.
     pub(super) fn text_from(&self, first: usize) -> String {
         self.tokens_from(first).iter().flat_map(|token| token.to_le_bytes()).map(char::from).collect()
     }

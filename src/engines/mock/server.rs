@@ -33,7 +33,7 @@ pub(super) type Response = hyper::Response<UnsyncBoxBody<Bytes, Infallible>>;
 pub(super) const JSON: &str = "application/json";
 const EVENT_STREAM: &str = "text/event-stream; charset=utf-8";
 const BACKLOG: u32 = 4_096;
-/// Also bounds the requests in flight, and so every queue.
+/// The connection limit. It also bounds the requests in flight, and so every queue.
 const MAX_CONNECTIONS: usize = 32_768;
 const MAX_BODY_BYTES: usize = 64 << 20;
 /// The limit on the bodies of all requests in flight together.
@@ -90,7 +90,7 @@ async fn accept(shared: Arc<Shared>, process: Arc<Process>, listener: TcpListene
 }
 
 async fn serve(connection: Arc<Connection>, stream: TcpStream, _counted: GaugeGuard) {
-    // A failure only delays tokens.
+    // Ignore a failure: without `TCP_NODELAY`, tokens are only delayed.
     _ = stream.set_nodelay(true);
     let service = hyper::service::service_fn(|request| {
         let connection = Arc::clone(&connection);

@@ -9,7 +9,8 @@ use super::process::Connection;
 use super::server::{JSON, Response, error_response, injected_error, response};
 use super::{Connector, Kind, Options, Role};
 
-/// Responds to anything but a generation request. `is_generation_path` is for one with the wrong method.
+/// Responds to anything but a generation request. `is_generation_path` is set if the path is a generation route, called
+/// with the wrong method.
 pub(super) fn handle(connection: &Connection, head: &Parts, is_generation_path: bool) -> Response {
     let detail = |status: StatusCode| response(status, JSON, json!({"detail": status.canonical_reason()}).to_string());
     let reset_path = if connection.shared.options.kind == Kind::Vllm { "/reset_prefix_cache" } else { "/flush_cache" };
@@ -93,7 +94,7 @@ fn server_info(options: &Options, port: u16) -> Value {
         "load_balance_method": if options.role == Role::Prefill { "follow_bootstrap_room" } else { "round_robin" },
         "page_size": options.block_tokens, "kv_cache_dtype": "auto",
         "max_total_num_tokens": options.kv_tokens, "max_req_input_len": options.context_tokens(),
-        // So that gateways send a priority, which tests can then read. The mock's queues ignore it.
+        // Enabled so that gateways send a priority, which tests can then read. The mock's queues ignore it.
         "enable_priority_scheduling": true
     })
 }

@@ -14,9 +14,10 @@ use tokio::time::Instant;
 use super::lock;
 use super::rank::Rank;
 
-/// Open transfers beyond which no leg may wait for another. Those that hold KV are bounded by the KV blocks.
+/// With this many open transfers, new concurrent legs are rejected. Transfers that hold KV are bounded by the KV
+/// blocks.
 const MAX_OPEN: usize = 65_536;
-/// Keys of ended transfers that are remembered.
+/// The number of ended transfers whose keys are remembered.
 const MAX_ENDED: usize = 65_536;
 
 /// The outcomes of the KV that an engine computed for others, counted in prompts.
@@ -106,7 +107,7 @@ impl KvStore {
         KvCounters { held: state.open.values().filter(|open| open.kv.is_some()).count() as u64, ..state.counters }
     }
 
-    /// Frees expired KV. Expiry is lazy, because a paused clock would jump to a timer.
+    /// Frees expired KV. Expiry is lazy, because Tokio's paused clock would skip ahead to any timer.
     pub(super) fn expire(&self) {
         drop(self.state());
     }

@@ -20,7 +20,7 @@ use super::store::TransferError;
 
 pub(super) const PATH: &str = "/mock/kv";
 const MAX_RESPONSE_BYTES: u64 = 16 << 10;
-/// Releases in flight beyond which KV is left to expire.
+/// The maximum number of release calls in flight. Beyond it, KV is left to expire.
 const MAX_RELEASES: usize = 1_024;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -56,7 +56,7 @@ fn requests_without_progress_mean_stuck() {
     let waiting = || healthy(EngineMetrics { waiting: 1, work: 6.0, ..EngineMetrics::default() });
     tracker.update(at(101), LIMITS, running(0, 6.0));
     tracker.update(at(102), LIMITS, waiting());
-    assert_eq!(tracker.update(at(190), LIMITS, waiting()).state, State::Up, "its KV may come");
+    assert_eq!(tracker.update(at(190), LIMITS, waiting()).state, State::Up, "its KV may still arrive");
     assert_eq!(tracker.update(at(192), LIMITS, waiting()).state, State::Stuck);
 }
 
@@ -70,8 +70,8 @@ fn the_token_time_is_recent_and_expires() {
     for second in 2..=10 {
         tracker.update(at(second), LIMITS, tokens(10.5, 110.0));
     }
-    assert_eq!(tracker.update(at(30), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, Some(50.0), "idle since");
-    assert_eq!(tracker.update(at(31), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, None, "for too long");
+    assert_eq!(tracker.update(at(30), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, Some(50.0), "kept while idle");
+    assert_eq!(tracker.update(at(31), LIMITS, tokens(10.5, 110.0)).load.token_time_ms, None, "expired");
     tracker.update(at(41), LIMITS, tokens(10.8, 120.0));
     assert_eq!(tracker.update(at(42), LIMITS, tokens(0.1, 1.0)).load.token_time_ms, None, "another process");
 }
@@ -96,7 +96,7 @@ fn the_token_size_is_measured_from_transfers() {
     };
     assert_eq!(tracker.update(at(0), LIMITS, fetched(9e5, 100.0)).load.bytes_per_token, 100, "too few");
     assert_eq!(tracker.update(at(1), LIMITS, fetched(9e6, 1_000.0)).load.bytes_per_token, 9_000);
-    assert_eq!(tracker.update(at(2), LIMITS, fetched(9.1e6, 1_000.0)).load.bytes_per_token, 9_000, "the same");
+    assert_eq!(tracker.update(at(2), LIMITS, fetched(9.1e6, 1_000.0)).load.bytes_per_token, 9_000, "within tolerance");
     assert_eq!(tracker.update(at(3), LIMITS, broken()).load.bytes_per_token, 9_000, "kept");
 }
 
@@ -161,7 +161,7 @@ fn the_last_load_does_not_outlast_the_metrics() {
 }
 
 #[test]
-fn metrics_that_an_answer_has_shown_to_be_stale_are_ignored_until_they_change() {
+fn metrics_that_a_trial_shows_to_be_stale_are_ignored_until_they_change() {
     let mut tracker = StatusTracker::new(EngineStatus::default());
     let running = |work| healthy(EngineMetrics { running: 8, work, ..EngineMetrics::default() });
     tracker.update(at(0), LIMITS, running(1.0));

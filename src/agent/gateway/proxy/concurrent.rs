@@ -1,5 +1,5 @@
-//! Two legs at once. Neither can finish without the other, so each is closed as soon as the other fails, unless that
-//! would leave KV blocks behind.
+//! Sends the prefill and decode legs concurrently. Neither can finish without the other, so when one fails the other is
+//! cancelled, unless that would leak KV blocks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ use crate::engines::error_responses::is_schema_error;
 enum Stopped {
     Prefill(CallError),
     Decode(CallError),
-    /// That engine found the request invalid.
+    /// The prefill engine, or in the next variant the decode engine, rejected the request as invalid.
     PrefillRejected(Box<Response<Bytes>>),
     DecodeRejected(Box<Response<Bytes>>),
 }
 
-/// For the prefill leg.
+/// Unwraps the outcome of the prefill leg, turning a client error into [`Stopped::PrefillRejected`].
 fn served<T>(outcome: Outcome<T>) -> Result<T, Stopped> {
     match outcome {
         Outcome::Served(value) => Ok(value),
@@ -37,7 +37,7 @@ fn served<T>(outcome: Outcome<T>) -> Result<T, Stopped> {
     }
 }
 
-/// `None` if the prefill engine has not reported where decode engines reach it.
+/// Builds the connector's fields for both legs; `None` if the prefill engine has not reported its bootstrap address.
 fn build_legs(prefill: &Target) -> Option<ConcurrentLegs> {
     let Calls::Concurrent(build) = prefill.engine.pairing.connector.protocol().calls else { return None };
     build(prefill.engine.pairing.bootstrap_server()?, prefill.rank, getrandom::u64().ok()?)
@@ -76,7 +76,7 @@ impl Pair {
         }
     }
 
-    /// Has some decode engine fetch the KV cache, only to free it.
+    /// Makes any decode engine fetch the KV cache, only so that the prefill engine frees it.
     async fn discard(&self) {
         let (router, prefill) = (&self.gateway.cores.router, self.prefill.endpoint.engine);
         let Some(target) = router.read(|fleet, now| fleet.discarder(now, &self.request.demand, prefill)) else {
@@ -88,13 +88,14 @@ impl Pair {
     }
 }
 
-/// What becomes of a prefill leg that the request no longer waits for.
+/// How to clean up a prefill leg that the request no longer waits for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Cleanup {
     Close,
-    /// The decode engine frees its blocks when the KV cache has arrived.
+    /// Let the leg finish, because the decode engine frees its blocks only after the KV cache has arrived.
     Finish,
-    /// No decode engine has asked for the KV cache, which the prefill engine would hold for minutes.
+    /// Let the leg finish, then discard its KV cache. No decode engine has requested it, so the prefill engine would
+    /// keep it for minutes.
     FinishAndDiscard,
 }
 
@@ -102,7 +103,7 @@ type Prefilling = Pin<Box<dyn Future<Output = Result<Bytes, Stopped>> + Send>>;
 
 struct PrefillLeg {
     pair: Arc<Pair>,
-    /// `None` once it has ended.
+    /// The call in flight; `None` once it has ended.
     running: Option<Prefilling>,
     cleanup: Cleanup,
 }
@@ -125,8 +126,8 @@ impl Drop for PrefillLeg {
 }
 
 impl Proxy {
-    /// The response counts only after the prefill leg has succeeded: when that was rejected, decode engines have
-    /// responded with another prompt's text.
+    /// Sends both legs at once. The decode response is used only after the prefill leg has succeeded: decode engines
+    /// have been seen to return another prompt's text when the prefill leg was rejected.
     pub(super) async fn concurrent(
         &mut self,
         attempt: Attempt<'_>,
@@ -181,7 +182,7 @@ impl Proxy {
         };
         leg.cleanup = match &result {
             _ if is_unasked && protocol.prefill_must_finish => Cleanup::FinishAndDiscard,
-            // That engine may only be late, and still wait for the KV cache.
+            // The decode engine may only be slow, and still be waiting for the KV cache.
             Err(Stopped::Decode(error)) if error.failure.cause == Cause::Lost => cleanup,
             _ => Cleanup::Close,
         };

@@ -1,4 +1,4 @@
-//! Two legs, one after the other.
+//! Sends the prefill leg, and then the decode leg.
 
 use std::pin::pin;
 
@@ -44,7 +44,8 @@ impl Proxy {
             if let Ok(Outcome::Served(body)) = &outcome {
                 response = Some(body.clone());
             }
-            // From here on the KV cache has an owner, even if the client leaves during the next wait.
+            // Wrap the offer in `HeldKv` now, so that the KV cache is freed even if the client disconnects during the
+            // next await.
             let outcome = outcome.and_then(|outcome| match outcome {
                 Outcome::Served(response) if returns_offer => Ok(Outcome::Served(Some(HeldKv {
                     offer: Some(KvOffer::parse(&response)?),
@@ -86,8 +87,10 @@ impl Proxy {
         if let Some(address) =
             offer.and_then(|offer| offer.unreachable_address(&prefill.engine.url, &decode.engine.url))
         {
-            let detail =
-                format!("{}: the engine offers its KV cache at {address}: {SIDE_CHANNEL}", prefill.engine.name);
+            let detail = format!(
+                "{}: the engine offers its KV cache at {address}, which other hosts cannot reach; {SIDE_CHANNEL}",
+                prefill.engine.name
+            );
             return Next::Report(StepResult::Failed(Cause::KvUnreachable.because(detail)));
         }
         self.activate_lease(is_placed);

@@ -43,7 +43,7 @@ impl Affinity {
         self.responses.insert(now, key, engine);
     }
 
-    /// The sessions and responses that were evicted for lack of space, since the start.
+    /// The number of sessions and responses evicted for lack of space since startup.
     pub(super) fn dropped(&self) -> u64 {
         self.sessions.dropped_early() + self.responses.dropped_early()
     }
@@ -53,8 +53,8 @@ impl Affinity {
         self.responses.get(demand.previous_response?)
     }
 
-    /// Whether waiting for a prefix has cost as much as computing it once more. This is the ski-rental rule: whatever
-    /// requests follow, the total cost is at most twice the optimum.
+    /// Whether a prefix is hot: its requests have together waited as long as computing it on another endpoint would
+    /// take. This is the ski-rental rule: whatever requests follow, the total cost is at most twice the optimum.
     pub(super) fn is_hot(&self, last_block: u64, compute_us: u64) -> bool {
         self.waited_us.get(last_block).is_some_and(|waited_us| waited_us >= compute_us)
     }

@@ -55,7 +55,7 @@ struct Breaker {
     open_until: Mono,
     has_trial: bool,
     errors: u32,
-    /// A request that failed here was then served elsewhere, or could not even connect.
+    /// The fault is confirmed: a request that failed here was then served elsewhere, or could not even connect.
     is_confirmed: bool,
 }
 
@@ -105,7 +105,8 @@ impl Breakers {
         self.open_one(now, key);
     }
 
-    /// If two failing pairs share an engine, that engine is the likelier cause.
+    /// If `key` is a pair that shares an engine with another failing pair, opens that engine's breaker: it is the
+    /// likelier cause.
     fn open_shared_engine(&mut self, now: Mono, key: Key) {
         if let Key::Pair { prefill, decode } = key {
             let mut opened = self.0.iter().filter(|(_, breaker)| breaker.times_opened > 0);

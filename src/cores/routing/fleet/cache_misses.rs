@@ -2,20 +2,22 @@
 
 use serde::{Deserialize, Serialize};
 
-/// One miss may be due to its request, such as one for the logprobs of its prompt.
+/// The number of misses that trigger an eviction. A single miss may be caused by the request itself, for example by
+/// asking for prompt logprobs.
 const MIN_MISSES: u8 = 3;
 
 /// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
-/// so it has nothing older either.
+/// so it has evicted all older prefixes too.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Misses {
     count: u8,
-    /// The last use of the oldest missed prefix.
+    /// The sequence number of the oldest missed prefix's last use in the index.
     oldest: u64,
 }
 
 impl Misses {
-    /// Returns the use through which the index is to be evicted, once enough misses agree.
+    /// Records a cache hit or miss. After enough misses, returns the sequence number up to which the index must be
+    /// evicted.
     pub(super) fn record(&mut self, last_use: u64, is_hit: bool) -> Option<u64> {
         if !is_hit {
             *self = Self {

@@ -11,17 +11,19 @@ use crate::base::model::Role;
 use crate::cores::routing::{Demand, Usage};
 use crate::engines::Priority;
 
-/// The tokens of a shorter prompt are mostly those of its template.
+/// The shortest prompt that is used for calibration. In a shorter one, most tokens come from the chat template.
 const MIN_SIZE_TOKENS: u64 = 256;
 /// The weight of a new sample in the moving average.
 const WEIGHT: f64 = 0.125;
-/// The plausible tokens per four bytes. A count outside this range includes input that the gateway does not see.
+/// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not
+/// see.
 const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
-/// A shorter prefix may be missing only because the engine's blocks are larger.
+/// The shortest prefix whose absence counts as a cache miss. A shorter one may be missing only because the engine's
+/// blocks are larger.
 const MIN_MISS_TOKENS: u64 = 512;
 
 impl Fleet {
-    /// Scales the size of a text prompt by what its model's engines have counted. Calling it again has no effect.
+    /// Corrects a text prompt's token estimate by the ratio measured for its model. Calling it again has no effect.
     pub(crate) fn calibrate(&self, demand: &mut Demand) {
         if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
             demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
@@ -57,14 +59,14 @@ impl Fleet {
         }
     }
 
-    /// Keeps the ratios bounded by the models that engines have.
+    /// Drops the token ratios of models that no engine has any more.
     pub(super) fn expire_token_ratios(&mut self) {
         let mut ratios = std::mem::take(&mut self.token_ratios);
         ratios.retain(|model, _| model.is_empty() || self.has_model(model));
         self.token_ratios = ratios;
     }
 
-    /// Sets each endpoint's pace: the usual one of its model, scaled if its own samples clearly differ.
+    /// Sets each endpoint's time per prompt token: the median for its model, scaled if its own samples clearly differ.
     pub(super) fn refresh_paces(&mut self, now: Mono) {
         let mut by_model: BTreeMap<&str, (Vec<f64>, Vec<f64>)> = BTreeMap::new();
         for (engine, model) in self.engines.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {

@@ -5,7 +5,8 @@ use super::{Endpoint, Engine, Exclusions, Fleet, Ticket, Waiter};
 use crate::base::core::Mono;
 use crate::cores::routing::{Class, Demand, Lookup};
 
-/// For this long, smaller requests may overtake one whose prompt fits no KV cache yet, in milliseconds.
+/// The time for which smaller requests may overtake a queued request whose prompt fits in no free KV cache, in
+/// milliseconds.
 const BACKFILL_MS: u64 = 1_000;
 /// The number of requests ahead in the queue that are checked for such starvation.
 const MAX_BACKFILL_CHECKS: usize = 8;
@@ -18,7 +19,7 @@ impl Fleet {
         let lengths = self.engines.iter().filter(|engine| engine.serves(demand)).map(|engine| engine.max_model_len);
         let enough = || lengths.clone().filter(|length| *length >= needed).min().or_else(|| lengths.clone().max());
         let kind = Kind {
-            // Clients can make up any number of names.
+            // Only listed models get their own queue, because clients can send any number of unknown names.
             model: demand.model.clone().filter(|_| demand.lookup == Lookup::Listed),
             native_route: Some(demand.route).filter(|route| route.is_native()),
             min_model_len: is_restricted.then(enough).flatten(),
@@ -40,7 +41,8 @@ impl Fleet {
         })
     }
 
-    /// Whether all free capacity is reserved for more urgent classes, or owed to requests ahead in the queue.
+    /// Whether the request must wait because all free capacity is reserved for more urgent classes, or needed by
+    /// requests ahead of it in the queue.
     pub(in crate::cores::routing) fn must_yield(
         &self,
         now: Mono,

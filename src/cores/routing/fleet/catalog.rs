@@ -20,7 +20,7 @@ pub(in crate::cores::routing) struct Catalog {
     departed: BTreeMap<String, Mono>,
     /// The key of the base model of each adapter that was loaded on demand.
     adapters: BTreeMap<String, u64>,
-    /// The entries that were dropped for lack of space, since the start.
+    /// The number of entries dropped for lack of space since startup.
     dropped: u64,
 }
 

@@ -13,8 +13,8 @@ use crate::cores::routing::{Demand, Policy};
 
 /// The limit on concurrent long prompts per decode endpoint, in a fleet with prefill engines.
 const MAX_LONG_PREFILLS: u32 = 2;
-/// A turn with more new tokens stays local only if that is cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, so the
-/// margin favours the running streams.
+/// A request with at least this many uncached tokens is served locally (aggregated on a decode engine) only if that is
+/// cheaper by [`LOCAL_MARGIN_US`]. Costs are estimates, so the margin favours the running streams.
 const SMALL_TURN_TOKENS: u64 = 512;
 const LOCAL_MARGIN_US: u64 = 50_000;
 /// The maximum number of host costs in a placement query.
@@ -62,7 +62,7 @@ impl Fleet {
         excluded: &Exclusions,
     ) -> Result<Pick<'_>, NoEndpoint> {
         let context = self.needed_context(demand);
-        // Whether each group of interchangeable prefill engines is stranded.
+        // For each group of interchangeable prefill engines: whether all of its decode partners are full.
         let groups = self.prefill_groups(demand, context).into_iter().filter_map(|group| {
             let mut partners = self.partners(group, demand, context).flat_map(|engine| &engine.endpoints).peekable();
             partners.peek()?;
@@ -116,7 +116,8 @@ impl Fleet {
             Search { purpose: Purpose::Decode { prefill }, policy, demand, excluded },
             candidates,
             |engine, rank, tier| {
-                // An engine that serves only in pairs queues without limit, and would block its prefill engine too.
+                // Enforce the session limit for an engine that serves only in pairs: it would queue without limit, and
+                // block its prefill engine too.
                 let has_slot = engine.status.serves_aggregated() || rank.free_sessions() > 0;
                 (is_leased || has_slot && !tier.is_ejected)
                     .then(|| Tier { is_full: rank.is_full(demand.tokens), ..tier })
@@ -163,14 +164,15 @@ impl Fleet {
         let search = Search { purpose: Purpose::Aggregated, policy, demand, excluded };
         let is_limited = is_long && self.knows_prefill(demand);
         let pick = self.best(now, search, candidates, |engine, rank, tier| {
-            // An engine without a connector exists to compute its own prompts.
+            // The limit on long prompts does not apply to an aggregated engine, which always computes its own.
             let may_prefill = !is_limited || engine.status.aggregated_only || rank.prompts.long() < MAX_LONG_PREFILLS;
             (may_prefill && !tier.is_ejected && !rank.is_full(demand.tokens)).then_some(tier)
         });
         pick.ok_or(if engines.is_empty() { NoEndpoint::None } else { NoEndpoint::Busy })
     }
 
-    /// The cost of serving a request locally and that of splitting it, in milliseconds, if the first is lower.
+    /// Decides whether a decode engine should serve the request aggregated. If so, returns that cost and the higher
+    /// cost of splitting, in milliseconds.
     ///
     /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt goes to the prefill
     /// engines however busy they are, because their purpose is to keep such prompts away from the streams. For the same

@@ -14,7 +14,7 @@ const SMOOTHING_MS: f64 = 15_000.0;
 /// A demand that has decayed below this is zero, so that an autoscaler can scale to zero.
 const NEGLIGIBLE: f64 = 0.005;
 
-/// The requests for one model that a gateway has no engine for.
+/// The requests for one model that are queued in a gateway because no engine has capacity.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Backlog {
@@ -43,7 +43,7 @@ pub(super) struct DemandMeter {
     /// This gateway's backlogs at the last sample.
     pub(super) backlogs: Backlogs,
     pub(super) peer_backlogs: BTreeMap<NodeName, Backlogs>,
-    /// The size at which each rank's batch has stayed while requests waited, and since when.
+    /// For each rank: the batch size at which it has stopped growing while requests waited, and since when.
     pub(super) plateaus: BTreeMap<EndpointId, (u32, Mono)>,
 }
 

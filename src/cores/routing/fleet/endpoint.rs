@@ -17,7 +17,7 @@ use crate::cores::routing::prefix::PrefixIndex;
 use crate::cores::routing::{Blocks, Demand};
 use crate::engines::{Load, State};
 
-/// Keeps sums of costs far from overflowing.
+/// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
 const MAX_QUEUE_US: u64 = 1 << 50;
 
 /// The work that one gateway has in flight on an endpoint. The serialized names are those of the 0.2 mesh protocol.
@@ -162,8 +162,8 @@ impl Endpoint {
         self.load.requests().max(work.responses).saturating_add(work.cancelled)
     }
 
-    /// The requests that a new one would share the batch with. Excludes those that have ended since the last report: a
-    /// conversation's own last turn must not drive it away from its cache.
+    /// The requests that a new one would share the batch with. Excludes those that have ended since the last report, so
+    /// that a conversation's finished turn does not count as load and push the next turn away from its cache.
     pub(super) fn batch_size(&self) -> u32 {
         let (work, ended) = (self.work(), self.ended_responses.min(self.reported_responses));
         self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
@@ -173,7 +173,7 @@ impl Endpoint {
         if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(self.requests()) }
     }
 
-    /// The free sessions that the endpoint's agent, if any, also counts as free.
+    /// The number of sessions that both the gateway and the endpoint's agent, if any, count as free.
     pub(super) fn confirmed_free_sessions(&self, tokens: u64) -> u32 {
         if self.is_full(tokens) {
             return 0;
@@ -193,7 +193,7 @@ impl Endpoint {
         (load.max_sessions > 0 && requests >= load.max_sessions) || lacks_kv
     }
 
-    /// Whether the endpoint is full while cancelled requests hold slots, which only gateways see and agents do not.
+    /// Whether the endpoint is full while cancelled requests hold slots, which agents cannot see.
     pub(super) fn is_blocked_by_cancelled(&self) -> bool {
         self.work().cancelled > 0 && self.free_sessions() == 0
     }

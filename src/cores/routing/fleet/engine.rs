@@ -27,13 +27,13 @@ coded!(
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct AgentWatch {
     pub(super) host: NodeName,
-    /// What it calls the engine.
+    /// The agent's name for the engine.
     pub(super) name: NodeName,
-    /// When a report, or a check by the gateway, last showed which process has the engine's address.
+    /// The last time that a report, or a check by the gateway, confirmed which process listens at the engine's address.
     pub(super) confirmed_at: Mono,
     /// Set once the agent is gone. The engine's status is then only its last report.
     pub(super) orphan: Option<Box<Orphan>>,
-    /// It is not asked for placements until then, because one timed out.
+    /// The agent gets no placement queries until this time, because one timed out.
     pub(super) silent_until: Option<Mono>,
 }
 
@@ -57,41 +57,43 @@ pub(super) enum OrphanState {
 pub(super) struct Engine {
     pub(super) id: EngineId,
     pub(super) agent: Option<AgentWatch>,
-    /// Its configured name, if the gateway watches it whenever no agent does.
+    /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
+    /// agent does.
     pub(super) direct_name: Option<NodeName>,
     pub(super) address: Address,
     pub(super) contact: Arc<Contact>,
-    /// Without `ranks`, which are in `endpoints`.
+    /// The last status, without `ranks`, which are stored in `endpoints`.
     pub(super) status: EngineStatus,
-    /// The most tokens of prompt and output together; `u64::MAX` if it does not say.
+    /// The context length, in tokens of prompt and output together; `u64::MAX` if the engine does not report it.
     pub(super) max_model_len: u64,
-    /// At least one.
+    /// One endpoint for each data-parallel rank; never empty.
     pub(super) endpoints: Vec<Endpoint>,
-    /// Its host's outgoing paths are degraded by that host's own fault.
+    /// The engine's host is blamed for its degraded outgoing network paths.
     pub(super) is_blamed: bool,
-    /// It gets no prefill legs until then, because one returned no usable KV cache.
+    /// The engine gets no prefill legs until this time, because one returned no usable KV cache.
     pub(super) no_kv_until: Option<Mono>,
-    /// What its kind and version cannot split, and until `learned_until`, the routes on which it returned no KV cache.
+    /// The features that the engine's kind and version cannot split. Until `learned_until`, also the routes on which it
+    /// returned no KV cache.
     pub(super) unsplittable: Features,
     pub(super) learned_until: Option<Mono>,
-    /// Since when it has been down, unless it is finishing its requests.
+    /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
     pub(super) down_since: Option<Mono>,
-    /// The fleet's count of choices when its last status arrived.
+    /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
     pub(super) choices_at_status: u64,
 }
 
 impl Engine {
-    /// The host of its agent, unless that is gone.
+    /// The host of the engine's agent; `None` if it has no agent, or the agent is gone.
     pub(super) fn live_agent(&self) -> Option<&NodeName> {
         self.agent.as_ref().filter(|agent| agent.orphan.is_none()).map(|agent| &agent.host)
     }
 
-    /// Whether its status is kept current.
+    /// Whether an agent or the gateway polls the engine, so that its status is current.
     pub(super) fn is_watched(&self) -> bool {
         self.direct_name.is_some() || self.live_agent().is_some()
     }
 
-    /// An operator has removed it. It stays only until its requests are done.
+    /// Whether the engine has been removed. It stays in the fleet only until its requests have finished.
     pub(super) fn is_removed(&self) -> bool {
         self.agent.is_none() && self.direct_name.is_none()
     }
@@ -100,12 +102,12 @@ impl Engine {
         self.status.state == State::Up && !self.is_removed()
     }
 
-    /// Whether it accepts new requests.
+    /// Whether the engine accepts new requests.
     pub(super) fn is_available(&self) -> bool {
         self.is_up() && !self.status.draining
     }
 
-    /// Whether it is down only because its status has been late, and not for long.
+    /// Whether the engine counts as down only because its status polls time out, and for less than its `stuck_after`.
     pub(super) fn is_only_late(&self, now: Mono) -> bool {
         let is_recent = |since: Mono| now.ms_since(since) < self.status.patience_ms();
         self.status.is_late && self.down_since.is_some_and(is_recent) && !self.status.draining && self.is_watched()
@@ -127,7 +129,7 @@ impl Engine {
         model.is_none_or(|model| self.status.models.iter().any(|served| served.id == model))
     }
 
-    /// The model that it has loaded, as opposed to adapters. Engines are compared only if theirs is the same.
+    /// The engine's base model, as opposed to its adapters. Engines are compared only if they have the same base model.
     pub(super) fn base_model(&self) -> Option<&str> {
         self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
     }
@@ -136,12 +138,12 @@ impl Engine {
         !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_route == Some(route.path()))
     }
 
-    /// Whether it has the request's model and route.
+    /// Whether the engine has the request's model and route.
     pub(super) fn serves(&self, demand: &Demand) -> bool {
         (self.has_model(demand.model.as_deref()) || self.may_load(demand)) && self.has_route(demand.route)
     }
 
-    /// Whether it may have the request's model without listing it.
+    /// Whether the engine may be able to serve the request's model without listing it.
     #[inline]
     fn may_load(&self, demand: &Demand) -> bool {
         let fits = match demand.lookup {
@@ -156,13 +158,13 @@ impl Engine {
             .is_some_and(|(it, name)| (it.adapter().may_have_model)(name))
     }
 
-    /// Whether a prompt is still cached there afterwards. An engine that exists to compute prompts may have a cache in
-    /// its connector, even without one of its own.
+    /// Whether a prompt stays cached on the engine after it is served. A prefill or aggregated engine may have a cache
+    /// in its connector, even if its own prefix cache is off.
     pub(super) fn keeps_prompts(&self) -> bool {
         !self.status.lacks_prefix_cache || self.status.aggregated_only || self.has_role(Role::Prefill)
     }
 
-    /// Whether a request goes to the rank that the router chose.
+    /// Whether the engine sends this request to the rank that the router chose, rather than picking one itself.
     pub(super) fn obeys_rank(&self, demand: &Demand) -> bool {
         let is_rank_aware = |kind: EngineKind| kind.adapter().rank_aware_routes.contains(&demand.route.path());
         // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
@@ -177,12 +179,13 @@ impl Engine {
         self.status.pairing.max_prompt_tokens.unwrap_or(u64::MAX)
     }
 
-    /// The most tokens of prompt and output together that it accepts from this request.
+    /// The engine's limit for this request, in tokens of prompt and output together.
     pub(super) fn context(&self, demand: &Demand) -> u64 {
         self.max_prompt_tokens().saturating_add(demand.max_output_tokens.unwrap_or(0)).min(self.max_model_len)
     }
 
-    /// The same for a prefill leg, which has no output unless the connector sends the whole request to both engines.
+    /// Like [`context`](Self::context), for a prefill leg. That leg needs no space for output, unless the connector
+    /// sends the whole request to both engines.
     pub(super) fn prefill_context(&self, demand: &Demand) -> u64 {
         if self.status.pairing.connector.is_concurrent() {
             return self.context(demand);
@@ -190,12 +193,12 @@ impl Engine {
         self.max_prompt_tokens().min(self.max_model_len).saturating_add(demand.max_output_tokens.unwrap_or(0))
     }
 
-    /// Whether it can take a request's decode leg from some prefill engine.
+    /// Whether the engine can take the request's decode leg from some prefill engine.
     pub(super) fn can_decode(&self, demand: &Demand) -> bool {
         self.has_role(Role::Decode) && self.is_available() && self.serves(demand)
     }
 
-    /// Whether it can take the prefill leg of a request that needs this context.
+    /// Whether the engine can take the prefill leg of a request that needs `context` tokens.
     pub(super) fn can_prefill(&self, demand: &Demand, context: u64) -> bool {
         self.has_role(Role::Prefill)
             && self.is_available()
@@ -210,14 +213,14 @@ impl Engine {
         (self.status.serves_aggregated() || demand.route.only_tokenizes()) && self.context(demand) >= context
     }
 
-    /// Whether their connectors and KV layouts match.
+    /// Whether the two engines' connectors and KV layouts match.
     pub(super) fn is_compatible(&self, other: &Self) -> bool {
         !self.status.aggregated_only
             && !other.status.aggregated_only
             && self.status.pairing.is_compatible(&other.status.pairing)
     }
 
-    /// Whether `other` can continue from it, for a request that needs this context.
+    /// Whether `other` can decode from this engine's KV cache, for a request that needs `context` tokens.
     pub(super) fn pairs_with(&self, other: &Self, demand: &Demand, context: u64) -> bool {
         self.prefill_context(demand).min(other.context(demand)) >= context
             && self.is_compatible(other)
@@ -225,7 +228,7 @@ impl Engine {
             && (demand.names_one_model() || self.shares_default_model(other))
     }
 
-    /// Whether it pairs with the same engines as `other` for this request.
+    /// Whether this engine and `other` have the same possible partners for this request.
     pub(super) fn is_interchangeable(&self, other: &Self, demand: &Demand) -> bool {
         let (ours, theirs) = (&self.status.pairing, &other.status.pairing);
         ours.connector == theirs.connector
@@ -233,23 +236,24 @@ impl Engine {
             && (demand.names_one_model() || self.shares_default_model(other))
     }
 
-    /// A request that names no model gets each engine's own, and KV of one model is garbage to another.
+    /// Whether `other` has one of this engine's base models. A request that names no model runs on each engine's
+    /// default model, and one model's KV cache is garbage to another.
     pub(super) fn shares_default_model(&self, other: &Self) -> bool {
         let mut base_models = self.status.models.iter().filter(|model| model.parent.is_none()).peekable();
         base_models.peek().is_none() || base_models.any(|model| other.has_model(Some(&model.id)))
     }
 
-    /// Since when none of its ranks has counted a request.
+    /// The time since which all of the engine's ranks have reported no requests.
     pub(super) fn idle_since(&self) -> Option<Mono> {
         self.endpoints.iter().try_fold(Mono(0), |latest, rank| Some(latest.max(rank.idle_since?)))
     }
 
-    /// Whether no request of this gateway is in flight there.
+    /// Whether this gateway has no request in flight on the engine.
     pub(super) fn is_idle(&self) -> bool {
         self.endpoints.iter().all(Endpoint::is_idle)
     }
 
-    /// Its endpoints with their ids.
+    /// The engine's endpoints, with their ids.
     pub(super) fn ranks(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> + Clone {
         (0..).zip(&self.endpoints).map(|(rank, endpoint)| (EndpointId { engine: self.id, rank }, endpoint))
     }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointId, EngineId, Target};
 
-/// Whole engines and single ranks. There are few: one for each failed attempt.
+/// The engines and individual ranks that a request must avoid. There are few: one for each failed attempt.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
     failed: Vec<(EngineId, Option<u16>)>,

@@ -8,11 +8,12 @@ use crate::base::core::Mono;
 use crate::cores::routing::Demand;
 use crate::engines::State;
 
-/// A request that another engine could take waits on a dead engine for only `stuck_after` divided by this.
+/// If another engine could take a request, it waits on a dead engine for only `stuck_after` divided by this.
 const FAILOVER_DIVISOR: u64 = 3;
 /// An engine may download media for this many times its `stuck_after`. vLLM allows 30 s for each item.
 const MEDIA_TIMEOUT_FACTOR: u64 = 4;
-/// Longer than a request takes to show in the polls of an idle engine, in milliseconds.
+/// The minimum idle time before a request counts as lost, in milliseconds. A request shows up in an engine's polls
+/// sooner than this.
 const MIN_LOST_AFTER_MS: u64 = 5_000;
 
 impl Fleet {
@@ -48,7 +49,7 @@ impl Fleet {
         let since = since.plus_ms(if fetches_media { MEDIA_TIMEOUT_FACTOR * stuck_after_ms } else { 0 });
         let idle_ms = now.ms_since(idle_since.max(since));
         (idle_ms >= stuck_after_ms.max(MIN_LOST_AFTER_MS))
-            .then(|| format!("the engine has counted no request for {} s", idle_ms / 1_000))
+            .then(|| format!("the engine lost the request: it has reported being idle for {} s", idle_ms / 1_000))
     }
 
     /// The reason why a response that has begun, and has had no byte for `silent_ms`, will not continue, if known. A
@@ -70,8 +71,8 @@ impl Fleet {
         engine.status.is_late || engine.endpoints.get(usize::from(target.endpoint.rank)).is_some_and(has_stopped)
     }
 
-    /// Whether an engine for the request may serve again at any moment: only its status or its proof of identity is
-    /// late.
+    /// Whether an engine for the request may serve again at any moment: it is down only because its status poll or its
+    /// identity check has not completed.
     pub(in crate::cores::routing) fn has_late_engine(&self, now: Mono, demand: &Demand) -> bool {
         self.engines.iter().any(|it| (it.is_only_late(now) || it.is_awaited(now)) && it.serves(demand))
     }

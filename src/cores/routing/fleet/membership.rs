@@ -1,4 +1,4 @@
-//! Engines that come and go, and who watches each.
+//! Adds and removes engines, and tracks each one's watcher: the agent or gateway that polls it.
 //!
 //! An engine has one watcher at a time. An agent is preferred, because it also has paths and leases. The gateway
 //! watches a configured engine whenever no agent does. Across a change of watcher the engine keeps its id, and with it
@@ -16,19 +16,19 @@ use crate::base::model::{NodeName, Role};
 use crate::cores::routing::Address;
 use crate::engines::{Credentials, EngineKind, EngineStatus, Features, MAX_RANKS, RankStatus, State};
 
-/// How long an engine holds the slot of a cancelled request at most, in milliseconds.
+/// The longest time that an engine keeps the slot of a cancelled request, in milliseconds.
 const CANCELLED_SLOT_MS: u64 = 30_000;
-/// By then a prefill engine has noticed a closed connection, and a poll shows it, in milliseconds.
+/// The time within which a prefill engine notices a closed connection and a poll reflects that, in milliseconds.
 const CANCEL_NOTICED_MS: u64 = 5_000;
 
 /// A watcher's report on one engine.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StatusUpdate {
-    /// What the watcher calls the engine.
+    /// The watcher's name for the engine.
     pub name: NodeName,
     /// The reporting agent's host; `None` if the gateway polled the engine itself.
     pub agent: Option<NodeName>,
-    /// Tells whether an agent and the gateway mean the same engine.
+    /// The engine's address, used to detect that an agent and the gateway report the same engine.
     pub address: Address,
     /// The engine's status.
     pub status: EngineStatus,
@@ -49,10 +49,10 @@ impl Fleet {
         let Some(engine) = id.and_then(|id| self.position(id)).and_then(|at| self.engines.get_mut(at)) else { return };
         let StatusUpdate { address, status, credentials, .. } = update;
         (engine.address, engine.choices_at_status) = (address, self.choices);
-        // A watcher that has just started knows less than the router does.
+        // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
             let has_recovered = engine.status.state != State::Up && status.state == State::Up;
-            // Unless it was only late, it is a new process or has lost its state.
+            // An engine that was down, other than by poll timeouts, has restarted or lost its state.
             let has_lost_state = has_recovered && engine.status.state.is_down() && !engine.status.is_late;
             if has_lost_state || engine.status.incarnation.is_replaced_by(status.incarnation) {
                 engine.endpoints.iter_mut().for_each(Endpoint::reset);
@@ -72,14 +72,14 @@ impl Fleet {
         let id = engine.id;
         let holds_slots = engine.status.pairing.connector.protocol().holds_cancelled_slots;
         if holds_slots && engine.is_up() && engine.has_role(Role::Prefill) && engine.idle_since().is_some() {
-            // It has no requests and no KV cache, so it writes to no slot.
+            // The prefill engine has no requests and no KV cache, so it is not writing to any decode slot.
             self.free_cancelled_slots(|at, prefill| prefill == id && now.ms_since(at) >= CANCEL_NOTICED_MS);
         }
         self.on_token_times_changed();
     }
 
-    /// Agents that are configured from one template may give their engines the same name. All but the first get their
-    /// host's name in front of it.
+    /// Prefixes an engine's name with its host if another agent already uses that name, as happens when agents are
+    /// configured from one template.
     fn qualify_name(&self, update: &mut StatusUpdate) {
         let Some(host) = update.agent.as_ref().filter(|host| **host != update.name) else { return };
         let agent_of = |name| self.engine(*self.by_agent_name.get(name)?)?.agent.as_ref();
@@ -90,7 +90,8 @@ impl Fleet {
         }
     }
 
-    /// Keeps the status of a removed engine current while it finishes its requests, so that they end if it hangs.
+    /// Keeps the status of a removed engine current while it finishes its requests, so that they fail if the engine
+    /// hangs.
     pub(crate) fn update_removed(&mut self, now: Mono, name: &NodeName, status: EngineStatus) {
         if let Some(engine) = self.engines.iter_mut().find(|it| it.is_removed() && it.contact.name == *name) {
             engine.set_status(now, status);
@@ -105,7 +106,7 @@ impl Fleet {
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
     fn admit_agent(&mut self, now: Mono, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
         let known = self.by_agent_name.get(&update.name).and_then(|id| self.engine(*id));
-        // An agent that has not polled yet cannot vouch for the engine that its predecessor reported.
+        // A restarted agent that has not polled yet cannot confirm that the orphan is still the same process.
         if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
             return None;
         }
@@ -114,7 +115,7 @@ impl Fleet {
         let is_match = |engine: &&Engine| {
             engine.live_agent().is_none() && Some(engine.id) != known && engine.address.is_same_engine(&update.address)
         };
-        // The gateway has watched it, or an agent that is gone has reported it under another name.
+        // Look for the same engine under another name: polled by the gateway, or reported by an agent that is gone.
         let direct = may_match.then(|| self.engines.iter().find(is_match)).flatten().map(|engine| engine.id);
         let id = match (direct, known) {
             // The gateway goes on watching until the agent has polled the engine.
@@ -202,7 +203,8 @@ impl Fleet {
         }
     }
 
-    /// Unless an agent reports the engine, it gets no new requests, and is dropped when those in flight are done.
+    /// Removes an engine that the gateway polls directly. Unless an agent also reports it, the engine gets no new
+    /// requests, and is dropped when those in flight have finished.
     pub(crate) fn remove_direct(&mut self, name: &NodeName) {
         if let Some(engine) = self.by_direct_name.remove(name).and_then(|id| self.engine_mut(id)) {
             engine.direct_name = None;
@@ -227,7 +229,7 @@ impl Fleet {
         }
     }
 
-    /// Drops what has expired.
+    /// Runs the periodic upkeep: drops expired state, and refreshes the speed and health estimates.
     pub(crate) fn expire(&mut self, now: Mono) {
         self.now = now;
         self.expire_orphans(now);

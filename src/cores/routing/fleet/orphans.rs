@@ -1,4 +1,4 @@
-//! Engines whose agent is gone.
+//! Orphans: engines whose agent is gone.
 //!
 //! Such an engine may be alive, because only its agent restarts. Its address may also belong to somebody else by now.
 //! So it gets requests only while the gateway's checks prove it to be the process that the agent last reported.
@@ -9,7 +9,8 @@
 //!                     ABANDONED ──▶ dropped: at once if the agent left cleanly, and otherwise after ten minutes
 //! ```
 //!
-//! Any report of an agent ends this. Only a proven orphan has the state `Up`, so choices need no test of their own.
+//! A new report from an agent ends the orphan state. Only a proven orphan has the state `Up`, so endpoint selection
+//! needs no separate check.
 
 use std::sync::Arc;
 
@@ -23,13 +24,15 @@ use crate::engines::{Incarnation, State};
 
 /// Beyond this many orphans, the oldest abandoned ones are dropped early.
 const MAX_ORPHANS: usize = 1_024;
-/// How long a report shows which process has the engine's address, in milliseconds. No pod is replaced that fast.
+/// How long an agent's report confirms the process at the engine's address, in milliseconds. No pod is replaced that
+/// fast.
 const REPORT_VALID_MS: u64 = 1_500;
 /// How long a proof is valid unless a later check fails, in milliseconds.
 const PROOF_VALID_MS: u64 = 3_000;
 /// How long a request that has no other engine waits for a proof or for the agent, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
-/// An orphan is abandoned after this many milliseconds without a proof. No engine starts and outserves it in that time.
+/// An orphan is abandoned after this many milliseconds without a proof. In that time, no replacement engine can start
+/// and overtake the orphan's token counter.
 const MAX_UNPROVEN_MS: u64 = 30_000;
 /// How long the abandoned engine of a host that died stays listed, in milliseconds.
 const LISTED_MS: u64 = 600_000;
@@ -41,19 +44,20 @@ const REPLACED: &str = "another process answers at its address";
 pub enum Proof {
     /// A healthy engine answers at its address.
     Shown {
-        /// What its metrics show.
+        /// The identity of the process, from its metrics.
         incarnation: Incarnation,
         /// The names of its models and adapters.
         models: Vec<String>,
     },
     /// The check timed out, or the engine is not ready.
     Missing,
-    /// The process is gone; with the evidence.
+    /// The process is gone; holds the reason.
     Refuted(String),
 }
 
 impl Fleet {
-    /// The gateway takes over the configured engines of this agent. Its others become orphans.
+    /// Records that an agent is gone. The gateway takes over polling the agent's engines that are in its own
+    /// configuration; the others become orphans.
     pub(crate) fn mark_agent_gone(&mut self, now: Mono, host: &NodeName) {
         for engine in self.engines.iter_mut().filter(|engine| engine.live_agent() == Some(host)) {
             if engine.direct_name.is_none() && !engine.status.models.is_empty() {
@@ -68,7 +72,8 @@ impl Fleet {
         self.expire_orphans(now);
     }
 
-    /// The same for an agent that has left cleanly, also if it already counted as gone.
+    /// Like [`mark_agent_gone`](Self::mark_agent_gone), for an agent that has left cleanly. It may already count as
+    /// gone.
     pub(crate) fn mark_agent_left(&mut self, now: Mono, host: &NodeName) {
         self.mark_agent_gone(now, host);
         let agents = self.engines.iter_mut().filter_map(|engine| engine.agent.as_mut());
@@ -78,7 +83,7 @@ impl Fleet {
         self.expire_orphans(now);
     }
 
-    /// The process that has to be found at an engine's address before it gets a request, because its agent is silent.
+    /// Returns the process identity to verify before sending a request to an engine whose agent has stopped reporting.
     /// `None` if the last report is recent, or if nothing identifies the process.
     pub(crate) fn unconfirmed_process(&self, now: Mono, name: &NodeName) -> Option<(EngineId, Incarnation)> {
         let engine = self.named(name).filter(|engine| !engine.status.incarnation.is_unknown())?;
@@ -86,7 +91,8 @@ impl Fleet {
         is_stale.then_some((engine.id, engine.status.incarnation))
     }
 
-    /// Records what that check found. If it is another process, the engine is dead until an agent reports it again.
+    /// Records which process was found at an engine's address. If it is a different one, the engine counts as dead
+    /// until an agent reports it again.
     pub(crate) fn record_process(&mut self, now: Mono, id: EngineId, found: Incarnation) {
         let Some(engine) = self.engine_mut(id) else { return };
         let Some(agent) = engine.agent.as_mut() else { return };
@@ -96,7 +102,7 @@ impl Fleet {
             engine.abandon(now, REPLACED);
         } else {
             (engine.status.state, engine.status.is_late) = (State::Dead, false);
-            engine.status.detail = format!("its agent is silent, and {REPLACED}");
+            engine.status.detail = format!("its agent has stopped reporting, and {REPLACED}");
         }
     }
 
@@ -106,17 +112,17 @@ impl Fleet {
         lost.filter_map(|engine| Some(&engine.agent.as_ref()?.host))
     }
 
-    /// The orphans that a check could prove.
+    /// The orphans that are not abandoned and have a known process identity, so that a check could verify them.
     pub(crate) fn provable_orphans(&self) -> impl Iterator<Item = EngineId> {
         self.engines.iter().filter(|engine| engine.is_provable()).map(|engine| engine.id)
     }
 
-    /// The same, each with the host of its last agent.
+    /// Like [`provable_orphans`](Self::provable_orphans), with the host of each orphan's last agent.
     pub(crate) fn provable_orphans_with_hosts(&self) -> impl Iterator<Item = (EngineId, &NodeName)> {
         self.engines.iter().filter(|it| it.is_provable()).filter_map(|it| Some((it.id, &it.agent.as_ref()?.host)))
     }
 
-    /// Where to check an orphan, and what has to be found there. `None` once there is no point in checking.
+    /// An orphan's contact details and expected process identity. `None` if it can no longer be verified.
     pub(crate) fn expected_process(&self, id: EngineId) -> Option<(Arc<Contact>, Incarnation)> {
         let engine = self.engine(id).filter(|engine| engine.is_provable())?;
         Some((engine.contact.clone(), engine.status.incarnation))
@@ -134,7 +140,7 @@ impl Fleet {
                     engine.status.incarnation = incarnation;
                     engine.set_orphan_state(OrphanState::Proven { until: now.plus_ms(PROOF_VALID_MS) });
                 } else {
-                    engine.abandon(now, "it serves other models now");
+                    engine.abandon(now, "the engine now serves other models");
                 }
             }
             Proof::Missing if engine.is_up() => engine.set_orphan_state(OrphanState::Unproven { since: now }),
@@ -144,7 +150,8 @@ impl Fleet {
         self.expire_orphans(now);
     }
 
-    /// Lets an orphan serve without proof until it fails a request. For callers of the released API, who check nothing.
+    /// Lets an orphan serve without proof until it fails a request. Used by the released library API, whose callers run
+    /// no checks.
     pub(crate) fn trust_orphan(&mut self, name: &NodeName) {
         let now = self.now;
         if let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)).filter(|it| it.is_awaited(now)) {
@@ -152,15 +159,16 @@ impl Fleet {
         }
     }
 
-    /// Nobody could tell when an orphan has recovered, so its first failure is final.
+    /// Abandons the engine if it is an orphan. No agent would report its recovery, so its first failure is final.
     pub(super) fn abandon_if_orphan(&mut self, id: EngineId) {
         let now = self.now;
         if let Some(engine) = self.engine_mut(id).filter(|engine| engine.orphan().is_some()) {
-            engine.abandon(now, "a request failed there");
+            engine.abandon(now, "a request to the engine failed");
         }
     }
 
-    /// Ends the proofs and the waits that are over, and drops the removed engines that have no requests.
+    /// Expires proofs, abandons orphans that stayed unproven for too long, and drops removed engines that have no
+    /// requests.
     pub(super) fn expire_orphans(&mut self, now: Mono) {
         let mut excess = self.engines.iter().filter_map(Engine::orphan).count().saturating_sub(MAX_ORPHANS);
         for engine in &mut self.engines {
@@ -170,7 +178,7 @@ impl Fleet {
                     engine.set_orphan_state(OrphanState::Unproven { since: until });
                 }
                 Some(&OrphanState::Unproven { since }) if now.ms_since(since) >= MAX_UNPROVEN_MS => {
-                    engine.abandon(now, "it has not proved to be the same process");
+                    engine.abandon(now, "its process could not be verified in time");
                 }
                 Some(_) => {}
             }
@@ -191,23 +199,24 @@ impl Engine {
         self.agent.as_ref()?.orphan.as_deref()
     }
 
-    /// Whether it is an orphan that may serve again at any moment.
+    /// Whether the engine has only recently become an unproven orphan, and so may serve again at any moment.
     pub(super) fn is_awaited(&self, now: Mono) -> bool {
         self.orphan().is_some_and(
             |orphan| matches!(orphan.standing, OrphanState::Unproven { since } if now.ms_since(since) < AWAITED_MS),
         )
     }
 
-    /// Whether operators see it. One that has been removed or has left is no problem of theirs.
+    /// Whether the engine appears in engine lists. Removed engines, and unproven orphans whose agent left cleanly, need
+    /// no attention and are hidden.
     pub(super) fn is_listed(&self) -> bool {
         !self.is_removed() && (self.is_up() || self.orphan().is_none_or(|orphan| !orphan.has_left))
     }
 
-    /// What operators read about an orphan.
+    /// The status text that operators see for an orphan.
     pub(super) fn orphan_detail(&self) -> Option<String> {
         Some(match &self.orphan()?.standing {
             OrphanState::Proven { .. } => {
-                "its agent is gone; it is still the same process, and the last choice".to_owned()
+                "its agent is gone; it is still the same process, and is used only as a last resort".to_owned()
             }
             OrphanState::Unproven { .. } => {
                 "its agent is gone, and nothing proves that it is the same process".to_owned()
@@ -226,13 +235,13 @@ impl Engine {
             OrphanState::Unproven { since: now }
         } else {
             let last = if self.is_up() { "draining" } else { self.status.state.as_str() };
-            OrphanState::Abandoned { since: now, why: format!("it was last {last}") }
+            OrphanState::Abandoned { since: now, why: format!("the engine was last reported as {last}") }
         };
         if let Some(agent) = &mut self.agent {
             agent.orphan = Some(Box::new(Orphan { has_left: false, standing: standing.clone() }));
         }
         self.set_orphan_state(standing);
-        // Nobody refreshes its load any more, so only the gateways' own counts apply.
+        // No agent reports the engine's load any more, so only the gateways' own counts apply.
         for endpoint in &mut self.endpoints {
             let load = &mut endpoint.load;
             (load.is_read, load.running, load.waiting, load.kv_tokens_free) = (false, 0, 0, load.kv_tokens);

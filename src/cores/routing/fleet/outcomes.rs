@@ -14,7 +14,8 @@ use crate::engines::{Features, State};
 const BACKOFF_MS: u64 = 250;
 /// The backoff doubles at most this many times, to 4 s.
 const MAX_DOUBLINGS: u32 = 4;
-/// The time without prefill legs after an engine returned no KV cache, in milliseconds. Usually its flags are wrong.
+/// The time without prefill legs after an engine returned no KV cache, in milliseconds. Usually the engine is
+/// misconfigured.
 const NO_KV_MS: u64 = 30_000;
 /// As `NO_KV_MS`, for a route without KV transfer, which only another version of the engine would fix.
 const NO_KV_ON_ROUTE_MS: u64 = 600_000;
@@ -136,7 +137,7 @@ impl Fleet {
         self.faulty_requests_until = now.plus_ms(FAULTY_REQUESTS_MS);
     }
 
-    /// Whether the recent server errors were the requests' own fault.
+    /// Whether recent server errors were caused by the requests rather than by the engines.
     pub(in crate::cores::routing) fn has_faulty_requests(&self, now: Mono) -> bool {
         self.faulty_requests_until > now
     }

@@ -85,7 +85,7 @@ impl Fleet {
         own.is_silent_among(peers.map(|rank| &rank.silence))
     }
 
-    /// Updates the cost of a pair, and judges its path unless agents do.
+    /// Records a KV transfer: updates the pair's cost, and checks its path for slowness unless agents do that.
     pub(in crate::cores::routing) fn record_transfer(
         &mut self,
         now: Mono,
@@ -105,7 +105,8 @@ impl Fleet {
         self.slowness.slow_pairs().filter_map(move |(prefill, decode)| name(prefill).zip(name(decode)))
     }
 
-    /// The ranks that are silent, or slow and idle, and accept aggregated requests; each with a model that it serves.
+    /// The ranks that need a trial request, each with a model to ask for: those that accept aggregated requests and are
+    /// either silent, or slow and idle.
     pub(crate) fn ranks_to_try(&self) -> Vec<(EndpointId, Arc<Contact>, Option<u32>, String)> {
         let mut found = Vec::new();
         for engine in self.engines.iter().filter(|engine| engine.is_available() && engine.status.serves_aggregated()) {

@@ -1,4 +1,4 @@
-//! Estimates each endpoint's prefill speed (its pace) from recent prompts, for the cost function.
+//! Estimates each endpoint's time per prompt token from recent prompts, for the cost function.
 
 use std::collections::VecDeque;
 
@@ -7,19 +7,20 @@ use serde::{Deserialize, Serialize};
 use super::prompts::Run;
 use crate::base::core::Mono;
 
-/// The pace before any measurement, in microseconds per token: 10,000 tokens a second.
+/// The time per prompt token before any measurement, in microseconds: 10,000 tokens a second.
 const DEFAULT_US: u64 = 100;
 const MAX_US: f64 = 1e6;
 const MAX_SAMPLES: usize = 16;
-/// Fewer samples say nothing about the best rate, because an engine's first prompts are slow.
+/// The number of samples needed to estimate the best rate. An engine's first prompts are slow.
 const MIN_SAMPLES: usize = 3;
 /// Samples expire after this many milliseconds. A slow endpoint gets no requests, so it could not otherwise recover.
 const SAMPLE_EXPIRY_MS: u64 = 30_000;
-/// The time of fewer tokens is mostly the fixed cost of a request.
+/// The minimum size of a sample, in tokens. The time of a smaller one is mostly the fixed cost of a request.
 const MIN_TOKENS: u64 = 256;
-/// Endpoints are compared only by samples with this many tokens, in which that cost is small.
+/// Endpoints are compared only by samples of at least this many tokens, in which the fixed cost is small.
 const COMPARABLE_TOKENS: u64 = 2_048;
-/// A smaller ratio between two endpoints is noise: attention makes the tokens of long prompts slower.
+/// The smallest speed ratio between endpoints that counts as real. Less is noise, because attention makes the tokens of
+/// long prompts slower.
 const MIN_RATIO: f64 = 1.5;
 /// The length of slow start: the prompts that a new endpoint computes before its queue counts at the normal weight.
 const WARM_UP_PROMPTS: u8 = 4;
@@ -64,7 +65,7 @@ impl Pace {
         }
     }
 
-    /// Sets the pace from the medians of `mean_us` and `current_us` over all endpoints with the same model.
+    /// Sets the time per token from the medians of `mean_us` and `current_us` over all endpoints with the same model.
     pub(super) fn refresh(&mut self, now: Mono, usual_us: Option<f64>, current_us: Option<f64>) {
         let usual = usual_us.unwrap_or(DEFAULT_US as f64);
         let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);
@@ -72,7 +73,8 @@ impl Pace {
         [self.own_us, self.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
     }
 
-    /// An engine that has just started is slower than it will be, by an unknown factor.
+    /// Whether the endpoint is in slow start. An engine that has just started is slower than it will be, by an unknown
+    /// factor.
     pub(super) fn is_warming_up(&self) -> bool {
         self.prompts < WARM_UP_PROMPTS
     }

@@ -23,7 +23,8 @@ impl Fleet {
         self.largest(demand, |engine| engine.context(demand), |engine| engine.prefill_context(demand))
     }
 
-    /// The largest limit of an engine or a pair.
+    /// The largest limit among the request's aggregated engines and pairs. A pair's limit is the lower of its two
+    /// legs'.
     fn largest(&self, demand: &Demand, limit: impl Fn(&Engine) -> u64, prefill_limit: impl Fn(&Engine) -> u64) -> u64 {
         let (mut aggregated, mut prefill, mut decode) = (None, None, None);
         for engine in self.engines.iter().filter(|engine| engine.serves(demand)) {
@@ -45,14 +46,15 @@ impl Fleet {
         if self.engines.iter().any(fits) { needed } else { needed.min(self.max_context(demand)) }
     }
 
-    /// The context to ask for after `target` has found a request too long; `None` if no engine has more.
+    /// The minimum context for the retry after `target` rejected a request as too long; `None` if no engine has a
+    /// longer one.
     pub(crate) fn longer_context(&self, demand: &Demand, target: &Target, is_prefill: bool) -> Option<u64> {
         let engine = self.engine(target.endpoint.engine)?;
         let own = if is_prefill { engine.prefill_context(demand) } else { engine.context(demand) };
         (own < self.max_context(demand) && demand.previous_response.is_none()).then(|| own + 1)
     }
 
-    /// The decode engines that could continue from `prefill`.
+    /// The decode engines that can pair with `prefill`.
     pub(super) fn partners<'a>(
         &'a self,
         prefill: &'a Engine,
@@ -75,7 +77,7 @@ impl Fleet {
         groups
     }
 
-    /// The decode engines that could continue from some prefill engine.
+    /// The decode engines that can pair with at least one prefill engine.
     pub(super) fn paired_decodes<'a>(&'a self, demand: &'a Demand) -> impl Iterator<Item = &'a Engine> {
         let context = self.needed_context(demand);
         let groups = self.prefill_groups(demand, context);
@@ -119,7 +121,7 @@ impl Fleet {
         self.paired_decodes(demand).any(|engine| !excluded.covers_engine(engine.id) && has_rank(engine))
     }
 
-    /// Whether there is a prefill engine, but no decode engine that could continue from one.
+    /// Whether there is a prefill engine, but no decode engine that can pair with one.
     pub(in crate::cores::routing) fn has_only_unpaired_prefill(&self, demand: &Demand) -> bool {
         self.engines.iter().any(|engine| engine.can_prefill(demand, 0)) && !self.can_split(demand)
     }
@@ -128,7 +130,8 @@ impl Fleet {
         self.slowness.is_slow_pair(prefill, decode) || self.breakers.is_open(now, Key::Pair { prefill, decode })
     }
 
-    /// The prefill engines with concurrent legs whose pairs are all ejected or have failed this request.
+    /// The prefill engines that send concurrent legs and have no usable partner: each of their pairs is ejected or has
+    /// failed this request.
     pub(in crate::cores::routing) fn cut_off_prefills<'a>(
         &'a self,
         now: Mono,
@@ -147,8 +150,8 @@ impl Fleet {
         cut_off.map(|engine| engine.id)
     }
 
-    /// The decode hosts with no endpoint that could continue from `prefill`, sorted. An agent decides by paths and
-    /// leases alone, so the placement query must exclude these.
+    /// The decode hosts with no endpoint that can pair with `prefill`, sorted. An agent decides by paths and leases
+    /// alone, so the placement query must exclude these.
     pub(in crate::cores::routing) fn unsuitable_hosts(
         &self,
         now: Mono,
@@ -246,7 +249,7 @@ impl Fleet {
                 let difference = engine.status.pairing.difference(&first.status.pairing);
                 let (name, other) = (&engine.contact.name, &first.contact.name);
                 format!(
-                    "no request is split over {name}, which has no compatible partner: it and {other} have {difference}"
+                    "{name} gets no split requests, as it has no compatible partner: it and {other} have {difference}"
                 )
             })
         };

@@ -16,7 +16,7 @@ use crate::cores::routing::Blocks;
 pub struct PeerUpdate {
     /// The prompts since the last update, with their engines.
     sent: Vec<(NodeName, Blocks)>,
-    /// The rank of each entry of `sent`. Gateways of 0.2 know no ranks, and send none.
+    /// The rank of each entry of `sent`. Gateways of Seam 0.2 do not track ranks, and send none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sent_ranks: Vec<u16>,
     /// The work in flight on each engine. A total, not a delta, so a lost update causes no drift.
@@ -98,7 +98,7 @@ impl Fleet {
         }
     }
 
-    /// The available engines that exist to compute prompts, with their numbers of ranks.
+    /// The available prefill and aggregated engines, each with its number of ranks.
     pub(crate) fn prompt_engines(&self) -> impl Iterator<Item = (&NodeName, u16)> {
         let engines =
             self.engines.iter().filter(|engine| engine.has_role(Role::Prefill) || engine.status.aggregated_only);

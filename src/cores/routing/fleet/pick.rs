@@ -45,7 +45,7 @@ impl Pick<'_> {
         }
     }
 
-    /// Whether the router had anything to choose.
+    /// Whether the router had more than one endpoint to choose from.
     pub(in crate::cores::routing) fn has_alternatives(&self) -> bool {
         self.candidates > 1 || self.engine.endpoints.len() > 1
     }
@@ -73,7 +73,7 @@ impl Pick<'_> {
             (self.is_in_session, "; it has the session"),
             (
                 matches!(self.prefix_use, Some(PrefixUse::Spread { .. })),
-                "; that is the lowest apart from a hot prefix, which is computed here too",
+                "; chosen to spread a hot prefix, which is computed here too",
             ),
             (self.tier.is_degraded, "; it is degraded, and no healthy one could take the request"),
         ] {

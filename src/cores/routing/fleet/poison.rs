@@ -11,7 +11,7 @@ use super::EngineId;
 use crate::base::core::Mono;
 
 const MAX_CRASHES: usize = 2;
-/// More than the requests that several engines run at once.
+/// The maximum number of tracked fingerprints: more than the requests that several engines run at once.
 const MAX_FINGERPRINTS: usize = 16_384;
 /// The failures that are kept for one fingerprint.
 const MAX_FAILURES: usize = 8;
@@ -23,7 +23,7 @@ const NOTICED_WITHIN_MS: u64 = 5_000;
 pub(super) struct Failure {
     pub(super) engine: EngineId,
     pub(super) at: Mono,
-    /// The fleet's count of choices at that time.
+    /// The sequence number of the fleet's latest routing choice at that time.
     pub(super) choices: u64,
     pub(super) is_crash: bool,
     pub(super) until: Mono,
@@ -32,7 +32,7 @@ pub(super) struct Failure {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::cores::routing) struct Poison {
     by_fingerprint: BTreeMap<u64, Vec<Failure>>,
-    /// The failures dropped because the table was full, since the start.
+    /// The number of failures dropped since startup because the table was full.
     dropped: u64,
 }
 

@@ -53,7 +53,7 @@ impl Prompts {
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
     }
 
-    /// Removes a computed prompt. Returns its run, if that is a valid sample of the endpoint's pace.
+    /// Removes a computed prompt. Returns its run, if that is a valid sample of the endpoint's prefill speed.
     pub(super) fn finish(&mut self, now: Mono, id: u64) -> Option<Run> {
         let at = self.position(id).filter(|at| self.queue.get(*at).is_some_and(|(prompt, _)| prompt.is_observed));
         let Some(at) = at else { return self.cancel(now, id).and(None) };
@@ -91,7 +91,8 @@ impl Prompts {
         Some((prompt, run))
     }
 
-    /// Removes the unobserved prompts that are done at this pace.
+    /// Removes the prompts whose completion the gateway cannot observe, once they should be done at `pace_us` per
+    /// token.
     pub(super) fn expire(&mut self, now: Mono, pace_us: u64) {
         while let Some(&(Prompt { tokens, is_observed: false, .. }, _)) = self.queue.front() {
             let done_at = self.since.plus_ms(tokens * pace_us / 1_000);

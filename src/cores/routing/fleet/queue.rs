@@ -15,19 +15,20 @@ use super::demand_meter::Backlog;
 use crate::base::core::Mono;
 use crate::cores::routing::{Demand, Route};
 
-/// The limit on waiting requests of one urgency. Each has its own, so that batch work cannot crowd out others.
+/// The limit on waiting requests of one urgency. Each urgency has its own limit, so that batch work cannot crowd out
+/// others.
 const MAX_WAITING: usize = 8_192;
 /// A client with fewer queued requests than this may join a full queue, so that another's backlog cannot block it.
 const GUARANTEED_WAITING: usize = 8;
-/// The limit on clients with their own turn. Further ones share [`SHARED_TURNS`], because each check visits all
-/// clients.
+/// The maximum number of clients with their own token counter. Further clients share [`SHARED_TURNS`] counters, because
+/// each check iterates over all clients.
 const MAX_CLIENTS: usize = 256;
 const SHARED_TURNS: u64 = 64;
 /// Only this many requests at the head of a queue poll for capacity, because each poll scans all endpoints.
 const MAX_POLLING: usize = 256;
 /// The time for which a queue counts as overloaded after a request timed out in it, in milliseconds.
 const OVERLOADED_MS: u64 = 3_000;
-/// The limit on output tokens charged to a request in advance. Clients set limits far above what they get.
+/// The limit on output tokens charged to a request in advance. Clients set `max_tokens` far above the actual output.
 const MAX_CHARGED_OUTPUT: u64 = 1_024;
 /// A queue's rate of service is known after this many milliseconds, and this many requests.
 const MIN_BACKLOG: (u64, u64) = (5_000, 16);
@@ -70,10 +71,10 @@ struct Turn {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Queue {
-    /// By kind, client and ticket number. No inner map is empty.
+    /// The waiting requests, by kind, client and ticket number. No inner map is empty.
     waiting: BTreeMap<Kind, BTreeMap<u64, BTreeMap<u64, Waiter>>>,
     len: usize,
-    /// The clients that wait, and those that have been served more than `floor`.
+    /// The counters of the clients that are waiting, or have been served more than `floor`.
     turns: BTreeMap<u64, Turn>,
     /// The counter of the most recently served client, before it was charged.
     floor: u64,
@@ -171,7 +172,8 @@ impl Queues {
         let tokens = queue.floor.saturating_add(demand.tokens + output);
         queue.turns.insert(ticket.client, Turn { tokens, since_ticket: self.tickets });
         if is_leaving {
-            // Otherwise a stream of new clients, which all start at the floor, would starve those above it.
+            // Raise the floor. Otherwise a stream of new clients, which all start at the floor, would starve those
+            // above it.
             queue.floor = queue.floor.saturating_add((demand.tokens + output) / (others + 1));
         }
         queue.served += 1;

@@ -114,7 +114,7 @@ impl Fleet {
         self.release_decode_claim(prefill);
     }
 
-    /// Records that a prompt has been computed, and samples the endpoint's pace.
+    /// Records that a prompt has been computed, and samples the endpoint's prefill speed.
     pub(in crate::cores::routing) fn finish_prompt(&mut self, target: &Target) {
         self.record_success(target, None);
         let now = self.now;

@@ -12,13 +12,13 @@ const REQUESTS_PER_RETRY: u32 = 10;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(in crate::cores::routing) struct RetryBudget {
-    /// A ring, indexed by the number of the second.
+    /// A ring buffer with one entry for each second of the window.
     seconds: [Second; WINDOW_S],
 }
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Second {
-    /// Counted from 1, so that 0 marks an unused slot.
+    /// The second that this entry covers, counted from 1 so that 0 marks an unused slot.
     number: u64,
     requests: u32,
     retries: u32,

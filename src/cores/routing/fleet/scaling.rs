@@ -17,7 +17,7 @@ const FIRST_ENGINE: f64 = 0.5;
 const REJECTED_MS: u64 = 30_000;
 /// A batch that keeps its size for this many milliseconds while requests wait is at the engine's limit.
 const PLATEAU_MS: u64 = 2_000;
-/// Smaller batches keep their size by chance.
+/// The smallest batch that can count as a plateau. Smaller ones often keep their size by chance.
 const MIN_PLATEAU: u32 = 8;
 
 impl Fleet {
@@ -37,7 +37,7 @@ impl Fleet {
 
     /// Samples the demand. Call this a few times a second, at times that do not depend on requests.
     pub(in crate::cores::routing) fn sample_demand(&mut self, now: Mono) {
-        // Upkeep may have run a quarter of a second ago, which is many times as long as a short prompt takes.
+        // Expire prompts again here: the last upkeep may be 250 ms old, and a short prompt takes far less than that.
         for Endpoint { prompts, pace, .. } in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
             prompts.expire(now, pace.own_us);
         }
@@ -108,7 +108,7 @@ struct Deployment<'a> {
 /// The engines of one role, summed.
 #[derive(Default)]
 struct Pool {
-    /// In engines.
+    /// The pool's load, as a number of fully used engines.
     used: f64,
     engines: f64,
     sessions: f64,
@@ -117,7 +117,7 @@ struct Pool {
 }
 
 impl Pool {
-    /// The further engines of the pool's mean size that a backlog would fill.
+    /// The number of additional engines, of the pool's mean size, that a backlog would fill.
     fn needed_for(&self, role: EngineRole, backlog: Backlog) -> f64 {
         let (requests, tokens) = (backlog.requests as f64, backlog.tokens as f64);
         let pools = match role {

@@ -18,7 +18,7 @@ use crate::cores::routing::{Demand, Policy};
 pub(super) struct Tier {
     /// The endpoint's circuit breaker is open. Such an endpoint is a candidate only on a host that an agent has chosen.
     pub(super) is_ejected: bool,
-    /// All decode endpoints that could continue from this prefill endpoint are full.
+    /// All decode endpoints that can pair with this prefill endpoint are full.
     pub(super) is_stranded: bool,
     /// The engine is not polled any more, by an agent or by the gateway.
     pub(super) is_orphaned: bool,
@@ -49,7 +49,7 @@ struct Leader<'a> {
     endpoint: &'a Endpoint,
     id: EndpointId,
     tier: Tier,
-    /// The endpoint's cost, or its substitute under another policy. Lowest wins.
+    /// The endpoint's cost, or the score that another policy gives it. Lowest wins.
     score: u64,
     /// The lowest load of any endpoint in the same tier.
     least_load_us: u64,

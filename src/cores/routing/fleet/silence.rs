@@ -13,7 +13,7 @@ use crate::base::core::Mono;
 /// as long as its peers take to respond.
 const MIN_SILENCE_MS: u64 = 2_000;
 const PEER_FACTOR: f64 = 4.0;
-/// A request is overdue after this many times the expected time of the prompts up to its own.
+/// A request is overdue after this many times the expected time to compute its prompt and those queued before it.
 pub(super) const PROMPT_FACTOR: u64 = 3;
 /// After this many clients in a row gave up, the endpoint can count as silent even while it generates tokens.
 const MAX_ABANDONED: u8 = 2;
@@ -31,13 +31,13 @@ struct Awaited {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Silence {
-    /// The requests without a first byte, by ascending choice.
+    /// The requests that have no first byte yet, in the order in which they were routed.
     awaited: VecDeque<Awaited>,
     /// Since the last response: the time with an overdue request, the first such request, and the clients that gave up.
     overdue_ms: u64,
     first_overdue: Option<u64>,
     abandoned: u8,
-    /// The newest choice that the endpoint has responded to.
+    /// The sequence number of the newest request that the endpoint has responded to.
     last_answered: u64,
     /// The EWMA of the endpoint's time to first byte, in milliseconds.
     answer_ms: Option<f64>,
@@ -55,7 +55,7 @@ impl Silence {
         self.awaited.push_back(Awaited { choice, sent: now, due: now.plus_ms(within_ms) });
     }
 
-    /// Stops waiting for the request of this choice.
+    /// Stops waiting for the request with this sequence number.
     pub(super) fn release(&mut self, choice: u64) {
         self.position(choice).and_then(|at| self.awaited.remove(at));
     }
@@ -107,7 +107,7 @@ impl Silence {
         self.until = is_silent.then(|| self.until.unwrap_or(now.plus_ms(RETEST_MS)));
     }
 
-    /// Counts a client disconnect, if the request of this choice was overdue.
+    /// Counts a client disconnect, if the request with this sequence number was overdue.
     pub(super) fn record_abandoned(&mut self, now: Mono, choice: u64) {
         if self.position(choice).and_then(|at| self.awaited.get(at)).is_some_and(|it| it.due < now) {
             self.abandoned = self.abandoned.saturating_add(1);

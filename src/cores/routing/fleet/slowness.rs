@@ -14,7 +14,7 @@ use crate::cores::health::{Handover, MeshTrack, Thresholds};
 const MAX_PAIRS: usize = 16_384;
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
-/// The time of a transfer with fewer tokens is mostly latency.
+/// The smallest transfer that is measured, in tokens. The time of a smaller one is mostly latency.
 const MIN_TRANSFER_TOKENS: u64 = 1_024;
 /// A pair's measured transfer time expires after this many milliseconds, because an avoided pair gets no new samples.
 const TRANSFER_EXPIRY_MS: u64 = 30_000;
@@ -24,7 +24,7 @@ pub(super) struct Slowness {
     pub(super) thresholds: Thresholds,
     /// A token time has changed since the slowdowns were computed.
     pub(super) is_stale: bool,
-    /// By prefill and decode engine. All ranks of two engines share their path.
+    /// The path tracker of each prefill/decode pair. All ranks of two engines share one path.
     pairs: BTreeMap<(EngineId, EngineId), MeshTrack>,
     slow_pairs: BTreeSet<(EngineId, EngineId)>,
     /// For each pair: the time of its last transfer, and the EWMA of its microseconds per token.
@@ -51,7 +51,8 @@ impl Slowness {
         measured.map_or(0, |(_, us)| us.min(1e6) as u64).max(MIN_TRANSFER_US)
     }
 
-    /// Records the transfer of a prompt with this many tokens. If both engines have agents, those judge the path.
+    /// Records the transfer of a prompt with this many tokens. If both engines have agents, the agents assess the
+    /// path's health instead.
     pub(super) fn record_transfer(
         &mut self,
         now: Mono,
@@ -79,7 +80,7 @@ impl Slowness {
         }
     }
 
-    /// A slow pair gets no new samples, so it recovers when its old ones expire.
+    /// Re-evaluates the slow pairs. A slow pair gets no new samples, so it recovers when its old ones expire.
     pub(super) fn refresh_pairs(&mut self, now: Mono) {
         let Self { thresholds, pairs, slow_pairs, .. } = self;
         slow_pairs.retain(|pair| {

@@ -25,17 +25,17 @@ pub struct EndpointId {
 /// What the gateway needs to send a request to an engine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Contact {
-    /// Its name in records and logs.
+    /// The engine's name in records and logs.
     pub name: NodeName,
-    /// The host whose agent watches it, if one does.
+    /// The host whose agent polls the engine, if any.
     pub agent: Option<NodeName>,
-    /// Its base URL.
+    /// The engine's base URL.
     pub url: String,
-    /// `None` until it is detected, and for kinds that only later versions know.
+    /// The kind of engine; `None` until it is detected, and for kinds that only later versions know.
     pub kind: Option<EngineKind>,
-    /// How it transfers KV.
+    /// The engine's KV connector, and the properties that a partner must match.
     pub pairing: Pairing,
-    /// How it orders requests.
+    /// The order in which the engine serves values of `priority`.
     pub priority: Priority,
     /// Passed through to the gateway, and left out of recordings.
     #[serde(skip)]
@@ -53,17 +53,18 @@ pub(super) enum Purpose {
 /// An endpoint that was chosen for a leg.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Target {
-    /// Where the request is counted.
+    /// The endpoint whose load includes the request.
     pub endpoint: EndpointId,
-    /// `None` if the engine reports no ranks, or chooses among them itself on this route.
+    /// The rank to select; `None` if the engine reports no ranks, or picks one itself on this route.
     pub rank: Option<Rank>,
-    /// Its engine, as it was when it was chosen.
+    /// The engine's contact details at the time of the choice.
     pub engine: Arc<Contact>,
-    /// The prompt tokens that it has to compute or fetch.
+    /// The prompt tokens that the endpoint has to compute or fetch.
     pub(crate) uncached_tokens: u64,
-    /// The number of the choice that fell on it.
+    /// The sequence number of the routing choice that selected this endpoint.
     pub(super) choice: u64,
-    /// The last use of the cached prefix in its index, if the engine must have computed that by then.
+    /// The sequence number of the cached prefix's last use in the endpoint's index, for detecting cache misses. `None`
+    /// if nothing is cached, or the prefix may still be queued.
     pub(super) prefix_use: Option<u64>,
 }
 

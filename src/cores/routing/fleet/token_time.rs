@@ -1,7 +1,7 @@
 //! An endpoint's time per output token, without the stalls that prompts cause.
 //!
 //! While an engine computes a long prompt, its streams get a token only after each chunk of it, ten times slower than
-//! usual or more. The reported token time alone would therefore call every busy ordinary engine slow.
+//! usual or more. The reported token time alone would therefore make every busy aggregated engine look slow.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use crate::engines::TOKEN_TIME_HOLDS_MS;
 const WINDOW_MS: u64 = 1_500;
 /// If prompts took more of the window than this, the reported time is only an upper bound.
 const MAX_PROMPT_SHARE: f64 = 0.4;
-/// Marks are at least this many milliseconds apart, which bounds their number.
+/// The entries of `marks` are at least this many milliseconds apart, which bounds their number.
 const MARK_INTERVAL_MS: u64 = 100;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -57,7 +57,7 @@ impl TokenTime {
     /// Takes the token time of a new status.
     pub(super) fn report(&mut self, now: Mono, reported_ms: Option<f64>) {
         let share = self.prompt_share(now);
-        // An engine that generates nothing repeats its last figure, which the present share does not explain.
+        // An idle engine repeats its last value, which must not be corrected again by the current prompt share.
         let is_new = std::mem::replace(&mut self.reported_ms, reported_ms) != reported_ms;
         self.measured = reported_ms.and_then(|reported| match self.measured {
             _ if is_new && share <= MAX_PROMPT_SHARE => Some((now, reported * (1.0 - share))),

@@ -113,17 +113,17 @@ impl Fleet {
         self.unreported_hosts.len()
     }
 
-    /// The sessions and responses that were forgotten for lack of space, since the start.
+    /// The number of sessions and responses evicted for lack of space since startup.
     pub(crate) fn forgotten_sessions(&self) -> u64 {
         self.affinity.dropped()
     }
 
-    /// The models that were forgotten for lack of space, since the start.
+    /// The number of models evicted for lack of space since startup.
     pub(crate) fn forgotten_models(&self) -> u64 {
         self.catalog.dropped()
     }
 
-    /// The failures that were not remembered for lack of space, since the start.
+    /// The number of failures that poison request detection dropped for lack of space since startup.
     pub(crate) fn forgotten_crashes(&self) -> u64 {
         self.poison.dropped()
     }

@@ -9,7 +9,7 @@ use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
 use crate::cores::routing::{Pieces, Route};
 use crate::engines::connector::{LegFields, is_reserved_field};
 
-/// An object from which vLLM takes some fields as if they were top-level ones.
+/// The request field whose members vLLM may treat as top-level fields.
 const EXTRA_ARGS: &str = "vllm_xargs";
 /// Fields that a leg for one output token sets itself, or must not have.
 const OUTPUT_FIELDS: [&str; 7] = [

@@ -9,9 +9,9 @@ use crate::cores::routing::{BYTES_PER_TOKEN, RejectReason, Rejection};
 const MAX_LETTERS_PER_TOKEN: usize = 16;
 
 impl Request {
-    /// The rejection of a prompt that must have more than `limit` tokens.
+    /// Returns a rejection if the prompt certainly has more than `limit` tokens.
     pub(crate) fn reject_if_longer_than(&self, limit: u64) -> Option<Rejection> {
-        // A word and its space have at least two bytes.
+        // Skip short prompts: a word and its space take at least two bytes.
         if self.demand.block_tokens * BYTES_PER_TOKEN / 2 < limit || self.demand.unsplittable.is_some() {
             return None;
         }
@@ -22,7 +22,7 @@ impl Request {
     }
 }
 
-/// A number is a token id, and a word has at least one token.
+/// A lower bound on a prompt's tokens: a number is one token id, and a word has at least one token.
 fn min_tokens(prompt: &Value) -> usize {
     let word_tokens = |word: &str| word.chars().filter(|c| c.is_alphanumeric()).count().div_ceil(MAX_LETTERS_PER_TOKEN);
     match prompt {

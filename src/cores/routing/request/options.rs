@@ -70,7 +70,7 @@ impl<'a, F: Fn(&str) -> Option<&'a str>> Options<'a, F> {
         features
     }
 
-    /// Whether the response has the logprobs of the prompt at one place.
+    /// Whether the response has the prompt's logprobs in a single place, so that they can be copied between legs.
     pub(super) fn needs_prompt_logprobs(&self) -> bool {
         match self.route {
             Route::Completions => self.is_on("echo") && self.exceeds("logprobs", 0.0),

@@ -80,7 +80,7 @@ impl Parts {
         let prompt = self.prompts.get(index / self.choices).ok_or(BadBody::Missing(self.prompt_field))?;
         let mut part = self.request.clone().with_field(self.prompt_field, prompt.clone()).with_field("n", "1");
         if let Some(seed) = self.seed {
-            // vLLM counts the same way. With one seed, all choices would be equal.
+            // Increment the seed for each choice, as vLLM does. With one seed, all choices would be equal.
             part = part.with_field("seed", seed.wrapping_add((index % self.choices) as i64).to_string());
         }
         Request::parse(part.demand.route, part.body(Leg::Aggregated, Additions::default()).joined())

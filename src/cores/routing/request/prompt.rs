@@ -91,7 +91,8 @@ impl Prompt {
 
     fn walk(&mut self, form: Form, json: &str) {
         let before = (self.text.len(), self.opaque_bytes, self.opaque_tokens);
-        // Half a surrogate pair, or very deep nesting. The engine decides whether it accepts that.
+        // Decoding fails on half a surrogate pair or very deep nesting. Use the raw JSON then, and let the engine
+        // decide whether it is valid.
         if (Walk { prompt: self, form }).deserialize(&mut serde_json::Deserializer::from_str(json)).is_err() {
             (_, self.opaque_bytes, self.opaque_tokens) = before;
             self.has_other_parts = true;
@@ -174,7 +175,7 @@ impl Walk<'_> {
         Ok(())
     }
 
-    /// A message or one of its parts: the role first, and then the other fields by name.
+    /// Appends a message or one of its parts: the role first, and then the other fields sorted by name.
     fn content<'de, M: MapAccess<'de>>(mut self, mut map: M, depth: u8) -> Result<(), M::Error> {
         let start = self.prompt.text.len();
         let inner = Form::Content { depth: depth.saturating_add(1) };

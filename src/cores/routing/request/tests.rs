@@ -145,7 +145,7 @@ fn template_fields_count_as_part_of_the_prompt() {
 }
 
 #[test]
-fn requests_that_an_engine_caches_apart_share_no_block() {
+fn requests_that_an_engine_caches_separately_share_no_block() {
     let first_block =
         |field: &str| parse(Route::Completions, &json!({"prompt": "a".repeat(300), field: "x"})).demand.blocks[0];
     assert_eq!(first_block("user"), first_block("seed"));
@@ -263,10 +263,7 @@ fn an_invalid_body_is_rejected_with_the_reason() {
     assert!(error("").starts_with("the body is not a JSON object: EOF"), "{}", error(""));
     assert!(error("[1]").contains("expected an object"), "{}", error("[1]"));
     assert_eq!(error(r#"{"model": "m"}"#), "the field `messages` is missing");
-    assert_eq!(
-        error(r#"{"messages": [], "model": 7}"#),
-        "model: found 7, allowed the name of a model, as text of at most 1024 bytes"
-    );
+    assert_eq!(error(r#"{"messages": [], "model": 7}"#), "model: found 7, allowed a model name of at most 1024 bytes");
 }
 
 #[test]

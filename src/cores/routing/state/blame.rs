@@ -66,7 +66,7 @@ impl RequestState {
         self.suspicions.drain(..).for_each(|suspicion| fleet.withdraw(&suspicion.charges));
     }
 
-    /// Remembers that the request was on an engine that may have crashed.
+    /// Records that the request was running on an engine that may have crashed, for poison request detection.
     pub(super) fn suspect_crash(&mut self, now: Mono, fleet: &mut Fleet, leg: FailedLeg<'_>, cause: Cause) {
         if self.rules.poison_ttl_ms == 0 {
             return;
@@ -86,8 +86,8 @@ impl RequestState {
     pub(super) fn reject_if_poison(&mut self, now: Mono, fleet: &Fleet) -> Option<Step> {
         let seconds = fleet.poison.refused_until(self.demand.fingerprint)?.ms_since(now).div_ceil(1_000);
         let message = format!(
-            "two engines failed while they served this request, so it may have crashed them; it is refused for \
-             {seconds} s (gateway.poison_ttl), unless it is changed"
+            "two engines failed while serving this request, so it may have crashed them; identical requests are \
+             rejected for {seconds} s (gateway.poison_ttl)"
         );
         Some(
             self.reject(

@@ -18,7 +18,7 @@ impl RequestState {
             Some(model) if !fleet.has_model(model) => self.reject_model(fleet),
             _ => {
                 let route = self.demand.route.path();
-                let message = format!("{route} belongs to another kind of engine than those here; use /v1/completions");
+                let message = format!("{route} is not supported by this model's engines; use /v1/completions");
                 self.reject(RejectReason::UnknownRoute, message)
             }
         }
@@ -27,7 +27,7 @@ impl RequestState {
     pub(super) fn reject_model(&mut self, fleet: &Fleet) -> Step {
         let model = self.demand.model.as_deref().unwrap_or_default();
         let known: Vec<_> = fleet.models().into_iter().take(20).map(|model| model.id).collect();
-        let message = format!("the model `{model}` does not exist here; known are {}", known.join(", "));
+        let message = format!("the model `{model}` does not exist here; available models: {}", known.join(", "));
         self.reject(RejectReason::UnknownModel, message)
     }
 
@@ -48,7 +48,7 @@ impl RequestState {
         }
         if self.failures > 0 {
             let last = self.attempts.iter().rev().find_map(|attempt| attempt.failed.as_deref()).unwrap_or_default();
-            let message = format!("no other pair of engines is left after {last}");
+            let message = format!("the request failed, and no other pair of engines is left to retry on: {last}");
             return self.reject(RejectReason::EnginesFailed, message);
         }
         let obstacle = match fleet.needs_pair(&self.demand) {
@@ -66,7 +66,7 @@ impl RequestState {
             }
             NotSplit::NoPrefill => "no prefill engine is available",
             NotSplit::NoPath if fleet.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
-            NotSplit::NoPath | NotSplit::Short => "no path leads to a decode engine with capacity",
+            NotSplit::NoPath | NotSplit::Short => "no decode engine with free capacity is reachable",
         };
         self.reject(RejectReason::NoPair, format!("{problem}, and {obstacle}"))
     }

@@ -69,7 +69,7 @@ impl RequestState {
                 fleet.mark_overloaded(now, target);
                 self.overloads += 1;
                 if self.overloads > self.rules.retries {
-                    let message = format!("{} attempts found their engine overloaded; retry later", self.overloads);
+                    let message = format!("engines were overloaded on {} attempts; retry later", self.overloads);
                     return self.reject(RejectReason::EnginesFailed, message);
                 }
                 return self.try_elsewhere(now, fleet, Resume { split, is_retry: false });
@@ -80,7 +80,8 @@ impl RequestState {
             }
             // Every other prefill engine would return the same error.
             Cause::Unsupported if is_prefill && !self.rules.allows_aggregated(fleet, &self.demand) => {
-                let message = format!("the request failed on {target}, and no engine may serve it alone: {failure}");
+                let message =
+                    format!("the request failed on {target}, and no engine may serve it aggregated: {failure}");
                 return self.reject(RejectReason::EnginesFailed, message);
             }
             Cause::Unsupported if is_prefill => return self.aggregate(now, fleet, NotSplit::NoPrefill),
@@ -119,7 +120,9 @@ impl RequestState {
                     }
                     Some(_) => {
                         fleet.record_faulty_request(now);
-                        let message = format!("the request failed alike on two engines, last on {target}: {failure}");
+                        let message = format!(
+                            "the request failed with the same error on two engines, last on {target}: {failure}"
+                        );
                         return self.reject(RejectReason::EnginesFailed, message);
                     }
                     None => {}

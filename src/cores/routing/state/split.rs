@@ -7,7 +7,7 @@ use crate::cores::routing::{
     Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
 };
 
-/// The limit on repeated placements of a request that may not be aggregated, while decode capacity appears to be free.
+/// How often placement is retried for a request that may not be aggregated, while decode capacity appears to be free.
 /// One late response, or a load report from half a second ago, is no reason to reject the request.
 pub(in crate::cores::routing) const MAX_UNPLACED: u32 = 30;
 /// The longest pause between those placements, in milliseconds.
@@ -63,7 +63,8 @@ impl RequestState {
         self.prefill(prefill, DecodePlan::Agent, Some(query))
     }
 
-    /// Whether costs decide between splitting and serving locally. They do only for a request's first attempt.
+    /// Whether cost decides between splitting and serving aggregated on a decode engine. That applies only to a
+    /// request's first attempt.
     fn may_stay_local(&self, fleet: &Fleet) -> bool {
         let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
         splits_by_cost
@@ -245,7 +246,8 @@ impl RequestState {
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
     }
 
-    /// The router's own choice. `context` says why no agent chose, and is the error if there is no endpoint.
+    /// Chooses a decode endpoint without an agent. `context` says why no agent chose, and becomes the error if no
+    /// endpoint is found.
     pub(super) fn choose_decode(
         &self,
         now: Mono,

@@ -5,10 +5,10 @@ use crate::base::core::Mono;
 use crate::cores::routing::fleet::Waiter;
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
 
-/// The time to try every engine once, however short `gateway.wait` is, in milliseconds.
+/// The extra time allowed for trying every engine once, however short `gateway.wait` is, in milliseconds.
 const ROUND_MS: u64 = 1_000;
-/// The maximum wait of a patient class in a queue where others have just timed out, in milliseconds. A longer queue
-/// would complete no more requests, and would outlast the overload.
+/// The maximum wait of a non-interactive class in a queue where others have just timed out, in milliseconds. A longer
+/// queue would complete no more requests, and would outlast the overload.
 const OVERLOAD_WAIT_MS: u64 = 2_000;
 
 /// A request is shed on arrival if its expected wait is at least this percentage of its maximum wait. The margin allows
@@ -41,7 +41,8 @@ impl RequestState {
 
     /// Starts an attempt if the deadline, the queue and the retry budget allow it.
     pub(super) fn resume(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
-        // The request stayed local for one endpoint's cache, and that endpoint has not served it, so split.
+        // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
+        // one.
         let resume = Resume { split: self.local_costs.take().is_some() || resume.split, ..resume };
         let needs_estimate = resume.split && self.deadline.is_some();
         let prefill_ms = if needs_estimate { fleet.fastest_prefill_ms(now, &self.demand) } else { 0 };
@@ -89,7 +90,7 @@ impl RequestState {
         step
     }
 
-    /// Records what followed from the last attempt's failure.
+    /// Appends a note to the last attempt's failure message.
     fn add_to_failure(&mut self, text: &str) {
         self.update_attempt(|attempt| attempt.failed.iter_mut().for_each(|failed| failed.extend(["; ", text])));
     }
@@ -119,7 +120,9 @@ impl RequestState {
         if until <= now {
             fleet.queues.record_timeout(now, &self.ticket);
             let reserved = match fleet.cancelled_slots(&self.demand) {
-                0 if self.class.leaves > 0.0 => ", except for what gateway.reserve keeps for other classes".to_owned(),
+                0 if self.class.leaves > 0.0 => {
+                    ", not counting the capacity that gateway.reserve keeps for other classes".to_owned()
+                }
                 0 => String::new(),
                 slots => format!(" ({slots} sessions are held by cancelled requests, for up to 30 s)"),
             };
@@ -134,7 +137,7 @@ impl RequestState {
         Step::Wait(wake_at.into_iter().chain(self.deadline).fold(until, Mono::min))
     }
 
-    /// Rejects a request at once if the queue is full, or at its present rate would not reach it in time.
+    /// Sheds a request on arrival if the queue is full, or if the expected wait exceeds its deadline or `gateway.wait`.
     fn shed(&mut self, now: Mono, fleet: &Fleet) -> Option<Step> {
         if fleet.queues.is_full(&self.ticket) {
             return Some(self.reject(RejectReason::QueueFull, QUEUE_FULL.to_owned()));
@@ -143,7 +146,7 @@ impl RequestState {
         let at_least_ms = expected_ms * 100 / SHED_FROM_PERCENT;
         if let Some(left) = self.deadline.map(|at| at.ms_since(now)).filter(|left| *left <= at_least_ms) {
             let message =
-                format!("x-seam-deadline-ms: {left} ms are left, and the queue would take about {expected_ms} ms");
+                format!("x-seam-deadline-ms: {left} ms remain, but the queue would take about {expected_ms} ms");
             return Some(self.reject(RejectReason::Deadline, message));
         }
         (self.rules.wait_ms <= at_least_ms).then(|| {
@@ -162,7 +165,7 @@ impl RequestState {
         let message = match deadline.ms_since(now) {
             0 => "x-seam-deadline-ms: the deadline passed before an engine could start the response".to_owned(),
             left => {
-                format!("x-seam-deadline-ms: {left} ms are left, and the prompt would take at least {needed_ms} ms")
+                format!("x-seam-deadline-ms: {left} ms remain, but the prefill would take at least {needed_ms} ms")
             }
         };
         Some(self.reject(RejectReason::Deadline, message))

@@ -39,13 +39,13 @@ fn engines_that_fail_what_others_serve_are_ejected() {
     let mut gateway = pool_of_three();
     let steps =
         Vec::from_iter((0..7).map(|_| serve(gateway.after(if gateway.now == NOW { 1 } else { 10_000 }), &ALL[..2]).0));
-    assert_eq!(steps[0], "502 engines_failed", "the first cannot tell");
+    assert_eq!(steps[0], "502 engines_failed", "the first request cannot tell who is at fault");
     assert!(steps[1..].iter().all(|step| step == "aggregated w2"), "{steps:?}");
     assert!(gateway.conditions()[..2].contains(&"ejected"));
 }
 
 #[test]
-fn undecided_errors_never_eject_the_last_engine_and_are_taken_back() {
+fn unconfirmed_errors_never_eject_the_last_engine_and_are_withdrawn() {
     let mut gateway = pool();
     let requests = [(); 8].map(|()| gateway.begin_as(&short(), Class::FIRST, None).0);
     requests.iter().for_each(|request| _ = gateway.next(*request, server_error(1)));

@@ -104,7 +104,7 @@ fn a_prompt_whose_response_is_not_streamed_counts_only_for_its_expected_time() {
 }
 
 #[test]
-fn a_fleet_without_prefill_engines_has_no_such_limit() {
+fn a_fleet_without_prefill_engines_has_no_limit_on_long_prompts() {
     for status in [worker(), decode()] {
         let mut gateway = Gateway::direct([("w0", status)]);
         assert_eq!(['a', 'b', 'c', 'd'].map(|letter| gateway.start(&long(letter))), ["aggregated w0"; 4]);

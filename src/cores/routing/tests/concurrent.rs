@@ -36,7 +36,7 @@ fn a_request_cancelled_during_its_transfer_holds_its_slot_for_thirty_seconds() {
 }
 
 #[test]
-fn a_disconnected_prefill_leg_may_still_write_but_one_that_never_connected_cannot() {
+fn a_disconnected_prefill_leg_holds_its_decode_slot_but_a_failed_connect_does_not() {
     for (cause, may_write) in [(Cause::Disconnected, true), (Cause::Connect, false)] {
         let (mut gateway, request) = in_flight();
         assert_eq!(gateway.next(request, prefill_failed(cause)), "502 engines_failed");
@@ -65,7 +65,7 @@ fn a_failing_decode_engine_is_tried_once_with_each_prefill_engine() {
 }
 
 #[test]
-fn sessions_of_an_incompatible_decode_engine_are_no_capacity() {
+fn sessions_of_an_incompatible_decode_engine_do_not_count_as_capacity() {
     let (mut gateway, _) = in_flight();
     gateway.report("d1", decode());
     assert!(gateway.fleet().is_decode_full(NOW, &long('a')));

@@ -43,7 +43,7 @@ fn a_prompt_that_is_almost_computed_counts_less_than_a_shorter_one_just_begun() 
 #[test]
 fn an_endpoint_that_computes_slowly_gets_prompts_only_when_the_others_have_a_queue() {
     let mut gateway = measured_pool(400);
-    // With two engines, the usual pace is the faster one.
+    // With two engines, the median time per token is that of the faster one.
     let steps = ['s', 't', 'u', 'v'].map(|letter| gateway.start(&long(letter)));
     assert_eq!(steps, ["aggregated w0", "aggregated w0", "aggregated w0", "aggregated w1"]);
     let mut gateway = measured_pool(400);
@@ -51,13 +51,13 @@ fn an_endpoint_that_computes_slowly_gets_prompts_only_when_the_others_have_a_que
 }
 
 #[test]
-fn a_small_difference_in_pace_is_noise() {
+fn a_small_difference_in_prefill_speed_is_ignored() {
     let mut gateway = measured_pool(140);
     assert_eq!(['s', 't'].map(|letter| gateway.route(&long(letter))), ["aggregated w0", "aggregated w1"]);
 }
 
 #[test]
-fn a_prompt_that_an_engine_rejects_measures_no_pace() {
+fn a_rejected_prompt_is_not_a_sample_of_prefill_speed() {
     let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
     let request = gateway.begin(&runs(&[('a', 50_000)]), "aggregated w0");
     gateway.after(5).send(Input::Invalid(request));
@@ -89,7 +89,7 @@ fn tokens_that_a_prompt_stalls_do_not_make_an_endpoint_slow() {
     gateway.after(1_000).send(Input::FirstByte(request));
     for _ in 0..4 {
         set_token_time(gateway.after(500), "w0", 70.0);
-        assert_eq!(gateway.conditions(), ["up", "up"], "the same figure is no new measurement");
+        assert_eq!(gateway.conditions(), ["up", "up"], "a repeated value is not a new measurement");
     }
     set_token_time(gateway.after(500), "w0", 40.0);
     assert_eq!(gateway.conditions(), ["slow", "up"]);
@@ -128,12 +128,12 @@ fn a_turn_that_adds_little_to_what_a_decode_engine_has_needs_no_prefill_leg() {
     assert_eq!(trace.not_split, Some(NotSplit::Short));
     assert_eq!(
         trace.attempts[0].prefill_why,
-        "most of the prompt is cached on a decode engine: cost 184 ms there, 199 ms split"
+        "most of the prompt is cached on a decode engine: cost 184 ms there, 199 ms if split"
     );
 }
 
 #[test]
-fn such_a_turn_is_split_if_it_would_stall_many_streams() {
+fn a_mostly_cached_turn_is_split_if_it_would_stall_many_streams() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);
     ["d0", "d1"].into_iter().for_each(|engine| gateway.change(engine, |status| status.load.running = 30));
@@ -141,7 +141,7 @@ fn such_a_turn_is_split_if_it_would_stall_many_streams() {
 }
 
 #[test]
-fn such_a_turn_is_split_after_its_decode_engine_has_failed_it() {
+fn a_mostly_cached_turn_is_split_after_its_decode_engine_has_failed_it() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);
     let request = gateway.begin(&runs(&[('a', 10_100)]), "aggregated d0");
@@ -149,7 +149,7 @@ fn such_a_turn_is_split_after_its_decode_engine_has_failed_it() {
 }
 
 #[test]
-fn such_a_turn_is_split_with_a_fixed_threshold_or_without_a_prefix_cache() {
+fn a_repeated_prompt_is_split_with_a_fixed_threshold_or_without_a_prefix_cache() {
     let uncached = by_cost(two_pairs().map(|(engine, it)| (engine, EngineStatus { lacks_prefix_cache: true, ..it })));
     for mut gateway in [by_cost(two_pairs()).with_rules(Rules::default()), uncached] {
         first_turn(&mut gateway);
@@ -188,7 +188,7 @@ fn one_slow_transfer_raises_the_cost_of_its_pair_for_a_while() {
 }
 
 #[test]
-fn an_agent_is_told_the_cost_of_each_decode_host() {
+fn a_placement_query_has_the_cost_of_each_decode_host() {
     let mut gateway = mesh();
     let first = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
     assert_eq!(gateway.query(first).unwrap().costs, [(name("d0"), 60), (name("d1"), 60)]);
@@ -209,7 +209,7 @@ fn a_stream_that_is_overtaken_measures_nothing_and_stops_counting() {
 }
 
 #[test]
-fn with_agents_slow_transfers_raise_the_cost_and_leave_the_verdict_to_them() {
+fn with_agents_slow_transfers_raise_the_cost_but_do_not_mark_the_pair_slow() {
     let mut gateway = mesh();
     for least_ms in [20.0; 16].into_iter().chain([500.0; 5]) {
         let handover = Handover { least_ms, most_ms: least_ms, bytes: 20_000, new_bytes: 20_000, beside_bytes: 0 };

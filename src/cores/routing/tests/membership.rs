@@ -172,7 +172,7 @@ fn a_draining_host_gets_only_requests_that_hold_a_lease_there() {
 }
 
 #[test]
-fn an_agent_that_goes_orphans_all_its_engines() {
+fn all_engines_of_an_agent_become_orphans_when_it_is_gone() {
     let mut gateway = shared_host();
     gateway.send(Input::AgentGone(name("h")));
     let states: Vec<State> = gateway.views().iter().map(|view| view.state).collect();
@@ -190,7 +190,7 @@ fn the_key_survives_the_restart_of_an_agent() {
 }
 
 #[test]
-fn engines_of_different_hosts_may_have_one_name() {
+fn engines_on_different_hosts_may_have_the_same_name() {
     let mut gateway = Gateway::empty();
     for host in ["a", "b", "a", "b"] {
         gateway.send(status_input(Some(host), "dec", host, decode()));

@@ -21,7 +21,7 @@ fn a_model_that_is_expected_is_unavailable_rather_than_unknown() {
 }
 
 #[test]
-fn an_unknown_name_is_put_to_one_engine_of_each_base_model() {
+fn an_unknown_model_is_tried_on_one_engine_of_each_base_model() {
     let other = EngineStatus { models: vec![model("other")], ..worker() };
     let mut gateway = Gateway::direct([("w0", worker()), ("w1", worker()), ("w2", other)]);
     let request = gateway.begin(&named(&gateway, "typo"), "aggregated w0");

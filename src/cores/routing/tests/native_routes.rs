@@ -11,14 +11,14 @@ fn generate_tokens() -> Demand {
 }
 
 #[test]
-fn each_goes_only_to_its_kind_of_engine() {
+fn a_native_route_goes_only_to_its_kind_of_engine() {
     let mut gateway = Gateway::direct([("v", worker()), ("s", sglang(worker()))]);
     assert_eq!([(); 5].map(|()| gateway.start(&generate()))[3..], ["aggregated s", "wait"]);
     assert_eq!([(); 5].map(|()| gateway.start(&generate_tokens()))[3..], ["aggregated v", "wait"]);
 }
 
 #[test]
-fn both_legs_go_to_that_kind_and_name_their_ranks() {
+fn both_legs_of_a_native_route_go_to_its_kind_and_select_their_ranks() {
     let engines = [("vp", prefill()), ("vd", decode()), ("sp", sglang(prefill())), ("sd", sglang(decode()))];
     let mut gateway = Gateway::direct(engines.map(|(engine, status)| (engine, ranked(status, 0..2))));
     assert_eq!(gateway.route(&generate()), "concurrent sp rank 0 and sd rank 0");
@@ -27,7 +27,7 @@ fn both_legs_go_to_that_kind_and_name_their_ranks() {
 }
 
 #[test]
-fn without_that_kind_the_route_is_unknown() {
+fn a_native_route_is_unknown_without_an_engine_of_its_kind() {
     for (status, demand) in [(worker(), generate()), (sglang(worker()), generate_tokens())] {
         let mut gateway = Gateway::direct([("w0", status)]);
         let request = gateway.begin(&demand, "404 unknown_url");
@@ -36,7 +36,7 @@ fn without_that_kind_the_route_is_unknown() {
 }
 
 #[test]
-fn while_that_kind_is_down_no_other_takes_its_place() {
+fn a_native_route_does_not_fail_over_to_another_kind_of_engine() {
     let mut gateway = Gateway::direct([("v", worker()), ("s", sglang(worker()))]);
     gateway.change("s", |status| status.state = State::Dead);
     assert_eq!(gateway.route(&generate()), "503 no_engine");

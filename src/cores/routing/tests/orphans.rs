@@ -1,4 +1,4 @@
-//! Engines whose agent is gone: what proves them, and what is left of them.
+//! Engines whose agent is gone: how they are verified, and how their state is cleaned up.
 
 use super::*;
 use crate::cores::health::Handover;
@@ -26,7 +26,7 @@ impl Gateway {
     }
 }
 
-/// The only engine, d0, has lost its agent in this way.
+/// A gateway whose only engine, d0, has lost its agent through the input `how`.
 fn orphaned(how: fn(NodeName) -> Input) -> Gateway {
     let mut gateway = Gateway::with_agents([("d0", known(decode()))]);
     gateway.send(how(name("d0")));
@@ -49,7 +49,7 @@ fn a_report_or_a_check_confirms_the_process_for_a_second_and_a_half() {
 }
 
 #[test]
-fn an_engine_whose_address_another_process_has_is_out_until_it_is_reported_again() {
+fn a_replaced_process_gets_no_requests_until_an_agent_reports_it() {
     let mut gateway = Gateway::with_agents([("d0", known(decode()))]);
     let id = gateway.fleet().id_of(&name("d0")).unwrap();
     gateway.send(Input::ProcessFound(id, Incarnation { start: 8, tokens: 0 }));
@@ -160,7 +160,7 @@ fn cached_prefixes_survive_the_restart_of_an_agent_but_not_that_of_its_engine() 
 }
 
 #[test]
-fn an_engine_that_left_is_never_shown_as_down_and_one_that_died_is_for_ten_minutes() {
+fn a_dead_orphan_is_listed_for_ten_minutes_unless_its_agent_left_cleanly() {
     let refused = || Proof::Refuted("it refuses".to_owned());
     let mut gateway = orphaned(Input::AgentLeft);
     assert_eq!(gateway.views(), []);

@@ -12,7 +12,7 @@ fn three_ranks() -> Gateway {
 }
 
 #[test]
-fn a_peers_load_counts_until_it_is_gone_and_its_prompts_beyond_that() {
+fn a_departed_peers_load_is_dropped_but_its_prefixes_are_kept() {
     let (mut there, mut here) = (mesh(), mesh());
     there.begin(&long('a'), "prefill p0");
     here.send(peer_input(update_of(&there)));

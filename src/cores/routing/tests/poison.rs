@@ -34,7 +34,7 @@ fn the_clients_own_retries_count_also_when_the_crash_comes_mid_stream() {
 }
 
 #[test]
-fn errors_of_engines_that_live_on_are_no_crashes() {
+fn errors_from_engines_that_stay_up_do_not_count_as_crashes() {
     let mut gateway = pool_of_three();
     let request = gateway.begin(&long('a'), "aggregated w0");
     (0..2).for_each(|_| _ = gateway.next(request, server_error(1)));
@@ -44,7 +44,7 @@ fn errors_of_engines_that_live_on_are_no_crashes() {
 }
 
 #[test]
-fn equal_requests_that_meet_one_outage_are_retried_and_a_success_clears_them() {
+fn identical_requests_in_one_outage_are_retried_and_a_success_clears_them() {
     let mut gateway = pool_of_three();
     let requests = ["aggregated w0", "aggregated w1"].map(|step| gateway.begin(&short(), step));
     for request in requests {

@@ -39,7 +39,7 @@ fn random_is_uniform_and_depends_only_on_the_seed() {
 }
 
 #[test]
-fn both_skip_endpoints_that_are_down_or_full_and_retry_failures() {
+fn both_policies_skip_endpoints_that_are_down_or_full_and_retry_failures() {
     for policy in [Policy::RoundRobin, Policy::Random] {
         let mut gateway = uneven(policy, 1);
         gateway.change("w0", |status| status.load.running = 4);

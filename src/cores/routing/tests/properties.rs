@@ -23,7 +23,7 @@ const CAUSES: [Cause; 8] = [
     Cause::KvUnreachable,
 ];
 
-/// Plays clients, engines and agents, and logs each input with its time and outputs.
+/// Simulates clients, engines and agents, and logs each input with its time and outputs.
 struct Simulation {
     gateway: Gateway,
     rng: ChaCha8Rng,

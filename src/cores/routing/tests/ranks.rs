@@ -69,7 +69,7 @@ fn each_leg_names_its_rank() {
 }
 
 #[test]
-fn a_sick_rank_is_avoided_while_its_siblings_serve() {
+fn an_unhealthy_rank_is_avoided_while_its_siblings_serve() {
     for state in [State::Stuck, State::Asleep, State::Dead] {
         let mut gateway = two_ranks();
         let requests = ["aggregated w0 rank 0", "aggregated w0 rank 1"].map(|step| gateway.begin(&short(), step));
@@ -151,13 +151,13 @@ fn a_route_that_ignores_the_rank_header_names_no_rank_and_builds_no_affinity() {
 }
 
 #[test]
-fn such_a_route_has_affinity_to_engines_with_one_rank() {
+fn a_rank_unaware_route_has_affinity_to_engines_with_one_rank() {
     let mut gateway = Gateway::direct([("w0", ranked(worker(), 0..1)), ("w1", ranked(worker(), 1..2))]);
     assert_eq!([(); 3].map(|()| gateway.route(&responses())), ["aggregated w0"; 3]);
 }
 
 #[test]
-fn such_a_route_avoids_an_engine_with_a_sick_rank_and_retries_on_another_engine() {
+fn a_rank_unaware_route_avoids_engines_with_a_down_rank_and_retries_elsewhere() {
     let mut gateway = Gateway::direct([("w0", ranked(worker(), 0..2)), ("w1", ranked(worker(), 0..2))]);
     gateway.change("w0", |status| status.ranks[1].state = State::Stuck);
     let request = gateway.begin(&responses(), "aggregated w1");

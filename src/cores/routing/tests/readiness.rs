@@ -9,7 +9,7 @@ fn assert_ready(gateway: &mut Gateway, is_ready: bool) {
 }
 
 #[test]
-fn it_is_not_ready_once_all_engines_have_left_drain_or_are_removed() {
+fn a_gateway_is_not_ready_once_all_engines_have_left_drain_or_are_removed() {
     assert_ready(&mut Gateway::empty(), false);
     let mut gateway = mesh();
     for (engine, _) in two_pairs() {
@@ -28,7 +28,7 @@ fn it_is_not_ready_once_all_engines_have_left_drain_or_are_removed() {
 }
 
 #[test]
-fn half_of_a_pair_is_enough_only_if_it_may_serve_alone() {
+fn half_of_a_pair_is_enough_only_if_it_may_serve_aggregated() {
     for half in [prefill(), decode()] {
         assert_ready(&mut Gateway::direct([("a", half.clone())]), true);
         assert_ready(&mut Gateway::direct([("a", half.clone())]).with_rules(always_split()), false);
@@ -41,13 +41,13 @@ fn half_of_a_pair_is_enough_only_if_it_may_serve_alone() {
 }
 
 #[test]
-fn halves_of_different_models_are_no_pair() {
+fn engines_with_different_models_do_not_form_a_pair() {
     let other = EngineStatus { models: vec![model("other")], ..sglang(decode()) };
     assert_ready(&mut Gateway::direct([("p", sglang(prefill())), ("d", other)]), false);
 }
 
 #[test]
-fn it_stays_ready_while_engines_are_full_overloaded_or_late() {
+fn a_gateway_stays_ready_while_engines_are_full_overloaded_or_late() {
     let mut gateway = Gateway::direct([("a", worker())]);
     let request = gateway.begin(&short(), "aggregated a");
     gateway.next(request, failed(Cause::Overloaded));

@@ -90,7 +90,7 @@ fn a_silent_agent_is_not_asked_for_three_seconds() {
 }
 
 #[test]
-fn a_request_without_a_lease_waits_and_is_rejected_in_the_end() {
+fn a_request_without_a_lease_waits_and_is_eventually_rejected() {
     let mut gateway = mesh();
     let refused = || StepResult::LeaseRefused("sessions".to_owned());
     let request = gateway.begin(&short(), "aggregated d0");
@@ -121,7 +121,7 @@ fn a_request_that_must_be_split_repeats_its_query_before_it_is_rejected() {
 fn an_unknown_model_differs_from_a_fleet_without_engines() {
     let mut gateway = mesh();
     let request = gateway.begin(&Demand { model: Some("x".into()), ..short() }, "404 model_not_found");
-    assert_eq!(gateway.message(request), "the model `x` does not exist here; known are m");
+    assert_eq!(gateway.message(request), "the model `x` does not exist here; available models: m");
     assert_eq!(Gateway::empty().route(&long('a')), "503 no_engine");
 }
 

@@ -21,7 +21,8 @@ impl Gateway {
     }
 }
 
-/// An engine with 100 sessions that runs and queues so many requests, and uses this percentage of its KV cache.
+/// An engine with 100 sessions that runs and queues the given numbers of requests, and uses this percentage of its KV
+/// cache.
 fn loaded(mut status: EngineStatus, (running, waiting): (u32, u32), kv_percent: u64) -> EngineStatus {
     let kv_tokens_free = status.load.kv_tokens * (100 - kv_percent) / 100;
     status.load = Load { running, waiting, max_sessions: 100, kv_tokens_free, ..status.load };
@@ -51,7 +52,7 @@ fn the_same_load_gives_the_same_demand_on_any_number_of_engines_and_ranks() {
 }
 
 #[test]
-fn a_limit_that_a_queue_has_shown_holds_until_a_larger_batch_runs() {
+fn a_detected_batch_limit_applies_until_a_larger_batch_runs() {
     let mut gateway = Gateway::direct([("a", loaded(worker(), (32, 16), 0))]);
     gateway.run(3_000).change("a", |status| (status.load.running, status.load.waiting) = (16, 0));
     assert_eq!(gateway.settled(), ["m both 0.5"]);
@@ -125,14 +126,14 @@ fn every_gateway_of_a_mesh_reports_the_whole_demand() {
 }
 
 #[test]
-fn a_burst_of_one_second_moves_it_little() {
+fn a_burst_of_one_second_barely_changes_the_demand() {
     let mut gateway = Gateway::direct([("a", loaded(worker(), (50, 0), 0))]);
     gateway.run(SETTLED_MS).change("a", |status| status.load.running = 200);
     assert_eq!(gateway.run(1_000).demand(), ["m both 0.6"]);
 }
 
 #[test]
-fn a_request_for_a_configured_model_without_engines_asks_for_one() {
+fn a_request_for_a_configured_model_without_engines_creates_demand() {
     let (mut gateway, idle) = (Gateway::empty(), ["m prefill 0.0", "m decode 0.0", "m both 0.0"]);
     gateway.send(Input::ConfiguredModels(["m".to_owned()].into()));
     gateway.route(&Demand { model: Some("made-up".into()), ..short() });
@@ -147,7 +148,7 @@ fn a_request_for_a_configured_model_without_engines_asks_for_one() {
 }
 
 #[test]
-fn the_missing_half_of_a_pair_is_asked_for_while_the_other_has_requests() {
+fn the_missing_role_of_a_pair_has_demand_while_the_other_has_requests() {
     let mut gateway = Gateway::direct([("d", loaded(decode(), (0, 0), 0))]);
     assert_eq!(gateway.settled(), ["m prefill 0.0", "m decode 0.0"]);
     gateway.change("d", |status| status.load.running = 30);

@@ -31,7 +31,7 @@ fn an_endpoint_that_answers_nothing_gets_no_requests_until_a_trial_succeeds() {
 }
 
 #[test]
-fn long_prompts_slow_peers_and_running_generation_are_no_silence() {
+fn long_prompts_slow_peers_and_running_generation_do_not_count_as_silence() {
     assert_eq!(unanswered(&runs(&[('a', 50_000)]), 100).0.at(15_000).conditions(), ["up", "up"]);
     assert_eq!(unanswered(&short(), 5_000).0.at(19_000).conditions(), ["up", "up"]);
     let (mut gateway, _) = unanswered(&short(), 100);

@@ -40,7 +40,7 @@ fn a_route_without_kv_parameters_is_learned_and_tried_again_later() {
 }
 
 #[test]
-fn a_pair_of_sglang_serves_all_that_it_can_and_sees_nothing_that_would_crash_it() {
+fn an_sglang_pair_gets_every_request_except_those_that_would_crash_it() {
     let pair = || Gateway::direct([("p0", sglang(prefill())), ("d0", sglang(decode()))]);
     for (route, options, of_pair, with_single) in [
         (Route::Messages, json!({"tool_choice": {"type": "tool"}}), "concurrent p0 and d0", "concurrent p0 and d0"),
