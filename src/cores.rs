@@ -2,7 +2,7 @@
 //!
 //! [`routing`] chooses the endpoint for a gateway's request, and decides queueing and retries. [`health`] scores paths,
 //! [`policy`] chooses a path and blames faults, [`ledger`] grants leases, and [`mesh`] keeps the membership. [`host`]
-//! connects these four, and [`console`] turns their reports into findings.
+//! connects the last four, and [`console`] turns their reports into findings.
 
 pub mod console;
 pub mod health;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! each host's Report ──▶ Overview: hosts, matrix, last hour ──▶ findings, and answers to common questions
-//! operator's command ──▶ Order ──▶ every agent's Book ──▶ class modes, drains, paths taken out of service
+//! operator's command ──▶ Order ──▶ every agent's registry ──▶ class modes, drains, paths taken out of service
 //! ```
 //!
 //! This module does no I/O and is off the request path: `agent/console` queries the hosts and applies the orders.

@@ -2,7 +2,7 @@
 //! feed the policy core.
 //!
 //! ```text
-//! Sample ──▶ plausible? late? ──▶ size-free latency ──▶ profile's rules ──▶ state ──▶ PathReport
+//! Sample ──▶ validation ──▶ latency minus wire time ──▶ profile's rules ──▶ state ──▶ PathReport
 //! ```
 //!
 //! [`Track`] has the reference profile's rules and [`MeshTrack`] the mesh profile's; [`ProfileTrack`] dispatches

@@ -44,7 +44,7 @@ pub enum Told {
 pub enum Step {
     /// Send a core an input that must not be dropped.
     Tell(Told),
-    /// Send the policy an input that may be dropped if its mailbox is full, because the next one repeats it.
+    /// Send the policy an input that may be dropped if its mailbox is full, because the next such input supersedes it.
     Offer(policy::Input),
     /// Call another host's ledger, and handle the result.
     Call(lease_calls::Call),
@@ -57,7 +57,7 @@ pub enum Step {
         /// Whether the request is cancelled; otherwise the attempt has failed.
         cancelled: bool,
     },
-    /// Cancel any write to this lease of this host.
+    /// Cancel any write into this lease, which this host granted.
     Void(LeaseId),
     /// Send one bulk probe.
     Canary(Canary),
@@ -74,7 +74,7 @@ pub enum Step {
     },
 }
 
-/// An external event. Together with the cores' input logs, these events determine all that the host's wiring does.
+/// An external event. These events and the cores' input logs together determine everything that the host's wiring does.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Heard {
     /// A lease call to another host has ended.
@@ -88,7 +88,7 @@ pub enum Heard {
     },
     /// An attempt of a transfer has ended.
     Tried(transfers::Tried),
-    /// A probe has ended. Its path and time were chosen at random.
+    /// A probe has ended. It is recorded here because the choice of its path and time is random.
     Probed(probes::Probed),
     /// This many earlier events were not recorded, because the queue was full or the file was unwritable.
     Missed(u64),

@@ -61,12 +61,12 @@ pub struct Held {
     open: bool,
     /// The delivery time, in milliseconds since the Unix epoch.
     delivered_ms: u64,
-    /// Whether the engine's report includes this lease.
+    /// Whether the engine's reported counts include this lease, so that the ledger no longer counts it separately.
     absorbed: bool,
     /// The size and hash of the delivered bytes, if Seam moved them.
     #[serde(default)]
     landed: Option<Landed>,
-    /// Whether the engine has reported this lease by name as adopted.
+    /// Whether the engine has listed this lease as adopted in a report.
     #[serde(default)]
     taken_up: bool,
     /// The time since which the engine has reported being idle although this lease was delivered.
@@ -83,7 +83,7 @@ pub struct Held {
 /// All others are journaled by name: never rename one, and mark a new one `#[serde(default)]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Ledger {
-    /// This host, followed by its incarnation.
+    /// This host's name. `generation` is its incarnation.
     node: NodeName,
     generation: Generation,
     /// The wall time at the monotonic clock's zero, as of the first step: see [`Ledger::steady_time`].
@@ -103,7 +103,7 @@ pub struct Ledger {
     draining: bool,
     /// Set while the leases of an earlier incarnation are unknown.
     recovery: Option<Recovery>,
-    /// The longest lease that the shell was told to persist.
+    /// The maximum lease duration that was last output for the caller to persist.
     noted: LongestLease,
     /// The number of the next lease.
     next_number: u64,
@@ -248,10 +248,10 @@ impl Ledger {
         }
     }
 
-    /// Returns `now` with a wall time derived from the monotonic clock, so that clock steps cannot affect the
-    /// comparison of deliveries with engine reports. Rebases a report's timestamp too, keeping its age and capping it
-    /// at the present. Otherwise a clock that runs ahead would absorb leases that the engine has not seen, or block its
-    /// later reports.
+    /// Returns `now` with a wall time derived from the monotonic clock, so that a wall-clock jump cannot affect the
+    /// comparison of delivery times with engine reports. Also converts a report's timestamp to that clock, keeping its
+    /// age and capping it at the present. Otherwise a report dated in the future would appear to include leases that
+    /// the engine has not seen, and would block later reports.
     fn steady_time(&mut self, now: Now, input: &mut Input) -> Now {
         let passed_ms = now.mono.ms_since(Mono(0));
         let epoch_ms = *self.epoch_ms.get_or_insert(now.wall_ms.saturating_sub(passed_ms));

@@ -4,7 +4,7 @@
 //! ```text
 //! packets ──▶ membership (foca) ──▶ up, down, rejoined ──┐
 //!    └─ rumours ─┐                                       ├──▶ MeshEvent
-//! exchanges ─────┴──▶ records: newer? proven? in time? ──┘
+//! exchanges ─────┴──▶ records: newer? signed? fresh? ────┘
 //! ```
 //!
 //! Membership spreads in packets of at most [`MAX_PACKET`] bytes. Load and paths records are piggybacked on them as
@@ -54,9 +54,10 @@ pub const MAX_ORIGINS: usize = 1024;
 pub const MAX_MEMBERS: usize = 4096;
 /// A node may publish at most this many chunks of paths.
 pub const MAX_CHUNKS: usize = 64;
-/// How far in the future a generation may lie, in milliseconds (one day). A clock that is off by hours, as by a time
-/// zone, locks out neither its own node nor, if it is the only seed, the others. A false claim is still contained: as
-/// time passes, the real node can choose a higher generation.
+/// How far in the future a generation may lie, in milliseconds (one day). Generations are timestamps, so this tolerates
+/// a clock that is off by hours, such as one set to the wrong time zone. Without the margin, such a node could not
+/// join, or as the only seed would lock out the others. The limit keeps a forged generation from blocking a name: as
+/// time passes, the real node can choose a higher one.
 pub const MAX_AHEAD_MS: u64 = 24 * 3_600_000;
 
 /// An update about another node, for the policy core and the prober.
@@ -85,7 +86,7 @@ pub enum MeshEvent {
         /// The chunk.
         record: PathsRecord,
     },
-    /// A node's host record: the status that 0.1 agents cannot read.
+    /// A node's host record: the part of its status that 0.1 agents cannot read.
     Host {
         /// The node.
         node: NodeName,
@@ -122,7 +123,7 @@ pub struct Settings {
     pub seed: u64,
 }
 
-/// An input from the shell to the mesh core. Peer names are taken from their certificates.
+/// An input to the mesh core from its caller (the I/O shell). Peer names are taken from their certificates.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
     /// A seed responded.
@@ -169,8 +170,8 @@ pub enum Input {
         /// The round's number.
         exchange: u64,
     },
-    /// Publishes this node's node record. CA certificates that follow its own in `certificate` are not published: they
-    /// replace [`Settings::ca_der`].
+    /// Publishes this node's node record. Any CA certificates after the node's own certificate in `certificate` are not
+    /// published; they replace [`Settings::ca_der`].
     PublishNode(NodeRecord),
     /// Publishes this node's headroom.
     PublishLoad(LoadRecord),

@@ -10,30 +10,30 @@ use crate::base::model::NodeName;
 #[serde(default)]
 pub(crate) struct Failures {
     pub(crate) requests: u64,
-    /// Those with a 5xx status or a broken response. Client errors and clients that left do not count.
+    /// The requests that ended with a 5xx status or a broken response. Client errors and disconnects do not count.
     pub(crate) failed: u64,
     pub(crate) last: Option<LastFailure>,
 }
 
-/// The newest of them that failed.
+/// A gateway's most recent failed request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct LastFailure {
     pub(crate) age_ms: u64,
     pub(crate) error: String,
-    /// `None` if it was rejected before it had a record.
+    /// The request's id; `None` if the request was rejected before it had a record.
     pub(crate) request_id: Option<String>,
 }
 
 /// The failures of several gateways as one finding.
 pub(crate) struct FailureSummary {
     pub(crate) text: String,
-    /// They exceed the threshold of the alert SeamGatewayFailures.
+    /// Whether the failures exceed the threshold of the alert SeamGatewayFailures.
     pub(crate) is_critical: bool,
 }
 
 impl FailureSummary {
-    /// `None` if no request has failed.
+    /// Sums up the gateways' failures. Returns `None` if no request has failed.
     pub(crate) fn of<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Self> {
         let failing: Vec<_> = gateways.into_iter().filter(|(_, it)| it.failed > 0).collect();
         let sum = |of: fn(&Failures) -> u64| failing.iter().map(|(_, it)| of(it)).fold(0, u64::saturating_add);
@@ -43,7 +43,7 @@ impl FailureSummary {
         let next = match last.map(|last| &last.request_id) {
             Some(Some(id)) => format!("run: seamctl explain {}", shell_argument(id)),
             Some(None) => "see the gateway's log".to_owned(),
-            None => "run seamctl explain with the x-request-id of one".to_owned(),
+            None => "run seamctl explain with the x-request-id of a failed request".to_owned(),
         };
         let (all, gateways) = (counted(requests, "request"), names(failing.iter().map(|(node, _)| node)));
         (failed > 0).then(|| Self {
@@ -53,7 +53,7 @@ impl FailureSummary {
     }
 }
 
-/// Clients choose request ids, and operators paste the command.
+/// Quotes a request id for a shell. Clients choose these ids, and operators paste the suggested command.
 fn shell_argument(id: &str) -> String {
     let separator = if id.starts_with('-') { "-- " } else { "" };
     if id.chars().all(|c| c.is_ascii_alphanumeric() || "._:-".contains(c)) {

@@ -21,7 +21,7 @@ coded!(
     Level {
         /// Requests fail.
         Critical = "critical",
-        /// Seam works around the problem.
+        /// A problem that Seam works around.
         Warning = "warning",
         /// Intended by an operator, or temporary.
         Notice = "notice",
@@ -87,7 +87,8 @@ impl<'a> Findings<'a> {
         let refusing = reports.iter().filter_map(|(node, it)| Some((node, it.traffic, it.refusal.as_ref()?)));
         let worst = refusing.filter(|(.., refusal)| refusal.goes_on).max_by_key(|(_, traffic, _)| traffic.refused);
         if decodes().next().is_none() {
-            let text = "the mesh has no decode host: start one with a member of this mesh in mesh.seeds".to_owned();
+            let text =
+                "the mesh has no decode host: start one, and list a member of this mesh in its mesh.seeds".to_owned();
             self.add(Level::Critical, Subject::Admission, "SeamNoPool", (text, None));
         } else if !decodes().any(Host::takes_work) {
             let causes = grouped(decodes().map(|host| (&host.node, host.words.as_str())));
@@ -98,7 +99,10 @@ impl<'a> Findings<'a> {
             self.add(Level::Critical, Subject::Admission, "SeamHeadroomNearlyGone", (text, next));
         } else if let Some((node, its, refusal)) = worst {
             let (all, class, causes) = (counted(its.decisions, "request"), &refusal.class, causes(refusal, hosts));
-            let text = format!("{node} could not place {} of {all} in the last minute, {class}: {causes}", its.refused);
+            let text = format!(
+                "{node} found no decode host for {} of {all} in the last minute (class {class}): {causes}",
+                its.refused
+            );
             if is_refused_only_for_path_health(refusal, hosts) {
                 let advise = OrderRequest { ttl: Some(ADVISE_FOR.to_owned()), ..OrderRequest::of(Action::Advise) };
                 let text = format!("{text}: switch to advise mode to use the least bad path");
@@ -122,8 +126,8 @@ impl<'a> Findings<'a> {
         self.add(level, subject, "SeamGatewayFailures", (text, None));
     }
 
-    /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent cannot time
-    /// its paths, so only its lossy paths count.
+    /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent (one that is
+    /// short of CPU time) cannot measure latency, so only its lossy paths count.
     fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let mesh = self.mesh;
         let is_reachable = |node: &NodeName| {
@@ -169,12 +173,13 @@ impl<'a> Findings<'a> {
         let (path, since) = (format!("{source}>{}{rail}", cell.to), since(cell.since_ms, self.mesh.now_ms));
         let fault = match cell.blame {
             Some(_) => "caused by the network between them",
-            None => "with too few other hosts to locate the fault",
+            None => "and there are too few other hosts to locate the fault",
         };
         if cell.state.carries() {
             let ttl = Some(OTHERS_FOR.to_owned());
             let next = OrderRequest { path: Some(path.clone()), ttl, ..OrderRequest::of(Action::TakeOut) };
-            let text = format!("{path} is gray{since}, {fault}: strict classes avoid it; take it out to stop all use");
+            let text =
+                format!("{path} is gray{since}, {fault}: strict classes avoid it; take it out to stop all traffic");
             self.add(Level::Warning, Subject::Paths, "SeamPathGray", (text, Some(next)));
         } else {
             let text = format!("{path} is unusable{since}, {fault}: check its links; it is restored automatically");
@@ -182,11 +187,12 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// Recommends draining a host for `why`, unless it is already drained or no other host could replace it.
+    /// Appends advice to the problem text `why`: drain the host, unless it is already drained or no other host could
+    /// replace it.
     fn drain(&self, node: &NodeName, why: String) -> (Level, (String, Option<OrderRequest>)) {
         let Some(host) = self.mesh.host(node) else { return (Level::Warning, (why, None)) };
         if matches!(host.condition, Condition::Draining | Condition::Empty) {
-            return (Level::Notice, (format!("{why}, and is drained"), None));
+            return (Level::Notice, (format!("{why}; it is already drained"), None));
         }
         let can_replace = |other: &&Host| other.node != *node && other.roles == host.roles && other.pool == host.pool;
         if !self.mesh.hosts.iter().filter(can_replace).any(Host::takes_work) {
@@ -214,7 +220,14 @@ impl<'a> Findings<'a> {
             }
             Condition::EngineDown => {
                 let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
-                (Level::Warning, "SeamEngineDown", format!("{node}: {words}{detail}: check the engine's log"))
+                // An engine that is asleep or stuck responds, so its URL is right.
+                let responds = host.engine.as_ref().is_some_and(|it| matches!(it.state.as_str(), "asleep" | "stuck"));
+                let advice = if responds {
+                    "check the engine's log"
+                } else {
+                    "check the engine's log; if it has never answered, check its URL (on Kubernetes, discovery.port)"
+                };
+                (Level::Warning, "SeamEngineDown", format!("{node}: {words}{detail}: {advice}"))
             }
             Condition::EngineSilent => {
                 (Level::Warning, "SeamEngineSilent", format!("{node}: {words}: check that it is running"))
@@ -227,7 +240,9 @@ impl<'a> Findings<'a> {
                 (Level::Notice, "SeamMembersLost", format!("{node} is {words}: no traffic is sent to it"))
             }
             Condition::Recovering => {
-                let text = format!("{node} is {words}: no new leases until its engine reports or old ones expire");
+                let text = format!(
+                    "{node} is {words}: it grants no leases until its engine reports or its earlier leases expire"
+                );
                 (Level::Notice, "SeamRecovering", text)
             }
             Condition::Draining | Condition::Empty => (Level::Notice, "", format!("{node} is {words}")),
@@ -239,7 +254,7 @@ impl<'a> Findings<'a> {
         let which = |is: fn(&Report) -> bool| names(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| node));
         let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
         if !frozen.is_empty() {
-            let text = format!("{frozen}: agent is scheduled too late to time its paths: give it more CPU");
+            let text = format!("{frozen}: the agent stalls too often to measure path latency: give it more CPU");
             self.add(Level::Warning, Subject::Agent, "SeamNodeFrozen", (text, None));
         }
         if !dropping.is_empty() {
@@ -255,8 +270,10 @@ impl<'a> Findings<'a> {
             self.add(Level::Warning, Subject::Other, "", (format!("{}: {note}", names(nodes)), None));
         }
         if !self.mesh.older.is_empty() {
-            let text =
-                format!("{}: older version, which does not report paths or accept orders", names(&self.mesh.older));
+            let text = format!(
+                "{}: runs an older Seam version, which does not report paths or accept orders",
+                names(&self.mesh.older)
+            );
             self.add(Level::Notice, Subject::Other, "", (text, None));
         }
     }

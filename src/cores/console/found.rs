@@ -1,4 +1,4 @@
-//! The records that the members of a mesh hold about one request, from which `seamctl explain` tells its story.
+//! The records that the members of a mesh keep about one request. `seamctl explain` prints them.
 
 use std::sync::Arc;
 

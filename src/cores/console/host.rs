@@ -8,7 +8,8 @@ use super::{Heard, Report};
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::model::{NodeName, PoolName, Role, coded};
 
-/// Milliseconds until a report includes requests that started just before a drain. Engines are polled twice a second.
+/// A draining host counts as empty only after this many milliseconds. Engines are polled twice a second, so an earlier
+/// report may miss requests that started just before the drain.
 const COUNTED_AFTER_MS: u64 = 1_500;
 
 coded!(
@@ -24,7 +25,7 @@ coded!(
         Draining = "draining",
         /// Its engine is dead, asleep or stuck.
         EngineDown = "engine_down",
-        /// Restarted, and grants no leases yet.
+        /// Its agent has restarted, and grants no leases yet.
         Recovering = "recovering",
         /// Its engine has stopped reporting.
         EngineSilent = "engine_silent",
@@ -63,7 +64,7 @@ pub struct Host {
 }
 
 impl Host {
-    /// `gone_ms` is when the member went down, if it is down.
+    /// Combines a member's gossip with its report. `gone_ms` is when the member went down, if it is down.
     pub(super) fn of(member: &MemberLine, heard: &Heard, gone_ms: Option<u64>, now_ms: u64) -> Self {
         let gossip = Report { sessions: member.sessions, recovering: member.recovering, ..Report::default() };
         let report = heard.report().unwrap_or(&gossip);
@@ -121,7 +122,9 @@ fn condition(report: &Report, now_ms: u64) -> (Condition, String) {
     match (report.silent_since_ms, report.slow_times, report.sessions) {
         _ if report.recovering => (Condition::Recovering, "recovering".to_owned()),
         (Some(ms), ..) => (Condition::EngineSilent, format!("engine silent{}", since(Some(ms)))),
-        (_, Some(times), _) => (Condition::EngineSlow, format!("engine slow, {times:.1} times its pool's token time")),
+        (_, Some(times), _) => {
+            (Condition::EngineSlow, format!("engine slow: time per token is {times:.1} times the pool's median"))
+        }
         (.., Some((used, capacity))) if used >= capacity => (Condition::Full, "full".to_owned()),
         _ => (Condition::Ready, "ready".to_owned()),
     }

@@ -20,10 +20,10 @@ const ACTIONS: &str = "observe, advise, enforce, normal, drain, undrain, take_ou
 pub struct OrderRequest {
     /// The action to take.
     pub action: Action,
-    /// The target host. A mode without one applies to every host.
+    /// The target host. An order that sets a mode applies to every host if this is absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<NodeName>,
-    /// Limits a mode to this class.
+    /// Limits an order that sets a mode to this class.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub class: Option<WorkloadName>,
     /// The paths to take out or put back: `source>destination`, or one full path.
@@ -68,13 +68,18 @@ impl OrderRequest {
                 parse_path(path).map(|(from, to, rail)| (Some(from), Some(to), rail))?
             }
             (Action::PutBack, _, None) => return bad("path", "found none, allowed source>destination".to_owned()),
-            (Action::PutBack, Some(host), _) => return bad("host", format!("found {host}, allowed only `path`")),
-            (_, _, Some(_)) => return bad("path", "found one, allowed only to take_out or put_back".to_owned()),
+            (Action::PutBack, Some(host), _) => {
+                return bad(
+                    "host",
+                    format!("found {host}, allowed none: take_out and put_back name their target in `path`"),
+                );
+            }
+            (_, _, Some(_)) => return bad("path", "found a path, allowed only with take_out or put_back".to_owned()),
             (Action::Undrain, None, _) => return bad("host", "found none, allowed the name of a member".to_owned()),
             (_, host, None) => (host.clone(), None, None),
         };
         if let Some(class) = self.class.as_ref().filter(|_| end != Action::Normal) {
-            return bad("class", format!("found {class}, allowed only for a mode"));
+            return bad("class", format!("found {class}, allowed only with observe, advise, enforce or normal"));
         }
         let (length, min_length) = (reason.chars().count(), usize::from(!self.action.is_end()));
         if !(min_length..=MAX_REASON).contains(&length) {
@@ -105,7 +110,7 @@ impl OrderRequest {
         order.for_ms = match ttl_ms {
             Some(ms @ 1_000..=MAX_OVERRIDE_TTL_MS) => ms,
             None if self.action.is_end() => {
-                // The order is an exception to wider orders, so it must last as long as they do.
+                // This cancellation is an exception to orders with a wider scope, so it must last as long as they do.
                 let is_wider = |known: &Order| known.overlaps(&order) && !order.covers(known) && !known.action.is_end();
                 let wider = book.holding(now.mono).filter(|(known, _)| is_wider(known));
                 wider.map(|(_, ends)| ends.ms_since(now.mono) + 1).fold(END_MS, u64::max)
@@ -203,7 +208,7 @@ impl OrderLine {
 pub struct Ordered {
     /// The order that took effect.
     pub order: OrderLine,
-    /// Target hosts that have not confirmed the order. A stalled host applies it when it resumes; a version without
-    /// orders never does.
+    /// Target hosts that have not confirmed the order. A stalled host applies it when it resumes; a host whose version
+    /// does not support orders never does.
     pub unconfirmed: Vec<NodeName>,
 }

@@ -87,8 +87,8 @@ pub struct Answer {
 }
 
 impl Overview {
-    /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the
-    /// serving agent and its current time.
+    /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the name
+    /// of the agent that queried the members, and its current time.
     #[must_use]
     pub fn of(
         asked: (NodeName, u64),
@@ -164,7 +164,7 @@ impl Overview {
 
     fn headline(&self) -> String {
         let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
-        // An empty host outranks other notices, because an operator is probably waiting for it.
+        // A fully drained host outranks other notices, because an operator is probably waiting to stop it.
         let first = self.findings.iter().find(|finding| finding.level != Level::Notice);
         let empty = self.hosts.iter().find(|host| host.condition == Condition::Empty);
         match (first, empty) {
@@ -185,7 +185,7 @@ impl Overview {
         }
     }
 
-    /// The suffix of every all-clear: the hosts that it does not cover.
+    /// Lists the hosts that sent no report. This is appended to every statement that nothing is wrong.
     fn missing_reports_note(&self) -> String {
         let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
         let hosts = names(silent.chain(&self.older));
@@ -208,7 +208,9 @@ impl Overview {
         let seam =
             seam.or_else(|| first(&|subject, _| subject == Subject::Agent).map(|text| format!("possibly: {text}")));
         let seam = seam.unwrap_or_else(|| {
-            let took = route_us.checked_div(routes).map(|us| format!(", and a route takes {:.1} ms", us as f64 / 1e3));
+            let took = route_us
+                .checked_div(routes)
+                .map(|us| format!(", and routing a request takes {:.1} ms", us as f64 / 1e3));
             format!(
                 "no: path scoring is not keeping requests from hosts with capacity{}{caveat}",
                 took.unwrap_or_default()
@@ -243,16 +245,16 @@ impl Overview {
         let out = some(|cell| cell.taken_out, "taken out");
         let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
         let away = some(Cell::is_bad, "with a host that does not answer or is frozen");
-        format!("none of {} of hosts{out}{doubted}{away}", counted(cells().count() as u64, "pair"))
+        format!("none of {}{out}{doubted}{away}", counted(cells().count() as u64, "host pair"))
     }
 
     fn changes(&self) -> String {
         let (paths, others): (Vec<_>, Vec<_>) = self.history.iter().partition(|one| one.kind == Kind::Path);
         let newest = others.iter().take(NEWEST).map(|one| format!("{} {}", clock(one.ts), one.text));
         let more = others.len().checked_sub(NEWEST).filter(|more| *more > 0).map(|more| format!("{more} more"));
-        let paths = paths
-            .first()
-            .map(|last| format!("{} of paths, the last at {}", counted(paths.len() as u64, "change"), clock(last.ts)));
+        let paths = paths.first().map(|last| {
+            format!("{}, the last at {}", counted(paths.len() as u64, "path state change"), clock(last.ts))
+        });
         let parts: Vec<String> = newest.chain(more).chain(paths).collect();
         if parts.is_empty() { "nothing in the last hour".to_owned() } else { parts.join("; ") }
     }

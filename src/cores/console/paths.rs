@@ -42,7 +42,7 @@ pub struct PathDetail {
     pub gbps: f64,
     /// An operator's override, which decisions use instead of the measured state.
     pub overridden: Option<OverrideLine>,
-    /// Its small samples, oldest first. Only set when the query names a destination.
+    /// Its latency samples, oldest first. Only set when the query names a destination.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub samples: Vec<Point>,
     /// The rules behind its state and each class's latest verdict, as text. Set together with `samples`.
@@ -61,8 +61,8 @@ pub fn reading(path: &PathDetail, thresholds: &Thresholds) -> Vec<String> {
              {RESTRICTED_ABOVE}, quarantined above {QUARANTINE_ABOVE}"
         ),
         format!(
-            "score terms: latency {p99_latency_ms:.2} ms (max at {latency_quarantine_ms}), jitter {jitter_ms:.2} ms \
-             (max at {}), loss {:.1} % (max at {:.1})",
+            "score terms: latency {p99_latency_ms:.2} ms (capped at {latency_quarantine_ms}), jitter {jitter_ms:.2} ms \
+             (capped at {}), loss {:.1} % (capped at {:.1})",
             2.0 * jitter_restricted_ms,
             100.0 * mean_drop_rate,
             100.0 * drop_quarantine

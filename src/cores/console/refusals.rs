@@ -1,4 +1,4 @@
-//! Explains why requests could not be placed.
+//! Explains why no decode host was found for a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,7 +22,7 @@ pub(super) fn causes(refusal: &Refusal, hosts: &[Host]) -> String {
     grouped(refusal.hosts.iter().map(|refused| (&refused.0, cause(refused))))
 }
 
-/// The decode hosts that a decision refused or passed over for their paths, with the cause of each.
+/// Lists the decode hosts that a decision refused, or skipped because their paths are degraded, each with the cause.
 pub(super) fn passed_over(record: &DecisionRecord) -> String {
     let sound = record.candidates.iter().filter(|one| one.chosen || (one.admissible && !one.path_state.is_degraded()));
     let sound: BTreeSet<_> = sound.filter_map(|one| one.target.node.as_ref()).collect();
@@ -32,7 +32,7 @@ pub(super) fn passed_over(record: &DecisionRecord) -> String {
     )
 }
 
-/// `d0, d1 (full); d2 (recovering)`, the most frequent first.
+/// Groups hosts by cause, the most frequent cause first: `d0, d1 (full); d2 (recovering)`.
 pub(super) fn grouped<'a>(hosts: impl Iterator<Item = (&'a NodeName, &'a str)>) -> String {
     let mut causes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
     hosts.for_each(|(node, cause)| causes.entry(cause).or_default().push(node));
@@ -66,7 +66,7 @@ fn describe_reason(reason: Reason) -> &'static str {
         Reason::RejectedIncompatible => "different model or compat key",
         Reason::RejectedLeaseRefused => "it refused the lease, or did not answer",
         Reason::RejectedOverride => {
-            "taken out, or excluded by the caller; gateways exclude hosts without capacity or an engine"
+            "taken out by an operator, or excluded by the caller, as a gateway does if the engine is full or down"
         }
         Reason::AdmittedDespiteDegradation => "its path is gray",
         Reason::Admitted | Reason::AdmittedLeastBad | Reason::ReroutedToAlternate | Reason::NoAdmissiblePool => {

@@ -1,5 +1,5 @@
-//! The registry of orders that an agent has received. For each target the latest order wins, regardless of arrival
-//! order.
+//! The registry of orders that an agent has received. For each target the latest order wins, regardless of the sequence
+//! in which they arrive.
 
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, WorkloadName};

@@ -34,13 +34,13 @@ pub struct Report {
     pub kv_used: Option<f64>,
     /// Its engine's time per token, in milliseconds.
     pub token_time_ms: Option<f64>,
-    /// The ratio of that time to its pool's, if the engine counts as slow.
+    /// Its time per token divided by its pool's median; set only if the engine counts as slow.
     pub slow_times: Option<f64>,
     /// The host grants no leases until it knows what its previous incarnation granted.
     pub recovering: bool,
     /// The start of a drain, whether by an operator or for shutdown.
     pub draining_since_ms: Option<u64>,
-    /// The agent is usually scheduled late, so it cannot time its paths.
+    /// The agent stalls so often that it cannot measure path latency.
     pub frozen: bool,
     /// The work that a drain still waits for, as text.
     pub busy: Vec<String>,
@@ -50,7 +50,7 @@ pub struct Report {
     pub cells: Vec<Cell>,
     /// Its traffic in the last minute.
     pub traffic: Traffic,
-    /// The last request in that minute that it could not place.
+    /// The last request in that minute for which it found no decode host.
     pub refusal: Option<Refusal>,
     /// Its events, newest first.
     pub history: Vec<Happening>,
@@ -117,7 +117,7 @@ pub struct Refusal {
     pub id: DecisionId,
     /// The request's class.
     pub class: WorkloadName,
-    /// The refusal is current: the host's last decision, or only seconds old.
+    /// Whether requests are still being refused: this is the host's latest decision, or only seconds old.
     pub goes_on: bool,
     /// The reason each decode host was rejected, taken from its first path.
     pub hosts: Vec<(NodeName, Reason)>,

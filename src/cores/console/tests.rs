@@ -20,7 +20,7 @@ fn at(seconds: u64) -> Now {
     Now { mono: Mono(seconds * 1_000_000_000), wall_ms: NOW_MS + seconds * 1_000 }
 }
 
-/// The first letter of the name selects the role.
+/// Builds a member with its report. A name that starts with `p` is a prefill host, any other a decode host.
 fn member(name: &str, mut report: Value) -> (MemberLine, Heard) {
     let role = if name.starts_with('p') { "prefill" } else { "decode" };
     let line =
@@ -126,7 +126,20 @@ fn a_host_unavailable_for_another_reason_is_not_called_full() {
     let draining = "draining since 18:09 (leases granted: 8)";
     assert_eq!(words, ["recovering", "engine dead since 18:09", "full", draining, "does not answer", "ready", "ready"]);
     let causes = "d4 (does not answer); d1 (engine dead since 18:09); d2 (full); d0 (recovering)";
-    assert_eq!(mesh.headline, format!("p0 could not place 9 of 9 requests in the last minute, interactive: {causes}"));
+    assert_eq!(
+        mesh.headline,
+        format!("p0 found no decode host for 9 of 9 requests in the last minute (class interactive): {causes}")
+    );
+}
+
+#[test]
+fn advice_for_an_unreachable_engine_names_its_url_and_port() {
+    for (state, names_port) in [("dead", true), ("unknown", true), ("asleep", false), ("stuck", false)] {
+        let engine = json!({"state": state, "url": "", "detail": "", "models": [], "requests": 0});
+        let mesh = mesh([("d0", json!({"engine": engine})), ("d1", json!({}))]);
+        assert!(mesh.headline.contains("check the engine's log"), "{}", mesh.headline);
+        assert_eq!(mesh.headline.contains("discovery.port"), names_port, "{}", mesh.headline);
+    }
 }
 
 #[test]
@@ -144,7 +157,7 @@ fn a_frozen_host_reports_only_lossy_paths() {
     let with = |late| mesh([("p0", late), ("p1", json!({})), ("d0", json!({}))]);
     let slow = with(late.clone());
     assert!(
-        slow.headline.starts_with("p0: agent is scheduled too late") && slow.findings.len() == 1,
+        slow.headline.starts_with("p0: the agent stalls too often") && slow.findings.len() == 1,
         "{:?}",
         slow.findings
     );
@@ -156,9 +169,9 @@ fn a_frozen_host_reports_only_lossy_paths() {
 #[test]
 fn seam_is_blamed_when_path_scoring_rejects_a_host_with_capacity() {
     let with = |d0| mesh([("p0", refusing(&json!([["d0", "rejected_jitter_intolerance"]]))), ("d0", d0)]);
-    let room = with(json!({"sessions": [1, 8]}));
-    assert!(answer(&room, "Is Seam").starts_with("yes: p0 could not place"));
-    assert_eq!(room.findings[0].next.as_ref().unwrap().command(), "seamctl mode advise --all --for 30m");
+    let with_capacity = with(json!({"sessions": [1, 8]}));
+    assert!(answer(&with_capacity, "Is Seam").starts_with("yes: p0 found no decode host"));
+    assert_eq!(with_capacity.findings[0].next.as_ref().unwrap().command(), "seamctl mode advise --all --for 30m");
     assert!(answer(&with(json!({"sessions": [8, 8]})), "Is Seam").starts_with("no: "));
 }
 
@@ -298,7 +311,7 @@ proptest! {
 
     #[test]
     fn arrival_order_does_not_change_the_modes(
-        (given, heard) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))
+        (given, shuffled) in orders().prop_flat_map(|all| (Just(all.clone()), Just(all).prop_shuffle()))
     ) {
         let modes = |orders: &[Order]| {
             let mut book = Book::default();
@@ -306,6 +319,6 @@ proptest! {
             let of = |seconds, class: &str| book.mode(at(seconds).mono, &node("p0"), &class.parse().unwrap());
             (0..11).map(|seconds| [of(seconds, "batch"), of(seconds, "release")]).collect::<Vec<_>>()
         };
-        prop_assert_eq!(modes(&given), modes(&heard));
+        prop_assert_eq!(modes(&given), modes(&shuffled));
     }
 }

@@ -29,13 +29,13 @@ impl Why {
         let request = found.requests.first().map(routing::summarize);
         let decision = found.decisions.last().map(|record| {
             let others = Some(passed_over(record)).filter(|others| !others.is_empty());
-            let others = others.map(|others| format!("; not {others}")).unwrap_or_default();
+            let others = others.map(|others| format!("; not chosen: {others}")).unwrap_or_default();
             format!("{}{others}", policy::explain::conclusion(record))
         });
         let parts: Vec<String> = request.into_iter().chain(decision).collect();
         if parts.is_empty() {
             return Err(format!(
-                "no agent knows a decision or a request {id}: each keeps its newest 10,000{not_asked}. A \
+                "found no request or decision with id {id}; each agent keeps only its newest 10,000{not_asked}. A \
                  request's id is in the x-request-id header of its response"
             ));
         }

@@ -20,7 +20,7 @@ pub const CANARY_SLACK: f64 = 4.0;
 /// Minimum timeout of a canary, in milliseconds, since it may have to connect first.
 pub const MIN_CANARY_DEADLINE_MS: u64 = 250;
 
-/// Turns samples into path states. Its deadlines are the canaries of paths on which transfers failed.
+/// Turns samples into path states. Its only timers schedule canaries for paths on which transfers failed.
 #[derive(Clone, Debug, Default)]
 pub struct HealthCore {
     settings: Settings,
@@ -70,12 +70,12 @@ pub struct PathSnapshot {
 }
 
 impl HealthCore {
-    /// Every known path and its health, in the order of the names.
+    /// Every known path and its health, sorted by path id.
     pub fn paths(&self) -> impl Iterator<Item = (&PathId, PathHealth)> {
         self.paths.iter().map(|(path, tracked)| (path, tracked.track.health(&self.settings.thresholds)))
     }
 
-    /// The small samples of a path, the oldest first.
+    /// The latency samples of a path, oldest first.
     #[must_use]
     pub fn samples(&self, path: &PathId) -> Vec<super::window::Point> {
         match self.paths.get(path).map(|tracked| &tracked.track) {
@@ -167,8 +167,8 @@ impl HealthCore {
             Err(reason) => Err(reason),
         };
         if sample.kind == SampleKind::Probe {
-            // Use the probe's own delay. Long waits overlap, and with each other's delays subtracted, those for several
-            // silent paths would never reach the limit.
+            // Silence detection subtracts only the stall time that this probe measured itself. The timeouts on several
+            // silent paths overlap, and would never reach the limit if each also lost the catch-up time of the others.
             sample.late_ms = own_late_ms;
             result = tracked.track.detect_silence(&self.settings, now, &sample, self.stall.frozen(), result);
         }
@@ -180,7 +180,8 @@ impl HealthCore {
                 let is_due_to_freeze = matches!(reason, Discard::Late | Discard::Frozen)
                     && self.stall.frozen()
                     && tracked.track.newest().is_some();
-                // Even with unreliable timing the bytes arrived, which may have cleared a failure.
+                // A sample with unreliable timing still shows that its bytes arrived. If that cleared a failure, the
+                // canary's due time has changed and a report is needed.
                 if !is_due_to_freeze && tracked.track.canary_due() == due {
                     return;
                 }
@@ -213,7 +214,7 @@ impl HealthCore {
             Ok(track) => track,
             Err(reason) => return out.push(Output::Discarded { path, reason }),
         };
-        // The gateway measured it, so it counts even if this host is delayed.
+        // The gateway timed the handover, so it counts even if this host is stalling.
         let from = track.state();
         let Some(health) = track.hand_over(&self.settings.thresholds, now, handover) else { return };
         if health.state != from {
@@ -352,7 +353,7 @@ mod tests {
         step(&mut core, Input::Configure(Settings { max_paths: 1, ..Settings::default() }));
         assert_eq!(step(&mut core, Input::PathUp(spec("p0>d0/r0/quic"))), []);
         assert_eq!(discarded(&step(&mut core, Input::PathUp(spec("p0>d1/r0/quic")))), Some(Discard::TooManyPaths));
-        assert_eq!(step(&mut core, Input::PathUp(spec("p0>d0/r0/quic"))), [], "a known path is no new one");
+        assert_eq!(step(&mut core, Input::PathUp(spec("p0>d0/r0/quic"))), [], "a known path is accepted again");
         step(&mut core, Input::PathGone("p0>d0/r0/quic".parse().unwrap()));
         assert_eq!(step(&mut core, Input::PathUp(spec("p0>d1/r0/quic"))), []);
     }

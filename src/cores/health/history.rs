@@ -1,4 +1,4 @@
-//! Computes a path's health from a list of samples, without a core. Used by what-ifs and scenarios.
+//! Computes a path's health from a list of samples, without a core. Used by what-if queries and scenarios.
 
 use super::window::Point;
 use super::{ProfileTrack, Settings, Thresholds};

@@ -1,10 +1,11 @@
-//! Tracks one path's health under the mesh profile. There are four tracks, and the worst gives the path's state.
+//! Tracks one path's health under the mesh profile. Four state machines (*tracks*) each judge one kind of evidence, and
+//! the worst of their states is the path's state.
 //!
 //! ```text
 //! small samples ──▶ fresh window ──▶ GFS ─────────▶ latency track ─┐
 //! large samples ──▶ achieved / expected bandwidth ─▶ bandwidth track ─┼─▶ worst ─▶ state
 //! engines' handovers ──▶ usual / actual time ──────▶ handover track ─┤
-//! what failed, and what worked of its size ────────▶ transfer track ─┘
+//! failed transfers, and later successes ───────────▶ transfer track ─┘
 //! ```
 //!
 //! Samples can arrive late, especially engines' reports. Each track orders its own samples, so that the probes sent
@@ -49,7 +50,8 @@ pub struct MeshTrack {
     transfers: TransferTrack,
     /// The time of the newest sample of any kind.
     newest: Option<Mono>,
-    /// Separate from `bandwidth`, because engines may use a different network than probes do.
+    /// The track of handovers between engines. It is separate from `bandwidth`, because engines may use a different
+    /// network than probes do.
     #[serde(default)]
     handovers: BandwidthTrack,
     #[serde(default)]
@@ -90,7 +92,7 @@ impl MeshTrack {
         if let Some(reason) = measured.unreliable {
             return Err(reason);
         }
-        // Safe even if the sample is discarded below, since it is then older than a stored one.
+        // A sample that is discarded below is older than a stored one, so it cannot advance `newest`.
         self.newest = self.newest.max(Some(taken));
         let large = measured.idle_wire_ms >= MIN_BULK_WIRE_MS;
         let counts = match (sample.kind, sample.outcome) {
@@ -101,7 +103,8 @@ impl MeshTrack {
                 let base_ms = self.stats(&settings.thresholds).base_latency_ms;
                 let moving_ms = (sample.elapsed_ms - base_ms).max(measured.shared_wire_ms);
                 let share = measured.shared_wire_ms / moving_ms;
-                // Only Seam's own transfers: an engine need not report its concurrent traffic.
+                // One sample can set the baseline or show a collapse only if it is Seam's own transfer. An engine need
+                // not report its concurrent traffic, so its samples are less reliable.
                 if sample.kind == SampleKind::Transfer && measured.idle_wire_ms >= LONG_WIRE_MS {
                     if sample.inflight_bytes == 0 && rail.share(now).is_none() {
                         rail.record(now, share);
@@ -139,8 +142,8 @@ impl MeshTrack {
         Ok(self.settle_tracks(&settings.thresholds))
     }
 
-    /// Notes whether a small probe was answered; `result` comes from `add_sample`. Even a frozen host accepts a probe
-    /// that shows a silence or the recovery from one.
+    /// Updates silence detection with a small probe; `result` comes from `add_sample`. A frozen host normally discards
+    /// probes, but accepts one that shows that the path has stopped answering, or has resumed.
     pub(super) fn detect_silence(
         &mut self,
         settings: &Settings,
@@ -167,10 +170,10 @@ impl MeshTrack {
             && self.add_small_sample(settings, taken, point, probe.outcome == SampleOutcome::Failed)
         {
             self.newest = self.newest.max(Some(taken));
-            // Bandwidth is not settled: its samples would expire while no new one counts.
+            // Skip `settle_tracks`: it would expire the bandwidth samples, and a frozen host adds no new ones.
             result = Ok(self.health(thresholds));
         }
-        // These two tracks need small samples to heal.
+        // The latency and transfer tracks need small samples to recover, so keep the silence state until they have.
         let is_healthy = worse(self.latency.state(), self.transfers.state()) == PathState::Healthy;
         if probe.outcome == SampleOutcome::Ok && is_healthy {
             self.silence.reset();

@@ -6,7 +6,7 @@ use super::sample::{Discard, Handover, Sample};
 use super::settings::{InvalidSettings, Settings};
 use crate::base::model::{PathHealth, PathId, PathSpec, PathState};
 
-/// An input from the shell to the health core.
+/// An input to the health core from its caller (the I/O shell).
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
     /// New settings, at start or on reload. Known paths are kept, even beyond a lowered limit.

@@ -65,7 +65,7 @@ impl ProfileTrack {
         }
     }
 
-    /// Adds a small, size-normalised sample without validation, as from a history or a what-if.
+    /// Adds a small, size-normalised sample without validation, for recorded histories and what-if queries.
     pub fn feed(&mut self, settings: &Settings, taken: Mono, point: Point) -> PathHealth {
         match self {
             Self::Reference(track) => track.feed(&settings.thresholds, point),

@@ -92,7 +92,7 @@ coded!(
         Implausible = "implausible",
         /// This host itself was delayed during the measurement.
         Late = "late",
-        /// Taken on time, but while this host is frozen.
+        /// This sample was not delayed, but most recent ones were, so this host counts as frozen.
         Frozen = "frozen",
         /// Older than its track's newest sample, or too old for any track.
         Reordered = "reordered",

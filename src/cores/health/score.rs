@@ -35,23 +35,23 @@ pub struct Thresholds {
     pub latency_degraded_ms: f64,
     /// Latency from which a replayed row counts as DEGRADED_RESTRICTED, in milliseconds.
     pub latency_restricted_ms: f64,
-    /// The p99 latency at which the latency term of GFS is full, in milliseconds.
+    /// The p99 latency at which the latency term of GFS reaches its maximum, in milliseconds.
     pub latency_quarantine_ms: f64,
     /// Jitter from which a replayed row counts as DEGRADED_USABLE, in milliseconds.
     pub jitter_degraded_ms: f64,
-    /// Half the jitter at which the jitter term of GFS is full, in milliseconds.
+    /// Half the jitter at which the jitter term of GFS reaches its maximum, in milliseconds.
     pub jitter_restricted_ms: f64,
     /// Drop rate from which a replayed row counts as DEGRADED_USABLE.
     pub drop_degraded: f64,
     /// Drop rate from which a replayed row counts as DEGRADED_RESTRICTED.
     pub drop_restricted: f64,
-    /// The drop rate at which the drop term of GFS is full.
+    /// The drop rate at which the drop term of GFS reaches its maximum.
     pub drop_quarantine: f64,
-    /// Bad windows in a row before a state escalates beyond the next one.
+    /// Consecutive bad windows before a path escalates fully to the state that its GFS indicates.
     pub persistence_to_escalate: u32,
-    /// Clean windows in a row from degraded to RESTORED.
+    /// Consecutive clean windows needed to go from a degraded state to RESTORED.
     pub clean_to_restore: u32,
-    /// Clean windows in a row from RESTORED to HEALTHY.
+    /// Consecutive clean windows needed to go from RESTORED to HEALTHY.
     pub clean_to_healthy: u32,
     /// Number of samples in the window that health is computed on.
     pub candidate_window: u32,
@@ -67,17 +67,17 @@ pub struct Thresholds {
     pub w_jitter: f64,
     /// Weight of the drop term of GFS.
     pub w_drop: f64,
-    /// Sessions at which the load term of FAE is full.
+    /// The number of sessions at which the load term of FAE reaches its maximum.
     pub fae_cluster_scale: f64,
     /// The largest FAE.
     pub fae_max: f64,
-    /// Mesh: fresh samples below which a path is unproven.
+    /// Mesh: a path with fewer fresh samples than this is unproven.
     pub min_samples: u32,
     /// Mesh: the age at which a sample expires, in milliseconds.
     pub fresh_ms: f64,
     /// Mesh: the age of the newest sample from which a path is stale, in milliseconds.
     pub stale_after_ms: f64,
-    /// Mesh: the largest effective criticality that still flows when no path has fresh telemetry.
+    /// Mesh: the largest effective criticality that is still admitted when no path has fresh telemetry.
     pub blackout_criticality: f64,
     /// Mesh: minimum duration of a path's first quarantine, in milliseconds.
     pub quarantine_hold_ms: f64,
@@ -92,12 +92,12 @@ pub struct Thresholds {
     pub bandwidth_restricted: f64,
     /// Mesh: achieved over expected bandwidth below which a path is a QUARANTINE_CANDIDATE.
     pub bandwidth_quarantine: f64,
-    /// Mesh: how long a state that bandwidth led to is held at least, in milliseconds; doubles with
+    /// Mesh: minimum duration of a state caused by low bandwidth, in milliseconds; doubles with
     /// every flap.
     pub bandwidth_hold_ms: f64,
-    /// Mesh: a host's token time over its pool's median from which it ranks as DEGRADED_USABLE.
+    /// Mesh: a host ranks as DEGRADED_USABLE if its time per token is at least this multiple of its pool's median.
     pub token_time_degraded: f64,
-    /// Mesh: a host's token time over its pool's median from which it ranks as DEGRADED_RESTRICTED.
+    /// Mesh: a host ranks as DEGRADED_RESTRICTED if its time per token is at least this multiple of its pool's median.
     pub token_time_restricted: f64,
     /// Mesh: effective criticality from which work is ranked by health first.
     pub health_first_from: f64,
@@ -201,7 +201,7 @@ impl ThresholdField {
     #[must_use]
     pub fn allowed(&self) -> String {
         let low = if self.low_allowed { "at least" } else { "above" };
-        let whole = if self.whole { "whole, " } else { "" };
+        let whole = if self.whole { "an integer, " } else { "" };
         format!("{whole}{low} {}, at most {}", self.low, self.high)
     }
 
@@ -338,7 +338,7 @@ mod tests {
         assert_eq!(error, "latency_quarantine_ms: found NaN, allowed above 0, at most 3600000");
         let bad = Thresholds { candidate_window: 61, ..Thresholds::default() };
         let error = bad.validate().unwrap_err().to_string();
-        assert_eq!(error, "candidate_window: found 61, allowed whole, at least 1, at most 60");
+        assert_eq!(error, "candidate_window: found 61, allowed an integer, at least 1, at most 60");
     }
 
     #[test]

@@ -44,8 +44,8 @@ impl Stall {
     }
 
     /// Returns this host's delay during a sample, in milliseconds, including catch-up time. A delay starts a catch-up
-    /// period only if it exceeds `tolerated_ms` and is at least half of the sample, so the many short delays within a
-    /// long sample, such as a lost probe, do not.
+    /// period only if it exceeds `tolerated_ms` and is at least half of the sample's duration. That excludes the many
+    /// short delays that add up during a long sample, such as a lost probe.
     pub(super) fn late_ms(&mut self, now: Mono, sample: &Sample, tolerated_ms: f64) -> f64 {
         let (began, taken) = (sample.began(now), sample.ended(now));
         let behind_ms = self.behind.min(taken).0.saturating_sub(began.max(self.behind_since).0) as f64 / 1e6;
@@ -80,13 +80,13 @@ mod tests {
     }
 
     #[test]
-    fn it_freezes_when_most_are_late_and_thaws_when_most_are_on_time_again() {
+    fn host_is_frozen_while_most_recent_samples_are_late() {
         let mut stall = Stall::default();
         let mut changes = Vec::new();
         for (ms, late) in (0..60u64).map(|turn| (turn * 10, (20..45).contains(&turn))) {
             changes.extend(stall.record(at(ms), late).map(|frozen| (ms, frozen)));
         }
-        assert_eq!(changes, [(300, true), (550, false)], "at the eleventh of twenty, either way");
+        assert_eq!(changes, [(300, true), (550, false)], "both changes take 11 of 20 samples");
     }
 
     #[test]

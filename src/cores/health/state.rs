@@ -8,8 +8,9 @@
 //!    └───────────────  RESTORED ◀───────────────────────┴────────────────────────────────┘
 //! ```
 //!
-//! Above 0.40 and 0.65, a path goes one stage less far until the bad windows persist. The reference profile never
-//! enters QUARANTINED, and treats a path in that state like QUARANTINE_CANDIDATE.
+//! A GFS above 0.40 or 0.65 first moves a path to the state before the one shown, and the rest of the way once bad
+//! windows persist. The reference profile never enters QUARANTINED, and treats a path in that state like
+//! QUARANTINE_CANDIDATE.
 
 use serde::{Deserialize, Serialize};
 
@@ -22,7 +23,8 @@ pub const BAD_ABOVE: f64 = 0.18;
 pub const RESTRICTED_ABOVE: f64 = 0.40;
 /// A GFS above this makes the path a candidate for quarantine.
 pub const QUARANTINE_ABOVE: f64 = 0.65;
-/// A GFS below this leaves quarantine: lower than [`BAD_ABOVE`], so a path on the edge stays out.
+/// A path leaves quarantine at a GFS below this. It is lower than [`BAD_ABOVE`], so a borderline path stays
+/// quarantined.
 pub const RELEASE_BELOW: f64 = 0.15;
 
 /// A path's state and the windows that led to it.
@@ -98,7 +100,7 @@ impl StateTrack {
     }
 }
 
-/// The range between two limits in which a GFS lies.
+/// The severity band of a GFS, bounded by the thresholds above.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Band {
     /// Above [`QUARANTINE_ABOVE`].
@@ -142,8 +144,8 @@ mod tests {
     const EDGE: f64 = 0.16;
     const CLEAN: f64 = 0.1;
 
-    /// From, GFS, state after the first such window, state once such windows persist (bad: 3 in a
-    /// row; clean: 5 in a row, or 8 from RESTORED).
+    /// Columns: initial state, GFS, state after the first such window, and state once such windows persist. That takes
+    /// 3 bad windows in a row, or 5 clean ones (8 in RESTORED).
     const TABLE: [(PathState, f64, PathState, PathState); 30] = [
         (Healthy, SEVERE, DegradedRestricted, QuarantineCandidate),
         (Healthy, HIGH, DegradedUsable, DegradedRestricted),

@@ -48,7 +48,7 @@ impl Track {
         }
     }
 
-    /// The state and the windows in a row that led to it.
+    /// The state, with its counts of consecutive bad and clean windows.
     #[must_use]
     pub fn state(&self) -> StateTrack {
         self.state

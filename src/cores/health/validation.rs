@@ -4,8 +4,8 @@ use super::window::Point;
 use super::{Discard, Sample, SampleKind, SampleOutcome, Settings};
 use crate::base::model::BackendKind;
 
-/// Maximum throughput of one QUIC connection, in Gb/s, which is CPU-bound on any link. Assuming a faster link would
-/// count its transfer time as latency.
+/// Maximum throughput of one QUIC connection, in Gb/s. It is CPU-bound, however fast the link. With a higher figure,
+/// the time that QUIC needs to move the bytes would count as latency.
 const QUIC_GBPS: f64 = 10.0;
 /// Maximum plausible duration of a sample, in milliseconds (one day). More means a broken clock.
 pub const MAX_ELAPSED_MS: f64 = 86_400_000.0;
@@ -22,11 +22,11 @@ pub const RAIL_QUEUE_BYTES: u64 = 4 * 1024 * 1024;
 pub(super) struct ValidSample {
     /// The sample, less the wire time of its own and concurrent bytes.
     pub(super) point: Point,
-    /// The bytes moved or attempted, without an echo.
+    /// The bytes moved or attempted, in one direction.
     pub(super) size_bytes: u64,
-    /// Their minimum wire time on an idle rail, in milliseconds.
+    /// The minimum wire time of those bytes on an idle rail, in milliseconds.
     pub(super) idle_wire_ms: f64,
-    /// Their wire time when sharing the rail with the other bytes in flight, in milliseconds.
+    /// The wire time of the moved bytes when sharing the rail with the other bytes in flight, in milliseconds.
     pub(super) shared_wire_ms: f64,
     /// Set if the sample succeeded but its timing is unreliable. It then shows only that its bytes arrived.
     pub(super) unreliable: Option<Discard>,
@@ -50,8 +50,8 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
     // A failure can be faster than the wire, but a success cannot. Half the wire time allows for a bandwidth that is
     // configured too low.
     let too_fast = sample.outcome == SampleOutcome::Ok && moved_ms >= MIN_WIRE_MS && sample.elapsed_ms < moved_ms / 2.0;
-    // bytes / (bandwidth * bytes / (bytes + inflight)): at its fair share the sample takes as long
-    // as all bytes together take alone.
+    // At its fair share of the rail, the sample takes bytes / (bandwidth * bytes / (bytes + inflight)), which equals
+    // the wire time of all the bytes together.
     let shared_wire_ms = wire_ms(sample.bytes as f64 + settings.concurrent_bytes(sample) as f64, bandwidth_gbps);
     let size_bytes = sample.bytes.max(sample.attempted_bytes);
     let is_over_quic = sample.path.backend == BackendKind::Quic && sample.kind != SampleKind::Reported;

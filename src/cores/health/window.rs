@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-/// Samples kept of each path.
+/// Number of samples kept per path.
 pub const WINDOW_SAMPLES: usize = 60;
 
 // With so few samples the 99th percentile lies between the two largest, which saves a sort.
@@ -15,7 +15,7 @@ const _: () = assert!(WINDOW_SAMPLES <= 100);
 pub struct Point {
     /// Latency less the wire time of the bytes, in milliseconds, finite, at least 0.
     pub latency_ms: f64,
-    /// Share lost, in [0, 1].
+    /// The fraction lost, in [0, 1].
     pub drop_rate: f64,
     /// Bytes moved.
     pub bytes: u64,

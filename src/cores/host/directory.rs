@@ -158,7 +158,7 @@ mod tests {
         let mut out = Vec::new();
         directory.mesh_said(event, &mut out);
         let describe = |step: Step| match step {
-            Step::Member { generation, alive, .. } => format!("life {generation} {alive}"),
+            Step::Member { generation, alive, .. } => format!("member {generation} {alive}"),
             Step::Tell(Told::Health(health::Input::PathUp(path))) => format!("up {}", path.address),
             Step::Tell(Told::Health(health::Input::PathGone(_))) => "path gone".to_owned(),
             Step::Tell(Told::Policy(policy::Input::Peer { generation, .. })) => format!("peer {generation}"),
@@ -174,15 +174,18 @@ mod tests {
         let mut directory = Directory::new("p0".parse().unwrap(), vec![rail("10.0.0.1:7000")], true);
         let alive = |generation, address| MeshEvent::Node { generation, record: decode_host(vec![rail(address)]) };
         let gone = |generation| MeshEvent::Gone { node: "d0".parse().unwrap(), generation };
-        assert_eq!(apply(&mut directory, alive(5, "a:1")), ["life 5 true", "void 4", "peer 5", "up a:1"]);
-        assert_eq!(apply(&mut directory, alive(5, "a:2")), ["peer 5", "up a:2"], "the same life, moved");
-        assert_eq!(apply(&mut directory, alive(7, "a:1")), ["life 7 true", "void 6", "path gone", "peer 7", "up a:1"]);
+        assert_eq!(apply(&mut directory, alive(5, "a:1")), ["member 5 true", "void 4", "peer 5", "up a:1"]);
+        assert_eq!(apply(&mut directory, alive(5, "a:2")), ["peer 5", "up a:2"], "same incarnation, new address");
+        assert_eq!(
+            apply(&mut directory, alive(7, "a:1")),
+            ["member 7 true", "void 6", "path gone", "peer 7", "up a:1"]
+        );
         assert_eq!(apply(&mut directory, alive(5, "a:1")), [""; 0]);
         assert_eq!(apply(&mut directory, gone(6)), [""; 0]);
         assert_eq!(directory.paths().count(), 1);
         let without_rails = MeshEvent::Node { generation: 7, record: decode_host(Vec::new()) };
         assert_eq!(apply(&mut directory, without_rails), ["peer 7", "path gone"]);
-        assert_eq!(apply(&mut directory, gone(7)), ["life 7 false", "void 7", "peer gone 7"]);
+        assert_eq!(apply(&mut directory, gone(7)), ["member 7 false", "void 7", "peer gone 7"]);
         assert!(directory.peers().is_empty());
     }
 }

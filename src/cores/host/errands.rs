@@ -27,7 +27,7 @@ pub fn policy_said(output: Output, out: &mut Vec<Step>) {
     }
 }
 
-/// The policy input for a decision whose caller went away before the response.
+/// Returns the policy input that releases a decision's lease, for when the caller disconnected before the response.
 #[must_use]
 pub fn unheard(record: &DecisionRecord) -> Option<Input> {
     record.lease.as_ref().map(|lease| Input::Unheard { lease: lease.id.clone() })

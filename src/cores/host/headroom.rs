@@ -10,16 +10,16 @@ use crate::cores::{mesh, policy};
 pub struct Headroom {
     node: NodeName,
     generation: Generation,
-    word: HostRecord,
+    host_record: HostRecord,
     /// The host record has been published at least once.
     has_published: bool,
 }
 
 impl Headroom {
-    /// `word` is the initial host record.
+    /// Creates the publisher, which starts from `host_record`.
     #[must_use]
-    pub fn new(node: NodeName, generation: Generation, word: HostRecord) -> Self {
-        Self { node, generation, word, has_published: false }
+    pub fn new(node: NodeName, generation: Generation, host_record: HostRecord) -> Self {
+        Self { node, generation, host_record, has_published: false }
     }
 
     /// Appends the steps for one ledger output. `ledger` is in its state after the step. Responses produce no steps:
@@ -27,12 +27,12 @@ impl Headroom {
     pub fn ledger_said(&mut self, ledger: &Ledger, output: Output, out: &mut Vec<Step>) {
         match output {
             Output::Load(record) => {
-                let word = HostRecord {
+                let host_record = HostRecord {
                     recovering: ledger.is_recovering(),
                     engine_silent: ledger.engine_is_silent(),
-                    ..self.word.clone()
+                    ..self.host_record.clone()
                 };
-                self.publish(word, out);
+                self.publish(host_record, out);
                 let (node, generation) = (self.node.clone(), self.generation);
                 let own = policy::Input::Load { node, generation, record: record.clone() };
                 out.push(Step::Tell(Told::Policy(own)));
@@ -48,15 +48,15 @@ impl Headroom {
     }
 
     /// Publishes the host record, the first time and whenever it changes.
-    fn publish(&mut self, word: HostRecord, out: &mut Vec<Step>) {
-        let changed = word != self.word;
-        self.word = word;
+    fn publish(&mut self, host_record: HostRecord, out: &mut Vec<Step>) {
+        let changed = host_record != self.host_record;
+        self.host_record = host_record;
         let has_published = std::mem::replace(&mut self.has_published, true);
         if changed || !has_published {
-            out.push(Step::Tell(Told::Mesh(mesh::Input::PublishHost(self.word.clone()))));
+            out.push(Step::Tell(Told::Mesh(mesh::Input::PublishHost(self.host_record.clone()))));
         }
         if changed {
-            let (node, generation, record) = (self.node.clone(), self.generation, self.word.clone());
+            let (node, generation, record) = (self.node.clone(), self.generation, self.host_record.clone());
             out.push(Step::Tell(Told::Policy(policy::Input::Host { node, generation, record })));
         }
     }

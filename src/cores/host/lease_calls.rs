@@ -6,7 +6,7 @@ use crate::cores::policy;
 /// Extra time after the policy's own timeout in which a grant is still received, in milliseconds. A late grant is then
 /// given up, instead of occupying a session for its whole TTL.
 const LATE_GRANT_MS: u64 = 5_000;
-/// Immediate attempts for a call about an existing lease.
+/// Number of attempts without backoff for a call about an existing lease.
 const IMMEDIATE_ATTEMPTS: u32 = 3;
 /// Timeout of each attempt, in milliseconds.
 const ATTEMPT_TIMEOUT_MS: u64 = 500;

@@ -31,10 +31,11 @@ use confirm::{BulkFilter, Expected, LatencyFilter, Limits, wire_ms};
 pub use hints::Hints;
 pub(crate) use verdict::Verdict;
 
-/// The budget shares of the active set and of the rotation. The rest is for unproven paths and bulk probes.
+/// The shares of the probe budget for the active set, and for the rotation over the other paths. The rest is for
+/// unproven paths and bulk probes.
 const ACTIVE_SHARE: f64 = 0.85;
 const EXPLORE_SHARE: f64 = 0.05;
-/// Length of one rotation term, in milliseconds: long enough to prove a path.
+/// How long the rotation stays on one group of paths, in milliseconds: long enough to collect `min_samples`.
 const EXPLORE_TERM_MS: u64 = 30_000;
 /// Minimum interval between recomputations of the active set, in milliseconds.
 const REVIEW_MS: u64 = 1_000;
@@ -48,7 +49,7 @@ pub struct Rates {
     pub payload_bytes: u32,
     /// Small probes per second over all paths; at least 1.
     pub budget_per_s: u32,
-    /// Samples that prove a path; 0 if it needs none.
+    /// Number of samples before a path counts as proven; 0 if it needs none.
     pub min_samples: u32,
     /// Bytes of a bulk probe, reduced on a slow rail; 0 disables scheduled bulk probes.
     pub bulk_bytes: u32,
@@ -116,7 +117,7 @@ pub struct Prober {
     sent: u64,
     /// Canaries that wait for a bulk probe in flight; at most one per path.
     canaries: Vec<Canary>,
-    /// None if slow probes are not confirmed.
+    /// The thresholds for confirming slow probes; `None` if every probe counts without confirmation.
     limits: Option<Limits>,
     /// When the last bulk probe was answered.
     bulk_ended: Option<Mono>,
@@ -130,7 +131,7 @@ struct ProbedPath {
     in_use: bool,
     due: Mono,
     bulk_due: Mono,
-    /// The numbers of the probes in flight.
+    /// The sequence number of the small probe in flight. `bulk` is the same for the bulk probe.
     small: Option<u64>,
     bulk: Option<u64>,
     /// Responses and losses since the path became active, excluding losses before the first response.
@@ -197,7 +198,7 @@ impl Prober {
         self.reviewed = None;
     }
 
-    /// Takes in the hints. It is quick, because the caller holds their lock.
+    /// Reads the queued canaries and the paths in use from `hints`. Keep this fast: the caller holds a lock on them.
     pub fn read(&mut self, now: Mono, hints: &mut Hints) {
         for canary in hints.canaries.drain(..) {
             self.canaries.retain(|waiting| waiting.path != canary.path);
@@ -211,8 +212,8 @@ impl Prober {
         }
     }
 
-    /// Returns the probes that are due, with paths in use first and then the most overdue. Also returns the rail of the
-    /// first probe that the budget does not cover; it and those after it stay due.
+    /// Returns the probes that are due, with paths in use first and then the most overdue. If the budget runs out, also
+    /// returns the rail of the first probe left out; the probes left out stay due.
     pub fn due(&mut self, now: Mono) -> (Vec<Probe>, Option<RailName>) {
         self.refresh_active_set(now);
         self.probes.refill(now);
@@ -265,7 +266,7 @@ impl Prober {
         let active = self.paths.values().filter(|path| path.active);
         let next = active.map(|path| path.due.0.saturating_sub(now.0) as f64 / 1e6).min_by(f64::total_cmp);
         let min_ms = self.probes.until_ms(1.0).max(1.0);
-        // Canaries and paths that came into use wait no longer than a review.
+        // Wake at least every `REVIEW_MS`, to pick up new canaries and paths that came into use.
         let max_ms = (self.rates.interval_ms.min(REVIEW_MS) as f64).max(min_ms);
         next.unwrap_or(max_ms).clamp(min_ms, max_ms)
     }
@@ -362,7 +363,7 @@ impl ProbedPath {
 }
 
 impl Rates {
-    /// The budgets of probes and of their bytes, both full.
+    /// Creates the token buckets for small probes and for bulk probe bytes, both full.
     fn budgets(&self, now: Mono) -> [Budget; 2] {
         let probes_per_s = f64::from(self.budget_per_s.max(1));
         let bytes_per_s = self.bulk_budget_bytes as f64;

@@ -11,7 +11,7 @@ const MAX_STALLS: usize = 256;
 /// A shorter stall leaves no significant backlog, in milliseconds. A busy host has many of them every second.
 const PAUSE_MS: f64 = 100.0;
 
-/// The periods in which this host was late, oldest first and disjoint.
+/// The periods in which this host was stalled or catching up, oldest first and disjoint.
 #[derive(Clone, Debug, Default)]
 pub struct Stalls(VecDeque<(Mono, Mono)>);
 
@@ -64,12 +64,12 @@ mod tests {
             [late(&stalls, 1_300, 1_310), late(&stalls, 1_590, 1_610), late(&stalls, 1_600, 2_000)],
             [10.0, 10.0, 0.0]
         );
-        // Another while it catches up.
+        // A second stall during the catch-up time.
         stalls.add(at(1_400), at(1_550));
         assert_eq!(late(&stalls, 0, 5_000), 700.0);
         stalls.add(at(10_000), at(20_000));
         assert_eq!(late(&stalls, 20_000, 30_000), CATCH_UP_MS);
-        assert_eq!(stalls.late_ms(at(20_900), at(21_300), Some(at(20_950))), 400.0, "it stands still again");
+        assert_eq!(stalls.late_ms(at(20_900), at(21_300), Some(at(20_950))), 400.0, "a new stall is in progress");
     }
 
     #[test]

@@ -9,7 +9,8 @@ use crate::base::model::{LeaseId, PathId, PathSpec};
 use crate::cores::health::{Sample, SampleKind, SampleOutcome};
 use crate::cores::policy::Input;
 
-/// The part of a fair timeout that does not depend on size, in milliseconds. A shorter one says nothing about a path.
+/// The fixed part of the shortest timeout that a healthy path is expected to meet, in milliseconds. An attempt with a
+/// shorter timeout produces no health sample.
 const MIN_FAIR_DEADLINE_MS: f64 = 100.0;
 
 /// The outcome of a transfer attempt or a probe.
@@ -34,7 +35,7 @@ pub enum Ended {
 }
 
 impl Ended {
-    /// The sample outcome for the path, if this ending reflects on it.
+    /// The outcome for the path's health sample; `None` if this result says nothing about the path.
     #[must_use]
     pub fn outcome(self) -> Option<SampleOutcome> {
         match self {
@@ -95,7 +96,7 @@ impl Tried {
         let (measured, gbps) = (&self.measured, self.path.bandwidth_gbps);
         // The far end's other traffic cannot exceed what the rail carries.
         let carried_bytes = measured.elapsed_ms * gbps * 1e6 / 8.0;
-        // The busier end set the pace.
+        // The busier end limits the transfer rate.
         let inflight_bytes = measured.shared_here.max(measured.shared_there.min(carried_bytes as u64));
         let bytes = measured.bytes.saturating_add(inflight_bytes);
         let outcome = measured.ended.outcome().filter(|_| is_fair(self.deadline_ms, bytes, gbps))?;
@@ -114,7 +115,7 @@ pub struct Measured {
     pub bytes: u64,
     /// Bytes of other operations on the rail at this end.
     pub shared_here: u64,
-    /// The same at the far end, as it reported them.
+    /// Bytes of other operations on the rail at the far end, as reported by that end.
     pub shared_there: u64,
     /// This host's own scheduling delay during the operation, in milliseconds.
     pub late_ms: f64,
@@ -123,7 +124,7 @@ pub struct Measured {
 }
 
 impl Measured {
-    /// The sample outcome for a probe, if it reflects on the path.
+    /// The outcome for a probe's health sample; `None` if the result says nothing about the path.
     #[must_use]
     pub fn of_probe(&self) -> Option<SampleOutcome> {
         // A far end that refuses probes is unusable, whatever its reason.
@@ -147,7 +148,7 @@ impl Measured {
     }
 }
 
-/// Whether a healthy path could have met the timeout. One that is too short is the request's fault.
+/// Whether a healthy path could have met the timeout. Missing a shorter timeout is not held against the path.
 fn is_fair(deadline_ms: u64, bytes: u64, bandwidth_gbps: f64) -> bool {
     let wire_ms = bytes as f64 * 8.0 / (bandwidth_gbps * 1e6);
     deadline_ms as f64 >= MIN_FAIR_DEADLINE_MS + 2.0 * wire_ms

@@ -34,8 +34,8 @@ impl Ledger {
         landed.into_iter().filter_map(|held| Some((&held.lease.id, held.arrived(), held.landed?)))
     }
 
-    /// Whether the engine reports its start time. One that does not may fail to recognise a repeated notification of a
-    /// lease, and run it twice.
+    /// Whether the engine reports its start time. An engine without one may not recognise a repeated notification of a
+    /// lease, and may run its request twice.
     #[must_use]
     pub fn engine_tells_its_lives(&self) -> bool {
         self.engine.started_ms.is_some()

@@ -7,7 +7,8 @@ use crate::base::core::Now;
 use crate::base::model::LeaseId;
 
 /// Reports from the engine's previous incarnation are ignored for this many milliseconds after the latest accepted
-/// report. Not forever: the first reports can be reordered, and the "previous" one may be the live one.
+/// report. The limit exists because reports can be reordered, so the incarnation taken for the previous one may be the
+/// live one.
 const OVERLAP_MS: u64 = 10_000;
 
 impl Ledger {
@@ -33,8 +34,8 @@ impl Ledger {
         let is_newly_adopted = |number: &u64| self.held.get(number).is_some_and(|held| !held.taken_up);
         let has_adopted_more = named.iter().flatten().any(is_newly_adopted);
         match &named {
-            // If the engine names its leases, only those are absorbed. Otherwise a delivered lease that it has not
-            // adopted yet would be counted nowhere.
+            // If the engine lists its leases, stop counting only those. A delivered lease that it has not adopted yet
+            // would otherwise be counted by neither the engine nor the ledger.
             Some(named) => named.iter().for_each(|&number| self.mark_adopted(number)),
             None => seen.iter().for_each(|&number| self.absorb(number)),
         }
@@ -51,8 +52,9 @@ impl Ledger {
                 if report.started_ms.is_some() {
                     self.on_idle_report(now, number, out);
                 } else if named.is_some() && self.held.get(&number).is_some_and(|held| held.has_run && !held.taken_up) {
-                    // An engine without a start time may not count sessions, or may keep leases without a session. But
-                    // it ran this one, is idle now, and never adopted it.
+                    // An idle report normally frees nothing if the engine sends no start time: such an engine may not
+                    // count sessions, or may keep a lease without a session. This lease is safe to free, because the
+                    // engine ran it, is idle now, and never adopted it.
                     self.free(number, out);
                 }
             }
@@ -102,8 +104,8 @@ impl Ledger {
         }
     }
 
-    /// Marks a lease whose request has reached the engine. It counts until a status reading includes it, and Seam will
-    /// not write to it.
+    /// Marks a lease whose request has reached the engine. Seam will not write to the lease, and counts it until a
+    /// polled engine status includes the request.
     pub(super) fn mark_begun(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let waits = |held: &&Held| held.stage == Stage::Granted && !held.open;
         if self.find(lease).filter(waits).is_some() {

@@ -4,7 +4,8 @@ use super::{Ledger, Output};
 use crate::base::core::Now;
 use crate::base::model::{LoadRecord, Quote};
 
-/// Inbound bytes are rounded up by less than one part in this many, because peers predict transfer times from them.
+/// Published inbound bytes are rounded up by less than 1 / `INBOUND_PARTS` of their value. Coarser rounding would
+/// distort the transfer times that peers predict from them.
 const INBOUND_PARTS: u64 = 8;
 
 impl Ledger {

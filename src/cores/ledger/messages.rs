@@ -7,7 +7,7 @@ use crate::base::model::{
     Extent, Generation, LeaseCall, LeaseCallReply, LeaseId, LoadRecord, NodeName, RequestId, coded,
 };
 
-/// An input from the shell. `key` correlates a call with the output that answers it.
+/// An input from the core's caller (the I/O shell). `key` correlates a call with the output that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
     /// An RPC from another agent; the network layer has authenticated `from`.
@@ -19,7 +19,7 @@ pub enum Input {
         /// The RPC.
         call: LeaseCall,
     },
-    /// A backend wants to write `bytes` of `sender` into a lease.
+    /// A transport backend asks to write `bytes` from `sender` into a lease.
     Open {
         /// Correlates the response.
         key: u64,
@@ -53,7 +53,7 @@ pub enum Input {
         /// The lease.
         lease: LeaseId,
     },
-    /// This host's own engine reports.
+    /// A status report from this host's own engine.
     Engine {
         /// Correlates the response.
         key: u64,
@@ -166,13 +166,13 @@ coded!(
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum OpenRefusal {
     /// Never granted, or long freed.
-    #[error("lease {0} is not known here: never granted, released or expired")]
+    #[error("lease {0} is unknown to this host: it was never granted, was released, or has expired")]
     Unknown(LeaseId),
     /// Held by another node.
     #[error("lease {0} is held by another node")]
     NotHolder(LeaseId),
     /// Not waiting for bytes.
-    #[error("lease {lease} is {stage}: bytes may come only while it is granted")]
+    #[error("lease {lease} is already {stage}, and accepts no more data")]
     Stage {
         /// The lease.
         lease: LeaseId,
@@ -180,10 +180,10 @@ pub enum OpenRefusal {
         stage: Stage,
     },
     /// Another stream writes into it.
-    #[error("lease {0} is being written already")]
+    #[error("another transfer is already writing into lease {0}")]
     Busy(LeaseId),
     /// The write is empty or larger than the lease.
-    #[error("lease {lease} holds {granted} bytes: found {found}, allowed 1 to {granted}")]
+    #[error("size of the write into lease {lease}: found {found} bytes, allowed 1 to {granted}")]
     Size {
         /// The lease.
         lease: LeaseId,

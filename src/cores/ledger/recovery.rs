@@ -70,8 +70,8 @@ impl Ledger {
         }
     }
 
-    /// Asks the shell to persist a longer TTL or fence time before the lease is returned. The TTL is rounded up to a
-    /// power of two, so that an incarnation writes only a few times.
+    /// Asks the caller to persist a longer TTL or fence time before the lease is returned. The TTL is rounded up to a
+    /// power of two, so that the value is rarely rewritten.
     pub(super) fn persist_longest_lease(&mut self, ttl_ms: u64, out: &mut Vec<Output>) {
         let noted = self.noted;
         if ttl_ms > noted.ttl_ms {

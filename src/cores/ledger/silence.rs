@@ -1,19 +1,19 @@
 //! Detects an engine that has stopped reporting its status.
 //!
 //! Some engines report periodically, others only on change. Silence is meaningful only for the first kind, which is
-//! recognised by repeated reports or by a regular interval. Their last report must expire, or a host whose engine died
-//! idle would look like the best one.
+//! recognised by repeated reports or by a regular interval. A periodic engine's last report must expire, or a host
+//! whose engine died idle would look like the best one.
 
 use serde::{Deserialize, Serialize};
 
 use super::{EngineWord, Ledger};
 use crate::base::core::{Mono, Now};
 
-/// Number of consecutive identical reports that mark an engine as periodic. One that reports on change also repeats
-/// itself occasionally.
+/// Number of consecutive identical reports that mark an engine as periodic. Fewer would not do: an engine that reports
+/// on change also repeats itself occasionally.
 const REPEATS: u32 = 3;
-/// Number of intervals, each within a quarter of the previous one, that also mark it as periodic. A busy engine never
-/// repeats a report.
+/// Number of regular intervals (each within 25% of the previous one) that also mark an engine as periodic. This covers
+/// a busy engine, whose reports are never identical.
 const REGULAR_INTERVALS: u32 = 8;
 /// Shorter intervals, in milliseconds, are treated as a burst of changes.
 const MIN_INTERVAL_MS: u64 = 50;
@@ -29,8 +29,8 @@ pub(super) struct ReportCadence {
     last: Option<Mono>,
     /// Number of consecutive identical reports; latches at `REPEATS`.
     repeats: u32,
-    /// Its last interval, in milliseconds, followed by a score of recent regular intervals that survives one irregular
-    /// one.
+    /// The last interval between reports, in milliseconds. `beats` scores how regular the recent intervals were; an
+    /// irregular interval lowers the score but does not reset it.
     beat_ms: u64,
     beats: u32,
     /// Its longest recent interval, in milliseconds.
@@ -45,8 +45,9 @@ impl ReportCadence {
         self.last.map_or(0, |last| now.ms_since(last))
     }
 
-    /// Returns the time at which the engine will count as silent. Changes can be regular too, so a regular interval
-    /// counts only while sessions run, whose end would trigger another report.
+    /// Returns the time at which the engine will count as silent. An engine that reports on change can have regular
+    /// intervals too. So regularity counts only while sessions are running, because then either kind of engine must
+    /// report again.
     fn silent_at(&self, has_sessions: bool) -> Option<Mono> {
         let last =
             self.last.filter(|_| self.repeats >= REPEATS || (has_sessions && self.beats >= REGULAR_INTERVALS))?;

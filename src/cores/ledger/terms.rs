@@ -9,11 +9,11 @@ use crate::base::model::{LeaseId, ModelName};
 pub struct Settings {
     /// Session capacity, unless the engine reports its own; at least 1.
     pub max_sessions: u32,
-    /// The share from which the host counts as soft saturated, in (0, 1].
+    /// The fraction of sessions in use at which the host counts as soft saturated, in (0, 1].
     pub soft_fraction: f64,
     /// KV capacity in bytes, unless the engine reports its own.
     pub kv_bytes: u64,
-    /// The arena's size where Seam moves the bytes; none where the engine does.
+    /// The arena's size if Seam transfers the KV cache; `None` if the engine does.
     pub arena_bytes: Option<u64>,
     /// The model that this host serves; a lease request for another is refused.
     pub model: Option<ModelName>,

@@ -162,10 +162,10 @@ fn request_repeated_after_delivery_gets_a_new_lease_that_ends_with_its_holder() 
         let second = granted(harness.ask_as(9, 10));
         assert_ne!(second.id, first.id);
         assert!(harness.release(&first));
-        assert_eq!(granted(harness.ask_as(9, 10)), second, "the first one's end is not the second one's");
+        assert_eq!(granted(harness.ask_as(9, 10)), second, "releasing the first lease keeps the second");
 
         harness.step(Input::HolderDown { node: name("p0"), generation: 3 });
-        assert_eq!(harness.stage(&second), (!delivered).then_some(Stage::Fenced), "its holder's end is");
+        assert_eq!(harness.stage(&second), (!delivered).then_some(Stage::Fenced), "the lease ends with its holder");
     }
 }
 
@@ -292,11 +292,8 @@ fn a_lease_counts_until_the_engine_adopts_it() {
     assert!(harness.engine(adopted));
     assert_eq!(harness.ledger.quote().active_sessions, 1, "counted once, by the engine");
     assert!(harness.release(&lease));
-    assert_eq!(harness.ledger.quote().active_sessions, 1, "until the engine says otherwise");
-    assert!(
-        !harness.engine(EngineWord { as_of_ms: Some(1), ..EngineWord::default() }),
-        "an older reading is not taken"
-    );
+    assert_eq!(harness.ledger.quote().active_sessions, 1, "counted until the engine's next report");
+    assert!(!harness.engine(EngineWord { as_of_ms: Some(1), ..EngineWord::default() }), "an older report is ignored");
     harness.advance_ms(10);
     assert!(harness.engine(EngineWord { as_of_ms: Some(harness.now.wall_ms), ..EngineWord::default() }));
     assert_eq!(harness.ledger.quote().active_sessions, 0);
@@ -343,7 +340,7 @@ fn only_the_holder_can_release_or_renew() {
 }
 
 #[test]
-fn a_draining_host_grants_nothing_and_says_so_to_the_mesh() {
+fn a_draining_host_grants_nothing_and_publishes_that_it_is_draining() {
     let mut harness = Harness::new(settings());
     harness.step(Input::Tick);
     harness.advance_ms(100);
@@ -374,9 +371,9 @@ fn unchanged_load_is_republished_after_a_different_quote() {
     harness.release(&lease);
     harness.advance_ms(100);
     let out = harness.step(Input::Tick);
-    let told = out.iter().find_map(|o| if let Output::Load(load) = o { Some(load) } else { None }).unwrap();
-    assert_eq!(told.active_sessions, 0);
-    assert!(told.revision > 2, "newer than the quote");
+    let published = out.iter().find_map(|o| if let Output::Load(load) = o { Some(load) } else { None }).unwrap();
+    assert_eq!(published.active_sessions, 0);
+    assert!(published.revision > 2, "newer than the quote");
 }
 
 #[test]

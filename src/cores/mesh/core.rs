@@ -166,8 +166,8 @@ impl MeshCore {
             return;
         }
         match kind {
-            // A live member keeps its leases even if its records expire. Without its key, its new records are rejected,
-            // so its headroom goes stale.
+            // A live member keeps its leases even if its records expire. Its key expires with its node record, so its
+            // new records are rejected and its headroom goes stale.
             RecordKind::Node | RecordKind::Load => {}
             // Reset the host record to its defaults.
             RecordKind::Host => {
@@ -342,7 +342,7 @@ impl MeshCore {
     }
 
     /// Whether this node has heard no peer for too long. The fault may be its own, so it must not spread the claim that
-    /// all others are down. Exchanges continue, and end this state.
+    /// all others are down. Anti-entropy exchanges continue, and a successful one ends the isolation.
     fn is_isolated(&self, now: Now) -> bool {
         self.last_contact.is_some_and(|last_contact| now.mono.ms_since(last_contact) >= self.timing.isolated_after)
     }

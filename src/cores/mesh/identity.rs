@@ -41,10 +41,11 @@ static SIGNED_WITH: &[&dyn SignatureVerificationAlgorithm] = &[
     webpki::ring::RSA_PKCS1_2048_8192_SHA512,
 ];
 
-/// An Ed25519 `SubjectPublicKeyInfo` up to the key's 32 bytes.
+/// The DER prefix of an Ed25519 `SubjectPublicKeyInfo`; the key's 32 bytes follow it.
 const ED25519_SPKI: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
-/// Splits concatenated DER certificates after the first. Bytes that are not DER count as one certificate.
+/// Splits concatenated DER certificates into the first one and the rest. Bytes that are not DER count as one
+/// certificate.
 pub(crate) fn split_certificate(bytes: &[u8]) -> (&[u8], &[u8]) {
     let length = match *bytes {
         [0x30, 0x81, length, ..] => 3 + usize::from(length),

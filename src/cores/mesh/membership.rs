@@ -20,7 +20,7 @@ const MAX_RUMOURS: usize = 2048;
 /// The membership protocol of one node.
 pub(crate) struct Membership {
     foca: Foca<Member, PacketCodec, ChaCha8Rng, Rumours>,
-    /// foca needs every timer back; those due at the same time fire in order of creation.
+    /// foca's pending timers, each of which must be passed back to it. Those due together fire in order of creation.
     timers: BTreeMap<(Mono, u64), Timer<Member>>,
     next_timer: u64,
     /// The tombstone timers, one per name, so that a flapping member does not leave a day-long timer behind each time.
@@ -84,7 +84,7 @@ impl Membership {
             self.get(&member.name).is_some_and(|known| known.id() == member && known.state() == foca::State::Down)
         };
         if suspected.is_some_and(|member| !is_down(&member)) {
-            // It refuted the suspicion in time; foca would tell it that it is down all the same.
+            // The member refuted the suspicion in time. Drop the packet in which foca still tells it that it is down.
             effects.sends.truncate(sent);
         }
         true

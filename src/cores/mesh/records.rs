@@ -36,12 +36,12 @@ pub(crate) struct Records {
     ca_der: Vec<u8>,
     origins: BTreeMap<NodeName, Origin>,
     expiries: BTreeSet<(Mono, NodeName, RecordKind)>,
-    /// The summary of the unexpired records that 0.1 agents understand, followed by the summary of all.
+    /// The hash summary of the unexpired records that 0.1 agents understand. `summary` covers all unexpired records.
     first: Summary,
     summary: Summary,
 }
 
-/// An origin's key, with the record that brought it.
+/// An origin's public key, with the node record that contained it.
 type Key = (PublicKey, Arc<NodeRecord>);
 
 /// One origin's records, all from one incarnation.

@@ -24,7 +24,7 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// A version of a record. All versions of one record are in the same bucket.
+    /// Creates the entry for one version of a record. All versions of one record are in the same bucket.
     pub(crate) fn of_record(origin: &NodeName, kind: RecordKind, version: (Generation, u64)) -> Self {
         let number = match kind {
             RecordKind::Node => 0,
@@ -37,8 +37,8 @@ impl Entry {
         Self { bucket: bucket(key), hash: mix(hash) }
     }
 
-    /// A member that is not down. Its SWIM incarnation number is left out, because a member's own number is not
-    /// available for comparison.
+    /// Creates the entry for a member that is not down. The SWIM incarnation number is left out, because a node cannot
+    /// read its own number and so could not produce a matching entry for itself.
     pub(crate) fn of_member(member: &Member, state: foca::State) -> Self {
         let key = fnv(FNV_BASIS, member.name.as_str().as_bytes());
         let ip = match member.addr.ip() {
@@ -116,7 +116,7 @@ pub(crate) fn fnv(hash: u64, bytes: &[u8]) -> u64 {
     bytes.iter().fold(hash, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3))
 }
 
-/// Spreads what FNV leaves in the low bits over all of them (the finaliser of `MurmurHash3`).
+/// Applies the `MurmurHash3` finaliser, because FNV alone mixes its bits poorly.
 fn mix(mut hash: u64) -> u64 {
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xff51_afd7_ed55_8ccd);
     hash = (hash ^ (hash >> 33)).wrapping_mul(0xc4ce_b9fe_1a85_ec53);

@@ -13,7 +13,8 @@ use super::Member;
 use crate::base::codec::{self, Blob, CodecError, Wire};
 use crate::base::model::{Generation, NodeName};
 
-/// A rumour has at most this many bytes, so that it fits a packet behind the longest header.
+/// Maximum size of a rumour (a record piggybacked on a packet), in bytes. It fits a packet even with the longest
+/// header.
 pub const MAX_RUMOUR: usize = 800;
 /// Any record has at most this many bytes.
 pub const MAX_RECORD: usize = 16 * 1024;
@@ -249,12 +250,12 @@ pub struct SyncPush {
 }
 
 impl Wire for SyncAsk {
-    const NAME: &'static str = "sync question";
+    const NAME: &'static str = "sync request";
     const LIMIT: usize = MAX_SYNC;
 }
 
 impl Wire for SyncReply {
-    const NAME: &'static str = "sync answer";
+    const NAME: &'static str = "sync response";
     const LIMIT: usize = MAX_SYNC;
 }
 

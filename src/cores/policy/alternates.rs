@@ -28,7 +28,7 @@ impl Alternates {
 pub(super) struct Availability {
     others: u32,
     available: u32,
-    /// One for each candidate.
+    /// One entry for each candidate, in the same order.
     members: Vec<Member>,
     /// Telemetry blackout: no candidate that this request may use has fresh samples.
     pub(super) is_blackout: bool,
@@ -83,7 +83,7 @@ fn is_available(rules: &Rules<'_>, candidate: &Candidate, is_blackout: bool) -> 
 }
 
 /// Maps each failure domain to its first candidate: an open-addressing hash table, at most a quarter full. A standard
-/// library map would cost as much as all other rules together.
+/// library map would take as much CPU time as the rest of the decision.
 struct FailureDomains<'a> {
     candidates: &'a [Candidate],
     slots: Vec<u32>,

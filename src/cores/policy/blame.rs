@@ -83,12 +83,12 @@ mod tests {
         let table: [Row; 8] = [
             // Only this path.
             (&[("p0", "d0")], 3, 3, Some(Blame::Between)),
-            // Two rails to one host are one pair.
+            // Two rails to one host count as one pair.
             (&[("p0", "d0"), ("p0", "d0")], 2, 2, Some(Blame::Between)),
             // All paths of the source.
             (&[("p0", "d0"), ("p0", "d1"), ("p0", "d2")], 3, 3, Some(Blame::Source)),
             (&[("p0", "d0"), ("p0", "d1")], 3, 3, Some(Blame::Between)),
-            // Every observer sees the destination.
+            // Every source reports the destination as degraded.
             (&[("p0", "d0"), ("p1", "d0"), ("p2", "d0")], 3, 3, Some(Blame::Destination)),
             (&[("p0", "d0"), ("p1", "d0")], 3, 3, Some(Blame::Between)),
             // There are no witnesses.

@@ -11,9 +11,9 @@ use crate::base::model::{Blame, Capacity, Evidence, NodeName, PathHealth, PathId
 pub struct Target {
     /// The pool.
     pub pool: PoolName,
-    /// The decode host; absent where a what-if names only pools.
+    /// The decode host; absent in a what-if query that names only pools.
     pub node: Option<NodeName>,
-    /// The path; absent where a what-if names only pools.
+    /// The path; absent in a what-if query that names only pools.
     pub path: Option<PathId>,
 }
 
@@ -44,8 +44,8 @@ pub struct Candidate {
     pub backend_order: u16,
     /// The path's state comes from an operator's override.
     pub overridden: bool,
-    /// The cause of the path's degradation, if known. For a healthy path, the NIC or rail that it shares with
-    /// low-bandwidth paths.
+    /// The cause of the path's degradation, if known. On a healthy path, it is set if the path shares a NIC or rail
+    /// with low-bandwidth paths.
     pub blame: Option<Blame>,
     /// A refusal that is known before scoring: draining, incompatible, failed in an earlier attempt, or too few KV
     /// bytes.

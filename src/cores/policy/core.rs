@@ -61,7 +61,7 @@ pub struct Policy {
     pub(super) own: Own,
     /// The settings in effect.
     pub(super) settings: Settings,
-    /// Number of steps taken.
+    /// Number of inputs processed.
     pub(super) turn: u64,
     /// The number of the last decision.
     pub(super) decided: u64,
@@ -191,7 +191,7 @@ impl Policy {
         self.own_slowness().is_some()
     }
 
-    /// Returns this host's token time relative to its pool's median, if its engine counts as slow.
+    /// Returns this host's time per token relative to its pool's median, if its engine counts as slow.
     #[must_use]
     pub fn own_slowness(&self) -> Option<f64> {
         let live = Rules::of(self.settings.profile, &self.settings.thresholds).live?;
@@ -241,7 +241,7 @@ impl Policy {
         self.routes.requests.leases()
     }
 
-    /// Leases that this node holds and has not used up, with their requests.
+    /// The leases of this node's open requests, each with its request id and deadline.
     pub fn leases(&self) -> impl Iterator<Item = (&RequestId, &Lease, Mono)> {
         self.routes.leases()
     }

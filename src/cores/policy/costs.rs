@@ -1,8 +1,7 @@
 //! The gateway's cost of a request on each decode host, which decides among candidates that are equal in health.
 //!
-//! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent decides as it
-//! would without costs, which settles how healthy the chosen path is, and then takes the cheapest host that is as
-//! healthy.
+//! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent first decides
+//! without costs, and then switches to the cheapest host whose path is as healthy as the one it chose.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use super::select::{Rank, Skipped};
 use super::slow::is_slow;
 use crate::base::model::{Mover, NodeName, PathId};
 
-/// Costs of further hosts are dropped.
+/// Maximum number of hosts with a cost; the rest are dropped.
 const MAX_HOSTS: usize = 1_000;
 /// Prefix of a cost in a candidate's `detail`. The released record has no field for it.
 const LABEL: &str = "gateway cost ";
@@ -61,12 +60,12 @@ struct Contender<'a> {
     path: &'a PathId,
     rank: &'a Rank,
     cost_ms: Option<u32>,
-    /// Its GFS is in the same band too.
+    /// Whether its GFS is also in the same band as the chosen candidate's.
     is_equal: bool,
 }
 
 impl Contender<'_> {
-    /// A host without a cost comes after all that have one.
+    /// The sort key: the cost, with hosts that have none last.
     fn key(&self) -> u64 {
         self.cost_ms.map_or(u64::MAX, u64::from)
     }
@@ -100,7 +99,7 @@ pub(super) fn choose(
             contenders.push(Contender { index, path, rank, cost_ms, is_equal });
         }
     }
-    // A slow engine or a last resort was chosen by rules that costs do not override.
+    // If the chosen candidate is slow or a last resort, it was chosen by rules that costs do not override.
     contenders.iter().find(|one| one.index == chosen)?;
     let best = cheapest(contenders.iter().filter(|one| one.is_equal)).filter(|best| best.cost_ms.is_some())?;
 
@@ -115,8 +114,9 @@ pub(super) fn choose(
             candidate_record.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
         }
     }
-    // A second host is asked only if its offer can win. As without costs, GFS does not rule it out where engines move
-    // the bytes: a millisecond of jitter must not take a conversation away from its cache.
+    // A second host is asked only if its offer can win. If engines transfer the KV cache themselves, a different GFS
+    // band does not rule that host out: a millisecond of jitter must not move a conversation away from its prefix
+    // cache.
     let second = cheapest(contenders.iter().filter(|one| {
         (one.is_equal || mover == Mover::Engine)
             && one.key() <= best.key()

@@ -45,14 +45,14 @@ impl Decision {
 
 /// Chooses one of `candidates` for the class in `terms`.
 ///
-/// The cost grows with the number of candidates and nothing else.
+/// The run time depends only on the number of candidates.
 #[must_use]
 pub fn decide(terms: &Terms<'_>, candidates: &[Candidate]) -> Decision {
     decide_for(terms, Demand::of(terms), candidates)
 }
 
-/// Like `decide`, for a request that will ask for a lease, so that the host itself confirms its capacity. A host is not
-/// refused as full if that report is at least `full_for_ms` old.
+/// Like `decide`, for a request that will ask for a lease, so that the host itself confirms its capacity. A host's
+/// report that it is full is ignored once it is `full_for_ms` old.
 pub(super) fn decide_for_lease(terms: &Terms<'_>, full_for_ms: Option<u64>, candidates: &[Candidate]) -> Decision {
     decide_for(terms, Demand { requests_lease: true, full_for_ms, ..Demand::of(terms) }, candidates)
 }
@@ -74,7 +74,7 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         Assessment { prs, fae, verdict, load, alternates, rank: None }
     };
     let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
-    // A separate pass: in the first, every score would be spilled to the stack around the hash call.
+    // Rank in a separate pass, for speed: within the first, the hash call would spill every score to the stack.
     for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
         if assessment.verdict.admits() {
             assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));

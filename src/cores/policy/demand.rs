@@ -25,7 +25,7 @@ pub struct Terms<'a> {
 }
 
 impl<'a> Terms<'a> {
-    /// Terms without a transfer budget, that may exclude a whole pool.
+    /// Creates terms with no transfer budget and no limit on how much of a pool is excluded.
     #[must_use]
     pub fn new(profile: Profile, thresholds: &'a Thresholds, workload: &'a Workload) -> Self {
         Self { profile, thresholds, workload, transfer_budget_ms: None, max_excluded_fraction: 1.0, tie: 0 }

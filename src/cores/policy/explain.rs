@@ -104,8 +104,8 @@ fn is_last_resort_for_slow_engine(candidate: &CandidateRecord) -> bool {
 
 fn slower_tokens(candidate: &CandidateRecord) -> String {
     match candidate.capacity.token_time_ratio {
-        Some(ratio) => format!("its token time is {ratio:.1} times its pool's median"),
-        None => "its token time is above its pool's median".to_owned(),
+        Some(ratio) => format!("its time per token is {ratio:.1} times its pool's median"),
+        None => "its time per token is above its pool's median".to_owned(),
     }
 }
 
@@ -146,13 +146,14 @@ fn demand(workload: &Workload) -> String {
 fn ranking(profile: Profile, policy: SelectionPolicy) -> &'static str {
     match (profile, policy) {
         (Profile::Mesh, SelectionPolicy::HeadroomFirst) => {
-            "ranked headroom_first: spare healthy paths, then soft limit, load, token time, state, gfs band, tie"
+            "ranked headroom_first: spare healthy paths, then soft limit, load, time per token, state, gfs band, \
+             tie-break"
         }
         (Profile::Mesh, SelectionPolicy::HealthFirst) => {
-            "ranked health_first: state, then gfs band, token time, soft limit, load, tie"
+            "ranked health_first: state, then gfs band, time per token, soft limit, load, tie-break"
         }
         (Profile::Mesh, SelectionPolicy::Balanced) => {
-            "ranked balanced: soft limit, then state, token time, load, gfs band, tie"
+            "ranked balanced: soft limit, then state, time per token, load, gfs band, tie-break"
         }
         (Profile::Reference, SelectionPolicy::HeadroomFirst) => {
             "ranked headroom_first: spare healthy paths, then soft limit, utilization, state, gfs, sessions left"
@@ -209,7 +210,7 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         return costs::describe_loss(cost_ms, best_ms);
     }
     match skipped {
-        // It was ranked against the best by load, which a cheaper host then replaced.
+        // The candidate lost on load to a host that was then replaced by one with a lower gateway cost.
         Skipped::HigherUtilization
             if best_ms.is_some() && candidate.capacity.utilization <= best.capacity.utilization =>
         {
@@ -242,8 +243,8 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         Skipped::SlowerTokens => slower_tokens(candidate),
         Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
             (Some(detail), ..) if cost_ms.is_none() => detail.to_string(),
-            (_, Some(this), Some(that)) => format!("its quote promised {this:.2} ms > {that:.2} ms"),
-            _ => "its quote promised a later completion".to_owned(),
+            (_, Some(this), Some(that)) => format!("predicted transfer time {this:.2} ms > {that:.2} ms"),
+            _ => "its predicted transfer time is longer".to_owned(),
         },
         Skipped::LaterBackend => "tied with the chosen candidate, whose backend is configured first".to_owned(),
         Skipped::TieHash => "tied with the chosen candidate, and lost the tie-break".to_owned(),

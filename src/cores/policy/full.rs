@@ -9,7 +9,7 @@ use super::demand::takes_least_bad;
 use crate::base::model::{Profile, Reason};
 
 /// How long a report of being full is trusted, in milliseconds, if a least-bad request would otherwise be refused.
-/// Gossip takes longer than this, so it only limits how often a full host is asked.
+/// Gossip takes longer than this, so in effect the value is a rate limit on lease requests to a full host.
 pub const FULL_FOR_MS: u64 = 20;
 
 /// Decides for a request that will ask for a lease. Only the first round goes to hosts with a stale report of being
@@ -17,7 +17,7 @@ pub const FULL_FOR_MS: u64 = 20;
 pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candidate]) -> Decision {
     let mut decide_trusting = |ms: Option<u64>| {
         let ms = ms.filter(|_| terms.profile == Profile::Mesh);
-        // A path on trial has the same code, for another reason.
+        // Skip paths with a failed transfer: there, `RejectedCapacity` means that a trial transfer is in flight.
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
         {

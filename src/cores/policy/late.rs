@@ -27,7 +27,8 @@ impl Late {
         if candidate.predicted_ms? > from_ms {
             return Some(Self::Predicted);
         }
-        // A degraded path has its own blame, which may be due to jitter.
+        // Blame on a healthy path means that it shares a NIC or rail with low-bandwidth paths. On a degraded path it
+        // may be due only to jitter, so it does not count.
         let seems_well = matches!(candidate.health.state, PathState::Healthy | PathState::Restored);
         (seems_well && candidate.blame.is_some() && !candidate.overridden).then_some(Self::Neighbours)
     }

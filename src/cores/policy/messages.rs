@@ -14,7 +14,7 @@ use crate::base::model::{
 };
 use crate::cores::health::PathReport;
 
-/// An input from the shell. `key` correlates a call with the output that answers it.
+/// An input from the core's caller (the I/O shell). `key` correlates a call with the output that answers it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Input {
     /// A peer is alive and has published its node record.
@@ -151,7 +151,7 @@ pub enum Input {
         /// The caller's W3C trace context, carried into the record.
         traceparent: Option<Arc<str>>,
     },
-    /// A caller went away before it received the decision.
+    /// A caller disconnected before it received the decision.
     Unheard {
         /// The lease in that decision.
         lease: LeaseId,
@@ -170,7 +170,7 @@ pub enum Input {
 /// A response or a command from the policy core to the shell.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Output {
-    /// A decision was made; one for every attempt. A dry run is answered, and is no decision.
+    /// A decision was made. There is one for every attempt, and none for a dry run.
     Decided(Arc<DecisionRecord>),
     /// The response to [`Input::Route`].
     Answer {
@@ -245,7 +245,7 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum RouteProblem {
     /// The class does not exist.
-    #[error("found {found:?}, known are {known}")]
+    #[error("found {found:?}, allowed one of {known}")]
     UnknownWorkload {
         /// The requested class.
         found: String,
@@ -269,25 +269,25 @@ pub enum RouteProblem {
         limit: u64,
     },
     /// A node can request leases only for its own paths.
-    #[error("found {found}: this node can lease for itself only; another source needs \"dry_run\": true")]
+    #[error("found {found}, allowed only this node; to query another source, set \"dry_run\": true")]
     ForeignSource {
         /// The requested source.
         found: NodeName,
     },
     /// The source is not a member.
-    #[error("found {found}: no such member is known here")]
+    #[error("found {found}, but the mesh has no such member")]
     UnknownSource {
         /// The requested source.
         found: NodeName,
     },
     /// The request id was used for another request.
-    #[error("{0} was already used for a request with a different body")]
+    #[error("request id {0} was already used for a request with a different body")]
     IdReused(RequestId),
     /// The request was cancelled.
     #[error("request {0} was cancelled")]
     Cancelled(RequestId),
     /// Too many requests are open, or too many callers are waiting for this one.
-    #[error("limit reached: {limit} open requests, or callers that wait for one request id")]
+    #[error("too many open requests, or too many callers waiting for this request id (limit {limit}); retry later")]
     Full {
         /// The limit that was reached.
         limit: usize,
@@ -323,7 +323,7 @@ pub enum TransferProblem {
         state: String,
     },
     /// The transfer is empty or larger than the lease.
-    #[error("blocks total {found} bytes, lease {lease} allows 1 to {limit}")]
+    #[error("the blocks total {found} bytes, but lease {lease} allows 1 to {limit}")]
     Size {
         /// The lease.
         lease: LeaseId,

@@ -1,7 +1,7 @@
 //! Finds what two *narrow* (low-bandwidth) paths share: the sender's NIC, the receiver's NIC, or their rail.
 //!
-//! Only large transfers reveal a narrow path. Waiting for a majority of hosts, as [`blame`](super::blame) does, would
-//! cost each of them a slow request.
+//! Only large transfers reveal a narrow path. Waiting until a majority of hosts report it, as [`blame`](super::blame)
+//! does, would cost each of those hosts a slow request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -66,9 +66,9 @@ mod tests {
             let paths: Vec<PathId> = narrow.iter().map(|text| path(text)).collect();
             Narrow::among(paths.iter().map(|path| (path, &health))).blame(&path("p0>d0/a"), rails, receivers)
         };
-        assert_eq!(blame(&["p1>d0/a", "p1>d0/a"], 1, 8), None, "one path, told twice");
+        assert_eq!(blame(&["p1>d0/a", "p1>d0/a"], 1, 8), None, "one path, reported twice");
         assert_eq!(blame(&["p1>d0/a", "p2>d0/a"], 1, 8), Some(Blame::Destination));
-        assert_eq!(blame(&["p1>d0/b", "p2>d0/b"], 2, 8), None, "another card");
+        assert_eq!(blame(&["p1>d0/b", "p2>d0/b"], 2, 8), None, "another NIC");
         assert_eq!(blame(&["p0>d1/a", "p0>d2/a"], 1, 8), Some(Blame::Source));
         assert_eq!(blame(&["p1>d1/a", "p2>d2/a"], 2, 8), Some(Blame::Between));
         assert_eq!(blame(&["p1>d1/a", "p2>d2/a"], 1, 8), None, "the only rail");

@@ -1,8 +1,8 @@
 //! The decision record: all inputs and results of one routing decision, including every refused candidate. Its JSON is
 //! described by `docs/decision.schema.json`.
 //!
-//! In memory every number is as computed and every name shared; gfs, prs and fae are rounded to 4
-//! decimals only when a record is written.
+//! In memory, numbers keep full precision and names are reference-counted. GFS, PRS and FAE are rounded to 4 decimals
+//! only when a record is written.
 
 mod json;
 mod path_text;
@@ -38,11 +38,11 @@ pub enum Schema {
 pub struct Context {
     /// The decision's id.
     pub id: DecisionId,
-    /// The time, in milliseconds since the Unix epoch; absent in a what-if.
+    /// The time, in milliseconds since the Unix epoch; absent in a what-if query.
     pub ts: Option<u64>,
-    /// The deciding node; absent in a what-if.
+    /// The deciding node; absent in a what-if query.
     pub node: Option<NodeName>,
-    /// The request's id; absent in a what-if.
+    /// The request's id; absent in a what-if query.
     pub request_id: Option<RequestId>,
     /// The attempt number, from 1.
     pub attempt: u32,
@@ -293,7 +293,7 @@ impl DecisionRecord {
         }
     }
 
-    /// Whether a path ranks behind the chosen one for its host's load.
+    /// Whether a path ranks behind the chosen one because of its host's load.
     pub(super) fn is_fuller(&self, path: &PathId) -> bool {
         let its = self.candidates.iter().find(|candidate| candidate.target.path.as_ref() == Some(path));
         matches!(its.and_then(|its| its.skipped_reason), Some(Skipped::SoftSaturated | Skipped::HigherUtilization))
@@ -337,8 +337,8 @@ impl Chosen {
 }
 
 impl CandidateRecord {
-    // Only copies, so that the record is built in place. A call would spill every field to the stack, which costs a
-    // tenth of a decision.
+    // This function only copies fields, so that the compiler builds the record in place. A function call here would
+    // spill every field to the stack, and add a tenth to the time of a decision.
     #[inline]
     fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
         let health = &candidate.health;

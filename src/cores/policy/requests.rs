@@ -19,7 +19,7 @@ const MAX_CANDIDATES: usize = 262_144;
 /// One request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Entry {
-    /// The routing request, followed by its class and trace context.
+    /// The routing request. The next two fields are its class and its trace context.
     pub(super) request: RouteRequest,
     pub(super) workload: Arc<Workload>,
     pub(super) traceparent: Option<Arc<str>>,
@@ -31,10 +31,10 @@ pub(super) struct Entry {
     /// Number of callers known to have received the decision.
     #[serde(default)]
     pub(super) told: u32,
-    /// The newest decision, followed by the attempt number.
+    /// The newest decision. `attempt` is the current attempt's number.
     pub(super) last: Option<DecisionId>,
     pub(super) attempt: u32,
-    /// Decode hosts asked for this attempt.
+    /// Number of decode hosts asked for a lease in this attempt.
     pub(super) rounds: u32,
     /// The hosts and paths that this request must avoid.
     pub(super) bars: Vec<Bar>,
@@ -55,7 +55,7 @@ pub(super) enum Stage {
     Asking(Box<Asking>),
     /// A lease is held and waits for its bytes.
     Leased { lease: Lease, path: PathSpec },
-    /// A transfer writes into the lease; `stopping` once it was told to stop.
+    /// A transfer is writing into the lease. `stopping` is set once a stop has been requested.
     Moving { lease: Lease, path: PathSpec, stopping: bool },
     /// The request has ended.
     Closed(Ended),
@@ -160,9 +160,9 @@ impl Ended {
 /// A caller waiting for an output, with its correlation key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Waiter {
-    /// A caller, for the decision.
+    /// A routing call that waits for the decision.
     Route(u64),
-    /// A transfer, for its next attempt.
+    /// A transfer that waits for its next attempt.
     Transfer(u64),
 }
 
@@ -172,7 +172,7 @@ pub(super) struct Bar {
     pub(super) node: NodeName,
     /// The path; none if it is the whole host.
     pub(super) path: Option<PathId>,
-    /// The verdict for matching candidates, followed by its explanation.
+    /// The verdict for matching candidates. `why` is its explanation.
     pub(super) verdict: Verdict,
     pub(super) why: Arc<str>,
 }
@@ -180,12 +180,13 @@ pub(super) struct Bar {
 /// All requests. Fields that serde does not skip are journaled (see [`Policy`](super::Policy)).
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct Requests {
-    /// Each entry with its deadline, or its eviction time if closed. Boxed because a B-tree moves neighbouring values.
+    /// Each entry with its deadline, or its eviction time if closed. Entries are large, and are boxed because a B-tree
+    /// moves its values on insertion.
     entries: BTreeMap<RequestId, (Box<Entry>, Mono)>,
-    /// The request of each lease request in flight.
+    /// Maps each lease request in flight to the request that it is for.
     #[serde(skip)]
     by_ask: BTreeMap<u64, RequestId>,
-    /// The request that was granted each lease first.
+    /// Maps each lease to the request that it was first granted to.
     by_lease: BTreeMap<LeaseId, RequestId>,
     /// Deadlines of open entries.
     #[serde(skip)]
@@ -193,7 +194,7 @@ pub(super) struct Requests {
     /// Eviction times of closed entries.
     #[serde(skip)]
     closed: BTreeSet<(Mono, RequestId)>,
-    /// Open requests that ask for, hold or use a lease on a path.
+    /// For each path, the number of leases that open requests ask for, hold or use on it.
     #[serde(skip)]
     by_path: BTreeMap<PathId, u32>,
     /// Total number of candidates in stored records, which dominates the table's memory.

@@ -2,7 +2,7 @@
 
 /// From this magnitude on, adjacent doubles are more than 0.0001 apart.
 const COARSE_FROM: f64 = (1_u64 << 39) as f64;
-/// Below this the product with 10,000 is off by less than [`CLEAR_OF_TIE`].
+/// For a value below this, multiplying by 10,000 has a rounding error of less than [`CLEAR_OF_TIE`].
 const FAST_BELOW: f64 = 400_000.0;
 /// A fraction further than this from one half rounds correctly despite the error of the product.
 const CLEAR_OF_TIE: f64 = 1e-6;
@@ -18,7 +18,7 @@ pub fn round4(value: f64) -> f64 {
     let scaled = magnitude * 10_000.0;
     let whole = (scaled + NO_FRACTION) - NO_FRACTION;
     if magnitude < FAST_BELOW && (scaled - whole).abs() < 0.5 - CLEAR_OF_TIE {
-        // Both are whole and below 2^53, so the quotient is the double nearest to the decimal.
+        // Both operands are integers below 2^53, so the quotient is the double nearest to the decimal.
         (whole / 10_000.0).copysign(value)
     } else {
         exactly(value)

@@ -177,7 +177,7 @@ impl Policy {
         entry: &Entry,
         mut candidates: Vec<Candidate>,
     ) -> (DecisionRecord, Vec<PathId>) {
-        // The input's number, or the next free one where one input leads to several decisions.
+        // A decision is numbered after its input. If one input leads to several decisions, use the next free number.
         self.decided = self.turn.max(self.decided + 1);
         for candidate in &mut candidates {
             if let Some(forced_state) = candidate.target.path.as_ref().and_then(|path| self.overrides.of(path)) {
@@ -287,8 +287,8 @@ impl Policy {
         }
     }
 
-    /// Releases a lease at once if no caller received it. It is kept if a repeated request received it, and so is a
-    /// later lease under the same request id.
+    /// Releases a lease at once if no caller received it. The lease is kept if a repeated request received it. A later
+    /// lease under the same request id is not affected.
     pub(super) fn release_undelivered(&mut self, now: Now, lease: &LeaseId, out: &mut Vec<Output>) {
         let Some(id) = self.routes.requests.request_of_lease(lease) else { return };
         let mut is_unclaimed = false;

@@ -90,7 +90,7 @@ impl LiveRules<'_> {
         demand.effective_criticality <= self.blackout_criticality()
     }
 
-    /// The state that a path's bandwidth alone leads to, and the ratio below which it does.
+    /// Returns the degraded state that this bandwidth ratio alone would cause, and that state's threshold.
     pub(super) fn bandwidth_step(&self, ratio: f64) -> Option<(PathState, f64)> {
         let state = bandwidth_state(self.thresholds, ratio);
         let below = match state {
@@ -112,7 +112,7 @@ impl LiveRules<'_> {
         }
     }
 
-    /// Grades a host's token time against its pool's median: 0 normal, 1 slow, 2 very slow.
+    /// Grades a host's time per token against its pool's median: 0 normal, 1 slow, 2 very slow.
     pub(super) fn slowness(&self, token_time_ratio: Option<f64>) -> f64 {
         match token_time_ratio {
             Some(ratio) if ratio >= self.thresholds.token_time_restricted => 2.0,

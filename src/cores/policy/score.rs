@@ -10,15 +10,15 @@ use crate::cores::health::Thresholds;
 pub const DEPENDENCE_FLOOR: f64 = 0.25;
 /// Below this GFS, FAE is 0.
 pub const FAE_GFS_FLOOR: f64 = 0.01;
-/// The smallest GFS that a loss is divided by.
+/// The lower bound of the GFS by which the reference profile's FAE divides the loss.
 pub const FAE_GFS_DIVISOR: f64 = 0.05;
-/// The weight of utilization as the loss that a failure causes.
+/// In FAE, the share of work exposed to a failure is at least this times the host's utilization.
 pub const LOSS_PER_UTILIZATION: f64 = 0.25;
-/// How much worse a loss is without any alternate.
+/// FAE's multiplier on the loss if no alternate is available.
 pub const SOLE_ROUTE_SCARCITY: f64 = 2.5;
-/// Extra loss with one alternate; divided by the number of alternates.
+/// With `n` available alternates, FAE multiplies the loss by 1 + this / `n`.
 pub const ALTERNATE_SCARCITY: f64 = 0.5;
-/// How much worse a loss is on a release path.
+/// FAE's multiplier on the loss for a release-path class.
 pub const RELEASE_FACTOR: f64 = 2.0;
 
 /// Propagation Risk Score in [0, 1]: how likely a fault here spreads to what depends on it.

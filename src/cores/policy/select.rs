@@ -22,9 +22,9 @@ pub const MAX_VECTOR: usize = 7;
 coded!(
     /// The order of the keys by which admissible candidates are ranked.
     SelectionPolicy {
-        /// Tolerant work: spare the healthy paths, then take the emptiest.
+        /// Tolerant work: leave the healthy paths to other classes, then take the least loaded host.
         HeadroomFirst = "headroom_first",
-        /// Critical work: the healthiest path, then the emptiest.
+        /// Critical work: the healthiest path, then the least loaded host.
         HealthFirst = "health_first",
         /// Other work: hosts below their soft limit first, then the healthier path.
         Balanced = "balanced",
@@ -48,7 +48,7 @@ coded!(
         FewerRemaining = "fewer_remaining",
         /// It is a last resort: it was readmitted, its transfer would be late, or its engine is slow or silent.
         LastResort = "last_resort",
-        /// Its token time is well above its pool's median.
+        /// Its time per token is well above its pool's median.
         SlowerTokens = "slower_tokens",
         /// Its host also granted a lease, but quoted a later completion; or the gateway's cost is higher there.
         SlowerQuote = "slower_quote",
@@ -118,11 +118,11 @@ pub struct Rank {
 }
 
 impl Rank {
-    /// The rank of an admissible candidate; `tie` breaks ties where the profile breaks them so.
+    /// Computes the rank of an admissible candidate. `tie` seeds the tie-break hash, which only the mesh profile uses.
     // Inlined so that it is built in place; a call would copy it twice.
     #[inline(always)]
     pub(super) fn of(policy: SelectionPolicy, rules: &Rules<'_>, candidate: &Candidate, load: &Load, tie: u64) -> Self {
-        // Hash first, so that no value is spilled around the call.
+        // Hash first, so that the call does not force other values out of registers.
         let hash = if rules.live.is_some() { tie::of_target(tie, &candidate.target) } else { 0 };
         // Severities have two decimals: there is nothing to round.
         let state = candidate.health.state;
@@ -133,7 +133,7 @@ impl Rank {
             None => {
                 let utilization = round4(load.utilization);
                 let gfs = round4(candidate.health.gfs);
-                // Not a negation: that would make a negative zero.
+                // Subtract from zero, because negating 0 would give -0.0.
                 let fewest_remaining = 0.0 - f64::from(load.remaining);
                 let (values, len) = match policy {
                     SelectionPolicy::HeadroomFirst => {

@@ -8,7 +8,7 @@ use super::exclude::least_bad;
 use super::rules::LiveRules;
 use crate::base::model::Reason;
 
-/// Whether the candidate's token time is well above its pool's median.
+/// Whether the candidate's time per token is well above its pool's median.
 pub(super) fn is_slow(live: &LiveRules<'_>, candidate: &Candidate) -> bool {
     live.slowness(candidate.token_time_ratio) > 0.0
 }

@@ -125,7 +125,7 @@ impl Harness {
         self.step(Input::Route { key, request_id: RequestId::new(id).unwrap(), request, traceparent: None })
     }
 
-    /// Routes, grants, and returns the answer.
+    /// Routes a request and grants its lease. Returns the decision and the lease.
     fn leased(&mut self, id: &str) -> (Arc<DecisionRecord>, LeaseId) {
         let asked = self.route(1, id, request("batch"));
         let out = self.grant(&asked);
@@ -251,7 +251,7 @@ fn a_refused_lease_leads_to_the_next_host_and_its_numbers_are_in_the_record() {
 }
 
 #[test]
-fn when_every_host_refuses_the_outcome_says_so() {
+fn nothing_is_admissible_when_every_host_refuses_the_lease() {
     let mut harness = Harness::new();
     let asked = harness.route(1, "a", request("batch"));
     let asked = harness.refuse(&asked);
@@ -389,7 +389,7 @@ fn host_that_cannot_serve_a_request_is_refused_with_the_reason() {
         certificate: Vec::new(),
     };
     fresh.step(Input::Peer { generation: 1, record: Arc::new(record) });
-    assert_eq!(code(&mut fresh, request("batch")).0, Reason::RejectedUnproven, "no headroom heard yet");
+    assert_eq!(code(&mut fresh, request("batch")).0, Reason::RejectedUnproven, "no load report yet");
     let other = RouteRequest { model: Some("qwen".parse().unwrap()), ..request("batch") };
     assert_eq!(code(&mut fresh, other).0, Reason::RejectedIncompatible);
 }
@@ -430,7 +430,7 @@ fn every_decision_has_a_number_of_its_own() {
         .into_iter()
         .filter_map(|o| if let Output::Decided(record) = o { Some(record.id.input) } else { None })
         .collect();
-    assert_eq!(ids.len(), 3, "all three timed out in one turn");
+    assert_eq!(ids.len(), 3, "all three timed out in one step");
     ids.dedup();
     assert_eq!(ids.len(), 3);
 }
@@ -438,7 +438,7 @@ fn every_decision_has_a_number_of_its_own() {
 #[test]
 fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
     let mut harness = Harness::new();
-    let mut tape = Vec::new();
+    let mut input_log = Vec::new();
     let mut snapshots = Vec::new();
     let lease = |number| LeaseId { node: name("d0"), generation: 1, number };
     let granted = |number| LeaseReply::Granted {
@@ -467,16 +467,16 @@ fn the_same_inputs_give_the_same_decisions_from_any_snapshot() {
         harness.advance_ms(200);
         snapshots.push(harness.policy.snapshot());
         let out = harness.step(input.clone());
-        tape.push((harness.now, input, out));
+        input_log.push((harness.now, input, out));
     }
     for (start, snapshot) in snapshots.into_iter().enumerate() {
         let mut bytes = Vec::new();
         append_named("snapshot", &snapshot, &mut bytes).unwrap();
         let mut again = Policy::restore(decode_named("snapshot", &bytes).unwrap());
-        for (now, input, spoken) in &tape[start..] {
+        for (now, input, expected) in &input_log[start..] {
             let mut out = Vec::new();
             again.step(*now, input.clone(), &mut out);
-            assert_eq!(out, *spoken);
+            assert_eq!(out, *expected);
         }
         assert_eq!(again, harness.policy);
     }

@@ -36,7 +36,7 @@ pub(crate) fn of_path(seed: u64, path: &PathId) -> u64 {
     spread(hash)
 }
 
-/// A separator after each name keeps "ab", "c" apart from "a", "bc".
+/// Hashes `bytes` with FNV-1a, followed by a separator. The separator keeps "ab", "c" apart from "a", "bc".
 #[inline]
 fn feed(mut hash: u64, mut bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(FNV_PRIME);

@@ -9,7 +9,7 @@ use super::requests::{Bar, Ended, Entry, Stage, Waiter};
 use crate::base::core::Now;
 use crate::base::model::{Lease, LeaseId, Mover, PathId, PathSpec, Profile, RequestId};
 
-/// A transfer that has not reported this long after its budget is given up, in milliseconds.
+/// A transfer is abandoned if it has reported no result this many milliseconds after its budget ran out.
 const REPORT_GRACE_MS: u64 = 5_000;
 
 /// After a failed transfer on a path, the next one's deadline is this multiple of its predicted time, and at least
@@ -97,7 +97,7 @@ impl Policy {
         let mut deadline_ms = if last { left_ms } else { left_ms.div_ceil(2) };
         if self.settings.profile == Profile::Mesh && self.view.failed_bytes(&path.id) > 0 {
             let predicted_ms = self.view.predict(&path.id, lease.kv_bytes, None).unwrap_or(0.0);
-            // The conversion saturates; a deadline is at least the trial's shortest.
+            // The cast saturates, so a huge prediction cannot overflow.
             deadline_ms = deadline_ms.min(((predicted_ms * TRIAL_DEADLINE_FACTOR) as u64).max(TRIAL_DEADLINE_MS));
         }
         // Renew the lease if it would expire before the transfer's deadline.

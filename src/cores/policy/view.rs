@@ -64,7 +64,7 @@ pub struct View {
     /// Cached blame data, derived from the degraded paths.
     #[serde(skip)]
     blame_cache: BlameCache,
-    /// The numbers of sending and of receiving hosts.
+    /// The number of sending hosts and the number of decode hosts, for blame by majority.
     #[serde(skip)]
     witnesses: (usize, usize),
     /// The median token time of each pool in which enough hosts report one.
@@ -73,17 +73,17 @@ pub struct View {
     /// The medians must be recomputed.
     #[serde(skip)]
     medians_are_stale: bool,
-    /// Paths that were left out because the table was full.
+    /// Number of paths that were left out because the table was full.
     refused_paths: u64,
 }
 
 /// One path from this node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 struct Row {
-    /// The path, followed by its destination.
+    /// The path. `target` is its destination.
     spec: PathSpec,
     target: Arc<Target>,
-    /// The path's health, followed by the origin of that data.
+    /// The path's health. `evidence` is the origin of that data.
     health: PathHealth,
     evidence: Evidence,
     /// The time of the newest sample, if this node took it.
@@ -297,7 +297,7 @@ impl View {
         self.index.get(path).and_then(|&at| self.rows.get(at)).map_or(0, |row| row.health.failed_bytes)
     }
 
-    /// Paths that were left out because the table was full.
+    /// Number of paths that were left out because the table was full.
     #[must_use]
     pub fn refused_paths(&self) -> u64 {
         self.refused_paths
@@ -379,7 +379,7 @@ impl View {
         }
     }
 
-    /// This host's own token time over the median of its pool.
+    /// This host's time per token divided by the median of its pool.
     pub(super) fn own_token_time_ratio(&self) -> Option<f64> {
         let own = self.peers.get(&self.own.node)?;
         let median = self.medians().remove(own.record.pool.as_ref()?).filter(|median| *median > 0.0)?;

@@ -4,7 +4,7 @@
 //! ```text
 //!              ratio < 0.6                  < 0.4                       < 0.15
 //! HEALTHY ─────────────────▶ DEGRADED_USABLE ──▶ DEGRADED_RESTRICTED ──▶ QUARANTINE_CANDIDATE
-//!    ◀── one stage at a time: hold over, and the ratio 10 % above the step ──┘
+//!    ◀── one stage per hold time, if the ratio is 10 % above the threshold ──┘
 //! ```
 
 use std::collections::VecDeque;
@@ -59,7 +59,7 @@ fn stage(thresholds: &Thresholds, ratio: f64, margin: f64) -> PathState {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Bulk {
     taken: Mono,
-    /// Achieved over configured bandwidth in [0, 1]; 0 for one that never arrived.
+    /// Achieved over configured bandwidth, in [0, 1]; 0 for a transfer that timed out.
     share: f64,
 }
 
@@ -134,8 +134,8 @@ impl BandwidthTrack {
         true
     }
 
-    /// Degrades a healthy path and drops its earlier samples if the newest one was very slow. It goes down only one
-    /// stage, because the peer may have stalled.
+    /// Handles a bandwidth collapse: if the newest transfer was very slow, degrades a healthy path and drops its
+    /// earlier samples. The path goes down only one stage, because the cause may be a stalled peer.
     pub(super) fn collapse(&mut self, thresholds: &Thresholds, taken: Mono, share: f64, moving_ms: f64) {
         if self.state == PathState::Healthy
             && moving_ms >= COLLAPSE_MS
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn one_slow_sample_is_no_collapse_and_two_are() {
+    fn two_slow_samples_degrade_a_path_but_one_does_not() {
         let mut track = with_full_baseline();
         assert_eq!(feed(&mut track, 0, 0.1), Healthy);
         assert_eq!(track.ratio(), Some(0.1));
@@ -248,11 +248,11 @@ mod tests {
             assert!(track.add(at(s), 1.0));
         }
         assert!(track.add(at(11), 0.1));
-        assert!(!track.add(at(9), 0.1), "five are newer");
+        assert!(!track.add(at(9), 0.1), "five newer samples are kept");
         let kept: Vec<_> = track.newest.iter().map(|bulk| (bulk.taken, bulk.share)).collect();
         assert_eq!(kept, [(at(10), 1.0), (at(11), 0.1), (at(12), 1.0), (at(14), 1.0), (at(16), 1.0)]);
         assert!(track.add(at(13), 0.2));
-        assert_eq!(track.newest[0].taken, at(11), "the oldest left, not the first that came");
+        assert_eq!(track.newest[0].taken, at(11), "eviction goes by sample time, not by arrival");
     }
 
     #[test]
@@ -268,7 +268,7 @@ mod tests {
         assert_eq!(feed(&mut track, 21, 0.62), DegradedUsable);
         assert_eq!(feed(&mut track, 41, 0.62), DegradedUsable, "0.62 is not 10 % above 0.6");
         for s in 42..44 {
-            assert_eq!(feed(&mut track, s, 0.7), DegradedUsable, "the median follows");
+            assert_eq!(feed(&mut track, s, 0.7), DegradedUsable, "the median lags behind");
         }
         assert_eq!(feed(&mut track, 44, 0.7), Healthy);
     }
@@ -279,7 +279,7 @@ mod tests {
         feed(&mut track, 0, 0.3);
         assert_eq!(feed(&mut track, 1, 0.3), DegradedRestricted);
         track.settle(&Thresholds::default(), at(60));
-        assert_eq!(track.state(), DegradedRestricted, "one sample is fresh still");
+        assert_eq!(track.state(), DegradedRestricted, "one sample is still fresh");
         track.settle(&Thresholds::default(), at(61));
         assert_eq!((track.state(), track.ratio()), (DegradedUsable, None));
         track.settle(&Thresholds::default(), at(71));
@@ -295,7 +295,7 @@ mod tests {
                 feed(&mut track, start + s, 0.5);
             }
             assert_eq!(track.state(), DegradedUsable);
-            // The second slow sample began the hold, since what came before is not fresh any more.
+            // The hold starts at the second slow sample, because the previous round's samples have expired.
             let begun = start + 1;
             let mut back = None;
             for s in start + 5..start + 200 {

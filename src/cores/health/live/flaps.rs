@@ -57,7 +57,7 @@ impl Flaps {
     }
 }
 
-/// Rounds a threshold up to whole milliseconds; its range converts exactly.
+/// Rounds a threshold up to whole milliseconds. Validated thresholds fit a `u64` exactly.
 pub(super) fn ceil_ms(ms: f64) -> u64 {
     libm::ceil(ms) as u64
 }
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn flaps_are_forgotten_one_by_one_from_the_return_on() {
+    fn flaps_expire_one_by_one_after_recovery() {
         let thresholds = Thresholds { flap_forget_ms: 1000.0, ..Thresholds::default() };
         let mut flaps = Flaps::default();
         (0..3).for_each(|_| flaps.add());

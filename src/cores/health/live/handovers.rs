@@ -15,7 +15,8 @@ use crate::cores::health::{Handover, Thresholds};
 const BASELINE_SIZE: usize = 32;
 /// A full baseline replaces one entry per this many milliseconds, so that growing congestion does not become normal.
 const RENEW_MS: u64 = 10_000;
-/// Number of nearest neighbours, by bytes, that give the expected time. With fewer, nothing is judged.
+/// Number of nearest neighbours, by bytes, that give the expected time. With a smaller baseline, handovers are not
+/// judged.
 const NEIGHBOURS: usize = 8;
 /// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;
@@ -38,7 +39,7 @@ pub(super) struct Baseline(VecDeque<BaselineSample>);
 
 impl Baseline {
     /// Returns the handover's speed as a fraction of the baseline, in (0, 1]. Returns `None` if the baseline is too
-    /// small, or if the bounds allow both normal and slow.
+    /// small, or if the handover is normal at the lower bound of its duration but slow at the upper bound.
     pub(super) fn relative_speed(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<f64> {
         self.0.retain(|earlier| now.ms_since(earlier.taken) < PROVEN_FOR_MS);
         let allowed_ms = self.allowed_ms(handover);
@@ -59,7 +60,7 @@ impl Baseline {
             |earlier: &BaselineSample| size_ratio(bytes, earlier.bytes) * size_ratio(all_bytes, earlier.all_bytes);
         let mut nearest: Vec<&BaselineSample> = self.0.iter().rev().collect();
         nearest.sort_by(|one, other| distance(one).total_cmp(&distance(other)));
-        // More bytes may take longer in proportion; fewer need not be quicker.
+        // Scale a neighbour's time up for a larger handover, but never down for a smaller one.
         let scaled = |neighbour: &&BaselineSample| {
             neighbour.ms * (bytes / neighbour.bytes).max(all_bytes / neighbour.all_bytes).max(1.0)
         };

@@ -2,18 +2,21 @@
 //! path that flaps.
 //!
 //! ```text
-//!            gfs > 0.18                 gfs > 0.40,             gfs > 0.65,               severe for 2 × persistence by
-//!                                       persisting              persisting                more than outliers; or it refuses
+//!         gfs > 0.18               gfs > 0.40,                 gfs > 0.65,                still severe, or
+//!                                  persisting                  persisting                 probes refused
 //! HEALTHY ───────────▶ DEGRADED_USABLE ──────▶ DEGRADED_RESTRICTED ──────▶ QUARANTINE_CANDIDATE ──────▶ QUARANTINED
-//!    ▲                    │  ▲                     │        ▲                 │        │                    │
-//!    │                    │  └─ eased, persisting ─┘        └─ eased ─────────┘        │                    │ hold over,
-//!    │ clean_to_healthy   │ clean_to_restore       │ clean_to_restore                  │ clean_to_restore   │ clean_to_restore
+//!    ▲                    │  ▲                     │        ▲                 │        │                    │ hold over,
+//!    │                    │  └─ eased, persisting ─┘        └─ eased ─────────┘        │                    │ then clean
+//!    │ clean_to_healthy   │ clean_to_restore       │ clean_to_restore                  │ clean_to_restore   │ windows
 //!    └──── RESTORED ◀─────┴────────────────────────┴───────────────────────────────────┴────────────────────┘
 //! ```
 //!
-//! Above 0.40 and 0.65, a path goes one stage less far until the bad windows persist. *Eased* windows are milder than
-//! the current state; `persistence_to_escalate` of them in a row lower it by one stage. The required clean windows are
-//! multiplied by the flap count.
+//! *Still severe* means twice `persistence_to_escalate` windows in a row that are severe even without their outliers.
+//! `persistence_to_escalate` refused probes in a row quarantine a path from any state.
+//!
+//! A GFS above 0.40 or 0.65 first moves a path to the state before the one shown, and the rest of the way once bad
+//! windows persist. *Eased* windows are milder than the current state; `persistence_to_escalate` of them in a row lower
+//! it by one stage. The required clean windows are multiplied by the flap count.
 
 use serde::{Deserialize, Serialize};
 

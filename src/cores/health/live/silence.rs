@@ -19,11 +19,12 @@ pub(super) struct Silence {
     newest: Mono,
     /// Time waited since the last response, in milliseconds.
     waited_ms: f64,
-    /// From a silence until the path is healthy again: its last measured latencies, in milliseconds, at most one window
-    /// of them. There are several so that a jittery path stays jittery.
+    /// The path's last reliable latencies, in milliseconds, kept from a silence until the path is healthy again. They
+    /// replace the timing of responses that a frozen host cannot measure. Up to a window of them is kept, so that a
+    /// jittery path stays jittery.
     timed_ms: VecDeque<f64>,
-    /// Number of responses to skip before they count again. If good ones counted while bad ones do not, a lossy or slow
-    /// path would look healthy.
+    /// Number of good responses to skip after a lost or slow probe. A frozen host discards the bad probes, so counting
+    /// all good ones would make a lossy or slow path look healthy.
     doubted: u32,
 }
 
@@ -34,8 +35,9 @@ impl Silence {
         self.newest == ended
     }
 
-    /// Records a lost or refused probe. Returns true if it counts even on a frozen host. It does not on a path without
-    /// a measured latency, which could then not recover.
+    /// Records a lost or refused probe. Returns true if the path is silent, so that the loss counts even on a frozen
+    /// host. Returns false for a path without any measured latency, because it could not recover while the host is
+    /// frozen.
     pub(super) fn record_loss(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
         // A single refusal may come from a connection that timed out while this host stalled.
         let is_refused = probe.outcome == SampleOutcome::Failed && probe.late_ms < SILENCE_MS;
@@ -48,8 +50,8 @@ impl Silence {
         is_silent && !self.timed_ms.is_empty()
     }
 
-    /// Records an answered probe, with its latency in milliseconds if that is reliable. If it counts towards recovery,
-    /// returns that latency, or else the next stored one in rotation.
+    /// Records an answered probe, with its latency in milliseconds if that is reliable. If the response counts towards
+    /// recovery, returns the latency to use: `timed_ms` if given, otherwise the next stored latency.
     pub(super) fn record_response(
         &mut self,
         thresholds: &Thresholds,

@@ -14,7 +14,7 @@
 //! DOUBTED restricts the path, HELD and TRIAL quarantine it.
 //!
 //! Events count in order of their end times, however late they are reported. A success clears only earlier failures,
-//! and a failure is ignored if its size has succeeded since.
+//! and a failure is ignored if a transfer of that size has succeeded since.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +42,7 @@ pub enum Stage {
 /// An attempt that failed.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Failure {
-    /// The start time, followed by the time at which the failure was known.
+    /// The attempt's start time. `ended` is the time at which the failure was detected.
     pub(super) began: Mono,
     pub(super) ended: Mono,
     /// The attempted size, at least 1.
@@ -70,7 +70,7 @@ pub struct TransferTrack {
     worked: LastSuccess,
 }
 
-/// The latest success of the largest size.
+/// The largest successful transfer, and the last time that one of its size succeeded.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct LastSuccess {
     at: Mono,
@@ -104,7 +104,7 @@ impl TransferTrack {
         }
     }
 
-    /// Records a failed attempt. Returns false, ignoring it, if its size has succeeded since.
+    /// Records a failed attempt. Ignores it and returns false if a transfer of that size has succeeded since.
     pub(super) fn record_failure(&mut self, settings: &Settings, failure: Failure) -> bool {
         let now = failure.ended;
         if now < self.worked.at && self.worked.bytes >= failure.bytes.min(settings.canary_bytes) {

@@ -50,8 +50,9 @@ impl FreshWindow {
         self.samples.back().map(|sample| sample.taken)
     }
 
-    /// Returns the statistics of those of the newest `candidate_window` samples that were fresh at `at`. That is the
-    /// time of the path's newest sample of any kind, which the path's reported age refers to.
+    /// Returns the statistics of the newest `candidate_window` samples, leaving out any that had expired by `at`.
+    /// Callers pass the time of the path's newest sample of any kind, which is also the basis of the path's reported
+    /// age.
     pub(super) fn stats(&self, thresholds: &Thresholds, at: Mono) -> FreshStats {
         let fresh_ms = ceil_ms(thresholds.fresh_ms);
         let window = usize::try_from(thresholds.candidate_window).unwrap_or(WINDOW_SAMPLES);
@@ -140,14 +141,14 @@ mod tests {
         assert_eq!(count(&[(0, 1.0, 0.0), (1000, 1.0, 0.0), (2999, 1.0, 0.0)]), 3);
         assert_eq!(count(&[(0, 1.0, 0.0), (1000, 1.0, 0.0), (3000, 1.0, 0.0)]), 2, "an age of fresh_ms is too old");
         assert_eq!(count(&[(0, 1.0, 0.0), (1000, 1.0, 0.0), (60_000, 1.0, 0.0)]), 1);
-        assert_eq!(count_at(&[(0, 1.0, 0.0), (1000, 1.0, 0.0)], 3999), 1, "what is newer makes these older");
+        assert_eq!(count_at(&[(0, 1.0, 0.0), (1000, 1.0, 0.0)], 3999), 1, "the first sample has expired by then");
         assert_eq!(count_at(&[(0, 1.0, 0.0), (1000, 1.0, 0.0)], 4000), 0);
         let many: Vec<_> = (0..50).map(|ms| (ms, 1.0, 0.0)).collect();
         assert_eq!(count(&many), 10, "no more than candidate_window");
     }
 
     #[test]
-    fn a_window_that_only_outliers_make_severe_is_not_severe_without_them() {
+    fn up_to_two_bad_samples_count_as_outliers() {
         let thresholds = Thresholds::default();
         let judged = |samples: &[(u64, f64, f64)]| {
             let stats = window(samples).stats(&thresholds, at(10));
@@ -159,11 +160,11 @@ mod tests {
         };
         assert_eq!(with(&[(0, 200.0, 1.0)]), (true, false), "one");
         assert_eq!(with(&[(0, 200.0, 1.0), (1, 200.0, 1.0)]), (true, false), "two");
-        assert_eq!(with(&[(0, 200.0, 1.0), (1, 200.0, 1.0), (2, 200.0, 1.0)]), (true, true), "as many as persist");
+        assert_eq!(with(&[(0, 200.0, 1.0), (1, 200.0, 1.0), (2, 200.0, 1.0)]), (true, true), "three are a trend");
         let unsteady: Vec<_> = (0..10).map(|ms| (ms, if ms % 2 == 0 { 39.0 } else { 2.0 }, 0.0)).collect();
         assert_eq!(judged(&unsteady), (true, true), "by jitter alone");
         assert_eq!(with(&[]), (false, false));
         let base = window(&[(0, 5.0, 1.0), (1, 7.0, 0.0), (2, 9.0, 0.0)]).stats(&thresholds, at(2)).base_latency_ms;
-        assert_eq!(base, 7.0, "of those that worked");
+        assert_eq!(base, 7.0, "only successful samples count");
     }
 }

@@ -1,8 +1,9 @@
-//! Confirms a slow probe before health sees it.
+//! Confirms a slow probe with further probes before the health core sees it.
 //!
-//! Health judges by the p99 of a short window, so one slow sample degrades a path. But a probe is also slow when the
-//! agent at either end is not scheduled, or is busy with a bulk probe. So a probe that is slower than usual starts a
-//! *round* of further probes, and health gets at most one sample for the whole round.
+//! The health core judges by the p99 of a short window, so one slow sample degrades a path. But a probe is also slow
+//! when the agent at either end is not scheduled, or is busy with a bulk probe. So a probe that is slower than usual
+//! starts a
+//! *round* of further probes, and the health core gets at most one sample for the whole round.
 
 #[cfg(test)]
 mod tests;
@@ -18,31 +19,33 @@ use crate::cores::host::transfers::{Ended, Measured};
 
 /// A delay is confirmed once this many of the path's last 32 small probes were slow.
 const SLOW_TO_CONFIRM: u32 = 4;
-/// Further probes after a slow one, and after one that is merely suspect.
+/// Number of further probes after a slow one, and after one that is merely suspect (see `Reading`).
 const REPEATS_IF_SLOW: u32 = 8;
 const REPEATS_IF_SUSPECT: u32 = 2;
 /// A path's usual round trip is the shortest of this many samples.
 const BASELINE_SAMPLES: usize = 10;
-/// A bulk probe is suspect if it takes this share longer than the path's previous one.
+/// A bulk probe is suspect if it takes longer than the path's previous one by this fraction.
 const BULK_MARGIN: f64 = 0.25;
-/// Other bulk probes explain this multiple of the usual time at most. On a slow link all of them overlap.
+/// Concurrent bulk probes excuse a duration of up to this multiple of the usual one. Without the limit a slow link
+/// would go unnoticed, because all bulk probes overlap there.
 const MAX_CROWDING: f64 = 16.0;
-/// Agents notice stalls by a timer, which misses the start of each and all of a short one. So measured lateness may
-/// explain this multiple of itself: in a small probe, and in a bulk probe, which spans many time slices.
+/// An agent detects its stalls with a timer, which misses the start of each stall, and short stalls entirely. So a
+/// measured stall excuses a delay of this many times its length. The factor is larger for a bulk probe, which spans
+/// many scheduler time slices.
 const LATENESS_FACTOR: f64 = 2.0;
 const BULK_LATENESS_FACTOR: f64 = 4.0;
 
 /// Confirmation thresholds, derived from the health settings.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) struct Limits {
-    /// The largest delay that keeps a window clean however many samples have it, in milliseconds.
+    /// A delay up to this many milliseconds cannot degrade a path, however many samples have it.
     slow_ms: f64,
-    /// Health discards a sample during which this host was later, in milliseconds.
+    /// The health core discards a sample during which this host stalled for more than this many milliseconds.
     max_late_ms: f64,
 }
 
 impl Limits {
-    /// None under the reference profile, where every probe is a sample.
+    /// Derives the thresholds. Returns `None` under the reference profile, where every probe is a sample.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let thresholds = &settings.thresholds;
         // The standard deviation of samples between 0 and x is at most x / √2.
@@ -55,7 +58,7 @@ impl Limits {
     }
 }
 
-/// Causes of delay other than the network and this host's own lateness.
+/// Causes of delay other than the network and this host's own stalls.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct Interference {
     /// The responder's stall time during the probe, in milliseconds.
@@ -82,7 +85,7 @@ impl Expected {
         }
     }
 
-    /// Whether health would discard an answer because this host was late.
+    /// Whether the health core would discard the measurement because this host stalled.
     pub(super) fn is_late(&self, measured: &Measured) -> bool {
         measured.late_ms > self.limits.max_late_ms
     }
@@ -97,13 +100,14 @@ impl Expected {
 pub(super) struct Reading {
     /// The measurement without the responder's stall.
     measured: Measured,
-    /// Its time without that of this host's other bytes on the rail, in milliseconds; infinite if this host was late.
+    /// The probe's duration minus the wire time of this host's other traffic on the rail, in milliseconds. Infinite if
+    /// this host stalled.
     time_ms: f64,
     /// The probe took longer than expected, for whatever reason.
     is_suspect: bool,
-    /// As a sample, it could degrade the path.
+    /// The probe is slow enough that it could degrade the path if it became a sample.
     is_harmful: bool,
-    /// The probe is harmful, and only the network explains that.
+    /// The probe is harmful, and neither a stall nor a bulk probe explains its delay.
     is_slow: bool,
 }
 
@@ -125,10 +129,11 @@ impl Reading {
         let time_ms = (measured.elapsed_ms - wire_ms(shared_bytes, bandwidth_gbps)).max(0.0);
         let excess_ms = (time_ms - expected.usual_ms).max(0.0);
         let unexplained_ms = excess_ms - factor * (measured.late_ms + interference.responder_late_ms);
-        // A stall need not have delayed the probe, so it never makes one faster than usual.
+        // The responder's stall may not have delayed the probe, so subtract no more than the excess over the usual
+        // time.
         let stalled_ms = interference.responder_late_ms.min(excess_ms);
         measured.elapsed_ms -= stalled_ms;
-        // Health would discard it, so it can neither confirm a delay nor be its round's sample.
+        // The health core would discard a late probe, so it can neither confirm a delay nor be its round's sample.
         let is_late = expected.is_late(&measured);
         let is_crowded = interference.has_bulk_probe
             && (kind == SampleKind::Probe || time_ms < MAX_CROWDING * expected.usual_ms.max(expected.margin_ms));
@@ -153,15 +158,15 @@ impl Reading {
 /// The action after a reading.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Step {
-    /// Health gets this sample.
+    /// Send this sample to the health core.
     Report(Measured),
-    /// Another probe decides.
+    /// Send another probe before deciding.
     Repeat,
-    /// Health gets nothing.
+    /// Send no sample to the health core.
     Withhold,
 }
 
-/// The small probes of one path.
+/// The confirmation state for one path's small probes.
 #[derive(Debug, Default)]
 pub(super) struct LatencyFilter {
     /// The times of the newest samples, in milliseconds.
@@ -169,7 +174,7 @@ pub(super) struct LatencyFilter {
     /// One bit for each of the last 32 probes, set if it was slow.
     slow_history: u32,
     round: Option<Round>,
-    /// The last round gave no sample. The next must, or the path would go stale.
+    /// The last round produced no sample. The next round must produce one, or the path would go stale.
     has_withheld: bool,
 }
 
@@ -183,10 +188,10 @@ struct Round {
 }
 
 impl LatencyFilter {
-    /// `wire_ms` is the time of the probe's bytes, which stands in for a baseline at first.
+    /// Returns the next probe's expected duration. Until there is a sample, the baseline is its wire time, `wire_ms`.
     pub(super) fn expected(&self, limits: Limits, wire_ms: f64) -> Expected {
         let usual_ms = self.reported_ms.iter().copied().reduce(f64::min).unwrap_or(wire_ms);
-        // Starting a round at half the harmful delay finds jitter sooner, which makes up for the round's time.
+        // Start a round at half the harmful delay. That finds jitter sooner, which offsets the time that a round takes.
         Expected { usual_ms, margin_ms: limits.slow_ms / 2.0, limits }
     }
 
@@ -200,7 +205,7 @@ impl LatencyFilter {
         self.round = None;
     }
 
-    /// Takes a reading. `may_repeat` is false once the round is out of time or budget.
+    /// Processes a reading and returns the next action. `may_repeat` is false once the round is out of time or budget.
     pub(super) fn observe(&mut self, reading: Reading, may_repeat: bool) -> Step {
         self.slow_history = self.slow_history << 1 | u32::from(reading.is_slow);
         let mut round = match self.round.take() {
@@ -228,7 +233,7 @@ impl LatencyFilter {
             self.round = Some(round);
             return Step::Repeat;
         }
-        // A very slow path runs out of time after two probes.
+        // On a very slow path the round times out after two probes, so two slow probes are enough to report.
         if !round.fastest.is_harmful || round.slow_probes > 1 || self.has_withheld {
             return self.report(round.fastest);
         }
@@ -246,7 +251,8 @@ impl LatencyFilter {
     }
 }
 
-/// The scheduled bulk probes of one path. They are expensive, so a slow one is repeated only once.
+/// The confirmation state for one path's scheduled bulk probes. They are expensive, so a slow one is repeated only
+/// once.
 #[derive(Debug, Default)]
 pub(super) struct BulkFilter {
     /// The time of the newest sample, in milliseconds.
@@ -256,7 +262,7 @@ pub(super) struct BulkFilter {
 }
 
 impl BulkFilter {
-    /// `wire_ms` is the time of the probe's bytes, which stands in for a baseline at first.
+    /// Returns the next probe's expected duration. Until there is a sample, the baseline is its wire time, `wire_ms`.
     pub(super) fn expected(&self, limits: Limits, wire_ms: f64) -> Expected {
         let usual_ms = self.reported_ms.unwrap_or(wire_ms);
         Expected { usual_ms, margin_ms: (limits.slow_ms / 2.0).max(usual_ms * BULK_MARGIN), limits }

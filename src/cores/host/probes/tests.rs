@@ -66,7 +66,7 @@ fn run(prober: &mut Prober, seconds: u64, in_use: &[PathId]) -> Sent {
 fn thousand_paths_stay_within_budget_prefer_used_paths_and_rotate_others() {
     let list = paths(1000);
     let mut prober = following(rates(), &list);
-    // Those that the hash would pick last.
+    // Mark as in use the paths that the hash would pick last.
     let mut last: Vec<_> = prober.paths.values().map(|path| (path.rank, path.spec.id.clone())).collect();
     last.sort_by_key(|(rank, _)| std::cmp::Reverse(*rank));
     let in_use: Vec<PathId> = last[..20].iter().map(|(_, path)| path.clone()).collect();
@@ -82,7 +82,7 @@ fn thousand_paths_stay_within_budget_prefer_used_paths_and_rotate_others() {
     let steady = sent.small.values().filter(|sent| sent.len() >= 110).count();
     assert!((170..=200).contains(&steady), "{steady} paths are probed all the time");
     let turns = sent.small.len() - steady;
-    assert!((30..=60).contains(&turns), "{turns} others had their turn in four terms");
+    assert!((30..=60).contains(&turns), "{turns} other paths were probed in four rotations");
     assert!(sent.small.values().all(|sent| sent.len() >= 10), "a turn is long enough to prove a path");
 
     let bytes: u64 = sent.bulk.values().flatten().map(|bytes| u64::from(*bytes)).sum();
@@ -122,7 +122,7 @@ fn one_probe_in_flight_per_path_and_the_first_response_is_not_a_sample() {
         assert_eq!(sent.len(), 1);
         assert!(due(&mut prober, second + 2, &mut hints).is_empty());
         outcomes.push(prober.ended(&sent[0], ended(how)).unwrap().sample().map(|sample| sample.outcome));
-        assert_eq!(prober.ended(&sent[0], ended(how)), None, "it has ended before");
+        assert_eq!(prober.ended(&sent[0], ended(how)), None, "a probe ends only once");
     }
     let (lost, ok, failed) = (SampleOutcome::Lost, SampleOutcome::Ok, SampleOutcome::Failed);
     assert_eq!(outcomes, [Some(lost), None, Some(ok), Some(failed), None]);
@@ -143,7 +143,7 @@ fn probe_is_ignored_if_its_path_changed_address() {
 fn canary_waits_only_for_a_bulk_probe_in_flight() {
     let list = paths(2);
     let (mut prober, mut hints) = (following(Rates { bulk_bytes: 0, ..rates() }, &list), Hints::default());
-    assert!(run(&mut prober, 60, &[]).bulk.is_empty(), "0 is off");
+    assert!(run(&mut prober, 60, &[]).bulk.is_empty(), "size 0 disables bulk probes");
     let canary = |bytes| Canary { path: list[0].id.clone(), bytes, deadline_ms: 300 };
     assert!(hints.canary(canary(1 << 20)) && hints.canary(canary(2 << 20)));
     let bulk = |probes: Vec<Probe>| probes.into_iter().filter(|probe| probe.kind == SampleKind::Bulk);
@@ -155,7 +155,7 @@ fn canary_waits_only_for_a_bulk_probe_in_flight() {
     assert_eq!(bulk(due(&mut prober, 63, &mut hints)).count(), 0);
     prober.ended(&first[0], ended(Ended::Landed));
     let next: Vec<Probe> = bulk(due(&mut prober, 64, &mut hints)).collect();
-    assert_eq!(next.iter().map(|probe| probe.bytes).collect::<Vec<_>>(), [4 << 20], "the newest that waits");
+    assert_eq!(next.iter().map(|probe| probe.bytes).collect::<Vec<_>>(), [4 << 20], "only the newest queued canary");
     prober.ended(&next[0], ended(Ended::Landed));
     assert_eq!(bulk(due(&mut prober, 65, &mut hints)).count(), 0, "each is sent once");
 }

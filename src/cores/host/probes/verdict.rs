@@ -6,26 +6,26 @@ use crate::base::core::Mono;
 use crate::cores::health::{self, SampleKind};
 use crate::cores::host::transfers::{Ended, Measured};
 
-/// From a small probe's answer to the next probe of its round, in milliseconds: several time slices of a scheduler.
+/// Pause between a small probe's response and the next probe of its round, in milliseconds: several scheduler slices.
 const REPEAT_AFTER_MS: u64 = 20;
 /// A round sends no further probes after half a probe interval, or this many milliseconds.
 const MAX_ROUND_MS: u64 = 500;
-/// A bulk probe that has been in flight for longer is stuck, and loads nothing, in milliseconds.
+/// A bulk probe in flight for more than this many milliseconds is assumed stuck, and so does not delay other probes.
 const BULK_LOAD_MS: u64 = 1_000;
 
 /// The action after a probe has ended.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Verdict {
-    /// Record this, and give health its sample.
+    /// Record the result, and send its sample to the health core.
     Report(Probed),
     /// Send this probe at that time.
     Repeat { probe: Probe, at: Mono },
-    /// Give health nothing.
+    /// Send no sample to the health core.
     Withhold,
 }
 
 impl Prober {
-    /// From now on, [`conclude`](Self::conclude) confirms what would degrade a path under these settings.
+    /// Makes [`conclude`](Self::conclude) confirm any probe that is slow enough to degrade a path under `settings`.
     pub(crate) fn confirm_for(&mut self, settings: &health::Settings) {
         self.limits = Limits::of(settings);
     }
@@ -42,7 +42,8 @@ impl Prober {
         let Self { paths, rates, probes, bytes, sent, limits, .. } = self;
         let Some(path) = paths.get_mut(&probe.path.id) else { return Verdict::Withhold };
         let round_started = path.latency.round_started().filter(|_| is_small);
-        // Health discards what this host measured late, and has to count it to notice that the host is frozen.
+        // Outside a round, a probe that this host's own stall delayed skips confirmation. The health core discards it,
+        // but must count it to detect that the host is frozen.
         let expected = probe.expected.filter(|expected| {
             let is_late = expected.is_late(&measured);
             measured.ended == Ended::Landed && !probed.first && (!is_late || round_started.is_some())
@@ -53,8 +54,8 @@ impl Prober {
             } else {
                 path.bandwidth.cancel();
             }
-            // Health excuses a timeout if this host was stalled for most of it. The same goes for the responder of a
-            // bulk probe, which needs its CPU throughout.
+            // The health core excuses a timeout if this host was stalled for most of it. The same goes for the
+            // responder of a bulk probe, which needs its CPU throughout.
             let is_excused = is_suspect && remote.responder_late_ms > measured.elapsed_ms / 2.0;
             return if is_excused && !is_small { Verdict::Withhold } else { Verdict::Report(probed) };
         };
@@ -69,7 +70,7 @@ impl Prober {
             path.bandwidth.observe(reading)
         };
         match step {
-            // Dated at the end of its round: health refuses a sample that is older than the path's newest.
+            // Timestamp the sample at the end of its round, because the health core rejects out-of-order samples.
             Step::Report(sample) => {
                 Verdict::Report(Probed { measured: Measured { at: measured.at, ..sample }, ..probed })
             }

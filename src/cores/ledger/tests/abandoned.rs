@@ -11,7 +11,7 @@ fn down() -> Input {
     Input::HolderDown { node: name("p0"), generation: 3 }
 }
 
-/// Milliseconds until nothing of the lease is left, stepping one at a time.
+/// Advances the clock one millisecond at a time until the lease is freed, and returns the time that took.
 fn gone_after_ms(harness: &mut Harness, lease: &Lease) -> u64 {
     for ms in 0..100_000 {
         harness.tick();
@@ -40,7 +40,7 @@ fn dead_holders_session_is_freed_as_soon_as_it_is_reported_down() {
 }
 
 #[test]
-fn where_its_engine_may_still_write_the_fence_counts_from_whichever_came_first() {
+fn fence_starts_at_expiry_or_holder_down_whichever_comes_first() {
     let mut by_notice = Harness::new(moves_itself());
     let lease = by_notice.grant(1);
     by_notice.advance_ms(300);
@@ -69,7 +69,7 @@ fn a_fenced_session_is_not_granted_until_the_fence_expires() {
 }
 
 #[test]
-fn bytes_that_are_complete_after_their_lease_ended_never_count_as_arrived() {
+fn delivery_after_the_lease_has_ended_is_refused() {
     let ends: [fn(&mut Harness, &Lease); 5] = [
         |harness, _| {
             harness.advance_ms(1_000);
@@ -85,7 +85,7 @@ fn bytes_that_are_complete_after_their_lease_ended_never_count_as_arrived() {
         let lease = harness.grant(1);
         harness.open(&lease, "p0", 1).unwrap();
         end(&mut harness, &lease);
-        assert_eq!(harness.stage(&lease), Some(Stage::Fenced), "the stream is told to stop, and has not yet");
+        assert_eq!(harness.stage(&lease), Some(Stage::Fenced), "the stream has not stopped yet");
         assert!(matches!(harness.deliver(&lease), Err(OpenRefusal::Stage { stage: Stage::Fenced, .. })));
         harness.step(Input::Quiet { lease: lease.id.clone() });
         assert!(matches!(harness.deliver(&lease), Err(OpenRefusal::Unknown(_))));
@@ -106,7 +106,7 @@ fn after_a_ten_second_stall_overdue_leases_end_first() {
     let mut harness = Harness::new(settings());
     let overdue = harness.grant(8 * PAGE_BYTES);
     harness.advance_ms(10_000);
-    // The whole arena once more: it must be the same pages, and only one lease may have them.
+    // Lease the whole arena again. The new lease gets the same pages, so the overdue one must have lost them.
     let next = harness.grant(8 * PAGE_BYTES);
     assert_eq!(next.extents, overdue.extents);
     assert!(matches!(harness.open(&overdue, "p0", 1), Err(OpenRefusal::Unknown(_))));
@@ -147,7 +147,7 @@ fn lower_limit_applies_only_to_new_leases() {
 }
 
 #[test]
-fn a_configuration_does_not_move_the_arena() {
+fn reload_does_not_resize_the_arena() {
     let mut harness = Harness::new(settings());
     let grown = Settings { arena_bytes: Some(80 * PAGE_BYTES), kv_bytes: 80 * PAGE_BYTES, ..settings() };
     harness.step(Input::Configure(Box::new(grown)));

@@ -26,7 +26,7 @@ enum Op {
     Stall(u64),
 }
 
-/// Sessions that any configuration of these tests allows.
+/// The highest session limit that these tests configure.
 const MAX_SESSIONS: u32 = 4;
 
 fn ops() -> impl Strategy<Value = Vec<Op>> {
@@ -74,7 +74,7 @@ proptest! {
                 },
                 Op::Deliver(index) => if let Some(lease) = pick(index)
                     && writing.contains(&lease.id) && harness.deliver(&lease).is_ok() {
-                    // All its bytes are there: the stream writes no more.
+                    // The delivery is complete, so the stream has stopped writing.
                     writing.remove(&lease.id);
                 },
                 Op::Quiet(index) => if let Some(lease) = pick(index) {
@@ -92,7 +92,7 @@ proptest! {
                 },
                 Op::EngineRelease(index) => if let Some(lease) = pick(index) { harness.release(&lease); },
                 Op::Engine(named) => {
-                    // An honest engine: its number is exactly the leases that it names or that were delivered before.
+                    // An accurate engine: its session count equals the number of delivered leases.
                     let delivered: Vec<LeaseId> = harness.ledger.held()
                         .filter(|h| h.stage == Stage::Delivered).map(|h| h.lease.id.clone()).collect();
                     let word = EngineWord {

@@ -17,7 +17,7 @@ fn read(harness: &mut Harness, active_sessions: u32, contained: &[&Lease]) {
 }
 
 #[test]
-fn a_request_counts_once_from_its_lease_to_the_first_reading_that_contains_it() {
+fn request_is_counted_by_its_lease_until_a_poll_includes_it() {
     let mut harness = harness();
     let lease = harness.grant(PAGE_BYTES);
     assert_eq!(sessions(&harness), 1);
@@ -27,9 +27,9 @@ fn a_request_counts_once_from_its_lease_to_the_first_reading_that_contains_it() 
     assert_eq!((harness.stage(&lease), sessions(&harness)), (Some(Stage::Delivered), 1));
     harness.advance_ms(60_000);
     harness.tick();
-    assert_eq!(sessions(&harness), 1, "it no longer ends by itself");
+    assert_eq!(sessions(&harness), 1, "the lease no longer expires");
     read(&mut harness, 0, &[]);
-    assert_eq!(sessions(&harness), 1, "that reading had begun before it");
+    assert_eq!(sessions(&harness), 1, "that poll began before the request");
     read(&mut harness, 1, &[&lease]);
     assert_eq!((harness.stage(&lease), sessions(&harness)), (None, 1), "the engine counts it from now on");
     read(&mut harness, 0, &[]);
@@ -45,7 +45,7 @@ fn dead_gateways_lease_is_freed_at_its_ttl_without_a_fence() {
     assert_eq!((harness.stage(&lease), sessions(&harness)), (None, 0));
     harness.step(Input::Begun(vec![lease.id.clone()]));
     read(&mut harness, 1, &[&lease]);
-    assert_eq!(sessions(&harness), 1, "a request that came too late is the engine's to count");
+    assert_eq!(sessions(&harness), 1, "only the engine counts a request whose lease expired");
 }
 
 #[test]

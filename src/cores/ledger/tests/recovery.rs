@@ -53,21 +53,21 @@ fn longer_fence_is_persisted_for_existing_leases_but_a_shorter_one_is_not() {
     assert_eq!(noted(harness.step(set(4_000))), None);
     let longest = LongestLease { ttl_ms: 1_024, fence_max_ms: 9_000 };
     assert_eq!(noted(harness.step(set(9_000))), Some(longest));
-    assert_eq!(noted(harness.step(set(9_000))), None, "it is noted already");
+    assert_eq!(noted(harness.step(set(9_000))), None, "already persisted");
 }
 
 #[test]
 fn recovering_host_reports_itself_full() {
     let mut harness = Harness::new(settings());
-    let told =
+    let published =
         |out: Vec<Output>| out.into_iter().find_map(|o| if let Output::Load(load) = o { Some(load) } else { None });
-    let load = told(harness.step(Input::Recover(LongestLease { ttl_ms: 1_000, fence_max_ms: 5_000 }))).unwrap();
+    let load = published(harness.step(Input::Recover(LongestLease { ttl_ms: 1_000, fence_max_ms: 5_000 }))).unwrap();
     assert_eq!((load.active_sessions, load.max_sessions, load.kv_bytes_free), (2, 2, 0));
     let LeaseReply::Refused { quote: Some(quote), .. } = harness.ask(1) else { panic!("granted, or no quote") };
     assert_eq!((quote.active_sessions, quote.max_sessions, quote.kv_bytes_free), (2, 2, 0));
     harness.advance_ms(6_000);
-    let load = told(harness.tick()).unwrap();
-    assert_eq!((load.active_sessions, load.kv_bytes_free), (0, 8 * PAGE_BYTES), "told as soon as it is over");
+    let load = published(harness.tick()).unwrap();
+    assert_eq!((load.active_sessions, load.kv_bytes_free), (0, 8 * PAGE_BYTES), "published as soon as recovery ends");
 }
 
 #[test]
@@ -85,7 +85,7 @@ fn a_reading_that_the_engine_took_before_the_restart_does_not_end_the_wait() {
     let mut harness = restarted(settings(), 60_000);
     assert!(harness.engine(EngineWord { as_of_ms: Some(harness.now.wall_ms - 1), ..EngineWord::default() }));
     assert_eq!(harness.refusal(1), LeaseRefusal::Recovering);
-    assert!(harness.engine(EngineWord::default()), "one without a time is of now");
+    assert!(harness.engine(EngineWord::default()), "a report without a timestamp counts as current");
     harness.grant(1);
 }
 
@@ -103,7 +103,7 @@ fn pages_of_old_leases_that_the_engine_still_names_are_not_reallocated() {
 }
 
 #[test]
-fn an_engine_with_memory_of_its_own_may_name_what_it_still_runs() {
+fn without_an_arena_a_report_that_lists_old_leases_ends_the_wait() {
     let own_memory = Settings { arena_bytes: None, writes_are_gated: false, ..settings() };
     let mut harness = restarted(own_memory, 1_024);
     let word = EngineWord { active_sessions: 1, adopted: Some(vec![earlier_incarnation(3)]), ..EngineWord::default() };
@@ -133,7 +133,7 @@ fn longest_ttl_is_persisted_before_its_lease_is_returned() {
     };
     let longest = |ttl_ms| Some(Output::Longest(LongestLease { ttl_ms, fence_max_ms: 5_000 }));
     assert_eq!(noted(LeaseCall::Ask(ask(1, 900))), longest(1_024));
-    assert_eq!(noted(LeaseCall::Ask(ask(2, 1_024))), None, "covered by what was noted");
+    assert_eq!(noted(LeaseCall::Ask(ask(2, 1_024))), None, "within the persisted TTL");
     let lease = LeaseId { node: name("d0"), generation: 7, number: 2 };
     let longer = LeaseCall::Renew { lease, ttl_ms: 50_000 };
     assert_eq!(noted(longer), longest(65_536));
@@ -152,5 +152,5 @@ fn recovery_is_needed_only_after_deliveries_or_possible_writes() {
     let mut moves_itself = Harness::new(Settings { arena_bytes: None, writes_are_gated: false, ..settings() });
     moves_itself.grant(1);
     assert!(!moves_itself.ledger.leaves_nothing(), "its holder's engine may still write");
-    assert!(!restarted(settings(), 1).ledger.leaves_nothing(), "nor is it known what the life before left");
+    assert!(!restarted(settings(), 1).ledger.leaves_nothing(), "the previous incarnation's leases are unknown");
 }

@@ -59,8 +59,8 @@ impl Suspicions {
         self.since.remove(name);
     }
 
-    /// Judges a claim that `known`, which is not down here, is down. The claim is accepted once the suspicion is
-    /// `min_suspicion_ms` old.
+    /// Judges a peer's claim that the member `known` is down, when this node does not consider it down. The claim is
+    /// accepted once the suspicion is `min_suspicion_ms` old.
     fn judge(&mut self, now: Now, known: &foca::Member<Member>, min_suspicion_ms: u64) -> Verdict {
         let suspected = known.state() == foca::State::Suspect;
         let doubt = self.since.get_mut(&known.id().name).filter(|doubt| doubt.member == *known.id());
@@ -83,7 +83,7 @@ impl Suspicions {
         Verdict::Downgraded(foca::Member::new(suspicion.member, suspicion.incarnation, foca::State::Suspect))
     }
 
-    /// Rate-limits this node's rejoins after others declare it down.
+    /// Returns true if this node may rejoin now, after others declared it down. Rejoins are rate-limited.
     pub(super) fn try_rejoin(&mut self, now: Now) -> bool {
         let may = self.rejoined_at.is_none_or(|last| now.mono.ms_since(last) >= REJOIN_INTERVAL_MS);
         if may {
@@ -243,7 +243,7 @@ mod tests {
         let down = packet(&core, "liar", Message::Gossip, &claim("x", State::Down));
         assert_eq!(step(&mut core, 10, down.clone()), (vec![Refusal::UnprovenDown], false, false));
         assert_eq!(step(&mut core, 500, down.clone()), (vec![Refusal::UnprovenDown], false, false), "too soon");
-        assert_eq!(step(&mut core, 1_100, down), (vec![], true, false), "it had its time to refute it");
+        assert_eq!(step(&mut core, 1_100, down), (vec![], true, false), "x did not refute the suspicion in time");
 
         let mut core = core_with_two_peers();
         let suspect = packet(&core, "liar", Message::Gossip, &claim("x", State::Suspect));
@@ -252,7 +252,7 @@ mod tests {
         let refuted = packet(&core, "x", Message::Gossip, &refuted);
         step(&mut core, 600, refuted);
         let itself = packet(&core, "x", Message::Gossip, &claim("x", State::Down));
-        assert_eq!(step(&mut core, 700, itself), (vec![], true, false), "it says so itself");
+        assert_eq!(step(&mut core, 700, itself), (vec![], true, false), "x declares itself down");
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! A member leaves by declaring itself down. Versions after 0.2 use [`LEFT`] as the SWIM incarnation number, which
 //! every version relays unchanged, so a node that missed this *farewell* still learns that the member left cleanly.
 //!
-//! Forgetting a tombstone changes the packets that follow. To keep the journals of earlier releases replayable, that is
-//! done early only after such a farewell, or when there are more tombstones than [`MAX_TOMBSTONES`].
+//! Forgetting a tombstone changes the packets that follow. To keep the journals of earlier releases replayable, a
+//! tombstone is dropped early only after such a farewell, or when there are more tombstones than [`MAX_TOMBSTONES`].
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use super::MeshCore;
 use crate::base::core::{Mono, Now};
 use crate::base::model::NodeName;
 
-/// The incarnation number of a farewell. No member refutes so many suspicions.
+/// The SWIM incarnation number that marks a farewell. A member never reaches it by refuting suspicions.
 const LEFT: foca::Incarnation = foca::Incarnation::MAX;
 /// How long a member that died is listed, and the tombstone of one that left is kept, in milliseconds.
 const RETENTION_MS: u64 = 600_000;
@@ -24,7 +24,7 @@ const MAX_TOMBSTONES: usize = 256;
 const MIN_TOMBSTONE_MS: u64 = 60_000;
 const UPKEEP_MS: u64 = 1_000;
 
-/// The recent departures. Each is of a name that membership knows, which bounds their number.
+/// The recent departures. There is at most one for each known member, which bounds their number.
 #[derive(Debug, Default)]
 pub(super) struct Departures {
     by_name: BTreeMap<NodeName, Departure>,
@@ -38,7 +38,7 @@ struct Departure {
     cause: Cause,
 }
 
-/// A later variant overrides an earlier one.
+/// Why a member is gone. If several causes are recorded, the one listed last here wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Cause {
     Died,
@@ -97,8 +97,8 @@ impl MeshCore {
         self.live.values().filter_map(packet).collect()
     }
 
-    /// Call it after membership has taken the claims. A farewell decides how a departure is shown, never whether a
-    /// member is down.
+    /// Records which members left cleanly. Call it after membership has applied the claims. A farewell decides how a
+    /// departure is shown, never whether a member is down.
     pub(super) fn record_farewells(&mut self, now: Now, farewells: Vec<(Member, Cause)>) {
         for (member, cause) in farewells {
             if self.membership.get(&member.name).is_some_and(|known| *known.id() == member) {

@@ -132,7 +132,7 @@ impl MeshCore {
         let envelope = Envelope { signature, ..envelope };
         let Ok(bytes) = kind.form().encode(&envelope) else { return };
         match self.records.store_own(now, envelope) {
-            // Exchanges spread them.
+            // Node and host records are too large for rumours, so anti-entropy exchanges spread them.
             Ok(()) if matches!(kind, RecordKind::Node | RecordKind::Host) => {
                 self.syncs.hurry_after_change(now, &self.timing)
             }
@@ -244,10 +244,10 @@ mod tests {
         assert_eq!(published(0, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), [(first, 1), (second, 1)]);
         assert_eq!(published(10, publish(&[chunk(0, 0.3), chunk(1, 0.3)])), []);
         assert_eq!(published(20, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 2)]);
-        assert_eq!(published(30, publish(&[chunk(0, 0.3)])), [(second, 3)], "it is void");
+        assert_eq!(published(30, publish(&[chunk(0, 0.3)])), [(second, 3)], "the removed chunk is published as empty");
         assert_eq!(published(40, publish(&[chunk(0, 0.3)])), []);
         assert_eq!(published(50, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), [(second, 4)]);
-        assert_eq!(published(24_010, Input::Tick), [(first, 2)], "it would expire");
+        assert_eq!(published(24_010, Input::Tick), [(first, 2)], "refreshed before it expires");
         assert_eq!(published(24_020, publish(&[chunk(0, 0.3), chunk(1, 0.5)])), []);
     }
 }

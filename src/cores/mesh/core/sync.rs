@@ -1,12 +1,12 @@
 //! Anti-entropy exchanges: two members compare hashes of their state, and each fetches what it lacks.
 //!
 //! ```text
-//! asker                                   asked
-//!   │── Roots: two hashes of everything ──▶│ the same? Same, and that is all
-//!   │◀── Buckets: 64 hashes, of what differs│
-//!   │── Entries: of the buckets that differ▶│
-//!   │◀── Delta: what the asker lacks; names │
-//!   │── Push: what was named ──────────────▶│
+//! requester                               responder
+//!   │── Roots: two hashes of everything ──▶│ if both match, it replies Same and the exchange ends
+//!   │◀── Buckets: 64 hashes per mismatch ──│
+//!   │── Entries: the buckets that differ ─▶│
+//!   │◀── Delta: records, and a want list ──│
+//!   │── Push: the wanted records ─────────▶│
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -35,7 +35,8 @@ const DIGEST_BUDGET: usize = MAX_SYNC / 4;
 const MAX_FORGERIES: usize = 16;
 /// One in this many exchanges with a 0.1 agent tests whether it understands the named form.
 const RETRY_NAMED_EVERY: u32 = 16;
-/// Updates on more members than this are not gossiped, but left to the other members' exchanges.
+/// If an exchange updates more members than this, the updates are not gossiped; others get them from their own
+/// exchanges.
 const MAX_GOSSIPED_UPDATES: usize = 16;
 
 /// This node's exchanges.
@@ -112,7 +113,7 @@ impl MeshCore {
         // Jitter, so that nodes that started together do not stay in step.
         let pause = pause - pause / 8 + self.rng.random_range(0..=pause / 4);
         self.syncs.due = Some(now.mono.plus_ms(pause));
-        // Host records spread only among agents newer than 0.1, so in a mixed mesh those prefer each other.
+        // Host records spread only among agents newer than 0.1, so in a mixed mesh prefer a newer agent as the peer.
         let later = |member: &&Member| !self.syncs.first.contains(&member.name);
         let (all, few) = (self.live.len(), self.live.values().filter(later).count());
         let chosen = match few > 0 && few < all && self.rng.random_range(0..2) == 0 {
@@ -249,7 +250,7 @@ impl MeshCore {
 
     /// Starts the second round, for the member and record buckets that differ.
     fn open_second_round(&mut self, now: Now, round: Round, differing: (BucketSet, BucketSet), out: &mut Vec<Output>) {
-        // Start at a random bucket, so that those that do not fit get their turn later.
+        // Start at a random bucket, so that buckets that do not fit this message are included in a later one.
         let first = self.rng.random_range(0..BUCKETS);
         let (record_buckets, digest) = self.records.digest(round.form, differing.1, first, DIGEST_BUDGET);
         let ask = SyncAsk::Entries {

@@ -10,7 +10,7 @@ use super::*;
 use crate::base::codec::{self, Blob};
 use crate::base::model::LoadRecord;
 
-const LIFE: Generation = 7;
+const GENERATION: Generation = 7;
 const ALL: BucketSet = BucketSet(!0);
 
 struct Cluster {
@@ -55,7 +55,7 @@ impl Cluster {
 fn signed(signer: &RecordSigner, index: usize, kind: RecordKind, body: Vec<u8>) -> Aged {
     let origin = NodeName::new(&format!("n{index}")).unwrap();
     let (body, signature) = (Blob(body), Blob::default());
-    resigned(signer, Envelope { origin, kind, generation: LIFE, seq: 1, ttl_ms: 60_000, body, signature })
+    resigned(signer, Envelope { origin, kind, generation: GENERATION, seq: 1, ttl_ms: 60_000, body, signature })
 }
 
 fn resigned(signer: &RecordSigner, mut envelope: Envelope) -> Aged {
@@ -86,10 +86,10 @@ fn record_expires_at_its_ttl_and_cannot_be_replayed() {
     let cluster = Cluster::new();
     let (signer, node) = cluster.node(0);
     let mut records = cluster.records();
-    records.accept(at(1_000), Some(LIFE), node).unwrap();
+    records.accept(at(1_000), Some(GENERATION), node).unwrap();
     let load = signed(&signer, 0, RecordKind::Load, load());
     let old = Aged { age_ms: 25_000, ..load.clone() };
-    assert!(records.accept(at(60_000), Some(LIFE), old).unwrap().is_some());
+    assert!(records.accept(at(60_000), Some(GENERATION), old).unwrap().is_some());
 
     let kinds = |records: &Records, now: Now| records.iter(now.mono).map(|(held, _)| held.kind).collect::<Vec<_>>();
     assert_eq!(records.next_expiry(), Some(at(61_000).mono), "the node record is the first to go");
@@ -98,7 +98,7 @@ fn record_expires_at_its_ttl_and_cannot_be_replayed() {
     assert_eq!(records.expire(at(94_999).mono), []);
     assert_eq!(records.expire(at(95_000).mono).len(), 1);
     assert_eq!(kinds(&records, at(95_000)), []);
-    assert_eq!(records.accept(at(95_000), Some(LIFE), load), Ok(None), "it is known, and over");
+    assert_eq!(records.accept(at(95_000), Some(GENERATION), load), Ok(None), "an expired version is still known");
 }
 
 #[test]
@@ -106,25 +106,28 @@ fn false_age_cannot_expire_a_record_before_its_refresh() {
     let cluster = Cluster::new();
     let (signer, node) = cluster.node(0);
     let mut records = cluster.records();
-    records.accept(at(700_000), Some(LIFE), node).unwrap();
+    records.accept(at(700_000), Some(GENERATION), node).unwrap();
     let load = signed(&signer, 0, RecordKind::Load, load());
     for age_ms in [60_000, u32::MAX] {
         let over = Aged { age_ms, ..load.clone() };
-        assert_eq!(records.accept(at(700_000), Some(LIFE), over), Err(Refusal::Stale));
+        assert_eq!(records.accept(at(700_000), Some(GENERATION), over), Err(Refusal::Stale));
     }
     let aged = Aged { age_ms: 59_999, ..load };
-    assert!(records.accept(at(700_000), Some(LIFE), aged).unwrap().is_some(), "its number was not noted");
-    assert_eq!(records.next_expiry(), Some(at(730_000).mono), "said again after 24 s");
+    assert!(
+        records.accept(at(700_000), Some(GENERATION), aged).unwrap().is_some(),
+        "the rejected version was not stored"
+    );
+    assert_eq!(records.next_expiry(), Some(at(730_000).mono), "outlasts the refresh at 24 s");
 
     let forever = resigned(
         &signer,
         Envelope { seq: 2, ttl_ms: u32::MAX, ..signed(&signer, 0, RecordKind::Load, self::load()).envelope },
     );
-    records.accept(at(700_000), Some(LIFE), Aged { age_ms: 599_999, ..forever.clone() }).unwrap();
+    records.accept(at(700_000), Some(GENERATION), Aged { age_ms: 599_999, ..forever.clone() }).unwrap();
     records.expire(at(760_000).mono);
     assert_eq!(records.next_expiry(), Some(at(1_000_000).mono));
     let over = Aged { age_ms: 600_000, envelope: resigned(&signer, Envelope { seq: 3, ..forever.envelope }).envelope };
-    assert_eq!(records.accept(at(700_000), Some(LIFE), over), Err(Refusal::Stale));
+    assert_eq!(records.accept(at(700_000), Some(GENERATION), over), Err(Refusal::Stale));
 }
 
 #[test]
@@ -133,21 +136,21 @@ fn a_load_record_waits_for_the_key_that_verifies_it() {
     let (signer, node) = cluster.node(0);
     let mut records = cluster.records();
     let load = signed(&signer, 0, RecordKind::Load, load());
-    assert_eq!(records.accept(at(0), Some(LIFE), load.clone()), Err(Refusal::UnknownKey));
-    records.accept(at(0), Some(LIFE), node).unwrap();
-    assert!(records.accept(at(0), Some(LIFE), load).unwrap().is_some());
+    assert_eq!(records.accept(at(0), Some(GENERATION), load.clone()), Err(Refusal::UnknownKey));
+    records.accept(at(0), Some(GENERATION), node).unwrap();
+    assert!(records.accept(at(0), Some(GENERATION), load).unwrap().is_some());
 }
 
 #[test]
-fn both_ends_of_a_comparison_learn_what_they_lack_and_no_more() {
+fn comparison_sends_each_side_only_the_records_that_it_lacks() {
     let cluster = Cluster::new();
     let (mut ours, mut theirs) = (cluster.records(), cluster.records());
     let (_, both) = cluster.node(0);
     let (_, only_ours) = cluster.node(1);
     let (_, only_theirs) = cluster.node(2);
     for (records, more) in [(&mut ours, &only_ours), (&mut theirs, &only_theirs)] {
-        records.accept(at(0), Some(LIFE), both.clone()).unwrap();
-        records.accept(at(0), Some(LIFE), more.clone()).unwrap();
+        records.accept(at(0), Some(GENERATION), both.clone()).unwrap();
+        records.accept(at(0), Some(GENERATION), more.clone()).unwrap();
     }
     let wanted = (only_theirs.envelope.origin.clone(), RecordKind::Node);
     let all = |records: &Records| records.digest(Form::Named, ALL, 0, 1 << 20).1;
@@ -169,24 +172,24 @@ fn both_ends_of_a_comparison_learn_what_they_lack_and_no_more() {
 }
 
 #[test]
-fn what_differs_by_more_than_a_message_is_compared_bucket_by_bucket() {
+fn digest_too_large_for_one_message_is_sent_bucket_by_bucket() {
     let cluster = Cluster::new();
     let mut records = cluster.records();
     for index in 0..100 {
-        records.accept(at(0), Some(LIFE), cluster.node(index).1).unwrap();
+        records.accept(at(0), Some(GENERATION), cluster.node(index).1).unwrap();
     }
-    let mut told = BTreeSet::new();
+    let mut listed = BTreeSet::new();
     let mut covered = BucketSet::default();
     for first in (0..BUCKETS).step_by(4) {
         let (buckets, digest) = records.digest(Form::Named, ALL, first, 400);
-        assert!(buckets.0 & 1 << first != 0, "it begins where it is told to");
+        assert!(buckets.0 & 1 << first != 0, "the digest starts at the given bucket");
         let bytes: usize = digest.iter().map(|entry| entry.origin.as_str().len() + 12).sum();
         assert!(bytes <= 400, "{bytes}");
-        told.extend(digest.into_iter().map(|entry| entry.origin));
+        listed.extend(digest.into_iter().map(|entry| entry.origin));
         covered = covered.with(buckets);
     }
     assert_eq!(covered, ALL);
-    assert_eq!(told.len(), 100);
+    assert_eq!(listed.len(), 100);
 }
 
 #[test]
@@ -195,15 +198,15 @@ fn summary_covers_exactly_the_unexpired_records() {
     let (one, other) = (cluster.node(0), cluster.node(1));
     let mut records = cluster.records();
     let empty = records.summary(Form::Named).clone();
-    records.accept(at(0), Some(LIFE), one.1.clone()).unwrap();
+    records.accept(at(0), Some(GENERATION), one.1.clone()).unwrap();
     let with_one = records.summary(Form::Named).clone();
     assert_ne!(with_one, empty);
-    records.accept(at(0), Some(LIFE), other.1.clone()).unwrap();
+    records.accept(at(0), Some(GENERATION), other.1.clone()).unwrap();
     records.drop_origin(&other.1.envelope.origin);
     assert_eq!(*records.summary(Form::Named), with_one);
     let newer = signed(&one.0, 0, RecordKind::Node, one.1.envelope.body.0.clone());
     let newer = resigned(&one.0, Envelope { seq: 2, ..newer.envelope });
-    records.accept(at(0), Some(LIFE), newer).unwrap();
+    records.accept(at(0), Some(GENERATION), newer).unwrap();
     assert_ne!(*records.summary(Form::Named), with_one);
     records.expire(at(60_000).mono);
     assert_eq!(*records.summary(Form::Named), empty);
@@ -217,7 +220,7 @@ fn response_always_fits_its_message_and_wants_keys_first() {
     let seqs: Vec<_> = kinds.into_iter().chain(chunks).map(|kind| (kind, 1)).collect();
     let longest = |index| OriginDigest {
         origin: NodeName::new(&format!("{index:0>64}")).unwrap(),
-        generation: LIFE,
+        generation: GENERATION,
         seqs: seqs.clone(),
     };
     let digest: Vec<_> = (0..MAX_ORIGINS).map(longest).collect();
@@ -248,10 +251,10 @@ fn number_of_origins_is_bounded() {
     let cluster = Cluster::new();
     let mut records = cluster.records();
     for index in 0..MAX_ORIGINS {
-        records.accept(at(0), Some(LIFE), cluster.node(index).1).unwrap();
+        records.accept(at(0), Some(GENERATION), cluster.node(index).1).unwrap();
     }
     let one_more = cluster.node(MAX_ORIGINS).1;
-    assert_eq!(records.accept(at(0), Some(LIFE), one_more.clone()), Err(Refusal::TooManyOrigins));
+    assert_eq!(records.accept(at(0), Some(GENERATION), one_more.clone()), Err(Refusal::TooManyOrigins));
     records.drop_origin(&NodeName::new("n5").unwrap());
-    assert!(records.accept(at(0), Some(LIFE), one_more).is_ok());
+    assert!(records.accept(at(0), Some(GENERATION), one_more).is_ok());
 }

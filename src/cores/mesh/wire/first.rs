@@ -1,9 +1,9 @@
 //! The positional wire types that 0.1 agents read, in this exact field order. They must never change, and tests pin
 //! their bytes.
 //!
-//! Do not add new fields or variants of the model here. The conversions then fail to compile, which forces a choice of
-//! what to send to a 0.1 agent and what to assume of one. Between newer agents, the new data travels in a
-//! [`HostRecord`](crate::base::model::HostRecord).
+//! When a model type gains a field or variant, do not add it here. The conversions will fail to compile, which forces
+//! you to choose what to send to a 0.1 agent and what to assume about one. Between newer agents, the new data travels
+//! in a [`HostRecord`](crate::base::model::HostRecord).
 
 use serde::{Deserialize, Serialize};
 
@@ -142,7 +142,8 @@ mirror!(
 /// Maximum length of a request id that 0.1 agents read.
 pub const MAX_REQUEST: usize = 128;
 
-/// A request id, shortened with a hash if it is too long for 0.1 agents. Newer agents get the full id after the call.
+/// A request id, shortened with a hash if it is too long for 0.1 agents. For newer agents, the full id is appended
+/// after the encoded call.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Request(RequestId);
 
@@ -293,6 +294,6 @@ impl Wire for Call {
 }
 
 impl Wire for CallReply {
-    const NAME: &'static str = "lease answer";
+    const NAME: &'static str = "lease response";
     const LIMIT: usize = 256 * 1024;
 }

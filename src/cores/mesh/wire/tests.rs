@@ -31,7 +31,7 @@ fn envelope() -> Envelope {
 }
 
 #[test]
-fn the_form_of_every_message_is_fixed() {
+fn positional_message_bytes_are_pinned() {
     let record = [1, 2, b'd', b'0', 2, 3, 5, 2, 251, 96, 234, 2, 9, 8, 3, 1, 1, 1];
     assert_eq!(encode(&envelope()).unwrap(), record);
 
@@ -55,7 +55,7 @@ fn the_form_of_every_message_is_fixed() {
 }
 
 /// Records that use every field that 0.1 agents read.
-fn said() -> (NodeRecord, LoadRecord, PathsRecord) {
+fn sample_records() -> (NodeRecord, LoadRecord, PathsRecord) {
     let rail = |backend| RailRecord {
         name: "r0".parse().unwrap(),
         group: "g".parse().unwrap(),
@@ -102,7 +102,7 @@ fn said() -> (NodeRecord, LoadRecord, PathsRecord) {
 
 #[test]
 fn positional_record_bytes_are_pinned() {
-    let (node, load, paths) = said();
+    let (node, load, paths) = sample_records();
     let mut bytes = vec![1, 2, b'd', b'0', 3, 0, 1, 2, 1, 1, b'a', 1, 1, b'm', 0, 1, 4, b'r', b'a', b'c', b'k', 5];
     for backend in 0..5 {
         bytes.extend([&[2, b'r', b'0', 1, b'g', backend, 10][..], b"10.0.0.1:9", &25.0_f64.to_le_bytes()].concat());
@@ -151,27 +151,27 @@ fn a_host_record_may_gain_fields_in_any_later_version() {
     assert_eq!(Form::decode::<HostRecord>(&bytes).unwrap(), HostRecord { recovering: false, ..today });
 }
 
-/// Later versions read these names, and sign these bytes.
+/// Later versions depend on these field names.
 #[test]
-fn the_names_of_every_message_are_fixed() {
+fn named_message_fields_are_pinned() {
     let named = |bytes: Vec<u8>| decode_named::<serde_json::Value>("message", &bytes).unwrap();
     let members = vec![foca::Member::new(member("d0"), 4, foca::State::Suspect)];
     let id = json!({"name": "d0", "addr": {"V4": [[10, 0, 0, 1], 7]}, "generation": 5, "renewals": 1});
-    let told = json!([{"id": id, "incarnation": 4, "state": "Suspect"}]);
+    let members_json = json!([{"id": id, "incarnation": 4, "state": "Suspect"}]);
     let kinds = [RecordKind::Node, RecordKind::Load, RecordKind::Paths(3), RecordKind::Host];
     let digest = OriginDigest { origin: name("p"), generation: 5, seqs: kinds.map(|kind| (kind, 1)).to_vec() };
     let entries =
         SyncAsk::Entries { member_buckets: 3, members: members.clone(), record_buckets: 8, digest: vec![digest] };
     let seqs = json!([["Node", 1], ["Load", 1], [{"Paths": 3}, 1], ["Host", 1]]);
     let digest = json!([{"origin": "p", "generation": 5, "seqs": seqs}]);
-    let expected = json!({"member_buckets": 3, "members": told, "record_buckets": 8, "digest": digest});
+    let expected = json!({"member_buckets": 3, "members": members_json, "record_buckets": 8, "digest": digest});
     assert_eq!(named(Form::Named.encode(&entries).unwrap()), json!({"Entries": expected}));
     let roots = Form::Named.encode(&SyncAsk::Roots { members: 9, records: 300 }).unwrap();
     assert_eq!(named(roots), json!({"Roots": {"members": 9, "records": 300}}));
 
     let want = vec![(name("p"), RecordKind::Load)];
     let delta = SyncReply::Delta { members, records: vec![], want };
-    let expected = json!({"Delta": {"members": told, "records": [], "want": [["p", "Load"]]}});
+    let expected = json!({"Delta": {"members": members_json, "records": [], "want": [["p", "Load"]]}});
     assert_eq!(named(Form::Named.encode(&delta).unwrap()), expected);
     let buckets = SyncReply::Buckets { members: vec![], records: vec![7] };
     assert_eq!(named(Form::Named.encode(&buckets).unwrap()), json!({"Buckets": {"members": [], "records": [7]}}));
@@ -208,7 +208,7 @@ fn signed_bytes_of_a_host_record_are_pinned() {
 }
 
 #[test]
-fn the_first_byte_tells_in_which_form_a_message_is() {
+fn first_byte_identifies_the_form_of_a_message() {
     let roots = SyncAsk::Roots { members: 9, records: 300 };
     let replies = [SyncReply::Same, SyncReply::Buckets { members: vec![], records: vec![7] }];
     for form in [Form::First, Form::Named] {
@@ -263,7 +263,7 @@ fn packet() -> Vec<u8> {
 }
 
 #[test]
-fn the_form_of_a_packet_is_fixed_and_its_parts_are_told_apart() {
+fn packet_bytes_are_pinned_and_split_into_header_members_and_records() {
     let id = |n: &[u8]| [&[u8::try_from(n.len()).unwrap()][..], n, &[0, 10, 0, 0, 1, 7, 5, 1]].concat();
     let header = [&[1][..], &id(b"p0"), &[3], &id(b"d0"), &[2], &id(b"x"), &[9]].concat();
     let members = [&[0, 2][..], &id(b"x"), &[1, 0], &id(b"x"), &[1, 2]].concat();

@@ -12,7 +12,7 @@ use crate::cores::policy::decide::Target;
 use crate::cores::policy::round::round4;
 use crate::cores::policy::select::{SelectionPolicy, SelectionVector, Skipped};
 
-/// [`CandidateRecord`], field by field: borrowed to be written, owned once read.
+/// The flattened fields of a [`CandidateRecord`]: borrowed when serialising, owned when deserialising.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Written<'a> {
     pool: Cow<'a, PoolName>,

@@ -98,7 +98,7 @@ fn at_equal_cost_both_are_asked_and_the_quotes_decide() {
     let record = answer(&harness.answer_ask(&asks[1].0, &asks[1].1, 100), 1).unwrap();
     assert_eq!(chosen(&record), Some(asks[1].0.as_str()));
     assert!(asks.iter().all(|(host, _)| host.as_str() != "d2"));
-    assert!(explain::explain(&record).contains("its quote promised"));
+    assert!(explain::explain(&record).contains("predicted transfer time"));
 }
 
 #[test]

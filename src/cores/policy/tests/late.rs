@@ -19,16 +19,20 @@ fn host_with_a_stale_full_report_is_asked_for_a_lease() {
     for full in [load_record(2, 8), LoadRecord { kv_bytes_free: 0, ..load_record(2, 0) }] {
         let mut harness = harness(&["d0"]);
         harness.step(Input::Load { node: name("d0"), generation: 1, record: full });
-        assert_eq!(asks(&serve(&mut harness, "a")), [], "it has just said so");
+        assert_eq!(asks(&serve(&mut harness, "a")), [], "the report is fresh");
         harness.advance_ms(full::FULL_FOR_MS);
-        assert_eq!(asks(&harness.route(1, "a", request("batch"))), [], "work that may be refused");
+        assert_eq!(
+            asks(&harness.route(1, "a", request("batch"))),
+            [],
+            "a class without least-bad still trusts the report"
+        );
         let (_, ask) = asks(&serve(&mut harness, "a")).remove(0);
         assert_eq!(answer(&harness.refuse_ask(&ask, LeaseRefusal::Sessions), 1).unwrap().lease, None);
 
         harness.advance_ms(5_000);
         harness.healthy("d0");
         let dry = harness.route(1, "b", RouteRequest { dry_run: true, ..request("batch") });
-        assert_eq!(answer(&dry, 1).unwrap().outcome, Outcome::NoAdmissiblePool, "nobody is asked");
+        assert_eq!(answer(&dry, 1).unwrap().outcome, Outcome::NoAdmissiblePool, "a dry run trusts the report");
         let (host, ask) = asks(&harness.route(1, "b", request("batch"))).remove(0);
         assert!(answer(&harness.answer_ask(&host, &ask, 100), 1).unwrap().lease.is_some());
     }
@@ -36,15 +40,15 @@ fn host_with_a_stale_full_report_is_asked_for_a_lease() {
 
 #[test]
 fn no_full_host_is_asked_while_a_degraded_one_has_capacity() {
-    let mut harness = harness(&["room", "full"]);
-    harness.report("room", PathState::DegradedRestricted, 0.5, 0.1);
+    let mut harness = harness(&["spare", "full"]);
+    harness.report("spare", PathState::DegradedRestricted, 0.5, 0.1);
     harness.load("full", 1, 2, 8);
     harness.advance_ms(1_000);
-    assert_eq!(asks(&serve(&mut harness, "a")).into_iter().map(|(host, _)| host).collect::<Vec<_>>(), [name("room")]);
+    assert_eq!(asks(&serve(&mut harness, "a")).into_iter().map(|(host, _)| host).collect::<Vec<_>>(), [name("spare")]);
 }
 
 #[test]
-fn for_a_long_transfer_a_fuller_host_is_asked_too_and_taken_if_it_is_much_quicker() {
+fn long_transfer_goes_to_a_busier_host_if_that_is_much_faster() {
     // 500 MB take 40 ms.
     for (there_bytes, taken) in [(400_000_000, "d0"), (100, "d1")] {
         let mut harness = harness(&["d0", "d1"]);
@@ -60,7 +64,7 @@ fn for_a_long_transfer_a_fuller_host_is_asked_too_and_taken_if_it_is_much_quicke
 }
 
 #[test]
-fn a_second_host_is_asked_that_is_as_bad_as_the_least_bad() {
+fn two_equally_bad_hosts_are_both_asked_for_a_lease() {
     let mut harness = harness(&["d0", "d1"]);
     harness.report("d0", PathState::DegradedRestricted, 0.5, 0.1);
     harness.report("d1", PathState::DegradedRestricted, 0.5, 0.1);

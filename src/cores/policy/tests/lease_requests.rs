@@ -116,7 +116,7 @@ fn a_refusal_waits_for_the_other_answer_before_it_decides_again() {
 }
 
 #[test]
-fn only_a_host_that_is_as_good_is_asked_beside_the_chosen_one() {
+fn second_host_is_asked_only_if_it_ranks_equally() {
     let mut harness = harness(&["d0", "d1"]);
     harness.report("d1", PathState::DegradedUsable, 0.3, 0.1);
     let asked = asks(&harness.route(1, "a", request("interactive")));
@@ -168,7 +168,7 @@ fn unresponsive_host_gets_exponential_backoff() {
     let asked = asks(&harness.route(1, "answered", request("batch")));
     harness.answer_ask(&asked[0].0, &asked[0].1, 0);
     let asked = harness.route(1, "again", request("batch"));
-    assert_eq!(asks(&asked).len(), 1, "an answer ends the silence");
+    assert_eq!(asks(&asked).len(), 1, "a response ends the backoff");
 }
 
 #[test]
@@ -243,7 +243,7 @@ fn an_observed_class_is_decided_and_recorded_but_never_leased() {
     advised.report("d0", PathState::QuarantineCandidate, 0.9, 0.1);
     let asked = advised.route(1, "a", request("release"));
     let record = answer(&advised.grant(&asked), 1).unwrap();
-    assert_eq!(record.outcome, Outcome::AdmittedLeastBad, "advice refuses nothing");
+    assert_eq!(record.outcome, Outcome::AdmittedLeastBad, "advise mode refuses nothing");
     assert!(record.lease.is_some());
 }
 
@@ -299,7 +299,7 @@ fn blame_uses_other_observers_reports() {
     };
     assert_eq!(blame(&mut harness, "d0"), None, "nothing is degraded");
     harness.report("d0", PathState::DegradedUsable, 0.3, 0.1);
-    assert_eq!(blame(&mut harness, "d0"), Some(Blame::Between), "only this edge");
+    assert_eq!(blame(&mut harness, "d0"), Some(Blame::Between), "only this path is degraded");
     let complain = |harness: &mut Harness, source: &str| {
         let health = PathHealth { state: PathState::DegradedRestricted, gfs: 0.5, ..PathHealth::UNKNOWN };
         let path = PathId { source: name(source), ..path("d0") };
@@ -401,7 +401,7 @@ fn a_pools_median_follows_the_hosts_that_are_left() {
     };
     assert_eq!(ratio(&mut harness), Some(20.0 / 30.0));
     harness.step(Input::PeerGone { node: name("d2"), generation: 1 });
-    assert_eq!(ratio(&mut harness), Some(1.0), "of two, the faster is what is usual");
+    assert_eq!(ratio(&mut harness), Some(1.0), "with two hosts, the faster is the baseline");
     harness.step(Input::PeerGone { node: name("d1"), generation: 1 });
     assert_eq!(ratio(&mut harness), None, "one host makes no median");
 }

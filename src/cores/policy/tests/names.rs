@@ -51,7 +51,7 @@ fn lease_that_no_caller_received_is_released_at_once() {
 
     let (_, later) = harness.leased("a");
     assert_ne!(later, lease);
-    assert_eq!(unheard(&mut harness, &lease), [], "whoever uses the name again has a lease of its own");
+    assert_eq!(unheard(&mut harness, &lease), [], "the later lease under the same id is kept");
     assert!(gives_back(&unheard(&mut harness, &later), &later));
 }
 
@@ -60,8 +60,8 @@ fn lease_that_another_caller_received_or_uses_is_kept() {
     let mut harness = Harness::new();
     let (first, lease) = harness.leased("a");
     assert_eq!(answer(&harness.route(2, "a", request("batch")), 2).unwrap(), first);
-    assert_eq!(unheard(&mut harness, &lease), [], "whoever asked again has it");
-    assert!(gives_back(&unheard(&mut harness, &lease), &lease), "and is gone as well");
+    assert_eq!(unheard(&mut harness, &lease), [], "the repeated request received the lease");
+    assert!(gives_back(&unheard(&mut harness, &lease), &lease), "the second caller disconnected too");
 
     let (_, lease) = harness.leased("used");
     harness.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });

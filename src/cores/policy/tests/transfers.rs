@@ -34,7 +34,7 @@ fn failed_attempt_is_retried_elsewhere_with_linked_records() {
     harness.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });
     harness.advance_ms(1_500);
     let out = harness.step(Input::TransferFailed { key: 2, lease: lease.clone(), detail: "d0 is gone".into() });
-    assert!(gives_up(&out, &lease), "and not back: its bytes may have landed");
+    assert!(gives_up(&out, &lease), "abandoned, not released: its bytes may have arrived");
     let (node, _) = ask_of(&out).unwrap();
     assert_ne!(node, lease.node);
     let out = harness.grant(&out);
@@ -53,7 +53,7 @@ fn waiting_for_the_source_extends_the_budget_and_the_lease() {
     let mut harness = Harness::new();
     let (_, lease) = harness.leased("a");
     let waited = |ms| Input::TransferWaited { lease: lease.clone(), ms };
-    assert!(harness.step(waited(500)).is_empty(), "before it is used, a lease waits at its own cost");
+    assert!(harness.step(waited(500)).is_empty(), "waiting before the transfer starts extends nothing");
     harness.step(Input::TransferStart { key: 2, lease: lease.clone(), bytes: 100 });
     for _ in 0..60 {
         harness.advance_ms(500);
@@ -66,7 +66,7 @@ fn waiting_for_the_source_extends_the_budget_and_the_lease() {
     let out = harness.step(Input::TransferFailed { key: 2, lease: lease.clone(), detail: "slow".into() });
     let next = plan(&harness.grant(&out)).unwrap();
     assert_eq!(next.deadline_ms, 1_000);
-    assert!(harness.step(waited(500)).is_empty(), "an attempt that is over waits no more");
+    assert!(harness.step(waited(500)).is_empty(), "a finished attempt extends nothing");
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_spent_budget_ends_a_transfer() {
 }
 
 #[test]
-fn a_second_attempt_is_stopped_by_the_name_of_its_transfer() {
+fn stopping_a_retry_identifies_the_transfer_by_its_first_lease() {
     let mut harness = Harness::new();
     let (_, first) = harness.leased("a");
     harness.step(Input::TransferStart { key: 2, lease: first.clone(), bytes: 100 });

@@ -71,7 +71,8 @@ impl Peer {
 
     /// Starts or extends the exponential backoff after a lease timeout.
     pub(super) fn back_off(&mut self, now: Now, mover: Mover) {
-        // A gateway asks for all choices of a request at once, and one stall makes them time out together.
+        // A gateway requests leases for all choices (`n` > 1) of a request at once, so one stall makes them all time
+        // out. Count those timeouts as one.
         if mover == Mover::Engine && self.silence.is_some_and(|silence| silence.until > now.mono) {
             return;
         }

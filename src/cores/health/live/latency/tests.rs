@@ -13,9 +13,9 @@ const MILD: f64 = 0.3;
 const EDGE: f64 = 0.16;
 const CLEAN: f64 = 0.1;
 
-/// From, GFS, state after the first such window, state once such windows persist (bad or eased: 3 in
-/// a row, in QUARANTINE_CANDIDATE 6 of severe ones; clean: 5 in a row, or 8 from RESTORED). The hold
-/// of QUARANTINED is over.
+/// Columns: initial state, GFS, state after the first such window, and state once such windows persist. That takes 3
+/// bad or eased windows in a row (6 severe ones in QUARANTINE_CANDIDATE), or 5 clean ones (8 in RESTORED). In the
+/// QUARANTINED rows, the hold time has expired.
 const TABLE: [(PathState, f64, PathState, PathState); 30] = [
     (Healthy, SEVERE, DegradedRestricted, QuarantineCandidate),
     (Healthy, HIGH, DegradedUsable, DegradedRestricted),

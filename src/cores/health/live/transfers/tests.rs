@@ -22,14 +22,14 @@ fn fail(track: &mut TransferTrack, s: u64, bytes: u64, lost: bool) {
 enum Event {
     Failed,
     Lost,
-    /// Bytes of the size that failed arrive.
+    /// A transfer of the size that failed succeeds.
     LastSuccess,
-    /// Small ones do.
+    /// A small probe succeeds.
     Small,
     HoldOver,
 }
 
-/// From, event, to.
+/// Columns: initial stage, event, resulting stage.
 const TABLE: [(Stage, Event, Stage); 25] = [
     (Stage::Clear, Event::Failed, Stage::Doubted),
     (Stage::Clear, Event::Lost, Stage::Held),
@@ -86,7 +86,7 @@ fn transitions_match_the_table() {
 }
 
 #[test]
-fn a_transfer_that_never_completes_costs_one_canary_a_hold_and_holds_double() {
+fn each_failed_canary_doubles_the_hold_time() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, 64 * MIB, true);
     assert_eq!(track.state(), PathState::Quarantined);
@@ -107,7 +107,7 @@ fn a_transfer_that_never_completes_costs_one_canary_a_hold_and_holds_double() {
 }
 
 #[test]
-fn one_canary_that_arrives_restores_and_clean_windows_do_the_rest() {
+fn successful_canary_restores_a_path_and_clean_windows_make_it_healthy() {
     let mut track = TransferTrack::default();
     fail(&mut track, 0, 2 * MIB, true);
     assert_eq!(track.start_canary(&settings(), at(10)), Some(2 * MIB), "no larger than what failed");
@@ -139,20 +139,20 @@ fn late_reports_count_in_order_of_their_end_times() {
     let mut track = TransferTrack::default();
     track.record_success(&settings(), at(20), 4 * MIB);
     track.record_success(&settings(), at(21), 4096);
-    assert!(!track.record_failure(&settings(), late(19, 4 * MIB)), "its size has worked since");
-    assert!(track.record_failure(&settings(), late(19, 4 * MIB + 1)), "nothing of its size has");
+    assert!(!track.record_failure(&settings(), late(19, 4 * MIB)), "a transfer of this size has succeeded since");
+    assert!(track.record_failure(&settings(), late(19, 4 * MIB + 1)), "no transfer of this size has succeeded");
     assert_eq!(track.stage, Stage::Held);
 
     let mut track = TransferTrack::default();
     track.record_failure(&settings(), Failure { lost: false, ..late(20, MIB) });
-    assert!(!track.record_success(&settings(), at(19), MIB), "it had worked before it failed");
+    assert!(!track.record_success(&settings(), at(19), MIB), "the success preceded the failure");
     assert_eq!(track.stage, Stage::Doubted);
     assert!(track.record_success(&settings(), at(20), MIB));
 
     let mut track = TransferTrack::default();
     track.record_success(&settings(), at(30), MIB);
     track.record_success(&settings(), at(10), 8 * MIB);
-    assert!(track.record_failure(&settings(), late(20, 8 * MIB)), "the larger one worked before");
+    assert!(track.record_failure(&settings(), late(20, 8 * MIB)), "the larger success preceded the failure");
 }
 
 #[test]
@@ -164,7 +164,7 @@ fn attempt_that_ended_during_the_hold_does_not_decide_the_trial() {
     track.record_failure(&settings(), Failure { began: at(8), ended: at(9), bytes: MIB, lost: true });
     assert_eq!((track.stage, track.flaps.count()), (Stage::Trial, 1));
     track.start_canary(&settings(), at(20));
-    assert!(track.record_success(&settings(), at(19), MIB), "the first canary's word, after the second was sent");
+    assert!(track.record_success(&settings(), at(19), MIB), "the first canary's result still counts");
 }
 
 #[test]
@@ -187,7 +187,7 @@ proptest! {
             let event = [Event::Failed, Event::Lost, Event::LastSuccess, Event::Small, Event::HoldOver][event];
             let before = track;
             match event {
-                // The shell does not call before it is due.
+                // The core starts a canary only when it is due.
                 Event::HoldOver if track.due().is_none_or(|due| at(now) < due) => continue,
                 _ => happen(&mut track, now, event),
             }

@@ -1,4 +1,4 @@
-//! A prober and a health core in virtual time, with scripted answers.
+//! Tests of probe confirmation: a prober and a health core run in virtual time, with scripted responses.
 
 use super::super::{Probe, Prober, Rates, Verdict};
 use super::*;
@@ -30,7 +30,7 @@ fn behind_bulk(elapsed_ms: f64) -> Answer {
     Answer { remote: Interference { responder_late_ms: 0.0, has_bulk_probe: true }, ..after(elapsed_ms) }
 }
 
-/// One path of 100 Gb/s.
+/// A prober and a health core with one path of 100 Gb/s.
 struct Bench {
     prober: Prober,
     health: HealthCore,
@@ -80,7 +80,8 @@ impl Bench {
         Self::warm("quic", Profile::Mesh, 200)
     }
 
-    /// `script` answers the probes of one kind by their number, from 0. Where it does not, the answer is prompt.
+    /// Runs for `seconds`. `script` gives the response to each probe of `kind`, numbered from 0; `None` means a fast
+    /// one.
     fn run(&mut self, seconds: u64, kind: SampleKind, mut script: impl FnMut(usize) -> Option<Answer>) {
         let (end, mut number) = (self.now.plus_ms(seconds * 1_000), 0);
         while self.now < end {
@@ -100,7 +101,7 @@ impl Bench {
         self.prober.due(self.now).0
     }
 
-    /// Ends a probe, and returns the one that repeats it.
+    /// Ends a probe with `answer`, and returns the follow-up probe, if any.
     fn answer(&mut self, probe: &Probe, answer: Answer) -> Option<Probe> {
         let Answer { ended, elapsed_ms, late_ms, remote } = answer;
         let is_small = probe.kind == SampleKind::Probe;
@@ -178,7 +179,7 @@ fn lasting_delay_is_confirmed_in_one_round_and_needs_no_more_repeats() {
 
 #[test]
 fn recurring_spikes_are_confirmed() {
-    // How packet loss shows over a transport that retransmits.
+    // Over a transport that retransmits, packet loss appears as latency spikes.
     let mut bench = Bench::mesh();
     bench.run(10, SampleKind::Probe, |number| (number % 10 == 0).then(|| after(30.0)));
     assert_eq!(bench.alarms.len(), 1);
@@ -200,7 +201,7 @@ fn a_lost_or_refused_probe_counts_at_once_even_within_a_round() {
 }
 
 #[test]
-fn a_responder_that_is_always_stalled_degrades_nothing_and_hides_no_larger_delay() {
+fn stalled_responder_excuses_its_own_delay_but_not_a_larger_one() {
     let mut bench = Bench::mesh();
     bench.run(120, SampleKind::Probe, |_| Some(stalled(40.0, 36.0)));
     assert_eq!(bench.alarms, []);

@@ -85,7 +85,7 @@ fn a_total_blackout_does_not_stop_tolerant_traffic() {
 }
 
 #[test]
-fn strict_work_ranks_by_health_first_from_070_on() {
+fn criticality_of_070_or_more_ranks_by_health_first() {
     let candidates = [candidate("healthy", Healthy, 0.0, 6), candidate("degraded", DegradedUsable, 0.2, 0)];
     let at = |profile, criticality| decide_as(profile, &critical(criticality), &candidates).choice.chosen;
     assert_eq!(at(Profile::Mesh, 0.70), Some(0));
@@ -116,7 +116,7 @@ fn alternates_count_only_in_another_risk_group() {
     let same_rack = [grouped("a", "rack-1"), grouped("b", "rack-1"), grouped("c", "rack-2")];
     assert_eq!(available(&same_rack), [1, 1, 2]);
     let sole = in_mesh("batch", &same_rack[..2]);
-    assert!(sole.assessments[0].alternates.sole_route(), "what fails together is no way out");
+    assert!(sole.assessments[0].alternates.sole_route(), "a host in the same rack is not an alternate");
     // Without a risk group, a host and all its paths form one failure domain.
     let rails = [candidate("a", Healthy, 0.0, 0), candidate("a", Healthy, 0.0, 0), candidate("b", Healthy, 0.0, 0)];
     assert_eq!(available(&rails), [1, 1, 2]);
@@ -167,7 +167,7 @@ fn least_bad_class_prefers_a_jittery_path_to_a_slow_engine() {
     ] {
         let both = [slow.clone(), other];
         assert_eq!(decide_as(Profile::Mesh, &served, &both).choice, Choice { outcome, chosen: Some(chosen) });
-        assert_eq!(in_mesh("interactive", &both).choice.chosen, Some(0), "a class that may be refused goes by paths");
+        assert_eq!(in_mesh("interactive", &both).choice.chosen, Some(0), "other classes rank by path health");
     }
 }
 
@@ -185,7 +185,7 @@ fn load_ranks_in_bands_and_below_75_percent_only_for_headroom_first() {
         assert_eq!(full.behind(&empty), Skipped::HigherUtilization, "{class}");
     }
     let (empty, half) = (of("batch", &open("a", 0)), of("batch", &open("a", 4)));
-    assert_eq!(half.behind(&empty), Skipped::HigherUtilization, "work that spares headroom sees every band");
+    assert_eq!(half.behind(&empty), Skipped::HigherUtilization, "headroom_first compares every load band");
     let near = |gfs| of("batch", &candidate("a", DegradedUsable, gfs, 0));
     assert!(near(0.21).ties_with(&near(0.24)));
     assert_eq!(near(0.26).behind(&near(0.24)), Skipped::HigherGfs);
@@ -199,7 +199,7 @@ fn ties_are_spread_across_requests() {
     for tie in 0..800_u64 {
         let terms = Terms { tie: tie.wrapping_mul(0x9e37_79b9), ..Terms::new(Profile::Mesh, &thresholds, &class) };
         let decision = decide(&terms, &candidates);
-        assert_eq!(decision.choice.outcome, Outcome::Admitted, "an equal is no alternate");
+        assert_eq!(decision.choice.outcome, Outcome::Admitted, "a tie is not a reroute");
         taken[decision.choice.chosen.unwrap()] += 1;
     }
     assert!(taken.iter().all(|&times| (60..145).contains(&times)), "{taken:?}");
@@ -218,7 +218,7 @@ fn a_prediction_beyond_the_transfer_budget_is_refused() {
 }
 
 #[test]
-fn the_least_bad_is_taken_where_a_class_asks_for_it_or_is_only_advised() {
+fn least_bad_is_chosen_if_the_class_asks_for_it_or_is_in_advise_mode() {
     let bad = [candidate("a", QuarantineCandidate, 0.8, 0), candidate("b", DegradedRestricted, 0.5, 0)];
     let strict = workload("release");
     assert_eq!(decide_as(Profile::Mesh, &strict, &bad).choice.outcome, Outcome::NoAdmissiblePool);
@@ -231,16 +231,20 @@ fn the_least_bad_is_taken_where_a_class_asks_for_it_or_is_only_advised() {
         assert_eq!(decision.choice, Choice { outcome: Outcome::AdmittedLeastBad, chosen: Some(1) });
         assert_eq!(decision.assessments[1].verdict.code, Reason::AdmittedLeastBad);
         let reference = decide_as(Profile::Reference, class, &bad);
-        assert_eq!(reference.choice.outcome, Outcome::NoAdmissiblePool, "the reference knows no such answer");
+        assert_eq!(reference.choice.outcome, Outcome::NoAdmissiblePool, "the reference profile has no least-bad rule");
     }
     let mut narrow = [candidate("a", DegradedRestricted, 0.0, 0), bad[1].clone()];
     narrow[0].health.bandwidth_ratio = Some(0.2);
     assert_eq!(decide_as(Profile::Mesh, &willing[0], &narrow).choice.chosen, Some(1), "jitter costs less");
     let full = [candidate("a", Healthy, 0.0, 8)];
-    assert_eq!(decide_as(Profile::Mesh, &willing[0], &full).choice.chosen, None, "what is full stays full");
+    assert_eq!(decide_as(Profile::Mesh, &willing[0], &full).choice.chosen, None, "a full host stays refused");
     let hung = candidate("a", QuarantineCandidate, 0.8, 0);
     let hung = [Candidate { health: PathHealth { failed_bytes: 1, ..hung.health }, ..hung }];
-    assert_eq!(decide_as(Profile::Mesh, &willing[0], &hung).choice.chosen, None, "left to its canaries");
+    assert_eq!(
+        decide_as(Profile::Mesh, &willing[0], &hung).choice.chosen,
+        None,
+        "only canaries test a path with failed transfers"
+    );
 }
 
 #[test]
@@ -259,7 +263,11 @@ fn beyond_the_excluded_share_of_a_pool_candidates_are_ranked_not_refused() {
     let (back, out) = (Reason::AdmittedLeastBad, Reason::RejectedPoolState);
     assert_eq!(codes, [out, back, back, out]);
     assert_eq!(decide(&with(1.0), &pool).choice.outcome, Outcome::NoAdmissiblePool);
-    assert_eq!(decide(&with(0.5), &pool[..1]).choice.outcome, Outcome::NoAdmissiblePool, "one may always be out");
+    assert_eq!(
+        decide(&with(0.5), &pool[..1]).choice.outcome,
+        Outcome::NoAdmissiblePool,
+        "one candidate may always be excluded"
+    );
     // A readmitted candidate ranks behind all that were never refused, in every class and pool.
     let spared = [pool[0].clone(), pool[1].clone(), pool[2].clone(), candidate("e", Healthy, 0.0, 6)];
     let other = Target { pool: "other".parse().unwrap(), node: Some("f".parse().unwrap()), path: None };
@@ -281,15 +289,15 @@ fn beyond_the_excluded_share_of_a_pool_candidates_are_ranked_not_refused() {
     assert_eq!(decision.choice.chosen, Some(2), "degraded, and not refused");
     let mut overridden = pool.clone();
     overridden.iter_mut().for_each(|candidate| candidate.overridden = true);
-    assert_eq!(decide(&with(0.5), &overridden).choice.chosen, None, "an operator's word stands");
+    assert_eq!(decide(&with(0.5), &overridden).choice.chosen, None, "overridden paths are not readmitted");
 }
 
 #[test]
 fn an_override_sets_the_state_and_needs_no_samples() {
-    let said = |state| [Candidate { overridden: true, ..samples(candidate("a", state, 0.0, 0), 0) }];
-    assert_eq!(verdict("release", &said(Healthy)).0, Reason::Admitted);
-    assert_eq!(verdict("batch", &said(Quarantined)), (Reason::RejectedOverride, Some(1.0), Some(0.55)));
-    assert_eq!(verdict("release", &said(Restored)), (Reason::RejectedOverride, Some(0.95), Some(0.6)));
+    let overridden_to = |state| [Candidate { overridden: true, ..samples(candidate("a", state, 0.0, 0), 0) }];
+    assert_eq!(verdict("release", &overridden_to(Healthy)).0, Reason::Admitted);
+    assert_eq!(verdict("batch", &overridden_to(Quarantined)), (Reason::RejectedOverride, Some(1.0), Some(0.55)));
+    assert_eq!(verdict("release", &overridden_to(Restored)), (Reason::RejectedOverride, Some(0.95), Some(0.6)));
 }
 
 proptest! {
@@ -333,7 +341,7 @@ fn tolerant_class_prefers_a_degraded_path_unless_the_transfer_would_be_late() {
         in_mesh("batch", &[degraded, healthy]).choice.chosen
     };
     assert_eq!(chosen(500.0, 100.0, 0), Some(1));
-    assert_eq!(chosen(50.0, 10.0, 0), Some(0), "five times a moment");
-    assert_eq!(chosen(2_400.0, 2_000.0, 0), Some(0), "little beside the whole");
-    assert_eq!(chosen(500.0, 100.0, 8), Some(0), "late is better than never");
+    assert_eq!(chosen(50.0, 10.0, 0), Some(0), "five times as long, but only 40 ms more");
+    assert_eq!(chosen(2_400.0, 2_000.0, 0), Some(0), "400 ms more, but only 1.2 times as long");
+    assert_eq!(chosen(500.0, 100.0, 8), Some(0), "the healthy host is full");
 }
