@@ -2,13 +2,13 @@
 //! path that flaps.
 //!
 //! ```text
-//!         gfs > 0.18               gfs > 0.40,                 gfs > 0.65,                still severe, or
-//!                                  persisting                  persisting                 probes refused
-//! HEALTHY ───────────▶ DEGRADED_USABLE ──────▶ DEGRADED_RESTRICTED ──────▶ QUARANTINE_CANDIDATE ──────▶ QUARANTINED
-//!    ▲                    │  ▲                     │        ▲                 │        │                    │ hold over,
-//!    │                    │  └─ eased, persisting ─┘        └─ eased ─────────┘        │                    │ then clean
-//!    │ clean_to_healthy   │ clean_to_restore       │ clean_to_restore                  │ clean_to_restore   │ windows
-//!    └──── RESTORED ◀─────┴────────────────────────┴───────────────────────────────────┴────────────────────┘
+//!         gfs > 0.18             gfs > 0.40,                 gfs > 0.65,                still severe, or
+//!                                persisting                  persisting                 probes refused
+//! HEALTHY ─────────▶ DEGRADED_USABLE ──────▶ DEGRADED_RESTRICTED ──────▶ QUARANTINE_CANDIDATE ──────▶ QUARANTINED
+//!    ▲                  │  ▲                     │        ▲                 │        │                    │ hold over,
+//!    │                  │  └─ eased, persisting ─┘        └─ eased ─────────┘        │                    │ then clean
+//!    │ clean_to_healthy │ clean_to_restore       │ clean_to_restore                  │ clean_to_restore   │ windows
+//!    └──── RESTORED ◀───┴────────────────────────┴───────────────────────────────────┴────────────────────┘
 //! ```
 //!
 //! *Still severe* means twice `persistence_to_escalate` windows in a row that are severe even without their outliers.
