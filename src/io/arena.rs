@@ -25,7 +25,7 @@ const CHUNK: usize = 64 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum ArenaError {
     /// A size that cannot be mapped.
-    #[error("arena size {bytes} is not allowed: 1 byte to {} bytes", isize::MAX)]
+    #[error("arena size: found {bytes} bytes, allowed 1 to {} bytes", isize::MAX)]
     Size {
         /// The requested size in bytes.
         bytes: u64,
@@ -40,8 +40,8 @@ pub enum ArenaError {
         /// The configured size.
         expected: u64,
     },
-    /// Memory is short, or the file cannot be created or mapped.
-    #[error("arena {} of {bytes} bytes: {source}", path.display())]
+    /// There is not enough memory, or the file cannot be created or mapped.
+    #[error("failed to map the arena {} ({bytes} bytes): {source}", path.display())]
     Io {
         /// The file.
         path: PathBuf,
@@ -54,7 +54,7 @@ pub enum ArenaError {
 
 /// A range that is not within the arena.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{bytes} bytes at offset {offset} are not within the arena's {size}")]
+#[error("{bytes} bytes at offset {offset} are outside the arena, which has {size} bytes")]
 pub struct OutOfArena {
     /// The start of the range.
     pub offset: u64,
@@ -85,8 +85,8 @@ pub struct Arena {
 
 impl Arena {
     /// Maps the file at `path`, of exactly `bytes` bytes, creating it with mode 0600 if it does not exist. All memory
-    /// is reserved and pre-faulted before this returns, so that no later access can run out of memory or pay for a
-    /// first touch. That takes about a second for 4 GiB.
+    /// is reserved and pre-faulted before this returns, so that no later access can run out of memory or take a
+    /// first-touch page fault. That takes about a second for 4 GiB.
     ///
     /// # Errors
     /// [`ArenaError`] says whether the size, an existing file or the system is at fault.
@@ -160,10 +160,10 @@ impl Arena {
     /// If they are not all within the arena; nothing is copied then.
     pub fn read_into(&self, offset: u64, buffer: &mut [u8]) -> Result<(), OutOfArena> {
         let start = self.range(offset, buffer.len())?;
-        // SAFETY: `range` has checked that `buffer.len()` bytes from `start` are within the map,
-        // which lives as long as `self`. `buffer` is an exclusive reference to other memory: no
-        // reference into the map exists anywhere. Another process may write at the same time; the
-        // bytes copied are then any mixture, which callers detect by hash where it matters.
+        // SAFETY: `range` has checked that `buffer.len()` bytes from `start` are within the map, which lives as long as
+        // `self`. `buffer` is an exclusive reference to other memory: no reference into the map exists anywhere.
+        // Another process may write at the same time; the copy is then a mix of old and new bytes, which callers detect
+        // by hash where it matters.
         unsafe { std::ptr::copy_nonoverlapping(self.map.as_ptr().add(start), buffer.as_mut_ptr(), buffer.len()) };
         Ok(())
     }

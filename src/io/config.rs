@@ -137,7 +137,7 @@ impl Config {
         let mut config = document.value.clone();
         config.policy.apply_defaults(document.has_key(policy::PRS_LIMIT));
         let missing = config.apply_engine_defaults(|key| document.has_key(key));
-        // A missing key would also be reported as out of range.
+        // Skip the range checks if a key is missing, or it would also be reported as out of range.
         let problems = if missing.is_empty() { check::check(&config, has_secret) } else { missing };
         (config, problems)
     }
@@ -175,7 +175,7 @@ impl Config {
                 toml::to_string(&table)
             }),
         };
-        written.unwrap_or_else(|error| format!("# cannot be written: {error}\n"))
+        written.unwrap_or_else(|error| format!("# failed to serialise the configuration: {error}\n"))
     }
 
     /// A short fingerprint of the effective configuration, 16 hexadecimal digits.

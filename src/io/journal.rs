@@ -8,10 +8,9 @@
 //! directory = numbered segments of each incarnation      files.rs
 //! ```
 //!
-//! Each core has its own input log (tape) in the journal: a snapshot, then every step (`Turn`) in order. A core's
-//! snapshot precedes all steps that it took after a segment was opened, and follows every gap, so a reader can start at
-//! any segment. A log continues across the segments of one incarnation; steps that were queued when a segment was
-//! opened may precede its snapshots.
+//! Each core has its own input log (tape) in the journal: a snapshot, then every step (`Turn`) in order. A new snapshot
+//! is written at the start of each segment and after every gap, so a reader can start at any segment. A log continues
+//! across the segments of one incarnation; steps that were queued when a segment was opened may precede its snapshots.
 //!
 //! A step holds its whole input, and its outputs in two forms: the notable ones ([`Said`]) in full, and all of them as
 //! a digest. A replay can therefore detect any differing output, and name a differing decision, without the journal
@@ -76,7 +75,7 @@ pub struct Header {
     pub config_hash: String,
     /// The time when the segment was opened.
     pub opened: Now,
-    /// The writer's [`Said::KINDS`]; empty in the first format.
+    /// The kinds of output that the writer records in full (its [`Said::KINDS`]); empty in format 1.
     #[serde(default)]
     pub says: Vec<String>,
 }
@@ -189,7 +188,7 @@ pub struct Gap {
     pub part: Part,
     /// The number of steps.
     pub lost: u64,
-    /// The time of the first.
+    /// The time of the first dropped step.
     pub since: Now,
     /// The time when recording resumed.
     pub until: Now,

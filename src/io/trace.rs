@@ -81,7 +81,7 @@ pub enum TraceFormat {
     /// JSON lines with `timestamp` (ms), `input_length`, `output_length`, `hash_ids`; the later turns of a
     /// `session_id` may have a `delay` (ms) after the turn before in place of a timestamp.
     Mooncake,
-    /// The same with `chat_id` and `parent_chat_id`, and a `timestamp` in seconds.
+    /// As `Mooncake`, with `chat_id` and `parent_chat_id`, and a `timestamp` in seconds.
     QwenBailian,
     /// CSV with `TIMESTAMP`, `ContextTokens`, `GeneratedTokens`.
     Azure,

@@ -61,7 +61,7 @@ pub struct Peer {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     /// No response arrived before the deadline. Counts as lost.
-    #[error("no answer from {peer} within {limit_ms} ms{}", doubt.as_ref().map(|doubt| format!("; {doubt}")).unwrap_or_default())]
+    #[error("timeout: no response from {peer} within {limit_ms} ms{}", doubt.as_ref().map(|doubt| format!("; {doubt}")).unwrap_or_default())]
     TimedOut {
         /// The remote node.
         peer: NodeName,
@@ -136,7 +136,7 @@ pub struct Written {
 /// A transport that moves bytes between arenas.
 ///
 /// Dropping a future of this trait cancels the operation: no byte is written after the peer has noticed, and the peer
-/// reports the lease quiet.
+/// then calls [`Landing::quiet`] for the lease.
 pub trait Backend: Send + Sync + 'static {
     /// The listen address, in the backend's own format. Published in the node record unless another address is
     /// advertised.

@@ -16,7 +16,7 @@ pub enum BadExtents {
         offset: u64,
     },
     /// The extents hold fewer bytes than are to be moved, or their total overflows.
-    #[error("{bytes} bytes do not fit the extents")]
+    #[error("the extents are too small for {bytes} bytes")]
     TooSmall {
         /// The number of bytes to move.
         bytes: u64,

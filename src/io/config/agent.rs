@@ -16,7 +16,7 @@ use crate::base::model::{RailName, Role};
 use crate::cores::routing::Rules;
 use crate::io::net::{Secrets, TlsError};
 
-/// [`ADDED_KEYS`], and whether `decode.max_sessions` is set. All other keys are skipped.
+/// The first parsing pass, which reads only [`ADDED_KEYS`] and `decode.max_sessions`, and skips all other keys.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Added {
@@ -39,11 +39,12 @@ pub struct AgentConfig {
     pub(crate) engines: Vec<EngineEntry>,
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
-    /// From the environment, unless `[tls]` names other credentials.
+    /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
     pub(super) env_secrets: Option<Secrets>,
     /// `decode.max_sessions`, if the text sets it.
     pub(crate) max_sessions: Option<u32>,
-    /// Whether `gateway.local_below_tokens` is set. If it is not, cost decides whether a request is split.
+    /// Whether `gateway.local_below_tokens` is set. If it is not, the estimated cost decides whether a request is split
+    /// into prefill and decode.
     pub(super) has_split_threshold: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
     pub(crate) has_pool: bool,
@@ -170,7 +171,7 @@ impl AgentConfig {
         });
     }
 
-    /// The part of the configuration that 0.2 also had.
+    /// The part of the configuration that already existed in Seam 0.2.
     #[must_use]
     pub fn base(&self) -> &Config {
         &self.base
@@ -260,12 +261,13 @@ impl AgentConfig {
         }
     }
 
-    /// Whether this agent reports the engine to the mesh, rather than watching it for its own gateway.
+    /// Whether this agent hosts the engine (reports it to the mesh), rather than only watching it for its own gateway.
     pub(crate) fn hosts(&self, entry: &EngineEntry) -> bool {
         self.has_role(entry.mesh_role())
     }
 
-    /// The engines that this agent reports to the mesh: `[engine]`, and the entries whose role `node.roles` has.
+    /// The engines that this agent reports to the mesh: `[engine]`, and each entry of `[[engines]]` whose role is in
+    /// `node.roles`.
     pub(crate) fn hosted_engines(&self) -> Vec<EngineSpec> {
         let section = self.base.engine.as_ref().filter(|_| !self.has_implied_engine);
         let listed = || self.engines.iter().filter(|entry| self.hosts(entry));
@@ -337,8 +339,8 @@ impl AgentConfig {
     }
 }
 
-/// A gateway without the role decode has no section `[decode]`, but takes `max_sessions` for the engines that it
-/// watches.
+/// Whether `text` configures a gateway without the decode role whose `[decode]` sets only `max_sessions`. That limit
+/// then applies to the engines that the gateway watches.
 fn is_gateway_with_session_limit(text: &str) -> bool {
     let Ok(table) = text.parse::<toml::Table>() else { return false };
     let roles = table.get("node").and_then(|node| node.get("roles")?.as_array());

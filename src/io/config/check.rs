@@ -81,7 +81,7 @@ impl Checks {
         }
     }
 
-    /// NaN is outside every range.
+    /// Checks that `found` is within `min..=max`. NaN is outside every range.
     fn between<T: PartialOrd + Display>(&mut self, key: &str, found: T, min: T, max: T) {
         self.require(found >= min && found <= max, key, || format!("found {found}, allowed {min} to {max}"));
     }
@@ -118,9 +118,11 @@ fn node(checks: &mut Checks, config: &Config) {
         );
     }
     let roles = &config.node.roles;
-    checks.require(!roles.is_empty(), "node.roles", || "found none, allowed prefill, decode, router".to_owned());
+    checks.require(!roles.is_empty(), "node.roles", || {
+        "found none, allowed one or more of prefill, decode, router".to_owned()
+    });
     let repeated = (1..roles.len()).any(|index| roles.iter().take(index).any(|role| Some(role) == roles.get(index)));
-    checks.require(!repeated, "node.roles", || "found a role twice, allowed each at most once".to_owned());
+    checks.require(!repeated, "node.roles", || "found a role twice; list each role only once".to_owned());
     checks.require(!config.node.data_dir.as_os_str().is_empty(), "node.data_dir", || {
         "found \"\", allowed the path of a directory".to_owned()
     });
@@ -149,11 +151,12 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
     let given = files.iter().filter(|(_, path)| path.is_some()).count();
     if has_secret {
         checks.require(!tls.has_certificates(), "tls.secret_file", || {
-            "found beside tls.dev, tls.ca, tls.cert or tls.key; allowed only one kind of credentials".to_owned()
+            "a secret cannot be combined with tls.dev, tls.ca, tls.cert or tls.key; use only one kind of credentials"
+                .to_owned()
         });
     } else if tls.dev {
         checks.require(given == 0, "tls.dev", || {
-            "found true beside tls.ca, tls.cert or tls.key; allowed either dev = true or the three files".to_owned()
+            "cannot be combined with tls.ca, tls.cert or tls.key; set either dev = true or those three files".to_owned()
         });
         let is_exposed =
             !config.mesh.bind.ip().is_loopback() || config.rails.iter().any(|rail| !rail.bind.ip().is_loopback());
@@ -163,16 +166,16 @@ fn tls(checks: &mut Checks, config: &Config, has_secret: bool) {
                 .to_owned()
         });
     } else if given == 0 {
-        let detail = "found neither dev = true nor the files ca, cert and key, nor a secret; \
-                      create one with `seamctl secret`, and pass it in secret_file or SEAM_SECRET";
+        let detail = "no credentials are set (a secret, the files ca, cert and key, or dev = true); \
+                      create a secret with `seamctl secret`, and pass it in secret_file or SEAM_SECRET";
         checks.refuse("tls", detail);
     } else {
         for (key, _) in files.iter().filter(|(_, path)| path.is_none()) {
-            checks.refuse(*key, "the key is missing: ca, cert and key belong together");
+            checks.refuse(*key, "the key is missing: ca, cert and key must be set together");
         }
     }
     checks.require(tls.dev || tls.dev_dir.is_none(), "tls.dev_dir", || {
-        "found without dev = true; it applies only to the development CA".to_owned()
+        "requires dev = true, because it applies only to the development CA".to_owned()
     });
 }
 
@@ -186,12 +189,12 @@ fn api(checks: &mut Checks, config: &Config) {
 fn decode(checks: &mut Checks, config: &Config) {
     let Some(decode) = &config.decode else {
         checks.require(!config.has_role(Role::Decode), "decode", || {
-            "the section is missing: node.roles names decode".to_owned()
+            "the section is missing: it is required because node.roles includes decode".to_owned()
         });
         return;
     };
     if !config.has_role(Role::Decode) {
-        return checks.refuse("decode", "found the section, but node.roles does not name decode");
+        return checks.refuse("decode", "found the section, but node.roles does not include decode");
     }
     checks.between("decode.max_sessions", decode.max_sessions, 1, 1_000_000);
     checks.above("decode.soft_fraction", decode.soft_fraction, 0.0, 1.0);
@@ -199,7 +202,7 @@ fn decode(checks: &mut Checks, config: &Config) {
     match decode.engine.kind {
         EngineKind::Static | EngineKind::Api => {
             checks.require(decode.engine.url.is_none(), "decode.engine.url", || {
-                "found for a kind that is not polled over HTTP; allowed only with vllm or sglang".to_owned()
+                "applies only to the kinds vllm and sglang, which are polled over HTTP; remove it".to_owned()
             });
         }
         EngineKind::Vllm | EngineKind::Sglang => {
@@ -208,7 +211,7 @@ fn decode(checks: &mut Checks, config: &Config) {
     }
     if let (Mover::Seam, Some(arena)) = (config.transfer.mover, &config.arena) {
         checks.require(decode.kv_bytes <= arena.size, "decode.kv_bytes", || {
-            format!("found {}, allowed at most arena.size, {}", format_size(decode.kv_bytes), format_size(arena.size))
+            format!("found {}, allowed at most arena.size ({})", format_size(decode.kv_bytes), format_size(arena.size))
         });
     }
 }
@@ -229,27 +232,29 @@ fn rails(checks: &mut Checks, config: &Config) {
     checks.at_most("rails", config.rails.len(), MAX_RAILS);
     let moves = config.has_role(Role::Prefill) || config.has_role(Role::Decode) && config.transfer.mover == Mover::Seam;
     checks.require(!moves || !config.rails.is_empty(), "rails", || {
-        "found none; a prefill host, and a decode host to which Seam moves bytes, need at least one".to_owned()
+        "at least one rail is required on a prefill host, and on a decode host if transfer.mover is seam".to_owned()
     });
     let mut names = BTreeSet::new();
     for (index, rail) in config.rails.iter().enumerate() {
         let key = |name: &str| format!("rails[{index}].{name}");
         checks.require(names.insert(&rail.name), &key("name"), || {
-            format!("found {} a second time; names are unique on a host", rail.name)
+            format!("found {} a second time; each rail of a host needs a unique name", rail.name)
         });
         checks.require(AVAILABLE.contains(&rail.backend), &key("backend"), || {
             let allowed: Vec<&str> = AVAILABLE.iter().map(|backend| backend.as_str()).collect();
             let (backend, allowed) = (rail.backend, allowed.join(", "));
-            format!("{backend} is not available in this build; allowed {allowed}, or a build with --features {backend}")
+            format!(
+                "{backend} is not available in this build; use one of {allowed}, or rebuild with --features {backend}"
+            )
         });
         checks.require(rail.nixl.is_none() || rail.backend == BackendKind::Nixl, &key("nixl"), || {
-            format!("found on a {} rail; allowed on a nixl rail", rail.backend)
+            format!("found on a {} rail; allowed only on a nixl rail", rail.backend)
         });
         checks.require(rail.ucx.is_none() || rail.backend == BackendKind::Ucx, &key("ucx"), || {
-            format!("found on a {} rail; allowed on a ucx rail", rail.backend)
+            format!("found on a {} rail; allowed only on a ucx rail", rail.backend)
         });
         checks.require(rail.verbs.is_none() || rail.backend == BackendKind::Verbs, &key("verbs"), || {
-            format!("found on a {} rail; allowed on a verbs rail", rail.backend)
+            format!("found on a {} rail; allowed only on a verbs rail", rail.backend)
         });
         checks.require(rail.verbs.as_ref().is_none_or(|verbs| verbs.port != Some(0)), &key("verbs.port"), || {
             "found 0, allowed 1 to 255".to_owned()
@@ -266,12 +271,12 @@ fn rails(checks: &mut Checks, config: &Config) {
 
 fn check_faults(checks: &mut Checks, key: &str, rail: &RailConfig, faults: &Faults) {
     checks.require(rail.may_have_faults(), key, || {
-        format!("found on a {} rail; allowed on a mock rail, or with allow_faults = true", rail.backend)
+        format!("found on a {} rail; allowed only on a mock rail, or with allow_faults = true", rail.backend)
     });
     if let Err(InvalidFaults { field, found, allowed }) = faults.validate() {
         checks.refuse(format!("{key}.{field}"), format!("found {found}, allowed {allowed}"));
     }
-    // TOML has no larger integer.
+    // TOML integers are limited to `i64`.
     checks.between(&format!("{key}.seed"), faults.seed, 0, i64::MAX as u64);
 }
 
@@ -303,7 +308,7 @@ fn policy(checks: &mut Checks, policy: &PolicyConfig, probe_interval: Duration) 
     for (index, workload) in policy.workloads.iter().enumerate() {
         let key = format!("policy.workloads[{index}]");
         checks.require(names.insert(&workload.name), &format!("{key}.name"), || {
-            format!("found {} a second time; a class is configured once", workload.name)
+            format!("found {} a second time; configure each class only once", workload.name)
         });
         if let Err(detail) = workload.workload().validate() {
             let (name, detail) = detail.split_once(": ").unwrap_or(("name", &detail));
@@ -324,12 +329,12 @@ fn mesh_rules(checks: &mut Checks, found: &Thresholds, probe_interval: Duration)
     checks.require(found.fresh_ms >= proof_ms.max(found.stale_after_ms), &key("fresh_ms"), || {
         let min = proof_ms.max(found.stale_after_ms);
         format!(
-            "found {}, allowed at least {min}: min_samples times probe.interval, and stale_after_ms",
+            "found {}, allowed at least {min}: the larger of stale_after_ms and min_samples times probe.interval",
             found.fresh_ms
         )
     });
     checks.require(found.min_samples <= found.candidate_window, &key("min_samples"), || {
-        format!("found {}, allowed at most candidate_window, {}", found.min_samples, found.candidate_window)
+        format!("found {}, allowed at most candidate_window ({})", found.min_samples, found.candidate_window)
     });
     let rising = [
         ("bandwidth_quarantine", found.bandwidth_quarantine, "bandwidth_restricted", found.bandwidth_restricted),
@@ -338,7 +343,7 @@ fn mesh_rules(checks: &mut Checks, found: &Thresholds, probe_interval: Duration)
         ("quarantine_hold_ms", found.quarantine_hold_ms, "quarantine_hold_max_ms", found.quarantine_hold_max_ms),
     ];
     for (name, lower, above, upper) in rising {
-        checks.require(lower <= upper, &key(name), || format!("found {lower}, allowed at most {above}, {upper}"));
+        checks.require(lower <= upper, &key(name), || format!("found {lower}, allowed at most {above} ({upper})"));
     }
 }
 
@@ -364,7 +369,7 @@ fn transfer(checks: &mut Checks, config: &Config) {
         checks.require(transfer.fence_max >= MIN_UNREVOCABLE_FENCE, "transfer.fence_max", || {
             let show = humantime::format_duration;
             format!(
-                "found {}, allowed at least {} beside the {} rail {}: an abandoned transfer may write until then",
+                "found {}, allowed at least {} with the {} rail {}: an abandoned transfer can keep writing that long",
                 show(transfer.fence_max),
                 show(MIN_UNREVOCABLE_FENCE),
                 rail.backend,
@@ -411,6 +416,6 @@ fn files(checks: &mut Checks, dir: &Path, key: &str, (size, size_key): (u64, &st
 fn retention(checks: &mut Checks, (found, key): (u64, &str), (size, size_key): (u64, &str)) {
     let min = size.saturating_mul(2);
     checks.require(found >= min, key, || {
-        format!("found {}, allowed at least {}: two files of {size_key}", format_size(found), format_size(min))
+        format!("found {}, allowed at least {}: twice {size_key}", format_size(found), format_size(min))
     });
 }

@@ -14,7 +14,7 @@ use super::{EngineEntry, EngineSpec, EngineUrl};
 use crate::base::model::NodeName;
 use crate::cores::routing::EngineRole;
 
-/// The default of vllm-router and sglang-router.
+/// The default engine port, the same as in vllm-router and sglang-router.
 pub(crate) const DEFAULT_PORT: u16 = 80;
 const DEFAULT_WATCH_TIMEOUT: Duration = Duration::from_secs(30);
 /// The engine keys that are derived from the pod.
@@ -28,11 +28,12 @@ pub(crate) struct DiscoveryConfig {
     pub(crate) namespace: Option<String>,
     /// The engines' port, unless a pod's annotation names others.
     pub(crate) port: Option<u16>,
-    /// Engines that serve whole requests.
+    /// Selects aggregated engines, which do both prefill and decode.
     pub(crate) selector: Option<Selector>,
     pub(crate) prefill_selector: Option<Selector>,
     pub(crate) decode_selector: Option<Selector>,
-    /// Defaults to the gateway's own cluster. Any other server gets only the credentials configured here.
+    /// The Kubernetes API server. Defaults to that of the gateway's own cluster. Any other server gets only the
+    /// credentials configured here.
     pub(crate) api_server: Option<EngineUrl>,
     pub(crate) token_file: Option<PathBuf>,
     pub(crate) ca: Option<PathBuf>,
@@ -139,7 +140,7 @@ impl FromStr for Selector {
                 return Err(format!("found {shown:?}, allowed a value of {NAME}"));
             }
             if labels.insert(key.to_owned(), value.to_owned()).is_some_and(|earlier| earlier != value) {
-                return Err(format!("found {key} with two values, allowed one: a pod must have all the labels"));
+                return Err(format!("found {key} with two values, allowed one, because a pod must match every label"));
             }
         }
         if labels.is_empty() { Err(format!("found no label, {FORM}")) } else { Ok(Self(labels)) }

@@ -19,8 +19,8 @@ pub struct LocalEngineConfig {
     pub kind: LocalEngineKind,
     /// The URL at which this agent reaches the engine.
     pub url: EngineUrl,
-    /// The URL at which other hosts reach the engine. Defaults to `url`; if that is on loopback and the mesh is not,
-    /// with the mesh's host instead.
+    /// The URL at which other hosts reach the engine. Defaults to `url`. If `url` is on loopback and the mesh is not,
+    /// its host is replaced with the mesh's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advertise: Option<EngineUrl>,
     /// A file with the engine's API key (vLLM's `--api-key`).
@@ -80,7 +80,7 @@ impl From<LocalEngineKind> for EngineKind {
 }
 
 impl LocalEngineKind {
-    /// `None` for the kinds that only `[[engines]]` can name.
+    /// Converts from [`EngineKind`]; `None` for the kinds that only `[[engines]]` can name.
     pub(crate) fn of(kind: EngineKind) -> Option<Self> {
         [Self::Vllm, Self::Sglang].into_iter().find(|known| EngineKind::from(*known) == kind)
     }

@@ -19,7 +19,7 @@ const RAIL_PORT_STEP: u16 = 1_000;
 
 impl Config {
     /// Fills in the defaults that `[engine]` implies, for the keys that the text does not set. Returns a problem for
-    /// each key that conflicts with it, or that is required without it.
+    /// each key that conflicts with `[engine]`, or that is missing although it is required without `[engine]`.
     pub(super) fn apply_engine_defaults(&mut self, has_key: impl Fn(&str) -> bool) -> Vec<Problem> {
         let mut problems = Vec::new();
         let mut refuse = |key: &str, detail: String| problems.push(Problem { line: None, key: key.to_owned(), detail });
@@ -32,7 +32,10 @@ impl Config {
             return problems;
         }
         if has_key("decode.engine") {
-            refuse("decode.engine", "found beside [engine], which supersedes it; remove it".to_owned());
+            refuse(
+                "decode.engine",
+                "cannot be combined with [engine], which supersedes it; remove decode.engine".to_owned(),
+            );
         }
         if !has_key("transfer.mover") {
             self.transfer.mover = Mover::Engine;
@@ -150,8 +153,8 @@ mod tests {
     #[test]
     fn keys_that_conflict_with_the_engine_section_are_rejected() {
         for (more, expected) in [
-            ("[decode]\npool = \"a\"\nengine = {kind = \"api\"}", "decode.engine: found beside [engine]"),
-            ("[transfer]\nmover = \"seam\"", "transfer.mover: found seam beside [engine]"),
+            ("[decode]\npool = \"a\"\nengine = {kind = \"api\"}", "decode.engine: cannot be combined with [engine]"),
+            ("[transfer]\nmover = \"seam\"", "transfer.mover: found seam, allowed only engine"),
         ] {
             let error = Config::from_toml(&format!("{SHORTEST}{more}"), "d0").unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

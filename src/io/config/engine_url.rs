@@ -102,7 +102,7 @@ impl FromStr for EngineUrl {
         let uri: hyper::Uri = trimmed.parse().map_err(|_| refuse(""))?;
         let host = uri.host().filter(|host| !host.is_empty()).ok_or_else(|| refuse(""))?;
         if uri.authority().is_some_and(|authority| authority.as_str().contains('@')) {
-            return Err(format!("found a user or a password, {ALLOWED}"));
+            return Err(format!("found a user name or password in the URL, {ALLOWED}"));
         }
         let after_host = uri.authority().map_or("", |authority| authority.as_str()).rsplit(']').next().unwrap_or("");
         let port = after_host.rsplit_once(':').map(|(_, port)| port.parse::<u16>().ok().filter(|port| *port > 0));
@@ -147,7 +147,7 @@ mod tests {
             ("gpu-1", "allowed http://HOST:PORT"),
             ("ftp://gpu-1:8000", "allowed http://HOST:PORT or https://HOST:PORT"),
             ("http://", "allowed http://HOST:PORT"),
-            ("http://user:secret@gpu-1", "found a user or a password"),
+            ("http://user:secret@gpu-1", "found a user name or password in the URL"),
             ("http://gpu-1/?a=b", "with a query"),
             ("http://gpu-1:81000", "not in 1 to 65535"),
             ("http://gpu-1:82oo", "not in 1 to 65535"),

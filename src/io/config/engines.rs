@@ -21,7 +21,7 @@ pub(crate) struct EngineEntry {
     pub(crate) role: EngineRole,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) name: Option<NodeName>,
-    /// Detected if missing.
+    /// The engine's kind; detected automatically if it is not set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) kind: Option<EngineKind>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +62,7 @@ impl EngineEntry {
         kind.and_then(|kind| kind.adapter().fixed_connector).or(self.connector).unwrap_or_default()
     }
 
-    /// `[engine]` as an entry. Its roles are those of its node.
+    /// Converts `[engine]` to an entry. `role` is a placeholder, because that engine has the roles of its node.
     pub(crate) fn from_section(section: &LocalEngineConfig) -> Self {
         let section = section.clone();
         Self {
@@ -82,7 +82,8 @@ impl EngineEntry {
         }
     }
 
-    /// A section `[engine]` with this entry's address, for the defaults that follow from having an engine.
+    /// A placeholder `[engine]` section with this entry's address, so that the defaults for a host with an engine
+    /// apply.
     pub(super) fn to_section(&self) -> LocalEngineConfig {
         LocalEngineConfig {
             kind: Default::default(),
@@ -103,7 +104,7 @@ impl EngineEntry {
 /// The resolved settings with which a watcher polls one engine.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct EngineSpec {
-    /// Unique in the mesh.
+    /// The engine's name, unique in the mesh.
     pub(crate) name: NodeName,
     pub(crate) entry: EngineEntry,
     /// The URL at which gateways reach the engine.
@@ -115,7 +116,8 @@ pub(crate) struct EngineSpec {
     pub(crate) is_section: bool,
 }
 
-/// A name for the engine at `url`, such as `gpu-0-8000`. An agent puts its own name first, and leaves out loopback.
+/// A name for the engine at `url`, such as `gpu-0-8000`. If `agent` is given, the name starts with the agent's name and
+/// omits a loopback host.
 pub(super) fn derived_name(agent: Option<&NodeName>, url: &EngineUrl) -> NodeName {
     let host = (agent.is_none() || !url.is_loopback()).then(|| url.host());
     let port = url.port().to_string();

@@ -23,7 +23,7 @@ pub struct GatewayConfig {
     pub bind: SocketAddr,
     /// The class of a request without an `x-seam-workload` header.
     pub workload: WorkloadName,
-    /// Whether a decode engine may serve a whole request, including its prefill.
+    /// Whether a decode engine may serve a request aggregated, doing the prefill too.
     pub local: bool,
     /// Prompts with fewer tokens than this go straight to a decode engine. A token is estimated as four bytes.
     pub local_below_tokens: u64,
@@ -71,7 +71,8 @@ impl Default for GatewayConfig {
     }
 }
 
-/// The keys of `[gateway]` that [`GatewayConfig`] does not have. Those that are not set are not written either.
+/// The keys of `[gateway]` that [`GatewayConfig`] does not have. Unset keys are omitted when the configuration is
+/// serialised.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct GatewayOptions {

@@ -13,7 +13,7 @@ use crate::base::model::{WorkloadName, coded};
 pub const BUILTIN: &str = "builtin";
 /// Maximum seeds in one comparison.
 pub const MAX_SEEDS: u64 = 200;
-/// The names in results for the group of strict classes and the group of all classes.
+/// The names under which results are totalled: over the strict classes, and over all classes.
 pub const GROUPS: [&str; 2] = ["strict", "all"];
 
 coded!(
@@ -47,7 +47,7 @@ coded!(
         Silence = "silence",
         /// A quarter of the hosts is cut off from the others.
         Partition = "partition",
-        /// Every 15 s, other work takes all sessions but one just as each prefill host has a request ready.
+        /// Every 15 s, outside load takes all decode sessions but one, just as each prefill host has a request ready.
         Burst = "burst",
         /// `decode_nic`, and `slow_engine` on the next host.
         TwoFaults = "two_faults",
@@ -94,7 +94,7 @@ pub struct Plan {
     pub faults: Vec<FaultName>,
     /// The policies to compare.
     pub policies: Vec<Contender>,
-    /// Runs of each cell.
+    /// The number of runs of each combination, each with its own seed.
     pub seeds: u64,
     /// The simulated hosts.
     pub fleet: Fleet,

@@ -27,7 +27,7 @@ impl TlsOptions {
 }
 
 impl TlsConfig {
-    /// Whether `dev` or any of the three files is set. If not, a valid configuration has a secret.
+    /// Whether `dev` or any of the three files is set. If none is, the agent must have a cluster secret.
     pub(crate) fn has_certificates(&self) -> bool {
         self.dev || self.ca.is_some() || self.cert.is_some() || self.key.is_some()
     }

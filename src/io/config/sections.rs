@@ -133,7 +133,7 @@ pub struct DecodeConfig {
     /// Maximum concurrent sessions; optional with `[engine]`.
     #[serde(default)]
     pub max_sessions: u32,
-    /// The share of `max_sessions` at which the host counts as soft saturated, in (0, 1].
+    /// The share of `max_sessions` at which the host counts as soft saturated (nearly full), in (0, 1].
     #[serde(default = "default_soft_fraction")]
     pub soft_fraction: f64,
     /// KV bytes that may be leased; optional with `[engine]`.
@@ -283,7 +283,7 @@ pub struct TransferConfig {
     pub budget: Duration,
     /// Maximum attempts per transfer.
     pub attempts: u32,
-    /// The time from a lease's grant within which its transfer must complete.
+    /// The time that a transfer has to complete after its lease is granted.
     #[serde(with = "duration")]
     pub lease_ttl: Duration,
     /// A fenced lease is freed after this long, even if its holder never confirmed that it stopped writing.
@@ -391,7 +391,7 @@ fn default_data_dir() -> PathBuf {
 
 /// The default pool of a host with an engine.
 pub(super) fn default_pool() -> PoolName {
-    // As in `GatewayConfig::default`.
+    // The literal is a valid name, so the fallback never runs.
     PoolName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
 }
 

@@ -95,7 +95,7 @@ impl ConfigSource {
         let has_overrides =
             self.host.is_some() || self.port.is_some() || self.has_engines() || !self.settings.is_empty();
         let Some(mut table) = text.parse::<Table>().ok().filter(|_| has_overrides || self.file.is_none()) else {
-            // Errors keep their line numbers.
+            // Parse the original text, so that errors keep their line numbers.
             return Ok(AgentConfig {
                 source: self.clone(),
                 ..AgentConfig::parse(&text, &origin, self.env_secrets.as_ref())?
@@ -116,7 +116,7 @@ impl ConfigSource {
     }
 
     fn apply(&self, table: &mut Table) -> Result<(), (String, String)> {
-        // `engine.…` is for all entries of `[[engines]]`, unless there is a section of that name.
+        // An `engine.…` setting applies to every entry of `[[engines]]`, unless there is an `[engine]` section.
         let sets_section = table.contains_key("engine") || self.settings.iter().any(|(key, _)| key == "engine.url");
         let mut defaults = Table::new();
         for (key, value) in &self.settings {
@@ -131,7 +131,9 @@ impl ConfigSource {
         }
         if self.has_engines() {
             let listed = table.entry("engines").or_insert_with(|| Value::Array(Vec::new()));
-            let listed = listed.as_array_mut().ok_or_else(|| ("engines".to_owned(), "allowed an array".to_owned()))?;
+            let listed = listed.as_array_mut().ok_or_else(|| {
+                ("engines".to_owned(), "must be an array of tables, written as [[engines]]".to_owned())
+            })?;
             let with_defaults = |own: &Table| Value::Table(defaults.clone().into_iter().chain(own.clone()).collect());
             listed.extend(self.engines.iter().chain(&self.hosted).map(with_defaults));
         }
@@ -154,10 +156,11 @@ impl ConfigSource {
         Ok(())
     }
 
-    /// Without a listed engine, `engine.…` applies only to those that are added at run time.
+    /// Validates the `engine.…` settings when no engine is listed. They then apply only to engines added at run time.
     fn check_defaults(&self, defaults: &Table) -> Result<(), (String, String)> {
         if defaults.contains_key("token_file") {
-            let detail = "no engine is listed, and one that is added at run time gets only its own key";
+            let detail =
+                "has no effect: no engine is listed, and engines added at run time do not inherit this API key";
             return Err(("engine.token_file".to_owned(), detail.to_owned()));
         }
         let entry = "https://engine:8000".parse().and_then(|url| self.added_engine(&url, EngineRole::Prefill, None));
@@ -180,7 +183,8 @@ impl ConfigSource {
         ConfigError { problems, ..error }
     }
 
-    /// The entry of an engine that is added at run time. It gets the command line's `engine.…` except for the key.
+    /// The entry of an engine that is added at run time. It inherits the command line's `engine.…` settings, except for
+    /// the API key and the name.
     pub(crate) fn added_engine(
         &self,
         url: &EngineUrl,
@@ -214,7 +218,9 @@ fn set(mut table: &mut Table, key: &str, value: Value) -> Result<(), String> {
     let (sections, leaf) = key.rsplit_once('.').unwrap_or(("", key));
     for section in sections.split('.').filter(|section| !section.is_empty()) {
         let inner = table.entry(section).or_insert_with(|| Table::new().into()).as_table_mut();
-        table = inner.ok_or_else(|| format!("{section} is not a table; set all of it at once"))?;
+        table = inner.ok_or_else(|| {
+            format!("cannot set a key inside {section}, which is not a table; set {section} as a whole")
+        })?;
     }
     table.insert(leaf.to_owned(), value);
     Ok(())
@@ -227,7 +233,7 @@ fn get<'a>(table: &'a Table, key: &str) -> Option<&'a Value> {
     }
 }
 
-/// An invalid address is reported when the whole configuration is checked.
+/// `gateway.bind`, or its default if it is missing or invalid. Validation reports an invalid address later.
 fn gateway_bind(table: &Table) -> SocketAddr {
     let bind = get(table, "gateway.bind").and_then(Value::as_str).and_then(|bind| bind.parse().ok());
     bind.unwrap_or(GatewayConfig::default().bind)

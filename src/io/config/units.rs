@@ -57,7 +57,7 @@ pub(crate) mod size {
     }
 }
 
-/// A duration key that may be optional, which `#[serde(with = "duration")]` alone does not allow.
+/// A duration wrapper for optional keys, because `#[serde(with = "duration")]` does not work on an `Option`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub(super) struct Span(#[serde(with = "duration")] pub(super) Duration);

@@ -54,7 +54,7 @@ pub enum Damage {
         computed: u32,
     },
     /// An entry exceeds the size limit.
-    #[error("damaged at byte {at}: an entry of more than {MAX_ENTRY} bytes")]
+    #[error("damaged at byte {at}: an entry exceeds the limit of {MAX_ENTRY} bytes")]
     TooLarge {
         /// The entry's offset.
         at: u64,

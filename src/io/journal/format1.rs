@@ -47,7 +47,7 @@ pub(super) fn header(bytes: &[u8]) -> Result<Header, CodecError> {
     codec::decode_named("journal header", &SCHEMA.named("Header", &mut Bytes(bytes))?)
 }
 
-/// The pieces of an entry of the first format, and the state if it is a snapshot.
+/// Converts a format 1 entry to the current stored form. Also returns the core's state if it is a snapshot.
 pub(super) fn stored(bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>), CodecError> {
     stored_by(&SCHEMA, bytes)
 }

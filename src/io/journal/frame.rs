@@ -9,7 +9,7 @@
 //! mistaken for the end of the file. An entry that does not fit one frame continues in the next.
 //!
 //! After a power failure a file may have its length but not its contents, so it ends in zeros that can start anywhere.
-//! A frame that they reach into counts as torn, not damaged.
+//! A frame that overlaps those zeros counts as torn, not damaged.
 
 use std::io::{self, Read, Write};
 
@@ -25,7 +25,7 @@ pub(super) const FORMAT_1: u16 = 1;
 pub const MAX_ENTRY: usize = 512 * 1024 * 1024;
 /// Maximum bytes of one frame.
 const MAX_FRAME: usize = 1024 * 1024;
-/// The top bit of a length.
+/// The top bit of a length, set if another frame of the entry follows.
 const MORE: u32 = 1 << 31;
 const HEAD: usize = 12;
 
@@ -63,7 +63,10 @@ pub(super) fn read_prologue(source: &mut impl Read) -> Result<(u16, u64), Journa
 /// Writes one entry as one or more frames, and returns the bytes written.
 pub(super) fn write_entry(out: &mut impl Write, entry: &[u8]) -> io::Result<usize> {
     if entry.len() > MAX_ENTRY {
-        return Err(io::Error::new(io::ErrorKind::InvalidInput, format!("an entry of {} bytes", entry.len())));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("journal entry too large: {} bytes", entry.len()),
+        ));
     }
     let mut written = 0;
     let mut pieces = entry.chunks(MAX_FRAME).peekable();
@@ -132,7 +135,7 @@ impl<R: Read> Frames<R> {
             let body = entry.get(from..).unwrap_or_default();
             let computed = crc32c::crc32c(body);
             if sum != computed {
-                // What was written last may have reached the disk in part only.
+                // The last write may have reached the disk only partly.
                 let torn = match self.rest_is_zeros()? {
                     Some(zeros) => zeros == 0 || body.last() == Some(&0),
                     None => false,

@@ -19,13 +19,13 @@ use crate::base::codec::CodecError;
 
 /// The size at which a pack is flushed. A large entry can make it exceed this.
 const MAX_PACK: usize = 64 * 1024;
-/// Bytes of a piece of a body.
+/// The size in bytes at which a streamed body is cut into pieces.
 const PIECE: usize = 64 * 1024;
 /// Bytes of a piece's length prefix.
 const LENGTH: usize = 4;
-/// The top bit of a length.
+/// The top bit of a length, set if another piece of the entry follows.
 const MORE: u32 = 1 << 31;
-/// Bytes before each pack's part of the stream.
+/// Bytes of the entry count at the start of each pack.
 const COUNT: usize = 4;
 /// Maximum entries in one pack, given that each has a length prefix.
 const MAX_ENTRIES: u32 = (MAX_PACK / LENGTH) as u32;
@@ -142,7 +142,7 @@ impl Write for Body<'_> {
 }
 
 fn too_long() -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidInput, format!("an entry of more than {MAX_ENTRY} bytes"))
+    io::Error::new(io::ErrorKind::InvalidInput, format!("journal entry exceeds {MAX_ENTRY} bytes"))
 }
 
 /// One pack's part of the stream.
@@ -221,7 +221,7 @@ impl<R: Read> Unpacker<R> {
         self.left = pack.bytes.first_chunk::<COUNT>().map_or(0, |count| u32::from_le_bytes(*count));
         match self.left {
             1..=MAX_ENTRIES => Ok(true),
-            count => Err(self.malformed(format!("{count} entries in one pack"))),
+            count => Err(self.malformed(format!("invalid entry count {count} in a pack"))),
         }
     }
 

@@ -101,7 +101,7 @@ impl<R: Read> Reader<R> {
         std::mem::take(&mut self.decoder.said)
     }
 
-    /// The gateway's costs in the last step.
+    /// The gateway's cost estimates that were stored with the last step read.
     pub(crate) fn take_costs(&mut self) -> Costs {
         std::mem::take(&mut self.decoder.costs)
     }

@@ -123,7 +123,7 @@ pub fn digest<O: Serialize>(outputs: &[O], scratch: &mut Vec<u8>) -> u64 {
     }
     scratch.clear();
     for output in outputs {
-        // An output that cannot be encoded fails in a replay too, so a marker stands for it.
+        // An output that fails to encode also fails in a replay, so hash a marker in its place.
         if codec::append_plain("output", output, scratch).is_err() {
             scratch.push(u8::MAX);
         }
@@ -193,7 +193,7 @@ impl Taped for CostedPolicy {
         self.0.taped_snapshot()
     }
 
-    /// The costs are stored beside the input.
+    /// Drops the gateway's costs, which the journal stores separately from the input.
     fn taped_input(costed: CostedInput) -> Input {
         Policy::taped_input(costed.input)
     }

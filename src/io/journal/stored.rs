@@ -35,7 +35,7 @@ pub(super) enum Stored<'a> {
         said: Vec<Piece<'a>>,
         #[serde(default, skip_serializing_if = "is_zero")]
         digest: u64,
-        /// The gateway's costs that came with a request to the policy.
+        /// The gateway's cost estimates, if this step is a request to the policy.
         #[serde(default, skip_serializing_if = "Costs::is_empty")]
         costs: Cow<'a, Costs>,
     },
@@ -55,7 +55,7 @@ pub(super) enum Stored<'a> {
     },
 }
 
-#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde asks for it")]
+#[allow(clippy::trivially_copy_pass_by_ref, reason = "serde requires a reference")]
 fn is_zero(number: &u64) -> bool {
     *number == 0
 }
@@ -76,7 +76,8 @@ impl<'de: 'a, 'a> Deserialize<'de> for Piece<'a> {
     }
 }
 
-/// Appends an entry, or the head of a snapshot, to `bytes`. `costs` go with a step. `pieces` is overwritten.
+/// Appends an entry, or the head of a snapshot, to `bytes`. `costs` are stored only with a step. `pieces` is
+/// overwritten.
 pub(super) fn append(
     entry: &Entry,
     costs: &Costs,
@@ -177,7 +178,7 @@ pub(super) struct Decoder {
     pub(super) skipped: Skipped,
     /// The raw, decodable outputs of the last step, if another build wrote it.
     pub(super) said: Vec<Blob>,
-    /// The gateway's costs in the last step.
+    /// The gateway's cost estimates that were stored with the last step.
     pub(super) costs: Costs,
 }
 

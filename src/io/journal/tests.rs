@@ -81,16 +81,16 @@ fn read(bytes: &[u8]) -> Result<(Vec<String>, Option<Damage>), JournalError> {
 }
 
 #[test]
-fn what_was_written_is_read_again() {
+fn entries_round_trip() {
     let (bytes, entries) = small();
     let (read, damage) = read(&bytes).unwrap();
     assert_eq!(read, entries);
     assert!(damage.is_none(), "{damage:?}");
-    assert!(entries[3].contains("Transition"), "a change of state is said: {}", entries[3]);
+    assert!(entries[3].contains("Transition"), "a state transition is recorded in full: {}", entries[3]);
 }
 
 #[test]
-fn a_journal_cut_anywhere_says_so_and_keeps_every_whole_entry() {
+fn truncation_at_any_byte_is_detected_and_keeps_every_complete_entry() {
     let (bytes, entries) = small();
     let mut whole = BTreeSet::new();
     for length in 0..bytes.len() {
@@ -154,7 +154,7 @@ fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
         let length = bytes.len() as u64;
         for from in (0..whole.len()).rev() {
             bytes[from] = 0;
-            // Zeros that stood there already are no loss.
+            // Bytes that were already zero are unchanged, so their entries survive.
             let zeros = whole[from..].iter().take_while(|byte| **byte == 0).count();
             let kept = ends.iter().filter(|end| **end <= (from + zeros) as u64).count();
             match skip_all(&bytes) {
@@ -260,7 +260,7 @@ fn entries_share_a_pack_and_are_read_separately() {
     let (again, damage) = read(&packed).unwrap();
     assert!(damage.is_none() && again.len() == many * texts.len());
     assert!(again.chunks(texts.len()).all(|chunk| chunk == texts));
-    assert!(packed.len() < bytes.len() * 4, "{} bytes, each alone {}", packed.len(), bytes.len());
+    assert!(packed.len() < bytes.len() * 4, "{} bytes, against {} with one pack per entry", packed.len(), bytes.len());
     let mut reader = Reader::open(&packed[..]).unwrap();
     let (from, mut passed, mut sum) = (reader.at(), 0, 0);
     while let Some(bytes) = reader.pass_entry().unwrap() {

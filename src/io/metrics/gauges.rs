@@ -64,7 +64,7 @@ impl Gauges {
         self.values().paths.remove(path);
     }
 
-    /// Returns false if `name` is not a gauge with that many labels, or the series limit is reached.
+    /// Sets one series. Returns false if `name` is not a gauge with that many labels, or the series limit is reached.
     pub(super) fn set(&self, name: &'static str, labels: &[&str], value: f64) -> bool {
         let known = DEFINITIONS.iter().any(|definition| {
             definition.name == name && definition.kind == Kind::Gauge && definition.labels.len() == labels.len()
@@ -86,7 +86,7 @@ impl Gauges {
         true
     }
 
-    /// Returns the number of series omitted because of the limit.
+    /// Replaces all series of a gauge. Returns the number omitted because of the series limit.
     pub(super) fn replace(&self, name: &'static str, mut family: BTreeMap<Vec<String>, f64>) -> usize {
         let mut values = self.values();
         let others = values.series - values.others.get(name).map_or(0, BTreeMap::len);
@@ -103,7 +103,7 @@ impl Gauges {
         values.series -= removed;
     }
 
-    /// The exporter never drops a series, so each scrape uses a fresh one.
+    /// Renders the gauges. The exporter never drops a series, so each scrape uses a new exporter.
     pub(super) fn render(&self) -> String {
         let registry = Registry::new();
         let profile = self.profile.lock().unwrap_or_else(PoisonError::into_inner).clone();

@@ -22,7 +22,7 @@ pub(super) struct Models(Mutex<BTreeMap<String, Series>>);
 #[derive(Default)]
 struct Series {
     by_status: BTreeMap<u16, u64>,
-    /// Not cumulative; the last is for all that exceed the largest bound.
+    /// Time-to-first-token counts per bucket, not cumulative. The last bucket is `+Inf`.
     first_tokens: [u64; RESPONSE_BUCKETS.len() + 1],
     first_token_seconds: f64,
     /// The time for which the model has had neither an engine nor a request.

@@ -131,7 +131,7 @@ fn the_documentation_lists_every_metric_with_its_labels() {
 }
 
 #[test]
-fn the_series_of_models_that_came_and_went_are_dropped() {
+fn the_series_of_removed_models_expire() {
     let metrics = Metrics::new("reference", 2);
     metrics.count_model_response("a \"b\"", 200, Some(Duration::from_millis(50)));
     metrics.count_model_response("a \"b\"", 200, Some(Duration::from_secs(400)));

@@ -1,8 +1,8 @@
 //! Issues a cluster's certificates: one CA and one certificate per node, all with Ed25519 keys.
 //!
-//! A node's certificate names it by the URI `spiffe://seam/<cluster>/<name>`. The CA's own is `spiffe://seam`, since
-//! SPIFFE allows a signing certificate no path; its subject, `Seam CA of <cluster>`, is how [`issue`] knows the
-//! cluster.
+//! A node's certificate names it by the URI `spiffe://seam/<cluster>/<name>`. The CA's URI is `spiffe://seam`, because
+//! SPIFFE allows no path in a signing certificate. [`issue`] therefore reads the cluster's name from the CA's subject,
+//! `Seam CA of <cluster>`.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -26,7 +26,7 @@ const BACKDATED: Duration = DAY;
 const CA_VALID: Duration = Duration::from_secs(3_650 * 24 * 3600);
 const NODE_VALID: Duration = Duration::from_secs(365 * 24 * 3600);
 const MAX_SANS: usize = 64;
-/// An Ed25519 private key in PKCS#8, up to its seed (RFC 8410).
+/// The bytes that precede the seed in a PKCS#8 Ed25519 private key (RFC 8410).
 const ED25519_PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
@@ -184,7 +184,7 @@ impl Ca {
         Ok(Self { cluster: cluster.to_owned(), cert: cert.der().clone(), issuer: Issuer::new(ca_params(cluster), key) })
     }
 
-    /// The CA with this common name whose Ed25519 key has this seed.
+    /// Derives a CA with the common name `name` from the seed of its Ed25519 key.
     pub(super) fn from_seed(cluster: &str, name: &str, seed: &[u8; 32]) -> Result<Self, CertsError> {
         check_cluster(cluster)?;
         let key = KeyPair::try_from([ED25519_PKCS8_PREFIX.as_slice(), seed.as_slice()].concat())?;
@@ -204,7 +204,10 @@ impl Ca {
         let matches = webpki::EndEntityCert::try_from(&cert)
             .is_ok_and(|parsed| parsed.subject_public_key_info().ends_with(key.public_key_raw()));
         if !matches {
-            return Err(CertsError::Content { path, detail: format!("not the key of {CA_CERT} beside it") });
+            return Err(CertsError::Content {
+                path,
+                detail: format!("not the key of {CA_CERT} in the same directory"),
+            });
         }
         // The issuer name and key identifier follow from the cluster and the key alone.
         let issuer = Issuer::new(ca_params(&cluster), key);
@@ -234,7 +237,7 @@ impl Ca {
     }
 }
 
-/// A cluster name follows the rules of node names.
+/// Validates a cluster name, which follows the same rules as a node name.
 pub(crate) fn check_cluster(cluster: &str) -> Result<(), CertsError> {
     NodeName::new(cluster).map(drop).map_err(|error| CertsError::Name {
         field: "cluster",

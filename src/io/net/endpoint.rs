@@ -36,10 +36,10 @@ const MAX_HANDSHAKES: usize = 256;
 const MAX_UNACCEPTED: usize = 256;
 /// The handshake timeout, including the greeting.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The server's first byte to a verified client: until it comes, the client does not know whether
+/// The first byte that the server sends to a verified client. Until it arrives, the client does not know whether
 /// its own certificate was accepted.
 const GREETING: [u8; 1] = [1];
-/// Peers are verified by the URI in their certificates, not by this.
+/// A placeholder TLS server name. Peers are verified by the URI in their certificates instead.
 const SERVER_NAME: &str = "seam.invalid";
 
 const CODE_CLOSING: VarInt = VarInt::from_u32(0);
@@ -53,7 +53,7 @@ pub struct EndpointCounters {
     pub accepted: u64,
     /// Refused because a limit was reached.
     pub refused: u64,
-    /// Handshakes that failed, for a wrong certificate among other things.
+    /// Handshakes that failed, for example because of a wrong certificate.
     pub failed: u64,
 }
 
@@ -147,13 +147,15 @@ impl Credentials {
         *self.presented.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(presented);
     }
 
-    /// Names and registers a connection whose handshake under `identity`, and so the verifier, has succeeded.
+    /// Reads the peer's name from its certificate and registers the connection. The handshake, made with `identity`,
+    /// has already verified the certificate.
     fn admit(&self, identity: &NodeIdentity, quinn: quinn::Connection) -> Result<Connection, String> {
-        let cert = certificate_of(&quinn).ok_or_else(|| "no certificate".to_owned());
+        let cert = certificate_of(&quinn).ok_or_else(|| "the peer sent no certificate".to_owned());
         let name = cert.and_then(|cert| identity.member_name(&cert));
         let peer = name.inspect_err(|detail| quinn.close(CODE_IDENTITY, detail.as_bytes()))?;
         let connection = Connection { peer, quinn: Arc::new(quinn) };
-        // In this order, either this check or the recheck sees a secret that is dropped during the handshake.
+        // Register before checking. If a secret is removed during the handshake, either this check or
+        // `recheck_connections` then catches it.
         self.open.insert(&connection);
         recheck::refuse_if_dropped(&connection, identity, &self.get().identity)?;
         Ok(connection)
@@ -262,7 +264,10 @@ impl Endpoint {
             return Err(NetError::Full { limit: MAX_CONNECTIONS });
         }
         if !reaches(self.inner.local.ip(), addr.ip()) {
-            let detail = format!("{} cannot reach that address family; bind to [::] to reach both", self.inner.local);
+            let detail = format!(
+                "the local address {} is of another IP version; bind to [::] to reach both IPv4 and IPv6",
+                self.inner.local
+            );
             return Err(NetError::Unreachable { addr, detail });
         }
         let identity = &self.inner.credentials.get().identity;
@@ -361,7 +366,8 @@ fn same_node(current: &NodeIdentity, new: &NodeIdentity) -> Result<(), RenewErro
     if new.accepts_all_cas_of(current) || new.secrets().is_some() && current.secrets().is_some() {
         return Ok(());
     }
-    let (found, expected) = ("another CA, by its name or its key".to_owned(), "the one it was started with".to_owned());
+    let (found, expected) =
+        ("another CA (its name or key differs)".to_owned(), "the CA that it loaded at startup".to_owned());
     Err(RenewError::OtherIdentity { field: "tls.ca", found, expected })
 }
 
@@ -386,8 +392,8 @@ async fn accept_loop(
             continue;
         }
         if !incoming.remote_address_validated() && slots.available_permits() < MAX_HANDSHAKES / 2 {
-            // A QUIC Retry costs a real client one round trip, and stops a spoofed address. It cannot fail, because the
-            // address is not validated yet.
+            // A QUIC Retry costs a real client one round trip, and stops a spoofed address. The call cannot fail,
+            // because the address is not validated yet.
             let _ = incoming.retry();
             continue;
         }
@@ -404,7 +410,7 @@ async fn accept_loop(
                     }
                     Err(_) => {
                         counters.refused.fetch_add(1, Ordering::Relaxed);
-                        connection.quinn.close(CODE_FULL, b"too many connections wait here");
+                        connection.quinn.close(CODE_FULL, b"the accept queue is full");
                     }
                 },
                 Ok(Err(detail)) => {
@@ -420,7 +426,8 @@ async fn accept_loop(
     }
 }
 
-/// `None` if the peer only wanted to see this node's current certificate.
+/// Completes an inbound handshake and sends the greeting. Returns `None` for a recheck, in which the peer only fetches
+/// this node's current certificate.
 async fn greet(incoming: quinn::Incoming, credentials: &Credentials) -> Result<Option<Connection>, String> {
     let presented = credentials.get();
     let server = presented.servers.for_peer(incoming.remote_address().ip());
@@ -450,7 +457,7 @@ fn connect_error(addr: SocketAddr, error: ConnectionError) -> NetError {
         ConnectionError::ConnectionClosed(close) if is_tls(close.error_code) => {
             let reason = String::from_utf8_lossy(&close.reason);
             let reason = refusal_in(&reason).unwrap_or_else(|| reason.escape_debug().collect());
-            NetError::Identity { addr, detail: format!("it did not accept this node ({reason})") }
+            NetError::Identity { addr, detail: format!("the peer did not accept this node ({reason})") }
         }
         ConnectionError::LocallyClosed => NetError::Closed,
         other => NetError::Unreachable { addr, detail: other.to_string() },

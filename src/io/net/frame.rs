@@ -14,7 +14,7 @@ pub(crate) enum FrameError {
     #[error("the stream ended")]
     Ended,
     /// The announced length is above the reader's bound.
-    #[error("a frame of {found} bytes, at most {limit} are allowed")]
+    #[error("frame size: found {found} bytes, allowed at most {limit}")]
     TooLong {
         /// The announced length.
         found: usize,
@@ -35,7 +35,7 @@ pub(crate) async fn write_frame(stream: &mut (impl AsyncWrite + Unpin), payload:
 
 /// Appends `payload` to `bytes`, with its length before it.
 pub(crate) fn put_frame(bytes: &mut Vec<u8>, payload: &[u8]) -> io::Result<()> {
-    let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("a frame above 4 GiB"))?;
+    let length = u32::try_from(payload.len()).map_err(|_| io::Error::other("the frame exceeds 4 GiB"))?;
     bytes.extend_from_slice(&length.to_le_bytes());
     bytes.extend_from_slice(payload);
     Ok(())

@@ -18,11 +18,12 @@ pub fn host_name() -> String {
 #[must_use]
 pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
     let looked_up = seeds.iter().filter_map(|seed| (seed.host.as_str(), 0).to_socket_addrs().ok()).flatten();
-    // Debian gives a host's own name a loopback address.
+    // Skip loopback addresses: Debian resolves a host's own name to one.
     looked_up.map(|seed| seed.ip()).filter(|ip| !ip.is_loopback()).chain(ELSEWHERE).find_map(own_address_towards)
 }
 
-/// Connecting a UDP socket chooses the route, and sends nothing.
+/// The source address that the kernel would use to reach `to`. Connecting a UDP socket looks up the route without
+/// sending anything.
 fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;

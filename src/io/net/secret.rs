@@ -26,7 +26,7 @@ const PREFIX: &str = "seam1_";
 const SALT: &[u8] = b"seam1";
 const BYTES: usize = 32;
 const ID_BYTES: usize = 4;
-/// The common name of a derived CA, up to the id of its secret.
+/// The prefix of a derived CA's common name; the secret's id follows.
 const CA_SUBJECT: &str = "Seam secret ";
 const MAX_FILE_BYTES: u64 = 4_096;
 
@@ -75,12 +75,12 @@ impl Secrets {
         &self.issuing
     }
 
-    /// The issuing one first.
+    /// Iterates over the secrets, starting with the one that issues certificates.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Secret> {
         std::iter::once(&self.issuing).chain(&self.other)
     }
 
-    /// Whether any secret is in both.
+    /// Whether `self` and `other` have a secret in common.
     pub(crate) fn overlaps(&self, other: &Self) -> bool {
         self.iter().any(|mine| other.iter().any(|theirs| mine == theirs))
     }
@@ -138,7 +138,7 @@ impl Secret {
         Ok(Self(bytes))
     }
 
-    /// Tells secrets apart in logs and certificates, and reveals nothing about them.
+    /// A public id that identifies this secret in logs and certificates without revealing it.
     pub(super) fn id(&self) -> String {
         hex(self.derive("id", "").split_at(ID_BYTES).0)
     }

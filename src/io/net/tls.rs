@@ -29,7 +29,7 @@ use self_issued::SelfIssued;
 use verify::{ChainFault, MemberVerifier, Trust};
 pub(crate) use verify::{Expected, OTHER_NODE, Usage, refusal_in};
 
-/// The DER encoding of an Ed25519 public key, up to the key itself.
+/// The bytes that precede the key in the DER encoding of an Ed25519 public key.
 const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
 
 /// A failure to load or create an identity.
@@ -167,7 +167,7 @@ impl NodeIdentity {
         Self::minted_by(&Ca::in_memory(cluster)?, node, Path::new(""))
     }
 
-    /// `ca_dir` is for errors.
+    /// Issues an identity for `node` from `ca`. `ca_dir` is used only in error messages.
     fn minted_by(ca: &Ca, node: &NodeName, ca_dir: &Path) -> Result<Self, TlsError> {
         let minted = ca.mint(node, &["localhost".to_owned(), "127.0.0.1".to_owned(), "::1".to_owned()])?;
         let ca_path = ca_dir.join(certs::CA_CERT);
@@ -219,30 +219,30 @@ impl NodeIdentity {
         self.trust.cas().next().unwrap_or_default()
     }
 
-    /// The certificates of all CAs that it accepts, one after the other.
+    /// The concatenated certificates of all CAs that this node trusts.
     pub(crate) fn accepted_cas(&self) -> Vec<u8> {
         self.trust.cas().flatten().copied().collect()
     }
 
-    /// Its certificate as [`PublishNode`](crate::cores::mesh::Input::PublishNode) takes it.
+    /// This node's certificate, in the form that [`PublishNode`](crate::cores::mesh::Input::PublishNode) takes.
     pub(crate) fn certificate_for_mesh(&self) -> Vec<u8> {
-        // Only secrets change while a node runs.
+        // Append the trusted CAs only if they come from secrets, because no others can change at run time.
         let cas = if self.self_issued.is_some() { self.accepted_cas() } else { Vec::new() };
         [self.certificate_der(), &cas].concat()
     }
 
-    /// Whether it accepts every certificate that `other` does. A CA is its name and its key, and its certificate may be
-    /// renewed.
+    /// Whether this identity trusts every CA that `other` does. CAs are compared by name and key, so a renewed CA
+    /// certificate counts as the same CA.
     pub(super) fn accepts_all_cas_of(&self, other: &Self) -> bool {
         self.trust.includes(&other.trust)
     }
 
-    /// Whether one of its CAs issued `cert`, and that is valid now.
+    /// Whether `cert` was issued by a trusted CA and is valid now.
     pub(super) fn accepts(&self, cert: &CertificateDer<'_>) -> bool {
         self.trust.check_chain(cert, &[], Usage::Client, UnixTime::now()).is_ok()
     }
 
-    /// The node's Ed25519 private key, PKCS#8: what signs its records.
+    /// The node's Ed25519 private key, in PKCS#8 form. It signs the node's mesh records.
     #[must_use]
     pub fn private_key_pkcs8(&self) -> &[u8] {
         &self.key_pkcs8
@@ -292,7 +292,7 @@ impl NodeIdentity {
         self.trust.member_name(cert)
     }
 
-    /// This identity's trusted CAs with the other's certificate, which no loaded identity can have.
+    /// Combines this identity's trusted CAs with the certificate of `other`, a mismatch that `load` would reject.
     #[cfg(test)]
     pub(crate) fn presenting(&self, other: &Self) -> Self {
         Self { trust: Arc::clone(&self.trust), ..other.clone() }
@@ -303,7 +303,7 @@ impl NodeIdentity {
     }
 
     fn check(&self, ca: &Path, cert: &Path, key: &Path) -> Result<(), TlsError> {
-        let leaf = self.chain.first().ok_or_else(|| content(cert, "no certificate in it".to_owned()))?;
+        let leaf = self.chain.first().ok_or_else(|| content(cert, "the file contains no certificate".to_owned()))?;
         let parsed = webpki::EndEntityCert::try_from(leaf)
             .map_err(|error| content(cert, format!("not a usable certificate ({error})")))?;
         let spki = parsed.subject_public_key_info();
@@ -333,7 +333,7 @@ impl NodeIdentity {
     }
 }
 
-/// ring, with AES-128-GCM first: it is the fastest on every host with AES instructions.
+/// The `ring` provider, preferring AES-128-GCM, which is the fastest on every host with AES instructions.
 fn crypto_provider() -> Arc<CryptoProvider> {
     let mut chosen = provider::default_provider();
     chosen.cipher_suites = vec![

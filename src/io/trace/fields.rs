@@ -41,7 +41,7 @@ impl Fields {
     /// Reads and splits the next line with a non-empty field. Returns whether there was one.
     pub(crate) fn read(&mut self, lines: &mut Lines) -> Result<bool, TraceError> {
         while lines.read_line(&mut self.line)? {
-            // Spreadsheets write a row that was emptied as separators alone.
+            // Skip a line of only separators, which is how spreadsheets write an empty row.
             if self.line.contains(|letter: char| letter != self.separator && !letter.is_whitespace()) {
                 self.split(lines)?;
                 return Ok(true);
@@ -110,7 +110,7 @@ impl Fields {
             if let Some(mut inside) = rest.trim_start_matches(is_blank).strip_prefix('"') {
                 loop {
                     let Some((text, next)) = inside.split_once('"') else {
-                        return Err(lines.malformed("the line", "a quote that does not end", "quotes in pairs"));
+                        return Err(lines.malformed("the line", "an unclosed quote", "quotes in pairs"));
                     };
                     self.unquoted.push_str(text);
                     match next.strip_prefix('"') {
@@ -215,8 +215,8 @@ mod tests {
     #[test]
     fn quotes_that_do_not_pair_are_refused() {
         for (line, found) in [
-            (r#"a,"b"#, "found a quote that does not end"),
-            (r#"""",b"#, "found a quote that does not end"),
+            (r#"a,"b"#, "found an unclosed quote"),
+            (r#"""",b"#, "found an unclosed quote"),
             (r#"a,"b"c,d"#, r#"found "c,d", allowed a comma"#),
             ("\"a\" \u{1b}[31mred", r#"found "\u{1b}[31mred", allowed a comma"#),
             (r#""a"b;"c""#, r#"found "b;\"c\"", allowed a semicolon"#),
@@ -251,7 +251,7 @@ mod tests {
         assert!(fields.read(&mut lines).unwrap());
         assert_eq!([0, 1, 2].map(|at| number(&fields.decimal(at))), [Some(1.5), None, Some(0.25)]);
         assert!(fields.read(&mut lines).unwrap());
-        assert_eq!((lines.line(), fields.get(2)), (5, "x,y"), "rows without anything in them are none");
+        assert_eq!((lines.line(), fields.get(2)), (5, "x,y"), "empty rows are skipped");
         assert!(!fields.read(&mut lines).unwrap());
     }
 }

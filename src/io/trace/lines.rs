@@ -58,17 +58,17 @@ impl Lines {
             if text_bytes.contains(&b'\r') {
                 return Err(self.malformed(
                     "the line",
-                    "a CR inside it",
+                    "a carriage return (CR) inside the line",
                     "lines that end in LF or CRLF, not in CR alone",
                 ));
             }
             if bytes.len() as u64 > MAX_LINE_BYTES {
                 let allowed = format!("lines of at most {MAX_LINE_BYTES} bytes");
-                return Err(self.malformed("the line", "a longer line", &allowed));
+                return Err(self.malformed("the line", "a line that is too long", &allowed));
             }
             *text = match String::from_utf8(bytes) {
                 Ok(text) => text,
-                Err(_) => return Err(self.malformed("the line", "other bytes", "UTF-8 text")),
+                Err(_) => return Err(self.malformed("the line", "invalid UTF-8", "UTF-8 text")),
             };
             text.truncate(text.trim_end_matches(['\r', '\n']).len());
             if self.line == 1 && text.starts_with('\u{feff}') {

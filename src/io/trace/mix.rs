@@ -49,8 +49,8 @@ impl Default for Mix {
 /// An error parsing a mix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "found {found:?}, allowed: CLASS=SHARE, … with each class once and shares from 1 to {MAX_SHARE}, \
-     {MAX_CLASSES} classes at most"
+    "found {found:?}, allowed: CLASS=SHARE pairs separated by commas, with shares from 1 to {MAX_SHARE} and \
+     at most {MAX_CLASSES} distinct classes"
 )]
 pub struct MixError {
     /// The invalid part, truncated for display.

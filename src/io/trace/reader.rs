@@ -77,8 +77,8 @@ impl TraceReader {
         let first_ms = *self.first_ms.get_or_insert(row.arrival_ms);
         let arrival_ms = row.arrival_ms - first_ms;
         if arrival_ms < self.last_ms {
-            let found = format!("{} ms before the request above it", self.last_ms - arrival_ms);
-            return Err(self.malformed(line, "arrival", found, "arrivals that never decrease".into()));
+            let found = format!("a time {} ms earlier than the previous request", self.last_ms - arrival_ms);
+            return Err(self.malformed(line, "arrival", found, "arrival times that never decrease".into()));
         }
         self.last_ms = arrival_ms;
         Ok(Some(TraceRequest { arrival_ms, ..row }))

@@ -50,7 +50,7 @@ impl Traffic {
         trace: impl Iterator<Item = Result<TraceRequest, TraceError>>,
     ) -> impl Iterator<Item = Result<Arrival, TraceError>> {
         let mut rng = ChaCha8Rng::seed_from_u64(self.seed);
-        // A built-in stream may be drawn from the same seed; another ChaCha stream keeps them apart.
+        // The built-in trace may use the same seed, so use another ChaCha stream to keep the draws independent.
         rng.set_stream(1);
         trace.filter_map(move |request| {
             let request = match request {

@@ -179,7 +179,7 @@ pub(super) struct Waits {
 struct Waited {
     before: Duration,
     since: Option<Instant>,
-    /// There can be several: a cancelled write may keep waiting until it notices.
+    /// The number of waiting writes. There can be several, because a cancelled write may keep waiting until it notices.
     waiters: usize,
 }
 
@@ -329,7 +329,7 @@ mod tests {
         let all = vec![extent(0, 4), extent(10, 2), extent(20, 3)];
         assert_eq!(pieces(blocks.read().next(&arena).await.unwrap()), (all.clone(), true));
         assert_eq!(blocks.so_far(), all);
-        assert_eq!(blocks.waited(), Duration::from_secs(5), "what is there is not waited for");
+        assert_eq!(blocks.waited(), Duration::from_secs(5), "reading supplied blocks adds no wait");
     }
 
     #[tokio::test]
@@ -370,7 +370,7 @@ mod tests {
         tokio::time::advance(second).await;
         let new = waits.begin();
         drop(old);
-        assert_eq!(blocks.waiting(), Some(second), "the other one waits on");
+        assert_eq!(blocks.waiting(), Some(second), "the second write is still waiting");
         tokio::time::advance(second).await;
         drop(new);
         tokio::time::advance(second).await;

@@ -15,7 +15,7 @@ const MAX_CONNECTIONS: usize = 2_048;
 /// The use of a connection. Each purpose has a separate connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Purpose {
-    /// Small messages and probes, which bulk must not delay.
+    /// Small messages and probes, which bulk data must not delay.
     Small,
     Bulk,
 }

@@ -4,7 +4,7 @@
 //! ```text
 //! sender                      QUIC                     receiver
 //! link: greet ──────────── session: hello ───────────▶ welcome: entry
-//!       connect ◀───────── what it must know ─────────
+//!       connect ◀───────── connection data ───────────
 //! write ──────────────────── offer a write ──────────▶ the ledger opens the lease
 //!       ◀───────────── extents, and an arrival's number
 //! put ═══════════════════ the library ═══════════════▶ arena
@@ -92,7 +92,7 @@ impl Put {
     pub(crate) fn outside(pieces: &[Piece], arena_bytes: u64) -> Option<Self> {
         let is_outside = |piece: &&Piece| piece.remote.checked_add(piece.bytes).is_none_or(|end| end > arena_bytes);
         let piece = pieces.iter().find(is_outside)?;
-        let detail = format!("{} bytes at {} are outside the peer's arena", piece.bytes, piece.remote);
+        let detail = format!("{} bytes at offset {} are outside the peer's arena", piece.bytes, piece.remote);
         Some(Self { result: Err(FabricError::Protection(detail)), over: true })
     }
 }
@@ -102,7 +102,7 @@ pub trait Fabric: Send + Sync + 'static {
     /// The library's name and version, for display.
     fn name(&self) -> String;
 
-    /// Begins a link to a peer.
+    /// Starts the handshake of a link to a peer.
     fn greet<'a>(&'a self, peer: &'a NodeName) -> BoxFuture<'a, Result<Greeting, FabricError>>;
 
     /// Accepts a peer's greeting and creates the receiving end of its link.
@@ -141,9 +141,9 @@ pub trait Opening: Send {
 
 /// The sending end.
 pub trait Link: Send + Sync {
-    /// Puts the pieces into the peer's arena. If `number` is given, then announces it to the peer, which confirms this
-    /// put and all earlier ones; `pieces` may be empty in that case. Pieces must be within both arenas, going by the
-    /// extents that the peer sent. Returns soon after `cancel` or the deadline.
+    /// Puts the pieces into the peer's arena. If `number` is given, it is then announced to the peer to signal that
+    /// this put and all earlier ones are complete; `pieces` may be empty in that case. Pieces must be within both
+    /// arenas, going by the extents that the peer sent. Returns soon after `cancel` or the deadline.
     fn put<'a>(
         &'a self,
         pieces: Vec<Piece>,

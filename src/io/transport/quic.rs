@@ -28,7 +28,8 @@ use load::{LoadLog, ResponderLoad};
 const SMALL_PROBE_BYTES: u32 = 64 * 1024;
 /// The time that [`Backend::close`] waits for its streams to end.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time that it first gives incoming writes, so that the sender of a delivered write still gets its response.
+/// The time that [`Backend::close`] first waits for incoming writes, so that the sender of a delivered write still gets
+/// its response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Counters of the requests that a rail has served and refused.
@@ -112,7 +113,8 @@ impl QuicRail {
         Ok(Self { dialer: Dialer::new(endpoint.clone()), endpoint, shared, tasks })
     }
 
-    /// Sets how load queries learn for how long this process has been stalled since an instant. The first call counts.
+    /// Registers the callback that tells load queries how long this process has been stalled since a given instant.
+    /// Later calls are ignored.
     pub(crate) fn report_stalls(&self, stalled_since: impl Fn(Instant) -> Duration + Send + Sync + 'static) {
         let _ = self.shared.load.stalled_since.set(Box::new(stalled_since));
     }

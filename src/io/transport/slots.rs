@@ -51,7 +51,7 @@ mod tests {
         assert_eq!(*slots.slot(1).lock().await, Some(1));
         assert_eq!(*slots.slot(3).lock().await, None);
         assert_eq!(*slots.slot(1).lock().await, Some(1));
-        assert_eq!(*slots.slot(2).lock().await, None, "2 made room for 3");
+        assert_eq!(*slots.slot(2).lock().await, None, "2 was evicted for 3");
         slots.forget(|key| *key == 2);
         assert_eq!(*slots.slot(1).lock().await, Some(1));
         slots.clear();

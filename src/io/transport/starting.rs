@@ -18,13 +18,13 @@ fn limit(arena_bytes: u64) -> Duration {
     LIMIT.saturating_add(LIMIT_PER_GIB.saturating_mul(gib))
 }
 
-/// A thread that starts too late exits when it finds the channel closed.
+/// Waits up to `limit` for the start-up result. A thread that starts too late exits when it finds the channel closed.
 fn within<T>(result: &Receiver<T>, library: &str, limit: Duration) -> Result<T, String> {
     result.recv_timeout(limit).map_err(|error| match error {
         RecvTimeoutError::Timeout => {
-            format!("{library} has not started within {}: its thread is left behind", humantime::format_duration(limit))
+            format!("{library} failed to start within {}; abandoning its thread", humantime::format_duration(limit))
         }
-        RecvTimeoutError::Disconnected => format!("the thread for {library} has ended"),
+        RecvTimeoutError::Disconnected => format!("{library} failed to start: its thread exited"),
     })
 }
 
@@ -38,11 +38,11 @@ mod tests {
     fn waiting_for_a_library_to_start_times_out() {
         let (ready, result) = channel::<u32>();
         let late = within(&result, "NIXL", Duration::from_millis(1)).unwrap_err();
-        assert_eq!(late, "NIXL has not started within 1ms: its thread is left behind");
+        assert_eq!(late, "NIXL failed to start within 1ms; abandoning its thread");
         ready.send(7).unwrap();
         assert_eq!(started(&result, "NIXL", 0), Ok(7));
         drop(ready);
-        assert_eq!(started(&result, "NIXL", 0).unwrap_err(), "the thread for NIXL has ended");
+        assert_eq!(started(&result, "NIXL", 0).unwrap_err(), "NIXL failed to start: its thread exited");
     }
 
     #[test]

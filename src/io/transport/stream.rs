@@ -72,7 +72,7 @@ pub(super) async fn send_message(peer: &NodeName, out: &mut SendStream, message:
 /// Receives one message.
 pub(super) async fn read_message<M: Wire>(peer: &NodeName, incoming: &mut RecvStream) -> Result<M, PathError> {
     let frame = read_frame(incoming, M::LIMIT).await.map_err(|error| match error {
-        FrameError::Ended => gone(peer, "ended the stream without a response".to_owned()),
+        FrameError::Ended => gone(peer, "the peer ended the stream without a response".to_owned()),
         other => gone(peer, other.to_string()),
     })?;
     codec::decode(&frame).map_err(|error| gone(peer, format!("invalid response: {error}")))

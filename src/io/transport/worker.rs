@@ -36,7 +36,7 @@ use put::{Caller, Job};
 /// The capacity of the command queue; further commands are refused.
 const MAX_COMMANDS: usize = 1_024;
 
-/// The most peers remembered as warned about for a version mismatch. Beyond that, the warnings repeat.
+/// The number of peers for which a logged version mismatch is remembered. Beyond that, the warnings repeat.
 const MAX_SKEWS: usize = 1_024;
 
 /// The state of a library request.
@@ -104,7 +104,7 @@ pub(super) trait Engine: Sized + 'static {
         is_used: impl Fn(&Self::Peer) -> bool,
     ) -> Result<Self::Peer, FabricError>;
 
-    /// Removes a peer and its connections. Nothing to it may be in flight.
+    /// Removes a peer and its connections. No request to the peer may be in flight.
     fn forget(&mut self, peer: &Self::Peer);
 
     /// Aborts a peer whose requests did not drain in time. Its remaining requests are dropped next.
@@ -240,7 +240,7 @@ pub(super) struct Worker<E: Engine> {
     arena: Arc<Arena>,
     /// The address that peers' probes write to.
     scratch: u64,
-    /// Peers put into the arena.
+    /// Whether peers may put into the arena.
     receives: bool,
     /// The library's version.
     version: String,
@@ -296,7 +296,7 @@ impl<E: Engine> Worker<E> {
             skews.clear();
         }
         if skews.insert(peer.clone(), skew.to_owned()).is_none_or(|previous| previous != skew) {
-            tracing::warn!(%peer, skew, "the peer's library is of another version and may be incompatible");
+            tracing::warn!(%peer, skew, "the peer's transfer library has a different version and may be incompatible");
         }
     }
 

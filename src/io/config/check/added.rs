@@ -10,9 +10,9 @@ use crate::io::config::units::{Size, Span};
 use crate::io::config::{AgentConfig, MAX_ENGINES, Problem};
 use crate::io::net::MAX_RENEWAL_INTERVAL;
 
-/// Maximum engines that one agent reports to the mesh; they share one message.
+/// Maximum engines that one agent reports to the mesh, because all of them must fit in one message.
 const MAX_HOSTED: usize = 64;
-/// A request's record keeps eight attempts.
+/// Maximum `gateway.retries`, because a request's record keeps at most eight attempts.
 const MAX_RETRIES: u32 = 7;
 /// Maximum names in `gateway.models`.
 const MAX_MODELS: usize = 10_000;
@@ -36,12 +36,13 @@ fn engines(checks: &mut Checks, config: &AgentConfig) {
     }
     let (hosted, mut urls) = (config.hosted_engines(), BTreeMap::new());
     checks.require(hosted.len() <= MAX_HOSTED, "engines", || {
-        format!("found {} with a role of node.roles, allowed at most {MAX_HOSTED}", hosted.len())
+        format!("found {} engines whose role is in node.roles, allowed at most {MAX_HOSTED}", hosted.len())
     });
     for spec in hosted.into_iter().chain(config.direct_engines()) {
         let is_unique = *urls.entry(spec.name.clone()).or_insert_with(|| spec.entry.url.clone()) == spec.entry.url;
-        checks
-            .require(is_unique, "engines", || format!("found {} a second time; give each engine a `name`", spec.name));
+        checks.require(is_unique, "engines", || {
+            format!("found the name {} twice; give each engine a unique `name`", spec.name)
+        });
     }
 }
 
@@ -81,8 +82,10 @@ fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
     });
     for (index, (name, _, selector)) in config.selectors().enumerate() {
         if let Some((first, ..)) = config.selectors().take(index).find(|(_, _, first)| first.covers(selector)) {
-            checks
-                .refuse(key(name), format!("found {selector}, but {first} takes all of those pods; add a label there"));
+            checks.refuse(
+                key(name),
+                format!("found {selector}, but {first} takes all of those pods first; add a label to {first}"),
+            );
         }
     }
     if let Some(name) = config.namespace.as_ref().filter(|name| !is_dns_label(name)) {
@@ -92,9 +95,10 @@ fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
     checks.between(&key("port"), config.port.unwrap_or(1), 1, u16::MAX);
     checks.duration_between(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
     if let Some(url) = config.api_server.as_ref().filter(|url| !url.is_tls()) {
-        checks.require(config.ca.is_none(), &key("ca"), || format!("found beside {url}; allowed with https://"));
+        checks
+            .require(config.ca.is_none(), &key("ca"), || format!("requires an https:// api_server, but that is {url}"));
         checks.require(config.token_file.is_none() || url.is_loopback(), &key("token_file"), || {
-            format!("found beside {url}, which would get the token unencrypted; allowed with https://, or on loopback")
+            format!("the token would be sent unencrypted to {url}; use an https:// or loopback api_server")
         });
     }
     match config.engine_template() {
@@ -117,7 +121,7 @@ fn secret(checks: &mut Checks, config: &AgentConfig) {
     if let Some(Span(interval)) = config.tls_options.renew_every {
         checks.duration_between("tls.renew_every", interval, SECOND, MAX_RENEWAL_INTERVAL);
         checks.require(config.uses_secret(), "tls.renew_every", || {
-            "found without a secret; only certificates from a secret are renewed by the agent".to_owned()
+            "requires a cluster secret: the agent renews only certificates that it issues from one".to_owned()
         });
     }
 }

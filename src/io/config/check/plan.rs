@@ -81,7 +81,7 @@ impl Checks {
         });
         let is_repeated = |entry: &&T| entries.iter().filter(|other| other == entry).count() > 1;
         if let Some(entry) = entries.iter().take(MAX_ENTRIES).find(is_repeated) {
-            self.refuse(key, format!("found {entry} twice, allowed each once"));
+            self.refuse(key, format!("found {entry} twice; list each value only once"));
         }
         count
     }

@@ -18,33 +18,35 @@ pub(super) fn engine(checks: &mut Checks, config: &Config) {
     let Some(engine) = &config.engine else { return };
     entry(checks, "engine", &EngineEntry::from_section(engine));
     checks.require(config.has_role(Role::Prefill) || config.has_role(Role::Decode), "engine", || {
-        "found the section, but node.roles names neither prefill nor decode".to_owned()
+        "found the section, but node.roles includes neither prefill nor decode".to_owned()
     });
     checks.require(config.transfer.mover == Mover::Engine, "transfer.mover", || {
-        "found seam beside [engine]; allowed engine, the default there, because the engine moves its own KV".to_owned()
+        "found seam, allowed only engine (the default) when [engine] is set: the engine moves its own KV".to_owned()
     });
 }
 
-/// The keys that `[engine]` and `[[engines]]` share. Those that depend on the kind are checked only if it is set.
+/// Checks the keys that `[engine]` and `[[engines]]` share. Keys that depend on the engine's kind are checked only if
+/// `kind` is set.
 pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
     let key = |name: &str| format!("{section}.{name}");
     if let Some(kind) = engine.kind {
         let is_self_describing = kind.adapter().fixed_connector.is_some();
         for (name, is_set) in [("connector", engine.connector.is_some()), ("priority", engine.priority)] {
             checks.require(!(is_self_describing && is_set), &key(name), || {
-                format!("found for {}, which reports this itself; allowed for vllm", kind.as_str())
+                format!("applies only to vllm; {} reports this setting itself, so remove the key", kind.as_str())
             });
         }
         let has_bootstrap_server = engine.connector_for(Some(kind)).is_concurrent();
         checks.require(engine.bootstrap.is_none() || has_bootstrap_server, &key("bootstrap"), || {
-            "found for an engine that has no such port; allowed for sglang, and with the connector mooncake".to_owned()
+            "this engine has no bootstrap server; the key applies only to sglang and to the mooncake connector"
+                .to_owned()
         });
     }
     let bytes: usize = engine.facts.iter().map(|(name, value)| name.len() + value.len()).sum();
     checks.require(bytes <= MAX_FACTS, &key("facts"), || format!("found {bytes} bytes, allowed at most {MAX_FACTS}"));
     let is_tls = engine.url.is_tls() || engine.advertise.as_ref().is_some_and(|url| url.is_tls());
     checks.require(engine.ca.is_none() || is_tls, &key("ca"), || {
-        format!("found beside {}, which has no certificate; allowed for an engine at https://", engine.url)
+        format!("applies only to an https:// engine, but the URL is {}", engine.url)
     });
     checks.duration_between(&key("stuck_after"), engine.stuck_after, SECOND, HOUR);
     checks.size_between(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
@@ -56,7 +58,7 @@ pub(super) fn gateway(checks: &mut Checks, config: &Config) {
     let others = [("api.bind", Some(config.api.bind)), ("metrics.bind", config.metrics.bind)];
     for (key, other) in others {
         checks.require(gateway.bind.port() == 0 || other != Some(gateway.bind), "gateway.bind", || {
-            format!("found {}, which is also {key}; allowed an address of its own", gateway.bind)
+            format!("found {}, which is also {key}; give the gateway a different address", gateway.bind)
         });
     }
     checks.between("gateway.local_below_tokens", gateway.local_below_tokens, 0, 1_000_000_000);
@@ -79,17 +81,17 @@ fn classes(checks: &mut Checks, gateway: &GatewayConfig, classes: &[Workload]) {
     }
     let reserved: f64 = gateway.reserve.values().sum();
     checks.require(gateway.reserve.len() < 2 || reserved <= MAX_RESERVE + 1e-9, "gateway.reserve", || {
-        format!("found shares of {reserved:.2} together, allowed at most {MAX_RESERVE}")
+        format!("found shares that add up to {reserved:.2}, allowed at most {MAX_RESERVE}")
     });
     checks.between("gateway.classes", gateway.classes.len(), 0, MAX_RULES);
     for (index, rule) in gateway.classes.iter().enumerate() {
         let key = format!("gateway.classes[{index}]");
         known(checks, &format!("{key}.workload"), &rule.workload);
         checks.require(rule.client.is_some() || rule.model.is_some() || rule.route.is_some(), &key, || {
-            "found none of client, model and route; the class of all other requests is gateway.workload".to_owned()
+            "a rule must set client, model or route; to set the default class, use gateway.workload".to_owned()
         });
         checks.require(rule.client.is_none() || gateway.token_file.is_some(), &format!("{key}.client"), || {
-            "found without gateway.token_file; allowed a name in that file".to_owned()
+            "requires gateway.token_file, because it names a key in that file".to_owned()
         });
         if let Some(route) = rule.route.as_ref().filter(|route| Route::of(route).is_none()) {
             let allowed = "a path that the gateway serves, such as /v1/completions or /v1/embeddings";

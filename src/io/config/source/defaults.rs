@@ -34,7 +34,8 @@ impl Host for ThisHost {
     }
 
     fn routable_ip(&self, seeds: &[Advertised]) -> Option<IpAddr> {
-        // Compute nodes and pods may have no default route, and their seed no address yet.
+        // Fall back to resolving the host name: compute nodes and pods may have no default route, and their seeds may
+        // not resolve yet.
         let by_name = || (self.name(), 0).to_socket_addrs().ok()?.map(|addr| addr.ip()).find(|ip| !ip.is_loopback());
         local::address(seeds).or_else(by_name)
     }
@@ -43,7 +44,7 @@ impl Host for ThisHost {
 type Defaults = Vec<(&'static str, Value)>;
 
 impl ConfigSource {
-    /// Adds the keys that a file would have to set.
+    /// Fills in the required keys that would otherwise come from a file.
     pub(super) fn fill_in(&self, table: &mut Table, host: &impl Host) -> Result<Fallbacks, String> {
         let has = |key| get(table, key).is_some();
         let has_secret = has("tls.secret_file") || self.env_secrets.is_some() && !has("tls.dev") && !has("tls.cert");
@@ -91,7 +92,8 @@ fn gateway(table: &Table, host: &impl Host) -> Defaults {
     defaults
 }
 
-/// The host's name. An agent off the default port probably shares its host, so it adds its engine's port.
+/// The agent's default name, which is the host name. An agent on a non-default mesh port probably shares its host, so
+/// its engine's port is appended.
 fn agent_name(table: &Table, engine: &Table, host: &impl Host) -> NodeName {
     let shares_host = mesh_bind(table).is_some_and(|bind| bind.port() != DEFAULT_MESH_PORT);
     let url = engine.get("url").and_then(|url| url.as_str()?.parse::<EngineUrl>().ok());
@@ -101,7 +103,8 @@ fn agent_name(table: &Table, engine: &Table, host: &impl Host) -> NodeName {
     }
 }
 
-/// A mesh on all interfaces. If the host has no routable address, the check asks for `mesh.advertise`.
+/// The defaults for a mesh that listens on all interfaces. If the host has no routable address, validation then reports
+/// that `mesh.advertise` is missing.
 fn open_mesh(table: &Table, host: &impl Host) -> Defaults {
     let bind = mesh_bind(table);
     if bind.is_some_and(|bind| !bind.ip().is_unspecified()) {
@@ -124,7 +127,7 @@ fn mesh_bind(table: &Table) -> Option<SocketAddr> {
     crate::io::config::address::bind(get(table, "mesh.bind")?.clone()).ok()
 }
 
-/// Invalid ones are reported when the whole configuration is checked.
+/// The valid entries of `mesh.seeds`. Validation reports invalid ones later.
 fn seeds(table: &Table) -> Vec<Advertised> {
     let listed = get(table, "mesh.seeds").and_then(Value::as_array).into_iter().flatten();
     listed.filter_map(|seed| seed.clone().try_into().ok()).collect()
@@ -160,7 +163,7 @@ mod tests {
         AgentConfig::from_toml(&table.to_string(), "flags").map_err(|error| error.to_string())
     }
 
-    /// Its name, where its mesh listens, what it advertises, and where its engine is reached.
+    /// Formats the agent's name, its mesh's listen and advertised addresses, and its engine's advertised URL.
     fn summary(config: &AgentConfig) -> String {
         let engines = config.hosted_engines().into_iter().map(|engine| format!(" {}", engine.address));
         format!("{} {} {}{}", config.node.name, config.mesh.bind, config.mesh_host().host, String::from_iter(engines))

@@ -159,9 +159,9 @@ impl Transcoder<'_> {
     }
 }
 
-/// Writing to memory cannot fail.
+/// Converts the result of a write to memory, which cannot fail in practice.
 fn done<T, E>(written: Result<T, E>) -> Result<(), CodecError> {
-    written.map(drop).map_err(|_| malformed("no room"))
+    written.map(drop).map_err(|_| malformed("writing to the buffer failed"))
 }
 
 fn count(items: usize) -> Result<u32, CodecError> {
@@ -192,7 +192,7 @@ impl<'a> Bytes<'a> {
             251 => u16::from_le_bytes(self.array()?).into(),
             252 => u32::from_le_bytes(self.array()?).into(),
             253 => u64::from_le_bytes(self.array()?),
-            other @ 254.. => return Err(malformed(format!("a number that begins with {other}"))),
+            other @ 254.. => return Err(malformed(format!("invalid varint prefix {other}"))),
             small => small.into(),
         })
     }
@@ -201,7 +201,7 @@ impl<'a> Bytes<'a> {
     fn length(&mut self) -> Result<usize, CodecError> {
         let length = usize::try_from(self.number()?).unwrap_or(usize::MAX);
         if length > self.0.len() {
-            Err(malformed(format!("{length} items in {} bytes", self.0.len())))
+            Err(malformed(format!("{length} items are declared, but only {} bytes remain", self.0.len())))
         } else {
             Ok(length)
         }

@@ -18,7 +18,7 @@ pub enum NetError {
     #[error("TLS: {0}")]
     Tls(String),
     /// The peer timed out, closed the connection, or is at its connection limit.
-    #[error("no connection to {addr}: {detail}")]
+    #[error("failed to connect to {addr}: {detail}")]
     Unreachable {
         /// The address.
         addr: SocketAddr,
@@ -26,7 +26,7 @@ pub enum NetError {
         detail: String,
     },
     /// One side did not accept the other's certificate.
-    #[error("no connection to {addr}: identity refused: {detail}")]
+    #[error("failed to connect to {addr}: identity refused: {detail}")]
     Identity {
         /// The address.
         addr: SocketAddr,
@@ -48,7 +48,7 @@ pub enum NetError {
 #[derive(Debug, thiserror::Error)]
 pub enum RenewError {
     /// A running endpoint cannot change its name, cluster or CA.
-    #[error("{field}: the new certificate has {found}, this node runs with {expected}; changing it takes a restart")]
+    #[error("{field}: the new certificate has {found}, but this node uses {expected}; changing it takes a restart")]
     OtherIdentity {
         /// The config key that differs.
         field: &'static str,

@@ -1,8 +1,8 @@
 //! Rechecks open connections when a cluster secret is dropped.
 //!
-//! TLS checks a certificate only in the handshake, so after a rotation most connections still rest on certificates from
-//! the old secret. Closing them all would break transfers. Instead, each such peer is dialled once more: if it shows an
-//! accepted certificate for the same key, its connection stays.
+//! TLS checks a certificate only in the handshake, so after a rotation most open connections were authenticated with
+//! certificates from the old secret. Closing them all would break transfers. Instead, each such peer is dialled once
+//! more: if it shows an accepted certificate for the same key, its connection stays.
 
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
@@ -23,7 +23,7 @@ const MAX_CONCURRENT: usize = 128;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const DROPPED: &str = "its certificate is from a secret that is no longer accepted";
 
-/// An endpoint's connections, which this does not keep open.
+/// Weak references to an endpoint's connections, which do not keep them open.
 #[derive(Default)]
 pub(super) struct OpenConnections(Mutex<Vec<(NodeName, Weak<quinn::Connection>)>>);
 
@@ -47,7 +47,8 @@ pub(super) fn is_recheck(quinn: &quinn::Connection) -> bool {
     data.is_some_and(|data| data.protocol.as_deref() == Some(ALPN))
 }
 
-/// Closes a connection whose handshake began under `before`, if `now` would have refused it.
+/// Closes a connection whose handshake used the identity `before`, if the current identity `now` would have refused the
+/// peer's certificate.
 pub(super) fn refuse_if_dropped(
     connection: &Connection,
     before: &NodeIdentity,
@@ -86,7 +87,7 @@ impl Endpoint {
         futures_util::stream::iter(connections).for_each_concurrent(MAX_CONCURRENT, recheck).await;
     }
 
-    /// The key that the peer proves in a new handshake.
+    /// Makes a new handshake with the peer, and returns the public key of its current certificate.
     async fn current_key(&self, connection: &Connection, identity: &NodeIdentity) -> Option<Vec<u8>> {
         let addr = connection.remote();
         let config = self.client_config(identity, addr, Some(&connection.peer), ALPN).ok()?;
@@ -153,7 +154,7 @@ mod tests {
         // The recheck that `set_identity` started cannot be awaited.
         a.endpoint.clone().recheck_connections().await;
         assert!(kept.iter().all(|(one, other)| one.is_open() && other.is_open()));
-        assert_eq!(rotated.endpoint.counters().accepted, 1, "a recheck is not handed out");
+        assert_eq!(rotated.endpoint.counters().accepted, 1, "accept must not return a recheck connection");
         let error = left_behind.endpoint.connect(a.endpoint.local_addr(), None).await.unwrap_err();
         assert!(matches!(&error, NetError::Identity { detail, .. } if detail.starts_with("wrong secret")), "{error}");
     }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::io::net::tls::OTHER_NODE;
 
-/// A refused agent retries for ever, and anyone can start a handshake.
+/// The minimum interval between log lines. A refused agent retries for ever, and anyone can start a handshake.
 const INTERVAL: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
@@ -20,7 +20,7 @@ struct State {
 
 impl RefusalLog {
     pub(super) fn report(&self, peer: SocketAddr, reason: &str) {
-        // Addresses are reused all the time, and nobody has to act on that.
+        // Do not log that another member answered at this address: addresses are often reused, and no action is needed.
         if reason.starts_with(OTHER_NODE) {
             return;
         }
@@ -32,7 +32,7 @@ impl RefusalLog {
 }
 
 impl State {
-    /// If a line may be logged now, how many were suppressed since the last.
+    /// Returns the number of lines suppressed since the last one, or `None` if this line must be suppressed too.
     fn admit(&mut self, now: Instant) -> Option<u64> {
         if self.logged.is_some_and(|logged| now.duration_since(logged) < INTERVAL) {
             self.suppressed += 1;

@@ -99,7 +99,7 @@ async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (Conn
     let accepted = first.endpoint.accept().await.unwrap();
     first.kill().await;
     drop(accepted);
-    assert!(connection.is_open(), "nobody told it");
+    assert!(connection.is_open(), "the client must not have been notified");
 
     let second = Incarnation::start(&later, traffic, addr).await;
     let started = std::time::Instant::now();
@@ -114,7 +114,7 @@ async fn end_after_restart(traffic: Traffic, secrets: [ResetSecret; 2]) -> (Conn
     };
     let error = tokio::select! {
         error = connection.quinn().closed() => error,
-        () = send => unreachable!("it never ends"),
+        () = send => unreachable!("the send loop never ends"),
     };
     let took = started.elapsed();
     let again = client.connect(addr, None).await;

@@ -12,8 +12,8 @@ use socket2::{Domain, Protocol, Socket, Type};
 const KIB: u32 = 1024;
 const MIB: u32 = 1024 * KIB;
 
-/// The largest datagram sent over the loopback device. Larger ones only pay without segmentation
-/// offload, whose batches must stay under 64 KiB.
+/// The largest datagram sent over the loopback device. Large datagrams help only without segmentation offload, because
+/// its batches must stay under 64 KiB.
 const LOOPBACK_MTU: u16 = 65_000;
 
 /// The round-trip time assumed before the first measurement. A lost first datagram costs three times this, which would
@@ -40,7 +40,7 @@ pub enum Traffic {
     /// Small, latency-sensitive messages: membership, records, leases. Datagrams are enabled, and the idle timeout is
     /// five seconds.
     Mesh,
-    /// KV bytes and the probes of their path: large windows.
+    /// KV transfers and path probes, with large flow-control windows.
     Rail,
     /// Control messages for KV transfers that a library performs; tuned like the mesh.
     Fabric,

@@ -14,7 +14,8 @@ use crate::io::net::Secrets;
 use crate::io::net::certs::CertsError;
 use crate::io::net::secret::id_in;
 
-/// With renewal after [`MAX_RENEWAL_INTERVAL`], a peer whose clock is a day ahead still has half a day of margin.
+/// The lifetime of a self-issued certificate. With renewal after [`MAX_RENEWAL_INTERVAL`], a peer whose clock is a day
+/// ahead still has half a day of margin.
 const VALID: Duration = Duration::from_secs(48 * 3600);
 /// The longest time between two renewals, and the default.
 pub(crate) const MAX_RENEWAL_INTERVAL: Duration = Duration::from_secs(12 * 3600);
@@ -27,7 +28,8 @@ pub(super) struct SelfIssued {
 }
 
 impl NodeIdentity {
-    /// Issues a certificate with the first of `secrets`, and accepts those of all.
+    /// Creates an identity whose certificate is issued from the first of `secrets`, and that trusts certificates from
+    /// any of them.
     ///
     /// It keeps the key of `previous`. Signed records and open connections thus stay valid across renewals and
     /// rotations.
@@ -58,12 +60,12 @@ impl NodeIdentity {
         })
     }
 
-    /// `None` unless it was issued from secrets.
+    /// The cluster secrets that this identity was issued from, if any.
     pub(crate) fn secrets(&self) -> Option<&Secrets> {
         self.self_issued.as_ref().map(|issued| &issued.secrets)
     }
 
-    /// Whether a certificate that was verified earlier is from a secret that it still accepts.
+    /// Whether a certificate that was verified earlier is from a secret that this node still accepts.
     pub(crate) fn accepts_secret_of(&self, certificate: &[u8]) -> bool {
         let certificate = CertificateDer::from(certificate);
         let (Some(secrets), Ok(parsed)) = (self.secrets(), webpki::EndEntityCert::try_from(&certificate)) else {
@@ -72,8 +74,8 @@ impl NodeIdentity {
         id_in(parsed.issuer()).is_some_and(|id| secrets.iter().any(|secret| secret.id() == id))
     }
 
-    /// A new certificate, if this one is self-issued and at least `interval` old. It goes by the wall clock, as peers
-    /// do, so a clock that was set back or a host that was suspended renews too.
+    /// A new certificate, if this one is self-issued and at least `interval` old. Age is measured on the wall clock,
+    /// which peers check too, so setting the clock back or suspending the host also triggers a renewal.
     pub(crate) fn renew_if_due(&self, interval: Duration) -> Option<Result<Self, TlsError>> {
         let SelfIssued { secrets, at } = self.self_issued.as_ref()?;
         let is_fresh = at.elapsed().is_ok_and(|age| age < interval);

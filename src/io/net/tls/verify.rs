@@ -21,7 +21,7 @@ const MAX_REFUSAL_CHARS: usize = 256;
 pub(crate) enum Expected {
     /// Any node of the cluster: incoming connections, and seeds known by address only.
     AnyMember,
-    /// This one.
+    /// Exactly this node.
     Node(NodeName),
 }
 
@@ -43,7 +43,7 @@ pub(crate) enum ChainFault {
 #[derive(Debug)]
 pub(crate) struct Trust {
     cluster: String,
-    /// The one that issued this node's certificate comes first.
+    /// The trusted CAs, starting with the one that issued this node's certificate.
     cas: Vec<CertificateDer<'static>>,
     anchors: Vec<TrustAnchor<'static>>,
 }
@@ -102,7 +102,7 @@ impl Trust {
                     time.as_secs().saturating_sub(not_after.as_secs())
                 )),
                 webpki::Error::CertNotValidYet { time, not_before } => ChainFault::OutOfDate(format!(
-                    "not valid before {} s from now; is the clock right?",
+                    "not valid for another {} s; check the system clock",
                     not_before.as_secs().saturating_sub(time.as_secs())
                 )),
                 other => ChainFault::Other(other),
@@ -114,13 +114,13 @@ impl Trust {
         let parsed = EndEntityCert::try_from(cert).map_err(|error| error.to_string())?;
         let mut uris = parsed.valid_uri_names();
         let (Some(uri), None) = (uris.next(), uris.next()) else {
-            return Err("a certificate with exactly one URI was expected".to_owned());
+            return Err("the certificate must have exactly one URI SAN".to_owned());
         };
         let name = uri
             .strip_prefix("spiffe://seam/")
             .and_then(|rest| rest.strip_prefix(self.cluster.as_str()))
             .and_then(|rest| rest.strip_prefix('/'))
-            .ok_or_else(|| format!("{uri} is not of cluster {}", self.cluster))?;
+            .ok_or_else(|| format!("{uri} does not belong to cluster {}", self.cluster))?;
         NodeName::new(name).map_err(|error| error.to_string())
     }
 
@@ -147,7 +147,8 @@ impl Trust {
         }
     }
 
-    /// The text is sent to the peer too, so it must read correctly on both sides.
+    /// Explains why no trusted CA matches the issuer of `leaf`. The text is sent to the peer too, so it must read
+    /// correctly on both sides.
     fn explain_unknown_issuer(&self, leaf: &CertificateDer<'_>) -> String {
         const OTHER_CA: &str = "signed by another CA";
         let Ok(cert) = EndEntityCert::try_from(leaf) else { return OTHER_CA.to_owned() };
@@ -162,10 +163,10 @@ impl Trust {
         match (id_in(cert.issuer()), ours.join(" and ").as_str()) {
             (None, "") => OTHER_CA.to_owned(),
             (None, ours) => {
-                format!("{OTHER_CA}: the certificate is not from a secret, but its receiver accepts only {ours}")
+                format!("{OTHER_CA}: the certificate is not from a secret, but its receiver accepts only secret {ours}")
             }
             (Some(theirs), "") => {
-                format!("{OTHER_CA}: the certificate is from secret {theirs}, but its receiver has none")
+                format!("{OTHER_CA}: the certificate is from secret {theirs}, but its receiver has no secret")
             }
             (Some(theirs), ours) => {
                 format!("wrong secret: the certificate is from secret {theirs}, but its receiver accepts only {ours}")
@@ -179,15 +180,15 @@ impl Trust {
 #[error("{0}")]
 struct Refusal(String);
 
-/// rustls prints it with `Debug`.
+/// Prints only the reason, because rustls formats this error with `Debug`.
 impl std::fmt::Debug for Refusal {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(&self.0)
     }
 }
 
-/// The [`Refusal`] in the text of a connection error, which is all that quinn keeps of it. It can come from an
-/// unauthenticated peer, so it is made safe to log.
+/// Extracts the [`Refusal`] from a connection error's text, because quinn keeps only the text. The text can come from
+/// an unauthenticated peer, so it is made safe to log.
 pub(crate) fn refusal_in(error: &str) -> Option<String> {
     let text = error.split_once("OtherError(")?.1.strip_suffix("))")?;
     Some(text.chars().take(MAX_REFUSAL_CHARS).map(|c| if c.is_ascii_graphic() { c } else { ' ' }).collect())
@@ -219,7 +220,7 @@ macro_rules! signatures {
             _cert: &CertificateDer<'_>,
             _signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, rustls::Error> {
-            Err(rustls::Error::General("TLS 1.2 is not spoken here".to_owned()))
+            Err(rustls::Error::General("TLS 1.2 is not supported".to_owned()))
         }
 
         fn verify_tls13_signature(

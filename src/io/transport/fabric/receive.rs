@@ -24,8 +24,8 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
 /// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
 const GRACE: Duration = Duration::from_millis(500);
-/// The time that a sender has to stop after its lease is voided or its deadline passes, and that an announcement may
-/// lag. Slightly longer than a sender waits for its library.
+/// How long to wait for a sender to stop after its lease is voided or its deadline passes, and for a late announcement.
+/// Slightly longer than a sender waits for its library.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
 /// The delay before rehashing; many times the latency from a device to memory.
 const REHASH_DELAY: Duration = Duration::from_millis(1);
@@ -122,8 +122,8 @@ async fn session(shared: &Shared, peer: &NodeName, greeting: Vec<u8>, out: &mut 
 fn session_limit_error(sessions: &HashMap<u64, Arc<Session>>, peer: &NodeName) -> Option<String> {
     let peer_sessions = sessions.values().filter(|session| session.peer == *peer).count();
     match (sessions.len(), peer_sessions) {
-        (MAX_SESSIONS.., _) => Some(format!("{MAX_SESSIONS} sessions are open, no more are allowed")),
-        (_, MAX_PEER_SESSIONS..) => Some(format!("{peer} has {peer_sessions} sessions open, no more are allowed")),
+        (MAX_SESSIONS.., _) => Some(format!("session limit reached: the rail has {MAX_SESSIONS} sessions open")),
+        (_, MAX_PEER_SESSIONS..) => Some(format!("session limit reached: {peer} has {peer_sessions} sessions open")),
         _ => None,
     }
 }
@@ -159,13 +159,18 @@ impl Offer<'_> {
                 return respond(peer, out, &Reply::Refused(truncate(&reason))).await;
             }
         };
-        // Every path from here must end in `quiet` or a fence.
+        // Every code path from here must call `quiet` or `unfinished`.
         let run = match Run::disjoint(&extents, self.bytes, self.shared.arena.size()) {
             Ok(run) => run,
             Err(error) => {
                 self.shared.landing.quiet(&self.lease).await;
                 count(&counters.refused);
-                return respond(peer, out, &Reply::Refused(truncate(&format!("the lease's extents: {error}")))).await;
+                return respond(
+                    peer,
+                    out,
+                    &Reply::Refused(truncate(&format!("the lease has invalid extents: {error}"))),
+                )
+                .await;
             }
         };
         let received_before = counters.received_bytes.load(Ordering::Relaxed);
@@ -181,7 +186,7 @@ impl Offer<'_> {
                 tokio::select! {
                     biased;
                     () = self.shared.landing.voided(&self.lease) => {
-                        let reason = "the lease was voided while its bytes came".to_owned();
+                        let reason = "the lease was voided during the transfer".to_owned();
                         respond(peer, out, &Outcome::Refused(reason)).await;
                         match timeout(STOP_TIMEOUT, put).await {
                             // A put that completed before the sender saw the refusal is also over.

@@ -182,7 +182,7 @@ impl Job {
                 }
             }
         }
-        Err(gone(node, "ended two sessions in a row".to_owned()))
+        Err(gone(node, "the peer closed the session twice in a row".to_owned()))
     }
 
     /// Puts the bytes and waits for the receiver's verdict.
@@ -192,7 +192,7 @@ impl Job {
         // Cannot fail: it is set once per write.
         let _ = self.link.set(Arc::clone(&outbound.link));
         let Ok(remote) = Run::new(&extents, self.bytes, u64::MAX) else {
-            return Err(gone(node, format!("granted extents of fewer than {} bytes", self.bytes)));
+            return Err(gone(node, format!("the peer granted extents too small for {} bytes", self.bytes)));
         };
         let begun = self.deadline.spent();
         let cancel = self.cancel.child_token();
@@ -230,7 +230,7 @@ impl Job {
             }
         };
         Err(match outcome {
-            Outcome::Landed { .. } => gone(node, "confirmed bytes before they were sent".to_owned()),
+            Outcome::Landed { .. } => gone(node, "the peer confirmed the write before it was sent".to_owned()),
             Outcome::Corrupt => PathError::Corrupt { peer: node.clone() },
             Outcome::Refused(detail) => PathError::Refused { peer: node.clone(), detail },
         })

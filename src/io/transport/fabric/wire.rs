@@ -34,21 +34,21 @@ pub(super) enum Request {
 /// The first response on a stream.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Reply {
-    /// To a hello.
+    /// The response to `Hello`: the session is open.
     Welcome {
         /// The session's number.
         session: u64,
         /// Opaque connection data for the peer's library.
         welcome: Vec<u8>,
     },
-    /// To an offer: put the bytes into `extents`, in order, then announce `number`.
+    /// The response to `Offer`: put the bytes into `extents`, in order, then announce `number`.
     Place {
         /// The target extents in the receiver's arena.
         extents: Vec<Extent>,
         /// The number to announce.
         number: u64,
     },
-    /// To an offer: the session does not exist.
+    /// The response to `Offer` if the session does not exist.
     NoSession,
     /// A refusal, with its reason.
     Refused(String),

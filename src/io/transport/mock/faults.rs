@@ -17,13 +17,13 @@ const MAX_DELAY_MS: f64 = 3_600_000.0;
 coded!(
     /// The way a path misbehaves. `b` is `base_ms`; delays are in milliseconds and at least 0.1.
     FaultMode {
-        /// Delay normal (b, 0.3): a healthy path.
+        /// A healthy path: delays are normal with mean b and deviation 0.3.
         Clean = "clean",
-        /// 5 % of delays are 4 to 8 times b, the others normal (1.5 b, 0.8).
+        /// 5 % of delays are 4 to 8 times b, the others are normal with mean 1.5 b and deviation 0.8.
         Degraded = "degraded",
-        /// Delay normal (b, 1.2 b).
+        /// Delays are normal with mean b and deviation 1.2 b.
         Jitter = "jitter",
-        /// Delay normal (2 b, 1), and 4 % are lost.
+        /// Delays are normal with mean 2 b and deviation 1, and 4 % of operations are lost.
         Drops = "drops",
         /// As clean, plus the time that the bytes take at `bandwidth_gbps`.
         Collapse = "collapse",
@@ -49,7 +49,7 @@ pub struct Faults {
     /// allowed for other modes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bandwidth_gbps: Option<f64>,
-    /// Equal seeds draw equal sequences.
+    /// The random seed. The same seed gives the same sequence of faults.
     #[serde(default)]
     pub seed: u64,
     /// The affected peers, at most 1,024; empty for all.
@@ -63,7 +63,7 @@ fn default_base_ms() -> f64 {
 
 /// An invalid fault configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("faults.{field}: found {found}, allowed is {allowed}")]
+#[error("faults.{field}: found {found}, allowed {allowed}")]
 pub struct InvalidFaults {
     /// The name of the invalid field.
     pub field: &'static str,
@@ -105,7 +105,9 @@ impl Faults {
             return bad("base_ms", self.base_ms.to_string(), "0 to 60000");
         }
         match (self.mode, self.bandwidth_gbps) {
-            (FaultMode::Collapse, None) => bad("bandwidth_gbps", "none".to_owned(), "a number for mode collapse"),
+            (FaultMode::Collapse, None) => {
+                bad("bandwidth_gbps", "none".to_owned(), "a number, which mode collapse requires")
+            }
             (FaultMode::Collapse, Some(gbps)) if !(gbps > 0.0 && gbps <= MAX_BANDWIDTH_GBPS) => {
                 bad("bandwidth_gbps", gbps.to_string(), "above 0, at most 10000")
             }

@@ -34,7 +34,7 @@ impl NixlEngine {
         let api = Rc::new(library::load(found)?);
         let agent = Rc::new(Agent::new(api, &name, receives, config)?);
         let register = |area| {
-            // SAFETY: memory stays until after the engine is dropped.
+            // SAFETY: the memory stays mapped until after the engine is dropped.
             unsafe { Registered::new(&agent, memory.region(area)) }
         };
         let registered = [register(Area::Arena)?, register(Area::Scratch)?];
@@ -66,7 +66,10 @@ impl Engine for NixlEngine {
             if !is_used(&name) {
                 self.agent.forget(&name);
             }
-            return Err(FabricError::Protection(format!("{node} sent the metadata of {}", name.to_string_lossy())));
+            return Err(FabricError::Protection(format!(
+                "{node} sent the NIXL metadata of another agent, {}",
+                name.to_string_lossy()
+            )));
         }
         Ok(name)
     }

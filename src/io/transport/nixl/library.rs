@@ -38,7 +38,7 @@ pub enum LibraryError {
         looked_in: String,
     },
     /// The library is too old.
-    #[error("{}: NIXL {version}, at least {}.{} is needed", path.display(), OLDEST.0, OLDEST.1)]
+    #[error("{}: found NIXL {version}, but {}.{} or later is required", path.display(), OLDEST.0, OLDEST.1)]
     TooOld {
         /// The file.
         path: PathBuf,
@@ -167,7 +167,7 @@ mod tests {
         assert_eq!(find(library.parent()).unwrap(), found);
         let (_site, library) = wheel("0.10.1");
         let error = find(Some(&library)).unwrap_err();
-        assert!(error.to_string().ends_with("NIXL 0.10.1, at least 1.0 is needed"), "{error}");
+        assert!(error.to_string().ends_with("found NIXL 0.10.1, but 1.0 or later is required"), "{error}");
     }
 
     #[test]

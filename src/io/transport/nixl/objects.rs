@@ -91,7 +91,7 @@ impl Agent {
         };
         let plugin = c_string(&config.plugin).map_err(|detail| failed(detail, self))?;
         let (mut memories, mut params) = (ptr::null_mut(), ptr::null_mut());
-        // SAFETY: the agent lives, the name is a C string, and the two results are owned here.
+        // SAFETY: the agent is live, the name is a C string, and the two results are owned here.
         let status =
             unsafe { (self.api.get_plugin_params)(self.handle, plugin.as_ptr(), &raw mut memories, &raw mut params) };
         check("querying its parameters failed", status).map_err(|detail| failed(detail, self))?;
@@ -99,7 +99,7 @@ impl Agent {
         for (key, value) in &config.params {
             result = result.and_then(|()| {
                 let (key, value) = (c_string(key)?, c_string(value)?);
-                // SAFETY: `params` was made above; both texts are C strings and are copied.
+                // SAFETY: `params` was made above; both arguments are C strings and are copied.
                 check("setting a parameter failed", unsafe {
                     (self.api.params_add)(params, key.as_ptr(), value.as_ptr())
                 })
@@ -111,7 +111,7 @@ impl Agent {
                 unsafe { (self.api.create_backend)(self.handle, plugin.as_ptr(), params, &raw mut self.backend) };
             result = check("starting it failed", status);
         }
-        // SAFETY: made above, used no more.
+        // SAFETY: created above, and not used again.
         unsafe {
             (self.api.destroy_params)(params);
             (self.api.destroy_mem_list)(memories);
@@ -127,8 +127,8 @@ impl Agent {
             return "unknown".to_owned();
         }
         let mut names = Vec::new();
-        // SAFETY: the list lives until it is destroyed; indices are below its size, and the texts are
-        // its own and copied at once.
+        // SAFETY: the list lives until it is destroyed; indices are below its size, and its strings are copied
+        // immediately.
         unsafe {
             (self.api.string_list_size)(list, &raw mut count);
             for index in 0..count {
@@ -156,7 +156,7 @@ impl Agent {
     /// Loads a peer's metadata and returns its agent name.
     pub(super) fn load(&self, metadata: &[u8]) -> Result<CString, FabricError> {
         let mut name: *mut c_char = ptr::null_mut();
-        // SAFETY: the metadata is only read; the name is the caller's, copied, then freed.
+        // SAFETY: the metadata is only read; the returned name belongs to the caller, and is copied and freed below.
         let status =
             unsafe { (self.api.load_remote_md)(self.handle, metadata.as_ptr().cast(), metadata.len(), &raw mut name) };
         check("loading the peer's metadata failed", status).map_err(FabricError::Skew)?;
@@ -245,14 +245,14 @@ impl Registered {
         check("creating a list failed", unsafe { (agent.api.create_reg_dlist)(kind, &raw mut list) })
             .map_err(NixlError::Call)?;
         let Region { address, bytes, .. } = region;
-        // SAFETY: the list lives; no metadata is given.
+        // SAFETY: the list is live; no metadata is given.
         let added = unsafe { (agent.api.reg_dlist_add_desc)(list, address, bytes, device, ptr::null(), 0) };
-        // SAFETY: the caller promises that the memory stays.
+        // SAFETY: the caller guarantees that the memory stays mapped.
         let register = || unsafe { (agent.api.register_mem)(agent.handle, list, agent.options) };
         let registered =
             check("adding a region failed", added).and_then(|()| check("registering memory failed", register()));
         if let Err(error) = registered {
-            // SAFETY: made above, used no more.
+            // SAFETY: created above, and not used again.
             unsafe { (agent.api.destroy_reg_dlist)(list) };
             return Err(NixlError::Call(error));
         }
@@ -263,7 +263,7 @@ impl Registered {
 impl Drop for Registered {
     fn drop(&mut self) {
         let api = &self.agent.api;
-        // SAFETY: registered with this list, which is used no more.
+        // SAFETY: the memory was registered with this list, which is not used again.
         unsafe {
             (api.deregister_mem)(self.agent.handle, self.list, self.agent.options);
             (api.destroy_reg_dlist)(self.list);
@@ -289,7 +289,7 @@ impl Request {
         let local = |status: Status| check("building a descriptor list failed", status).map_err(FabricError::Local);
         let api = &agent.api;
         // SAFETY: every handle is made here and owned by `request`, which destroys it; the caller
-        // promises that local memory is registered, and remote memory is the library's to check.
+        // promises that local memory is registered, and the library checks the remote memory.
         unsafe {
             local((api.create_xfer_dlist)(from_kind, &raw mut request.local))?;
             local((api.create_xfer_dlist)(to_kind, &raw mut request.remote))?;

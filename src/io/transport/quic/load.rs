@@ -1,9 +1,9 @@
 //! The load query: after a slow probe, the prober asks whether the responder itself was the cause.
 //!
-//! A query is a probe of no bytes, followed by a period: a u32 of microseconds, little-endian like the rest. After the
-//! empty echo come the microseconds for which the responder was stalled in that period, and the number of bulk probes
-//! of other hosts that it served in it, a u32 each.
-//! Earlier releases see an ordinary probe, and send only the echo.
+//! A query is a probe of no bytes, followed by a period: a u32 of microseconds, little-endian like the rest. The
+//! response is the empty echo and two u32 values for that period: the microseconds for which the responder was stalled,
+//! and the number of bulk probes that it served for other hosts. Earlier releases see an ordinary probe, and send only
+//! the echo.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
@@ -21,7 +21,7 @@ use crate::io::transport::stream::{open, read_message, send_message};
 
 /// The longest period that a responder looks back.
 const MAX_PERIOD: Duration = Duration::from_secs(10);
-/// Finished bulk probes that are remembered.
+/// The number of finished bulk probes to remember.
 const MAX_FINISHED: usize = 16;
 const REPORT_BYTES: usize = 8;
 
@@ -57,9 +57,9 @@ pub(super) struct LoadLog {
 
 #[derive(Default)]
 struct BulkProbes {
-    /// The sender of each.
+    /// The sender of each probe in flight.
     in_flight: Vec<NodeName>,
-    /// The newest first.
+    /// The sender and end time of each finished probe, newest first.
     finished: VecDeque<(NodeName, Instant)>,
 }
 
@@ -85,7 +85,7 @@ impl LoadLog {
         BulkGuard { log: self, sender }
     }
 
-    /// Answers the query that follows a probe of no bytes, if one does.
+    /// Answers a load query, if one follows the empty probe on this stream.
     pub(super) async fn respond(&self, prober: &NodeName, out: &mut SendStream, incoming: &mut RecvStream) {
         let mut period = [0; 4];
         if incoming.read_exact(&mut period).await.is_ok() {

@@ -73,7 +73,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
                     // Fails only if the prober is gone.
                     let _ = out.finish();
                     if bulk.is_some() {
-                        // Most of the echo is still in the send buffer, and is load until it is acknowledged.
+                        // Most of the echo is still in the send buffer, and counts as load until it is acknowledged.
                         let _ = timeout(GRACE, out.stopped()).await;
                     }
                     return;
@@ -125,12 +125,12 @@ async fn write(
         Err(reason) => return Some(Reply::refused(&reason)),
     };
     let received_before = counters.received_bytes.load(Ordering::Relaxed);
-    // Every path from here must call `quiet`.
+    // Every code path from here must call `quiet`.
     let landed = tokio::select! {
         biased;
         () = landing.voided(lease) => {
             landing.quiet(lease).await;
-            return Some(Reply::refused("the lease was voided while its bytes came"));
+            return Some(Reply::refused("the lease was voided during the transfer"));
         }
         landed = timeout(limit, land(shared, streams, &extents, bytes)) => landed,
     };
@@ -145,8 +145,8 @@ async fn write(
             Err(reason) => Some(Reply::refused(&reason)),
         },
         Ok(Ok(_)) => Some(Reply::Corrupt),
-        Ok(Err(LandError::Extents(error))) => Some(Reply::refused(&format!("the lease's extents: {error}"))),
-        Ok(Err(LandError::Framing)) => Some(Reply::refused("the stream holds other than the announced bytes")),
+        Ok(Err(LandError::Extents(error))) => Some(Reply::refused(&format!("the lease has invalid extents: {error}"))),
+        Ok(Err(LandError::Framing)) => Some(Reply::refused("the payload does not match its declared size")),
         Ok(Err(LandError::Broken(error))) => {
             tracing::debug!(%sender, %lease, %error, "incoming write failed");
             None

@@ -124,9 +124,10 @@ impl Stream<'_> {
     async fn send_all(mut self, mut source: Reader, mut acked: watch::Receiver<u64>) -> Result<[u8; 32], PathError> {
         let mut parts = 0;
         loop {
-            // Time counts while a part is in flight, so wait for its acknowledgement before waiting for the source.
+            // Waiting for the source pauses the deadline, which must keep running while a part is in flight. So wait
+            // for the acknowledgements first.
             if !source.is_ready() {
-                let ended = |_| gone(self.peer, "ended the stream early".to_owned());
+                let ended = |_| gone(self.peer, "the peer ended the stream early".to_owned());
                 acked.wait_for(|acked| *acked >= parts).await.map_err(ended)?;
             }
             let Part { run, last } = source.next(self.arena).await?;

@@ -28,16 +28,16 @@ pub(super) const PART_HEAD: usize = 8;
 /// The response, on the same stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Reply {
-    /// To a probe: its bytes follow.
+    /// The response to a probe; the echoed bytes follow.
     Echo,
-    /// To a write: all bytes are in memory, the hash matches, and the ledger has recorded the delivery. `shared_bytes`
-    /// of other writes arrived on this rail meanwhile.
+    /// The write succeeded: all bytes are in memory, the hash matches, and the ledger has recorded the delivery.
+    /// `shared_bytes` of other writes arrived on this rail meanwhile.
     Landed { shared_bytes: u64 },
-    /// To a write: the hash of the received bytes does not match.
+    /// The write failed: the hash of the received bytes does not match.
     Corrupt,
     /// A refusal, with its reason.
     Refused(String),
-    /// To a write in parts: one more part is in memory.
+    /// Acknowledges that one more part of a write is in memory.
     Came,
 }
 

@@ -292,7 +292,7 @@ mod tests {
         assert_eq!((size_of::<RequestParam>(), request, offset_of!(RequestParam, memory)), (72, (24, 48), 64));
         let am = (offset_of!(AmHandler, id), offset_of!(AmHandler, flags), offset_of!(AmHandler, callback));
         assert_eq!((size_of::<AmHandler>(), am, offset_of!(AmHandler, argument)), (32, (8, 12, 16), 24));
-        // Of 1.22; 1.13 ends where the entries begin.
+        // This is the 1.22 layout; in 1.13 the structure ends before `entries`.
         let attr = (offset_of!(EpAttr, entries), offset_of!(EpAttr, entry_count), offset_of!(EpAttr, entry_size));
         assert_eq!((attr, size_of::<EpAttr>(), size_of::<Transport>()), ((296, 304, 312), 320, 16));
     }

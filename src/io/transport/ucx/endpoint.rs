@@ -249,7 +249,7 @@ impl Closing {
             if unsafe { (ucp.api.request_check_status)(self.request) } == IN_PROGRESS {
                 return Closed::NotYet;
             }
-            // SAFETY: it has ended and is used no more.
+            // SAFETY: the request has completed and is not used again.
             unsafe { (ucp.api.request_free)(self.request) };
             self.request = ptr::null_mut();
         }

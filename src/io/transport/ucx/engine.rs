@@ -55,7 +55,9 @@ impl UcxEngine {
     }
 
     fn endpoint(&self, peer: u64) -> Result<&Endpoint, FabricError> {
-        self.endpoints.get(&peer).ok_or_else(|| FabricError::PeerGone("its endpoint was aborted".to_owned()))
+        self.endpoints
+            .get(&peer)
+            .ok_or_else(|| FabricError::PeerGone("the UCX endpoint to the peer was aborted".to_owned()))
     }
 
     fn close(&mut self, peer: u64) {

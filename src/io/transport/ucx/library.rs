@@ -32,7 +32,7 @@ pub enum LibraryError {
         looked_in: String,
     },
     /// The library is too old, or of an unknown major version.
-    #[error("{}: UCX {version}, at least {}.{} and below 2 is needed", path.display(), OLDEST.0, OLDEST.1)]
+    #[error("{}: found UCX {version}, but {}.{} or a later 1.x is required", path.display(), OLDEST.0, OLDEST.1)]
     Unfit {
         /// The file.
         path: PathBuf,
@@ -79,7 +79,7 @@ fn load(path: &Path) -> Result<Api, LibraryError> {
         // file is already known to exist.
         let is_missing = detail.contains("No such file") && detail.starts_with(&*path.to_string_lossy());
         match is_missing {
-            true => LibraryError::Missing { looked_in: "the folders of the loader".to_owned() },
+            true => LibraryError::Missing { looked_in: "the dynamic loader's search path".to_owned() },
             false => LibraryError::Unusable { path: path.to_owned(), detail },
         }
     })
@@ -89,8 +89,8 @@ fn fits(major: u32, minor: u32) -> bool {
     major == OLDEST.0 && minor >= OLDEST.1
 }
 
-/// Whether two versions may be connected. An incompatibility would show too late: 1.13 aborts its process when 1.23
-/// connects to it.
+/// Whether two versions may be connected. This must be checked before connecting, because 1.13 aborts its process when
+/// 1.23 connects to it.
 pub(super) fn are_compatible(ours: &str, theirs: &str) -> bool {
     fn minor(version: &str) -> Option<(&str, &str)> {
         let mut parts = version.split('.');
@@ -150,7 +150,7 @@ mod tests {
     #[test]
     fn a_missing_library_error_says_how_to_install_it() {
         let error = load(Path::new("libucp-nowhere.so.0")).err().unwrap();
-        assert_eq!(error, LibraryError::Missing { looked_in: "the folders of the loader".to_owned() });
+        assert_eq!(error, LibraryError::Missing { looked_in: "the dynamic loader's search path".to_owned() });
         assert!(error.to_string().contains("install UCX (Debian: libucx0)"), "{error}");
     }
 

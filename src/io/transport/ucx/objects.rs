@@ -87,11 +87,11 @@ impl Ucp {
         let (major, minor) = api::API;
         let made = self.set(config, configured).and_then(|()| {
             let context = &raw mut self.context;
-            // SAFETY: both structures live; the result goes to `context`.
+            // SAFETY: both structures are live; the result goes to `context`.
             let status = unsafe { (self.api.init_version)(major, minor, &raw const params, config, context) };
             self.check("initialisation failed (check rails.ucx.params and UCX_… in the environment)", status)
         });
-        // SAFETY: made above, used no more.
+        // SAFETY: created above, and not used again.
         unsafe { (self.api.config_release)(config) };
         made
     }
@@ -104,7 +104,7 @@ impl Ucp {
             let wrong = |detail| UcxError::Setting { key: key.to_owned(), value: value.to_owned(), detail };
             let c_string = |text: &str| CString::new(text).map_err(|_| wrong("contains a NUL byte".to_owned()));
             let (c_key, c_value) = (c_string(key)?, c_string(value)?);
-            // SAFETY: the settings were read before; both texts are C strings and are copied.
+            // SAFETY: `config` came from `config_read`; both arguments are C strings and are copied.
             let status = unsafe { (self.api.config_modify)(config, c_key.as_ptr(), c_value.as_ptr()) };
             if status != OK {
                 return Err(wrong(self.api.describe(status)));
@@ -126,7 +126,7 @@ impl Ucp {
             am_alignment: 0,
             client_id: 0,
         };
-        // SAFETY: the context lives; the result goes to `worker`.
+        // SAFETY: the context is live; the result goes to `worker`.
         let status = unsafe { (self.api.worker_create)(self.context, &raw const params, &raw mut self.worker) };
         self.check("creating the worker failed", status)?;
         let handler = AmHandler {
@@ -200,7 +200,7 @@ impl Ucp {
     /// The event descriptor, which becomes readable when there is work once it has been [armed](Self::arm).
     pub(super) fn descriptor(&self) -> Result<BorrowedFd<'_>, UcxError> {
         let mut descriptor = -1;
-        // SAFETY: the worker lives; the result goes to `descriptor`.
+        // SAFETY: the worker is live; the result goes to `descriptor`.
         self.check("getting the event descriptor failed", unsafe {
             (self.api.worker_get_efd)(self.worker, &raw mut descriptor)
         })?;
@@ -210,7 +210,7 @@ impl Ucp {
 
     /// Arms the event descriptor. Returns false if work is already pending.
     pub(super) fn arm(&self) -> Result<bool, UcxError> {
-        // SAFETY: the worker lives.
+        // SAFETY: the worker is live.
         match unsafe { (self.api.worker_arm)(self.worker) } {
             BUSY => Ok(false),
             status => self.check("arming the event descriptor failed", status).map(|()| true),
@@ -219,8 +219,8 @@ impl Ucp {
 
     /// Drives progress for a bounded number of steps. Returns whether anything progressed.
     pub(super) fn progress(&self) -> bool {
-        // SAFETY: the worker lives, and this is its thread. The callbacks that are called touch only
-        // what outlives it, and nothing of that is borrowed here.
+        // SAFETY: the worker is live, and this is its thread. The callbacks touch only data that outlives the worker,
+        // and none of that data is borrowed here.
         let step = || unsafe { (self.api.worker_progress)(self.worker) } > 0;
         let mut steps = 0;
         while steps < STEPS && step() {
@@ -336,7 +336,7 @@ impl Request {
                 status => self.failed = self.failed.or(Some(status)),
             }
             self.in_flight.pop_front();
-            // SAFETY: it has ended and is used no more.
+            // SAFETY: the request has completed and is not used again.
             unsafe { (api.request_free)(request) };
         }
         self.refused().map_or(Progress::Done, Progress::Failed)
@@ -350,7 +350,7 @@ impl Drop for Request {
             std::mem::forget(self.message.take());
         }
         for request in self.in_flight.drain(..) {
-            // SAFETY: used no more here; the library keeps it until it has ended.
+            // SAFETY: the request is not used again here; the library keeps it until it completes.
             unsafe { (self.ucp.api.request_free)(request) };
         }
     }

@@ -89,7 +89,7 @@ pub(super) fn doubt(chosen: &[Chosen], tls: Option<&str>, bandwidth_gbps: f64, h
         Some(_) => {}
         None => {
             if !host.rdma.is_empty() {
-                return Some(format!("{chosen_list}, though this host has RDMA by {}", host.rdma.join(", ")));
+                return Some(format!("{chosen_list}, though this host has RDMA devices: {}", host.rdma.join(", ")));
             }
         }
     }
@@ -97,8 +97,9 @@ pub(super) fn doubt(chosen: &[Chosen], tls: Option<&str>, bandwidth_gbps: f64, h
     let (device, megabits) = speed.max_by_key(|(_, megabits)| *megabits)?;
     let gbps = *megabits as f64 / 1_000.0;
     // Allow a factor of two, since the configured speed may be that of a bonded pair.
-    (bandwidth_gbps > 2.0 * gbps)
-        .then(|| format!("{chosen_list}: {device} has {gbps} Gb/s, and the rail promises {bandwidth_gbps}"))
+    (bandwidth_gbps > 2.0 * gbps).then(|| {
+        format!("{chosen_list}: {device} runs at {gbps} Gb/s, but the rail's bandwidth_gbps is {bandwidth_gbps}")
+    })
 }
 
 /// Parses UCX's printed endpoint info, for versions that cannot be queried. Lanes look like `lane[0]:  5:tcp/eth0.0
@@ -143,7 +144,7 @@ mod tests {
             assert!(doubt(&tcp, Some(asks), 25.0, &host(&[])).is_some(), "{asks}");
         }
         let there = doubt(&tcp, None, 25.0, &host(&["mlx5_0", "mlx5_1"]));
-        assert_eq!(there.as_deref(), Some("tcp on eth0, though this host has RDMA by mlx5_0, mlx5_1"));
+        assert_eq!(there.as_deref(), Some("tcp on eth0, though this host has RDMA devices: mlx5_0, mlx5_1"));
         assert!(doubt(&tcp, Some("all"), 25.0, &host(&["mlx5_0"])).is_some());
     }
 
@@ -151,9 +152,9 @@ mod tests {
     fn a_nic_far_slower_than_the_rail_is_reported_with_both_speeds() {
         let tcp = chosen(&[("tcp", "eth0")]);
         let slow = doubt(&tcp, Some("tcp"), 400.0, &host(&[]));
-        assert_eq!(slow.as_deref(), Some("tcp on eth0: eth0 has 25 Gb/s, and the rail promises 400"));
+        assert_eq!(slow.as_deref(), Some("tcp on eth0: eth0 runs at 25 Gb/s, but the rail's bandwidth_gbps is 400"));
         assert_eq!(doubt(&chosen(&[("tcp", "eth0"), ("tcp", "eth1")]), None, 200.0, &host(&[])), None);
-        assert_eq!(doubt(&chosen(&[("tcp", "lo")]), None, 400.0, &host(&[])), None, "nobody knows its speed");
+        assert_eq!(doubt(&chosen(&[("tcp", "lo")]), None, 400.0, &host(&[])), None, "the NIC's speed is unknown");
     }
 
     #[test]
@@ -163,7 +164,7 @@ mod tests {
         assert_eq!(doubt(&chosen(&[("tcp", "eth0")]), Some("tcp"), 25.0, &with), None);
         assert_eq!(doubt(&chosen(&[("tcp", "eth0")]), Some("^ib"), 25.0, &with), None);
         assert_eq!(doubt(&chosen(&[("cma", "memory"), ("posix", "memory")]), Some("all"), 400.0, &with), None);
-        assert_eq!(doubt(&[], Some("rc"), 400.0, &with), None, "unknown is no fallback");
+        assert_eq!(doubt(&[], Some("rc"), 400.0, &with), None, "unknown transports cause no warning");
     }
 
     #[test]

@@ -46,8 +46,8 @@ macro_rules! functions {
                 Ok(Self {
                     $($name: {
                         let symbol = concat!("ibv_", stringify!($name));
-                        // SAFETY: these are the arguments that the library's header declares; its functions
-                        // keep them under the version 1.1, which the loader gives out by default.
+                        // SAFETY: these are the arguments that the library's header declares; they are stable under
+                        // symbol version 1.1, which the dynamic loader resolves by default.
                         *unsafe { library.get(symbol) }.map_err(|_| failed(format!("{symbol} is missing")))?
                     },)+
                     _library: library,
@@ -94,7 +94,7 @@ pub(super) unsafe fn query_port(context: *mut sys::ibv_context, port: u8) -> Res
     if unsafe { (*context).abi_compat } as usize != usize::MAX {
         return Err(libc::EOPNOTSUPP);
     }
-    // SAFETY: a context with this mark is the last field of the larger structure.
+    // SAFETY: a context with this `abi_compat` marker is the last field of a `verbs_context`.
     let table = unsafe { context.byte_sub(std::mem::offset_of!(sys::verbs_context, context)) };
     let table = table.cast::<sys::verbs_context>();
     let below = size_of::<sys::verbs_context>() - std::mem::offset_of!(sys::verbs_context, query_port);

@@ -41,7 +41,9 @@ pub enum VerbsError {
     #[error(transparent)]
     Port(#[from] NoPort),
     /// The kernel has the device, but libibverbs has no provider for it.
-    #[error("libibverbs has no driver for {device}, only for: {there}; install its driver (Debian: ibverbs-providers)")]
+    #[error(
+        "libibverbs has no driver for {device} (devices with one: {there}); install it (Debian: ibverbs-providers)"
+    )]
     NoDriver {
         /// The device.
         device: String,
@@ -49,7 +51,7 @@ pub enum VerbsError {
         there: String,
     },
     /// The device file cannot be opened.
-    #[error("{device} cannot be opened: {detail}; let the agent's user read and write /dev/infiniband/uverbs*")]
+    #[error("failed to open {device}: {detail}; let the agent's user read and write /dev/infiniband/uverbs*")]
     Open {
         /// The device.
         device: String,
@@ -58,9 +60,9 @@ pub enum VerbsError {
     },
     /// Registering memory failed while a locked-memory limit is in effect.
     #[error(
-        "{bytes} bytes cannot be registered: this user may lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes \
-         {needed}, and each other rail that registers the arena takes as much; set LimitMEMLOCK=infinity in the \
-         agent's unit, or ulimit -l unlimited"
+        "{bytes} bytes cannot be registered: this user may lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail \
+         needs {needed}, and each other rail that registers the arena needs as much; set LimitMEMLOCK=infinity in \
+         the agent's unit, or ulimit -l unlimited"
     )]
     Memlock {
         /// The size of the region that failed.
@@ -177,7 +179,8 @@ impl Device {
         let port = unsafe { query_port(context, device.port.number) };
         let port = port.or_else(|code| check_errno("ibv_query_port", code).and(Err(failed("ibv_query_port"))))?;
         let mtu = Some(port.active_mtu).filter(|mtu| MTUS.contains(mtu)).and_then(|mtu| u8::try_from(mtu).ok());
-        let unknown = || VerbsError::Call { call: "ibv_query_port", detail: format!("MTU {}", port.active_mtu) };
+        let unknown =
+            || VerbsError::Call { call: "ibv_query_port", detail: format!("unknown MTU code {}", port.active_mtu) };
         device.mtu = mtu.ok_or_else(unknown)?;
         device.lid = port.lid;
         device.max_message = u64::from(port.max_msg_sz).max(1);
@@ -188,7 +191,7 @@ impl Device {
         device.max_gather_entries = usize::try_from(limits.max_sge).unwrap_or(1).max(1);
         let queue_depth = limits.max_qp_wr.min(limits.max_cqe);
         if i64::from(queue_depth) < i64::from(MIN_REQUESTS) {
-            let detail = format!("its queues hold {queue_depth} requests, {MIN_REQUESTS} are needed");
+            let detail = format!("the device's queue depth is {queue_depth}, but at least {MIN_REQUESTS} is required");
             return Err(VerbsError::Call { call: "ibv_query_device", detail });
         }
         Ok(device)
@@ -213,7 +216,7 @@ impl Device {
 
     /// The descriptor for asynchronous device events.
     pub(super) fn events(&self) -> BorrowedFd<'_> {
-        // SAFETY: open as long as the device is.
+        // SAFETY: the descriptor stays open as long as the device does.
         unsafe { BorrowedFd::borrow_raw((*self.context).async_fd) }
     }
 
@@ -225,7 +228,7 @@ impl Device {
             return None;
         }
         // Acknowledge first: the event's object cannot be destroyed until then.
-        // SAFETY: it was just received.
+        // SAFETY: the event was just received, and is acknowledged once.
         unsafe { (self.api.ack_async_event)(&raw mut event) };
         Some(event.kind)
     }
@@ -233,7 +236,7 @@ impl Device {
 
 impl Drop for Device {
     fn drop(&mut self) {
-        // SAFETY: every object created from these holds this value, so all are gone.
+        // SAFETY: every object created from the domain or the context holds an `Arc` of this device, so none is left.
         unsafe {
             if !self.domain.is_null() && (self.api.dealloc_pd)(self.domain) != 0 {
                 tracing::warn!("freeing a protection domain failed; it is leaked until exit");
@@ -260,7 +263,7 @@ fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
             (device, CStr::from_ptr((api.get_device_name)(device)).to_string_lossy().into_owned())
         };
         if found == name {
-            // SAFETY: a device of the list, which is still there.
+            // SAFETY: the device comes from the list, which has not been freed yet.
             let context = unsafe { (api.open_device)(device) };
             let refused =
                 || VerbsError::Open { device: name.to_owned(), detail: io::Error::last_os_error().to_string() };
@@ -269,7 +272,7 @@ fn open(api: &Api, name: &str) -> Result<*mut sys::ibv_context, VerbsError> {
         }
         known.push(found);
     }
-    // SAFETY: open devices outlive the list.
+    // SAFETY: the list is not used again, and an opened device stays valid without it.
     unsafe { (api.free_device_list)(list) };
     opened.unwrap_or_else(|| {
         let there = if known.is_empty() { "none".to_owned() } else { known.join(", ") };
@@ -299,7 +302,7 @@ impl Region {
     ) -> Result<Self, VerbsError> {
         let length = usize::try_from(bytes).map_err(|error| VerbsError::System(error.to_string()))?;
         let access = if receives { RECEIVE_ACCESS } else { 0 };
-        // SAFETY: the domain is the device's; the caller promises the memory.
+        // SAFETY: the domain belongs to this device; the caller guarantees that the memory stays mapped.
         let region = unsafe { (device.api.reg_mr)(device.domain, address as *mut c_void, length, access) };
         if region.is_null() {
             let error = io::Error::last_os_error();
@@ -309,7 +312,7 @@ impl Region {
     }
 
     pub(super) fn local_key(&self) -> u32 {
-        // SAFETY: the region is there until it is dropped.
+        // SAFETY: the region stays registered until `self` is dropped.
         unsafe { (*self.region).lkey }
     }
 
@@ -331,7 +334,7 @@ fn not_registered(bytes: u64, all: u64, error: &io::Error, limit: Option<u64>) -
 
 impl Drop for Region {
     fn drop(&mut self) {
-        // SAFETY: it was registered and is not used any more.
+        // SAFETY: the region was registered by `new` and is not used again.
         if unsafe { (self.device.api.dereg_mr)(self.region) } != 0 {
             // Its pages stay pinned for the device, so nothing else in this process can reuse them.
             tracing::warn!(bytes = self.bytes, "deregistering memory failed; it stays pinned until exit");
@@ -366,7 +369,7 @@ mod tests {
         for limit in [2_000, 5_000] {
             let detail = refused(Some(limit));
             assert!(
-                detail.contains(&format!("lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail takes 3000")),
+                detail.contains(&format!("lock at most {limit} bytes (RLIMIT_MEMLOCK), this rail needs 3000")),
                 "{detail}"
             );
         }

@@ -33,11 +33,11 @@ const MAX_WRITE_BYTES: u64 = 256 * 1024;
 const MAX_GATHER_ENTRIES: usize = 16;
 /// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
-/// A dead peer is detected after 5 times 134 ms, two thirds of a second, with Soft-RoCE; the InfiniBand specification
-/// lets a device take up to four times as long, 2.7 s. Retries stay below 7, which some devices treat as infinite. The
-/// timeout is no shorter because a brief host stall would cause retransmission, and Soft-RoCE in Linux 6.1 then
-/// restarts a message in its middle, which its own receiver rejects as an invalid request. A peer that has run out of
-/// receives gets a quarter of a second.
+/// The retry settings of every queue pair. With Soft-RoCE, a dead peer is detected after 5 timeouts of 134 ms; the
+/// InfiniBand specification lets a device take up to four times as long, 2.7 s. Retries stay below 7, which some
+/// devices treat as infinite. The timeout is no shorter because a brief host stall would cause retransmission, and
+/// Soft-RoCE in Linux 6.1 then restarts a message in its middle, which its own receiver rejects as an invalid request.
+/// A peer that has run out of receives gets a quarter of a second.
 const RETRY: RetrySettings = RetrySettings { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
 
 /// Logs a panic of the thread, after which every call fails.
@@ -93,7 +93,7 @@ impl EventLoop {
             scratch::map().map_err(|error| VerbsError::System(format!("mapping probe memory failed: {error}")))?;
         let scratch_bytes = scratch.len() as u64;
         let all = arena.size() + scratch_bytes;
-        // SAFETY: both memories are fields of `EventLoop`, which drops the regions first; no reference into them
+        // SAFETY: both mappings are fields of `EventLoop`, which drops the regions first; no reference into them
         // exists.
         let (arena_region, scratch_region) = unsafe {
             let arena_region = Region::new(device, arena.address(), arena.size(), receives, all)?;
@@ -242,7 +242,8 @@ impl EventLoop {
             },
             Command::Close(number, reply) => {
                 self.destroy(number);
-                // Also correct for a pair that was already closed. Fails only if the caller is gone.
+                // The result is also correct for a pair that was already closed. Sending fails only if the caller is
+                // gone.
                 let _ = reply.send(!self.shared.stuck().contains(&number));
             }
         }
@@ -299,7 +300,7 @@ impl EventLoop {
         is_writable: bool,
     ) -> Result<(u64, QueuePair, End), FabricError> {
         if self.pairs.len() >= MAX_PAIRS {
-            return Err(FabricError::Local(format!("{MAX_PAIRS} queue pairs are open")));
+            return Err(FabricError::Local(format!("queue pair limit reached: {MAX_PAIRS} are open")));
         }
         let number = self.next;
         self.next += 1;

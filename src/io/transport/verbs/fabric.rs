@@ -59,7 +59,7 @@ impl Fabric for Verbs {
         Box::pin(async move {
             // The welcome grants write access to the whole arena.
             if !self.receives {
-                return Err(FabricError::Local("this host receives nothing".to_owned()));
+                return Err(FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
             }
             let arrivals = Arc::new(Arrivals::default());
             let (pair, end) = self.worker.welcome(&greeting, Arc::clone(&arrivals)).await?;
@@ -121,7 +121,7 @@ impl Opening for VerbsOpening {
 
 struct VerbsLink {
     pair: Pair,
-    /// The peer's arena, followed by its probe memory.
+    /// The peer's arena; `scratch` is its probe memory.
     arena: Memory,
     scratch: Memory,
     over: Arc<AtomicBool>,
@@ -227,7 +227,7 @@ impl Entry for VerbsEntry {
 
     /// Destroys the queue pair, which fences the peer. The device accepts packets only for an existing queue pair, and
     /// reports it destroyed only after the last accepted write is in memory. Other sessions of the same peer have their
-    /// own queue pairs, so nothing of theirs is left behind.
+    /// own queue pairs, and are not affected.
     fn close(&self) -> BoxFuture<'_, bool> {
         Box::pin(self.pair.worker.close_entry(self.pair.number))
     }

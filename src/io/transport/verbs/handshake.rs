@@ -86,7 +86,9 @@ pub(super) fn welcome(bytes: &[u8], own: &End, scratch_bytes: u64) -> Result<Wel
     }
     if welcome.scratch.bytes < scratch_bytes {
         let found = welcome.scratch.bytes;
-        return Err(FabricError::Skew(format!("the peer keeps {found} bytes for probes, {scratch_bytes} are needed")));
+        return Err(FabricError::Skew(format!(
+            "the peer has {found} bytes of probe memory, but {scratch_bytes} are required"
+        )));
     }
     Ok(welcome)
 }
@@ -100,26 +102,30 @@ fn check_compatible(peer: &End, own: &End) -> Result<(), FabricError> {
     // Queue pairs 0 and 1 are reserved for subnet management.
     if !(2..1 << NUMBER_BITS).contains(&peer.queue_pair) || peer.first_packet >= 1 << NUMBER_BITS {
         let End { queue_pair, first_packet, .. } = peer;
-        return skew(format!("the peer's queue pair {queue_pair} or first packet {first_packet} is out of range"));
+        return skew(format!("the peer's queue pair {queue_pair} or initial PSN {first_packet} is out of range"));
     }
     if !(1..=MAX_MTU).contains(&peer.mtu) {
-        return skew(format!("the peer's MTU has the number {}, allowed 1 to {MAX_MTU}", peer.mtu));
+        return skew(format!("the peer sent the invalid MTU code {}; valid codes are 1 to {MAX_MTU}", peer.mtu));
     }
     if peer.ethernet != own.ethernet {
         let name = |ethernet| if ethernet { "Ethernet" } else { "InfiniBand" };
-        return skew(format!("the peer's port is one of {}, this one of {}", name(peer.ethernet), name(own.ethernet)));
+        return skew(format!(
+            "the peer's port uses {}, but the local port uses {}",
+            name(peer.ethernet),
+            name(own.ethernet)
+        ));
     }
     if !peer.ethernet && !(1..FIRST_MULTICAST_LID).contains(&peer.lid) {
         return skew(format!("the peer's LID {} is not a unicast LID", peer.lid));
     }
     let is_multicast = peer.gid.first() == Some(&0xff);
     if peer.gid == [0; 16] || is_multicast {
-        return skew("the peer's address is no port's".to_owned());
+        return skew("the peer's GID is not a unicast address".to_owned());
     }
     if peer.ethernet && is_ipv4(&peer.gid) != is_ipv4(&own.gid) {
         let name = |gid| if is_ipv4(gid) { "IPv4" } else { "IPv6" };
         return skew(format!(
-            "the peer's address is one of {}, this one's of {}: choose others by rails.verbs.gid_index",
+            "the peer's GID is {}, but the local GID is {}; select matching GIDs with rails.verbs.gid_index",
             name(&peer.gid),
             name(&own.gid)
         ));
@@ -162,13 +168,13 @@ mod tests {
         let cases = [
             (End { queue_pair: 0, ..end() }, "queue pair 0"),
             (End { queue_pair: 1 << 24, ..end() }, "queue pair 16777216"),
-            (End { first_packet: 1 << 24, ..end() }, "first packet 16777216"),
-            (End { mtu: 0, ..end() }, "MTU has the number 0"),
-            (End { mtu: 6, ..end() }, "MTU has the number 6, allowed 1 to 5"),
-            (End { ethernet: false, lid: 3, ..end() }, "is one of InfiniBand, this one of Ethernet"),
-            (End { gid: [0; 16], ..end() }, "address is no port's"),
-            (End { gid: [0xff; 16], ..end() }, "address is no port's"),
-            (End { gid: [0x20; 16], ..end() }, "is one of IPv6, this one's of IPv4: choose others"),
+            (End { first_packet: 1 << 24, ..end() }, "initial PSN 16777216"),
+            (End { mtu: 0, ..end() }, "invalid MTU code 0"),
+            (End { mtu: 6, ..end() }, "invalid MTU code 6; valid codes are 1 to 5"),
+            (End { ethernet: false, lid: 3, ..end() }, "uses InfiniBand, but the local port uses Ethernet"),
+            (End { gid: [0; 16], ..end() }, "GID is not a unicast address"),
+            (End { gid: [0xff; 16], ..end() }, "GID is not a unicast address"),
+            (End { gid: [0x20; 16], ..end() }, "is IPv6, but the local GID is IPv4; select matching"),
         ];
         for (peer, detail) in cases {
             let bytes = codec::encode(&Greeting { end: peer }).unwrap();
@@ -183,7 +189,7 @@ mod tests {
         let error = welcome(&as_welcome(end(), memory(u64::MAX - 5, 6)), &end(), 1 << 20).unwrap_err();
         assert!(matches!(error, FabricError::Protection(_)), "{error}");
         let error = welcome(&as_welcome(end(), memory(0, 1)), &end(), (1 << 20) + 1).unwrap_err();
-        assert!(error.to_string().contains("keeps 1048576 bytes for probes"), "{error}");
+        assert!(error.to_string().contains("has 1048576 bytes of probe memory"), "{error}");
     }
 
     #[test]

@@ -141,7 +141,7 @@ impl Sending {
 
     /// Posts writes from the puts in round-robin order.
     fn post(&mut self) -> Result<(), VerbsError> {
-        // Puts in a row that had nothing to write.
+        // The number of consecutive puts that had nothing to write.
         let mut idle = 0;
         while self.window.has_capacity() && idle < self.transfers.len() {
             let Some(mut transfer) = self.transfers.pop_front() else { break };

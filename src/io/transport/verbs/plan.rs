@@ -56,7 +56,7 @@ impl Plan {
                 break;
             }
             let bytes = piece.bytes.min(free);
-            // No more than `max_bytes`.
+            // `bytes` is at most `max_bytes`, so it fits in a `u32`.
             step.local.push((piece.local, u32::try_from(bytes).unwrap_or(u32::MAX)));
             step.bytes += bytes;
             piece.local += bytes;

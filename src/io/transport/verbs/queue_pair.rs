@@ -33,14 +33,14 @@ impl Channel {
     }
 
     pub(super) fn events(&self) -> BorrowedFd<'_> {
-        // SAFETY: open as long as the channel is.
+        // SAFETY: the descriptor stays open as long as the channel does.
         unsafe { BorrowedFd::borrow_raw((*self.channel).fd) }
     }
 
     /// The tag of the next completion queue with an event, if any.
     pub(super) fn event(&self) -> Option<u64> {
         let (mut queue, mut tag) = (std::ptr::null_mut(), std::ptr::null_mut());
-        // SAFETY: the channel is there, and does not block.
+        // SAFETY: the channel is live, and its descriptor is non-blocking.
         if unsafe { (self.device.api.get_cq_event)(self.channel, &raw mut queue, &raw mut tag) } != 0 {
             return None;
         }
@@ -53,7 +53,7 @@ impl Channel {
 
 impl Drop for Channel {
     fn drop(&mut self) {
-        // SAFETY: every queue that used it holds it, and is gone.
+        // SAFETY: every completion queue on this channel holds an `Rc` of it, so none is left.
         unsafe { (self.device.api.destroy_comp_channel)(self.channel) };
     }
 }
@@ -118,7 +118,7 @@ impl QueuePair {
     ) -> Result<Self, VerbsError> {
         let (channel, Device { api, context, domain, .. }) = (Rc::clone(channel), &*channel.device);
         let entries = c_int::try_from(sends.saturating_add(receives)).unwrap_or(c_int::MAX);
-        // SAFETY: the device is open and the channel is of it.
+        // SAFETY: the device is open and the channel belongs to it.
         let queue = unsafe { (api.create_cq)(*context, entries, tag as *mut c_void, channel.channel, 0) };
         if queue.is_null() {
             return Err(failed("ibv_create_cq"));
@@ -129,11 +129,11 @@ impl QueuePair {
         init.qp_type = sys::ibv_qp_type::IBV_QPT_RC;
         (init.cap.max_send_wr, init.cap.max_recv_wr) = (sends, receives);
         (init.cap.max_send_sge, init.cap.max_recv_sge) = (u32::try_from(gather_entries).unwrap_or(1), 1);
-        // SAFETY: the domain and the queue are of the same open device.
+        // SAFETY: the domain and the queue belong to the same open device.
         let pair = unsafe { (api.create_qp)(*domain, &raw mut init) };
         if pair.is_null() {
             let error = failed("ibv_create_qp");
-            // SAFETY: nothing uses it.
+            // SAFETY: no queue pair uses the completion queue, because creating one just failed.
             unsafe { (api.destroy_cq)(queue) };
             return Err(error);
         }
@@ -145,7 +145,7 @@ impl QueuePair {
     }
 
     pub(super) fn number(&self) -> u32 {
-        // SAFETY: the pair is there until it is dropped.
+        // SAFETY: the pair is live until `self` is dropped.
         unsafe { (*self.pair).qp_num }
     }
 
@@ -165,7 +165,7 @@ impl QueuePair {
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_RTR);
         to.path_mtu = u32::from(peer.mtu.min(self.device().mtu));
         (to.dest_qp_num, to.rq_psn) = (peer.queue_pair, peer.first_packet);
-        // Nothing is ever read, but some devices require at least 1.
+        // RDMA reads are never used, but some devices require at least 1.
         to.max_dest_rd_atomic = 1;
         to.min_rnr_timer = retry.receive_pause;
         to.ah_attr.is_global = 1;
@@ -228,15 +228,15 @@ impl QueuePair {
         let mut request =
             sys::ibv_recv_wr { wr_id: 0, next: std::ptr::null_mut(), sg_list: std::ptr::null_mut(), num_sge: 0 };
         let mut bad = std::ptr::null_mut();
-        // SAFETY: the pair is there; the request is read before the call ends, and refers to no memory.
+        // SAFETY: the pair is live; the request is read before the call returns, and refers to no memory.
         check_errno("ibv_post_recv", unsafe { sys::ibv_post_recv(self.pair, &raw mut request, &raw mut bad) })
     }
 
     /// Posts a write.
     ///
     /// # Safety
-    /// What it reads must be within a region of this device that lives until the write has ended, or until this
-    /// value is gone.
+    /// The local ranges must lie within a region of this device that stays registered until the write completes or this
+    /// queue pair is dropped.
     pub(super) unsafe fn write(&mut self, request: &Request<'_>) -> Result<(), VerbsError> {
         let lkey = request.local_key;
         let mut gather_entries: Vec<sys::ibv_sge> =
@@ -261,7 +261,7 @@ impl QueuePair {
 
     /// Asks for an event with the next completion.
     pub(super) fn arm(&mut self) -> Result<(), VerbsError> {
-        // SAFETY: the queue is there until this value is dropped.
+        // SAFETY: the completion queue is live until `self` is dropped.
         check_errno("ibv_req_notify_cq", unsafe { sys::ibv_req_notify_cq(self.queue, 0) })
     }
 
@@ -308,7 +308,7 @@ impl QueuePair {
 impl Drop for QueuePair {
     fn drop(&mut self) {
         if self.destroy_pair() {
-            // SAFETY: its only pair is gone.
+            // SAFETY: the only queue pair that used this completion queue has been destroyed.
             unsafe { (self.device().api.destroy_cq)(self.queue) };
         }
     }

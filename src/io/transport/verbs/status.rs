@@ -30,12 +30,12 @@ fn describe(status: u32) -> &'static str {
         9 => "the peer rejected the request as invalid",
         10 => "remote access error",
         11 => "remote operation error",
-        12 => "the far end no longer answers: retries are used up",
+        12 => "the peer is not responding: transport retries exceeded",
         13 => "the peer has no receive posted: RNR retries exceeded",
         19 => "the device has failed",
         20 => "response timeout",
         21 => "general device error",
-        _ => "an error that this version of Seam does not know",
+        _ => "unknown work completion error",
     }
 }
 
@@ -51,14 +51,14 @@ mod tests {
         assert!(matches!(error(9, 0), FabricError::Skew(_)));
         assert!(matches!(error(10, 0), FabricError::Protection(_)));
         let text = error(12, 129).to_string();
-        assert_eq!(text, "the far end no longer answers: retries are used up (status 12, vendor code 129)");
+        assert_eq!(text, "the peer is not responding: transport retries exceeded (status 12, vendor code 129)");
     }
 
     #[test]
     fn an_unknown_status_is_an_ordinary_error() {
         for status in [23, 24, 99, u32::MAX] {
             let FabricError::PeerGone(text) = error(status, 0) else { panic!("{status}") };
-            assert!(text.starts_with("an error that this version of Seam does not know"), "{text}");
+            assert!(text.starts_with("unknown work completion error"), "{text}");
         }
     }
 }

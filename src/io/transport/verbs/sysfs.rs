@@ -103,7 +103,7 @@ pub enum NoPort {
     )]
     NoDevice,
     /// The configured device or port does not exist, but others do.
-    #[error("there is no RDMA {wanted}; there are: {there}")]
+    #[error("there is no RDMA {wanted}; available: {there}")]
     Unknown {
         /// The configured device or port.
         wanted: String,
@@ -112,7 +112,7 @@ pub enum NoPort {
     },
     /// The port is not active.
     #[error(
-        "port {port} of {device} is in the state {state}, needed is ACTIVE: bring its network device up (ip link set \
+        "port {port} of {device} is in the state {state}, not ACTIVE; bring its network device up (ip link set \
          NAME up; rdma link shows which it is), or check its cable"
     )]
     Down {
@@ -214,7 +214,7 @@ impl Port {
     }
 
     /// Looks up the address to use. Call it for each connection: an address that is removed and added again may get
-    /// another index, and a device rejects an empty one.
+    /// another index, and a device rejects the index of an empty entry.
     ///
     /// # Errors
     /// [`NoPort`] says what the port has instead.
@@ -317,7 +317,7 @@ fn port(device: String, folder: PathBuf, number: u32) -> Option<Port> {
 fn gids(folder: &Path) -> Vec<Gid> {
     let types = folder.join("gid_attrs/types");
     let gids = numbers(&types).into_iter().take(MAX_GIDS).filter_map(|index| {
-        // Reading the type of one that is not in use fails.
+        // Reading the type of an unused entry fails.
         let kind = text(&types.join(index.to_string())).filter(|kind| !kind.is_empty())?;
         let raw = text(&folder.join("gids").join(index.to_string())).and_then(|text| parsed(&text));
         Some(Gid { index, kind, raw })
@@ -325,7 +325,7 @@ fn gids(folder: &Path) -> Vec<Gid> {
     gids.collect()
 }
 
-/// An address as the kernel writes it: eight groups of four digits.
+/// Parses a GID as sysfs prints it: eight groups of four digits.
 fn parsed(text: &str) -> Option<[u8; 16]> {
     let address: std::net::Ipv6Addr = text.parse().ok()?;
     Some(address.octets())
@@ -435,7 +435,7 @@ mod tests {
         assert_eq!(choose(dir.path(), &VerbsConfig::default()), Err(NoPort::NoDevice));
         device(&dir, "a", "1: DOWN", "Ethernet", &[("RoCE v2", V4)]);
         let error = choose(dir.path(), &VerbsConfig::default()).unwrap_err().to_string();
-        assert!(error.starts_with("port 1 of a is in the state 1: DOWN, needed is ACTIVE: bring"), "{error}");
+        assert!(error.starts_with("port 1 of a is in the state 1: DOWN, not ACTIVE; bring"), "{error}");
         device(&dir, "b", "4: ACTIVE", "Ethernet", &[("IB/RoCE v1", V4)]);
         let error = choose(dir.path(), &named("b")).unwrap_err().to_string();
         let expected = "port 1 of b (Ethernet) has no address of the type RoCE v2, found: IB/RoCE v1 at 0; give";
@@ -445,7 +445,7 @@ mod tests {
         device(&dir, "c", "4: ACTIVE", "Ethernet", &[("RoCE v2", V4)]);
         assert_eq!(choose(dir.path(), &VerbsConfig::default()).unwrap().port.device, "c");
         let error = choose(dir.path(), &named("d")).unwrap_err().to_string();
-        assert_eq!(error, "there is no RDMA device d; there are: a port 1, b port 1, c port 1");
+        assert_eq!(error, "there is no RDMA device d; available: a port 1, b port 1, c port 1");
         let second = VerbsConfig { port: Some(2), ..named("c") };
         assert!(choose(dir.path(), &second).unwrap_err().to_string().contains("device c with a port 2;"));
     }

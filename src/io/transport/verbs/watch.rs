@@ -116,9 +116,9 @@ impl Monitor {
             if monitor.down != down {
                 match &down {
                     Some(description) => {
-                        tracing::error!(words = description, "RDMA port failed; its paths are down until it recovers")
+                        tracing::error!(cause = description, "RDMA port failed; its paths are down until it recovers")
                     }
-                    None => tracing::info!(device = port.device, port = port.number, "the port carries again"),
+                    None => tracing::info!(device = port.device, port = port.number, "RDMA port recovered"),
                 }
                 monitor.down = down;
             }

@@ -295,8 +295,8 @@ impl<E: Engine> EventLoop<E> {
     /// Handles a stall. Receivers may have declared this host dead and reused the target pages, so every started
     /// transfer fails and its peer must be reconnected.
     fn end_all(&mut self, gap: Duration) {
-        let stood_ms = gap.as_millis();
-        let error = FabricError::Local(format!("this host stood still for {stood_ms} ms while {} moved it", E::NAME));
+        let stalled_ms = gap.as_millis();
+        let error = FabricError::Local(format!("this host stalled for {stalled_ms} ms during a {} transfer", E::NAME));
         let (abandoned, mut peers) = (&mut self.abandoned, HashSet::new());
         self.transfers.retain_mut(|transfer| {
             let Some(in_flight) = transfer.abandon(&error) else { return true };
@@ -306,7 +306,7 @@ impl<E: Engine> EventLoop<E> {
         });
         peers.extend(abandoned.iter().map(|(peer, _)| peer.clone()));
         if !peers.is_empty() {
-            tracing::warn!(library = E::NAME, stood_ms, "transfers in flight failed because this host stood still");
+            tracing::warn!(library = E::NAME, stalled_ms, "transfers in flight failed because this host stalled");
             self.linger_until = Some(Instant::now() + LINGER);
             self.abandon(&peers);
         }

@@ -47,7 +47,7 @@ impl<T: Threaded> Fabric for T {
             let worker = self.worker();
             // The welcome grants write access to the whole arena, and with some libraries read access too.
             if !worker.receives {
-                return Err(FabricError::Local("this host receives nothing".to_owned()));
+                return Err(FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
             }
             let (entry, token) = WorkerEntry::admit(worker)?;
             let words =
@@ -70,9 +70,8 @@ struct WorkerOpening<E: Engine> {
 impl<E: Engine> Opening for WorkerOpening<E> {
     fn connect(self: Box<Self>, welcome: Vec<u8>) -> BoxFuture<'static, Result<Arc<dyn Link>, FabricError>> {
         Box::pin(async move {
-            let words = codec::decode(&welcome).map_err(|error| {
-                FabricError::Skew(format!("not a welcome that this version of Seam knows: {error}"))
-            })?;
+            let words = codec::decode(&welcome)
+                .map_err(|error| FabricError::Skew(format!("failed to decode the peer's handshake: {error}")))?;
             WorkerLink::connect(self.worker, words, self.peer).await
         })
     }
@@ -114,21 +113,21 @@ mod tests {
         let doubt = connected(&library("1.1", true)).await.unwrap().doubt();
         assert_eq!(doubt.as_deref(), Some("this side's Scripted is 1.0, the peer's 1.1"));
         let refused = connected(&library("2.0", true)).await.err().unwrap();
-        let words = "this side's Scripted is 1.0, the peer's 2.0; allowed are two of one generation";
+        let words = "this side's Scripted is 1.0, the peer's 2.0; both must have the same major version";
         assert_eq!(refused, FabricError::Skew(words.to_owned()));
     }
 
     #[tokio::test]
     async fn a_send_only_host_does_not_expose_its_arena() {
         let refused = connected(&library("1.0", false)).await.err().unwrap();
-        assert_eq!(refused, FabricError::Local("this host receives nothing".to_owned()));
+        assert_eq!(refused, FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
     }
 
     #[tokio::test]
     async fn an_invalid_welcome_is_a_skew_error_that_names_the_library() {
         let opening = library("1.0", false).greet(&"d".parse().unwrap()).await.unwrap().opening;
         let refused = opening.connect(Vec::new()).await.err().unwrap();
-        let words = "not a welcome that this version of Seam knows: Scripted welcome: empty";
+        let words = "failed to decode the peer's handshake: Scripted welcome: empty";
         assert_eq!(refused, FabricError::Skew(words.to_owned()));
     }
 }

@@ -20,7 +20,7 @@ use crate::io::transport::{BoxFuture, MAX_PROBE_BYTES};
 pub(super) struct Target {
     /// The receiver's library version.
     version: String,
-    /// The arena's kind of memory, followed by its address and size.
+    /// The arena's kind of memory. The next two fields are its address and size.
     segment: Segment,
     arena: u64,
     arena_bytes: u64,
@@ -63,9 +63,7 @@ impl<E: Engine> WorkerLink<E> {
         }
         let ends = [target.arena.checked_add(target.arena_bytes), target.scratch.checked_add(u64::from(HALF))];
         if ends.contains(&None) {
-            return Err(FabricError::Protection(
-                "the memory range in the welcome overflows the address space".to_owned(),
-            ));
+            return Err(FabricError::Protection("the peer's memory range overflows the address space".to_owned()));
         }
         if let Some(skew) = &skew {
             worker.warn_about_skew(&peer, skew);
@@ -109,7 +107,7 @@ impl<E: Engine> Link for WorkerLink<E> {
         })
     }
 
-    /// Mismatched library versions are known to hang.
+    /// Returns the version mismatch, if any, because mismatched library versions are known to hang.
     fn doubt(&self) -> Option<String> {
         self.skew.clone()
     }

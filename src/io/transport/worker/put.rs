@@ -169,8 +169,8 @@ impl<E: Engine> Transfer<E> {
         let mut moved = false;
         while self.stage == Stage::Posting && self.aborted.is_none() && self.in_flight.len() < WINDOW {
             let Some(chunk) = self.chunks.pop_front() else { break };
-            // SAFETY: chunks are made of pieces of the arena or of the scratch memory, both of which
-            // stay until after the engine is dropped.
+            // SAFETY: chunks are made of pieces of the arena or of the scratch memory, both of which stay mapped until
+            // after the engine is dropped.
             match unsafe { engine.post(&self.peer, self.ends, &chunk) } {
                 Ok(request) => {
                     self.posted = true;

@@ -15,7 +15,7 @@ const SHORT: AbortTimeouts = AbortTimeouts { drain: Duration::from_millis(20), s
 
 const AMPLE: Duration = Duration::from_secs(600);
 
-/// The fate of posts to each peer: `None` refuses them, `Some(true)` completes them.
+/// The outcome of posts to each peer: `None` refuses them, `Some(true)` completes them.
 type Script = Rc<RefCell<HashMap<u32, Option<bool>>>>;
 
 #[derive(Default)]
@@ -36,7 +36,7 @@ impl Engine for Scripted {
     const IDLE_SLEEP: Duration = Duration::from_millis(1);
 
     fn version_rule(ours: &str, theirs: &str) -> Option<&'static str> {
-        (ours.split('.').next() != theirs.split('.').next()).then_some("allowed are two of one generation")
+        (ours.split('.').next() != theirs.split('.').next()).then_some("both must have the same major version")
     }
 
     fn register(&mut self, info: &u32, _: &NodeName, _: impl Fn(&u32) -> bool) -> Result<u32, FabricError> {
@@ -221,10 +221,7 @@ fn a_stall_fails_started_puts_before_the_library_is_polled() {
     for put in [&mut first.put, &mut other.put, &mut hangs.put] {
         let put = put.try_recv().unwrap();
         assert!(!put.over, "{put:?}");
-        assert!(
-            matches!(&put.result, Err(FabricError::Local(detail)) if detail.contains("stood still for 5")),
-            "{put:?}"
-        );
+        assert!(matches!(&put.result, Err(FabricError::Local(detail)) if detail.contains("stalled for 5")), "{put:?}");
     }
     assert!(first.is_over() && other.is_over() && !later.is_over());
     let mut aborted = bench.aborted.borrow().clone();
