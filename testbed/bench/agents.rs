@@ -96,7 +96,7 @@ impl Mesh {
             .spawn()
             .unwrap();
         let agent = Agent { name: name.to_owned(), api, child };
-        until(&format!("{name} answers"), || TcpStream::connect(api).is_ok());
+        until(&format!("{name} accepts connections"), || TcpStream::connect(api).is_ok());
         agent
     }
 }
@@ -168,7 +168,7 @@ pub fn load() -> String {
 pub fn until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < WAIT_TIMEOUT, "still not true: {what}");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }

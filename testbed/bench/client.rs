@@ -8,7 +8,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 /// Maximum response size in bytes.
-const MAX_ANSWER: usize = 1 << 20;
+const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
 /// The result of a run: request latencies, duration, and the number of requests that got no lease.
 pub struct Load {
@@ -47,7 +47,6 @@ pub async fn run(server: SocketAddr, script: &Script, connections: usize, time: 
         latencies_us.extend(latencies);
         unleased += without_lease;
     }
-    latencies_us.sort_unstable();
     Load { latencies_us, elapsed: start.elapsed(), unleased }
 }
 
@@ -95,11 +94,11 @@ impl Connection {
     async fn call(&mut self, request: &[u8]) -> &[u8] {
         self.stream.write_all(request).await.unwrap();
         self.buffer.clear();
-        let mut whole = None;
+        let mut range = None;
         loop {
             assert!(self.stream.read_buf(&mut self.buffer).await.unwrap() > 0, "the server hung up");
-            whole = whole.or_else(|| body_range(&self.buffer));
-            if let Some((body, end)) = whole
+            range = range.or_else(|| body_range(&self.buffer));
+            if let Some((body, end)) = range
                 && self.buffer.len() >= end
             {
                 return &self.buffer[body..end];
@@ -115,7 +114,7 @@ fn body_range(response: &[u8]) -> Option<(usize, usize)> {
     assert!(text.starts_with("HTTP/1.1 200"), "{}", String::from_utf8_lossy(response));
     let length = text.lines().find_map(|line| line.strip_prefix("content-length: ")).unwrap();
     let length: usize = length.parse().unwrap();
-    assert!(length <= MAX_ANSWER);
+    assert!(length <= MAX_RESPONSE_BYTES);
     Some((head + 4, head + 4 + length))
 }
 

@@ -16,7 +16,7 @@ use client::Script;
 use seam::unstable::quantile;
 
 const CANDIDATES: usize = 8;
-const QUESTION: &str = r#"{"workload":"batch","kv_bytes":65536}"#;
+const REQUEST: &str = r#"{"workload":"batch","kv_bytes":65536}"#;
 const SEGMENT_BYTES: u64 = 64 << 20;
 
 fn main() {
@@ -29,10 +29,10 @@ fn decisions() {
     let mesh = Mesh::new("lan");
     let _decode = mesh.decode("d0", true);
     let prefill = mesh.prefill("p0", CANDIDATES);
-    until("a host has room", || prefill.post("/v1/route", QUESTION).contains("\"lease\":{"));
+    until("a host has capacity", || prefill.post("/v1/route", REQUEST).contains("\"lease\":{"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-    let script = Script::post("/v1/route", QUESTION, true);
-    println!("{:>10} {:>16} {:>22} {:>8}", "decisions", "µs a route", "ms to find none", "MB");
+    let script = Script::post("/v1/route", REQUEST, true);
+    println!("{:>10} {:>16} {:>22} {:>8}", "decisions", "µs per route", "ms per lookup miss", "MB");
     let mut made = 0;
     for wanted in [1_000, 10_000, 100_000, 1_000_000] {
         let (before, cpu_s) = (made, prefill.cpu_s());

@@ -177,7 +177,10 @@ fn sender() {
     let (sampled, routed) = (sampled(), routed());
     each::print("journal/sender/health sample", BATCH as u32, || send(&journal, &sampled, BATCH));
     each::print("journal/sender/policy route", BATCH as u32, || send(&journal, &routed, BATCH));
-    assert!(!metrics.render().contains("seam_queue_dropped_total{"), "a turn was lost: the figures are too good");
+    assert!(
+        !metrics.render().contains("seam_queue_dropped_total{"),
+        "the journal dropped a step, so the times are too low"
+    );
 }
 
 /// Measures the writer's steps per second from the difference between a large and a small batch, which excludes its
@@ -195,7 +198,7 @@ fn writer<C: Recorded>(name: &str, taken: &Taken<C>) {
     let rounds: Vec<(f64, f64)> = (0..ROUNDS).map(|_| (time(small), time(large))).collect();
     let (short, long) = (median(rounds.iter().map(|r| r.0).collect()), median(rounds.iter().map(|r| r.1).collect()));
     let a_second = (large - small) as f64 / (long - short);
-    println!("journal/writer/{name}: {a_second:.0} turns a second ({:.1} ms for {large})", long * 1e3);
+    println!("journal/writer/{name}: {a_second:.0} steps per second ({:.1} ms for {large})", long * 1e3);
 }
 
 fn main() {

@@ -44,12 +44,12 @@ fn main() {
     encoder.finish().unwrap().into_inner().unwrap();
 
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    println!("{rows} rows, {CANDIDATES} a request, {} bytes; load {}", plain.metadata().unwrap().len(), load.trim());
-    println!("{:10} {:6} {:>8} {:>12} {:>14}", "profile", "input", "s", "rows/s", "most RSS MB");
+    println!("{rows} rows, {CANDIDATES} per request, {} bytes; load {}", plain.metadata().unwrap().len(), load.trim());
+    println!("{:10} {:6} {:>8} {:>12} {:>14}", "profile", "input", "s", "rows/s", "peak RSS MB");
     for profile in [Profile::Reference, Profile::Mesh] {
         for (input, path) in [("plain", &plain), ("gzip", &packed)] {
             let seconds = run(profile, path, &folder.path().join("choices.csv"), rows);
-            println!("{profile:10} {input:6} {seconds:>8.2} {:>12.0} {:>14.1}", rows as f64 / seconds, most_rss_mb());
+            println!("{profile:10} {input:6} {seconds:>8.2} {:>12.0} {:>14.1}", rows as f64 / seconds, peak_rss_mb());
         }
     }
 }
@@ -108,7 +108,7 @@ fn write(out: &mut impl Write, rows: u64) -> std::io::Result<()> {
 }
 
 /// Peak resident memory of this process, in MB.
-fn most_rss_mb() -> f64 {
+fn peak_rss_mb() -> f64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
     line.and_then(|line| line.trim().split(' ').next()?.parse::<f64>().ok()).map_or(f64::NAN, |kib| kib / 1024.0)

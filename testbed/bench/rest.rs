@@ -31,7 +31,7 @@ fn main() {
         })
         .collect();
     for agent in &agents {
-        until("everyone knows everyone", || {
+        until("every agent sees all members alive", || {
             agent.get("/v1/members").matches("\"state\":\"alive\"").count() as u64 == count
         });
     }

@@ -19,9 +19,10 @@ use axum::body::Bytes;
 use axum::http::header::CONTENT_TYPE;
 use axum::routing::post;
 use client::Script;
+use seam::unstable::quantile;
 
 /// The request body. It uses a tolerant class, because the benchmark's own load makes paths look gray.
-fn question(dry_run: bool) -> String {
+fn request_body(dry_run: bool) -> String {
     format!(r#"{{"workload":"batch","kv_bytes":65536,"dry_run":{dry_run}}}"#)
 }
 
@@ -59,20 +60,20 @@ fn main() {
     let mesh = Mesh::new("lan");
     let decode = mesh.decode("d0", true);
     let prefill = mesh.prefill("p0", candidates);
-    let mut answer = String::new();
-    until("every path is known, and a host has room", || {
-        answer = prefill.post("/v1/route", &question(true));
-        answer.matches("\"path_state\"").count() == candidates && answer.contains("\"outcome\":\"admitted\"")
+    let mut response = String::new();
+    until("every path is known, and a host has capacity", || {
+        response = prefill.post("/v1/route", &request_body(true));
+        response.matches("\"path_state\"").count() == candidates && response.contains("\"outcome\":\"admitted\"")
     });
-    let (empty, empty_address) = start_empty(answer.len());
+    let (empty, empty_address) = start_empty(response.len());
 
     let agents = vec![prefill.pid(), decode.pid()];
     let mode = |name, server, pids, script| Mode { name, server, pids, script, rounds: Vec::new(), unleased: 0 };
     let mut modes = [
-        mode("empty", empty_address, vec![empty.0.id()], Script::post("/empty", &question(true), false)),
-        mode("dry run", prefill.api, agents.clone(), Script::post("/v1/route", &question(true), false)),
-        mode("lease", prefill.api, agents.clone(), Script::post("/v1/route", &question(false), true)),
-        mode("brief", prefill.api, agents, Script::post("/v1/route?candidates=false", &question(false), true)),
+        mode("empty", empty_address, vec![empty.0.id()], Script::post("/empty", &request_body(true), false)),
+        mode("dry run", prefill.api, agents.clone(), Script::post("/v1/route", &request_body(true), false)),
+        mode("lease", prefill.api, agents.clone(), Script::post("/v1/route", &request_body(false), true)),
+        mode("brief", prefill.api, agents, Script::post("/v1/route?candidates=false", &request_body(false), true)),
     ];
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for round in 0..=rounds {
@@ -85,19 +86,20 @@ fn main() {
             // The first round only warms up.
             if round > 0 {
                 let count = load.latencies_us.len();
-                let at = |share: f64| f64::from(load.latencies_us[(count as f64 * share) as usize]) / 1e3;
+                let mut latencies_ms: Vec<f64> = load.latencies_us.iter().map(|&us| f64::from(us) / 1e3).collect();
                 mode.rounds.push(Round {
                     per_s: count as f64 / load.elapsed.as_secs_f64(),
-                    p50_ms: at(0.5),
-                    p99_ms: at(0.99),
+                    p50_ms: quantile(&mut latencies_ms, 0.5).unwrap(),
+                    p99_ms: quantile(&mut latencies_ms, 0.99).unwrap(),
                     cpu_us: cpu * 1e6 / count as f64,
                 });
             }
         }
     }
     println!(
-        "{candidates} candidates, {connections} connections, answers of {} bytes, {rounds} rounds of {seconds} s, load {}",
-        answer.len(),
+        "{candidates} candidates, {connections} connections, responses of {} bytes, \
+         {rounds} rounds of {seconds} s, load {}",
+        response.len(),
         load()
     );
     report(&modes);
@@ -138,8 +140,9 @@ fn report(modes: &[Mode]) {
 
 /// Median, minimum and maximum.
 fn spread(mut values: Vec<f64>) -> [f64; 3] {
-    values.sort_by(f64::total_cmp);
-    [values[values.len() / 2], values[0], values[values.len() - 1]]
+    // This sorts the values.
+    let median = quantile(&mut values, 0.5).unwrap();
+    [median, values[0], values[values.len() - 1]]
 }
 
 fn show([median, least, most]: &[f64; 3], digits: usize) -> String {
@@ -171,10 +174,10 @@ fn start_empty(bytes: usize) -> (Server, SocketAddr) {
 
 /// Reads every body and responds with `bytes` bytes.
 fn serve_empty(bytes: usize) {
-    let answer = Bytes::from(vec![b'x'; bytes]);
+    let response = Bytes::from(vec![b'x'; bytes]);
     let handler = post(move |_: Bytes| {
-        let answer = answer.clone();
-        async move { ([(CONTENT_TYPE, "application/json")], answer) }
+        let response = response.clone();
+        async move { ([(CONTENT_TYPE, "application/json")], response) }
     });
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {

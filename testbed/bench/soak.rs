@@ -30,6 +30,7 @@ use seam::api::{Done, TransferResult};
 use seam::client::Client;
 use seam::model::LeaseId;
 use seam::policy::record::DecisionRecord;
+use seam::unstable::quantile;
 use serde_json::{Value, json};
 use support::process::{Process, Setup, Site, request, until};
 use tokio::time::{Instant, interval, sleep};
@@ -39,9 +40,10 @@ const SESSIONS: usize = 8;
 const CALLERS: usize = 3;
 const PAUSE: Duration = Duration::from_millis(40);
 /// Time between two faults.
-const CALM: Duration = Duration::from_secs(7);
-const REMEMBERED: u64 = 65_536;
-const REMEMBERED_FOR_S: u64 = 600;
+const FAULT_INTERVAL: Duration = Duration::from_secs(7);
+/// The size of the request history, and how long it keeps a request.
+const HISTORY_REQUESTS: u64 = 65_536;
+const HISTORY_S: u64 = 600;
 /// Memory allowed per retained request, including its record.
 const REQUEST_BYTES: u64 = 2_560;
 /// The largest request.
@@ -71,7 +73,7 @@ fn count(cell: &Cell<u64>) -> u64 {
 /// One host's resource use, sampled each second.
 struct Series {
     name: &'static str,
-    /// Whether it remembers requests.
+    /// Whether it routes requests, and so keeps a history of them.
     routes: bool,
     rss: RefCell<Vec<u64>>,
     descriptors: RefCell<Vec<u64>>,
@@ -120,20 +122,20 @@ async fn soak(length: Duration) {
                 series.read(agent);
             }
             requests.borrow_mut().push(tally.requests.get());
-            assert!(d0.leases().await.len() <= SESSIONS, "never beyond what fits");
+            assert!(d0.leases().await.len() <= SESSIONS, "d0 granted more leases than it has sessions");
         }
     };
-    let disturbing = disturb(&p0, &d0, d1, end);
-    let (_, (), d1) = tokio::join!(futures_util::future::join_all(callers), sampling, disturbing);
+    let faults = inject_faults(&p0, &d0, d1, end);
+    let (_, (), d1) = tokio::join!(futures_util::future::join_all(callers), sampling, faults);
 
     println!("{tally:?}");
-    assert!(tally.delivered.get() > tally.failed.get(), "most bytes arrive");
+    assert!(tally.delivered.get() > tally.failed.get(), "at least half of the transfers failed");
     until("every lease has ended", async || {
         let holders = p0.leases().await.len() + p1.leases().await.len();
         holders + d0.leases().await.len() + d1.leases().await.len() == 0
     })
     .await;
-    let grown: Vec<String> = series.iter().flat_map(|series| judge(series, &requests.borrow())).collect();
+    let grown: Vec<String> = series.iter().flat_map(|series| check_growth(series, &requests.borrow())).collect();
     assert!(grown.is_empty(), "{}", grown.join("\n"));
 }
 
@@ -182,22 +184,22 @@ async fn release(apis: &[(&str, String); 2], lease: LeaseId) {
 }
 
 /// Injects one fault after another, with pauses between. The killed decode host is restarted.
-async fn disturb(p0: &Process, d0: &Process, mut d1: Process, end: Instant) -> Process {
+async fn inject_faults(p0: &Process, d0: &Process, mut d1: Process, end: Instant) -> Process {
     let mut round = 0u32;
-    sleep(CALM).await;
-    while Instant::now() + CALM < end {
+    sleep(FAULT_INTERVAL).await;
+    while Instant::now() + FAULT_INTERVAL < end {
         match round % 3 {
             0 => {
                 let faults = json!({"rail": "r0", "mode": "degraded", "base_ms": 20.0});
                 let _: Done = p0.client.put("/v1/faults", &faults).await.unwrap();
-                sleep(CALM / 2).await;
+                sleep(FAULT_INTERVAL / 2).await;
                 let _: Done = p0.client.put("/v1/faults", &json!({"rail": "r0"})).await.unwrap();
             }
             1 => [p0, d0].into_iter().for_each(|agent| agent.signal(Signal::HUP)),
             _ => restart(&mut d1).await,
         }
         round += 1;
-        sleep(CALM).await;
+        sleep(FAULT_INTERVAL).await;
     }
     d1
 }
@@ -211,21 +213,21 @@ async fn restart(host: &mut Process) {
 }
 
 /// Prints a host's resource use, and returns what grew.
-fn judge(series: &Series, requests: &[u64]) -> Vec<String> {
+fn check_growth(series: &Series, requests: &[u64]) -> Vec<String> {
     let length = series.rss.borrow().len();
     // The request history is full after ten minutes, which a short run does not reach.
-    let warm = if length as u64 > REMEMBERED_FOR_S * 3 / 2 { REMEMBERED_FOR_S as usize + 30 } else { length / 5 };
+    let warm = if length as u64 > HISTORY_S * 3 / 2 { HISTORY_S as usize + 30 } else { length / 5 };
     let third = (length - warm) / 3;
     let (first, last) = (warm..warm + third, length - third..length);
     let of = |values: &[u64], range: &std::ops::Range<usize>| median(&values[range.clone()]);
     // Use the peak number of retained requests, since the allocator keeps freed memory. This host gets half of the
     // requests.
-    let remembered = |until: usize| {
-        let at = |at: usize| (requests[at] - requests[at.saturating_sub(REMEMBERED_FOR_S as usize)]) / 2;
-        (0..until).map(at).max().unwrap_or(0).min(REMEMBERED)
+    let retained = |until: usize| {
+        let at = |at: usize| (requests[at] - requests[at.saturating_sub(HISTORY_S as usize)]) / 2;
+        (0..until).map(at).max().unwrap_or(0).min(HISTORY_REQUESTS)
     };
     let new = match series.routes {
-        true => remembered(last.end).saturating_sub(remembered(first.start)),
+        true => retained(last.end).saturating_sub(retained(first.start)),
         false => 0,
     };
     let mut grown = Vec::new();
@@ -237,8 +239,8 @@ fn judge(series: &Series, requests: &[u64]) -> Vec<String> {
         let values = values.borrow();
         let (before, after) = (of(&values, &first), of(&values, &last));
         let line = format!(
-            "{} {what}: median {before} in the first third, {after} in the last, at most {} in all; \
-             allowed {allowed} more, {new} requests are remembered more",
+            "{} {what}: median {before} in the first third, {after} in the last, peak {}; \
+             allowed growth {allowed}, with {new} more requests in the history",
             series.name,
             values.iter().max().unwrap()
         );
@@ -251,7 +253,6 @@ fn judge(series: &Series, requests: &[u64]) -> Vec<String> {
 }
 
 fn median(values: &[u64]) -> u64 {
-    let mut values = values.to_vec();
-    values.sort_unstable();
-    values[values.len() / 2]
+    let mut values: Vec<f64> = values.iter().map(|&value| value as f64).collect();
+    quantile(&mut values, 0.5).unwrap() as u64
 }

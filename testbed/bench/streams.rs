@@ -16,20 +16,21 @@ use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use hyper_util::rt::TokioIo;
 use seam::unstable::mock::{Engine, Options, Role};
+use seam::unstable::quantile;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
 /// Streams started per second.
 const RATE: u64 = 500;
-const WORD_EVERY: Duration = Duration::from_secs(1);
+const TIME_PER_TOKEN: Duration = Duration::from_secs(1);
 
 /// State shared by all streams.
 #[derive(Default)]
 struct Shared {
     open: AtomicUsize,
-    counts: AtomicBool,
-    /// Token delays in microseconds.
-    delays: Mutex<Vec<u32>>,
+    is_measuring: AtomicBool,
+    /// Token delays in milliseconds.
+    delays: Mutex<Vec<f64>>,
     broken: AtomicUsize,
 }
 
@@ -51,7 +52,7 @@ fn main() {
     );
     let agent = mesh.agent("g0", "decode", true, &more);
     until("the gateway knows its engine", || agent.get("/metrics").contains("seam_gateway_engines{state=\"up\"} 1"));
-    println!("load {}, the gateway at rest: {:.1} MB", load(), megabytes(&agent));
+    println!("load {}, the idle gateway: {:.1} MB", load(), megabytes(&agent));
 
     let shared = Arc::new(Shared::default());
     let target = if is_direct { engine } else { gateway };
@@ -69,23 +70,20 @@ fn main() {
         while shared.open.load(Ordering::Relaxed) + shared.broken.load(Ordering::Relaxed) < streams as usize {
             sleep(Duration::from_millis(50)).await;
         }
-        sleep(2 * WORD_EVERY).await;
+        sleep(2 * TIME_PER_TOKEN).await;
         let (cpu, memory) = (agent.cpu_s(), megabytes(&agent));
-        shared.counts.store(true, Ordering::Relaxed);
+        shared.is_measuring.store(true, Ordering::Relaxed);
         sleep(Duration::from_secs(seconds)).await;
-        shared.counts.store(false, Ordering::Relaxed);
+        shared.is_measuring.store(false, Ordering::Relaxed);
         let busy = (agent.cpu_s() - cpu) / seconds as f64;
         let mut delays = std::mem::take(&mut *shared.delays.lock().unwrap());
-        delays.sort_unstable();
-        let at = |share: f64| f64::from(delays[((delays.len() - 1) as f64 * share) as usize]) / 1_000.0;
+        let [p50, p99, max] = [0.5, 0.99, 1.0].map(|share| quantile(&mut delays, share).unwrap());
         println!(
-            "{} streams, {} broken, {} words in {seconds} s; delay of a word in ms: p50 {:.1}, p99 {:.1}, most {:.1}",
+            "{} streams, {} broken, {} tokens in {seconds} s; \
+             token delay in ms: p50 {p50:.1}, p99 {p99:.1}, max {max:.1}",
             shared.open.load(Ordering::Relaxed),
             shared.broken.load(Ordering::Relaxed),
             delays.len(),
-            at(0.5),
-            at(0.99),
-            at(1.0),
         );
         println!(
             "the gateway: {:.0} % of a core, {memory:.0} MB, {:.0} MB at the end",
@@ -108,18 +106,18 @@ async fn listen(target: SocketAddr, shared: &Shared) -> Option<()> {
     let body = br#"{"model": "tiny", "prompt": "Once", "stream": true}"#;
     let request = Request::post("/v1/completions").header("host", "gateway");
     let request = request.header("content-type", "application/json").body(Full::from(Bytes::from_static(body)));
-    let mut answer = sender.send_request(request.unwrap()).await.ok()?;
-    if !answer.status().is_success() {
+    let mut response = sender.send_request(request.unwrap()).await.ok()?;
+    if !response.status().is_success() {
         return None;
     }
     shared.open.fetch_add(1, Ordering::Relaxed);
-    while let Some(frame) = answer.frame().await {
+    while let Some(frame) = response.frame().await {
         let data = frame.ok()?.into_data().ok()?;
         let now = UNIX_EPOCH.elapsed().ok()?.as_micros() as u64;
-        if shared.counts.load(Ordering::Relaxed) {
+        if shared.is_measuring.load(Ordering::Relaxed) {
             let text = std::str::from_utf8(&data).unwrap();
             let sent: u64 = text.split_once("\"sent_us\":")?.1.split_once('}')?.0.parse().ok()?;
-            shared.delays.lock().unwrap().push(now.saturating_sub(sent) as u32);
+            shared.delays.lock().unwrap().push(now.saturating_sub(sent) as f64 / 1e3);
         }
     }
     None
@@ -129,7 +127,7 @@ async fn listen(target: SocketAddr, shared: &Shared) -> Option<()> {
 fn engine() -> Engine {
     let options = Options {
         role: Role::Decode,
-        token_time: WORD_EVERY,
+        token_time: TIME_PER_TOKEN,
         // Longer than any run.
         output_tokens: 4_000,
         max_seqs: 65_536,

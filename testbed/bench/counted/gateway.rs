@@ -23,13 +23,13 @@ pub struct Sizes {
     pub ranks: u32,
     /// Without agents, the gateway also chooses the decode endpoint.
     pub has_agents: bool,
-    pub under_way: usize,
+    pub in_flight: usize,
     pub prompt_bytes: usize,
     /// Blocks in each engine's cache, which is full.
     pub blocks: usize,
 }
 
-pub const USUAL: Sizes = Sizes { engines: 2, ranks: 1, has_agents: true, under_way: 0, prompt_bytes: 1_024, blocks: 0 };
+pub const USUAL: Sizes = Sizes { engines: 2, ranks: 1, has_agents: true, in_flight: 0, prompt_bytes: 1_024, blocks: 0 };
 
 pub fn requests(sizes: Sizes) -> Work {
     let mut router = Router::new(0);
@@ -58,7 +58,7 @@ pub fn requests(sizes: Sizes) -> Work {
         let request = begin(&mut router);
         step(&mut router, Input::End(request));
     }
-    for _ in 0..sizes.under_way {
+    for _ in 0..sizes.in_flight {
         begin(&mut router);
     }
     Box::new(move |_| {

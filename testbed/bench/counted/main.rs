@@ -38,7 +38,7 @@ fn main() {
             blocks: 65_536,
             ..gateway::USUAL
         }),
-        "gateway-requests" => gateway::requests(gateway::Sizes { under_way: size, ..gateway::USUAL }),
+        "gateway-requests" => gateway::requests(gateway::Sizes { in_flight: size, ..gateway::USUAL }),
         "gateway-prompt" => gateway::requests(gateway::Sizes { prompt_bytes: size, ..gateway::USUAL }),
         "gateway-prefixes" => gateway::requests(gateway::Sizes { blocks: size, ..gateway::USUAL }),
         other => panic!("found the subject {other:?}, allowed those of testbed/bench/instructions"),

@@ -1,4 +1,4 @@
-//! A load generator that acts as gateways and engines do.
+//! A load generator that routes, transfers and releases, as gateways and engines do.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -26,12 +26,12 @@ pub(crate) struct Load {
     pub(crate) leased: Cell<u64>,
     pub(crate) delivered: Cell<u64>,
     /// The host, request and time of each response, newest last.
-    answers: RefCell<Vec<Answer>>,
+    responses: RefCell<Vec<Response>>,
 }
 
-/// A request that was decided.
+/// A response to a route request.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) by: String,
     pub(crate) record: DecisionRecord,
     /// When the response arrived, in milliseconds since the Unix epoch.
@@ -45,36 +45,37 @@ pub(crate) fn wall_ms() -> u64 {
 
 impl Load {
     /// Registers a host.
-    pub(crate) fn joined(&self, host: &Process) {
+    pub(crate) fn register(&self, host: &Process) {
         self.hosts.borrow_mut().push((host.name.clone(), host.api.to_string()));
     }
 
     /// Takes the responses recorded since the last call.
-    pub(crate) fn take_answers(&self) -> Vec<Answer> {
-        self.answers.take()
+    pub(crate) fn take_responses(&self) -> Vec<Response> {
+        self.responses.take()
     }
 
     /// Counts the untaken responses from `host`; for a decode host, those that chose it.
-    pub(crate) fn reached(&self, host: &str) -> usize {
-        let chose = |answer: &Answer| answer.record.lease.as_ref().is_some_and(|lease| lease.id.node.as_str() == host);
-        self.answers.borrow().iter().filter(|answer| answer.by == host || chose(answer)).count()
+    pub(crate) fn handled_by(&self, host: &str) -> usize {
+        let chose =
+            |response: &Response| response.record.lease.as_ref().is_some_and(|lease| lease.id.node.as_str() == host);
+        self.responses.borrow().iter().filter(|response| response.by == host || chose(response)).count()
     }
 
-    /// Runs one caller of a prefill host: route, transfer and release until `goes_on` returns false. Retries while the
-    /// host is down.
-    pub(crate) async fn call(&self, host: &str, goes_on: impl Fn(u64) -> bool) {
+    /// Runs one caller of a prefill host: route, transfer and release until `should_continue` returns false.
+    /// Retries while the host is down.
+    pub(crate) async fn call(&self, host: &str, should_continue: impl Fn(u64) -> bool) {
         let client = self.client(host);
-        while goes_on(self.sent.get()) {
+        while should_continue(self.sent.get()) {
             let number = self.sent.replace(self.sent.get() + 1);
             let kv_bytes = 1 + number * 7_919 % 200_000;
-            let asked = request(CLASSES[number as usize % CLASSES.len()], kv_bytes);
-            let Ok(record) = client.post::<DecisionRecord>("/v1/route", &asked).await else {
+            let route = request(CLASSES[number as usize % CLASSES.len()], kv_bytes);
+            let Ok(record) = client.post::<DecisionRecord>("/v1/route", &route).await else {
                 sleep(PAUSE).await;
                 continue;
             };
             self.answered.set(self.answered.get() + 1);
             let lease = record.lease.as_ref().map(|lease| lease.id.clone());
-            self.answers.borrow_mut().push(Answer { by: host.to_owned(), record, at_ms: wall_ms() });
+            self.responses.borrow_mut().push(Response { by: host.to_owned(), record, at_ms: wall_ms() });
             let Some(lease) = lease else {
                 sleep(PAUSE).await;
                 continue;

@@ -31,18 +31,19 @@ mod support {
 const USAGE: &str = "mesh [REQUESTS] | kills [TIMES [SEED]]";
 
 fn main() {
-    let said: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    let number = |at: usize| said.get(at).map(|text| text.parse::<u64>().unwrap_or_else(|_| panic!("{text}: {USAGE}")));
+    let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
+    let number =
+        |at: usize| arguments.get(at).map(|text| text.parse::<u64>().unwrap_or_else(|_| panic!("{text}: {USAGE}")));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let began = std::time::Instant::now();
-    match said.first().map(String::as_str) {
+    match arguments.first().map(String::as_str) {
         Some("mesh") => runtime.block_on(mesh::run(number(1).unwrap_or(mesh::REQUESTS))),
         Some("kills") => {
             let seed = number(2).unwrap_or_else(|| u64::from(std::process::id()));
-            runtime.block_on(kills::run(number(1).unwrap_or(kills::SHORT), seed));
+            runtime.block_on(kills::run(number(1).unwrap_or(kills::DEFAULT_KILLS), seed));
         }
-        _ => panic!("found {said:?}, allowed {USAGE}"),
+        _ => panic!("found {arguments:?}, allowed {USAGE}"),
     }
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    println!("held, in {:.0} s; load {}", began.elapsed().as_secs_f64(), load.trim());
+    println!("passed in {:.0} s; load {}", began.elapsed().as_secs_f64(), load.trim());
 }

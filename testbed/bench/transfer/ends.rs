@@ -19,7 +19,7 @@ use crate::tcp::{self, Tcp};
 
 /// The argument that makes this program the receiver.
 pub(crate) const RECEIVER: &str = "receiver";
-/// The node that receives.
+/// The receiver's node name.
 const RECEIVES: &str = "d";
 const LIMIT: Duration = Duration::from_secs(60);
 
@@ -35,7 +35,7 @@ pub(crate) enum Kind {
 impl Kind {
     /// The backends that this build includes and this host supports.
     pub(crate) fn here() -> Vec<Self> {
-        #[allow(unused_mut, reason = "a build may have no more")]
+        #[allow(unused_mut, reason = "only builds with nixl or ucx add to it")]
         let mut here = vec![Self::Quic];
         #[cfg(feature = "nixl")]
         match seam::transport::nixl::find(super::plain::nixl_library().as_deref()) {

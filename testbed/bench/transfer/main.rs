@@ -13,6 +13,7 @@ mod tcp;
 use std::collections::BTreeMap;
 
 use ends::{Kind, Sender};
+use seam::unstable::quantile;
 
 /// The same allocator as the agent.
 #[global_allocator]
@@ -38,13 +39,11 @@ impl Table {
 }
 
 fn median(values: &[f64]) -> f64 {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    sorted[sorted.len() / 2]
+    quantile(&mut values.to_vec(), 0.5).unwrap()
 }
 
 /// The baseline that a backend is compared with.
-fn beside(name: &str) -> Option<&'static str> {
+fn baseline(name: &str) -> Option<&'static str> {
     Some(match name {
         "quic write" | tcp::HASHED => tcp::BARE,
         "nixl put" | "nixl write" => plain::NIXL,
@@ -111,7 +110,7 @@ fn main() {
 }
 
 fn print(table: &Table, probes: &BTreeMap<&str, Vec<f64>>, sizes: &[u64], load_before: f64) {
-    println!("GB/s, medians [least, most]; load {load_before:.1} before, {:.1} after", plain::load());
+    println!("GB/s, medians [min, max]; load {load_before:.1} before, {:.1} after", plain::load());
     print!("{:<28}", "bytes");
     sizes.iter().for_each(|bytes| print!("{bytes:>22}"));
     println!();
@@ -131,21 +130,17 @@ fn print(table: &Table, probes: &BTreeMap<&str, Vec<f64>>, sizes: &[u64], load_b
             json.push(serde_json::json!({"name": name, "bytes": bytes, "gb_per_s": values}));
         }
         println!();
-        let ratio = |bytes: &u64| Some(table.median(name, *bytes)? / table.median(beside(name)?, *bytes)?);
+        let ratio = |bytes: &u64| Some(table.median(name, *bytes)? / table.median(baseline(name)?, *bytes)?);
         if sizes.iter().any(|bytes| ratio(bytes).is_some()) {
-            print!("{:<28}", format!("  of {}", beside(name).unwrap_or_default()));
+            print!("{:<28}", format!("  of {}", baseline(name).unwrap_or_default()));
             sizes.iter().for_each(|bytes| print!("{:>22}", ratio(bytes).map_or("–".into(), |r| format!("{r:.2}"))));
             println!();
         }
     }
     for (name, times) in probes {
-        let mut sorted = times.clone();
-        sorted.sort_by(f64::total_cmp);
-        let at = |part: usize| sorted[(sorted.len() * part / 100).min(sorted.len() - 1)];
-        println!("probe of 64 B over {name}: p50 {:.0} µs, p99 {:.0} µs", at(50), at(99));
-        json.push(
-            serde_json::json!({"name": format!("{name} probe"), "bytes": 64, "us": {"p50": at(50), "p99": at(99)}}),
-        );
+        let [p50, p99] = [0.5, 0.99].map(|share| quantile(&mut times.clone(), share).unwrap());
+        println!("probe of 64 B over {name}: p50 {p50:.0} µs, p99 {p99:.0} µs");
+        json.push(serde_json::json!({"name": format!("{name} probe"), "bytes": 64, "us": {"p50": p50, "p99": p99}}));
     }
     println!("{}", serde_json::Value::from(json));
 }

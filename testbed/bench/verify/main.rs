@@ -15,23 +15,23 @@ const LOOK: Duration = Duration::from_millis(20);
 
 fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).filter(|argument| argument != "--bench").collect();
-    let said = |option| arguments.iter().position(|argument| argument == option).map(|at| &arguments[at + 1]);
-    let turns: usize = said("--turns").map_or(1_000_000, |turns| turns.parse().unwrap());
+    let value_of = |option| arguments.iter().position(|argument| argument == option).map(|at| &arguments[at + 1]);
+    let turns: usize = value_of("--turns").map_or(1_000_000, |turns| turns.parse().unwrap());
 
     let folder = tempfile::tempdir().unwrap();
-    let dir = said("--dir").map_or(folder.path(), Path::new);
+    let dir = value_of("--dir").map_or(folder.path(), Path::new);
     let began = Instant::now();
     let written = incarnation::write(dir, turns);
     let took = began.elapsed().as_secs_f64();
     let load = std::fs::read_to_string("/proc/loadavg").unwrap_or_default();
-    println!("{turns} turns ({written}), made in {took:.0} s; load {}", load.trim());
-    println!("{:28} {:>8} {:>12} {:>14}", "seamctl replay", "s", "turns/s", "most RSS MB");
+    println!("{turns} steps ({written}), generated in {took:.0} s; load {}", load.trim());
+    println!("{:28} {:>8} {:>12} {:>14}", "seamctl replay", "s", "steps/s", "peak RSS MB");
     for options in [&[] as &[&str], &["--verify"], &["--profile", "reference", "--policy", "round_robin"]] {
-        let (seconds, rss_mb, said) = replay(dir, options);
-        let name = if options.is_empty() { "(what is there)".to_owned() } else { options.join(" ") };
+        let (seconds, rss_mb, output) = replay(dir, options);
+        let name = if options.is_empty() { "(no options)".to_owned() } else { options.join(" ") };
         println!("{name:28} {seconds:>8.2} {:>12.0} {rss_mb:>14.1}", turns as f64 / seconds);
         if options.contains(&"--verify") {
-            println!("{}", said.lines().filter(|line| line.starts_with(['I', 'H'])).collect::<Vec<_>>().join("\n"));
+            println!("{}", output.lines().filter(|line| line.starts_with(['I', 'H'])).collect::<Vec<_>>().join("\n"));
         }
     }
 }
@@ -48,7 +48,7 @@ fn replay(dir: &Path, options: &[&str]) -> (f64, f64, String) {
         .unwrap();
     // Read while it runs, because it blocks on a full pipe.
     let mut stdout = child.stdout.take().unwrap();
-    let said = std::thread::spawn(move || std::io::read_to_string(&mut stdout).unwrap());
+    let output = std::thread::spawn(move || std::io::read_to_string(&mut stdout).unwrap());
     let mut most: f64 = 0.0;
     let status = loop {
         most = most.max(most_rss_mb(child.id()).unwrap_or(0.0));
@@ -59,7 +59,7 @@ fn replay(dir: &Path, options: &[&str]) -> (f64, f64, String) {
     };
     let seconds = began.elapsed().as_secs_f64();
     assert!(status.success(), "{options:?}: {status}");
-    (seconds, most, said.join().unwrap())
+    (seconds, most, output.join().unwrap())
 }
 
 /// Peak resident memory of a process in MB, or `None` once it has exited.

@@ -11,7 +11,7 @@ pub fn run(data: &[u8]) {
             let again = Config::from_toml(&written, "fuzz").expect("the effective configuration is valid");
             assert_eq!(again.hash(), config.hash());
         }
-        Err(error) => assert!(!error.problems.is_empty(), "an error without a problem"),
+        Err(error) => assert!(!error.problems.is_empty(), "the error lists no problem"),
     }
 }
 

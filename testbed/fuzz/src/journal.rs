@@ -39,14 +39,14 @@ fn verify(bytes: &[u8]) {
         verifier.take(item);
     }
     let life = verifier.finish();
-    assert!(items > 0, "not even the head is spoken of");
+    assert!(items > 0, "the segment yielded no item, not even for its header");
     for core in &life.cores {
         // A snapshot can differ too, not only a step.
         assert!(core.verified + core.unverifiable() <= core.turns, "{core:?}");
         let known = core.verified + core.unverifiable() + core.differences + core.departures;
         assert!(known >= core.turns, "{core:?}");
         if let Some(difference) = &core.first_difference {
-            assert!(difference.to_string().len() < 1 << 17, "an endless difference");
+            assert!(difference.to_string().len() < 1 << 17, "the report of a difference is too long");
         }
     }
     serde_json::to_string(&life).expect("a report can be written");

@@ -96,7 +96,7 @@ impl Pair {
         for _ in 0..6 {
             self.pass(150);
         }
-        assert_eq!(self.nodes[0].live_count(), 1, "they have met");
+        assert_eq!(self.nodes[0].live_count(), 1, "the two nodes did not join each other");
     }
 
     fn pass(&mut self, ms: u64) {
@@ -185,7 +185,9 @@ impl Pair {
         self.nodes[0].step(self.now, input, &mut out);
         while let Some(output) = out.pop() {
             match output {
-                Output::Packet { bytes, .. } => assert!(bytes.len() <= MAX_PACKET, "a packet of {}", bytes.len()),
+                Output::Packet { bytes, .. } => {
+                    assert!(bytes.len() <= MAX_PACKET, "oversized packet: {} bytes", bytes.len())
+                }
                 Output::Sign { kind, seq, bytes } => {
                     let signature = Blob(WORLD.members[0].1.sign(&bytes));
                     self.nodes[0].step(self.now, Input::Signed { kind, seq, signature }, &mut out);
@@ -200,8 +202,8 @@ impl Pair {
         let node = &self.nodes[0];
         assert!(node.members().count() <= MAX_MEMBERS);
         assert_eq!(node.identity().name, name(0));
-        assert!(node.node_record(&name(0)).is_some(), "its own record is gone");
-        assert!(node.deadline().is_some(), "it has nothing more to do");
+        assert!(node.node_record(&name(0)).is_some(), "the node lost its own record");
+        assert!(node.deadline().is_some(), "the node has no timer left");
         for record in node.records(self.now) {
             record.envelope.kind.form().encode(record.envelope).expect("a record that is kept can be sent");
         }

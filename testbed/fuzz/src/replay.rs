@@ -46,7 +46,7 @@ pub fn run(data: &[u8]) {
                 }
                 summary.write_csv(std::io::sink()).expect("a summary can be written");
             }
-            Err(error) => assert!(error.to_string().len() < 4_096, "an endless error"),
+            Err(error) => assert!(error.to_string().len() < 4_096, "the error message is too long"),
         }
     }
 }

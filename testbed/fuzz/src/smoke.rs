@@ -23,7 +23,7 @@ fn main() -> ExitCode {
     }
     let number = |index: usize, default: u64| match arguments.get(index).map(|text| text.parse()) {
         Some(Err(_)) => {
-            eprintln!("smoke: argument {} is no number", index + 1);
+            eprintln!("smoke: argument {} is not a number", index + 1);
             std::process::exit(2);
         }
         Some(Ok(number)) => number,
@@ -32,7 +32,7 @@ fn main() -> ExitCode {
     let (seconds, seed) = (number(0, 2), number(1, 1));
     let names = arguments.get(2..).unwrap_or_default();
     if let Some(unknown) = names.iter().find(|name| TARGETS.iter().all(|target| target.name != *name)) {
-        eprintln!("smoke: no target {unknown}");
+        eprintln!("smoke: unknown target {unknown}");
         return ExitCode::from(2);
     }
     let chosen = TARGETS.iter().filter(|target| names.is_empty() || names.iter().any(|name| name == target.name));

@@ -11,7 +11,7 @@ pub fn run(data: &[u8]) {
             let written = serde_json::to_vec(&record).expect("a record can be written");
             crate::record::check(&written).expect("a record can be read");
         }
-        Err(error) => assert!(error.to_string().len() < 4_096, "an endless error"),
+        Err(error) => assert!(error.to_string().len() < 4_096, "the error message is too long"),
     }
 }
 
