@@ -7,7 +7,8 @@ from pathlib import Path
 
 from playwright.sync_api import expect, sync_playwright
 
-from agents import Mesh, reached, this_release
+from lib.agents import Mesh, programs_dir
+from lib.processes import reached
 
 SECONDS = 20
 # Timer slack in nanoseconds for all agents except the queried one. Each agent wakes 200 times a second to measure its
@@ -39,29 +40,29 @@ def share(pids: list[int]) -> list[float]:
 
 
 def main() -> None:
-    said = sys.argv[1] if len(sys.argv) > 1 else "64"
-    if not said.isdecimal() or not 8 <= int(said) <= 400:
-        sys.exit(f"agents: found {said!r}, allowed 8 to 400")
-    count = int(said)
+    argument = sys.argv[1] if len(sys.argv) > 1 else "64"
+    if not argument.isdecimal() or not 8 <= int(argument) <= 400:
+        sys.exit(f"agents: found {argument!r}, allowed 8 to 400")
+    count = int(argument)
     roles = {f"decode-{number}": "decode" for number in range(count - count // 5)}
     roles |= {f"prefill-{number}": "prefill" for number in range(count // 5)}
     with Mesh(roles, size="wan") as mesh, sync_playwright() as playwright:
-        room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
-        asked, slack = "prefill-0", Path("/proc/self/timerslack_ns")
+        capacity = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
+        queried, slack = "prefill-0", Path("/proc/self/timerslack_ns")
         for name, role in roles.items():
-            mesh.configure(name, role, RAIL + room * (role == "decode"))
-            slack.write_text("0" if name == asked else str(SLACK_NS))
-            mesh.start(this_release(), name)
+            mesh.configure(name, role, RAIL + capacity * (role == "decode"))
+            slack.write_text("0" if name == queried else str(SLACK_NS))
+            mesh.start(programs_dir(), name)
             slack.write_text("0")
             time.sleep(0.1)
         if not reached(
-            lambda: mesh.ask(asked, "GET", "status")["members_alive"] == count, 60
+            lambda: mesh.call(queried, "GET", "status")["members_alive"] == count, 60
         ):
             sys.exit(
-                "FAILED: the agents do not find each other: too many for this machine?"
+                "FAILED: the agents did not form a mesh: too many for this machine?"
             )
-        pids = [mesh.agents[asked].pid]
-        pids += [agent.pid for name, agent in mesh.agents.items() if name != asked]
+        pids = [mesh.agents[queried].pid]
+        pids += [agent.pid for name, agent in mesh.agents.items() if name != queried]
         time.sleep(SECONDS)
         without = share(pids)
         browser = playwright.chromium.launch(executable_path=shutil.which("chromium"))
@@ -70,7 +71,7 @@ def main() -> None:
             page.goto("about:blank")
             time.sleep(6)
             began = time.monotonic()
-            page.goto(mesh.api[asked])
+            page.goto(mesh.api[queried])
             page.wait_for_function("() => document.querySelector('#hosts tr')")
             took = time.monotonic() - began
             ready = page.locator("#hosts .ready").count()
@@ -79,9 +80,9 @@ def main() -> None:
         expect(page.locator("#age")).to_contain_text("live")
         more = [now - was for now, was in zip(watched, without)]
         print(
-            f"its agent takes {watched[0]:.2f} % of a core, {without[0]:.2f} % without"
+            f"the queried agent takes {watched[0]:.2f} % of a core, {without[0]:.2f} % without a page"
         )
-        print(f"each other one {sum(more[1:]) / len(more[1:]):.3f} % more")
+        print(f"each other agent takes {sum(more[1:]) / len(more[1:]):.3f} % more")
 
 
 if __name__ == "__main__":

@@ -8,25 +8,26 @@ import subprocess
 import sys
 from pathlib import Path
 
-from night import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, TOKEN, Night
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
-from agents import this_release, until
+from incident import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, TOKEN, Incident
+from lib.agents import programs_dir
+from lib.processes import until
 
 SHOTS = Path("target/console")
 MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
 VERDICT = re.compile(rf"{SLOW} is slow for everybody since \d\d:\d\d: drain it")
 # Violations observed in any page.
-faults: list[str] = []
+problems: list[str] = []
 
 
 def opened(browser: Browser, url: str) -> Page:
     page = browser.new_page(viewport={"width": 1280, "height": 900})
-    page.on("pageerror", lambda error: faults.append(str(error)))
-    page.on("dialog", lambda dialog: faults.append(f"a script said {dialog.message}"))
+    page.on("pageerror", lambda error: problems.append(str(error)))
+    page.on("dialog", lambda dialog: problems.append(f"an injected script opened a dialog: {dialog.message}"))
     page.on(
         "request",
-        lambda asked: None if asked.url.startswith(url) else faults.append(asked.url),
+        lambda request: None if request.url.startswith(url) else problems.append(request.url),
     )
     page.goto(url)
     return page
@@ -61,8 +62,8 @@ def finds_what_is_wrong(page: Page) -> None:
     page.keyboard.press("Escape")
 
 
-def follows_a_request(night: Night, page: Page) -> None:
-    night.request(MARKUP)
+def follows_a_request(incident: Incident, page: Page) -> None:
+    incident.request(MARKUP)
     page.get_by_label("Request or decision id").fill(MARKUP)
     page.keyboard.press("Enter")
     expect(page.locator("#why")).to_contain_text(f"request {MARKUP} at gateway gateway")
@@ -73,10 +74,10 @@ def follows_a_request(night: Night, page: Page) -> None:
     page.reload()
 
 
-def presses_the_switch(night: Night, page: Page) -> None:
+def switches_modes_and_drains(incident: Incident, page: Page) -> None:
     def modes() -> set[str]:
         question = {"workload": "release", "kv_bytes": 1, "dry_run": True}
-        return {night.ask(name, "POST", "route", question)["mode"] for name in PREFILL}
+        return {incident.call(name, "POST", "route", question)["mode"] for name in PREFILL}
 
     def advise(ttl: str) -> None:
         page.get_by_label("For", exact=True).fill(ttl)
@@ -89,10 +90,10 @@ def presses_the_switch(night: Night, page: Page) -> None:
     advise("30m")
     expect(page.locator("#orders")).to_contain_text(MARKUP)
     until("all hosts advise", lambda: modes() == {"advise"})
-    night.agents[PREFILL[0]].send_signal(signal.SIGHUP)
+    incident.agents[PREFILL[0]].send_signal(signal.SIGHUP)
     expect(page.locator("#history")).to_contain_text(f"{PREFILL[0]} reloaded")
     if modes() != {"advise"}:
-        faults.append("a reload has ended an order")
+        problems.append("a reload has ended an order")
     page.locator("#advise").click()
     advise("2s")
     expect(page.locator("#history")).to_contain_text("over: every host only advises")
@@ -114,15 +115,15 @@ def fits_three_screens(page: Page) -> None:
         page.emulate_media(color_scheme="dark" if dark else "light")
         expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
         if page.evaluate("document.documentElement.scrollWidth") > width:
-            faults.append(f"the page is wider than a {name}")
+            problems.append(f"the page is wider than a {name}")
         page.screenshot(path=SHOTS / f"{name}.png", full_page=True)
     page.set_viewport_size({"width": 1280, "height": 880})
     page.screenshot(path=SHOTS / "console.png")
 
 
-def stays_readable_when_large(night: Night, page: Page) -> None:
+def stays_readable_when_large(incident: Incident, page: Page) -> None:
     """Tests only the page, by giving it an overview of 64 by 256 hosts."""
-    mesh = night.overview()
+    mesh = incident.overview()
 
     def cell(source: int, to: int) -> dict[str, object]:
         state = "degraded_usable" if to == 77 or (source, to) == (9, 200) else "healthy"
@@ -147,41 +148,41 @@ def stays_readable_when_large(night: Night, page: Page) -> None:
     page.reload()
 
 
-def lets_in_whom_it_should(night: Night, browser: Browser) -> None:
-    page = opened(browser, night.api["guarded"])
-    for token, said in (("another", "not this agent's token"), (TOKEN, VERDICT)):
+def enforces_access_control(incident: Incident, browser: Browser) -> None:
+    page = opened(browser, incident.api["guarded"])
+    for token, expected in (("another", "not this agent's token"), (TOKEN, VERDICT)):
         page.get_by_label("token").fill(token)
         page.keyboard.press("Enter")
-        expect(page.get_by_role("heading", level=1)).to_contain_text(said)
+        expect(page.get_by_role("heading", level=1)).to_contain_text(expected)
     page.close()
 
     # A mock engine serves as the foreign origin.
     page = browser.new_page()
-    page.goto(night.start_engine("both") + "/version")
-    api = night.api["decode-0"]
+    page.goto(incident.start_engine("both") + "/version")
+    api = incident.api["decode-0"]
     read = "url => fetch(url).then(() => true, () => false)"
     act = (
         "url => fetch(url, {method: 'POST', mode: 'no-cors'}).then(() => {}, () => {})"
     )
     page.evaluate(act, f"{api}/v1/drain")
     if page.evaluate(read, f"{api}/v1/mesh"):
-        faults.append("a foreign page has read the mesh")
-    if night.ask("decode-0", "GET", "status")["draining"]:
-        faults.append("a foreign page has drained a host")
+        problems.append("a foreign page has read the mesh")
+    if incident.call("decode-0", "GET", "status")["draining"]:
+        problems.append("a foreign page has drained a host")
     page.goto(api.replace("127.0.0.1", "foreign.test"))
     expect(page.locator("#stale")).to_contain_text("by localhost")
     page.close()
 
 
-def shell_says_the_same(night: Night) -> None:
-    def said(*words: str) -> str:
+def seamctl_agrees(incident: Incident) -> None:
+    def output(*words: str) -> str:
         """Returns seamctl's output, or nothing on failure, such as when a busy host confirms an order late."""
-        command = [str(this_release() / "seamctl"), *words, "--agent", night.api[DEAD]]
+        command = [str(programs_dir() / "seamctl"), *words, "--agent", incident.api[DEAD]]
         done = subprocess.run(command, stdout=subprocess.PIPE, check=False, text=True)
         return "" if done.returncode else done.stdout
 
     def says(pattern: str, *words: str) -> None:
-        until(f"seamctl {' '.join(words)}", lambda: re.search(pattern, said(*words)))
+        until(f"seamctl {' '.join(words)}", lambda: re.search(pattern, output(*words)))
 
     says(rf"^{VERDICT.pattern}\nNext: seamctl drain {SLOW}", "status", "--all")
     says(rf">{SLOW}/r0/mock +degraded\w+ +\d\d:\d\d +{SLOW}", "paths", "--all")
@@ -195,44 +196,44 @@ def shell_says_the_same(night: Night) -> None:
     says(r"is empty now, you can stop it", "drain", SLOW, "--wait")
     says(r"is not drained", "undrain", SLOW)
 
-    night.agents[PREFILL[2]].send_signal(signal.SIGSTOP)
+    incident.agents[PREFILL[2]].send_signal(signal.SIGSTOP)
     says(rf"{PREFILL[2]} (does not answer|is down)", "status", "--all")
-    night.agents[PREFILL[2]].send_signal(signal.SIGCONT)
+    incident.agents[PREFILL[2]].send_signal(signal.SIGCONT)
 
 
-def is_honest_about_its_age(night: Night, page: Page) -> None:
-    night.agents["gateway"].send_signal(signal.SIGSTOP)
+def shows_when_it_is_stale(incident: Incident, page: Page) -> None:
+    incident.agents["gateway"].send_signal(signal.SIGSTOP)
     expect(page.locator("#stale")).to_contain_text("Not live")
-    night.agents["gateway"].send_signal(signal.SIGCONT)
+    incident.agents["gateway"].send_signal(signal.SIGCONT)
     expect(page.locator("#stale")).to_be_hidden()
-    night.end("gateway", signal.SIGKILL)
+    incident.stop("gateway", signal.SIGKILL)
     expect(page.locator("#stale")).to_contain_text("the agent does not answer")
 
 
 def main() -> None:
     expect.set_options(timeout=60_000)
-    with Night() as night, sync_playwright() as playwright:
+    with Incident() as incident, sync_playwright() as playwright:
         browser = playwright.chromium.launch(
             executable_path=shutil.which("chromium"),
             args=["--no-proxy-server", "--host-resolver-rules=MAP * 127.0.0.1"],
         )
-        night.begin()
-        page = opened(browser, night.api["gateway"])
+        incident.begin()
+        page = opened(browser, incident.api["gateway"])
         expect(page.get_by_role("heading", level=1)).to_contain_text("all well")
-        night.go_wrong()
+        incident.inject_faults()
         expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
         for number in range(40):
-            night.request(f"night-{number}")
+            incident.request(f"request-{number}")
         fits_three_screens(page)
         finds_what_is_wrong(page)
-        follows_a_request(night, page)
-        presses_the_switch(night, page)
-        stays_readable_when_large(night, page)
-        lets_in_whom_it_should(night, browser)
-        shell_says_the_same(night)
-        is_honest_about_its_age(night, page)
-        if faults:
-            sys.exit("FAILED: " + "; ".join(faults))
+        follows_a_request(incident, page)
+        switches_modes_and_drains(incident, page)
+        stays_readable_when_large(incident, page)
+        enforces_access_control(incident, browser)
+        seamctl_agrees(incident)
+        shows_when_it_is_stale(incident, page)
+        if problems:
+            sys.exit("FAILED: " + "; ".join(problems))
     print(f"passed; screenshots are in {SHOTS}")
 
 

@@ -7,37 +7,18 @@ from pathlib import Path
 from typing import Any
 
 from engines import Engine
-from loopback import HOST, free_ports, get, metric
-from processes import Started
+from lib.agents import start_agent, write_config
+from lib.loopback import HOST, free_ports, get, metric
+from lib.processes import Process
 
 # Prompts are short so that a CPU computes them quickly, but must still be split.
 LOCAL_BELOW_TOKENS = 64
-CONFIG = """\
-[node]
-name = "{name}"
-roles = ["{role}"]
-data_dir = "{state}/{name}"
-
-[mesh]
-bind = "{host}:{mesh}"
-seeds = ["{host}:{seed}"]
-size = "local"
-
-[tls]
-dev = true
-dev_dir = "{state}/ca"
-
-[api]
-bind = "{host}:{api}"
-
-{own}
-"""
 
 
 @dataclass
 class Agent:
     url: str
-    process: Started
+    process: Process
 
     def has_joined(self) -> bool:
         return get(f"{self.url}/readyz") is not None
@@ -95,7 +76,7 @@ def start_one_command(programs: Path, state: Path, flags: list[str]) -> Gateway:
         "--port", str(port), "--set", f"api.bind={HOST}:{api}",
         "--set", f"gateway.local_below_tokens={LOCAL_BELOW_TOKENS}",
     ]  # fmt: skip
-    process = Started("one-command gateway", command, state / f"gateway-{port}.log")
+    process = Process("one-command gateway", command, state / f"gateway-{port}.log")
     agent = Agent(f"http://{HOST}:{api}", process)
     return Gateway(f"http://{HOST}:{port}", agent, programs)
 
@@ -109,25 +90,20 @@ class Mesh:
         self._seed = 0
 
     def start_beside(self, engine: Engine, api: int, more: str) -> Agent:
-        own = f'[engine]\nurl = "{engine.url}"\npriority = true\n{more}'
-        return self._start(engine.name, engine.role, api, own)
+        tables = f'[engine]\nurl = "{engine.url}"\npriority = true\n{more}'
+        return self._start(engine.name, engine.role, api, tables)
 
     def start_gateway(self, name: str, port: int, api: int) -> Gateway:
-        own = f'[gateway]\nbind = "{HOST}:{port}"\n'
-        own += f"local_below_tokens = {LOCAL_BELOW_TOKENS}"
-        agent = self._start(name, "router", api, own)
+        tables = f'[gateway]\nbind = "{HOST}:{port}"\n'
+        tables += f"local_below_tokens = {LOCAL_BELOW_TOKENS}"
+        agent = self._start(name, "router", api, tables)
         return Gateway(f"http://{HOST}:{port}", agent, self._programs)
 
-    def _start(self, name: str, role: str, api: int, own: str) -> Agent:
+    def _start(self, name: str, role: str, api: int, tables: str) -> Agent:
         # The mesh uses UDP, so it can share the port number.
         self._seed = self._seed or api
-        places = {"mesh": api, "api": api, "seed": self._seed}
-        config = self._state / f"{name}.toml"
-        config.write_text(
-            CONFIG.format(
-                name=name, role=role, own=own, state=self._state, host=HOST, **places
-            )
+        config = write_config(
+            self._state, name, role, tables, mesh=api, api=api, seeds=[self._seed], size="local"
         )
-        command: list[str | Path] = [self._programs / "seam-agent", "--config", config]
-        process = Started(f"agent of {name}", command, self._state / f"{name}.log")
-        return Agent(f"http://{HOST}:{places['api']}", process)
+        process = start_agent(self._programs, config, own_session=True)
+        return Agent(f"http://{HOST}:{api}", process)

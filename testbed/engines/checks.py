@@ -8,13 +8,13 @@ from collections.abc import Iterable, Mapping
 from typing import Literal
 
 from agents import Gateway
-from alone import ALIKE, Alone
 from client import Answer
 from engines import ROOT, Engine
 from figures import row
 from prompts import Prompt
+from reference import LOGPROB_TOLERANCE, Reference
 
-Expected = Mapping[Prompt, Alone]
+Expected = Mapping[Prompt, Reference]
 Fleet = Literal["vllm", "sglang"]
 
 
@@ -22,23 +22,23 @@ def compare(answers: Iterable[Answer], expected: Expected) -> None:
     """Fails unless every response matches the reference engine's."""
     same, leads, wrong = 0, [], []
     for answer in answers:
-        alone = expected[answer.request.prompt]
-        lead = None if answer.error else alone.lead(answer)
+        reference = expected[answer.request.prompt]
+        lead = None if answer.error else reference.lead(answer)
         if lead == 0:
             same += 1
-        elif lead is not None and lead < ALIKE:
+        elif lead is not None and lead < LOGPROB_TOLERANCE:
             leads.append(lead)
         else:
             wrong.append(
                 f"{answer.request_id}: {answer.error or repr(answer.text)}"
-                f" instead of {alone.text!r}"
+                f" instead of {reference.text!r}"
             )
     row("  with the same text", same)
-    row("  with another word that is as likely", len(leads))
+    row("  with another token that is equally likely", len(leads))
     if leads:
-        row("    by how much the expected one leads, at most", f"{max(leads):.4f}")
+        row("    largest logprob lead of the expected token", f"{max(leads):.4f}")
     if wrong:
-        raise RuntimeError("\n  ".join([f"{len(wrong)} wrong answers:", *wrong[:10]]))
+        raise RuntimeError("\n  ".join([f"{len(wrong)} wrong responses:", *wrong[:10]]))
 
 
 def check_table(
@@ -70,6 +70,6 @@ def check_table(
     count = re.search(r"^cases: (\d+)$", done.stdout, re.MULTILINE)
     if done.returncode != 0 or count is None:
         raise RuntimeError(
-            f"answers differ, {name}:\n{done.stdout[-9000:]}{done.stderr[-20000:]}"
+            f"responses differ, {name}:\n{done.stdout[-9000:]}{done.stderr[-20000:]}"
         )
     row(name, count[1])

@@ -50,7 +50,7 @@ def ask(client: openai.OpenAI, request: Request, model: str = MODEL) -> Answer:
             answer.text += text or ""
             answer.finish = finish or answer.finish
         if answer.finish is None:
-            answer.error = "it stopped without a reason to finish"
+            answer.error = "the response has no finish_reason"
     except ERRORS as error:
         answer.error = f"{type(error).__name__}: {error}"
     return answer
@@ -66,14 +66,14 @@ def _chat(
     create = client.chat.completions.create
     messages = chat_messages(request.prompt)
     if not request.stream:
-        whole = create(
+        response = create(
             model=model,
             messages=messages,
             max_tokens=MAX_TOKENS,
             temperature=0,
             extra_headers=headers,
         )
-        yield whole.id, whole.choices[0].message.content, whole.choices[0].finish_reason
+        yield response.id, response.choices[0].message.content, response.choices[0].finish_reason
         return
     with create(
         model=model,
@@ -94,14 +94,14 @@ def _completion(
     create = client.completions.create
     [prompt] = request.prompt.messages
     if not request.stream:
-        whole = create(
+        response = create(
             model=model,
             prompt=prompt,
             max_tokens=MAX_TOKENS,
             temperature=0,
             extra_headers=headers,
         )
-        yield whole.id, whole.choices[0].text, whole.choices[0].finish_reason
+        yield response.id, response.choices[0].text, response.choices[0].finish_reason
         return
     with create(
         model=model,

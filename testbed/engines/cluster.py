@@ -14,8 +14,8 @@ import openai
 import engines
 from agents import Gateway, Mesh, start_one_command
 from engines import Engine, Role
-from loopback import HOST, free_ports, get
-from processes import Started, end_all, wait_until
+from lib.loopback import HOST, free_ports, get
+from lib.processes import Process, stop_all, wait_until
 
 ROLES: dict[str, Role] = {
     "prefill-0": "prefill",
@@ -42,7 +42,7 @@ class Cluster:
         mocks: dict[str, Role] | None,
     ) -> None:
         self.engines: dict[str, Engine] = {}
-        self.processes: list[Started] = []
+        self.processes: list[Process] = []
         """Every process started so far."""
         self.installed = installed
         self.state = state
@@ -86,7 +86,7 @@ class Cluster:
 
     def start_agents(
         self, without: str | None = None, gateways: int = 1
-    ) -> list[Started]:
+    ) -> list[Process]:
         """Starts a new mesh, with all engines except `without`."""
         known = [engine for engine in self.engines.values() if engine.name != without]
         self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)))
@@ -138,11 +138,11 @@ class Cluster:
 
     def decisions(self) -> list[object]:
         """Returns the latest decisions of each engine's agent."""
-        said = (get(f"{agent.url}/v1/decisions?limit=1000") for agent in self._agents)
-        return [record for text in said for record in json.loads(text or "[]")]
+        texts = (get(f"{agent.url}/v1/decisions?limit=1000") for agent in self._agents)
+        return [record for text in texts for record in json.loads(text or "[]")]
 
     def end(self) -> None:
-        end_all(self.processes)
+        stop_all(self.processes)
 
 
 @contextmanager

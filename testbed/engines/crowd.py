@@ -7,7 +7,6 @@ gateways  conversations go through three gateways in turn, and one is killed
 import argparse
 import asyncio
 import itertools
-import math
 import random
 import re
 import resource
@@ -21,10 +20,11 @@ import aiohttp
 
 from cluster import MOCKS, Cluster, running
 from engines import MOCK_SEQS, MOCK_TOKEN_S, MODEL
+from lib.stats import quantile
 
 TOKENS = 150
 # Engine capacity, in requests per second.
-BORNE = 2 * MOCK_SEQS / (TOKENS * MOCK_TOKEN_S)
+CAPACITY = 2 * MOCK_SEQS / (TOKENS * MOCK_TOKEN_S)
 # Each class's share of that capacity before and after an overload.
 USUAL = 0.25
 CALM_S = 15
@@ -35,7 +35,7 @@ TURNS = 4
 
 
 @dataclass
-class Seen:
+class Outcome:
     sent_s: float
     status: int = 0
     """0 if the stream broke, or if a rejection had no Retry-After header."""
@@ -50,12 +50,12 @@ class Clients:
 
     async def ask(
         self, url: str, at_s: float, topic: float, workload: str, tokens: int
-    ) -> Seen:
+    ) -> Outcome:
         await asyncio.sleep(self._began + at_s - time.monotonic())
         prompt = f"{topic} " + "word " * 300
         body = {"model": MODEL, "prompt": prompt, "max_tokens": tokens, "stream": True}
         body["stream_options"] = {"include_usage": True}
-        seen, sent = Seen(at_s), time.monotonic()
+        seen, sent = Outcome(at_s), time.monotonic()
         headers = {"x-seam-workload": workload}
         try:
             async with self._session.post(
@@ -80,10 +80,10 @@ def arrivals(seed: int, rate: float, since_s: float, seconds: float) -> list[flo
 async def overload(cluster: Cluster, clients: Clients, seconds: int) -> bool:
     over_s = CALM_S + seconds
     end_s = over_s + SETTLES_S + CALM_S
-    flood = arrivals(2, (4 - 2 * USUAL) * BORNE, CALM_S, seconds)
+    flood = arrivals(2, (4 - 2 * USUAL) * CAPACITY, CALM_S, seconds)
     classes = {
-        "interactive": arrivals(0, USUAL * BORNE, 0, end_s),
-        "batch": arrivals(1, USUAL * BORNE, 0, end_s) + flood,
+        "interactive": arrivals(0, USUAL * CAPACITY, 0, end_s),
+        "batch": arrivals(1, USUAL * CAPACITY, 0, end_s) + flood,
     }
     asked = {
         name: asyncio.gather(
@@ -101,8 +101,8 @@ async def overload(cluster: Cluster, clients: Clients, seconds: int) -> bool:
     print("| --- | --- | --- | --- |")
     for name, (span, (since, until)) in itertools.product(seen, spans.items()):
         some = [one for one in seen[name] if since <= one.sent_s < until]
-        times = sorted(one.first_s for one in some)
-        p50, p99 = (times[math.ceil(share * len(times)) - 1] for share in (0.5, 0.99))
+        times = [one.first_s for one in some]
+        p50, p99 = quantile(times, 0.5), quantile(times, 0.99)
         statuses = dict(Counter(one.status for one in some))
         print(f"| {name} | {span} | {statuses} | {p50:.2f} / {p99:.2f} |")
     is_served = all(one.status == 200 for one in seen["interactive"])
@@ -111,15 +111,15 @@ async def overload(cluster: Cluster, clients: Clients, seconds: int) -> bool:
 
 async def gateways(cluster: Cluster, clients: Clients, seconds: int) -> bool:
     urls = [gateway.url for gateway in cluster.gateways]
-    again: list[Seen] = []
+    retries: list[Outcome] = []
 
-    async def turn(begin_s: float, number: int) -> Seen:
+    async def turn(begin_s: float, number: int) -> Outcome:
         at = random.Random(begin_s).randrange(len(urls)) + number
         what = begin_s + number, begin_s, "interactive", 10
         seen = await clients.ask(urls[at % len(urls)], *what)
         if seen.status != 200:
             seen = await clients.ask(urls[(at + 1) % len(urls)], *what)
-            again.append(seen)
+            retries.append(seen)
         return seen
 
     turns = list(
@@ -127,14 +127,14 @@ async def gateways(cluster: Cluster, clients: Clients, seconds: int) -> bool:
     )
     asked = asyncio.gather(*itertools.starmap(turn, turns))
     await asyncio.sleep(seconds)
-    cluster.gateways[0].agent.process.signal(signal.SIGKILL)
+    cluster.gateways[0].agent.process.send_signal(signal.SIGKILL)
     later = [one for one, (_, number) in zip(await asked, turns, strict=True) if number]
     for name, is_after in ("before", False), ("after", True):
         hits = [one.hit for one in later if (one.sent_s >= seconds) == is_after]
         print(f"{name}: {sum(hits)} of {len(hits)} later turns found their cache")
-    served = sum(one.status == 200 for one in again)
-    print(f"{served} of {len(again)} retries at the next gateway were answered")
-    return 0 < served == len(again)
+    served = sum(one.status == 200 for one in retries)
+    print(f"{served} of {len(retries)} retries at the next gateway were answered")
+    return 0 < served == len(retries)
 
 
 async def play(cluster: Cluster, what: str, seconds: int) -> bool:
@@ -170,7 +170,7 @@ def main() -> None:
         cluster.start_engines()
         cluster.start_agents(gateways=3 if args.what == "gateways" else 1)
         if not asyncio.run(play(cluster, args.what, args.seconds)):
-            raise RuntimeError("a request that had to be answered was not")
+            raise RuntimeError("a required request got no response")
 
 
 if __name__ == "__main__":

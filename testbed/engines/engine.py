@@ -18,27 +18,27 @@ from typing import Any
 PROGRESS_PAUSE_US = 1000
 
 
-def lighten_processes() -> None:
+def use_fewer_processes() -> None:
     platform = import_module("vllm.platforms.cpu").CpuPlatform
     adapt = platform.check_and_update_config.__func__
 
-    def adapt_and_lighten(cls: Any, config: Any) -> None:
+    def adapt_and_merge(cls: Any, config: Any) -> None:
         adapt(cls, config)
         os.environ["VLLM_WORKER_MULTIPROC_METHOD"] = "fork"
         config.parallel_config.distributed_executor_backend = "uni"
 
-    platform.check_and_update_config = classmethod(adapt_and_lighten)
+    platform.check_and_update_config = classmethod(adapt_and_merge)
 
 
-def calm_progress_thread() -> None:
+def throttle_progress_thread() -> None:
     binding = import_module("nixl._api").nixlBind
     agent = binding.nixlAgent
 
-    def calm_agent(name: str, config: Any) -> Any:
+    def throttled_agent(name: str, config: Any) -> Any:
         config.pthrDelay = PROGRESS_PAUSE_US
         return agent(name, config)
 
-    binding.nixlAgent = calm_agent
+    binding.nixlAgent = throttled_agent
 
 
 def report_device_zero() -> None:
@@ -47,11 +47,11 @@ def report_device_zero() -> None:
 
 
 if __name__ == "__main__":
-    lighten_processes()
+    use_fewer_processes()
     if "VLLM_MOONCAKE_BOOTSTRAP_PORT" in os.environ:
         report_device_zero()
     else:
-        calm_progress_thread()
+        throttle_progress_thread()
     runpy.run_module(
         "vllm.entrypoints.openai.api_server", run_name="__main__", alter_sys=True
     )

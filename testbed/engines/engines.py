@@ -1,4 +1,4 @@
-"""vLLM engines on 127.0.0.1: with NIXL, with Mooncake, ordinary, or mocks."""
+"""vLLM engines on 127.0.0.1: with NIXL, with Mooncake, aggregated, or mocks."""
 
 import json
 import os
@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from loopback import HOST, free_ports, get, metric, post
-from processes import Started
+from lib.loopback import HOST, free_ports, get, metric, post
+from lib.processes import Process
 
 Role = Literal["prefill", "decode", "both"]
 
@@ -23,7 +23,7 @@ KV_MIB = 128
 # Enough that neither a rank nor the gateway's prefix index evicts a conversation.
 RANK_KV_MIB = 256
 BLOCK_TOKENS = 32
-# A mock engine's concurrent streams, inter-token time, and KV fetch time.
+# A mock engine's concurrent streams, time per token, and KV fetch time.
 MOCK_SEQS = 32
 MOCK_TOKEN_S = 0.02
 MOCK_FETCH_MS = 40
@@ -38,7 +38,7 @@ class Engine:
     name: str
     role: Role
     port: int
-    process: Started
+    process: Process
     bootstrap_port: int | None = None
     """Set for a prefill engine with Mooncake."""
 
@@ -128,7 +128,7 @@ def start_mooncake(name: str, role: Role, installed: Path, state: Path) -> Engin
     )
 
 
-def start_ordinary(name: str, ranks: int, installed: Path, state: Path) -> Engine:
+def start_aggregated(name: str, ranks: int, installed: Path, state: Path) -> Engine:
     """Starts an engine without a KV connector, with its ranks behind one port."""
     [port] = free_ports(1)
     flags = ["--data-parallel-size", str(ranks)]
@@ -144,7 +144,7 @@ def _start_vllm(
     log: Path,
     flags: list[str],
     extra_environment: dict[str, str],
-) -> Started:
+) -> Process:
     command: list[str | Path] = [
         "nice", "-n", "5", installed / "bin" / "python", "-P", HERE / "engine.py",
         "--host", HOST, "--port", str(port),
@@ -169,7 +169,7 @@ def _start_vllm(
         "VLLM_HOST_IP": HOST,
         "VLLM_NO_USAGE_STATS": "1",
     }
-    return Started(name, command, log, environment | extra_environment)
+    return Process(name, command, log, environment | extra_environment)
 
 
 def start_mock(name: str, role: Role, port: int, programs: Path, state: Path) -> Engine:
@@ -180,10 +180,10 @@ def start_mock(name: str, role: Role, port: int, programs: Path, state: Path) ->
         "--max-seqs", str(MOCK_SEQS), "--token-ms", str(MOCK_TOKEN_S * 1000),
         "--batch-ms", "0", "--fetch-latency-ms", str(MOCK_FETCH_MS), "--fetch-ms", "0",
     ]  # fmt: skip
-    return Engine(name, role, port, Started(name, command, state / f"{name}.log"))
+    return Engine(name, role, port, Process(name, command, state / f"{name}.log"))
 
 
-def end_by_a_request(decode: Engine, prefill: Engine) -> None:
+def crash_with_a_request(decode: Engine, prefill: Engine) -> None:
     """Crashes a vLLM decode engine with a request that says where to fetch KV but omits
     the block IDs. Clients cannot send this through the gateway."""
     body = {"model": MODEL, "prompt": "Once upon a time there was", "max_tokens": 1}

@@ -5,8 +5,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from cluster import Cluster
-from loopback import HOST, free_ports, get
-from processes import Started, end_all, wait_until
+from lib.loopback import HOST, free_ports, get
+from lib.processes import Process, stop_all, wait_until
 
 POLICIES = ["cache_aware", "round_robin", "power_of_two"]
 ROUTER_STARTS_S = 120
@@ -17,7 +17,7 @@ def seam(cluster: Cluster, without: str | None) -> Iterator[str]:
     """Yields the gateway URL of fresh agents, with no state from earlier rounds."""
     agents = cluster.start_agents(without)
     yield cluster.gateway
-    end_all(agents)
+    stop_all(agents)
 
 
 @contextmanager
@@ -36,7 +36,7 @@ def router(cluster: Cluster, policy: str) -> Iterator[str]:
             command += [f"--{engine.role}", engine.url]
     else:
         command += ["--worker-urls", *(it.url for it in cluster.engines.values())]
-    process = Started("vllm-router", command, cluster.state / f"{policy}.log")
+    process = Process("vllm-router", command, cluster.state / f"{policy}.log")
     cluster.processes.append(process)
     url = f"http://{HOST}:{port}"
     wait_until(

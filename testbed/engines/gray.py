@@ -19,7 +19,7 @@ import report
 import stream
 from cluster import MOCKS, Cluster, running
 from engines import MOCK_FETCH_MS, Engine
-from loopback import put
+from lib.loopback import call
 
 SLOW = "decode-1"
 # The best case for any gateway: Seam, configured without the slow engine.
@@ -30,25 +30,25 @@ async def throttle(engine: Engine) -> None:
     """Lets the engine run only a fifth of the time, until cancelled."""
     try:
         while True:
-            engine.process.signal(signal.SIGSTOP)
+            engine.process.send_signal(signal.SIGSTOP)
             await asyncio.sleep(0.08)
-            engine.process.signal(signal.SIGCONT)
+            engine.process.send_signal(signal.SIGCONT)
             await asyncio.sleep(0.02)
     finally:
-        engine.process.signal(signal.SIGCONT)
+        engine.process.send_signal(signal.SIGCONT)
 
 
-async def narrow(engine: Engine) -> None:
+async def slow_path(engine: Engine) -> None:
     """Slows the engine's path from one prefill engine, until cancelled.
 
     The prefill engine is the one with the same index: round robin uses no other pairs.
     """
     faults = f"{engine.url}/mock/faults"
     try:
-        put(faults, {"slow_fetch_ms": {"prefill-1": 19 * MOCK_FETCH_MS}})
+        call(faults, {"slow_fetch_ms": {"prefill-1": 19 * MOCK_FETCH_MS}}, "PUT")
         await asyncio.Future()
     finally:
-        put(faults, {})
+        call(faults, {}, "PUT")
 
 
 def play(
@@ -58,7 +58,7 @@ def play(
 
     async def fault() -> None:
         if args.slow != "nothing":
-            await (narrow if args.slow == "path" else throttle)(cluster.engines[SLOW])
+            await (slow_path if args.slow == "path" else throttle)(cluster.engines[SLOW])
 
     if name in gateways.POLICIES:
         gateway = gateways.router(cluster, name)

@@ -56,7 +56,7 @@ class Load(Generic[Task, Result]):
         for worker in self._workers:
             worker.join(max(0, end - time.monotonic()))
             if worker.is_alive():
-                raise RuntimeError(f"not all is answered after {timeout_s:.0f} s")
+                raise RuntimeError(f"some tasks are still running after {timeout_s:.0f} s")
         if self._error:
             raise self._error
         return self._results

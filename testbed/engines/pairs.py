@@ -1,6 +1,6 @@
 """Tests the one-command gateway with real engines that get both legs at once.
 
-Started by `pairs`, in a network namespace. README.md lists the checks.
+Process by `pairs`, in a network namespace. README.md lists the checks.
 """
 
 import itertools
@@ -19,15 +19,15 @@ import engines
 import sglang_engines
 import tools
 from agents import Gateway
-from alone import ask_alone
 from checks import Expected, Fleet, check_table, compare
 from client import TIMEOUT_S, ask, connect
 from cluster import ROLES, Cluster, running
 from engines import Engine
 from figures import heading, row
+from lib.processes import wait_until
 from load import Load
-from processes import wait_until
 from prompts import Request, conversations, requests
+from reference import query_reference
 
 # Each prompt is sent twice, streamed and plain.
 REQUESTS = 16
@@ -80,7 +80,7 @@ def start_engines(cluster: Cluster, fleet: Fleet) -> Setup:
 def ask_reference(setup: Setup, wanted: list[Request]) -> Expected:
     client = connect(setup.reference.url)
     prompts = dict.fromkeys(request.prompt for request in wanted)
-    load = Load(lambda it: (it, ask_alone(client, it, setup.model)), prompts, AT_ONCE)
+    load = Load(lambda it: (it, query_reference(client, it, setup.model)), prompts, AT_ONCE)
     return dict(load.wait(LIMIT_S))
 
 
@@ -90,7 +90,7 @@ def check_answers(
     """Every request gets the reference's text, from KV that was transferred."""
     send = partial(ask, connect(gateway.url), model=setup.model)
     answers = Load(send, wanted, AT_ONCE).wait(LIMIT_S)
-    row("answers", len(answers))
+    row("responses", len(answers))
     compare(answers, expected)
     # A decode engine of SGLang cannot compute a prompt.
     if setup.fleet == "vllm":
@@ -174,10 +174,10 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
         readers = Load(partial(stays_intact, enough=enough), streams, len(streams))
         send = partial(ask, connect(gateway.url), model=setup.model)
         load = Load(send, itertools.cycle(wanted), AT_ONCE)
-        wait_until(lambda: victim.running() > 1, LIMIT_S, "it has requests to lose")
+        wait_until(lambda: victim.running() > 1, LIMIT_S, "the victim has requests")
         victim.process.kill()
         goal = len(load.results()) + 2 * AT_ONCE
-        wait_until(lambda: len(load.results()) >= goal, LIMIT_S, "answers go on")
+        wait_until(lambda: len(load.results()) >= goal, LIMIT_S, "responses continue")
         load.stop()
         answers = load.wait(LIMIT_S)
         enough.set()
@@ -194,7 +194,7 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
         and gateway.decode_engine(answer.request_id).endswith(f"-{victim.port}")
     ]
     row("other streams that it had begun, and that broke off", len(lost))
-    row("other answers", len(answers) - len(lost))
+    row("other responses", len(answers) - len(lost))
     compare([answer for answer in answers if answer not in lost], expected)
     row("  retries", gateway.metric("seam_gateway_retries_total"))
     check_idle(gateway, [prefill, survivor])
@@ -206,7 +206,7 @@ def check(setup: Setup, lm_eval: Path) -> None:
     wanted = requests(REQUESTS)
     expected = ask_reference(setup, wanted)
 
-    heading("Same answers as one engine")
+    heading("Same responses as a single engine")
     check_answers(setup, gateway, wanted[: len(expected)], expected)
     check_idle(gateway, setup.served)
 
@@ -240,7 +240,7 @@ def main() -> int:
         began = time.monotonic()
         check(start_engines(cluster, fleet), lm_eval)
         print()
-        row("seconds for all of it", f"{time.monotonic() - began:.0f}")
+        row("total seconds", f"{time.monotonic() - began:.0f}")
     print("passed")
     return 0
 

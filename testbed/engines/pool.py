@@ -19,9 +19,9 @@ from openai.types.chat import ChatCompletionMessageParam
 import gateways
 from client import connect
 from cluster import Cluster, running
-from engines import MODEL, start_ordinary
+from engines import MODEL, start_aggregated
+from lib.processes import stop_all, wait_until
 from load import Load
-from processes import end_all, wait_until
 from prompts import MAX_TOKENS, WORDS
 from ranks import HITS, QUERIES
 
@@ -53,8 +53,8 @@ def converse(
     ]
     for turn in range(TURNS):
         count = lengths.randint(*(FOLLOW_UP if turn else OPENING))
-        said = words(f"{salt} {round_} {number} {turn}", count)
-        messages.append({"role": "user", "content": said})
+        message = words(f"{salt} {round_} {number} {turn}", count)
+        messages.append({"role": "user", "content": message})
         began, times, text = time.monotonic(), [], ""
         with client.chat.completions.create(
             model=MODEL,
@@ -95,7 +95,7 @@ def main() -> None:
     tallies = {name: Tally() for name in GATEWAYS}
     with running(args.installed, args.programs) as cluster:
         for name in "engine-0", "engine-1":
-            engine = start_ordinary(name, 1, cluster.installed, cluster.state)
+            engine = start_aggregated(name, 1, cluster.installed, cluster.state)
             cluster.engines[name] = engine
             cluster.processes.append(engine.process)
         for engine in cluster.engines.values():
@@ -107,7 +107,7 @@ def main() -> None:
                 if name == "seam":
                     seam = cluster.start_one_command(list(cluster.engines.values()))
                     play(cluster, seam.url, tally, name, round_)
-                    end_all([seam.agent.process])
+                    stop_all([seam.agent.process])
                 else:
                     with gateways.router(cluster, name) as url:
                         play(cluster, url, tally, name, round_)

@@ -12,7 +12,7 @@ fi
 
 for program in seam-agent seamctl; do
     if [ ! -x "$programs/$program" ]; then
-        echo "$programs/$program is not there: build it first, with cargo build, or name its folder in SEAM_BIN" >&2
+        echo "$programs/$program is missing: run cargo build, or set SEAM_BIN to its directory" >&2
         exit 2
     fi
 done

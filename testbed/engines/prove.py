@@ -1,6 +1,6 @@
 """Checks Seam's gateway against real vLLM, with agents and as one command.
 
-Started by `run`. README.md lists the checks.
+Process by `run`. README.md lists the checks.
 """
 
 import itertools
@@ -14,15 +14,15 @@ import openai
 
 import ranks
 from agents import Gateway
-from alone import Alone, ask_alone
 from checks import Expected, check_table, compare
 from client import Answer, ask, connect
 from cluster import Cluster, running
-from engines import MODEL, Engine, end_by_a_request
+from engines import MODEL, Engine, crash_with_a_request
 from figures import heading, row
+from lib.processes import stop_all, wait_until
 from load import Load
-from processes import end_all, wait_until
 from prompts import Prompt, Request, requests
+from reference import Reference, query_reference
 
 AT_ONCE = 8
 # Per gateway. A starting engine uses one of the two CPUs.
@@ -39,12 +39,12 @@ def limit_s(answers: int) -> float:
     return 60 + 3 * answers
 
 
-def ask_engines(cluster: Cluster, prompts: list[Prompt]) -> dict[Prompt, Alone]:
+def ask_engines(cluster: Cluster, prompts: list[Prompt]) -> dict[Prompt, Reference]:
     """Gets the reference response for each prompt. Each decode engine is queried
     directly for its share, one prompt at a time."""
 
-    def pair(client: openai.OpenAI, prompt: Prompt) -> tuple[Prompt, Alone]:
-        return prompt, ask_alone(client, prompt)
+    def pair(client: openai.OpenAI, prompt: Prompt) -> tuple[Prompt, Reference]:
+        return prompt, query_reference(client, prompt)
 
     loads = [
         Load(partial(pair, connect(engine.url)), prompts[n :: len(cluster.decode)], 1)
@@ -66,8 +66,8 @@ def answer_all(
     load = Load(partial(ask, connect(gateway.url)), wanted, AT_ONCE)
     answers = load.wait(limit_s(len(wanted)))
     seconds = time.monotonic() - began
-    row(f"answers, {AT_ONCE} requests at a time", len(answers))
-    row("  a second", f"{len(answers) / seconds:.1f}")
+    row(f"responses, {AT_ONCE} requests at a time", len(answers))
+    row("  per second", f"{len(answers) / seconds:.1f}")
     compare(answers, expected)
     split = sum(engine.pulls() for engine in cluster.decode) - before
     row("  decoded from the KV cache of a prefill engine", split)
@@ -124,9 +124,9 @@ def lose_an_engine(
         tasks = itertools.cycle([it for it in wanted if it.prompt in own])
         loads[name] = Load(partial(ask, connect(gateway.url)), tasks, AT_ONCE_MEANWHILE)
     try:
-        wait_until(lambda: victim.running() > 1, 60, f"{VICTIM} has requests to lose")
-        end_by_a_request(victim, cluster.engines["prefill-0"])
-        wait_until(lambda: not victim.process.runs(), 60, f"{VICTIM} exits")
+        wait_until(lambda: victim.running() > 1, 60, f"{VICTIM} has requests in flight")
+        crash_with_a_request(victim, cluster.engines["prefill-0"])
+        wait_until(lambda: not victim.process.is_running(), 60, f"{VICTIM} exits")
         victim.process.kill()
         engine = cluster.start_engine(VICTIM)
         row("healthy again, after seconds", f"{cluster.wait_for(engine):.0f}")
@@ -147,7 +147,7 @@ def lose_an_engine(
         lost = [
             it for it in served_by(victim, answers) if it.error and it.request.stream
         ]
-        row(f"answers meanwhile, {name}", len(answers) - len(lost))
+        row(f"responses during the crash, {name}", len(answers) - len(lost))
         compare([answer for answer in answers if answer not in lost], expected)
         row("  retries", gateway.metric(retries) - before[name])
         row("  streams that broke off with the engine", len(lost))
@@ -166,7 +166,7 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
     wanted = requests(count)
     prompts = list(dict.fromkeys(request.prompt for request in wanted))
     expected = ask_engines(cluster, prompts)
-    row("texts of one engine alone to compare with", len(expected))
+    row("reference responses from a single engine", len(expected))
 
     # Before any agent runs. The first half of the requests has every prompt once.
     heading("One command")
@@ -182,7 +182,7 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
 
     # After the leak checks: if a decode engine rejects a body while parsing it, the
     # prefill engine holds the KV until it expires.
-    heading("Kinds of requests answered as by one engine alone")
+    heading("Kinds of requests answered as by a single engine")
     gateways = {"one command": direct, "with agents": meshed}
     for name, gateway in gateways.items():
         check_table(name, "vllm", cluster.decode[0], gateway, MODEL)
@@ -190,7 +190,7 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
     heading(f"{VICTIM} crashes")
     lose_an_engine(cluster, gateways, wanted, expected)
     for engine in cluster.engines.values():
-        if not engine.process.runs():
+        if not engine.process.is_running():
             raise RuntimeError(f"{engine.name} exited unexpectedly")
 
 
@@ -200,11 +200,11 @@ def main() -> int:
         began = time.monotonic()
         check_disaggregated(cluster, count)
         # Frees the memory, and keeps these logs out of a later failure's output.
-        end_all(cluster.processes)
+        stop_all(cluster.processes)
         cluster.processes.clear()
         ranks.check(cluster)
         print()
-        row("seconds for all of it", f"{time.monotonic() - began:.0f}")
+        row("total seconds", f"{time.monotonic() - began:.0f}")
     print("passed")
     return 0
 

@@ -13,10 +13,10 @@ import openai
 
 from client import Answer, ask, connect
 from cluster import Cluster
-from engines import BLOCK_TOKENS, Engine, start_ordinary
+from engines import BLOCK_TOKENS, Engine, start_aggregated
 from figures import heading, row
+from lib.processes import stop_all, wait_until
 from load import Load
-from processes import end_all, wait_until
 from prompts import Prompt, Request, conversations
 
 RANKS = 2
@@ -112,7 +112,7 @@ def check_affinity(cluster: Cluster, engine: Engine) -> None:
             if not turn.is_hit()
         ]
         raise RuntimeError("\n".join(["second turns missed the cache:", *missed]))
-    end_all([gateway.agent.process])
+    stop_all([gateway.agent.process])
 
 
 def check_baseline(cluster: Cluster, engine: Engine) -> None:
@@ -127,7 +127,7 @@ def check_baseline(cluster: Cluster, engine: Engine) -> None:
 
 def check(cluster: Cluster) -> None:
     heading(f"--data-parallel-size {RANKS}")
-    engine = start_ordinary("data-parallel", RANKS, cluster.installed, cluster.state)
+    engine = start_aggregated("data-parallel", RANKS, cluster.installed, cluster.state)
     cluster.processes.append(engine.process)
     row("healthy, after seconds", f"{cluster.wait_for(engine):.0f}")
     check_affinity(cluster, engine)

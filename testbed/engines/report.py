@@ -10,6 +10,7 @@ from pathlib import Path
 import matplotlib
 from matplotlib.figure import Figure
 
+from lib.stats import quantile
 from stream import Answer
 
 Played = list[list[Answer]]
@@ -42,15 +43,14 @@ def after(played: Played, seconds: float) -> list[Answer]:
     return sent(played, seconds / 2 + STEP_S, math.inf)
 
 
-def quantile(answers: Sequence[Answer], share: float) -> float:
-    """Returns the nearest-rank quantile, in seconds."""
-    times = sorted(one.took_s for one in answers)
-    return times[math.ceil(share * len(times)) - 1] if times else math.nan
+def latency(answers: Sequence[Answer], share: float) -> float:
+    """Returns a quantile of the responses' durations, in seconds."""
+    return quantile((one.took_s for one in answers), share)
 
 
 def row(name: str, played: Played, seconds: float) -> str:
     halves = [
-        " / ".join(f"{quantile(half, share):.2f}" for share in (0.5, 0.9, 0.99))
+        " / ".join(f"{latency(half, share):.2f}" for share in (0.5, 0.9, 0.99))
         + f" ({len(half)})"
         for half in (sent(played, 0, seconds / 2), after(played, seconds))
     ]
@@ -89,7 +89,7 @@ def draw(rounds: Rounds, seconds: int, slow: str, file: Path) -> None:
         label, colour, dashes = LINES[name]
         axes.plot(
             [start + STEP_S / 2 for start in starts],
-            [quantile(sent(played, start, start + STEP_S), 0.9) for start in starts],
+            [latency(sent(played, start, start + STEP_S), 0.9) for start in starts],
             dashes,
             label=label,
             color=colour,

@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from engines import HERE, MOONCAKE_OVER_TCP, Engine, Role
-from loopback import HOST, free_ports, get
-from processes import Started
+from lib.loopback import HOST, free_ports, get
+from lib.processes import Process
 
 MODEL = "smollm2"
 MODES = {"prefill": "prefill", "decode": "decode", "both": "null"}
@@ -75,7 +75,7 @@ def start(name: str, role: Role, installed: Path, state: Path) -> Engine:
         "TORCHDYNAMO_DISABLE": "1",
         "XDG_CACHE_HOME": str(state / "cache"),
     }
-    process = Started(name, command, state / f"{name}.log", os.environ | environment)
+    process = Process(name, command, state / f"{name}.log", os.environ | environment)
     return SglangEngine(
         name, role, port, process, bootstrap_port if role == "prefill" else None
     )

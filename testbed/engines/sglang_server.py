@@ -37,7 +37,7 @@ def fork_children() -> None:
     multiprocessing.set_start_method = lambda *_, **__: None
 
 
-def calm_scheduler() -> None:
+def throttle_scheduler() -> None:
     scheduler = import_module("sglang.srt.managers.scheduler").Scheduler
     on_idle = scheduler.on_idle
 
@@ -58,7 +58,7 @@ def main() -> None:
     sys.modules["sgl_kernel"] = NoKernels("sgl_kernel")
     launcher = import_module("sglang.launch_server")
     arguments = import_module("sglang.srt.server_args")
-    calm_scheduler()
+    throttle_scheduler()
     avoid_cuda_events()
     fork_children()
     try:

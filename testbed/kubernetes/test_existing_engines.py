@@ -22,7 +22,7 @@ CLIENT_KEY = "a-key-of-sixteen-characters"
 
 
 def documented_sidecar() -> str:
-    """The snippet of the manual, as a patch for a Deployment of ordinary engines."""
+    """The snippet of the manual, as a patch for a Deployment of aggregated engines."""
     manual = (HERE / "../../docs/kubernetes.md").read_text()
     snippet = manual.split("## Agents as sidecars")[1].split("```yaml\n")[1].split("```")[0]
     snippet = re.sub(r"REGISTRY/seam:\S+", IMAGE, snippet).replace("decode", "both").replace("200m", "10m")
@@ -78,7 +78,8 @@ class ExistingEnginesTest(ClusterTest):
 
     def assert_https_and_client_keys(self) -> None:
         create = self.existing.kubectl
-        create("create", "secret", "tls", "https", "--cert=/srv/seam/https/https.pem", "--key=/srv/seam/https/https-key.pem")
+        https = "/srv/seam/https/https"
+        create("create", "secret", "tls", "https", f"--cert={https}.pem", f"--key={https}-key.pem")
         create("create", "secret", "generic", "clients", f"--from-literal=keys=alice {CLIENT_KEY}")
         self.existing.upgrade("gateway.tls.secretName=https", "gateway.clientKeys.secretName=clients")
         self.existing.settle()

@@ -129,7 +129,8 @@ class ChartTest(ClusterTest):
 class WithoutHelmTest(ClusterTest):
     def test_the_daemonsets_are_valid_and_the_kustomize_base_serves(self) -> None:
         base = self.namespace("seam")
-        self.assertIn("daemonset.apps/", base.kubectl("apply", "--dry-run=server", f"--filename={HERE}/daemonsets/seam.yaml"))
+        daemonsets = base.kubectl("apply", "--dry-run=server", f"--filename={HERE}/daemonsets/seam.yaml")
+        self.assertIn("daemonset.apps/", daemonsets)
         small = {"op": "replace", "value": {"requests": {"cpu": "10m"}}}
         containers = {".*": "containers/0", "prefill|decode": "initContainers/1"}
         overlay = {

@@ -48,7 +48,7 @@ take_programs() {
         strip --remove-section=.comment -o "$into/$program" "$from/$program"
     done
     version=$(version_of "$into/seamctl")
-    [ "$(version_of "$into/seam-agent")" = "$version" ] || fail "the programs in $from are of two versions"
+    [ "$(version_of "$into/seam-agent")" = "$version" ] || fail "the programs in $from have different versions"
 }
 
 # Writes the licence texts of what the programs link statically into a directory.

@@ -11,7 +11,7 @@ seam_rootfs() {
         with_libraries "$root" "$work/programs/$program"
     done
     with_name_lookup "$root"
-    with_authorities "$root"
+    with_ca_certificates "$root"
     with_shell "$root"
     printf '%s\n' root:x:0:0::/:/bin/sh "seam:x:$IMAGE_USER:$IMAGE_USER::/var/lib/seam:/bin/sh" >"$root/etc/passwd"
     printf '%s\n' root:x:0: "seam:x:$IMAGE_USER:" >"$root/etc/group"
@@ -45,7 +45,7 @@ with_name_lookup() {
 }
 
 # Adds the public CAs. This machine's own list is not used, as it may include private CAs.
-with_authorities() {
+with_ca_certificates() {
     local root=$1
     unpack ca-certificates
     mkdir -p "$root/etc/ssl/certs"

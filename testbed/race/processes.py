@@ -1,14 +1,14 @@
-"""Starts the processes of a heat, calls their HTTP APIs, and ends them."""
+"""Starts the processes of a heat, calls their HTTP APIs, and kills them."""
 
 import contextlib
 import http.client
 import json
 import os
-import signal
-import subprocess
 import time
 from pathlib import Path
 from typing import Any
+
+from lib.processes import Process
 
 START_TIMEOUT_S = 90
 
@@ -25,26 +25,17 @@ class Processes:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        self.children: dict[str, subprocess.Popen[bytes]] = {}
+        self.children: dict[str, Process] = {}
 
     def start(self, name: str, command: list[str], **variables: str) -> None:
         # The caller's proxies and Seam settings must not reach the programs under test.
         env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), **variables}
-        with (self.folder / f"{name}.log").open("w") as log:
-            self.children[name] = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=env,
-                cwd=self.folder,
-                start_new_session=True,
-            )
+        self.children[name] = Process(name, command, self.folder / f"{name}.log", env, cwd=self.folder)
 
     def check(self) -> None:
         for name, child in self.children.items():
-            if child.poll() is not None:
-                raise HeatError(f"{name} exited with status {child.returncode}")
+            if not child.is_running():
+                raise HeatError(f"{name} exited with status {child.wait()}")
 
     def wait_for_port(self, port: int) -> None:
         deadline = time.monotonic() + START_TIMEOUT_S
@@ -56,18 +47,11 @@ class Processes:
         raise HeatError(f"nothing listens on port {port} after {START_TIMEOUT_S} s")
 
     def cpu_s(self) -> float:
-        ticks = 0
-        for child in self.children.values():
-            with contextlib.suppress(OSError):
-                fields = Path(f"/proc/{child.pid}/stat").read_text().rpartition(")")[2].split()
-                ticks += int(fields[11]) + int(fields[12])
-        return ticks / os.sysconf("SC_CLK_TCK")
+        return sum(child.cpu_s() for child in self.children.values())
 
     def close(self) -> None:
         for child in self.children.values():
-            if child.returncode is None:
-                os.killpg(child.pid, signal.SIGKILL)
-                child.wait()
+            child.kill()
 
 
 def machine_ticks() -> tuple[int, int]:

@@ -2,6 +2,7 @@
 
 from pathlib import Path
 
+from lib.agents import write_config
 from processes import Processes, call
 from shapes import MAX_SEQS, MODEL, Engine, Shape
 
@@ -44,31 +45,23 @@ class SeamAgents(Router):
     """A gateway that learns of the engines from an agent beside each."""
 
     def start(self) -> None:
-        self.start_agent("router", "router", MESH_PORT, [f"gateway.bind = '127.0.0.1:{PORT}'"])
+        self.start_agent("router", "router", MESH_PORT, f"[gateway]\nbind = '127.0.0.1:{PORT}'")
         # The first agent creates the development CA.
         self.processes.wait_for_port(PORT)
         for engine in self.shape.engines():
             self.add(engine)
 
     def add(self, engine: Engine) -> None:
-        role, lines = "prefill", [f"engine.url = '{engine.url}'"]
+        role, tables = "prefill", f"[engine]\nurl = '{engine.url}'"
         if engine.role != "prefill":
             role = "decode"
-            lines.append(f"decode = {{pool = 'a', max_sessions = {MAX_SEQS * self.shape.ranks}}}")
-        self.start_agent(f"agent-{engine.name}", role, MESH_PORT + engine.port, lines)
+            tables += f"\n[decode]\npool = 'a'\nmax_sessions = {MAX_SEQS * self.shape.ranks}"
+        self.start_agent(f"agent-{engine.name}", role, MESH_PORT + engine.port, tables)
 
-    def start_agent(self, name: str, role: str, port: int, lines: list[str]) -> None:
-        folder = self.processes.folder
-        common = [
-            f"node = {{name = '{name}', roles = ['{role}'], data_dir = '{folder / name}'}}",
-            f"mesh = {{bind = '127.0.0.1:{port}', seeds = ['127.0.0.1:{MESH_PORT}']}}",
-            f"api.bind = '127.0.0.1:{port}'",
-            f"tls = {{dev = true, dev_dir = '{folder / 'ca'}'}}",
-            # On loopback, bulk probes would measure nothing but the CPU that they take.
-            "probe.bulk = '0B'",
-        ]
-        config = folder / f"{name}.toml"
-        config.write_text("\n".join(common + lines) + "\n")
+    def start_agent(self, name: str, role: str, port: int, tables: str) -> None:
+        # On loopback, bulk probes would measure nothing but the CPU that they take.
+        tables += "\n[probe]\nbulk = '0B'"
+        config = write_config(self.processes.folder, name, role, tables, mesh=port, api=port, seeds=[MESH_PORT])
         self.processes.start(name, [self.program, "--config", str(config)])
 
 

@@ -36,7 +36,7 @@ class Shape:
     title: str
     prefill: int = 0
     decode: int = 0
-    ordinary: int = 0
+    aggregated: int = 0
     ranks: int = 1
     traffic: Literal["trace", "agents"] = "trace"
     event: Event | None = None
@@ -50,25 +50,25 @@ class Shape:
 
     @property
     def prefill_ranks(self) -> int:
-        return (self.prefill or self.ordinary) * self.ranks
+        return (self.prefill or self.aggregated) * self.ranks
 
     def engines(self) -> list[Engine]:
         """The engines that a router starts with."""
-        counts: dict[Role, int] = {"prefill": self.prefill, "decode": self.decode, "both": self.ordinary}
+        counts: dict[Role, int] = {"prefill": self.prefill, "decode": self.decode, "both": self.aggregated}
         return [Engine(role, number) for role, count in counts.items() for number in range(count)]
 
     def added_engines(self) -> list[Engine]:
-        count = self.ordinary if self.event == "double" else 0
-        return [Engine("both", self.ordinary + number) for number in range(count)]
+        count = self.aggregated if self.event == "double" else 0
+        return [Engine("both", self.aggregated + number) for number in range(count)]
 
 
 SHAPES = {
     "pd": Shape("4 prefill + 4 decode", prefill=4, decode=4),
-    "plain": Shape("8 ordinary engines", ordinary=8),
+    "plain": Shape("8 ordinary engines", aggregated=8),
     "ranks": Shape("1 + 1 engines, 8 ranks each", prefill=1, decode=1, ranks=8),
-    "plain-slow": Shape("8 ordinary, one turns slow", ordinary=8, event="slow-engine"),
+    "plain-slow": Shape("8 ordinary, one turns slow", aggregated=8, event="slow-engine"),
     "slow-pair": Shape("4 + 4, one P/D link turns slow", prefill=4, decode=4, event="slow-link"),
     "slow-decode": Shape("4 + 4, one decode turns slow", prefill=4, decode=4, event="slow-engine"),
-    "doubling": Shape("4 ordinary engines become 8", ordinary=4, event="double", busy=0.7),
-    "agents": Shape("8 ordinary, agent traffic", ordinary=8, traffic="agents", busy=0.4),
+    "doubling": Shape("4 ordinary engines become 8", aggregated=4, event="double", busy=0.7),
+    "agents": Shape("8 ordinary, agent traffic", aggregated=8, traffic="agents", busy=0.4),
 }

@@ -21,7 +21,7 @@ PREFILL = ["p0", "p1"]
 DECODE = ["d0", "d1", "d2", "d3"]
 AGENTS = PREFILL + DECODE
 PORTS = {name: 27980 + number for number, name in enumerate(AGENTS)}
-LAST = {"p0": 10, "p1": 11, "d0": 20, "d1": 21, "d2": 22, "d3": 23}
+LAST_OCTET = {"p0": 10, "p1": 11, "d0": 20, "d1": 21, "d2": 22, "d3": 23}
 RAILS = ["rail-a", "rail-b"]
 NETWORKS = {"mesh": "10.77.0", "rail-a": "10.77.1", "rail-b": "10.77.2"}
 SESSIONS = 16
@@ -65,8 +65,8 @@ def api(name, method, path, body=None, timeout=10):
         data=None if body is None else json.dumps(body).encode(),
         headers={"authorization": f"Bearer {token()}", "content-type": "application/json"},
     )
-    with open_url(request, timeout=timeout) as answer:
-        return json.load(answer)
+    with open_url(request, timeout=timeout) as response:
+        return json.load(response)
 
 
 def faults(names, rails=RAILS, **how):
@@ -79,8 +79,8 @@ def faults(names, rails=RAILS, **how):
 def _prometheus(text, at=None):
     parameters = {"query": text, **({"time": at} if at else {})}
     url = f"{PROMETHEUS}/api/v1/query?{urllib.parse.urlencode(parameters)}"
-    with open_url(url, timeout=10) as answer:
-        return json.load(answer)["data"]["result"]
+    with open_url(url, timeout=10) as response:
+        return json.load(response)["data"]["result"]
 
 
 def query(text, at=None):
@@ -113,40 +113,40 @@ def down(span, agents=".*"):
     return value(f'max(max_over_time(seam_members{{state="down",node=~"{agents}"}}[{span}]))')
 
 
-def wait(what, ask, patience=90):
-    """Polls until `ask` returns true, and returns the elapsed seconds."""
-    begun = time.time()
+def wait(what, condition, timeout_s=90):
+    """Polls until `condition` returns true, and returns the elapsed seconds."""
+    began = time.time()
     while True:
         try:
-            if ask():
-                return time.time() - begun
+            if condition():
+                return time.time() - began
             if _records.due():
                 _records.collect()
         except (urllib.error.URLError, OSError, RuntimeError):
             pass
-        if time.time() - begun > patience:
-            raise TimeoutError(f"still not true after {patience} s: {what}")
+        if time.time() - began > timeout_s:
+            raise TimeoutError(f"timed out after {timeout_s} s waiting until {what}")
         time.sleep(0.5)
 
 
-VOID = "02:00:00:00:00:01"
+BLACKHOLE_MAC = "02:00:00:00:00:01"
 
 
 def cut(name, others, networks=NETWORKS):
     """Blackholes all traffic from `name` to `others`."""
-    _neighbours(name, others, networks, f"busybox arp -s {{address}} {VOID}")
+    _neighbours(name, others, networks, f"busybox arp -s {{address}} {BLACKHOLE_MAC}")
 
 
 def heal(name, others, networks=NETWORKS):
     """Undoes `cut`, even a partial one."""
     _neighbours(name, others, networks,
-                f"! busybox grep -q '^{{address}} .* {VOID} ' /proc/net/arp || busybox arp -d {{address}}")
+                f"! busybox grep -q '^{{address}} .* {BLACKHOLE_MAC} ' /proc/net/arp || busybox arp -d {{address}}")
 
 
 def _neighbours(name, others, networks, command):
     # The agents' containers lack the privilege, so a helper container in the same network namespace edits the neighbour
     # table, with only the capability that it needs.
-    addresses = [f"{NETWORKS[network]}.{LAST[other]}" for network in networks for other in others]
+    addresses = [f"{NETWORKS[network]}.{LAST_OCTET[other]}" for network in networks for other in others]
     script = "\n".join(["set -e", *(command.format(address=address) for address in addresses)])
     docker("run", "--rm", "--user", "0", "--cap-drop", "ALL", "--cap-add", "NET_ADMIN",
            "--network", f"container:seam-{name}", IMAGE, "busybox", "sh", "-c", script)
@@ -159,7 +159,8 @@ def disconnect(network, names):
 
 def connect(network, names):
     for name in names:
-        docker("network", "connect", "--ip", f"{NETWORKS[network]}.{LAST[name]}", f"seam-{network}", f"seam-{name}")
+        address = f"{NETWORKS[network]}.{LAST_OCTET[name]}"
+        docker("network", "connect", "--ip", address, f"seam-{network}", f"seam-{name}")
 
 
 def alive_everywhere(names=AGENTS):
@@ -168,20 +169,20 @@ def alive_everywhere(names=AGENTS):
     return all(seen.get(name) == len(AGENTS) for name in names) and value('sum(up{job="seam"})') == len(AGENTS)
 
 
-def calm(share=0.75):
+def is_stable(share=0.75):
     """Whether all members are alive and most paths are healthy. On a busy machine some path is occasionally unstable,
     so not all are required."""
     healthy = value('sum(seam_paths{state="healthy"})') or 0
     return alive_everywhere() and healthy >= share * len(PREFILL) * len(DECODE) * len(RAILS)
 
 
-def standing(seconds):
+def diagnosis(seconds):
     """Diagnoses a wait that timed out after `seconds`: lists the unhealthy paths and the hosts that ran late."""
     paths = sorted(f"{labels['node']}>{labels['peer']}/{labels['rail']} {severity}"
                    for labels, severity in query("seam:path_severity:max > 0"))
     frozen = sorted(f"{labels['node']} {share:.0%}"
                     for labels, share in query(f"avg_over_time(seam_node_frozen[{seconds}s]) > 0"))
-    return f"severities now: {', '.join(paths) or 'all 0'}; frozen meanwhile: {', '.join(frozen) or 'nobody'}"
+    return f"severities now: {', '.join(paths) or 'all 0'}; frozen hosts: {', '.join(frozen) or 'none'}"
 
 
 class Records:
@@ -227,22 +228,22 @@ class Overlaps(threading.Thread):
 
     def __init__(self):
         super().__init__(daemon=True)
-        self.found, self.looks, self.over = set(), 0, threading.Event()
+        self.found, self.checks, self.over = set(), 0, threading.Event()
 
     def run(self):
         while not self.over.wait(self.EVERY_S):
             for name in DECODE:
                 try:
-                    self.look(name, timeout=1)
+                    self.inspect(name, timeout=1)
                 except (RuntimeError, ValueError, OSError, http.client.HTTPException):
                     # This may be the disrupted host.
                     pass
 
-    def look(self, name, timeout=10):
+    def inspect(self, name, timeout=10):
         extents = sorted((extent["offset"], extent["offset"] + extent["bytes"], lease["id"])
                          for lease in api(name, "GET", "/v1/leases", timeout=timeout) if lease["state"] != "held"
                          for extent in lease["extents"])
-        self.looks += 1
+        self.checks += 1
         self.found |= {(name, one[2], two[2]) for one, two in itertools.pairwise(extents)
                        if two[0] < one[1] and one[2] != two[2]}
 
@@ -251,8 +252,8 @@ class Overlaps(threading.Thread):
         self.over.set()
         self.join()
         for name in DECODE:
-            self.look(name)
-        return self.found, self.looks
+            self.inspect(name)
+        return self.found, self.checks
 
 
 def path_of(candidate):
@@ -280,18 +281,18 @@ class Chaos:
             try:
                 self.undoing.pop()()
             except (RuntimeError, subprocess.SubprocessError, urllib.error.URLError, OSError) as problem:
-                self.check("what was disturbed is undone", False, problem)
+                self.check("the fault was removed", False, problem)
 
-    def check(self, what, holds, seen=""):
-        print(f"  {'ok  ' if holds else 'FAIL'} {what}{f': {seen}' if seen != '' else ''}", flush=True)
-        if not holds:
+    def check(self, what, passed, seen=""):
+        print(f"  {'ok  ' if passed else 'FAIL'} {what}{f': {seen}' if seen != '' else ''}", flush=True)
+        if not passed:
             self.failed.append(what)
 
     def __enter__(self):
         print(f"== {self.title}", flush=True)
-        wait("the mesh is calm and under load", lambda: calm() and value("sum(rate(seam_decisions_total[10s]))"))
-        self.begun = time.time()
-        _records.begin(self.begun)
+        wait("the mesh is stable and under load", lambda: is_stable() and value("sum(rate(seam_decisions_total[10s]))"))
+        self.began = time.time()
+        _records.begin(self.began)
         self.overlaps.start()
         return self
 
@@ -299,34 +300,34 @@ class Chaos:
         if error is not None:
             # The checks without load are meaningless while faults are still active.
             self._undo()
-            self.check("the script came to its end", False, error if str(error) else kind.__name__)
+            self.check("the script ran to completion", False, error if str(error) else kind.__name__)
         try:
-            self._always()
+            self._check_invariants()
         except (TimeoutError, RuntimeError, urllib.error.URLError, OSError) as problem:
-            self.check("what must always hold could be judged", False, problem)
+            self.check("the invariants could be checked", False, problem)
         finally:
             # Undo last: an undo action may remove the evidence, for example by replacing agents.
             self._undo()
-        seconds = time.time() - self.begun
+        seconds = time.time() - self.began
         verdict = f"FAILED: {', '.join(self.failed)}" if self.failed else "passed"
         print(f"  {verdict}, {seconds:.0f} s\n", flush=True)
         sys.exit(1 if self.failed else 0)
 
-    def recovered(self, what, ask, within):
+    def recovered(self, what, condition, within):
         """Measures the time to recovery, according to Prometheus."""
         try:
-            self.check(f"{what} within {within} s", True, f"{wait(what, ask, within):.0f} s")
+            self.check(f"{what} within {within} s", True, f"{wait(what, condition, within):.0f} s")
         except TimeoutError as late:
             self.check(f"{what} within {within} s", False, late)
-            print(f"       {standing(within)}", flush=True)
+            print(f"       {diagnosis(within)}", flush=True)
 
     def span(self):
-        return f"{max(5, int(time.time() - self.begun) + 1)}s"
+        return f"{max(5, int(time.time() - self.began) + 1)}s"
 
     def strict_on_healthy(self, since=None, least=0.99):
         """Checks that critical requests used a healthy path whenever an admissible path was healthy."""
         good = bad = 0
-        for record in decisions(since or self.begun):
+        for record in decisions(since or self.began):
             if record["workload"]["name"] not in STRICT:
                 continue
             healthy = [c for c in record["candidates"] if c["path_state"] == "healthy" and c["admissible"]]
@@ -338,38 +339,39 @@ class Chaos:
             else:
                 bad += 1
         total = good + bad
-        self.check(f"strict on healthy paths, where one exists: at least {least:.0%}",
+        self.check(f"at least {least:.0%} of critical requests took a healthy path if there was one",
                    total > 0 and good >= least * total, f"{good} of {total}")
 
-    def _always(self):
+    def _check_invariants(self):
         # Wait for the next scrape and rule evaluation.
         time.sleep(2)
         span = self.span()
         used = query(f"max_over_time(seam:sessions_used:sum[{span}])")
         most = {labels["node"]: int(count) for labels, count in used if labels["node"] in DECODE}
-        self.check(f"no over-commit: at most {SESSIONS} sessions a decode host", most and max(most.values()) <= SESSIONS,
+        self.check(f"no over-commit: at most {SESSIONS} sessions per host", most and max(most.values()) <= SESSIONS,
                    most)
-        overlaps, looks = self.overlaps.end()
-        self.check("no two leases share memory", not overlaps, f"{len(overlaps)} pairs, {looks} looks")
+        overlaps, checks = self.overlaps.end()
+        self.check("no two leases share memory", not overlaps, f"{len(overlaps)} pairs, {checks} checks")
         if others := [name for name in AGENTS if name not in self.disturbed]:
             most = down(span, "|".join(others))
             self.check(f"no healthy node was declared down: at most {self.lost_at_most} at any time",
                        most is not None and most <= self.lost_at_most, most)
         if self.strict:
             self.strict_on_healthy()
-        self._nothing_is_lost()
+        self._check_leaks()
 
-    def _nothing_is_lost(self):
+    def _check_leaks(self):
         """Checks that, without load, every lease ends and every session is freed."""
         docker("stop", "seam-load")
+        what = "no leaked lease: without load, all leases end and all sessions are free"
         held = 'sum(seam_leases) == 0'
         free = f"sum(max by (pool) (seam_headroom_sessions)) == {SESSIONS * len(DECODE)}"
         try:
             # A dead holder's lease ends after its TTL and fence (4 + 5 s), plus the recovery time of a killed host.
             took = wait("every lease has ended", lambda: bool(query(held)) and bool(query(free)), 60)
-            self.check("no lost lease: without load all end and all sessions are free", True, f"after {took:.0f} s")
+            self.check(what, True, f"after {took:.0f} s")
         except TimeoutError:
-            self.check("no lost lease: without load all end and all sessions are free", False,
+            self.check(what, False,
                        {labels.get("node", "?") + " " + labels.get("state", ""): count
                         for labels, count in query("seam_leases > 0")} or query("seam_headroom_sessions"))
         docker("start", "seam-load")

@@ -34,7 +34,7 @@ with open(f"{HERE}/prometheusrule.yaml", encoding="utf-8") as file:
 wrong = []
 groups = [group["name"] for group in rule["spec"]["groups"]]
 if len(set(groups)) < len(groups):
-    wrong.append(f"PrometheusRule: groups of one name: {groups}")
+    wrong.append(f"PrometheusRule: duplicate group names: {groups}")
 of_kind = {}
 for one in objects:
     of_kind.setdefault(one["kind"], []).append(one)
@@ -42,7 +42,7 @@ for kind in ("DaemonSet", "Service", "ConfigMap", "NetworkPolicy"):
     if kind not in of_kind:
         wrong.append(f"no {kind}")
 if "Secret" in of_kind:
-    wrong.append("a Secret lies in the file: everyone who applies it would have the same one")
+    wrong.append("seam.yaml contains a Secret, which everyone who applies it would share")
 config = of_kind["ConfigMap"][0]["data"]
 
 
@@ -101,13 +101,13 @@ for policy in of_kind["NetworkPolicy"]:
     among_agents = [rule for rule in policy["spec"]["egress"] if "to" in rule]
     # A DNS server on the node is not a pod, so no selector matches it.
     if not {(53, "UDP"), (53, "TCP")} <= opened(rule for rule in policy["spec"]["egress"] if "to" not in rule):
-        wrong.append("NetworkPolicy: keeps agents from name servers that are no pods, as NodeLocal DNSCache")
+        wrong.append("NetworkPolicy: blocks DNS servers that are not pods, such as NodeLocal DNSCache")
     for daemons in targets:
         ports = bound(tomllib.loads(agent_of(daemons)[1]))
         if opened(policy["spec"]["ingress"]) != ports:
-            wrong.append(f"NetworkPolicy: lets in what {daemons['metadata']['name']} does not bind, or not all of it")
+            wrong.append(f"NetworkPolicy: its ingress ports are not those that {daemons['metadata']['name']} binds")
         if opened(among_agents) != {port for port in ports if port[1] == "UDP"}:
-            wrong.append(f"NetworkPolicy: {daemons['metadata']['name']} does not reach the others' UDP ports alone")
+            wrong.append(f"NetworkPolicy: egress of {daemons['metadata']['name']} is not exactly the agents' UDP ports")
 
 for daemons in of_kind["DaemonSet"]:
     name, pod = daemons["metadata"]["name"], daemons["spec"]["template"]
@@ -115,7 +115,7 @@ for daemons in of_kind["DaemonSet"]:
     if daemons["spec"]["selector"]["matchLabels"] != labels:
         wrong.append(f"{name}: its selector is not its pods' labels")
     wrong += [f"{name}: {fault}" for fault in faults_of(spec)]
-    wrong += [f"{name}: nothing makes the secret {volume['secret']['secretName']}"
+    wrong += [f"{name}: no command in the header creates the secret {volume['secret']['secretName']}"
               for volume in spec["volumes"] if "secret" in volume and volume["secret"]["secretName"] not in made]
     agent, text = agent_of(daemons)
     toml = tomllib.loads(text)
@@ -124,14 +124,14 @@ for daemons in of_kind["DaemonSet"]:
         wrong.append(f"{name}: its ports are not those that its configuration binds")
     services = {(f"{one['metadata']['name']}.{one['metadata']['namespace']}.svc", port["port"])
                 for one in of_kind["Service"] for port in one["spec"]["ports"]}
-    wrong += [f"{name}: no service is its seed {seed}"
+    wrong += [f"{name}: no Service matches its seed {seed}"
               for seed in toml["mesh"]["seeds"] if (seed.rsplit(":", 1)[0], port_of(seed)) not in services]
     written = [toml["node"]["data_dir"], toml["journal"]["dir"], toml["arena"]["path"]]
     wrong += [f"{name}: {path} cannot be written" for path in written if not is_writable(path, agent)]
     # The file `leases` must live as long as the arena.
     if volume_of(toml["node"]["data_dir"], agent) != volume_of(toml["arena"]["path"], agent):
-        wrong.append(f"{name}: node.data_dir and arena.path do not lie on one volume")
-    wrong += [f"{name}: {path} lies on no volume"
+        wrong.append(f"{name}: node.data_dir and arena.path are not on the same volume")
+    wrong += [f"{name}: {path} is not on a volume"
               for path in (*toml["tls"].values(), toml["api"]["token_file"]) if volume_of(path, agent) is None]
     wrong += [f"PodMonitor: {name} has no port {end['port']}"
               for end in monitor["spec"]["podMetricsEndpoints"] if end["port"] not in ports]
@@ -143,9 +143,9 @@ for daemons in of_kind["DaemonSet"]:
         text = agent_of(daemons, ips)[1]
         toml = tomllib.loads(text)
         binds = [toml["mesh"]["bind"], toml["api"]["bind"], *(rail["bind"] for rail in toml["rails"])]
-        sixth = any(":" in ip for ip in ips)
+        has_ipv6 = any(":" in ip for ip in ips)
         wrong += [f"{name}: with the addresses {ips} it listens at {bind}" for bind in binds
-                  if bind.rsplit(":", 1)[0] != ("[::]" if sixth else "0.0.0.0")]
+                  if bind.rsplit(":", 1)[0] != ("[::]" if has_ipv6 else "0.0.0.0")]
         with tempfile.NamedTemporaryFile("w", suffix=".toml") as file:
             file.write(text)
             file.flush()

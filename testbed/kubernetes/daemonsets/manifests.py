@@ -68,10 +68,10 @@ def faults_of(pod: Object) -> Iterator[str]:
         name = container["name"]
         is_sealed = container["securityContext"].get("readOnlyRootFilesystem")
         if container["image"].startswith("seam:") and not is_sealed:
-            yield f"{name} may write into its image"
+            yield f"{name} has a writable root file system"
         for mount in container["volumeMounts"]:
             if mount["name"] not in volumes:
-                yield f"{name} mounts {mount['name']}, which is no volume"
+                yield f"{name} mounts {mount['name']}, which is not a volume"
         for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
             get = container.get(probe, {}).get("httpGet")
             if get and get["port"] not in ports_of(container):
@@ -90,7 +90,7 @@ def _forbidden(pod: Object) -> Iterator[str]:
         seccomp = context.get("seccompProfile", {}).get("type")
         ports = container.get("ports", [])
         rules = {
-            "a port of the node": not any(port.get("hostPort") for port in ports),
+            "a hostPort": not any(port.get("hostPort") for port in ports),
             "privileged": not context.get("privileged"),
             "escalation": context.get("allowPrivilegeEscalation") is False,
             "root": context.get("runAsNonRoot") and context.get("runAsUser") != 0,
@@ -98,6 +98,6 @@ def _forbidden(pod: Object) -> Iterator[str]:
             "capabilities": capabilities.get("drop") == ["ALL"]
             and set(capabilities.get("add", [])) <= {"NET_BIND_SERVICE"},
         }
-        for what, holds in rules.items():
-            if not holds:
+        for what, is_met in rules.items():
+            if not is_met:
                 yield f"{container['name']}: {what}"

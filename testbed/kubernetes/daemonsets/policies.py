@@ -25,17 +25,17 @@ def connects(policies: list[Object], source: End, target: End, port: Port) -> bo
     return leaves and _allows(policies, "Ingress", target, source, port)
 
 
-def _allows(policies: list[Object], way: str, own: End, other: End, port: Port) -> bool:
+def _allows(policies: list[Object], direction: str, own: End, other: End, port: Port) -> bool:
     """A pod that no policy selects is open; otherwise one rule must match."""
     specs = [
         policy["spec"]
         for policy in policies
         if policy["metadata"]["namespace"] == own.namespace
-        and way in policy["spec"]["policyTypes"]
+        and direction in policy["spec"]["policyTypes"]
         and selects(policy["spec"]["podSelector"], own.labels)
     ]
-    for rule in (rule for spec in specs for rule in spec.get(way.lower(), [])):
-        peers = rule.get("from" if way == "Ingress" else "to", [])
+    for rule in (rule for spec in specs for rule in spec.get(direction.lower(), [])):
+        peers = rule.get("from" if direction == "Ingress" else "to", [])
         ports = [(one["port"], one["protocol"]) for one in rule.get("ports", [])]
         is_named = not peers or any(_names(peer, own, other) for peer in peers)
         if is_named and (not ports or port in ports):
@@ -92,4 +92,4 @@ def violations(objects: list[Object]) -> Iterator[str]:
 if __name__ == "__main__":
     if found := list(violations([one for file in BASE.iterdir() for one in parse(file.read_text())])):
         sys.exit("\n".join(found))
-    print("the network policies of configs/k8s are right")
+    print("the network policies of configs/k8s allow and block what they should")

@@ -49,7 +49,7 @@ start_agent() {
     "$@" &
     agent=$!
     until seamctl status >/dev/null 2>&1; do
-        kill -0 "$agent" 2>/dev/null || { echo "FAIL the agent has ended" && exit 1; }
+        kill -0 "$agent" 2>/dev/null || { echo "FAIL the agent has exited" && exit 1; }
         sleep 0.1
     done
     echo "ok   the agent answers seamctl status"
@@ -57,8 +57,8 @@ start_agent() {
 
 stop_agent() {
     kill "$agent"
-    wait "$agent" || { echo "FAIL the agent ends with status $?" && exit 1; }
-    echo "ok   it ends well when it is told to"
+    wait "$agent" || { echo "FAIL the agent exited with status $?" && exit 1; }
+    echo "ok   it exits cleanly on SIGTERM"
 }
 
 export RUST_LOG=warn

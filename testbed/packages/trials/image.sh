@@ -12,9 +12,9 @@ has_system_licences() {
 check "it has the licences of what the programs link" has_licences /usr/share/doc/seam
 check "and those of its libraries and its shell" has_system_licences
 check "it runs without root" prints 'uid=10001(seam) gid=10001(seam)' sh -c 'busybox id | busybox cut -d " " -f 1,2'
-check "it knows the public authorities" busybox grep -c 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt
+check "it has the public CA certificates" busybox grep -c 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt
 check "seamctl init configures a gateway" seamctl init --role gateway --out /etc/seam
 # shellcheck disable=SC2086
 start_agent $1
-check "names of hosts are looked up" seamctl status --agent http://a-host:7980
+check "host names resolve" seamctl status --agent http://a-host:7980
 stop_agent

@@ -5,7 +5,7 @@ export HOME=/tmp PATH="/tmp/venv/bin:$PATH"
 
 python3 -m venv /tmp/venv
 check "it installs, and needs nothing else" pip install --no-index /wheel/*.whl
-check "it is for many Linux systems" ls /wheel/*-manylinux*.whl
+check "it has a manylinux tag" ls /wheel/*-manylinux*.whl
 check "seam-agent is on the PATH" seam-agent --version
 check "and so is seamctl" seamctl --version
 check "the client is typed" ls /tmp/venv/lib/python3*/site-packages/seam/py.typed

@@ -2,18 +2,19 @@
 
 import json
 import signal
-import socket
 import sys
 import time
 import urllib.request
 from typing import Any
 
-from agents import Mesh, free_port, open_url, this_release, until
+from lib.agents import Mesh, programs_dir
+from lib.loopback import free_port, open_url
+from lib.processes import until
 
 PREFILL = ["prefill-0", "prefill-1", "prefill-2"]
 DECODE = ["decode-0", "decode-1", "decode-2", "decode-3", "decode-4"]
 SLOW, DEAD, RECOVERING, DRAINED = DECODE[1:]
-TOKEN = "a-token-for-one-night"
+TOKEN = "a-token-for-tests"
 RAIL = """
     [probe]
     interval = "200ms"
@@ -24,33 +25,33 @@ RAIL = """
     """
 
 
-class Night(Mesh):
+class Incident(Mesh):
     """The test mesh. Only the agent `guarded` requires a token."""
 
     def __init__(self) -> None:
         super().__init__([*PREFILL, *DECODE, "gateway", "guarded"])
-        self.gateway = f"127.0.0.1:{free_port(socket.SOCK_STREAM)}"
+        self.gateway = f"127.0.0.1:{free_port()}"
 
     def begin(self) -> None:
         """Starts all agents, without faults."""
         for name in PREFILL + DECODE:
-            self.beside(name, self.start_engine(name.split("-")[0]))
+            self.configure_sidecar(name, self.start_engine(name.split("-")[0]))
         # Without engine reports, a host stays in recovery for as long as its leases could last.
-        alone = '[transfer]\nmover = "engine"\nlease_ttl = "10m"'
-        room = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
-        self.configure(RECOVERING, "decode", f"{alone}\n{room}{RAIL}")
+        no_engine = '[transfer]\nmover = "engine"\nlease_ttl = "10m"'
+        capacity = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
+        self.configure(RECOVERING, "decode", f"{no_engine}\n{capacity}{RAIL}")
         self.configure("gateway", "router", f'[gateway]\nbind = "{self.gateway}"')
         (self.state / "token").write_text(TOKEN)
         self.configure("guarded", "router", f'token_file = "{self.state}/token"')
         for name in self.api:
-            self.start(this_release(), name)
-        until("all are ready", lambda: self.conditions() == ["ready"] * len(self.api))
+            self.start(programs_dir(), name)
+        until("all agents are ready", lambda: self.conditions() == ["ready"] * len(self.api))
 
-    def beside(self, name: str, url: str) -> None:
+    def configure_sidecar(self, name: str, url: str) -> None:
         self.configure(name, name.split("-")[0], f'[engine]\nurl = "{url}"{RAIL}')
 
     def overview(self) -> Any:
-        return self.ask("gateway", "GET", "mesh")
+        return self.call("gateway", "GET", "mesh")
 
     def conditions(self) -> list[str]:
         return [host["condition"] for host in self.overview()["hosts"]]
@@ -63,39 +64,39 @@ class Night(Mesh):
         with open_url(request, timeout=30) as answer:
             answer.read()
 
-    def go_wrong(self) -> None:
+    def inject_faults(self) -> None:
         """Injects the faults: a host with bad paths from all peers, a dead engine, a killed agent, a drained host."""
         others = [name for name in DECODE if name != RECOVERING]
         route = {"workload": "batch", "kv_bytes": 4096, "exclude": others}
         until(
             f"{RECOVERING} grants a lease",
-            lambda: self.ask(PREFILL[0], "POST", "route", route)["lease"],
+            lambda: self.call(PREFILL[0], "POST", "route", route)["lease"],
         )
-        self.end(RECOVERING, signal.SIGKILL)
-        self.start(this_release(), RECOVERING)
-        self.end(DEAD)
-        self.beside(DEAD, f"http://127.0.0.1:{free_port(socket.SOCK_STREAM)}")
-        self.start(this_release(), DEAD)
+        self.stop(RECOVERING, signal.SIGKILL)
+        self.start(programs_dir(), RECOVERING)
+        self.stop(DEAD)
+        self.configure_sidecar(DEAD, f"http://127.0.0.1:{free_port()}")
+        self.start(programs_dir(), DEAD)
         faults = {"rail": "r0", "mode": "clean", "base_ms": 25, "peers": [SLOW]}
         for name in PREFILL:
-            self.ask(name, "PUT", "faults", faults)
+            self.call(name, "PUT", "faults", faults)
         drain = {"action": "drain", "host": DRAINED, "ttl": "1h", "reason": "new fans"}
-        self.ask("gateway", "POST", "orders", drain)
+        self.call("gateway", "POST", "orders", drain)
         wanted = ["ready", "ready", "engine_down", "recovering", "empty"]
-        until("the night is bad", lambda: self.conditions()[:5] == wanted)
+        until("the console shows every fault", lambda: self.conditions()[:5] == wanted)
 
 
 def main() -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
-    with Night() as night:
-        night.begin()
-        night.go_wrong()
-        print(*(f"{name}: {url}" for name, url in night.api.items()), sep="\n")
-        print(f"guarded wants the token {TOKEN}; requests are night-1, night-2, …")
+    with Incident() as incident:
+        incident.begin()
+        incident.inject_faults()
+        print(*(f"{name}: {url}" for name, url in incident.api.items()), sep="\n")
+        print(f"guarded needs the token {TOKEN}; requests are request-1, request-2, …")
         sys.stdout.flush()
         try:
             for number in range(1, 3_600):
-                night.request(f"night-{number}")
+                incident.request(f"request-{number}")
                 time.sleep(1)
         except KeyboardInterrupt:
             pass

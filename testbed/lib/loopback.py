@@ -1,4 +1,4 @@
-"""127.0.0.1: free ports, and plain HTTP."""
+"""Free ports and plain HTTP on 127.0.0.1."""
 
 import json
 import random
@@ -9,11 +9,11 @@ from collections.abc import Mapping
 from typing import Any
 
 HOST = "127.0.0.1"
-# Below Linux's ephemeral port range.
+# Below Linux's ephemeral port range, so that a port is still free after a restart.
 PORTS = range(20000, 32000)
 
 # Ignore proxy settings in the environment.
-_open = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
+open_url = urllib.request.build_opener(urllib.request.ProxyHandler({})).open
 # Ports already handed out, which may not be bound yet.
 _given: set[int] = set()
 
@@ -26,6 +26,10 @@ def free_ports(count: int) -> list[int]:
             _given.update(ports)
             return ports
     raise RuntimeError(f"no {count} ports in a row are free on {HOST}")
+
+
+def free_port() -> int:
+    return free_ports(1)[0]
 
 
 def _is_free(port: int) -> bool:
@@ -41,9 +45,9 @@ def _is_free(port: int) -> bool:
 def get(url: str, timeout: float = 5) -> str | None:
     """Returns the response body if the status is 200, otherwise None."""
     try:
-        with _open(url, timeout=timeout) as answer:
-            body: bytes = answer.read()
-            return body.decode() if answer.status == 200 else None
+        with open_url(url, timeout=timeout) as response:
+            body: bytes = response.read()
+            return body.decode() if response.status == 200 else None
     except OSError:
         return None
 
@@ -67,15 +71,18 @@ def post(url: str, body: Mapping[str, Any], timeout: float = 60) -> tuple[int, A
         url, json.dumps(body).encode(), {"content-type": "application/json"}
     )
     try:
-        with _open(request, timeout=timeout) as answer:
-            return answer.status, json.load(answer)
+        with open_url(request, timeout=timeout) as response:
+            return response.status, json.load(response)
     except urllib.error.HTTPError as error:
         return error.code, json.load(error)
 
 
-def put(url: str, body: Mapping[str, Any], timeout: float = 5) -> None:
-    """Sends JSON. An error status raises `OSError`."""
-    headers = {"content-type": "application/json"}
-    data = json.dumps(body).encode()
-    request = urllib.request.Request(url, data, headers, method="PUT")
-    _open(request, timeout=timeout).close()
+def call(url: str, body: Mapping[str, Any] | None = None, method: str | None = None) -> Any:
+    """Returns a JSON API's response, by default to a GET, or to a POST if there is a body.
+
+    An error status raises `OSError`.
+    """
+    data = None if body is None else json.dumps(body).encode()
+    request = urllib.request.Request(url, data, {"content-type": "application/json"}, method=method)
+    with open_url(request, timeout=10) as response:
+        return json.loads(response.read() or "null")

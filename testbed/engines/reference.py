@@ -16,7 +16,7 @@ from prompts import MAX_TOKENS, Prompt
 
 # Tokens whose logprobs differ by less than this count as equally likely. Rounding
 # errors are smaller, and the smallest lead seen in a reference response was 0.01.
-ALIKE = 0.001
+LOGPROB_TOLERANCE = 0.001
 CANDIDATES = 5
 END = "<|endoftext|>"
 
@@ -29,7 +29,7 @@ class Token:
 
 
 @dataclass
-class Alone:
+class Reference:
     text: str
     finish: str
     tokens: list[Token]
@@ -38,8 +38,8 @@ class Alone:
         """Returns the expected token's logprob lead at the first difference: 0 if there
         is no difference, None if the response's token was not a candidate."""
         expected, given = (
-            _whole(self.text, self.finish),
-            _whole(answer.text, answer.finish),
+            _with_end(self.text, self.finish),
+            _with_end(answer.text, answer.finish),
         )
         if given == expected:
             return 0
@@ -53,14 +53,14 @@ class Alone:
         return min(leads, default=None)
 
 
-def _whole(text: str, finish: str | None) -> str:
+def _with_end(text: str, finish: str | None) -> str:
     return text + END if finish == "stop" else text
 
 
-def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alone:
+def query_reference(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Reference:
     """Queries an engine directly. The engine must be idle."""
     # Avoid cache hits on KV that came from another engine.
-    apart = {"cache_salt": "alone"}
+    own_cache = {"cache_salt": "alone"}
     if prompt.chat:
         chat = client.chat.completions.create(
             model=model,
@@ -69,7 +69,7 @@ def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alon
             temperature=0,
             logprobs=True,
             top_logprobs=CANDIDATES,
-            extra_body=apart,
+            extra_body=own_cache,
         ).choices[0]
         assert chat.logprobs and chat.logprobs.content
         tokens = [
@@ -80,7 +80,7 @@ def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alon
             )
             for token in chat.logprobs.content
         ]
-        return Alone(chat.message.content or "", chat.finish_reason, tokens)
+        return Reference(chat.message.content or "", chat.finish_reason, tokens)
     [text] = prompt.messages
     choice = client.completions.create(
         model=model,
@@ -88,7 +88,7 @@ def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alon
         max_tokens=MAX_TOKENS,
         temperature=0,
         logprobs=CANDIDATES,
-        extra_body=apart,
+        extra_body=own_cache,
     ).choices[0]
     found = choice.logprobs
     assert found and found.tokens and found.token_logprobs and found.top_logprobs
@@ -98,4 +98,4 @@ def ask_alone(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Alon
             found.tokens, found.token_logprobs, found.top_logprobs, strict=True
         )
     ]
-    return Alone(choice.text, choice.finish_reason, tokens)
+    return Reference(choice.text, choice.finish_reason, tokens)
