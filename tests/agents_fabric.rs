@@ -1,6 +1,6 @@
 //! Agent processes on loopback that transfer over NIXL or UCX. The libraries come from `SEAM_NIXL_LIBRARY` and
-//! `SEAM_UCX_LIBRARY`, or from the system. Tests are skipped if one is missing; `testbed/nixl/run` and
-//! `testbed/ucx/run` install them.
+//! `SEAM_UCX_LIBRARY`, or from the system. Tests are skipped if one is missing; `testbed/fabrics/nixl/run` and
+//! `testbed/fabrics/ucx/run` install them.
 #![cfg(any(feature = "nixl", feature = "ucx"))]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
@@ -137,7 +137,7 @@ async fn a_transfer_whose_host_is_killed_fails_over(mover: Mover) {
 }
 
 async fn a_sender_paused_mid_transfer_does_not_resume_writing(mover: Mover) {
-    with(mover, async |kit| kit.a_sender_that_stood_still_under_way_does_not_go_on().await).await;
+    with(mover, async |kit| kit.a_paused_sender_does_not_resume_writing().await).await;
 }
 
 /// The libraries install their own signal handlers and exit hooks.
@@ -195,7 +195,7 @@ async fn libraries_that_may_not_understand_each_other_come_to_an_end_within_the_
     .await;
     // Whatever the outcome, the mismatch is logged exactly once.
     let log = p0.log();
-    let warning = "the peer's library is of another version";
+    let warning = "the peer's transfer library has a different version";
     assert_eq!(log.matches(warning).count(), 1, "{log}");
     assert!(log.contains(&format!("this side's {} is ", mover.backend.to_uppercase())), "{log}");
     // Either the versions interoperate, or the failure is detected and explained; nothing hangs.

@@ -1,5 +1,5 @@
 //! Agents that transfer over RDMA verbs. `SEAM_VERBS_DEVICES` lists the devices: sender, receiver, then the same for a
-//! second rail. Tests that need devices are skipped without them; `testbed/rdma-vm/run` creates some.
+//! second rail. Tests that need devices are skipped without them; `testbed/fabrics/rdma-vm/run` creates some.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 #[allow(dead_code, reason = "each crate uses a part of the shared support")]
@@ -167,7 +167,7 @@ async fn paths_fail_while_their_port_is_down_and_recover_with_it() {
     assert!(over.iter().all(|rail| rail == "r1"), "{over:?}");
     wire.set("up");
     p0.settled(2).await;
-    assert!(p0.log().contains("the port carries again"), "{}", p0.log());
+    assert!(p0.log().contains("RDMA port recovered"), "{}", p0.log());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -96,7 +96,7 @@ def switches_modes_and_drains(incident: Incident, page: Page) -> None:
         problems.append("a reload has ended an order")
     page.locator("#advise").click()
     advise("2s")
-    expect(page.locator("#history")).to_contain_text("over: every host only advises")
+    expect(page.locator("#history")).to_contain_text("order expired: every host only advises")
     expect(page.locator("#orders")).not_to_contain_text("advises")
     until("all hosts enforce again", lambda: modes() == {"enforce"})
     expect(page.locator("main img")).to_have_count(0)

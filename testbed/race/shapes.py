@@ -64,11 +64,11 @@ class Shape:
 
 SHAPES = {
     "pd": Shape("4 prefill + 4 decode", prefill=4, decode=4),
-    "plain": Shape("8 ordinary engines", aggregated=8),
+    "plain": Shape("8 aggregated engines", aggregated=8),
     "ranks": Shape("1 + 1 engines, 8 ranks each", prefill=1, decode=1, ranks=8),
-    "plain-slow": Shape("8 ordinary, one turns slow", aggregated=8, event="slow-engine"),
+    "plain-slow": Shape("8 aggregated, one turns slow", aggregated=8, event="slow-engine"),
     "slow-pair": Shape("4 + 4, one P/D link turns slow", prefill=4, decode=4, event="slow-link"),
     "slow-decode": Shape("4 + 4, one decode turns slow", prefill=4, decode=4, event="slow-engine"),
-    "doubling": Shape("4 ordinary engines become 8", aggregated=4, event="double", busy=0.7),
-    "agents": Shape("8 ordinary, agent traffic", aggregated=8, traffic="agents", busy=0.4),
+    "doubling": Shape("4 aggregated engines become 8", aggregated=4, event="double", busy=0.7),
+    "agents": Shape("8 aggregated, agent traffic", aggregated=8, traffic="agents", busy=0.4),
 }

@@ -70,7 +70,7 @@ fn an_interrupted_run_leaves_nothing() {
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(progress.any(|line| line.unwrap().contains("requests served")));
     interrupt(&child);
-    assert!(progress.any(|line| line.unwrap().contains("ended early")));
+    assert!(progress.any(|line| line.unwrap().contains("the demo was interrupted")));
     assert_eq!(child.wait().unwrap().code(), Some(1));
     assert!(is_empty(folder.path()));
 }

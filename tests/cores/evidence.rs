@@ -39,7 +39,7 @@ fn outputs_are_reproduced_byte_for_byte_with_no_extra_files() {
     let mut expected: BTreeSet<String> = made.iter().map(|artifact| format!("outputs/{}", artifact.path)).collect();
     // Recorded from a real run and not reproducible; see docs/replay.md.
     expected.insert("outputs/recorded/incident.svg".to_owned());
-    // These need a trace and many minutes: testbed/compare makes them.
+    // These need a trace and many minutes: testbed/bench/compare makes them.
     expected.extend(files(&root().join("outputs/compare")));
     assert_eq!(files(&root().join("outputs")), expected);
 }

@@ -210,7 +210,7 @@ fn a_request_refused_under_changed_rules_reports_the_refusal_as_its_reason() {
     assert!(batch.requests > 0 && batch.refused == batch.requests);
     for change in &report.changes {
         assert_eq!((change.workload.as_str(), &change.to), ("batch", &None));
-        let prefix = "changed rules: refused, workload: found \"batch\", known are ";
+        let prefix = "changed rules: refused, workload: found \"batch\", allowed one of ";
         assert!(change.why.starts_with(prefix), "{}", change.why);
         assert_eq!((change.now, change.then), (None, None));
     }

@@ -152,7 +152,7 @@ async fn an_engine_mode_that_conflicts_with_the_agents_role_is_reported() {
     let _engine = fleet.add(sglang(Role::Prefill), "decode", "kind = 'sglang'").await;
     let notes = async || fleet.hosts[0].client.get::<Status>("/v1/status").await.unwrap().notes.concat();
     until("the status reports the conflict", async || {
-        notes().await.contains("the mode prefill, which node.roles does not name")
+        notes().await.contains("prefill mode, which is not in node.roles")
     })
     .await;
     fleet.ends(gateway).await;

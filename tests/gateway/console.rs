@@ -125,7 +125,7 @@ async fn a_mode_order_reaches_new_hosts_outlives_its_issuer_and_expires() {
     p0.has_mode("batch", Mode::Enforce).await;
     p1.has_mode("release", Mode::Enforce).await;
     g0.sees("the order has expired", |mesh| {
-        mesh.orders.is_empty() && mesh.history.iter().any(|one| one.text == "over: every host only advises")
+        mesh.orders.is_empty() && mesh.history.iter().any(|one| one.text == "order expired: every host only advises")
     })
     .await;
     end([p0, p1, d1, g0]).await;

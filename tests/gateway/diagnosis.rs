@@ -190,7 +190,10 @@ async fn doctor_checks_the_bootstrap_port_and_reports_problems_of_a_running_engi
         let reported = if kind == Kind::Sglang { String::new() } else { format!("bootstrap = '{url}'") };
         let open = examine(&url, &format!("{more}\n{reported}")).await;
         assert_eq!(find(&open, "engine bootstrap").unwrap().verdict, Verdict::Ok, "{open:?}");
-        assert!(find(&open, "engine pairing").unwrap().found.starts_with(&format!("by connector {name}")), "{open:?}");
+        assert!(
+            find(&open, "engine pairing").unwrap().found.starts_with(&format!("uses connector {name}")),
+            "{open:?}"
+        );
 
         let all = examine(&url, &format!("{more}\nbootstrap = '{}'", closed.url())).await;
         let [warning] = &all.iter().filter(|it| it.verdict != Verdict::Ok).collect::<Vec<_>>()[..] else {
@@ -201,7 +204,7 @@ async fn doctor_checks_the_bootstrap_port_and_reports_problems_of_a_running_engi
     }
     let without_connector = engines.start(aggregated());
     let all = examine(&without_connector.url(), "").await;
-    assert!(find(&all, "engine status").unwrap().found.starts_with("it is up: "), "{all:?}");
+    assert!(find(&all, "engine status").unwrap().found.starts_with("the engine is up: "), "{all:?}");
     assert_eq!(find(&all, "engine bootstrap"), None);
 }
 

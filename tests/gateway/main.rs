@@ -311,7 +311,7 @@ async fn errors_use_the_openai_format_and_give_the_next_step() {
     let models = get(&gateway.url(), "/v1/models").await.unwrap().json();
     assert_eq!((models["object"].as_str(), models["data"][0]["id"].as_str()), (Some("list"), Some("tiny")));
     let cases = [
-        (PLAIN, json!({"model": "other", "prompt": "a"}), 404, "model_not_found", "known are tiny"),
+        (PLAIN, json!({"model": "other", "prompt": "a"}), 404, "model_not_found", "available models: tiny"),
         (PLAIN, json!({"model": "tiny"}), 400, "invalid_body", "`prompt` is missing"),
         (CHAT, json!([1]), 400, "invalid_body", "not a JSON object"),
         ("/v1/sleep", json!({"model": "tiny"}), 404, "unknown_url", "POST /v1/chat/completions"),
@@ -326,7 +326,7 @@ async fn errors_use_the_openai_format_and_give_the_next_step() {
     let mut request = json_request(PLAIN, &plain(1));
     request.headers_mut().insert("x-seam-workload", "quick".parse().unwrap());
     let reply = open(&gateway.url(), request).await.unwrap().read_to_end().await.unwrap();
-    assert!(reply.status == 400 && reply.text().contains("known are batch, interactive"), "{}", reply.text());
+    assert!(reply.status == 400 && reply.text().contains("allowed one of batch, interactive"), "{}", reply.text());
     // The client gets an engine's validation error with the engine's own body.
     let wrong = json!({"model": "tiny", "prompt": long(1), "max_tokens": 2, "min_tokens": 5});
     let direct = post(&d0.engine().url(), PLAIN, &wrong).await.unwrap();

@@ -180,7 +180,7 @@ fn an_expired_certificate_or_unsupported_key_type_is_refused() {
     params.not_before = rcgen::date_time_ymd(3000, 1, 1);
     write(&params, &ed25519);
     let error = load(dir.path(), "n").unwrap_err();
-    assert!(error.to_string().contains("not valid before"), "{error}");
+    assert!(error.to_string().contains("not valid for another"), "{error}");
 }
 
 #[test]
@@ -335,7 +335,7 @@ async fn a_running_endpoint_rejects_a_change_of_name_cluster_or_ca() {
     let endpoint = Endpoint::bind(local(), &a, Traffic::Mesh).unwrap();
     let refused = |identity: &NodeIdentity| endpoint.set_identity(identity).unwrap_err().to_string();
     let text = refused(&load(dir.path(), "b").unwrap());
-    assert!(text.starts_with("node.name: the new certificate has \"b\", this node runs with \"a\""), "{text}");
+    assert!(text.starts_with("node.name: the new certificate has \"b\", but this node uses \"a\""), "{text}");
     let text = refused(&load(other.path(), "a").unwrap());
     assert!(text.starts_with("tls.ca: the new certificate has another CA"), "{text}");
     let elsewhere = tempfile::tempdir().unwrap();

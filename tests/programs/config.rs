@@ -47,6 +47,16 @@ fn the_minimal_file_takes_every_default() {
 }
 
 #[test]
+fn gateway_and_router_name_the_same_role() {
+    let roles = |role: &str| {
+        let text = format!("[node]\nname = 'g'\nroles = ['{role}']\n[tls]\ndev = true\n");
+        Config::from_toml(&text, "seam.toml").unwrap().node.roles
+    };
+    assert_eq!(roles("gateway"), [seam::model::Role::Router]);
+    assert_eq!(roles("router"), roles("gateway"));
+}
+
+#[test]
 fn a_long_host_name_is_shortened_to_a_valid_node_name() {
     let host = "gpu-decode-worker-01a346cae00e2fcda.inference.region-2.cloud.example.org";
     let config = Config::from_toml(&MINIMAL.replace("p0\"\nroles", &format!("{host}\"\nroles")), "seam.toml").unwrap();
@@ -185,7 +195,7 @@ fn each_rule_refuses_its_violation() {
         (with("[journal]\ndir = \"x\"\nmax_age = \"8days\"\n"), "journal.max_age: found 8days, allowed 1s to 7days"),
         (
             with("[journal]\ndir = \"x\"\nretain = \"100MiB\"\n"),
-            "journal.retain: found 100MiB, allowed at least 128MiB: two files of journal.segment_size",
+            "journal.retain: found 100MiB, allowed at least 128MiB: twice journal.segment_size",
         ),
         (
             with("[records]\ndir = \"x\"\nrotate = \"5GiB\"\nretain = \"10GiB\"\n"),
@@ -193,10 +203,10 @@ fn each_rule_refuses_its_violation() {
         ),
         (
             with("[records]\ndir = \"x\"\nrotate = \"1MiB\"\nretain = \"1MiB\"\n"),
-            "records.retain: found 1MiB, allowed at least 2MiB: two files of records.rotate",
+            "records.retain: found 1MiB, allowed at least 2MiB: twice records.rotate",
         ),
         (as_decode.clone(), "decode: the section is missing"),
-        (with(decode), "decode: found the section, but node.roles does not name decode"),
+        (with(decode), "decode: found the section, but node.roles does not include decode"),
         (edit("[\"prefill\"]", "[]"), "node.roles: found none"),
         (edit("[\"prefill\"]", "[\"prefill\", \"prefill\"]"), "node.roles: found a role twice"),
         (
@@ -204,9 +214,9 @@ fn each_rule_refuses_its_violation() {
             "node.roles[0]: found \"reader\", allowed one of prefill, decode, router",
         ),
         (edit("\"p0\"", "\"p 0\""), "node.name: node name \"p 0\" is not allowed"),
-        (edit("dev = true", "dev = false"), "tls: found neither dev = true nor the files"),
+        (edit("dev = true", "dev = false"), "tls: no credentials are set"),
         (edit("dev = true", "ca = \"ca.pem\""), "tls.cert: the key is missing"),
-        (edit("dev = true", "dev = true\nca = \"ca.pem\""), "tls.dev: found true beside"),
+        (edit("dev = true", "dev = true\nca = \"ca.pem\""), "tls.dev: cannot be combined with"),
         (
             with("[mesh]\nbind = \"10.0.0.1:7981\"\n"),
             "tls.dev: found true while mesh.bind or a rail is not on loopback",
@@ -271,7 +281,7 @@ fn each_rule_refuses_its_violation() {
         ),
         (
             with("[policy.thresholds]\ncandidate_window = 61\n"),
-            "policy.thresholds.candidate_window: found 61, allowed whole, at least 1, at most 60",
+            "policy.thresholds.candidate_window: found 61, allowed an integer, at least 1, at most 60",
         ),
         (
             with(
@@ -283,7 +293,7 @@ fn each_rule_refuses_its_violation() {
         (edit("[arena]\npath = \"/dev/shm/seam-p0\"\nsize = \"256MiB\"", ""), "arena: the section is missing"),
         (
             format!("{as_decode}{decode}").replace("128MiB", "512MiB"),
-            "decode.kv_bytes: found 512MiB, allowed at most arena.size, 256MiB",
+            "decode.kv_bytes: found 512MiB, allowed at most arena.size (256MiB)",
         ),
         (
             format!("{as_decode}{decode}engine = {{kind = \"vllm\"}}\n"),

@@ -128,7 +128,7 @@ async fn an_engine_that_was_started_for_the_other_role_is_refused() {
     let engine = axum::Router::new().fallback(|| async { r#"{"disaggregation_mode": "prefill"}"# });
     tokio::spawn(axum::serve(listener, engine).into_future());
     let (status, output) = tokio::task::spawn_blocking(move || seamctl(&TempDir::new().unwrap(), &args)).await.unwrap();
-    assert!(status == 2 && output.contains("was started for prefill; allowed prefill"), "{output}");
+    assert!(status == 2 && output.contains("was started for prefill; use --role prefill"), "{output}");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn invalid_input_is_reported_and_nothing_is_written() {
         ("--role gateway --certs other/certs", "other/certs/a.pem"),
         ("--hosts a --out other", "other/certs was issued by a CA that is not in other/authority"),
         ("--role both", "allowed prefill, decode, gateway"),
-        ("--role gateway --engine 8000", "--engine: found with --role gateway"),
+        ("--role gateway --engine 8000", "--engine needs --role prefill or decode"),
         ("--role gateway --seed http://a", "allowed a host's name or IP address"),
         ("--role gateway --address 0.0.0.0", "allowed one IP address or name of this host"),
         ("--role gateway --port 80", "allowed a whole number, 1025 to 63000"),
@@ -176,7 +176,7 @@ fn invalid_input_is_reported_and_nothing_is_written() {
 fn the_bundled_files_match_their_sources() {
     let dir = TempDir::new().unwrap();
     for (what, source) in [
-        ("dashboard", "testbed/grafana/seam.json"),
+        ("dashboard", "testbed/monitoring/grafana/seam.json"),
         ("unit", "configs/seam-agent.service"),
         ("config", "configs/seam.toml"),
     ] {
@@ -185,7 +185,7 @@ fn the_bundled_files_match_their_sources() {
     assert_eq!(done(&dir, "files alerts --out rules"), "wrote rules/rules.yml\nwrote rules/alerts.yml\n");
     assert_eq!(
         fs::read(dir.path().join("rules/alerts.yml")).unwrap(),
-        fs::read("testbed/prometheus/alerts.yml").unwrap()
+        fs::read("testbed/monitoring/prometheus/alerts.yml").unwrap()
     );
     done(&dir, "files K8s --out base");
     assert_eq!(names(&dir.path().join("base")), names(Path::new("configs/k8s")));

@@ -197,13 +197,10 @@ fn a_part_of_the_time_and_of_the_paths_can_be_drawn() {
     let one = part(0, 30_000, Some(">d1/")).unwrap();
     assert_eq!((one.lanes, one.folded), (1, 0));
     let error = part(0, 30_000, Some("d9")).unwrap_err().to_string();
-    assert!(error.starts_with("paths: found \"d9\", which no path has in its name"), "{error}");
+    assert!(error.starts_with("paths: found \"d9\", which matches no path"), "{error}");
     let error = part(90_000, 95_000, None).unwrap_err().to_string();
-    assert!(error.starts_with("journal entries from 2027-01-15T08:01:30.000Z to "), "{error}");
-    assert!(
-        error.contains("found none, allowed at least one; there are some from 2027-01-15T08:00:00.000Z"),
-        "{error}"
-    );
+    assert!(error.starts_with("no journal entries from 2027-01-15T08:01:30.000Z to "), "{error}");
+    assert!(error.contains("the journals cover 2027-01-15T08:00:00.000Z"), "{error}");
 }
 
 #[test]
@@ -217,7 +214,7 @@ fn journal_gaps_are_drawn_as_unknown_and_reported() {
     entries.truncate(middle + 200);
     entries.push(Entry::Panicked(Input::Policy(policy::Input::Tick), now));
     let picture = picture(&[(header, entries)]);
-    for words in ["17 turns of health are not in the journal", "the policy core panicked"] {
+    for words in ["17 steps of the health core are not in the journal", "the policy core panicked"] {
         assert!(picture.svg.contains(words), "{words}");
     }
     let svg = xml::read(&picture.svg);
@@ -270,7 +267,7 @@ fn overrides_freezes_restarts_and_cuts_are_drawn_with_escaped_text() {
     for words in [
         "d1 is quarantined by override at d0 from 08:00:01.000 for 3 s: &lt;script&gt;alert(&quot;1&quot;)",
         "d0 frozen from 08:00:02.000 for 1 s",
-        "d1 came in a new life, says d0",
+        "d1 restarted, says d0",
         "d0: the journal is damaged, and 2 segments are missing, 08:00:04.000 to 08:00:06.000",
         ">a process was frozen<",
         ">missing in the journal<",
@@ -304,7 +301,7 @@ fn starts_and_damaged_ends_are_labelled() {
     let generation = header.generation;
     for words in [
         &format!("08:00:00.000 p0 is recorded from here on, life {generation}"),
-        "the segments before this are not there; the journal is damaged",
+        "earlier segments are absent; the journal is damaged",
         "p0: the journal is damaged, and nothing after this can be read, 08:00:0",
         ">journal damaged<",
         ">recorded from here on<",
@@ -403,7 +400,7 @@ fn missing_journal_data_is_reported_on_standard_error() {
     let lines: Vec<&str> = said.lines().collect();
     let [late, missing, torn, damaged] = &lines[..] else { panic!("{said}") };
     assert_eq!(*late, format!("seamctl: {}: begins at segment 2: earlier segments are missing", name(2)));
-    assert_eq!(*missing, format!("seamctl: {}: before this one segment 4 is missing", name(5)));
+    assert_eq!(*missing, format!("seamctl: {}: before this file, segment 4 is missing", name(5)));
     assert!(torn.starts_with(&format!("seamctl: {}: torn at byte ", name(6))), "{said}");
     assert!(
         damaged.starts_with("seamctl: p1-7-000000.journal: failed to read its header: damaged at byte 10"),
@@ -462,7 +459,7 @@ fn bad_input_or_output_is_reported_with_exit_status_2() {
         (&[journals, "--out", "x.png"], 2, "allowed a name that ends in .svg or .html"),
         (&[journals, "--out", &svg, "--from", "noon"], 2, "found \"noon\", allowed a date like"),
         (&[journals, "--out", &svg, "--width", "10"], 2, "allowed a whole number, 640 to 8000"),
-        (&[journals, "--out", &svg, "--from", "2030-01-01T00:00:00Z"], 2, "found none, allowed at least one"),
+        (&[journals, "--out", &svg, "--from", "2030-01-01T00:00:00Z"], 2, "no journal entries from 2030-01-01"),
         (&[journals, "--out", &svg, "--from", "2000", "--to", "1000"], 2, "from and to: found 1970-"),
         (&[&foreign, "--out", &svg], 2, "not a journal: it begins with \"timestam\""),
         (&[&empty, "--out", &svg], 2, "no journal in this directory"),

@@ -100,7 +100,7 @@ impl Library<'_> {
     }
 
     /// Stops the sender during a transfer, for so long that it must abandon the transfer.
-    pub(crate) async fn a_sender_that_stood_still_under_way_does_not_go_on(&self) {
+    pub(crate) async fn a_paused_sender_does_not_resume_writing(&self) {
         let site = Site::new();
         let (_hosts, p0) = self.start(&site, &["d0", "d1"], 2).await;
         let granted = p0.route(&request("batch", self.large)).await.unwrap().lease.unwrap();
@@ -115,7 +115,7 @@ impl Library<'_> {
         let (report, ()) = tokio::join!(send_blocks(&p0, &lease, blocks), stop);
         assert_eq!(report.attempts[0].result, TransferResult::Failed, "{report:?}");
         let log = p0.log();
-        assert!(log.contains("this host stood still"), "{log}");
+        assert!(log.contains("this host stalled"), "{log}");
         println!("stood still in flight: {}", first_error(&report));
     }
 

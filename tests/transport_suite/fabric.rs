@@ -62,7 +62,7 @@ async fn a_timeout_names_the_suspected_cause_and_is_quiet_after_draining() {
     let result = writing.await.unwrap();
     let late = |limit_ms| PathError::TimedOut { peer: name("d"), limit_ms, doubt: Some(DOUBT.to_owned()) };
     assert_eq!(result, Err(late(700)));
-    assert_eq!(result.unwrap_err().to_string(), format!("no answer from d within 700 ms; {DOUBT}"));
+    assert_eq!(result.unwrap_err().to_string(), format!("timeout: no response from d within 700 ms; {DOUBT}"));
     assert_eq!(d.ledger.of(&lease(1)).quiet, 0, "the lease is not quiet while the last bytes may still land");
     d.ledger.until(&lease(1), |granted| granted.quiet == 1).await;
     assert_eq!((d.ledger.of(&lease(1)).unfinished, d.refusals("fenced")), (0, 0));
@@ -99,7 +99,7 @@ async fn a_voided_lease_stops_its_put_before_it_is_quiet() {
     let writing = stuck_write(&p, &d, AMPLE).await;
     d.ledger.void(&lease(1));
     let detail = refusal(writing.await.unwrap());
-    assert_eq!(detail, "the lease was voided while its bytes came");
+    assert_eq!(detail, "the lease was voided during the transfer");
     d.ledger.until(&lease(1), |granted| granted.quiet == 1).await;
     nothing_lands(&d, async || p.held.after(None)).await;
 }

@@ -119,7 +119,7 @@ async fn a_write_with_a_wrong_length_or_hash_is_not_delivered() {
     let (_endpoint, connection) = bare_connection(&world.identity("p"), &d).await;
     let payload = [7; 100];
     let hash = blake3::hash(&payload);
-    let refused = b"other than the announced bytes";
+    let refused = b"does not match its declared size";
     let cases: [(&str, Vec<u8>, &[u8]); 5] = [
         ("no bytes", vec![], refused),
         ("few bytes", payload[..99].to_vec(), refused),
@@ -197,7 +197,7 @@ async fn fabric_sessions_are_limited_per_peer() {
         }
     }
     assert_eq!((streams.len(), refusals.len()), (8, 4), "{refusals:?}");
-    assert!(refusals.iter().all(|refusal| refusal == "x has 8 sessions open, no more are allowed"), "{refusals:?}");
+    assert!(refusals.iter().all(|refusal| refusal == "session limit reached: x has 8 sessions open"), "{refusals:?}");
     assert_eq!(d.refusals("refused"), 4);
     // The limit is per peer.
     world.node("p", 1_000).probe(&d.peer, 64).await.unwrap();

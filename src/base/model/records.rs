@@ -14,6 +14,7 @@ pub enum Role {
     /// Grants leases and receives KV caches.
     Decode,
     /// A gateway: asks for paths on behalf of others.
+    #[serde(alias = "gateway")]
     Router,
 }
 

@@ -1,6 +1,5 @@
 //! Sets up logging to standard error.
 
-mod fields;
 mod lines;
 
 use std::io::{self, IsTerminal, Stderr, Write};
@@ -14,7 +13,6 @@ use seam::metrics::Metrics;
 use seam::unstable::with_moved_modules;
 use tracing_subscriber::EnvFilter;
 
-use fields::Plain;
 use lines::Lines;
 
 static LINES: LazyLock<Lines<Stderr>> = LazyLock::new(|| Lines::to(io::stderr()));
@@ -61,8 +59,7 @@ pub(crate) fn start(format: Format, level: Option<Level>) -> anyhow::Result<()> 
     };
     let logs = tracing_subscriber::fmt().with_env_filter(filter).with_writer(&*LINES);
     match format {
-        Format::Text if colour() => logs.with_ansi(true).init(),
-        Format::Text => logs.with_ansi(false).fmt_fields(Plain).with_timer(Plain).init(),
+        Format::Text => logs.with_ansi(colour()).init(),
         Format::Json => logs.json().init(),
     }
     Ok(())

@@ -270,18 +270,18 @@ fn journals_and_traces_are_told_apart_and_not_mixed() {
     std::fs::write(dir.path().join("other.journal"), "something else").unwrap();
     for (args, message) in [
         (&["replay", "sound.journal", "trace.csv"] as &[&str], "give either journals or CSV traces"),
-        (&["replay", "trace.csv", "--verify"], "--verify is for journals, and no journal is given"),
-        (&["replay", "trace.csv", "--explain", "r1"], "--explain is for journals, and no journal is given"),
+        (&["replay", "trace.csv", "--verify"], "--verify applies only to journals"),
+        (&["replay", "trace.csv", "--explain", "r1"], "--explain applies only to journals"),
         (&["replay", "empty", "--verify"], "no journal in this directory"),
         (&["replay", "other.journal", "--verify"], "not a journal: it begins with \"somethin\""),
-        (&["replay", "sound.journal", "--out", "x"], "--out is for CSV traces"),
+        (&["replay", "sound.journal", "--out", "x"], "--out applies only to CSV traces"),
         (&["replay", "sound.journal", "--verify", "--at", "5"], "'--verify' cannot be used with '--at <TIME>'"),
         (&["replay", "sound.journal", "--verify", "--seed", "5"], "'--verify' cannot be used with '--seed <N>'"),
         (&["replay", "sound.journal", "--verify", "--rivals-see", "up"], "cannot be used with '--rivals-see <WHICH>'"),
         (&["replay", "sound.journal", "--seed", "1"], "--seed applies only to baseline policies"),
         (&["replay", "sound.journal", "--rivals-see", "admissible"], "--rivals-see applies only to baseline policies"),
         (&["replay", "sound.journal", "--policy", "kv_load"], "policy kv_load needs prefix blocks"),
-        (&["replay", "sound.journal", "--at", "noon"], "--at goes with --explain REQUEST"),
+        (&["replay", "sound.journal", "--at", "noon"], "--at needs --explain REQUEST"),
         (&["replay", "sound.journal", "--at", "noon", "--explain", "r1"], "--at: found \"noon\", allowed a date"),
         (&["replay", "sound.journal", "sound.journal"], "is given twice"),
         (&["journal", "cat", "trace.csv"], "not a journal: it begins with \"timestam\""),
@@ -334,12 +334,11 @@ fn replay_applies_other_rules_and_policies_and_explains_a_request() {
 
     let output = seamctl(dir.path(), &["replay", "sound.journal", "--policy", "round_robin"]);
     assert_eq!(output.status.code(), Some(0), "{}", err(&output));
-    assert!(out(&output).contains("first choices are what was recorded"), "{}", out(&output));
+    assert!(out(&output).contains("first choices match the recorded decision"), "{}", out(&output));
     let row = &tried["choosers"][1];
     let counts = ["strict", "tolerant", "neither"].map(|kind| row[kind].as_u64().unwrap());
     assert_eq!(counts.iter().sum::<u64>(), requests);
-    let message =
-        format!("{} strict, {} tolerant, {} neither.\nStrict are the classes", counts[0], counts[1], counts[2]);
+    let message = format!("{} strict, {} tolerant, {} neither.\nStrict classes:", counts[0], counts[1], counts[2]);
     assert!(out(&output).contains(&message), "{}", out(&output));
 
     let decided = played_today().into_iter().find_map(|entry| match entry {
@@ -401,12 +400,12 @@ fn a_class_missing_from_the_config_is_reported_as_a_change() {
         assert_eq!(output.status.code(), Some(0), "{}", err(&output));
         out(&output)
     };
-    let message = "workload: found \"own\", known are ";
+    let message = "workload: found \"own\", allowed one of ";
     let text = run(&[]);
     assert!(text.contains(" (own): nothing instead of "), "{text}");
     assert!(text.contains(&format!("\n  changed rules: refused, {message}")), "{text}");
     let text = run(&["--explain", wanted.unwrap().as_str()]);
-    assert!(text.contains("Under the changed rules it would be refused, before any path is looked at:\n"), "{text}");
+    assert!(text.contains("Under the changed rules it would be rejected before any path is considered:\n"), "{text}");
     assert!(text.contains(message), "{text}");
 }
 
@@ -426,7 +425,7 @@ fn a_traces_requests_are_replayed_against_a_journal() {
     );
     let text = out(&run(&[]));
     assert!(text.contains("The trace's requests were sent to 1 incarnation of routing nodes."), "{text}");
-    assert!(text.contains(&format!("\n{} requests tried.", tried["requests"])), "{text}");
+    assert!(text.contains(&format!("\n{} requests replayed.", tried["requests"])), "{text}");
     let text = out(&run(&["--explain", "trace-2"]));
     assert!(text.starts_with("Request trace-2, ") && text.contains(" of the trace.\n"), "{text}");
 

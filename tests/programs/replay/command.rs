@@ -157,7 +157,7 @@ fn a_policy_only_file_is_accepted_and_its_changes_are_reported() {
     assert_eq!(json["profile"], "mesh");
     let output = seamctl(&[PUBLISHED, "--config", config, "--out", dir.to_str().unwrap()]);
     let message = format!(
-        "Rules: --config {config}, which changes of the profile's thresholds:\n  \
+        "Rules: --config {config}, which changes these thresholds of the profile:\n  \
          latency_quarantine_ms 18 (40 in mesh)\n"
     );
     assert!(out(&output).contains(&message), "{}", out(&output));

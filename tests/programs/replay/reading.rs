@@ -91,12 +91,12 @@ fn a_trace_split_without_its_header_or_within_a_request_is_an_error() {
     };
     assert_eq!(
         second(lines[2..].join("\n")),
-        "2.csv, line 1, the first line: found a row and no header, allowed a header in each file, also where one \
-         trace is split into several"
+        "2.csv, line 1, the first line: found a row and no header, allowed a header in each file, even if one \
+         trace is split across several"
     );
     let torn = second([&lines[..1], &lines[2..]].concat().join("\n"));
     let expected = format!(
-        "2.csv, line 2, request_id: found {first_id:?} again, whose rows began in the file before, allowed all rows of \
+        "2.csv, line 2, request_id: found {first_id:?} again, continued from the previous file, allowed all rows of \
          a request in one file"
     );
     assert_eq!(torn, expected);
@@ -152,18 +152,18 @@ fn trace_errors_give_file_line_and_column() {
         ),
         (
             trace(&[row(&[])]).replace('\n', "\r"),
-            "t.csv, line 1, the line: found a CR inside it, allowed lines that end in LF or CRLF, not in CR alone",
+            "t.csv, line 1, the line: found a carriage return (CR) inside the line, allowed lines that end in LF or CRLF, not in CR alone",
         ),
         (
             format!("{HEADER}\n{}\r{}\r", row(&[]), row(&[("request_id", "r2")])),
-            "t.csv, line 2, the line: found a CR inside it, allowed lines that end in LF or CRLF, not in CR alone",
+            "t.csv, line 2, the line: found a carriage return (CR) inside the line, allowed lines that end in LF or CRLF, not in CR alone",
         ),
         (
             format!("{HEADER},sla_ms\n"),
             "t.csv, line 1, the header: found sla_ms twice, allowed each of the columns once, in any order",
         ),
         (format!("{HEADER}\n1,2,3\n"), "t.csv, line 2, the line: found 3 fields, allowed 16, as in the header"),
-        (one("pool_id", "\"a"), "t.csv, line 3, the line: found a quote that does not end, allowed quotes in pairs"),
+        (one("pool_id", "\"a"), "t.csv, line 3, the line: found an unclosed quote, allowed quotes in pairs"),
         (one("timestamp", "soon"), "t.csv, line 3, timestamp: found \"soon\", allowed a date like 2026-05-02T09:00:03"),
         (
             one("timestamp", "2026-05-02T09:00:03"),
@@ -172,8 +172,8 @@ fn trace_errors_give_file_line_and_column() {
         ),
         (
             one("timestamp", "1777712403000000"),
-            "t.csv, line 3, timestamp: found \"1777712403000000\", allowed a number of seconds since 1970 below \
-             100000000000, or of milliseconds from there on and below 100000000000000",
+            "t.csv, line 3, timestamp: found \"1777712403000000\", allowed a Unix time in seconds (below 1e11) or \
+             milliseconds (1e11 to below 1e14)",
         ),
         (
             one("request_id", ""),
@@ -213,10 +213,7 @@ fn trace_errors_give_file_line_and_column() {
             after(&[&[("request_id", "r2")], &[("pool_id", "b")]]),
             "t.csv, line 4, request_id: found \"r1\" again, after other requests, allowed the rows of one request next to",
         ),
-        (
-            after(&[&[]]),
-            "t.csv, line 3, pool_id: found a a second time for r1, allowed each candidate of a request once",
-        ),
+        (after(&[&[]]), "t.csv, line 3, pool_id: found a twice in request r1, allowed each pool once per request"),
         (
             same("workload_type", "batch"),
             "t.csv, line 3, workload_type: found \"batch\", allowed \"interactive\" as in the first row of r1",
@@ -259,11 +256,11 @@ fn invalid_utf8_endless_lines_and_broken_gzip_are_errors() {
     let mut bytes = trace(&[row(&[])]).into_bytes();
     bytes.extend(b"\xff\n");
     let error = run(&bytes, &reference()).unwrap_err().to_string();
-    assert_eq!(error, "t.csv, line 3, the line: found other bytes, allowed UTF-8 text");
+    assert_eq!(error, "t.csv, line 3, the line: found invalid UTF-8, allowed UTF-8 text");
 
     let endless = Cursor::new(trace(&[row(&[])])).chain(std::io::repeat(b'x'));
     let error = replay("t.csv", endless, reference(), &mut ()).unwrap_err().to_string();
-    assert_eq!(error, "t.csv, line 3, the line: found a longer line, allowed lines of at most 1048576 bytes");
+    assert_eq!(error, "t.csv, line 3, the line: found a line that is too long, allowed lines of at most 1048576 bytes");
 
     let mut half = gzip(TRACE);
     half.truncate(half.len() / 2);
@@ -277,7 +274,7 @@ fn invalid_utf8_endless_lines_and_broken_gzip_are_errors() {
     // An overlong line without a line feed is an error too.
     let endless = "x\r".repeat(MAX_LINE_BYTES as usize);
     let error = run(endless, &reference()).unwrap_err().to_string();
-    assert!(error.starts_with("t.csv, line 1, the line: found a CR inside it"), "{error}");
+    assert!(error.starts_with("t.csv, line 1, the line: found a carriage return (CR) inside the line"), "{error}");
 }
 
 #[test]

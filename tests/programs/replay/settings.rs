@@ -10,7 +10,7 @@ fn kv_load_runs_only_with_prefix_blocks_and_otherwise_names_the_column() {
     assert_eq!(policies(&summary), without);
 
     let error = run(trace(&[row(&[])]), &only(&[Policy::Seam, Policy::KvLoad])).unwrap_err().to_string();
-    let expected = "t.csv, line 1, the header: found no column prefix_blocks, allowed that column, which kv_load needs";
+    let expected = "t.csv, line 1, the header: found no column prefix_blocks, allowed only a header with that column when policy kv_load is selected";
     assert_eq!(error, expected);
 
     let blocks = |rows: &[&str]| {
