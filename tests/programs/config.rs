@@ -211,7 +211,7 @@ fn each_rule_refuses_its_violation() {
         (edit("[\"prefill\"]", "[\"prefill\", \"prefill\"]"), "node.roles: found a role twice"),
         (
             edit("[\"prefill\"]", "[\"reader\"]"),
-            "node.roles[0]: found \"reader\", allowed one of prefill, decode, router",
+            "node.roles[0]: found \"reader\", allowed one of prefill, decode, gateway, router",
         ),
         (edit("\"p0\"", "\"p 0\""), "node.name: node name \"p 0\" is not allowed"),
         (edit("dev = true", "dev = false"), "tls: no credentials are set"),
@@ -351,7 +351,7 @@ fn fence_max_must_outlast_writes_on_rails_that_cannot_revoke_access() {
     for backend in ["nixl", "ucx"] {
         let error = read("decode", backend, "fence_max = \"9999ms\"");
         let message = format!(
-            "transfer.fence_max: found 9s 999ms, allowed at least 10s beside the {backend} rail r0: an abandoned"
+            "transfer.fence_max: found 9s 999ms, allowed at least 10s with the {backend} rail r0: an abandoned"
         );
         assert!(error.contains(&message), "{error}");
         let allowed = [

@@ -132,7 +132,8 @@ impl IntoResponse for Refusal {
 /// The response for an unknown path.
 pub(super) async fn no_such_path(uri: axum::http::Uri) -> Refusal {
     let path: String = uri.path().chars().take(200).collect();
-    Refusal::not_found(format!("no route for {path}; GET /v1/openapi.json lists the routes"))
+    // seamctl recognises an unknown route by the end of this message.
+    Refusal::not_found(format!("no route for {path}; GET /v1/openapi.json lists the paths"))
 }
 
 /// The response for an unsupported method; axum adds the Allow header.

@@ -119,7 +119,7 @@ fn node(checks: &mut Checks, config: &Config) {
     }
     let roles = &config.node.roles;
     checks.require(!roles.is_empty(), "node.roles", || {
-        "found none, allowed one or more of prefill, decode, router".to_owned()
+        "found none, allowed one or more of prefill, decode, gateway".to_owned()
     });
     let repeated = (1..roles.len()).any(|index| roles.iter().take(index).any(|role| Some(role) == roles.get(index)));
     checks.require(!repeated, "node.roles", || "found a role twice; list each role only once".to_owned());

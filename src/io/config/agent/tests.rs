@@ -71,7 +71,7 @@ fn errors_name_the_line_the_key_and_what_is_allowed() {
         ),
         (
             GATEWAY.to_owned() + &entry("http://a:1", "name = 'x'") + &entry("http://b:1", "name = 'x'"),
-            "found x a second",
+            "found the name x twice",
         ),
     ] {
         let error = AgentConfig::from_toml(&text, "g").unwrap_err();
