@@ -3,7 +3,7 @@
 //! ```text
 //! client ─▶ dispatch ─▶ intake ─▶ proxy ◀─▶ Router ◀── members, peers, and the engines' watchers
 //!    ▲                             ├──▶ call: the legs, over HTTP
-//!    └────────── relay ◀───────────┴──▶ leases: placements and leases, over the mesh
+//!    └──── relay or resume ◀───────┴──▶ leases: placements and leases, over the mesh
 //! ```
 //!
 //! [`crate::cores::routing`] decides what to do; this module does it.
@@ -30,10 +30,12 @@ mod orphans;
 mod peers;
 mod proxy;
 mod relay;
+mod resume;
 mod state;
 mod stream_start;
 mod traces;
 mod transfers;
+mod upstream;
 mod workers;
 
 use std::sync::atomic::AtomicU64;
@@ -96,6 +98,7 @@ pub(crate) async fn start(
         pool: EngineClient::new(current.gateway_options.connect_timeout()),
         handle,
         body_permits: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
+        transcript_permits: Arc::new(Semaphore::new(resume::MAX_TRANSCRIPTS_KIB)),
         requests: AtomicU64::new(0),
         spans,
     });

@@ -9,7 +9,7 @@
 //! cost function (cost.rs). There is no I/O here: `agent/gateway` performs each step and reports its result. If a
 //! prefill engine has an agent, that agent chooses the decode host, because only the agent knows its network paths; the
 //! router sends it each host's cost, and then chooses among the chosen host's endpoints. Retries are decided in
-//! state/retry.rs.
+//! state/retry.rs, and moves of running streams in state/moves.rs.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent runs a gateway"))]
 
 mod address;
@@ -25,6 +25,7 @@ mod prefix;
 mod recent;
 mod record;
 mod request;
+mod resume;
 mod route;
 mod router;
 mod rules;
@@ -49,11 +50,13 @@ pub use pieces::Pieces;
 pub use prefix::Blocks;
 pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
 pub(crate) use request::Parts;
-pub use request::{Additions, BadBody, Leg, Request};
+pub use request::{Additions, BadBody, Leg, Request, ResumePlan};
+pub use resume::{Cut, CutSearch, Interruption, Mismatch, Transcript, glance};
 pub use route::Route;
 pub use router::{Input, Output, Router};
-pub use rules::{Policy, Rules};
+pub use rules::{Policy, ResumeMode, Rules};
 pub use span::Span;
+pub use state::{Move, MoveCause, Progress, Verdict};
 pub(crate) use state::{QUEUE_FULL, RequestState};
 pub use step::{
     Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,

@@ -9,6 +9,7 @@ pub(crate) mod vllm;
 
 use serde::{Deserialize, Serialize};
 
+use interface::TokenStreams;
 pub(crate) use interface::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
 
 /// An inference server that Seam can route to.

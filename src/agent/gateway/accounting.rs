@@ -13,7 +13,7 @@ use super::error::GatewayError;
 use super::state::Gateway;
 use super::stream_start::ABORTED;
 use super::{log, traces};
-use crate::cores::routing::{Attempt, Demand, RequestRecord, ServingMode, Span, Trace};
+use crate::cores::routing::{Attempt, Cause, Demand, RequestRecord, ServingMode, Span, Trace};
 
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
@@ -59,6 +59,15 @@ impl Ending<'_> {
         .to_owned()
     }
 
+    /// The failure of a response that has ended so.
+    pub(super) fn cause(self) -> Cause {
+        match self {
+            Self::EngineDisconnected => Cause::Disconnected,
+            Self::EngineAborted => Cause::Lost,
+            _ => Cause::ServerError,
+        }
+    }
+
     fn is_broken(self) -> bool {
         matches!(
             self,
@@ -78,6 +87,8 @@ pub(super) struct Accounting {
     arrived: Instant,
     /// Set for one part of a request that is served in parts. A part adds its attempts, and is not counted itself.
     choice: Option<usize>,
+    /// Set for the continuation of a stream. Like a part, it only adds its attempts.
+    is_continuation: bool,
     span: Option<Span>,
     /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
     model: Option<Arc<str>>,
@@ -116,6 +127,7 @@ impl Accounting {
             entry,
             arrived,
             choice: None,
+            is_continuation: false,
             span,
             model: demand.model.clone().filter(|_| is_known_model),
             has_keep_alives: None,
@@ -123,12 +135,36 @@ impl Accounting {
     }
 
     pub(super) fn for_choice(&self, index: usize) -> Self {
+        self.subordinate(Some(index), false)
+    }
+
+    pub(super) fn for_continuation(&self) -> Self {
+        self.subordinate(self.choice, true)
+    }
+
+    pub(super) fn is_continuation(&self) -> bool {
+        self.is_continuation
+    }
+
+    fn is_subordinate(&self) -> bool {
+        self.choice.is_some() || self.is_continuation
+    }
+
+    /// Records why the attempt with this name did not deliver the end of the response.
+    pub(super) fn end_attempt(&self, name: &str, why: String) {
+        if let Some(attempt) = self.record().tries.iter_mut().rfind(|attempt| attempt.name == name) {
+            attempt.failed = Some(why);
+        }
+    }
+
+    fn subordinate(&self, choice: Option<usize>, is_continuation: bool) -> Self {
         let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
         Self {
             gateway,
             entry,
             arrived: self.arrived,
-            choice: Some(index),
+            choice,
+            is_continuation,
             span: None,
             model: None,
             has_keep_alives: None,
@@ -137,15 +173,17 @@ impl Accounting {
 
     pub(super) fn add_trace(&self, Trace { mode, not_split, attempts }: Trace) {
         let mut record = self.record();
-        if record.way != Some(ServingMode::Split) {
+        if record.way != Some(ServingMode::Split) && !self.is_continuation {
             (record.way, record.why) = ((!attempts.is_empty()).then_some(mode).or(record.way), not_split);
         }
-        if self.choice.is_none() {
+        if !self.is_subordinate() {
             record.tries = attempts;
             return;
         }
         for attempt in attempts {
-            if record.tries.len() < if attempt.failed.is_some() { 2 * MAX_ATTEMPTS } else { MAX_ATTEMPTS } {
+            if record.tries.len()
+                < if attempt.failed.is_some() || self.is_continuation { 2 * MAX_ATTEMPTS } else { MAX_ATTEMPTS }
+            {
                 record.tries.push(Attempt { choice: self.choice, ..attempt });
             }
         }
@@ -153,7 +191,7 @@ impl Accounting {
 
     /// Records the status and the time to first byte, when the response to the client begins.
     pub(super) fn first_byte(&self, status: StatusCode) {
-        if self.choice.is_some() {
+        if self.is_subordinate() {
             return;
         }
         let (elapsed, mut record) = (self.arrived.elapsed(), self.record());
@@ -171,7 +209,7 @@ impl Accounting {
     /// Completes the record, and emits the request's metrics, span and log line. Later calls have no effect.
     pub(super) fn close(&self, ending: Ending<'_>) {
         let mut record = self.record();
-        if self.choice.is_some() || record.ended.is_some() {
+        if self.is_subordinate() || record.ended.is_some() {
             return;
         }
         let (elapsed, metrics) = (self.arrived.elapsed(), &self.gateway.cores.metrics);
@@ -190,7 +228,7 @@ impl Accounting {
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
-        let last = record.tries.last();
+        let last = record.responder();
         tracing::info!(
             target: REQUEST_LOG,
             request_id = %record.request_id,

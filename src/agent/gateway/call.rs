@@ -24,6 +24,7 @@ use super::{headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
 use crate::cores::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Request, Route, Target};
 use crate::engines::adapter::RankSelector;
+use crate::engines::connector::LegFields;
 use crate::engines::{EngineKind, Features, error_responses};
 
 /// The size limit of a buffered response. It is large because a prefill response may include the prompt's logprobs.
@@ -232,6 +233,10 @@ impl<'a> Call<'a> {
         let in_body = priority.filter(|_| self.request.is_json());
         let mut additions = Additions { priority: in_body, ignores_stops: true, ..Additions::default() };
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
+            let generates =
+                matches!(leg, Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)));
+            additions.returns_token_ids =
+                generates && self.request.needs_token_ids && adapter.token_streams.routes.contains(&route.path());
             match (adapter.rank_selector, self.rank) {
                 (RankSelector::Header(name), Some(rank)) => _ = headers.insert(name, HeaderValue::from(rank)),
                 (RankSelector::BodyField(name), Some(rank)) => additions.rank = Some((name, rank)),

@@ -125,6 +125,17 @@ pub(super) fn to_client(headers: &mut HeaderMap) {
     }
 }
 
+/// A copy that shares no memory with the request. Header values keep the whole buffer that they were read into.
+pub(super) fn detached(headers: &HeaderMap) -> HeaderMap {
+    let mut copy = HeaderMap::with_capacity(headers.len());
+    for (name, value) in headers {
+        if let Ok(value) = HeaderValue::from_bytes(value.as_bytes()) {
+            copy.append(name, value);
+        }
+    }
+    copy
+}
+
 /// Whether a response is an uncompressed event stream.
 pub(super) fn is_stream(response: &HeaderMap) -> bool {
     let is_events = response.get(CONTENT_TYPE).is_some_and(|form| form.as_bytes().starts_with(b"text/event-stream"));

@@ -48,7 +48,7 @@ pub(super) async fn serve(
     let interval = gateway.option(GatewayOptions::keep_alive);
     let has_keep_alive = request.demand.is_streamed && !interval.is_zero();
     let keep_alive = has_keep_alive.then(|| KeepAlive::new(route, interval, &caller.headers));
-    if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs {
+    if parts.is_some() || has_keep_alive || request.needs_prompt_logprobs || gateway.resumes(&request.demand) {
         // Ask for an uncompressed response: the gateway will parse it, or sends its own headers before the engine does.
         caller.headers.remove(ACCEPT_ENCODING);
     }

@@ -1,12 +1,14 @@
 //! Performs the router's steps for one request, until an engine's response is on its way to the client.
 
 mod concurrent;
+mod moves;
 mod sequential;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::http::HeaderMap;
+use axum::http::header::CONTENT_LENGTH;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
@@ -21,24 +23,27 @@ use super::headers;
 use super::kv::HeldKv;
 use super::leases::{ActiveLease, HeldPlacement};
 use super::relay::Relay;
+use super::resume::ResumableStream;
 use super::state::{FromEngine, Gateway};
+use super::upstream::Upstream;
 use crate::agent::rpc::RouteRpc;
 use crate::base::core::Mono;
 use crate::base::model::RequestId;
 use crate::cores::routing::{
-    Cause, EndpointId, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason,
-    Rejection, Request, Route, Step, StepResult, Target, Usage, response_key,
+    Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
+    Request, ResumePlan, Route, Step, StepResult, Target, Usage, response_key,
 };
+use crate::engines::EngineKind;
 
 /// A queued request polls for capacity at least this often, because backoff expiry sends no notification.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
-    gateway: Arc<Gateway>,
+    pub(super) gateway: Arc<Gateway>,
     /// The request's id in the router.
-    id: u64,
-    caller: Arc<Caller>,
+    pub(super) id: u64,
+    pub(super) caller: Arc<Caller>,
     /// Reserves the memory of the request body.
     body_permit: OwnedSemaphorePermit,
     accounting: Accounting,
@@ -46,8 +51,9 @@ pub(super) struct Proxy {
     placement: Option<HeldPlacement>,
     kv: Option<HeldKv>,
     lease: Option<ActiveLease>,
-    /// The endpoint that generates the response, and whether the request selected its rank.
-    responder: Option<(EndpointId, bool)>,
+    /// The endpoint that generates the response, and the id of that attempt.
+    responder: Option<Target>,
+    attempt: String,
     /// The last error response from an engine. If all attempts fail, it is more useful to the client than the gateway's
     /// own error.
     last_error: Option<Box<Response<Bytes>>>,
@@ -56,6 +62,7 @@ pub(super) struct Proxy {
     awaits_usage: bool,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
+    is_broken: bool,
     is_over: bool,
 }
 
@@ -76,25 +83,54 @@ enum Next {
     Report(StepResult),
 }
 
+/// The reason why no engine's response has begun.
+enum Unserved {
+    Rejected(Rejection),
+    /// An engine found the request invalid.
+    Invalid(Box<Response<Bytes>>),
+}
+
 impl Proxy {
     /// Serves a request, and returns when its response begins.
     pub(super) async fn serve(
         gateway: Arc<Gateway>,
         caller: Arc<Caller>,
-        request: Request,
+        mut request: Request,
         accounting: Accounting,
         body_permit: OwnedSemaphorePermit,
     ) -> Response {
-        let ((id, mut name), request) = (gateway.next_request(), Arc::new(request));
+        let (client, session) =
+            (headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
+        request.demand.identify(client, session);
+        let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
+        request.needs_token_ids = matches!(plan, Some(Ok(_)));
+        let (request, class, deadline) = (Arc::new(request), caller.class, caller.deadline);
+        let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_permit);
+        let limit = proxy.gateway.cores.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
+        if let Some(rejection) = request.reject_if_longer_than(limit) {
+            return proxy.reject(rejection);
+        }
+        let input = Input::Begin { request: proxy.id, name, demand: request.demand.clone(), class, deadline };
+        match proxy.route(input, &request).await {
+            Ok(started) => proxy.relay(started, plan),
+            Err(Unserved::Rejected(rejection)) => proxy.reject(rejection),
+            Err(Unserved::Invalid(response)) => proxy.respond(call::to_client(*response), Ending::Complete),
+        }
+    }
+
+    /// Returns the request's name too. Boxed, because it moves into the response body.
+    fn new(
+        gateway: Arc<Gateway>,
+        caller: Arc<Caller>,
+        demand: &Demand,
+        accounting: Accounting,
+        body_permit: OwnedSemaphorePermit,
+    ) -> (Box<Self>, String) {
+        let (id, mut name) = gateway.next_request();
         // Append the client's id after the unique part, so that no client can make its id a prefix of another request's
         // id: engines abort requests by prefix.
         name.extend(caller.id.iter().flat_map(|id| ["-", id]));
-        let mut changes = gateway.cores.router.subscribe();
-        let mut demand = request.demand.clone();
-        demand.identify(headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
-        let mut input = Input::Begin { request: id, name, demand, class: caller.class, deadline: caller.deadline };
-        // Boxed, because it moves into the response body.
-        let mut proxy = Box::new(Self {
+        let proxy = Self {
             gateway,
             id,
             caller,
@@ -105,53 +141,58 @@ impl Proxy {
             kv: None,
             lease: None,
             responder: None,
+            attempt: String::new(),
             last_error: None,
-            route: request.demand.route,
-            awaits_usage: !request.demand.blocks.is_empty(),
+            route: demand.route,
+            awaits_usage: !demand.blocks.is_empty(),
             needs_new_connection: false,
+            is_broken: false,
             is_over: false,
-        });
-        let limit = proxy.gateway.cores.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
-        if let Some(rejection) = request.reject_if_longer_than(limit) {
-            return proxy.reject(rejection);
-        }
+        };
+        (Box::new(proxy), name)
+    }
+
+    /// Begins the request with `input`, and performs the router's steps until an engine's response begins.
+    async fn route(&mut self, mut input: Input, request: &Arc<Request>) -> Result<Started, Unserved> {
+        let mut changes = self.gateway.cores.router.subscribe();
         loop {
             // Only changes after this step end a wait.
             changes.mark_unchanged();
-            let Some(Output::Step { attempt, step, .. }) = proxy.gateway.cores.router.step(input) else {
+            let Some(Output::Step { attempt, step, .. }) = self.gateway.cores.router.step(input) else {
                 let message = "internal error: the router has lost the request".to_owned();
-                return proxy.reject(Rejection { reason: RejectReason::Internal, message });
+                return Err(Unserved::Rejected(Rejection { reason: RejectReason::Internal, message }));
             };
-            let attempt = Attempt { request: &request, name: &attempt };
-            proxy.release_earlier_attempt(&step);
+            let attempt = Attempt { request, name: &attempt };
+            self.release_earlier_attempt(&step);
             let next = match step.clone() {
-                Step::Reject(rejection) => return proxy.reject(rejection),
+                Step::Reject(rejection) => return Err(Unserved::Rejected(rejection)),
                 Step::Place { prefill, query } => {
-                    proxy.set_phase(Some(Phase::Waiting));
-                    let placed = Box::pin(proxy.place(attempt, &prefill, query)).await;
-                    Next::Report(StepResult::Placed(proxy.hold(placed)))
+                    self.set_phase(Some(Phase::Waiting));
+                    let placed = Box::pin(self.place(attempt, &prefill, query)).await;
+                    Next::Report(StepResult::Placed(self.hold(placed)))
                 }
-                Step::Prefill { prefill, query } => proxy.prefill(attempt, prefill, query).await,
-                Step::Decode { prefill, decode, is_placed } => {
-                    proxy.decode(attempt, &prefill, &decode, is_placed).await
-                }
+                Step::Prefill { prefill, query } => self.prefill(attempt, prefill, query).await,
+                Step::Decode { prefill, decode, is_placed } => self.decode(attempt, &prefill, &decode, is_placed).await,
                 Step::Concurrent { prefill, decode, is_placed } => {
-                    Box::pin(proxy.concurrent(attempt, &prefill, &decode, is_placed)).await
+                    Box::pin(self.concurrent(attempt, &prefill, &decode, is_placed)).await
                 }
-                Step::Aggregated { target } => proxy.aggregated(attempt, &target).await,
-                Step::Wait(until) => proxy.wait(until, &mut changes).await,
+                Step::Aggregated { target } => self.aggregated(attempt, &target).await,
+                Step::Wait(until) => self.wait(until, &mut changes).await,
             };
             let result = match next {
-                Next::Relay(started) => return proxy.relay(started),
+                Next::Relay(started) => {
+                    self.attempt = attempt.name.to_owned();
+                    return Ok(started);
+                }
                 Next::ClientError(response) => {
-                    proxy.gateway.cores.router.step(Input::Invalid(id));
-                    return proxy.respond(call::to_client(*response), Ending::Complete);
+                    self.gateway.cores.router.step(Input::Invalid(self.id));
+                    return Err(Unserved::Invalid(response));
                 }
                 Next::Report(result) => result,
             };
             if let Some((target, failure)) = step.failure(&result) {
-                proxy.gateway.cores.metrics.gateway_retried(failure.cause.label());
-                proxy.needs_new_connection |= failure.cause == Cause::StaleConnection;
+                self.gateway.cores.metrics.gateway_retried(failure.cause.label());
+                self.needs_new_connection |= failure.cause == Cause::StaleConnection;
                 if !matches!(failure.cause, Cause::Overloaded | Cause::Unsupported | Cause::NoModel | Cause::TooLong) {
                     tracing::warn!(
                         request_id = attempt.name, engine = %target, %failure,
@@ -159,7 +200,7 @@ impl Proxy {
                     );
                 }
             }
-            input = Input::Result(id, result);
+            input = Input::Result(self.id, result);
         }
     }
 
@@ -252,7 +293,7 @@ impl Proxy {
     fn on_response(&mut self, target: &Target, outcome: Result<Outcome<Started>, CallError>) -> Next {
         match outcome {
             Ok(Outcome::Served(started)) => {
-                self.responder = Some((target.endpoint, target.rank.is_some()));
+                self.responder = Some(target.clone());
                 Next::Relay(started)
             }
             Ok(Outcome::ClientError(response)) => Next::ClientError(response),
@@ -265,16 +306,15 @@ impl Proxy {
         failure
     }
 
-    /// Gives the client an engine's response as it arrives.
-    fn relay(mut self: Box<Self>, Started { mut parts, first, rest, .. }: Started) -> Response {
+    /// Gives the client an engine's response as it arrives. `plan` is set if the gateway tries to resume it.
+    fn relay(mut self: Box<Self>, started: Started, plan: Option<Result<ResumePlan, &'static str>>) -> Response {
+        let Started { mut parts, first, rest, .. } = started;
         headers::to_client(&mut parts.headers);
         parts.extensions.insert(FromEngine);
         if !parts.status.is_success() {
             self.gateway.cores.router.step(Input::Invalid(self.id));
         }
-        if let Some(Output::Routed(_, trace)) = self.gateway.cores.router.step(Input::FirstByte(self.id)) {
-            self.accounting.add_trace(trace);
-        }
+        self.begin_response();
         if let Some(start) = first.as_ref().and_then(Frame::data_ref).filter(|_| parts.status.is_success()) {
             self.read_usage(start);
             if let Some(key) = (self.route == Route::Responses).then(|| response_key(start)).flatten() {
@@ -282,13 +322,31 @@ impl Proxy {
             }
         }
         self.accounting.first_byte(parts.status);
-        // A stream may last for minutes, so free the request data, which is no longer needed.
+        let adapter = self.responder.as_ref().and_then(|target| target.engine.kind).map(EngineKind::adapter);
+        let plan = plan.filter(|_| parts.status.is_success() && headers::is_stream(&parts.headers));
+        let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(adapter)?, plan))));
+        if let Some(caller) = Arc::get_mut(&mut self.caller) {
+            // A stream may last for minutes, so it keeps no more of its request than a continuation needs.
+            let is_resumable = matches!(plan, Some(Ok(_)));
+            caller.headers = if is_resumable { headers::detached(&caller.headers) } else { HeaderMap::new() };
+        }
+        let upstream = Upstream::new(first, rest, self);
+        let body = match plan {
+            Some(Ok((transcript, plan))) => {
+                parts.headers.remove(CONTENT_LENGTH);
+                ResumableStream::body(upstream, transcript, plan)
+            }
+            Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle)),
+            None => Relay::body(upstream, None),
+        };
+        Response::from_parts(parts, body)
+    }
+
+    /// Reports that the response has begun, and frees what only an attempt needs.
+    fn begin_response(&mut self) {
+        self.record_trace(self.gateway.cores.router.step(Input::FirstByte(self.id)));
         (self.kv, self.last_error) = (None, None);
         drop(self.body_permit.split(self.body_permit.num_permits()));
-        if let Some(caller) = Arc::get_mut(&mut self.caller) {
-            caller.headers = HeaderMap::new();
-        }
-        Response::from_parts(parts, Relay::body(first, rest, self))
     }
 
     /// Reports the prompt's token usage to the router, if this chunk of the response contains it.
@@ -321,18 +379,21 @@ impl Proxy {
 
     /// Why a response that has stalled will not continue, if that is known.
     pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
-        let (endpoint, is_pinned) = self.responder?;
+        let (endpoint, is_pinned) = self.responder.as_ref().map(|it| (it.endpoint, it.rank.is_some()))?;
         self.gateway.cores.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
     }
 
     /// Records that the response has ended, and releases the request's resources. Later calls have no effect.
     pub(super) fn end(&mut self, ending: Ending<'_>) {
-        if ending != Ending::Complete && !self.is_over {
-            let cause = if ending == Ending::EngineDisconnected { Cause::Disconnected } else { Cause::ServerError };
-            self.gateway.cores.router.step(Input::Broken(self.id, cause));
+        if ending != Ending::Complete {
+            self.mark_broken(ending.cause());
         }
         self.release(Input::End(self.id));
         self.accounting.close(ending);
+    }
+
+    pub(super) fn is_over(&self) -> bool {
+        self.is_over
     }
 
     fn release(&mut self, last_input: Input) {
@@ -341,9 +402,7 @@ impl Proxy {
         }
         (self.placement, self.kv, self.lease) = (None, None, None);
         self.set_phase(None);
-        if let Some(Output::Routed(_, trace)) = self.gateway.cores.router.report(last_input) {
-            self.accounting.add_trace(trace);
-        }
+        self.record_trace(self.gateway.cores.router.report(last_input));
     }
 }
 

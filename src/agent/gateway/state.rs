@@ -12,7 +12,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::base::model::{NodeName, Workload, WorkloadName};
-use crate::cores::routing::{RequestRecord, Span, TransferTimer};
+use crate::cores::routing::{Demand, RequestRecord, ResumeMode, Span, TransferTimer};
 use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
 
 /// A running gateway.
@@ -32,6 +32,8 @@ pub(super) struct Gateway {
     pub(super) handle: Arc<GatewayHandle>,
     /// One permit for each KiB of request bodies.
     pub(super) body_permits: Arc<Semaphore>,
+    /// One permit for each KiB that is kept in order to resume streams.
+    pub(super) transcript_permits: Arc<Semaphore>,
     pub(super) requests: AtomicU64,
     pub(super) spans: mpsc::Sender<(Span, RequestRecord)>,
 }
@@ -58,6 +60,11 @@ impl Gateway {
     /// Reads the `[gateway]` keys that were added after Seam 0.2, which are stored separately.
     pub(super) fn option<T>(&self, read: impl FnOnce(&GatewayOptions) -> T) -> T {
         read(&self.config.borrow().gateway_options)
+    }
+
+    /// Whether the gateway tries to resume the response to this request.
+    pub(super) fn resumes(&self, demand: &Demand) -> bool {
+        demand.is_streamed && self.option(GatewayOptions::resume) != ResumeMode::Off
     }
 
     pub(super) fn classes(&self) -> Arc<[Workload]> {

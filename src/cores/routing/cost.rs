@@ -127,6 +127,11 @@ impl Cost {
     pub(super) fn load_us(&self) -> u64 {
         self.queue + self.batch
     }
+
+    /// The part that is the request's own time until its first token.
+    pub(super) fn delay_us(&self) -> u64 {
+        self.queue + self.compute + self.transfer
+    }
 }
 
 /// Formats a cost like `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.

@@ -34,9 +34,10 @@ pub fn explain(request: &RequestRecord) -> String {
 
 /// Describes `request` in one line. Omits the reason for the decode engine if an agent's decision records it.
 pub(crate) fn summarize(request: &RequestRecord) -> String {
-    let Some(last) = request.tries.last() else { return headline(request) };
+    let Some(last) = request.responder() else { return headline(request) };
+    let failed = request.tries.iter().find_map(|attempt| Some(format!("an attempt failed: {}", attempt.error()?)));
     let failed =
-        request.tries.iter().find_map(|attempt| Some(format!("an attempt failed: {}", attempt.failed.as_ref()?)));
+        failed.into_iter().chain(request.tries.iter().rfind(|it| it.was_moved()).and_then(|it| it.failed.clone()));
     let prefill = last.prefill.iter().map(|engine| format!("prefill on {engine}"));
     let decode = last.decode.iter().filter(|_| last.decision.is_none());
     let decode = decode.map(|engine| format!("{} on {engine}: {}", last_leg(last), last.decode_why));
@@ -47,7 +48,7 @@ pub(crate) fn summarize(request: &RequestRecord) -> String {
 /// by its empty `prefill_why`.
 fn last_leg(attempt: &Attempt) -> &'static str {
     match attempt.prefill.is_none() && attempt.prefill_why.is_empty() {
-        true if attempt.failed.is_some() => "tried",
+        true if attempt.failed.is_some() && !attempt.was_moved() => "tried",
         true => "served",
         false => "decode",
     }
@@ -80,7 +81,7 @@ fn lines(attempt: &Attempt) -> Vec<String> {
         };
         lines.push(format!("{} on {engine}: {why}", last_leg(attempt)));
     }
-    lines.extend(attempt.failed.as_ref().map(|why| format!("failed: {why}")));
+    lines.extend(attempt.error().map(|why| format!("failed: {why}")).or_else(|| attempt.failed.clone()));
     lines
 }
 

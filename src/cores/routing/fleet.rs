@@ -19,6 +19,8 @@ mod losses;
 mod median;
 mod membership;
 mod models;
+mod move_budget;
+mod moves;
 mod orphans;
 mod outcomes;
 mod outliers;
@@ -62,6 +64,9 @@ use engine::Engine;
 pub use engine::EngineRole;
 pub(crate) use exclusions::Exclusions;
 pub use membership::StatusUpdate;
+pub(super) use move_budget::Claim;
+use move_budget::MoveBudget;
+pub(super) use moves::{Offer, Trouble};
 pub use orphans::Proof;
 pub(super) use outcomes::Charge;
 pub use peers::PeerUpdate;
@@ -116,6 +121,7 @@ pub struct Fleet {
     /// `suspect_retry_budget`.
     faulty_requests_until: Mono,
     pub(super) suspect_retry_budget: RetryBudget,
+    pub(super) move_budget: MoveBudget,
     pub(super) queues: Queues,
     demand: DemandMeter,
     /// The sequence number of the last routing choice. It orders endpoints by their last use and, with `seed`, drives
@@ -196,7 +202,7 @@ impl Fleet {
     /// Whether this gateway has no request queued or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.queues.is_empty() && self.engines.iter().all(Engine::is_idle)
+        self.queues.is_empty() && self.move_budget.is_empty() && self.engines.iter().all(Engine::is_idle)
     }
 
     /// Describes up to five engines that cannot serve, for an error message.

@@ -86,6 +86,14 @@ pub struct RequestRecord {
     pub tries: Vec<Attempt>,
 }
 
+impl RequestRecord {
+    /// The last attempt, apart from continuations that were not used.
+    pub(crate) fn responder(&self) -> Option<&Attempt> {
+        let is_unused = |it: &Attempt| it.failed.as_ref().is_some_and(|why| why.starts_with(Attempt::NOT_USED));
+        self.tries.iter().rfind(|attempt| !is_unused(attempt))
+    }
+}
+
 /// One attempt to serve a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -107,6 +115,22 @@ pub struct Attempt {
     pub decision: Option<DecisionId>,
     /// The lease that the attempt held.
     pub lease: Option<LeaseId>,
-    /// The error, if the attempt failed.
+    /// The reason why the attempt did not deliver the end of the response: an error, or a move of its stream.
     pub failed: Option<String>,
+}
+
+impl Attempt {
+    /// The start of `failed` for an attempt whose stream another attempt has continued.
+    pub(crate) const MOVED: &'static str = "moved after ";
+    /// The start of `failed` for a continuation that was not used.
+    pub(crate) const NOT_USED: &'static str = "not used: ";
+
+    pub(crate) fn was_moved(&self) -> bool {
+        self.failed.as_ref().is_some_and(|why| why.starts_with(Self::MOVED))
+    }
+
+    /// The error, unless the attempt has ended only because of a move.
+    pub(crate) fn error(&self) -> Option<&str> {
+        self.failed.as_deref().filter(|why| !why.starts_with(Self::MOVED) && !why.starts_with(Self::NOT_USED))
+    }
 }

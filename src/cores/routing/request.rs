@@ -6,6 +6,7 @@ mod length;
 mod options;
 mod parts;
 mod prompt;
+mod resume_plan;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -24,6 +25,7 @@ pub use legs::{Additions, Leg};
 use options::Options;
 pub(crate) use parts::Parts;
 use prompt::Prompt;
+pub use resume_plan::ResumePlan;
 
 /// Engines share no cache between requests that differ in one of these, or in their model. Options of a chat template
 /// may change the very start of the prompt.
@@ -109,6 +111,10 @@ pub struct Request {
     /// The prompt can be replaced by its token ids, because it is only text. Engines that get token ids skip the
     /// prompt's media and text.
     is_only_tokens: bool,
+    /// For the continuation of a chat: the JSON list of token ids that replaces its messages.
+    chat_token_ids: Option<Arc<str>>,
+    /// The stream may be resumed, so engines that can are asked for its token ids.
+    pub(crate) needs_token_ids: bool,
 }
 
 impl Request {
@@ -190,7 +196,17 @@ impl Request {
         let others = others.map(|field| hash_of((&field.name, &field.value))).fold(0, u64::wrapping_add);
         demand.fingerprint = hash_of((route.path(), demand.blocks.last(), rest, others));
         let is_only_tokens = text.has_only_text() && non_null("return_prompt_text").is_none();
-        Ok(Self { fields, is_modified: false, demand, fetches_media, needs_prompt_logprobs, is_only_tokens, body })
+        Ok(Self {
+            fields,
+            is_modified: false,
+            demand,
+            fetches_media,
+            needs_prompt_logprobs,
+            is_only_tokens,
+            chat_token_ids: None,
+            needs_token_ids: false,
+            body,
+        })
     }
 
     /// A request on an auxiliary route whose body is forwarded without being parsed.
@@ -204,6 +220,8 @@ impl Request {
             fetches_media: false,
             needs_prompt_logprobs: false,
             is_only_tokens: false,
+            chat_token_ids: None,
+            needs_token_ids: false,
         }
     }
 
@@ -214,7 +232,7 @@ impl Request {
 
     /// The size of the body in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.body.len()
+        self.body.len() + self.chat_token_ids.as_deref().map_or(0, str::len)
     }
 
     /// A top-level field as JSON text. Engines take the last of repeated fields.

@@ -2,12 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cause, Class, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Proof, RequestState, Rules, StatusUpdate, Step,
-    StepResult, Trace, Usage,
+    Cause, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, RequestState, Rules,
+    StatusUpdate, Step, StepResult, Trace, Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
@@ -97,6 +98,24 @@ pub enum Input {
     Stored(u64, u64),
     /// A request's response has failed after it began.
     Broken(u64, Cause),
+    /// Asks whether a request's stream should move to another endpoint. Send it after [`Input::Broken`], and while
+    /// [`Router::needs_review`] holds.
+    Review(u64, Progress),
+    /// A request begins that continues the stream of another, whose move was granted.
+    Continue {
+        /// The number of the new request.
+        request: u64,
+        /// As for `Begin`.
+        name: String,
+        /// Its demand, with the output so far as part of the prompt.
+        demand: Demand,
+        /// The number of the request that it continues.
+        origin: u64,
+    },
+    /// A request's stream stays where it is, although its move was granted.
+    AbandonMove(u64),
+    /// An operator wants the streams moved off the drained engine or host with this name.
+    Evacuate(NodeName),
     /// A request is over. Every request that began must end, also after a rejection.
     End(u64),
     /// A request ends because its client has disconnected.
@@ -117,6 +136,8 @@ pub enum Output {
     },
     /// The record of a request's routing, after its first byte or its end, whichever comes first.
     Routed(u64, Trace),
+    /// The response to [`Input::Review`].
+    Reviewed(u64, Verdict),
 }
 
 /// All routing state of one gateway.
@@ -154,6 +175,17 @@ impl Router {
     /// The minimum time between two capacity polls of a queued request, in milliseconds.
     pub(crate) fn pause_ms(&self, request: u64) -> u64 {
         self.requests.get(&request).map_or(0, |state| state.pause_ms(&self.fleet))
+    }
+
+    /// Whether the endpoint of a request's stream gives a reason to move it, after `silent_ms` without a byte.
+    pub(crate) fn needs_review(&self, request: u64, silent_ms: u64) -> bool {
+        self.requests.get(&request).is_some_and(|state| state.needs_review(&self.fleet, silent_ms))
+    }
+
+    /// The engines to ask, in turn, for the text of the token ids of a request's stream.
+    pub(crate) fn tokenizers(&self, request: u64) -> Vec<Arc<Contact>> {
+        let stream = self.requests.get(&request).and_then(|state| state.stream());
+        stream.map(|(demand, origin)| self.fleet.tokenizers(demand, origin, request)).unwrap_or_default()
     }
 
     fn end(&mut self, now: Mono, request: u64, is_cancelled: bool) -> Option<Output> {
@@ -233,6 +265,25 @@ impl Core for Router {
                     state.mark_broken(now, fleet, cause);
                 }
             }
+            Input::Review(request, progress) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    out.push(Output::Reviewed(request, state.review(now, fleet, request, progress)));
+                }
+            }
+            Input::Continue { request, name, demand, origin } => {
+                if let Some(mut state) = self.requests.get(&origin).and_then(|it| it.continuation(fleet, name, demand))
+                {
+                    let step = state.begin(now, fleet);
+                    out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
+                    self.requests.insert(request, Box::new(state));
+                }
+            }
+            Input::AbandonMove(request) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.abandon_move(now, fleet);
+                }
+            }
+            Input::Evacuate(name) => fleet.evacuate(now, &name),
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.start_response(fleet);

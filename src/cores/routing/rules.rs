@@ -18,6 +18,19 @@ pub enum Policy {
     Random,
 }
 
+/// The occasions on which a stream that has begun continues on another endpoint.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ResumeMode {
+    /// None. The gateway does not read token ids.
+    Off,
+    /// Its engine fails, or is drained with `--now`.
+    Failures,
+    /// Also when its endpoint is slow, drained or stopping.
+    #[default]
+    All,
+}
+
 /// The settings of `[gateway]` that the router needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
@@ -40,6 +53,8 @@ pub struct Rules {
     pub prefill_policy: Policy,
     /// The policy for decode legs.
     pub decode_policy: Policy,
+    /// When streams move.
+    pub resume: ResumeMode,
 }
 
 impl Default for Rules {
@@ -54,6 +69,7 @@ impl Default for Rules {
             policy: Policy::Seam,
             prefill_policy: Policy::Seam,
             decode_policy: Policy::Seam,
+            resume: ResumeMode::default(),
         }
     }
 }

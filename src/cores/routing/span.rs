@@ -54,7 +54,7 @@ impl Span {
     }
 
     fn of(&self, request: &RequestRecord) -> Value {
-        let last = request.tries.last().cloned().unwrap_or_default();
+        let last = request.responder().cloned().unwrap_or_default();
         let decision = last.decision.map(|id| id.to_string());
         let texts = [
             ("http.request.method", Some("POST")),
@@ -73,6 +73,14 @@ impl Span {
         ];
         let texts =
             texts.into_iter().filter_map(|(key, value)| Some(text(key, value.filter(|value| !value.is_empty())?)));
+        let moves: Vec<Value> = request
+            .tries
+            .iter()
+            .filter(|attempt| attempt.was_moved())
+            .map(|attempt| json!({"stringValue": attempt.failed}))
+            .collect();
+        let moves =
+            (!moves.is_empty()).then(|| json!({"key": "seam.moves", "value": {"arrayValue": {"values": moves}}}));
         let numbers = [("http.response.status_code", request.status.into()), ("seam.tries", request.tries.len())];
         let numbers = numbers
             .into_iter()
@@ -87,7 +95,7 @@ impl Span {
             "kind": SERVER,
             "startTimeUnixNano": start_ns.to_string(),
             "endTimeUnixNano": start_ns.saturating_add((request.total_ms.unwrap_or(0.0) * 1e6) as u128).to_string(),
-            "attributes": texts.chain(numbers).collect::<Vec<_>>(),
+            "attributes": texts.chain(numbers).chain(moves).collect::<Vec<_>>(),
             "status": {"code": if self.has_failed { ERROR } else { 0 }},
         })
     }

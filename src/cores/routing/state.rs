@@ -14,6 +14,7 @@
 //! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
 
 mod blame;
+mod moves;
 mod rejections;
 mod retry;
 mod split;
@@ -28,6 +29,8 @@ use super::{
 };
 use crate::base::core::Mono;
 use blame::Suspicion;
+use moves::MoveHistory;
+pub use moves::{Move, MoveCause, Progress, Verdict};
 use retry::FailedLeg;
 pub(crate) use waiting::QUEUE_FULL;
 
@@ -78,12 +81,13 @@ pub(crate) struct RequestState {
     has_queued: bool,
     /// The client has been charged for this request in the fair queue.
     is_charged: bool,
+    history: MoveHistory,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Stage {
     New,
-    Waiting(Resume),
+    Waiting(NextAttempt),
     Placing { prefill: Target },
     Prefilling { prefill: Target, plan: DecodePlan },
     Concurrent { prefill: Target, decode: Target },
@@ -116,13 +120,13 @@ enum DecodePlan {
 
 /// Describes a request's next attempt, for when it may start.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct Resume {
+struct NextAttempt {
     split: bool,
     /// The attempt needs a token from the retry budget.
     is_retry: bool,
 }
 
-impl Resume {
+impl NextAttempt {
     const SPLIT: Self = Self { split: true, is_retry: false };
     const AGGREGATED: Self = Self { split: false, is_retry: false };
 }
@@ -157,6 +161,7 @@ impl RequestState {
             throttled_since: None,
             has_queued: false,
             is_charged: false,
+            history: MoveHistory::default(),
         }
     }
 
@@ -169,7 +174,9 @@ impl RequestState {
             return self.reject_unknown(now, fleet);
         }
         fleet.calibrate(&mut self.demand);
-        self.ticket = fleet.ticket(&self.demand, self.class.urgency);
+        if !self.history.is_continuation() {
+            self.ticket = fleet.ticket(&self.demand, self.class.urgency);
+        }
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.is_pool(&self.demand);
         if self.demand.unsplittable.is_none() {
@@ -182,7 +189,7 @@ impl RequestState {
             Some(_) => Some(NotSplit::CannotSplit),
             None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
         };
-        self.resume(now, fleet, Resume { split: self.not_split.is_none(), is_retry: false })
+        self.proceed(now, fleet, NextAttempt { split: self.not_split.is_none(), is_retry: false })
     }
 
     /// Returns the step that follows from the result of the last one.
@@ -225,9 +232,9 @@ impl RequestState {
                 release_aggregated(fleet, &target);
                 fleet.mark_lease_refused(now, &target);
                 self.update_attempt(|attempt| attempt.failed = Some(message));
-                self.try_elsewhere(now, fleet, Resume::AGGREGATED)
+                self.try_elsewhere(now, fleet, NextAttempt::AGGREGATED)
             }
-            (Stage::Waiting(resume), StepResult::Waited) => self.on_waited(now, fleet, resume),
+            (Stage::Waiting(next), StepResult::Waited) => self.on_waited(now, fleet, next),
             (stage, result) => {
                 self.stage = stage;
                 self.end(fleet);
@@ -289,6 +296,7 @@ impl RequestState {
     /// Releases all that the request holds. Calling it again has no effect.
     pub(crate) fn end(&mut self, fleet: &mut Fleet) {
         self.withdraw_suspicions(fleet);
+        self.release_claim(fleet);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Done => {}
             Stage::Waiting(_) => fleet.queues.leave(&self.ticket),
@@ -355,7 +363,7 @@ impl RequestState {
             return match reason {
                 NotSplit::Short => self.split(now, fleet),
                 NotSplit::NoPrefill | NotSplit::NoPath if self.may_outwait(now, fleet) => {
-                    self.wait(now, fleet, Resume::SPLIT, None)
+                    self.wait(now, fleet, NextAttempt::SPLIT, None)
                 }
                 _ => self.reject_aggregated(fleet, reason),
             };
@@ -365,12 +373,12 @@ impl RequestState {
             Ok(chosen) => chosen,
             // Engines that serve only in pairs may still have capacity.
             Err(_) if reason == NotSplit::Short && fleet.has_paired_only_decode(&self.demand) => {
-                return self.resume(now, fleet, Resume::SPLIT);
+                return self.proceed(now, fleet, NextAttempt::SPLIT);
             }
-            Err(NoEndpoint::Busy) => return self.wait(now, fleet, Resume::AGGREGATED, None),
+            Err(NoEndpoint::Busy) => return self.wait(now, fleet, NextAttempt::AGGREGATED, None),
             Err(NoEndpoint::None) if self.may_outwait(now, fleet) => {
                 let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
-                return self.wait(now, fleet, Resume { split, is_retry: false }, None);
+                return self.wait(now, fleet, NextAttempt { split, is_retry: false }, None);
             }
             Err(NoEndpoint::None) => return self.reject_no_engine(fleet),
         };

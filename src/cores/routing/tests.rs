@@ -92,6 +92,7 @@ impl Gateway {
             match output {
                 Output::Step { request, attempt, step } => _ = self.steps.insert(request, (attempt, step)),
                 Output::Routed(request, trace) => assert_eq!(self.traces.insert(request, trace), None),
+                Output::Reviewed(..) => {}
             }
         }
         outputs

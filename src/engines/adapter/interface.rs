@@ -28,6 +28,7 @@ pub(crate) struct Adapter {
     pub(crate) fixed_connector: Option<Connector>,
     /// The engine's own generation route, if the gateway forwards one that other kinds lack.
     pub(crate) native_route: Option<&'static str>,
+    pub(crate) token_streams: TokenStreams,
     pub(crate) rank_selector: RankSelector,
     /// The routes on which the engine obeys `rank_selector`.
     pub(crate) rank_aware_routes: &'static [&'static str],
@@ -62,6 +63,16 @@ impl Adapter {
         }
         features
     }
+}
+
+/// What a kind of engine offers for continuing a stream on another engine.
+pub(crate) struct TokenStreams {
+    /// The routes whose streams have token ids with `return_token_ids`, and that accept token ids as their prompt.
+    pub(crate) routes: &'static [&'static str],
+    /// Whether its text always lags behind its tokens by the length of the longest stop string, less one character.
+    pub(crate) lags_by_stop_length: bool,
+    /// Whether `repetition_penalty` counts the tokens of the prompt like those of the output.
+    pub(crate) penalizes_prompt_tokens: bool,
 }
 
 pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;

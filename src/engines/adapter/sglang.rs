@@ -3,7 +3,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::base::model::Role;
 use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
 
@@ -22,6 +22,13 @@ pub(super) const ADAPTER: Adapter = Adapter {
     native_route: Some("/generate"),
     rank_selector: RankSelector::BodyField("routed_dp_rank"),
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/generate"],
+    token_streams: TokenStreams {
+        // A streamed chat rejects `return_token_ids`, and has its ids only in a last event.
+        routes: &["/v1/completions"],
+        // It withholds whole tokens instead, and only while they begin a stop string.
+        lags_by_stop_length: false,
+        penalizes_prompt_tokens: false,
+    },
     detect_routes: &["/server_info"],
     detect: |responses| Some(parse_server_info(responses.body("/server_info").ok()?)?.mode),
     // Not `/health`, which generates a token and takes at least a second.

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::engines::series::{self, Series};
 use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version};
 
@@ -34,6 +34,11 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // The header takes the position among the ranks behind this port, while metrics have the global rank.
     rank_selector: RankSelector::Header("x-data-parallel-rank"),
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
+    token_streams: TokenStreams {
+        routes: &["/v1/chat/completions", "/v1/completions"],
+        lags_by_stop_length: true,
+        penalizes_prompt_tokens: true,
+    },
     detect_routes: &["/metrics", "/version"],
     detect,
     health_route: "/health",

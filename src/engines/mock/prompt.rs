@@ -70,6 +70,15 @@ impl Tokenizer<'_> {
         self.text(&text)
     }
 
+    /// The number of tokens at the end of a prompt that the model would have generated itself.
+    pub(super) fn generated_tokens(&self, prompt: &Prompt) -> usize {
+        let start = (hash_text(self.model).rotate_left(32), 0);
+        let step = |(hash, count), &token| {
+            (hash_token(hash, token), if u32::from_le_bytes(next_word(hash)) == token { count + 1 } else { 0 })
+        };
+        prompt.tokens.iter().fold(start, step).1
+    }
+
     fn text(&self, text: &str) -> Option<Prompt> {
         let token = |bytes: &[u8]| bytes.iter().rev().fold(0, |token, &byte| token << 8 | u32::from(byte));
         self.prompt(text.as_bytes().chunks(TOKEN_BYTES).map(token).collect())
@@ -115,17 +124,8 @@ impl Sequence {
     }
 
     pub(super) fn generate(&mut self, count: usize) {
-        const CONSONANTS: &[u8] = b"bdfgklmnprstvz";
-        const VOWELS: &[u8] = b"aeiou";
         for _ in 0..count {
-            // The low bits of FNV hardly depend on early input, so mix first.
-            let mut random = (self.hash ^ self.hash >> 31).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
-            let mut draw = |letters: &[u8]| {
-                let letter = letters.get((random % letters.len() as u64) as usize).copied().unwrap_or(b'?');
-                random /= letters.len() as u64;
-                letter
-            };
-            let mut word = [b' ', draw(CONSONANTS), draw(VOWELS), draw(CONSONANTS)];
+            let mut word = next_word(self.hash);
             self.hash = hash_token(self.hash, u32::from_le_bytes(word));
             if self.corrupt {
                 word.make_ascii_uppercase();
@@ -142,6 +142,20 @@ impl Sequence {
     pub(super) fn text_from(&self, first: usize) -> String {
         self.tokens_from(first).iter().flat_map(|token| token.to_le_bytes()).map(char::from).collect()
     }
+}
+
+/// The token that follows the tokens with this hash.
+fn next_word(hash: u64) -> [u8; TOKEN_BYTES] {
+    const CONSONANTS: &[u8] = b"bdfgklmnprstvz";
+    const VOWELS: &[u8] = b"aeiou";
+    // The low bits of FNV hardly depend on early input, so mix first.
+    let mut random = (hash ^ hash >> 31).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 16;
+    let mut draw = |letters: &[u8]| {
+        let letter = letters.get((random % letters.len() as u64) as usize).copied().unwrap_or(b'?');
+        random /= letters.len() as u64;
+        letter
+    };
+    [b' ', draw(CONSONANTS), draw(VOWELS), draw(CONSONANTS)]
 }
 
 /// The text of any tokens, which may need escaping in JSON.

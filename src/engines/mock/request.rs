@@ -163,6 +163,7 @@ impl Request {
         let tokenizer = Tokenizer { model, block_tokens: options.block_tokens };
         // vLLM's decode leg can take the prefill leg's tokens in place of rendering the messages again.
         let rendered = tokenizer.ids(field(field(body, "kv_transfer_params"), "prompt_token_ids"));
+        let is_rendered = rendered.is_some() || body.pointer("/prompt/0").is_some_and(Value::is_number);
         let prompts = match rendered {
             Some(prompt) if route == Route::Chat && options.kind == Kind::Vllm => vec![prompt],
             _ => route.prompts(body, &tokenizer).ok_or_else(|| {
@@ -171,12 +172,18 @@ impl Request {
         };
         let max_tokens = route.max_tokens(body)?;
         let choices = count(route.sampling(body), "n", 1)?.unwrap_or(1);
+        // The model ends at the same point if the start of its output comes back as part of the prompt.
+        let own_length = || {
+            let generated = prompts.first().filter(|_| is_rendered).map_or(0, |it| tokenizer.generated_tokens(it));
+            options.output_tokens.saturating_sub(generated).max(1)
+        };
+        let output_tokens = max_tokens.unwrap_or_else(own_length);
         let request = Self {
             route,
             model: model.to_owned(),
             prompts,
             choices,
-            output_tokens: max_tokens.unwrap_or(options.output_tokens),
+            output_tokens,
             is_capped: max_tokens.is_some(),
             stream: flag(body, "stream")?,
             include_usage: flag(field(body, "stream_options"), "include_usage")?,
@@ -239,6 +246,8 @@ impl Request {
             "every message needs a role"
         } else if messages().flat_map(|one| items(field(one, "content"))).any(|part| field(part, "type") != "text") {
             "the model accepts only text"
+        } else if kind == Kind::Sglang && self.route == Route::Chat && self.stream && self.return_token_ids {
+            "return_token_ids is not supported with streaming on /v1/chat/completions"
         } else if kind == Kind::Sglang {
             let is_null = |name| body.get(name).is_some_and(Value::is_null);
             if self.route != Route::Completions || !(is_null("model") || is_null("max_tokens")) {

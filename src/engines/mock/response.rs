@@ -82,7 +82,7 @@ impl Responder {
             self.start().await?;
             for index in (0..self.generation.sequences.len()).filter(|_| route == Route::Chat) {
                 let delta = r#""delta":{"role":"assistant","content":""},"logprobs":null,"finish_reason":null"#;
-                events += &self.chunk(&format!(r#"{{"index":{index},{delta}}}"#), "");
+                events += &self.chunk(&format!(r#"{{"index":{index},{delta}}}"#), &self.prompt_ids(0));
             }
         }
         self.generation.advance().await;
@@ -159,13 +159,20 @@ impl Responder {
                 text.insert_str(0, quoted.get(1..quoted.len() - 1).unwrap_or_default());
             }
         }
+        let token_ids = || match request.return_token_ids {
+            true => format!(r#","token_ids":{}"#, id_list(sequence.tokens_from(first))),
+            false => String::new(),
+        };
         let content = match request.route {
             Route::SglangGenerate => return self.sglang_output(index, sequence),
             Route::Responses => return format!(r#""output_index":0,"content_index":0,"delta":"{text}""#),
             Route::VllmGenerate => format!(r#""token_ids":{}"#, id_list(sequence.tokens_from(first))),
-            Route::Chat if request.stream => format!(r#""delta":{{"content":"{text}"}}"#),
+            Route::Chat if request.stream => format!(r#""delta":{{"content":"{text}"}}{}"#, token_ids()),
             Route::Chat => format!(r#""message":{{"role":"assistant","content":"{text}","tool_calls":[]}}"#),
-            Route::Completions if request.stream => format!(r#""text":"{text}""#),
+            Route::Completions if request.stream && first > 0 => format!(r#""text":"{text}"{}"#, token_ids()),
+            Route::Completions if request.stream => {
+                format!(r#""text":"{text}"{}{}"#, self.prompt_ids(index / request.choices), token_ids())
+            }
             Route::Completions => format!(r#""text":"{text}"{}"#, self.prompt_ids(index / request.choices)),
         };
         let finish = match (self.generation.is_finished(), request.is_capped) {

@@ -1,18 +1,20 @@
-//! vLLM's routes that return the tokens of a prompt without generating. Routers call them to match prefixes.
+//! The routes that convert between text and tokens without generating. Routers call them to match prefixes, and to
+//! resume streams.
 
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
 use serde_json::Value;
 
 use super::error::ApiError;
-use super::prompt::{Prompt, Tokenizer};
+use super::prompt::{Prompt, Tokenizer, text_of};
 use super::request::Route;
 use super::server::{JSON, Response, error_response, response};
 use super::{Kind, Options, field};
 
-/// Serves a tokenize or render request; `None` if the request is for another route.
+/// Serves a tokenize, detokenize or render request; `None` if the request is for another route.
 pub(super) fn handle(options: &Options, head: &Parts, body: &[u8]) -> Option<Response> {
     let rendered = match head.uri.path() {
+        "/detokenize" if head.method == Method::POST => return Some(detokenize(options.kind, body)),
         _ if options.kind != Kind::Vllm || head.method != Method::POST => return None,
         "/tokenize" => None,
         "/v1/chat/completions/render" => Some(Route::Chat),
@@ -48,4 +50,16 @@ fn tokens(options: &Options, rendered: Option<Route>, body: &Value) -> Result<St
         (Some(_), [_, ..]) => Ok(format!("[{}]", prompts.iter().map(render).collect::<Vec<_>>().join(","))),
         _ => Err(ApiError::bad_request("prompt or messages: missing, empty or of the wrong type")),
     }
+}
+
+fn detokenize(kind: Kind, body: &[u8]) -> Response {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let Ok(tokens) = serde_json::from_value::<Vec<u32>>(field(&body, "tokens").clone()) else {
+        return error_response(&ApiError::bad_request("tokens: missing, or not a list of token ids"));
+    };
+    let name = match kind {
+        Kind::Vllm => "prompt",
+        Kind::Sglang => "text",
+    };
+    response(StatusCode::OK, JSON, serde_json::json!({name: text_of(&tokens)}).to_string())
 }

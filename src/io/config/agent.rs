@@ -258,6 +258,7 @@ impl AgentConfig {
             policy,
             prefill_policy: options.prefill_policy.unwrap_or(policy),
             decode_policy: options.decode_policy.unwrap_or(policy),
+            resume: options.resume(),
         }
     }
 

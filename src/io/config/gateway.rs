@@ -12,7 +12,7 @@ use super::discovery::DiscoveryConfig;
 use super::units::{Size, Span, duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
-use crate::cores::routing::Policy;
+use crate::cores::routing::{Policy, ResumeMode};
 
 /// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -80,6 +80,7 @@ pub(crate) struct GatewayOptions {
     pub(super) prefill_policy: Option<Policy>,
     pub(super) decode_policy: Option<Policy>,
     pub(super) retries: Option<u32>,
+    pub(super) resume: Option<ResumeMode>,
     /// Whether `POST` and `DELETE /workers` work without the API's token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_worker_changes: bool,
@@ -107,6 +108,10 @@ impl GatewayOptions {
     /// The interval between SSE keep-alive comments before a stream's first token; zero disables them.
     pub(crate) fn keep_alive(&self) -> Duration {
         seconds_or(self.keep_alive, 10)
+    }
+
+    pub(crate) fn resume(&self) -> ResumeMode {
+        self.resume.unwrap_or_default()
     }
 
     pub(crate) fn connect_timeout(&self) -> Duration {

@@ -244,6 +244,12 @@ pub const DEFINITIONS: &[Definition] = &[
         "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach).",
     ),
     counter(
+        "seam_gateway_moves_total",
+        None,
+        &["cause", "result"],
+        "Moves of running streams to another endpoint, by cause (failure, slow, drain) and result: moved, abandoned (the stream stayed, and went on), refused (a broken stream that may not be resumed), failed (no engine continued a broken stream).",
+    ),
+    counter(
         "seam_gateway_unfinished_total",
         None,
         &["workload", "reason"],

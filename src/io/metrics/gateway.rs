@@ -77,6 +77,12 @@ impl Metrics {
         self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
     }
 
+    /// Counts the outcome of a stream's move to another endpoint.
+    pub(crate) fn gateway_moved(&self, cause: &'static str, result: &'static str) {
+        let labels = vec![Label::new("cause", cause), Label::new("result", result)];
+        self.registry.counter("seam_gateway_moves_total", labels).increment(1);
+    }
+
     /// Counts a request that ended without a complete response.
     pub fn gateway_unfinished(&self, workload: &WorkloadName, reason: &'static str) {
         let labels = vec![self.workload(workload).requests.class.clone(), Label::new("reason", reason)];

@@ -78,6 +78,8 @@ pub(super) struct Engine {
     pub(super) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
     pub(super) down_since: Option<Mono>,
+    /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
+    pub(super) evacuated_at: Option<Mono>,
     /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
     pub(super) choices_at_status: u64,
 }

@@ -184,6 +184,7 @@ impl Fleet {
             unsplittable: Features::default(),
             learned_until: None,
             down_since: None,
+            evacuated_at: None,
             choices_at_status: 0,
         });
         id
@@ -240,6 +241,7 @@ impl Fleet {
         self.queues.expire(now);
         self.catalog.expire(now);
         self.poison.expire(now);
+        self.expire_moves(now);
         for engine in self.engines.iter_mut().filter(|engine| engine.learned_until.is_some()) {
             engine.refresh_limits(now);
         }

@@ -25,6 +25,9 @@ const OUTPUT_FIELDS: [&str; 7] = [
 const STOP_FIELDS: [&str; 4] = ["ignore_eos", "stop", "stop_token_ids", "stop_sequences"];
 /// A value of at least this size is shared with the client's body. A shorter one is faster to copy.
 const MIN_SHARED_BYTES: usize = 4_096;
+const PARAMETERS: &str = r#""kv_transfer_params":"#;
+/// The start of transfer parameters that replace a chat's messages with token ids.
+const TOKEN_IDS: &str = r#"{"prompt_token_ids":"#;
 
 /// The part of a request that one engine is asked to perform.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +67,8 @@ pub struct Additions<'a> {
     pub request_id: Option<(&'static str, &'a str)>,
     /// Disables stop conditions, so that a one-token leg always ends by its token limit.
     pub ignores_stops: bool,
+    /// Asks for the token ids of the prompt and of each event.
+    pub returns_token_ids: bool,
 }
 
 impl Request {
@@ -78,14 +83,17 @@ impl Request {
     /// The body of one leg.
     #[must_use]
     pub fn body(&self, leg: Leg<'_>, additions: Additions<'_>) -> Pieces {
-        const PARAMETERS: &str = r#""kv_transfer_params":"#;
-        let all = |_: &str| true;
+        let (all, own_ids) = (|_: &str| true, self.chat_token_ids.as_deref());
         match leg {
             Leg::Prefill => {
                 let token_ids = if self.forwards_token_ids() { r#","return_token_ids":true"# } else { "" };
-                self.one_token(additions, &[",", PARAMETERS, r#"{"do_remote_decode":true}"#, token_ids])
+                let [start, tokens, comma, rest] = with_token_ids(r#"{"do_remote_decode":true}"#, own_ids);
+                self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest, token_ids])
             }
-            Leg::PrefillToCache => self.one_token(additions, &[]),
+            Leg::PrefillToCache => match own_ids {
+                Some(ids) => self.one_token(additions, &[",", PARAMETERS, TOKEN_IDS, ids, "}"]),
+                None => self.one_token(additions, &[]),
+            },
             Leg::Decode { parameters, tokens } => {
                 let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
                 self.rewrite(all, additions, &[&[PARAMETERS, start, tokens, comma, rest]])
@@ -94,9 +102,17 @@ impl Request {
                 let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
                 self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest])
             }
-            Leg::Concurrent(LegFields::Unlimited(fields)) => self.rewrite(all, additions, &[&[fields]]),
-            Leg::Concurrent(LegFields::OneToken(fields)) => self.one_token(additions, &[",", fields]),
+            Leg::Concurrent(LegFields::Unlimited(fields)) => {
+                self.rewrite(all, additions, &[&fields_with_token_ids(fields, own_ids)])
+            }
+            Leg::Concurrent(LegFields::OneToken(fields)) => {
+                let [name, start, tokens, comma, rest] = fields_with_token_ids(fields, own_ids);
+                self.one_token(additions, &[",", name, start, tokens, comma, rest])
+            }
             Leg::Aggregated => {
+                if let Some(ids) = own_ids {
+                    return self.rewrite(all, additions, &[&[PARAMETERS, TOKEN_IDS, ids, "}"]]);
+                }
                 let is_filtered = |field: &Field| is_reserved_field(&field.name) || &*field.name == EXTRA_ARGS;
                 let has_additions = Additions { ignores_stops: false, ..additions } != Additions::default();
                 if self.is_modified || has_additions || self.fields.iter().any(is_filtered) {
@@ -133,7 +149,7 @@ impl Request {
 
     /// The client's fields that `keep` accepts and that are not reserved, then `additions`, then the JSON text `more`.
     pub(super) fn rewrite(&self, keep: impl Fn(&str) -> bool, additions: Additions<'_>, more: &[&[&str]]) -> Pieces {
-        const ADDITIONS_BYTES: usize = 64;
+        const ADDITIONS_BYTES: usize = 96;
         let more = more.iter().copied().flatten();
         let longest = self.fields.iter().map(|field| field.value.len()).max().filter(|len| *len >= MIN_SHARED_BYTES);
         let bytes: usize = self.fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
@@ -141,7 +157,8 @@ impl Request {
         let (mut body, mut shared) = (Vec::with_capacity(bytes - longest.unwrap_or(0) + added + ADDITIONS_BYTES), None);
         body.push(b'{');
         for Field { name, value } in &self.fields {
-            let is_replaced = additions.priority.is_some() && &**name == "priority";
+            let is_replaced = additions.priority.is_some() && &**name == "priority"
+                || additions.returns_token_ids && &**name == "return_token_ids";
             if is_replaced || is_reserved_field(name) || !keep(name) || serde_json::to_writer(&mut body, name).is_err()
             {
                 continue;
@@ -160,6 +177,9 @@ impl Request {
         for (name, value) in priority.into_iter().chain(additions.rank) {
             // Writing to a vector cannot fail.
             let _ = write!(body, r#""{name}":{value},"#);
+        }
+        if additions.returns_token_ids {
+            body.extend_from_slice(br#""return_token_ids":true,"#);
         }
         if let Some((name, id)) = additions.request_id {
             let _ = write!(body, r#""{name}":{},"#, serde_json::Value::from(id));
@@ -192,9 +212,14 @@ fn without_reserved_fields(value: &[u8]) -> Cow<'_, [u8]> {
 /// The transfer parameters with the prompt's token ids as their first member, in pieces.
 fn with_token_ids<'a>(parameters: &'a str, tokens: Option<&'a str>) -> [&'a str; 4] {
     match (parameters.trim_start().strip_prefix('{'), tokens) {
-        (Some(rest), Some(tokens)) if !rest.trim_start().starts_with('}') => {
-            [r#"{"prompt_token_ids":"#, tokens, ",", rest]
-        }
+        (Some(rest), Some(tokens)) if !rest.trim_start().starts_with('}') => [TOKEN_IDS, tokens, ",", rest],
         _ => [parameters, "", "", ""],
     }
+}
+
+/// A connector's fields for one leg, with the token ids added to its transfer parameters if it has those.
+fn fields_with_token_ids<'a>(fields: &'a str, tokens: Option<&'a str>) -> [&'a str; 5] {
+    let Some(parameters) = fields.strip_prefix(PARAMETERS) else { return [fields, "", "", "", ""] };
+    let [start, tokens, comma, rest] = with_token_ids(parameters, tokens);
+    [PARAMETERS, start, tokens, comma, rest]
 }

@@ -99,7 +99,7 @@ impl RequestState {
 
     /// Records that the response has failed after it began.
     pub(in crate::cores::routing) fn mark_broken(&mut self, now: Mono, fleet: &mut Fleet, cause: Cause) {
-        self.outcome = Outcome::Broken;
+        (self.outcome, self.history.broken_by) = (Outcome::Broken, Some(cause));
         if let Some(target) = self.responder().cloned() {
             self.suspect_crash(now, fleet, FailedLeg::Aggregated(&target), cause);
         }

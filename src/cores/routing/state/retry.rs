@@ -1,7 +1,7 @@
 //! Decides whether a failed leg is retried, and which endpoints the retry must avoid. The limit on the retries of all
 //! requests together is in `fleet/retry_budget.rs`.
 
-use super::{RequestState, Resume};
+use super::{NextAttempt, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{EngineId, Scope};
 use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, RejectReason, Step, Target};
@@ -58,7 +58,7 @@ impl RequestState {
             // Neither the decode engine nor the request is at fault.
             self.update_attempt(|attempt| attempt.failed = Some(failure.detail.clone()));
             fleet.mark_no_kv(now, prefill, None);
-            return self.resume(now, fleet, Resume::SPLIT);
+            return self.proceed(now, fleet, NextAttempt::SPLIT);
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
@@ -72,11 +72,11 @@ impl RequestState {
                     let message = format!("engines were overloaded on {} attempts; retry later", self.overloads);
                     return self.reject(RejectReason::EnginesFailed, message);
                 }
-                return self.try_elsewhere(now, fleet, Resume { split, is_retry: false });
+                return self.try_elsewhere(now, fleet, NextAttempt { split, is_retry: false });
             }
             Cause::StaleConnection => {
                 self.suspect_crash(now, fleet, leg, failure.cause);
-                return self.resume(now, fleet, Resume { split, is_retry: false });
+                return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
             }
             // Every other prefill engine would return the same error.
             Cause::Unsupported if is_prefill && !self.rules.allows_aggregated(fleet, &self.demand) => {
@@ -143,7 +143,7 @@ impl RequestState {
             return self.reject(RejectReason::EnginesFailed, message);
         }
         // Trials skip the retry budget: the circuit breaker already limits them, and their clients should not wait.
-        self.resume(now, fleet, Resume { split, is_retry: is_retry && !was_trial })
+        self.proceed(now, fleet, NextAttempt { split, is_retry: is_retry && !was_trial })
     }
 
     /// Excludes the failed endpoints or pair from later attempts.

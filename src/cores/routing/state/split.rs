@@ -1,6 +1,6 @@
 //! Attempts with two legs: the choice of the prefill endpoint, and then of the decode endpoint.
 
-use super::{DecodePlan, RequestState, Resume, Stage};
+use super::{DecodePlan, NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Choice, DecodeSearch, EngineId, NoEndpoint, Scope};
 use crate::cores::routing::{
@@ -41,7 +41,7 @@ impl RequestState {
         }
         let (prefill, why) = match fleet.reserve_prefill(now, &self.demand, self.rules.prefill_policy, &excluded) {
             Ok(chosen) => chosen,
-            Err(NoEndpoint::Busy) => return self.wait(now, fleet, Resume::SPLIT, None),
+            Err(NoEndpoint::Busy) => return self.wait(now, fleet, NextAttempt::SPLIT, None),
             Err(NoEndpoint::None) => return self.aggregate(now, fleet, NotSplit::NoPrefill),
         };
         self.not_split = None;
@@ -279,7 +279,7 @@ impl RequestState {
             return self.aggregate(now, fleet, NotSplit::NoPath);
         }
         let wake_at = (self.unplaced > 0).then(|| now.plus_ms(UNPLACED_PAUSE_MS));
-        self.wait(now, fleet, Resume::SPLIT, wake_at)
+        self.wait(now, fleet, NextAttempt::SPLIT, wake_at)
     }
 }
 

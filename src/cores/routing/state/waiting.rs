@@ -1,6 +1,6 @@
 //! Admission control: decides when a request starts an attempt, queues, is shed, or misses its deadline.
 
-use super::{RequestState, Resume, Stage};
+use super::{NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::Waiter;
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
@@ -34,29 +34,29 @@ impl RequestState {
     }
 
     /// Looks for another endpoint after one had no capacity, until the request has waited long enough.
-    pub(super) fn try_elsewhere(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+    pub(super) fn try_elsewhere(&mut self, now: Mono, fleet: &mut Fleet, next: NextAttempt) -> Step {
         let until = self.waiting_since.get_or_insert(now).plus_ms(self.rules.wait_ms).plus_ms(ROUND_MS);
-        if now >= until { self.wait(now, fleet, resume, None) } else { self.resume(now, fleet, resume) }
+        if now >= until { self.wait(now, fleet, next, None) } else { self.proceed(now, fleet, next) }
     }
 
     /// Starts an attempt if the deadline, the queue and the retry budget allow it.
-    pub(super) fn resume(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+    pub(super) fn proceed(&mut self, now: Mono, fleet: &mut Fleet, next: NextAttempt) -> Step {
         // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
         // one.
-        let resume = Resume { split: self.local_costs.take().is_some() || resume.split, ..resume };
-        let needs_estimate = resume.split && self.deadline.is_some();
+        let next = NextAttempt { split: self.local_costs.take().is_some() || next.split, ..next };
+        let needs_estimate = next.split && self.deadline.is_some();
         let prefill_ms = if needs_estimate { fleet.fastest_prefill_ms(now, &self.demand) } else { 0 };
         if let Some(rejection) = self.reject_if_poison(now, fleet).or_else(|| self.reject_if_late(now, prefill_ms)) {
             return rejection;
         }
         let may_pause = now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now);
         if may_pause && fleet.has_prefill(now, &self.demand, &self.failed_prefill) {
-            return self.wait(now, fleet, resume, Some(self.not_before));
+            return self.wait(now, fleet, next, Some(self.not_before));
         }
-        if fleet.must_yield(now, &self.demand, self.class, &self.ticket, resume.split) {
-            return self.wait(now, fleet, resume, None);
+        if fleet.must_yield(now, &self.demand, self.class, &self.ticket, next.split) {
+            return self.wait(now, fleet, next, None);
         }
-        if resume.is_retry && self.may_be_faulty() && fleet.has_faulty_requests(now) {
+        if next.is_retry && self.may_be_faulty() && fleet.has_faulty_requests(now) {
             // Likely faulty requests have their own budget, so they neither drain the shared one nor wait to fail.
             if fleet.suspect_retry_budget.withdraw(now).is_err() {
                 self.add_to_failure("not retried, because other requests have just failed on every engine");
@@ -64,16 +64,16 @@ impl RequestState {
                 let message = format!("the request failed on {last}");
                 return self.reject(RejectReason::EnginesFailed, message);
             }
-        } else if resume.is_retry
+        } else if next.is_retry
             && let Err(refill_at) = fleet.retry_budget.withdraw(now)
         {
             self.throttled_since.get_or_insert(now);
-            return self.wait(now, fleet, resume, Some(refill_at));
+            return self.wait(now, fleet, next, Some(refill_at));
         }
         if let Some(since) = self.throttled_since.take() {
             self.add_to_failure(&format!("the retry waited {} ms for the retry budget", now.ms_since(since)));
         }
-        let step = match resume.split {
+        let step = match next.split {
             true => self.split(now, fleet),
             false => self.aggregate(now, fleet, self.not_split.unwrap_or(NotSplit::NoPath)),
         };
@@ -95,19 +95,22 @@ impl RequestState {
         self.update_attempt(|attempt| attempt.failed.iter_mut().for_each(|failed| failed.extend(["; ", text])));
     }
 
-    pub(super) fn on_waited(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume) -> Step {
+    pub(super) fn on_waited(&mut self, now: Mono, fleet: &mut Fleet, next: NextAttempt) -> Step {
         fleet.queues.leave(&self.ticket);
         let is_far_back = fleet.queues.is_far_back(&self.ticket);
-        if is_far_back || resume.split && !resume.is_retry && fleet.is_decode_full(now, &self.demand) {
-            return self.wait(now, fleet, resume, None);
+        if is_far_back || next.split && !next.is_retry && fleet.is_decode_full(now, &self.demand) {
+            return self.wait(now, fleet, next, None);
         }
-        self.resume(now, fleet, resume)
+        self.proceed(now, fleet, next)
     }
 
     /// Queues the request until the fleet changes, or until `wake_at`.
-    pub(super) fn wait(&mut self, now: Mono, fleet: &mut Fleet, resume: Resume, wake_at: Option<Mono>) -> Step {
+    pub(super) fn wait(&mut self, now: Mono, fleet: &mut Fleet, next: NextAttempt, wake_at: Option<Mono>) -> Step {
         if let Some(rejection) = self.reject_if_late(now, 0) {
             return rejection;
+        }
+        if self.history.is_optional {
+            return self.reject(RejectReason::WaitTimeout, "no other engine has capacity".to_owned());
         }
         if let Some(rejection) =
             (!std::mem::replace(&mut self.has_queued, true)).then(|| self.shed(now, fleet)).flatten()
@@ -115,7 +118,8 @@ impl RequestState {
             return rejection;
         }
         let since = *self.waiting_since.get_or_insert(now);
-        let is_overloaded = self.class.is_patient() && fleet.queues.is_overloaded(now, &self.ticket);
+        let may_be_shed = self.class.is_patient() && !self.history.is_continuation();
+        let is_overloaded = may_be_shed && fleet.queues.is_overloaded(now, &self.ticket);
         let until = since.plus_ms(self.rules.wait_ms.min(if is_overloaded { OVERLOAD_WAIT_MS } else { u64::MAX }));
         if until <= now {
             fleet.queues.record_timeout(now, &self.ticket);
@@ -133,7 +137,7 @@ impl RequestState {
             return self.reject(RejectReason::WaitTimeout, message);
         }
         fleet.queues.enter(now, &self.ticket, Waiter { tokens: self.demand.tokens, since });
-        self.stage = Stage::Waiting(resume);
+        self.stage = Stage::Waiting(next);
         Step::Wait(wake_at.into_iter().chain(self.deadline).fold(until, Mono::min))
     }
 

@@ -1,0 +1,101 @@
+//! What a stream needs from its request in order to move: the continuation's request, and the record of the attempts.
+
+use std::sync::Arc;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+
+use super::super::call::Started;
+use super::super::caller::Caller;
+use super::super::upstream::Upstream;
+use super::super::{body, error, headers};
+use super::{Proxy, Unserved};
+use crate::cores::routing::{Attempt, Cause, Input, MoveCause, Output, Request};
+
+impl Proxy {
+    /// Routes `request` as the continuation of this one's stream, and resolves when its response begins.
+    ///
+    /// # Errors
+    /// The reason why no engine took it.
+    pub(in crate::agent::gateway) fn continue_with(
+        &self,
+        mut request: Request,
+    ) -> Result<impl Future<Output = Result<Upstream, String>> + Send + use<>, String> {
+        let permit = body::permit(&self.gateway, request.len()).map_err(|error| error.message)?;
+        let caller = Arc::new(Caller { deadline: None, calls: None, prefilled: None, ..Caller::clone(&self.caller) });
+        let (origin, demand, accounting) = (self.id, request.demand.clone(), self.accounting.for_continuation());
+        let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
+        (request.needs_token_ids, proxy.awaits_usage) = (true, false);
+        Ok(async move {
+            let input = Input::Continue { request: proxy.id, name, demand, origin };
+            let refused = |status| format!("an engine rejected the continuation with status {status}");
+            let Started { parts, first, rest, .. } = match proxy.route(input, &Arc::new(request)).await {
+                Ok(started) => started,
+                Err(Unserved::Invalid(response)) => return Err(refused(response.status())),
+                Err(Unserved::Rejected(rejection)) => return Err(rejection.message),
+            };
+            if !parts.status.is_success() || !headers::is_stream(&parts.headers) {
+                proxy.gateway.cores.router.step(Input::Invalid(proxy.id));
+                return Err(refused(parts.status));
+            }
+            proxy.begin_response();
+            Ok(Upstream::new(first, rest, proxy))
+        })
+    }
+
+    /// Ends this request without ending the client's, which `next` serves from now on.
+    pub(in crate::agent::gateway) fn hand_over(&mut self, next: &mut Self) {
+        std::mem::swap(&mut self.accounting, &mut next.accounting);
+        self.release(Input::End(self.id));
+    }
+
+    /// Tells the router that the response has failed after it began. Later calls have no effect.
+    pub(in crate::agent::gateway) fn mark_broken(&mut self, cause: Cause) {
+        if !self.is_over && !std::mem::replace(&mut self.is_broken, true) {
+            self.lease = None;
+            self.gateway.cores.router.step(Input::Broken(self.id, cause));
+        }
+    }
+
+    /// The id of the attempt that generates the response.
+    pub(in crate::agent::gateway) fn attempt(&self) -> &str {
+        &self.attempt
+    }
+
+    /// The endpoint that generates the response, for messages.
+    pub(in crate::agent::gateway) fn responder_name(&self) -> String {
+        self.responder.as_ref().map(ToString::to_string).unwrap_or_default()
+    }
+
+    /// Records why that attempt does not deliver the end of the response.
+    pub(in crate::agent::gateway) fn end_attempt(&self, why: String) {
+        self.accounting.end_attempt(&self.attempt, why);
+    }
+
+    /// Records and counts a stream that has failed for good. `result` is the label of the moves counter.
+    pub(in crate::agent::gateway) fn record_not_resumed(&self, failure: &str, why: &str, result: &'static str) {
+        if !self.is_over {
+            let engine = self.responder_name();
+            tracing::warn!(request_id = self.attempt, %engine, failure, why, "stream failed and was not resumed");
+            self.gateway.cores.metrics.gateway_moved(MoveCause::Failure.label(), result);
+            self.end_attempt(format!("{engine}: {failure}; the stream was not resumed: {why}"));
+        }
+    }
+
+    /// The event that tells the client the same. No `[DONE]` follows it.
+    pub(in crate::agent::gateway) fn error_event(&self, failure: &str, why: &str) -> Bytes {
+        let message = format!("the response is incomplete: {failure}; the stream was not resumed: {why}");
+        let error = serde_json::json!({"message": message, "type": "server_error", "code": "stream_broken"});
+        let event = error::event(self.route, StatusCode::BAD_GATEWAY, error.to_string().as_bytes());
+        event.trim_end_matches("data: [DONE]\n\n").to_owned().into()
+    }
+
+    /// Adds the attempts of a request that has ended to the client's record.
+    pub(super) fn record_trace(&self, output: Option<Output>) {
+        let Some(Output::Routed(_, mut trace)) = output else { return };
+        if let Some(last) = trace.attempts.last_mut().filter(|_| self.is_over && self.accounting.is_continuation()) {
+            last.failed.get_or_insert_with(|| format!("{}its response had not begun", Attempt::NOT_USED));
+        }
+        self.accounting.add_trace(trace);
+    }
+}

@@ -1,0 +1,220 @@
+//! Relays a stream that another engine can continue, and starts a move when its engine fails, turns slow or is drained.
+//!
+//! `routing/state/moves.rs` decides whether it moves, and `routing/resume.rs` how its events are joined.
+
+mod continuation;
+mod detokenize;
+mod migrate;
+mod recover;
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use axum::BoxError;
+use axum::body::Body;
+use bytes::Bytes;
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::Instant;
+
+use super::accounting::Ending;
+use super::stream_start::ABORTED;
+use super::upstream::{Breakage, Read, Upstream};
+use crate::cores::routing::{
+    Attempt, Input, Interruption, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict,
+};
+use continuation::Continuation;
+use migrate::WarmUp;
+
+/// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 26,000 tokens.
+pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
+/// How often a flowing stream asks whether it should move, and how often while it waits for the move budget.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+const WAITING_REVIEW_INTERVAL: Duration = Duration::from_millis(50);
+
+/// One response of the client's, whichever engines generate it.
+pub(super) struct ResumableStream {
+    upstream: Upstream,
+    transcript: Transcript,
+    plan: ResumePlan,
+    /// Covers the memory of `transcript` and `plan`.
+    permit: Option<OwnedSemaphorePermit>,
+    /// What was read from the engine during a move that was then abandoned.
+    held: VecDeque<Read>,
+    /// The next items for the client.
+    ready: VecDeque<Result<Bytes, String>>,
+    next_review: Instant,
+    warm_up: Option<Box<WarmUp>>,
+    is_closed: bool,
+}
+
+impl ResumableStream {
+    pub(super) fn body(upstream: Upstream, transcript: Transcript, plan: ResumePlan) -> Body {
+        let stream = Box::new(Self {
+            permit: upstream.proxy.gateway.transcript_permits.clone().try_acquire_many_owned(0).ok(),
+            next_review: upstream.last_frame_at + REVIEW_INTERVAL,
+            upstream,
+            transcript,
+            plan,
+            held: VecDeque::new(),
+            ready: VecDeque::new(),
+            warm_up: None,
+            is_closed: false,
+        });
+        Body::from_stream(futures_util::stream::unfold(stream, async |mut stream| Some((stream.next().await?, stream))))
+    }
+
+    async fn next(&mut self) -> Option<Result<Bytes, BoxError>> {
+        loop {
+            match self.ready.pop_front() {
+                Some(Ok(bytes)) => return Some(Ok(bytes)),
+                Some(Err(error)) => {
+                    // The server writes what it has buffered only when the body is pending.
+                    tokio::task::yield_now().await;
+                    return Some(Err(error.into()));
+                }
+                None if self.is_closed => return None,
+                None => {}
+            }
+            if self.held.is_empty() && self.upstream.last_frame_at >= self.next_review {
+                self.review().await;
+                continue;
+            }
+            let read = match self.held.pop_front() {
+                Some(read) => read,
+                None => self.upstream.read().await,
+            };
+            match read {
+                Read::Silence => self.review().await,
+                read => {
+                    if let Err(breakage) = self.accept(read) {
+                        // The futures of a move are boxed, because every stream would otherwise have their size.
+                        Box::pin(self.recover(breakage)).await;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Passes on what the engine has sent.
+    fn accept(&mut self, read: Read) -> Result<(), Breakage> {
+        let result = match read {
+            Read::Frame(frame) => {
+                let data = frame.into_data().unwrap_or_default();
+                let mut events = Vec::with_capacity(data.len());
+                let result = self.transcript.relay(&data, &mut events);
+                self.send(events);
+                self.account_memory();
+                result.map_err(breakage_of)
+            }
+            Read::Silence => Ok(()),
+            Read::End if self.transcript.obstacle().is_none() && !self.transcript.is_finished() => {
+                Err(Breakage::new(Ending::EngineDisconnected, "the stream ended before its last token"))
+            }
+            Read::End => {
+                let rest = self.transcript.take_partial();
+                self.send(rest);
+                self.close(Ending::Complete);
+                Ok(())
+            }
+            Read::Broken(breakage) => Err(breakage),
+        };
+        if self.transcript.is_done() {
+            // Clients disconnect as soon as they have read the last event, which may be before the body ends.
+            self.upstream.proxy.end(Ending::Complete);
+        }
+        result
+    }
+
+    fn send(&mut self, events: impl Into<Bytes>) {
+        self.ready.extend(Some(events.into()).filter(|events| !events.is_empty()).map(Ok));
+    }
+
+    fn close(&mut self, ending: Ending<'_>) {
+        self.upstream.proxy.end(ending);
+        (self.is_closed, self.warm_up) = (true, None);
+    }
+
+    fn account_memory(&mut self) {
+        let Some(permit) = &mut self.permit else { return };
+        let needed = (self.transcript.memory() + self.plan.memory()).div_ceil(1_024);
+        let more = u32::try_from(needed.saturating_sub(permit.num_permits())).unwrap_or(u32::MAX);
+        if more > 0 {
+            match permit.semaphore().clone().try_acquire_many_owned(more) {
+                Ok(more) => permit.merge(more),
+                Err(_) => {
+                    self.upstream.proxy.gateway.cores.metrics.dropped("gateway_token_ids");
+                    self.transcript.give_up("the gateway's memory for token ids was full");
+                }
+            }
+        }
+        if self.transcript.memory() == 0 && self.transcript.output_tokens() > 0 {
+            self.permit = None;
+        }
+    }
+
+    /// Moves the stream if the router wants that.
+    async fn review(&mut self) {
+        let proxy = &self.upstream.proxy;
+        self.next_review = Instant::now() + REVIEW_INTERVAL;
+        if let Some(warm_up) = self.warm_up.take_if(|warm_up| warm_up.is_over()) {
+            return Box::pin(self.finish_warm_up(*warm_up)).await;
+        }
+        let can_move = self.warm_up.is_none() && self.transcript.obstacle().is_none() && !self.transcript.is_finished();
+        let silent_ms = self.upstream.last_frame_at.elapsed().as_millis() as u64;
+        if can_move && proxy.gateway.cores.router.read_router(|router| router.needs_review(proxy.id, silent_ms)) {
+            match self.ask_router() {
+                Verdict::Move(granted) => Box::pin(self.migrate(granted)).await,
+                Verdict::Wait => self.next_review = Instant::now() + WAITING_REVIEW_INTERVAL,
+                Verdict::Stay | Verdict::Refuse(_) => {}
+            }
+        }
+    }
+
+    fn ask_router(&self) -> Verdict {
+        let (proxy, output_tokens) = (&self.upstream.proxy, self.transcript.output_tokens());
+        let progress = Progress {
+            tokens: self.transcript.ids().len() as u64,
+            output_tokens: output_tokens as u64,
+            remaining_tokens: self.plan.remaining_tokens(output_tokens),
+            silent_ms: self.upstream.last_frame_at.elapsed().as_millis() as u64,
+        };
+        match proxy.gateway.cores.router.step(Input::Review(proxy.id, progress)) {
+            Some(Output::Reviewed(_, verdict)) => verdict,
+            _ => Verdict::Refuse("the request has ended"),
+        }
+    }
+
+    /// From now on the client gets the events of `continuation`.
+    fn switch_to(&mut self, continuation: Continuation, cause: MoveCause, why: &str) {
+        let Continuation { upstream, transcript, events, cut_tokens, .. } = continuation;
+        let old = &self.upstream.proxy;
+        let (request_id, from, to) = (old.attempt(), old.responder_name(), upstream.proxy.responder_name());
+        tracing::info!(request_id, %from, %to, tokens = cut_tokens, why, "stream moved to another engine");
+        old.gateway.cores.metrics.gateway_moved(cause.label(), "moved");
+        old.end_attempt(format!("{}{cut_tokens} tokens: {why}", Attempt::MOVED));
+        self.replace_upstream(upstream);
+        self.transcript = transcript;
+        self.send(events);
+        self.account_memory();
+        if self.transcript.is_done() {
+            self.upstream.proxy.end(Ending::Complete);
+        }
+    }
+
+    fn replace_upstream(&mut self, mut upstream: Upstream) {
+        self.upstream.proxy.hand_over(&mut upstream.proxy);
+        self.upstream = upstream;
+        self.held.clear();
+    }
+}
+
+fn breakage_of(interruption: Interruption) -> Breakage {
+    match interruption {
+        Interruption::Aborted => Breakage::new(Ending::EngineAborted, ABORTED),
+        Interruption::Error(event) => {
+            Breakage { event: Some(event), ..Breakage::new(Ending::EngineFailed, "the engine sent an error event") }
+        }
+        Interruption::TooLarge => Breakage::new(Ending::EngineFailed, "the engine sent an event of more than 64 MiB"),
+        Interruption::Mismatch(why) => Breakage::new(Ending::EngineFailed, why.to_string()),
+    }
+}

@@ -1,0 +1,138 @@
+//! Moves a stream that still flows. Its engine goes on generating until the continuation has caught up, so a move that
+//! fails or is too slow loses nothing.
+//!
+//! Sampling makes the two engines' tokens differ, so the client can have only one's. The old engine's are therefore
+//! held back from the cut on, and passed on if the move is abandoned.
+
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::super::upstream::{Read, Upstream};
+use super::continuation::Continuation;
+use super::{ResumableStream, detokenize};
+use crate::cores::routing::{Attempt, Cause, Cut, Input, Move, MoveCause, glance};
+
+/// A continuation gets this long to catch up, plus `TIMEOUT_FACTOR` times its expected delay.
+const MIN_TIMEOUT: Duration = Duration::from_secs(5);
+const TIMEOUT_FACTOR: u64 = 4;
+/// The limit on the old engine's frames that are held back, in bytes. Beyond it, they wait in the connection.
+const MAX_HELD_BYTES: usize = 1 << 20;
+
+/// A first continuation that only computes the prompt, so that the second finds it cached. The stream goes on meanwhile.
+pub(super) struct WarmUp {
+    granted: Move,
+    task: AbortOnDropHandle<Result<(), String>>,
+}
+
+impl WarmUp {
+    pub(super) fn is_over(&self) -> bool {
+        self.task.is_finished()
+    }
+}
+
+fn timeout_of(granted: &Move) -> Duration {
+    MIN_TIMEOUT + Duration::from_millis(granted.delay_ms.saturating_mul(TIMEOUT_FACTOR))
+}
+
+impl ResumableStream {
+    pub(super) async fn migrate(&mut self, granted: Move) {
+        if granted.needs_warm_up {
+            return self.begin_warm_up(granted);
+        }
+        match self.race(&granted).await {
+            Ok(continuation) => {
+                if granted.cause == MoveCause::Failure {
+                    self.upstream.proxy.mark_broken(Cause::Lost);
+                }
+                self.switch_to(continuation, granted.cause, &granted.why);
+            }
+            Err(why) => self.abandon(&granted, &why),
+        }
+    }
+
+    fn begin_warm_up(&mut self, granted: Move) {
+        let (proxy, limit) = (&self.upstream.proxy, timeout_of(&granted));
+        let cut = Cut::after(self.transcript.output_tokens());
+        let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut);
+        let task = proxy.gateway.cores.runtime.spawn(async move {
+            let started = tokio::time::timeout(limit, started).await.map_err(|_| "the prompt took too long")??;
+            started.upstream.proxy.end_attempt(format!("{}it only filled the cache for the move", Attempt::NOT_USED));
+            Ok(())
+        });
+        self.warm_up = Some(Box::new(WarmUp { granted, task: AbortOnDropHandle::new(task) }));
+    }
+
+    pub(super) async fn finish_warm_up(&mut self, WarmUp { granted, task }: WarmUp) {
+        match task.await.unwrap_or_else(|error| Err(error.to_string())) {
+            Ok(()) if self.transcript.is_finished() => self.abandon(&granted, "the response ended first"),
+            Ok(()) => self.migrate(Move { needs_warm_up: false, ..granted }).await,
+            Err(why) => self.abandon(&granted, &why),
+        }
+    }
+
+    /// Returns a continuation that has caught up with the old engine.
+    async fn race(&mut self, granted: &Move) -> Result<Continuation, String> {
+        let cut = detokenize::find_cut(&self.upstream.proxy, &self.transcript).await?;
+        let started = Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut);
+        let (old_tokens, mut continuation) = (AtomicUsize::new(self.transcript.output_tokens()), None);
+        let caught_up = async {
+            let continuation: &mut Continuation = continuation.insert(started.await?);
+            let mut target = cut.tokens;
+            loop {
+                continuation.reach(target).await.map_err(|unusable| unusable.detail())?;
+                target = old_tokens.load(Ordering::Relaxed);
+                // Only a faster engine can catch up. The others are needed because the old one is about to go.
+                let transcript = &continuation.transcript;
+                if granted.cause != MoveCause::Slow || transcript.output_tokens() >= target || transcript.is_finished()
+                {
+                    return Ok(());
+                }
+            }
+        };
+        let (upstream, held) = (&mut self.upstream, &mut self.held);
+        let result = tokio::select! {
+            result = caught_up => result,
+            () = hold(upstream, |read| held.push_back(read), &old_tokens) => Err("the response ended first".to_owned()),
+            () = sleep(timeout_of(granted)) => Err("the continuation did not catch up in time".to_owned()),
+        };
+        if let (Err(why), Some(continuation)) = (&result, &continuation) {
+            continuation.upstream.proxy.end_attempt(format!("{}{why}", Attempt::NOT_USED));
+        }
+        result.and_then(|()| continuation.ok_or_else(String::new))
+    }
+
+    fn abandon(&mut self, granted: &Move, why: &str) {
+        let (proxy, cores) = (&self.upstream.proxy, &self.upstream.proxy.gateway.cores);
+        tracing::info!(request_id = proxy.attempt(), reason = granted.why, why, "move abandoned; the stream goes on");
+        cores.metrics.gateway_moved(granted.cause.label(), "abandoned");
+        cores.router.report(Input::AbandonMove(proxy.id));
+    }
+}
+
+/// Reads the old engine's stream into `keep`, and adds up its tokens. Returns only if the response is complete.
+async fn hold(upstream: &mut Upstream, mut keep: impl FnMut(Read), tokens: &AtomicUsize) {
+    let mut bytes = 0;
+    while bytes < MAX_HELD_BYTES {
+        match upstream.read().await {
+            Read::Silence => {}
+            Read::Frame(frame) => {
+                let data = frame.data_ref().map_or(&[][..], |data| data);
+                let (count, is_finished) = glance(data);
+                bytes += data.len();
+                tokens.fetch_add(count, Ordering::Relaxed);
+                keep(Read::Frame(frame));
+                if is_finished {
+                    return;
+                }
+            }
+            last @ (Read::End | Read::Broken(_)) => {
+                keep(last);
+                break;
+            }
+        }
+    }
+    std::future::pending().await
+}

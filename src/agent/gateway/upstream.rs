@@ -1,0 +1,110 @@
+//! The body of one engine's response after it has begun: its frames, and whether a silence is the engine's death.
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::body::{Body as _, Frame, SizeHint};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::accounting::Ending;
+use super::proxy::Proxy;
+use crate::agent::http::ResponseBody;
+
+/// After this long without a byte, the engine's status is checked. Equals the minimum value of `engine.stuck_after`.
+const STALL: Duration = Duration::from_secs(1);
+
+/// The result of waiting for an engine.
+pub(super) enum Read {
+    Frame(Frame<Bytes>),
+    /// Another [`STALL`] has passed without a byte, and the engine may still be alive.
+    Silence,
+    End,
+    Broken(Breakage),
+}
+
+/// The failure of a response after it began.
+pub(super) struct Breakage {
+    pub(super) ending: Ending<'static>,
+    /// For logs, `explain` and the client.
+    pub(super) detail: String,
+    /// The JSON of the engine's own error event, if it sent one.
+    pub(super) event: Option<Bytes>,
+}
+
+impl Breakage {
+    pub(super) fn new(ending: Ending<'static>, detail: impl Into<String>) -> Self {
+        Self { ending, detail: detail.into(), event: None }
+    }
+}
+
+/// The request counts as load on its endpoint until this has ended or is dropped.
+pub(super) struct Upstream {
+    /// The first frame, which was already read to detect that the response had begun.
+    first: Option<Frame<Bytes>>,
+    rest: ResponseBody,
+    pub(super) proxy: Box<Proxy>,
+    pub(super) last_frame_at: Instant,
+    /// When to check for a stall; `None` until the body first has to wait.
+    stall_check: Option<Pin<Box<Sleep>>>,
+}
+
+impl Upstream {
+    pub(super) fn new(first: Option<Frame<Bytes>>, rest: ResponseBody, proxy: Box<Proxy>) -> Self {
+        Self { first, rest, proxy, last_frame_at: Instant::now(), stall_check: None }
+    }
+
+    pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Read> {
+        if let Some(first) = self.first.take() {
+            return Poll::Ready(Read::Frame(first));
+        }
+        let Poll::Ready(frame) = Pin::new(&mut self.rest).poll_frame(context) else { return self.poll_stall(context) };
+        Poll::Ready(match frame {
+            Some(Ok(frame)) => {
+                self.last_frame_at = Instant::now();
+                if let Some(data) = frame.data_ref() {
+                    self.proxy.read_usage(data);
+                }
+                Read::Frame(frame)
+            }
+            Some(Err(error)) => {
+                Read::Broken(Breakage::new(Ending::EngineDisconnected, format!("the connection broke: {error}")))
+            }
+            None => Read::End,
+        })
+    }
+
+    pub(super) async fn read(&mut self) -> Read {
+        std::future::poll_fn(|context| self.poll_read(context)).await
+    }
+
+    /// The timer is reset only when it fires, so that a frame costs no timer operation.
+    fn poll_stall(&mut self, context: &mut Context<'_>) -> Poll<Read> {
+        let check = self.stall_check.get_or_insert_with(|| Box::pin(sleep(STALL)));
+        loop {
+            ready!(check.as_mut().poll(context));
+            let (now, due) = (Instant::now(), self.last_frame_at + STALL);
+            check.as_mut().reset(if due > now { due } else { now + STALL });
+            if due <= now {
+                let death = self.proxy.responder_death(now - self.last_frame_at);
+                let broken = |why| Read::Broken(Breakage::new(Ending::EngineStalled, why));
+                return Poll::Ready(death.map_or(Read::Silence, broken));
+            }
+        }
+    }
+
+    pub(super) fn is_end_stream(&self) -> bool {
+        self.first.is_none() && self.rest.is_end_stream()
+    }
+
+    pub(super) fn size_hint(&self) -> SizeHint {
+        let mut hint = self.rest.size_hint();
+        let first = self.first.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
+        match hint.exact() {
+            Some(rest) => hint.set_exact(rest + first),
+            None => hint.set_lower(hint.lower() + first),
+        }
+        hint
+    }
+}

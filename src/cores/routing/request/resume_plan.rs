@@ -1,0 +1,220 @@
+//! Decides whether another engine could continue a request's stream, and keeps what the continuation needs. The
+//! prompt is not kept: its token ids replace it.
+
+use std::borrow::Cow;
+use std::fmt::Write as _;
+
+use bytes::Bytes;
+
+use super::{BadBody, Request, member, string};
+use crate::cores::routing::resume::StreamOptions;
+use crate::cores::routing::{Demand, Route, Transcript};
+use crate::engines::adapter::Adapter;
+use crate::engines::{Feature, Features};
+
+const STRUCTURED: &str = "it asks for structured output, whose grammar would start again";
+const PENALTY: &str = "it has a penalty that counts only output tokens";
+/// Options with which a continuation would differ from the rest of an unbroken response, and why.
+const OBSTACLES: [(&[&str], &str); 5] = [
+    (&["structured_outputs", "structural_tag", "json_schema", "regex", "ebnf"], STRUCTURED),
+    (&["guided_json", "guided_regex", "guided_choice", "guided_grammar"], STRUCTURED),
+    (&["frequency_penalty", "presence_penalty"], PENALTY),
+    (
+        &["bad_words", "stop_regex", "repetition_detection", "thinking_token_budget", "thinking"],
+        "it has a limit that is checked against the output so far",
+    ),
+    (
+        &["logits_processors", "custom_logit_processor", "custom_params", "vllm_xargs", "session_params"],
+        "it has custom options, which may depend on the output so far",
+    ),
+];
+/// The fields that a continuation sets itself, or whose effect its token ids already include.
+const REPLACED_FIELDS: [&str; 9] = [
+    "messages",
+    "prompt",
+    "documents",
+    "suffix",
+    "input_ids",
+    "truncate_prompt_tokens",
+    "max_tokens",
+    "max_completion_tokens",
+    "min_tokens",
+];
+/// OpenAI's limit on a completion that names none. vLLM and SGLang follow it.
+const DEFAULT_COMPLETION_TOKENS: u64 = 16;
+/// The limits on stop strings. The search for a cut takes a call for each character of the longest.
+const MAX_STOPS: usize = 64;
+const MAX_STOP_CHARS: usize = 128;
+
+/// A streamed request without its prompt.
+#[derive(Clone, Debug)]
+pub struct ResumePlan {
+    /// The body's other fields, as JSON members that each end with a comma.
+    members: Box<str>,
+    demand: Demand,
+    max_tokens: Option<u64>,
+    min_tokens: u64,
+    has_repetition_penalty: bool,
+    options: StreamOptions,
+}
+
+impl Request {
+    /// What a continuation of this streamed request would need.
+    ///
+    /// # Errors
+    /// The reason why no continuation would be faithful to the request.
+    pub fn resume_plan(&self) -> Result<ResumePlan, &'static str> {
+        self.resume_obstacle().map_or(Ok(()), Err)?;
+        let count = |name| {
+            let count = |text| number(text).filter(|it| *it >= 0.0 && it.fract() == 0.0).map(|it| it as u64);
+            self.text(name).map(|text| count(text).ok_or("its token limits are not whole numbers")).transpose()
+        };
+        let chat_limit = count("max_completion_tokens")?.filter(|_| self.demand.route == Route::Chat);
+        let stops = self.stops().ok_or("it has too many or too long stop strings")?;
+        let longest_stop = stops.iter().map(|stop| stop.chars().count()).max().unwrap_or(0);
+        let usage = self.text("stream_options").and_then(|options| member(options, "include_usage"));
+        let mut members = String::new();
+        for field in self.fields.iter().filter(|field| !REPLACED_FIELDS.contains(&&*field.name)) {
+            let name = serde_json::Value::from(&*field.name);
+            // Writing to a string cannot fail.
+            let _ = write!(members, "{name}:{},", String::from_utf8_lossy(&field.value));
+        }
+        Ok(ResumePlan {
+            members: members.into(),
+            demand: self.demand.clone(),
+            max_tokens: chat_limit.or(count("max_tokens")?),
+            min_tokens: count("min_tokens")?.unwrap_or(0),
+            has_repetition_penalty: self.text("repetition_penalty").is_some_and(|it| number(it) != Some(1.0)),
+            options: StreamOptions {
+                route: self.demand.route,
+                wants_token_ids: self.is_set("return_token_ids"),
+                wants_logprobs: self.is_set("logprobs"),
+                wants_usage: usage.is_some_and(is_set),
+                has_tools: self.is_set("tools"),
+                lag_chars: if self.is_set("include_stop_str_in_output") { 0 } else { longest_stop.saturating_sub(1) },
+                stops,
+            },
+        })
+    }
+
+    fn resume_obstacle(&self) -> Option<&'static str> {
+        const FEATURES: Features = Features::of(&[
+            Feature::PromptLogprobs,
+            Feature::PromptOutputs,
+            Feature::BestOf,
+            Feature::BeamSearch,
+            Feature::RequiredTool,
+        ]);
+        let Demand { route, unsplittable, features, .. } = self.demand;
+        let kind = |name| self.text(name).and_then(|object| member(object, "type")).map(string);
+        let is_greedy = self.text("temperature").and_then(number) == Some(0.0);
+        let has_seed = self.text("seed").is_some_and(|seed| number(seed) != Some(-1.0));
+        let reasons = [
+            (!route.forwards_token_ids(), "engines stream no token ids on its route"),
+            (self.is_set("echo") || self.is_set("return_prompt_text"), "it asks for its prompt to be returned"),
+            (!self.is_only_tokens || self.is_set("mm_payload"), "its prompt has media"),
+            (kind("response_format").is_some_and(|kind| kind != "text"), STRUCTURED),
+            (kind("tool_choice").is_some(), "it forces a tool call"),
+            (has_seed && !is_greedy, "it has a seed, whose random numbers would start again"),
+            (self.text("include_reasoning").is_some_and(|it| !is_set(it)), "it hides the tokens of its reasoning"),
+            (route == Route::Completions && self.text("logprobs").is_some(), "its logprobs have text offsets"),
+        ];
+        let options = OBSTACLES.iter().map(|(names, why)| (names.iter().any(|name| self.is_set(name)), *why));
+        let found = reasons.into_iter().chain(options).find_map(|(applies, why)| applies.then_some(why));
+        let feature = || features.intersection(FEATURES).first().map(Feature::as_str);
+        found.or(unsplittable.map(|why| why.as_str())).or_else(feature)
+    }
+
+    /// The stop strings; `None` if they are invalid or exceed the limits.
+    fn stops(&self) -> Option<Vec<String>> {
+        let stops = match self.text("stop") {
+            None => Vec::new(),
+            Some(list) if list.starts_with('[') => serde_json::from_str(list).ok()?,
+            Some(one) => vec![serde_json::from_str::<String>(one).ok()?],
+        };
+        (stops.len() <= MAX_STOPS && stops.iter().all(|stop| stop.chars().count() <= MAX_STOP_CHARS)).then_some(stops)
+    }
+
+    /// A top-level field as JSON text, unless it is null.
+    fn text(&self, name: &str) -> Option<&str> {
+        std::str::from_utf8(self.value(name)?).ok().filter(|text| *text != "null")
+    }
+
+    fn is_set(&self, name: &str) -> bool {
+        self.text(name).is_some_and(is_set)
+    }
+}
+
+/// Engines also accept numbers as strings.
+fn number(json: &str) -> Option<f64> {
+    json.trim_matches('"').trim().parse().ok()
+}
+
+/// Whether a JSON value is anything but null, false, zero or empty, in any spelling that engines accept.
+fn is_set(json: &str) -> bool {
+    let inner = json.trim_matches(|letter: char| "\"[]{}".contains(letter) || letter.is_whitespace());
+    let is_off = ["", "null", "false", "no", "off", "f", "n"].iter().any(|off| inner.eq_ignore_ascii_case(off));
+    !is_off && number(inner) != Some(0.0)
+}
+
+impl ResumePlan {
+    /// The transcript for the request's stream from an engine with this adapter.
+    ///
+    /// # Errors
+    /// That kind of engine streams no token ids on the request's route.
+    pub(crate) fn transcript(&self, adapter: Option<&Adapter>) -> Result<Transcript, &'static str> {
+        let streams = adapter.map(|it| &it.token_streams).filter(|it| it.routes.contains(&self.demand.route.path()));
+        let streams = streams.ok_or("this kind of engine streams no token ids on its route")?;
+        let lag_chars = if streams.lags_by_stop_length { self.options.lag_chars } else { 0 };
+        let mut transcript = Transcript::new(StreamOptions { lag_chars, ..self.options.clone() });
+        if self.has_repetition_penalty && !streams.penalizes_prompt_tokens {
+            // The engine was asked for the ids, so they still have to be hidden.
+            transcript.give_up(PENALTY);
+        }
+        Ok(transcript)
+    }
+
+    /// The tokens that the client still allows after `output_tokens`, if it has a limit.
+    #[must_use]
+    pub fn remaining_tokens(&self, output_tokens: usize) -> Option<u64> {
+        let output = output_tokens as u64;
+        // An engine that has gone beyond the default has another.
+        let has_default = self.demand.route == Route::Completions && output < DEFAULT_COMPLETION_TOKENS;
+        Some(self.max_tokens.or(has_default.then_some(DEFAULT_COMPLETION_TOKENS))?.saturating_sub(output))
+    }
+
+    /// The memory of the kept fields, in bytes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.members.len()
+    }
+
+    /// The request that continues from `ids`, of which the last `output_tokens` are output.
+    ///
+    /// # Errors
+    /// The body has too many fields.
+    pub fn continuation(&self, ids: &[u32], output_tokens: usize) -> Result<Request, BadBody> {
+        let (route, list) = (self.demand.route, serde_json::to_string(ids).unwrap_or_default());
+        let remaining = self.remaining_tokens(output_tokens);
+        let min_tokens = Some(self.min_tokens.saturating_sub(output_tokens as u64)).filter(|tokens| *tokens > 0);
+        let limits = [("max_tokens", remaining), ("min_tokens", min_tokens)].into_iter();
+        let limits: String = limits.filter_map(|(name, tokens)| Some(format!(r#""{name}":{},"#, tokens?))).collect();
+        let prompt = match route {
+            // A chat needs messages even though its token ids replace them.
+            Route::Chat => Cow::Borrowed(r#""messages":[{"role":"user","content":"(continued)"}]"#),
+            _ => format!(r#""prompt":{list}"#).into(),
+        };
+        let mut request = Request::parse(route, Bytes::from(format!("{{{}{limits}{prompt}}}", self.members)))?;
+        let (tokens, prompt_tokens) = (ids.len() as u64, ids.len().saturating_sub(output_tokens) as u64);
+        // It keeps the hashes of the original prompt, so that it is routed to an endpoint that has those cached.
+        request.demand = Demand {
+            tokens,
+            block_tokens: self.demand.block_tokens * tokens / prompt_tokens.max(1),
+            is_text: false,
+            max_output_tokens: remaining,
+            ..self.demand.clone()
+        };
+        request.chat_token_ids = (route == Route::Chat).then(|| list.into());
+        Ok(request)
+    }
+}

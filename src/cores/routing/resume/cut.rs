@@ -1,0 +1,149 @@
+//! Finds the token after which another engine can continue a stream.
+//!
+//! An engine's text lags behind its tokens: it withholds half a character, the length of a stop string, and whatever
+//! its parsers cannot classify yet. That state is lost with the engine. So the last tokens are detokenized, and
+//! compared with the text that the client has, one token earlier each time until nothing is left open.
+
+use super::event::Channel;
+
+/// The tokens that are detokenized before the earliest possible cut. They cover [`MATCHED_CHARS`] of four bytes each.
+const CONTEXT_TOKENS: usize = 128;
+/// The search goes back this many tokens, plus one for each character of the longest stop string.
+const MAX_REWIND: usize = 8;
+/// The characters at the end of the client's text that are looked for. The shorter match is for text from which the
+/// engine has removed a special token.
+pub(super) const MATCHED_CHARS: [usize; 2] = [24, 3];
+
+pub(super) const NO_CUT: &str = "its last tokens cannot be matched with its text";
+
+/// The point at which a continuation takes over.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Cut {
+    /// The output tokens that become part of the continuation's prompt.
+    pub tokens: usize,
+    /// Text of those tokens that the client does not have yet.
+    pub(super) withheld: String,
+    /// Text after those tokens that the client already has. The continuation must begin with it.
+    pub(super) overlap: String,
+}
+
+impl Cut {
+    /// The cut after this many output tokens, whatever text the client has.
+    #[must_use]
+    pub fn after(tokens: usize) -> Self {
+        Self { tokens, ..Self::default() }
+    }
+}
+
+/// The end of the text that the client has.
+#[derive(Clone, Debug)]
+pub(super) struct Tail {
+    pub(super) channel: Channel,
+    pub(super) text: String,
+    /// The output tokens up to the last event with text.
+    pub(super) tokens: usize,
+}
+
+/// What the engine may have withheld.
+#[derive(Clone, Debug)]
+pub(super) struct Withholding {
+    pub(super) stops: Vec<String>,
+    /// The characters by which the engine's text always lags behind its tokens.
+    pub(super) lag_chars: usize,
+    /// No parser would have changed those characters, so the gateway may send them itself.
+    pub(super) is_plain: bool,
+}
+
+/// A search in progress. Detokenize [`tokens`](Self::tokens), and pass the text to [`advance`](Self::advance), until
+/// that has a result.
+#[derive(Clone, Debug)]
+pub struct CutSearch {
+    /// The last tokens, up to the candidate cut.
+    window: Vec<u32>,
+    /// The candidate cut, in output tokens.
+    candidate: usize,
+    earliest: usize,
+    tail: String,
+    withholding: Withholding,
+    alignment: Option<Alignment>,
+}
+
+/// The position of the client's text within the detokenized window.
+#[derive(Clone, Debug)]
+struct Alignment {
+    text: String,
+    /// The bytes of `text` that the client has.
+    delivered: usize,
+    /// No cut lies beyond this many bytes.
+    limit: usize,
+}
+
+impl CutSearch {
+    /// `ids` are those of the prompt and of `output` tokens. If `must_keep_all`, no token may be generated again.
+    pub(super) fn new(ids: &[u32], output: usize, tail: &Tail, withholding: Withholding, must_keep_all: bool) -> Self {
+        let candidate = if withholding.lag_chars > 0 || must_keep_all { output } else { tail.tokens };
+        let longest_stop = withholding.stops.iter().map(|stop| stop.chars().count()).max().unwrap_or(0);
+        let rewind = if must_keep_all { 0 } else { MAX_REWIND + longest_stop };
+        let end = ids.len() - (output - candidate);
+        let start = end.saturating_sub(CONTEXT_TOKENS + rewind + 4 * withholding.lag_chars);
+        Self {
+            window: ids.get(start..end).unwrap_or_default().to_vec(),
+            candidate,
+            earliest: candidate.saturating_sub(rewind),
+            tail: tail.text.clone(),
+            withholding,
+            alignment: None,
+        }
+    }
+
+    /// The tokens whose text is needed next.
+    #[must_use]
+    pub fn tokens(&self) -> &[u32] {
+        &self.window
+    }
+
+    /// Takes the text of [`tokens`](Self::tokens). Returns `None` if the search goes on.
+    pub fn advance(&mut self, text: &str) -> Option<Result<Cut, &'static str>> {
+        let has_half_char = text.ends_with(char::REPLACEMENT_CHARACTER);
+        // An engine counts its lag from the last whole character.
+        if self.alignment.is_none() && !(has_half_char && self.withholding.lag_chars > 0) {
+            let Some(alignment) = self.align(text) else { return Some(Err(NO_CUT)) };
+            self.alignment = Some(alignment);
+        }
+        // Engines look for stop strings only in their own output, and so would miss one that began before the cut.
+        let is_clean = !has_half_char && (self.candidate == 0 || !self.has_open_stop(text));
+        let fits = |it: &&Alignment| is_clean && text.len() <= it.limit && it.text.starts_with(text);
+        if let Some(Alignment { text: all, delivered, .. }) = self.alignment.as_ref().filter(fits) {
+            let between = |from: usize, to: usize| all.get(from..to).unwrap_or_default().to_owned();
+            let (withheld, overlap) = (between(*delivered, text.len()), between(text.len(), *delivered));
+            return Some(Ok(Cut { tokens: self.candidate, withheld, overlap }));
+        }
+        if self.candidate == self.earliest {
+            return Some(Err(NO_CUT));
+        }
+        self.candidate -= 1;
+        self.window.pop();
+        None
+    }
+
+    fn align(&self, text: &str) -> Option<Alignment> {
+        let released = text.strip_suffix(last_chars(text, self.withholding.lag_chars))?;
+        let mut endings = MATCHED_CHARS.into_iter().map(|count| last_chars(&self.tail, count));
+        let delivered = endings.find_map(|ending| Some(released.rfind(ending)? + ending.len()))?;
+        let is_only_lag = self.withholding.is_plain && delivered == released.len();
+        Some(Alignment { text: text.to_owned(), delivered, limit: if is_only_lag { text.len() } else { delivered } })
+    }
+
+    /// Whether `text` ends with the beginning of a stop string.
+    fn has_open_stop(&self, text: &str) -> bool {
+        self.withholding.stops.iter().any(|stop| {
+            stop.char_indices().skip(1).filter_map(|(end, _)| stop.get(..end)).any(|start| text.ends_with(start))
+        })
+    }
+}
+
+/// The last `count` characters, or all if there are fewer.
+pub(super) fn last_chars(text: &str, count: usize) -> &str {
+    let start = text.char_indices().rev().take(count).last().map_or(text.len(), |(at, _)| at);
+    text.get(start..).unwrap_or_default()
+}

@@ -1,0 +1,186 @@
+//! One event of a chat or completion stream. It is parsed in place, so that edits leave all other bytes as they are.
+
+use std::borrow::Cow;
+use std::ops::Range;
+
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
+
+/// The field of an event that has its text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Channel {
+    Content,
+    Reasoning,
+}
+
+/// The fields that resuming depends on. One that is null counts as absent.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Event<'a> {
+    #[serde(borrow)]
+    pub(super) id: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub(super) object: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub(super) created: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub(super) model: Option<&'a RawValue>,
+    #[serde(borrow)]
+    pub(super) usage: Option<&'a RawValue>,
+    pub(super) error: Option<IgnoredAny>,
+    #[serde(borrow)]
+    choices: Vec<Choice<'a>>,
+    #[serde(borrow)]
+    prompt_token_ids: Option<&'a RawValue>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Choice<'a> {
+    #[serde(borrow)]
+    text: Option<&'a RawValue>,
+    #[serde(borrow)]
+    delta: Option<Delta<'a>>,
+    #[serde(borrow)]
+    finish_reason: Option<&'a RawValue>,
+    #[serde(borrow)]
+    token_ids: Option<&'a RawValue>,
+    #[serde(borrow)]
+    prompt_token_ids: Option<&'a RawValue>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Delta<'a> {
+    #[serde(borrow)]
+    role: Option<&'a RawValue>,
+    #[serde(borrow)]
+    content: Option<&'a RawValue>,
+    #[serde(borrow)]
+    reasoning: Option<&'a RawValue>,
+    /// The earlier name of `reasoning`. Some engines send both.
+    #[serde(borrow)]
+    reasoning_content: Option<&'a RawValue>,
+    tool_calls: Option<Vec<IgnoredAny>>,
+}
+
+impl<'a> Event<'a> {
+    /// The prompt's token ids, which a chat has at the top of its first event and a completion in its choice.
+    pub(super) fn prompt_token_ids(&self) -> Option<&'a RawValue> {
+        self.prompt_token_ids.or_else(|| self.choices.first()?.prompt_token_ids)
+    }
+
+    pub(super) fn token_ids(&self) -> Option<&'a RawValue> {
+        self.choices.first()?.token_ids
+    }
+
+    /// The finish reason as JSON text.
+    pub(super) fn finish_reason(&self) -> Option<&'a str> {
+        Some(self.choices.first()?.finish_reason?.get())
+    }
+
+    /// Whether this is the event that only announces the speaker of a chat.
+    pub(super) fn is_role(&self) -> bool {
+        self.delta().is_some_and(|delta| delta.role.is_some()) && self.token_ids().is_none()
+    }
+
+    pub(super) fn has_tool_call(&self) -> bool {
+        self.delta().and_then(|delta| delta.tool_calls.as_ref()).is_some_and(|calls| !calls.is_empty())
+    }
+
+    pub(super) fn has_choices(&self) -> bool {
+        !self.choices.is_empty()
+    }
+
+    /// The texts that are not empty, as JSON strings, in the order in which the model wrote them.
+    pub(super) fn texts(&self) -> impl Iterator<Item = (Channel, &'a RawValue)> + use<'a> {
+        let reasoning = self.delta().and_then(|delta| delta.reasoning.or(delta.reasoning_content));
+        let content = self.choices.first().and_then(|choice| choice.text.or_else(|| choice.delta.as_ref()?.content));
+        let texts = [(Channel::Reasoning, reasoning), (Channel::Content, content)].into_iter();
+        texts.filter_map(|(channel, text)| Some((channel, text.filter(|text| text.get() != "\"\"")?)))
+    }
+
+    /// The copy of the reasoning under its earlier name, if the event has both.
+    pub(super) fn repeated_reasoning(&self) -> Option<&'a RawValue> {
+        self.delta().and_then(|delta| delta.reasoning.and(delta.reasoning_content))
+    }
+
+    fn delta(&self) -> Option<&Delta<'a>> {
+        self.choices.first()?.delta.as_ref()
+    }
+}
+
+/// The content of a JSON string; `None` for another value.
+pub(super) fn unquote(json: &RawValue) -> Option<Cow<'_, str>> {
+    #[derive(Deserialize)]
+    struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
+    serde_json::from_str(json.get()).ok().map(|Text(text)| text)
+}
+
+/// The numbers of a JSON list of token ids; `None` for an item that is no such number.
+pub(super) fn ids_in(list: &RawValue) -> impl Iterator<Item = Option<u32>> {
+    let items = list.get().trim_matches(['[', ']']).trim_ascii();
+    items.split_terminator(',').map(|item| item.trim_ascii().parse().ok())
+}
+
+/// Replacements of values within the line of one event.
+pub(super) struct Edits<'a> {
+    line: &'a [u8],
+    replacements: Vec<(Range<usize>, Cow<'static, str>)>,
+}
+
+impl<'a> Edits<'a> {
+    pub(super) fn new(line: &'a [u8]) -> Self {
+        Self { line, replacements: Vec::new() }
+    }
+
+    /// `value` must have been parsed from this line, and is replaced at most once.
+    pub(super) fn replace(&mut self, value: &RawValue, with: impl Into<Cow<'static, str>>) {
+        let start = value.get().as_ptr().addr().wrapping_sub(self.line.as_ptr().addr());
+        self.replacements.push((start..start.saturating_add(value.get().len()), with.into()));
+    }
+
+    /// Appends the edited line.
+    pub(super) fn write(mut self, out: &mut Vec<u8>) {
+        self.replacements.sort_unstable_by_key(|(range, _)| range.start);
+        let mut from = 0;
+        for (range, text) in &self.replacements {
+            out.extend_from_slice(self.line.get(from..range.start).unwrap_or_default());
+            out.extend_from_slice(text.as_bytes());
+            from = range.end;
+        }
+        out.extend_from_slice(self.line.get(from..).unwrap_or_default());
+    }
+}
+
+/// The fields that all events of one response share, as JSON text.
+#[derive(Clone, Debug)]
+pub(super) struct Head {
+    id: String,
+    object: String,
+    created: String,
+    model: String,
+}
+
+impl Head {
+    pub(super) fn of(event: &Event<'_>) -> Self {
+        let text = |value: Option<&RawValue>| value.map_or("null", RawValue::get).to_owned();
+        Self { id: text(event.id), object: text(event.object), created: text(event.created), model: text(event.model) }
+    }
+
+    /// Makes another engine's event one of this response.
+    pub(super) fn adopt(&self, event: &Event<'_>, edits: &mut Edits<'_>) {
+        for (value, own) in [(event.id, &self.id), (event.created, &self.created)] {
+            if let Some(value) = value {
+                edits.replace(value, own.clone());
+            }
+        }
+    }
+
+    /// An event of this response with these further members.
+    pub(super) fn event(&self, members: &str) -> String {
+        let Self { id, object, created, model } = self;
+        format!("data: {{\"id\":{id},\"object\":{object},\"created\":{created},\"model\":{model},{members}}}\n\n")
+    }
+}

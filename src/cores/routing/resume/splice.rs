@@ -1,0 +1,121 @@
+//! Checks that a continuation really goes on where the client's stream stopped, before any of it is passed on.
+
+use std::borrow::Cow;
+
+use serde_json::value::RawValue;
+
+use super::cut::Cut;
+use super::event::{Channel, Edits, Event, ids_in, unquote};
+
+/// A continuation may begin with this many tokens without text, plus four for each character of its engine's lag. More
+/// means that a parser does not know where it is, and swallows the text.
+const MAX_SILENT_TOKENS: usize = 16;
+
+/// The reason why a continuation is not used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Mismatch {
+    /// The engine has computed another prompt than the token ids that it was sent.
+    #[error("the engine did not accept the token ids as its prompt")]
+    Prompt,
+    /// The engine has sampled other text than the client already has. Another attempt may match.
+    #[error("the new text differs from the last characters that the client has")]
+    Text,
+    /// The engine's reasoning or tool parser cannot start in the middle of a response.
+    #[error("the engine's output parser did not continue from the middle of the response")]
+    Parser,
+}
+
+/// The state of a continuation's first events.
+#[derive(Clone, Debug)]
+pub(super) struct Splice {
+    has_prompt: bool,
+    /// The rest of [`Cut::overlap`].
+    overlap: String,
+    /// The channel of the client's last text, until the continuation has had text.
+    channel: Option<Channel>,
+    silent_tokens: usize,
+    max_silent_tokens: usize,
+    is_verified: bool,
+}
+
+impl Splice {
+    pub(super) fn new(cut: &Cut, channel: Option<Channel>, lag_chars: usize) -> Self {
+        Self {
+            has_prompt: false,
+            overlap: cut.overlap.clone(),
+            channel,
+            silent_tokens: 0,
+            max_silent_tokens: MAX_SILENT_TOKENS + 4 * lag_chars,
+            is_verified: false,
+        }
+    }
+
+    pub(super) fn is_verified(&self) -> bool {
+        self.is_verified
+    }
+
+    /// Checks the next event. `prompt` is what the engine was sent.
+    pub(super) fn check(&mut self, event: &Event<'_>, prompt: &[u32]) -> Result<(), Mismatch> {
+        if !self.has_prompt {
+            let is_same = |ids| ids_in(ids).eq(prompt.iter().copied().map(Some));
+            event.prompt_token_ids().filter(|ids| is_same(ids)).ok_or(Mismatch::Prompt)?;
+            self.has_prompt = true;
+        }
+        let first_text = event.texts().next().map(|(channel, _)| channel);
+        match (self.channel, first_text) {
+            // Nothing has gone to the client yet, so this is an ordinary response.
+            (None, _) => {}
+            (Some(before), Some(now)) => {
+                // The token that ends the reasoning has no text.
+                let has_ended_reasoning = now == Channel::Content && self.silent_tokens > 0;
+                if now != before && !(has_ended_reasoning && self.overlap.is_empty()) {
+                    return Err(if has_ended_reasoning { Mismatch::Text } else { Mismatch::Parser });
+                }
+                self.channel = None;
+            }
+            (Some(_), None) if event.has_tool_call() => self.channel = None,
+            (Some(_), None) => {
+                self.silent_tokens += event.token_ids().map_or(0, |ids| ids_in(ids).count());
+                if self.silent_tokens > self.max_silent_tokens {
+                    return Err(Mismatch::Parser);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes what the client already has from one text of the event, and returns the rest.
+    pub(super) fn trim<'a>(
+        &mut self,
+        event: &Event<'_>,
+        (channel, json): (Channel, &'a RawValue),
+        edits: &mut Edits<'_>,
+    ) -> Result<Cow<'a, str>, Mismatch> {
+        let text = unquote(json).ok_or(Mismatch::Parser)?;
+        if self.overlap.is_empty() {
+            return Ok(text);
+        }
+        let rest = match self.overlap.strip_prefix(&*text).map(str::to_owned) {
+            Some(overlap) => {
+                self.overlap = overlap;
+                String::new()
+            }
+            None => text.strip_prefix(&std::mem::take(&mut self.overlap)).ok_or(Mismatch::Text)?.to_owned(),
+        };
+        let copy = event.repeated_reasoning().filter(|_| channel == Channel::Reasoning);
+        for value in copy.into_iter().chain([json]) {
+            edits.replace(value, serde_json::Value::from(rest.as_str()).to_string());
+        }
+        Ok(rest.into())
+    }
+
+    /// Ends the checks of an event whose texts have been trimmed.
+    pub(super) fn conclude(&mut self, event: &Event<'_>) -> Result<(), Mismatch> {
+        let is_last_text = event.finish_reason().is_some() || event.has_tool_call();
+        if is_last_text && !self.overlap.is_empty() {
+            return Err(Mismatch::Text);
+        }
+        self.is_verified = self.overlap.is_empty() && (is_last_text || self.channel.is_none() && !event.is_role());
+        Ok(())
+    }
+}

@@ -1,0 +1,370 @@
+//! Follows a stream on its way to the client: records its token ids, and hides them unless the client asked for them.
+
+use std::sync::LazyLock;
+
+use bytes::Bytes;
+use memchr::memmem::Finder;
+use serde_json::{Value, json};
+
+use super::cut::{Cut, CutSearch, MATCHED_CHARS, NO_CUT, Tail, Withholding, last_chars};
+use super::event::{Channel, Edits, Event, Head, ids_in, unquote};
+use super::splice::{Mismatch, Splice};
+use crate::cores::routing::Route;
+
+/// The list of ids grows by this many at a time, so that little of its memory is unused.
+const GROWTH_TOKENS: usize = 512;
+/// The recorded end of the text is cut back when it has this many bytes.
+const MAX_TAIL_BYTES: usize = 256;
+/// The limit on one event. The first has the token ids of the prompt.
+const MAX_EVENT_BYTES: usize = 64 << 20;
+const DONE: &str = "data: [DONE]\n\n";
+
+const NO_IDS: &str = "the engine returned no token ids";
+
+/// What a client has asked to see in its stream.
+#[derive(Clone, Debug)]
+pub(in crate::cores::routing) struct StreamOptions {
+    pub(in crate::cores::routing) route: Route,
+    pub(in crate::cores::routing) wants_token_ids: bool,
+    pub(in crate::cores::routing) wants_logprobs: bool,
+    pub(in crate::cores::routing) wants_usage: bool,
+    pub(in crate::cores::routing) has_tools: bool,
+    pub(in crate::cores::routing) stops: Vec<String>,
+    /// The characters that the engine holds back in case they begin a stop string.
+    pub(in crate::cores::routing) lag_chars: usize,
+}
+
+/// The reason why the rest of a stream is not passed on.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Interruption {
+    /// The engine has aborted the request.
+    Aborted,
+    /// The engine has sent an error event, with this JSON.
+    Error(Bytes),
+    /// An event is too large to be held until it is complete.
+    TooLarge,
+    /// The stream is a continuation that does not fit.
+    Mismatch(Mismatch),
+}
+
+/// The state of one stream, across all engines that have generated a part of it.
+#[derive(Clone, Debug)]
+pub struct Transcript {
+    options: StreamOptions,
+    /// The start of an event whose end has not arrived. The client gets only whole events.
+    partial: Vec<u8>,
+    head: Option<Head>,
+    /// The prompt's token ids, then the output's. Empty once there is an `obstacle`.
+    ids: Vec<u32>,
+    prompt_tokens: usize,
+    output_tokens: usize,
+    /// The output tokens up to the last event with reasoning.
+    reasoning_tokens: usize,
+    tail: Option<Tail>,
+    /// The reason why the stream cannot be resumed any more.
+    obstacle: Option<&'static str>,
+    /// For a continuation: the output tokens that its engine counts as prompt.
+    inherited_tokens: Option<usize>,
+    /// Set until a continuation is verified.
+    splice: Option<Box<Splice>>,
+    is_finished: bool,
+    has_final_usage: bool,
+    is_done: bool,
+}
+
+impl Transcript {
+    /// The transcript of a stream that has not begun.
+    pub(in crate::cores::routing) fn new(options: StreamOptions) -> Self {
+        Self {
+            options,
+            partial: Vec::new(),
+            head: None,
+            ids: Vec::new(),
+            prompt_tokens: 0,
+            output_tokens: 0,
+            reasoning_tokens: 0,
+            tail: None,
+            obstacle: None,
+            inherited_tokens: None,
+            splice: None,
+            is_finished: false,
+            has_final_usage: false,
+            is_done: false,
+        }
+    }
+
+    /// Takes the next bytes from the engine, and appends those for the client to `out`.
+    ///
+    /// # Errors
+    /// The stream has failed. `out` has the events before that, and this engine's further bytes are of no use.
+    pub fn relay(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
+        if self.partial.is_empty() && end_of_events(bytes, 0) == Some(bytes.len()) {
+            return self.relay_events(bytes, out);
+        }
+        let known = self.partial.len();
+        self.partial.extend_from_slice(bytes);
+        let Some(end) = end_of_events(&self.partial, known) else {
+            return if self.partial.len() > MAX_EVENT_BYTES { Err(Interruption::TooLarge) } else { Ok(()) };
+        };
+        let rest = self.partial.split_off(end);
+        let events = std::mem::replace(&mut self.partial, rest);
+        self.relay_events(&events, out)
+    }
+
+    fn relay_events(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
+        let (mut start, mut is_dropped) = (0, false);
+        for end in memchr::memchr_iter(b'\n', events) {
+            let line = events.get(std::mem::replace(&mut start, end + 1)..=end).unwrap_or_default();
+            match line.strip_prefix(b"data:") {
+                Some(data) => is_dropped = !self.relay_data(line, data.trim_ascii(), out)?,
+                // The blank line that ends a dropped event.
+                None if std::mem::take(&mut is_dropped) => {}
+                None => out.extend_from_slice(line),
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether the event is passed on.
+    fn relay_data(&mut self, line: &[u8], data: &[u8], out: &mut Vec<u8>) -> Result<bool, Interruption> {
+        let Ok(event) = serde_json::from_slice::<Event<'_>>(data) else {
+            if self.splice.is_some() {
+                return Err(Interruption::Mismatch(Mismatch::Prompt));
+            }
+            self.is_done |= data == b"[DONE]";
+            self.give_up("the stream has an event of an unknown form");
+            out.extend_from_slice(line);
+            return Ok(true);
+        };
+        if event.error.is_some() {
+            return Err(Interruption::Error(Bytes::copy_from_slice(data)));
+        }
+        if event.finish_reason() == Some("\"abort\"") {
+            return Err(Interruption::Aborted);
+        }
+        let mut edits = Edits::new(line);
+        self.record(&event, &mut edits).map_err(Interruption::Mismatch)?;
+        if self.inherited_tokens.is_some() && event.is_role() {
+            return Ok(false);
+        }
+        let hides_prompt = !self.options.wants_token_ids || self.inherited_tokens.is_some();
+        let prompt_ids = event.prompt_token_ids().filter(|_| hides_prompt);
+        for ids in prompt_ids.into_iter().chain(event.token_ids().filter(|_| !self.options.wants_token_ids)) {
+            edits.replace(ids, "null");
+        }
+        if let Some((head, inherited)) = self.head.as_ref().zip(self.inherited_tokens) {
+            head.adopt(&event, &mut edits);
+            if let Some(usage) = event.usage {
+                edits.replace(usage, self.whole_usage(usage.get(), inherited));
+            }
+        }
+        edits.write(out);
+        Ok(true)
+    }
+
+    fn record(&mut self, event: &Event<'_>, edits: &mut Edits<'_>) -> Result<(), Mismatch> {
+        if let Some(splice) = &mut self.splice {
+            splice.check(event, &self.ids)?;
+        } else if self.head.is_none() {
+            self.head = Some(Head::of(event));
+            match event.prompt_token_ids() {
+                Some(ids) => self.prompt_tokens = self.push_ids(ids),
+                None => self.give_up(NO_IDS),
+            }
+        }
+        self.output_tokens += event.token_ids().map_or(0, |ids| self.push_ids(ids));
+        for (channel, json) in event.texts() {
+            let text = match &mut self.splice {
+                Some(splice) => Some(splice.trim(event, (channel, json), edits)?),
+                None => unquote(json),
+            };
+            match text.filter(|_| event.token_ids().is_some()) {
+                Some(text) => self.push_text(channel, &text),
+                None => self.give_up(NO_IDS),
+            }
+        }
+        if event.has_tool_call() {
+            self.give_up("a tool call has begun");
+        }
+        if let Some(splice) = &mut self.splice {
+            splice.conclude(event)?;
+        }
+        self.splice.take_if(|splice| splice.is_verified());
+        self.is_finished |= event.finish_reason().is_some();
+        self.has_final_usage |= event.usage.is_some() && !event.has_choices();
+        Ok(())
+    }
+
+    /// Returns the number of ids in the list.
+    fn push_ids(&mut self, list: &serde_json::value::RawValue) -> usize {
+        let count = memchr::memchr_iter(b',', list.get().as_bytes()).count() + 1;
+        if self.obstacle.is_none() && self.ids.capacity() - self.ids.len() < count {
+            self.ids.reserve_exact(count + GROWTH_TOKENS);
+        }
+        let mut count = 0;
+        for id in ids_in(list) {
+            match id {
+                Some(id) if self.obstacle.is_none() => self.ids.push(id),
+                Some(_) => {}
+                None => self.give_up(NO_IDS),
+            }
+            count += 1;
+        }
+        count
+    }
+
+    fn push_text(&mut self, channel: Channel, text: &str) {
+        if channel == Channel::Reasoning {
+            self.reasoning_tokens = self.output_tokens;
+        }
+        self.tail.take_if(|tail| tail.channel != channel);
+        let tail = self.tail.get_or_insert_with(|| Tail { channel, text: String::new(), tokens: 0 });
+        let kept = MATCHED_CHARS[0];
+        if tail.text.len() > MAX_TAIL_BYTES {
+            tail.text = last_chars(&tail.text, kept).to_owned();
+        }
+        tail.text.push_str(if text.len() > MAX_TAIL_BYTES { last_chars(text, kept) } else { text });
+        tail.tokens = self.output_tokens;
+    }
+
+    /// The usage of the whole response, from that of a continuation.
+    fn whole_usage(&self, json: &str, inherited: usize) -> String {
+        let mut usage: Value = serde_json::from_str(json).unwrap_or_default();
+        let (prompt, inherited) = (self.prompt_tokens as u64, inherited as u64);
+        let mut change = |path: &str, change: &dyn Fn(u64) -> u64| {
+            if let Some(count) = usage.pointer_mut(path).filter(|count| count.is_u64()) {
+                *count = change(count.as_u64().unwrap_or(0)).into();
+            }
+        };
+        change("/prompt_tokens", &|_| prompt);
+        change("/completion_tokens", &|own| own.saturating_add(inherited));
+        change("/prompt_tokens_details/cached_tokens", &|cached| cached.min(prompt));
+        // The engine has not seen the reasoning begin, so its own count is of no use.
+        change("/completion_tokens_details/reasoning_tokens", &|_| self.reasoning_tokens as u64);
+        usage.to_string()
+    }
+
+    /// Frees the token ids, because the stream cannot be resumed for this reason. The first reason stays.
+    pub fn give_up(&mut self, why: &'static str) {
+        self.obstacle.get_or_insert(why);
+        self.ids = Vec::new();
+    }
+
+    /// The reason why the stream cannot be resumed, if there is one.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&'static str> {
+        self.obstacle.or(self.head.is_none().then_some(NO_IDS))
+    }
+
+    /// The token ids of the prompt and of the output so far.
+    #[must_use]
+    pub fn ids(&self) -> &[u32] {
+        &self.ids
+    }
+
+    /// The tokens that all engines have generated for this stream.
+    #[must_use]
+    pub fn output_tokens(&self) -> usize {
+        self.output_tokens
+    }
+
+    /// The memory of the token ids, in bytes.
+    #[must_use]
+    pub fn memory(&self) -> usize {
+        self.ids.capacity() * size_of::<u32>()
+    }
+
+    /// Whether the events so far may go to the client. Those of a continuation may not at first.
+    #[must_use]
+    pub fn is_verified(&self) -> bool {
+        self.splice.is_none()
+    }
+
+    /// Whether the last token has been generated.
+    #[must_use]
+    pub fn is_finished(&self) -> bool {
+        self.is_finished
+    }
+
+    /// Whether the stream's last event has been passed on.
+    #[must_use]
+    pub fn is_done(&self) -> bool {
+        self.is_done
+    }
+
+    /// Takes the bytes of a last event that the engine has not terminated.
+    pub fn take_partial(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.partial)
+    }
+
+    /// The events that a finished response still lacks, if its engine has failed just before sending them.
+    #[must_use]
+    pub fn closing_events(&self) -> Option<String> {
+        let head = self.head.as_ref().filter(|_| self.is_finished && self.prompt_tokens > 0)?;
+        let (prompt, output) = (self.prompt_tokens, self.output_tokens);
+        let usage = json!({"prompt_tokens": prompt, "completion_tokens": output, "total_tokens": prompt + output});
+        let lacks_usage = self.options.wants_usage && !self.has_final_usage;
+        let usage = lacks_usage.then(|| head.event(&format!(r#""choices":[],"usage":{usage}"#)));
+        Some(usage.unwrap_or_default() + DONE)
+    }
+
+    /// Begins the search for a cut; `None` if the client has no text yet, so that the cut is [`Cut::default`].
+    ///
+    /// # Errors
+    /// The stream cannot be resumed, at least not at its present position.
+    pub fn search(&self) -> Result<Option<CutSearch>, &'static str> {
+        self.obstacle().map_or(Ok(()), Err)?;
+        let options = &self.options;
+        // These clients would see a token twice if it were generated again.
+        let must_keep_all = (options.wants_token_ids || options.wants_logprobs) && self.output_tokens > 0;
+        let Some(tail) = &self.tail else { return if must_keep_all { Err(NO_CUT) } else { Ok(None) } };
+        let is_plain = tail.channel == Channel::Content && !options.has_tools;
+        let withholding = Withholding { stops: options.stops.clone(), lag_chars: options.lag_chars, is_plain };
+        Ok(Some(CutSearch::new(&self.ids, self.output_tokens, tail, withholding, must_keep_all)))
+    }
+
+    /// The transcript of a continuation from `cut`, and the events that the client needs before those of its engine.
+    #[must_use]
+    pub fn continuation(&self, cut: &Cut) -> (Self, Vec<u8>) {
+        let splice = Splice::new(cut, self.tail.as_ref().map(|tail| tail.channel), self.options.lag_chars);
+        let mut next = Self {
+            partial: Vec::new(),
+            output_tokens: cut.tokens,
+            reasoning_tokens: self.reasoning_tokens.min(cut.tokens),
+            inherited_tokens: Some(cut.tokens),
+            splice: Some(Box::new(splice)),
+            ..self.clone()
+        };
+        next.ids.truncate(self.prompt_tokens + cut.tokens);
+        if let Some(tail) = &mut next.tail {
+            tail.tokens = tail.tokens.min(cut.tokens);
+        }
+        let Some(head) = self.head.as_ref().filter(|_| !cut.withheld.is_empty()) else { return (next, Vec::new()) };
+        next.push_text(Channel::Content, &cut.withheld);
+        let text = Value::from(cut.withheld.as_str());
+        let text = match self.options.route {
+            Route::Chat => format!(r#""delta":{{"content":{text}}}"#),
+            _ => format!(r#""text":{text}"#),
+        };
+        let choices = format!(r#""choices":[{{"index":0,{text},"logprobs":null,"finish_reason":null}}]"#);
+        (next, head.event(&choices).into_bytes())
+    }
+}
+
+/// The length of the whole events at the start of `bytes`, if one ends after the first `known` bytes.
+fn end_of_events(bytes: &[u8], known: usize) -> Option<usize> {
+    let mut line_ends = memchr::memrchr_iter(b'\n', bytes.get(known..)?).map(|at| known + at + 1);
+    let is_blank = |end: &usize| bytes.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
+    line_ends.find(is_blank)
+}
+
+/// The tokens in a frame that is not passed on yet, and whether it has the response's last. This only searches, so it
+/// may miss what a frame boundary cuts in two.
+#[must_use]
+pub fn glance(frame: &[u8]) -> (usize, bool) {
+    static NAMES: LazyLock<[Finder<'_>; 3]> =
+        LazyLock::new(|| [r#""token_ids":["#, r#""finish_reason":""#, r#""finish_reason":"abort""#].map(Finder::new));
+    let [ids, finish, abort] = &*NAMES;
+    let count = |at| frame.iter().skip(at).take_while(|byte| **byte != b']').filter(|byte| **byte == b',').count() + 1;
+    (ids.find_iter(frame).map(count).sum(), finish.find(frame).is_some() && abort.find(frame).is_none())
+}

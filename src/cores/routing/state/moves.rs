@@ -1,0 +1,261 @@
+//! Decides whether a stream that has begun moves to another endpoint.
+//!
+//! A broken stream moves as soon as the move budget allows. One that still flows moves only if the gain clearly exceeds
+//! the cost, or its engine is about to go. Either way the continuation is routed as a request of its own.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Outcome, RequestState};
+use crate::base::core::Mono;
+use crate::cores::routing::demand::hash_of;
+use crate::cores::routing::fleet::{Claim, Offer, Trouble};
+use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, ResumeMode, Target};
+
+/// A request that was on this many engines as they failed may be the cause.
+const MAX_ENGINE_FAILURES: u8 = 2;
+const MAX_MOVES: u8 = 8;
+/// A request that is slow on this many endpoints is slow by itself.
+const MAX_MOVES_FOR_SPEED: u8 = 2;
+/// A stream is expected to have as many tokens ahead as behind it, and at least this many, within the client's limit.
+const MIN_EXPECTED_TOKENS: u64 = 256;
+/// A move for speed must save this many times its delay, and at least `MIN_GAIN_MS`.
+const GAIN_FACTOR: f64 = 2.0;
+const MIN_GAIN_MS: f64 = 300.0;
+/// A drain that is not urgent waits for streams that end within this many milliseconds.
+const DRAIN_PATIENCE_MS: f64 = 10_000.0;
+/// A continuation with a longer delay first warms its caches while the stream goes on, in milliseconds.
+const MAX_PAUSE_MS: u64 = 1_000;
+/// The pause after an abandoned move, in milliseconds. It doubles each time, at most `MAX_DOUBLINGS` times.
+const BACKOFF_MS: u64 = 1_000;
+const MAX_DOUBLINGS: u8 = 6;
+
+/// How far a stream has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Progress {
+    /// The tokens of the prompt and of the output so far.
+    pub tokens: u64,
+    /// The tokens of the output.
+    pub output_tokens: u64,
+    /// The tokens that the client's limit still allows.
+    pub remaining_tokens: Option<u64>,
+    /// The time since the stream's last byte, in milliseconds.
+    pub silent_ms: u64,
+}
+
+/// The `cause` label of the moves counter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum MoveCause {
+    /// The engine has died, hung or aborted the request, or the connection broke.
+    Failure,
+    /// The endpoint is slow.
+    Slow,
+    /// The engine is drained or stopping.
+    Drain,
+}
+
+impl MoveCause {
+    pub(crate) fn label(self) -> &'static str {
+        match self {
+            Self::Failure => "failure",
+            Self::Slow => "slow",
+            Self::Drain => "drain",
+        }
+    }
+}
+
+/// A move that the router has granted.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Move {
+    /// The kind of reason.
+    pub cause: MoveCause,
+    /// The reason with its numbers, for `explain`. Empty for a broken stream, whose failure the gateway knows better.
+    pub why: String,
+    /// The expected time until the continuation's first token, in milliseconds.
+    pub delay_ms: u64,
+    /// The stream would pause too long, so a first continuation only fills the caches.
+    pub needs_warm_up: bool,
+}
+
+/// The router's response to [`Input::Review`](crate::cores::routing::Input::Review).
+#[derive(Clone, Debug, PartialEq)]
+pub enum Verdict {
+    /// The stream stays where it is.
+    Stay,
+    /// It is to move, but other moves come first. Ask again soon.
+    Wait,
+    /// Continue it now. End the request afterwards, or report that the move was abandoned.
+    Move(Move),
+    /// The broken stream is not resumed, for this reason.
+    Refuse(&'static str),
+}
+
+/// The moves of one stream. A continuation inherits the counts.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct MoveHistory {
+    moves: u8,
+    engine_failures: u8,
+    /// This request continues a stream that still flows, so it does not wait for capacity.
+    pub(super) is_optional: bool,
+    /// The cause with which this request's stream broke.
+    pub(super) broken_by: Option<Cause>,
+    /// The cause of the last granted move.
+    granted: Option<MoveCause>,
+    claim: Option<Claim>,
+    abandoned: u8,
+    not_before: Mono,
+}
+
+impl MoveHistory {
+    pub(super) fn is_continuation(&self) -> bool {
+        self.moves > 0
+    }
+
+    /// The engines that have failed this stream, if it leaves its present one for `cause`. An engine that aborts a
+    /// request, or cannot continue it, has not failed.
+    fn engine_failures(&self, cause: MoveCause) -> u8 {
+        let is_harmless = matches!(self.broken_by, Some(Cause::Lost | Cause::Unsupported));
+        self.engine_failures + u8::from(cause == MoveCause::Failure && !is_harmless)
+    }
+}
+
+impl RequestState {
+    /// Whether a review could have another result than [`Verdict::Stay`]. Cheap enough to ask often.
+    pub(in crate::cores::routing) fn needs_review(&self, fleet: &Fleet, silent_ms: u64) -> bool {
+        let is_allowed = |trouble| match self.rules.resume {
+            ResumeMode::Off => false,
+            ResumeMode::Failures => matches!(trouble, Trouble::Down(_) | Trouble::Evacuated),
+            ResumeMode::All => true,
+        };
+        let trouble = || fleet.trouble(self.responder()?, silent_ms);
+        fleet.now >= self.history.not_before && trouble().is_some_and(is_allowed)
+    }
+
+    /// Decides whether the stream of the request with this number moves now.
+    pub(in crate::cores::routing) fn review(
+        &mut self,
+        now: Mono,
+        fleet: &mut Fleet,
+        number: u64,
+        progress: Progress,
+    ) -> Verdict {
+        self.release_claim(fleet);
+        let is_broken = self.outcome == Outcome::Broken;
+        let refuse = |why| if is_broken { Verdict::Refuse(why) } else { Verdict::Stay };
+        let demand =
+            Demand { tokens: progress.tokens, max_output_tokens: progress.remaining_tokens, ..self.demand.clone() };
+        let excluded = self.excluded_for_move(fleet);
+        let Some((prefill_ms, allowance)) = fleet.move_allowance(now, &demand, &excluded) else {
+            return refuse("no other engine is up that could continue it");
+        };
+        let granted = match is_broken {
+            true => Move { cause: MoveCause::Failure, why: String::new(), delay_ms: prefill_ms, needs_warm_up: false },
+            false => match self.weigh(now, fleet, (&demand, &excluded), progress) {
+                Some(granted) => granted,
+                None => return Verdict::Stay,
+            },
+        };
+        if self.history.engine_failures(granted.cause) >= MAX_ENGINE_FAILURES {
+            return refuse("two engines have failed while they served it");
+        }
+        if self.history.moves >= if granted.cause == MoveCause::Slow { MAX_MOVES_FOR_SPEED } else { MAX_MOVES } {
+            return refuse("it has been moved too often");
+        }
+        let is_optional = granted.cause != MoveCause::Failure;
+        let claim = Claim::new(hash_of(&demand.model), is_optional, self.class.urgency, number);
+        self.history.claim = Some(claim);
+        if !fleet.move_budget.claim(now, claim, prefill_ms, allowance) {
+            return Verdict::Wait;
+        }
+        self.history.granted = Some(granted.cause);
+        Verdict::Move(granted)
+    }
+
+    /// The move of a stream that has not broken, if it is worthwhile.
+    fn weigh(
+        &self,
+        now: Mono,
+        fleet: &Fleet,
+        (demand, excluded): (&Demand, &Exclusions),
+        progress: Progress,
+    ) -> Option<Move> {
+        let origin = self.responder().filter(|_| self.needs_review(fleet, progress.silent_ms))?;
+        let may_aggregate = self.rules.allows_aggregated(fleet, demand);
+        let Offer { delay_ms, token_ms, is_degraded } = fleet.offer(now, demand, may_aggregate, excluded)?;
+        let expected = progress.output_tokens.max(MIN_EXPECTED_TOKENS);
+        let ahead = progress.remaining_tokens.map_or(expected, |remaining| remaining.min(expected)) as f64;
+        let pays = |gain_ms: f64, least_ms: f64| !is_degraded && gain_ms >= least_ms.max(GAIN_FACTOR * delay_ms as f64);
+        let (cause, why) = match fleet.trouble(origin, progress.silent_ms)? {
+            Trouble::Down(state) => (MoveCause::Failure, format!("{origin} is {}", state.as_str())),
+            Trouble::Stalled => {
+                (MoveCause::Failure, format!("{origin} has generated nothing for {} s", progress.silent_ms / 1_000))
+            }
+            Trouble::Evacuated => (MoveCause::Drain, format!("{origin} is drained with --now")),
+            Trouble::Stopping => (MoveCause::Drain, format!("{origin} is stopping")),
+            Trouble::Draining(own_ms) => {
+                let left_ms = Some(ahead * own_ms.or(token_ms)?).filter(|ms| pays(*ms, DRAIN_PATIENCE_MS))?;
+                (MoveCause::Drain, format!("{origin} is drained, and would need about {:.0} s more", left_ms / 1e3))
+            }
+            Trouble::Slow { own_ms, usual_ms } => {
+                let other_ms = token_ms.unwrap_or(usual_ms);
+                let gain_ms = Some(ahead * (own_ms - other_ms)).filter(|ms| pays(*ms, MIN_GAIN_MS))?;
+                let times = format!("{own_ms:.0} ms per token, against {other_ms:.0} elsewhere");
+                (MoveCause::Slow, format!("{origin} takes {times}; expected gain {gain_ms:.0} ms, cost {delay_ms} ms"))
+            }
+        };
+        let needs_warm_up = cause != MoveCause::Failure && delay_ms > MAX_PAUSE_MS;
+        Some(Move { cause, why, delay_ms, needs_warm_up })
+    }
+
+    /// The endpoints that must not continue this request's stream.
+    fn excluded_for_move(&self, fleet: &Fleet) -> Exclusions {
+        // An engine that could not continue the stream leaves the earlier reasons in force.
+        let is_same_move = self.history.broken_by == Some(Cause::Unsupported);
+        let mut excluded = if is_same_move { self.failed_decode.clone() } else { Exclusions::default() };
+        if let Some(origin) = self.responder() {
+            excluded.add(origin, !matches!(self.history.broken_by, Some(Cause::Disconnected | Cause::Unsupported)));
+            fleet.exclude_unlike(&self.demand, origin, &mut excluded);
+        }
+        excluded.is_retry = true;
+        excluded
+    }
+
+    /// The state of a request that continues this one's stream. `None` unless a move was granted.
+    pub(in crate::cores::routing) fn continuation(&self, fleet: &Fleet, name: String, demand: Demand) -> Option<Self> {
+        let (cause, excluded) = (self.history.granted?, self.excluded_for_move(fleet));
+        let history = MoveHistory {
+            moves: self.history.moves + 1,
+            engine_failures: self.history.engine_failures(cause),
+            is_optional: self.outcome != Outcome::Broken,
+            ..MoveHistory::default()
+        };
+        // The stream was admitted and charged once. It keeps its place in the queue, and is not shed.
+        Some(Self {
+            failed_prefill: excluded.clone(),
+            failed_decode: excluded,
+            ticket: self.ticket.clone(),
+            has_queued: true,
+            is_charged: true,
+            history,
+            ..Self::new(demand, self.rules, name, self.class, None)
+        })
+    }
+
+    /// Records that the stream stays after a granted move.
+    pub(in crate::cores::routing) fn abandon_move(&mut self, now: Mono, fleet: &mut Fleet) {
+        self.release_claim(fleet);
+        let history = &mut self.history;
+        history.not_before = now.plus_ms(BACKOFF_MS << history.abandoned);
+        (history.abandoned, history.granted) = ((history.abandoned + 1).min(MAX_DOUBLINGS), None);
+    }
+
+    pub(super) fn release_claim(&mut self, fleet: &mut Fleet) {
+        if let Some(claim) = self.history.claim.take() {
+            fleet.move_budget.release(claim);
+        }
+    }
+
+    /// The request's demand, and the endpoint that generates its stream.
+    pub(in crate::cores::routing) fn stream(&self) -> Option<(&Demand, &Target)> {
+        Some((&self.demand, self.responder()?))
+    }
+}
