@@ -53,6 +53,8 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
+    pub use crate::agent::service::evacuation::Evacuation;
+    #[cfg(feature = "agent")]
     pub use crate::base::stats::quantile;
     #[cfg(feature = "agent")]
     pub use crate::compat::log_filter::with_moved_modules;

@@ -61,6 +61,9 @@ pub(crate) enum Rpc {
     Order { order: Order, left_ms: u64 },
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
+    /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
+    /// if not. Agents of 0.2 do not know this RPC.
+    Evacuate { host: NodeName },
 }
 
 impl Rpc {
@@ -83,7 +86,8 @@ impl Rpc {
             | Self::Paths { .. }
             | Self::Decisions(_)
             | Self::Order { .. }
-            | Self::Orders => false,
+            | Self::Orders
+            | Self::Evacuate { .. } => false,
         }
     }
 }

@@ -3,6 +3,7 @@
 
 mod capacity;
 pub(crate) mod engines;
+pub(crate) mod evacuation;
 mod forward;
 mod holders;
 mod mesh;

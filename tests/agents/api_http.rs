@@ -365,6 +365,7 @@ async fn the_bodies_in_the_document_have_the_fields_of_the_server() {
         ("post", "/v1/transfers"),
         ("post", "/v1/samples"),
         ("post", "/v1/orders"),
+        ("post", "/v1/evacuations"),
         ("put", "/v1/capacity"),
         ("post", "/v1/leases/{id}/renew"),
     ] {

@@ -14,6 +14,7 @@ use super::handlers::decision_filter;
 use super::problem::Refusal;
 use super::state::ApiState;
 use crate::agent::service::ServiceError;
+use crate::agent::service::evacuation::Evacuation;
 use crate::base::model::NodeName;
 use crate::cores::console::{Decisions, Ordered, Paths, Why};
 
@@ -85,6 +86,18 @@ pub(super) async fn why(State(api): Api, uri: Uri) -> Result<Json<Why>, Refusal>
 
 pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<Ordered>, Refusal> {
     Ok(Json(api.service.order(json(&api, request).await?).await?))
+}
+
+/// The body of `POST /v1/evacuations`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EvacuationRequest {
+    host: Option<NodeName>,
+}
+
+pub(super) async fn evacuate(State(api): Api, request: Request) -> Result<Json<Evacuation>, Refusal> {
+    let EvacuationRequest { host } = json(&api, request).await?;
+    Ok(Json(api.service.evacuate(host).await?))
 }
 
 pub(super) async fn runbook(Path(alert): Path<String>) -> Result<&'static str, Refusal> {

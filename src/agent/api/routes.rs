@@ -120,6 +120,7 @@ fn guarded() -> Vec<Route> {
         ("get", "/v1/mesh/decisions", get(console::decisions)),
         ("get", "/v1/mesh/why", get(console::why)),
         ("post", "/v1/orders", post(console::order)),
+        ("post", "/v1/evacuations", post(console::evacuate)),
         ("get", "/v1/runbook/{alert}", get(console::runbook)),
     ]
 }

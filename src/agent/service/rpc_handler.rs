@@ -18,6 +18,7 @@ use crate::cores::console::Decided;
 use crate::cores::health::{self, Handover};
 use crate::cores::ledger;
 use crate::cores::policy::record::DecisionRecord;
+use crate::cores::routing;
 
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
@@ -97,6 +98,12 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             let _ = respond(&responses, &Ack { changed }).await;
         }
         Rpc::Orders => _ = respond(&responses, &parts.console.orders.shared()).await,
+        Rpc::Evacuate { host } => {
+            if has_gateway {
+                cores.router.report(routing::Input::Evacuate(host));
+            }
+            let _ = respond(&responses, &Ack { changed: usize::from(has_gateway) }).await;
+        }
     }
 }
 

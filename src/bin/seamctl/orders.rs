@@ -5,14 +5,17 @@ use std::time::{Duration, Instant};
 
 use clap::{ArgGroup, Args, ValueEnum};
 use seam::api::{Done, Status};
-use seam::client::Client;
+use seam::client::{Client, ClientError};
 use seam::config::parse_duration;
 use seam::console::{Condition, OrderRequest, Ordered, Overview, names};
 use seam::model::{Action, NodeName, WorkloadName};
 use seam::policy::overrides::MAX_OVERRIDE_TTL_MS;
+use seam::unstable::Evacuation;
+use serde::Serialize;
+use serde_json::json;
 
 use crate::exit::{Failure, print, print_json};
-use crate::mesh::with_timeout;
+use crate::mesh::{is_unknown_route, with_timeout};
 use crate::query::QueryFlags;
 
 /// The polling interval while waiting for a drain.
@@ -50,12 +53,21 @@ impl OrderFlags {
 /// Sends the order and prints its effect. Fails if an affected host did not confirm it.
 async fn send_order(flags: &QueryFlags, request: &OrderRequest) -> Result<(), Failure> {
     let ordered: Ordered = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
-    let Ordered { order, unconfirmed } = &ordered;
-    match (flags.json, &order.end) {
-        (true, _) => print_json(&ordered)?,
-        (false, Some(end)) => print(&format!("{}\nTimes are UTC. To end it sooner: {}\n", order.text, end.command()))?,
-        (false, None) => print(&format!("{}\n", order.text))?,
+    match flags.json {
+        true => print_json(&ordered)?,
+        false => print_order(&ordered)?,
     }
+    check_confirmed(&ordered)
+}
+
+fn print_order(Ordered { order, .. }: &Ordered) -> Result<(), Failure> {
+    match &order.end {
+        Some(end) => print(&format!("{}\nTimes are UTC. To end it sooner: {}\n", order.text, end.command())),
+        None => print(&format!("{}\n", order.text)),
+    }
+}
+
+fn check_confirmed(Ordered { unconfirmed, .. }: &Ordered) -> Result<(), Failure> {
     if unconfirmed.is_empty() {
         return Ok(());
     }
@@ -161,6 +173,9 @@ pub(crate) struct Drain {
     common: OrderFlags,
     #[command(flatten)]
     flags: QueryFlags,
+    /// Also move the host's running streams to other engines, instead of letting them finish.
+    #[arg(long)]
+    now: bool,
     /// Wait until the host is idle: no leases, no requests, and no KV that another engine may fetch.
     #[arg(long)]
     wait: bool,
@@ -169,28 +184,97 @@ pub(crate) struct Drain {
     within: Duration,
 }
 
+/// The output of `seamctl drain --json`: the response to the drain, and with `--now` one more field.
+#[derive(Serialize)]
+struct Drained<'a, T> {
+    #[serde(flatten)]
+    drain: &'a T,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    evacuation: Option<&'a Evacuation>,
+}
+
 impl Drain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        let client = self.flags.agent.client()?;
+        let (client, json) = (self.flags.agent.client()?, self.flags.json);
         let Some(host) = self.host else {
             let done: Done = client.post_empty("/v1/drain").await?;
+            if !json {
+                print(&format!("{}\n", done.detail))?;
+            }
+            let evacuation = if self.now { Some(evacuate(&client, None, json).await?) } else { None };
+            let confirmed = check_evacuation(evacuation.as_ref(), self.wait);
             if self.wait {
                 wait_until_drained(self.within, async || Ok(busy(&client.get("/v1/status").await?))).await?;
             }
-            let next = if self.wait { "the host is idle and can be stopped" } else { "Next: seamctl status" };
-            return if self.flags.json { print_json(&done) } else { print(&format!("{}\n{next}\n", done.detail)) };
+            match (json, self.wait) {
+                (true, _) => print_json(&Drained { drain: &done, evacuation: evacuation.as_ref() })?,
+                (false, true) => print("the host is idle and can be stopped\n")?,
+                (false, false) => print("Next: seamctl status\n")?,
+            }
+            return confirmed;
         };
-        send_order(&self.flags, &OrderRequest { host: Some(host.clone()), ..self.common.request(Action::Drain) })
-            .await?;
+        let request = OrderRequest { host: Some(host.clone()), ..self.common.request(Action::Drain) };
+        let ordered: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
+        if !json {
+            print_order(&ordered)?;
+        }
+        let evacuation = if self.now { Some(evacuate(&client, Some(&host), json).await?) } else { None };
+        if json {
+            print_json(&Drained { drain: &ordered, evacuation: evacuation.as_ref() })?;
+        }
+        check_confirmed(&ordered)?;
+        check_evacuation(evacuation.as_ref(), self.wait)?;
         if self.wait {
             wait_until_drained(self.within, async || remaining_work(&client, &host).await).await?;
         }
-        match (self.flags.json, self.wait) {
+        match (json, self.wait) {
             (true, _) => Ok(()),
             (false, true) => print(&format!("{host} is empty now, you can stop it\n")),
             (false, false) => print("Next: seamctl status --all shows when it is empty\n"),
         }
     }
+}
+
+/// Asks every gateway to move the streams of a drained host, by default the agent's own. Prints the effect, unless the
+/// output is JSON.
+async fn evacuate(client: &Client, host: Option<&NodeName>, is_json: bool) -> Result<Evacuation, Failure> {
+    let body = json!({ "host": host });
+    // The result is wrapped so that `with_timeout` leaves its errors to this function.
+    let call = async { Ok::<_, ClientError>(client.post::<Evacuation>("/v1/evacuations", &body).await) };
+    let evacuation = with_timeout(call).await?.map_err(|error| {
+        let cause = match is_unknown_route(&error) {
+            true => anyhow::anyhow!("this agent is too old for it; name the host, and pass a newer one with --agent"),
+            false => anyhow::Error::from(error),
+        };
+        Failure::failed(cause.context("the drain is in effect, but --now failed"))
+    })?;
+    let Evacuation { host, gateways, .. } = &evacuation;
+    match (is_json, gateways.is_empty()) {
+        (true, _) => {}
+        (false, true) => print(&format!("No gateway accepted the request to move the streams of {host}.\n"))?,
+        (false, false) => print(&format!(
+            "Gateways asked to move the streams of {host} to other engines: {}\n\
+             Streams that cannot be resumed finish where they are.\n\
+             A gateway with gateway.resume = \"off\" moves nothing.\n",
+            names(gateways)
+        ))?,
+    }
+    Ok(evacuation)
+}
+
+/// Fails if a gateway did not confirm the evacuation. With `--wait` it only warns, since the wait decides the result.
+fn check_evacuation(evacuation: Option<&Evacuation>, will_wait: bool) -> Result<(), Failure> {
+    let Some(evacuation) = evacuation.filter(|it| !it.unconfirmed.is_empty()) else { return Ok(()) };
+    let message = format!(
+        "the drain is in effect, but {} did not confirm --now: a gateway that is unreachable or runs an older version \
+         may leave its streams where they are",
+        names(&evacuation.unconfirmed)
+    );
+    if !will_wait {
+        return Err(Failure::failed(anyhow::Error::msg(message)));
+    }
+    eprintln!("seamctl: {message}");
+    Ok(())
 }
 
 /// Polls `left` until it reports no remaining work, or fails after `within`.
