@@ -1,6 +1,7 @@
 """Starts seam-agent: as a mesh with one agent per engine, or as one command."""
 
 import json
+import re
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +14,7 @@ from lib.processes import Process
 
 # Prompts are short so that a CPU computes them quickly, but must still be split.
 LOCAL_BELOW_TOKENS = 64
+MOVED = re.compile(r"moved after (\d+) tokens")
 
 
 @dataclass
@@ -41,20 +43,40 @@ class Gateway:
     def is_idle(self) -> bool:
         return self.agent.has_joined() and not self.metric("seam_gateway_requests")
 
+    def moves(self) -> dict[tuple[str, str], int]:
+        """The moves of streams so far, by cause and result."""
+        counts = {}
+        for line in (get(f"{self.agent.url}/metrics") or "").splitlines():
+            if line.startswith("seam_gateway_moves_total{"):
+                labels = dict(re.findall(r'(\w+)="([^"]*)"', line))
+                counts[labels["cause"], labels["result"]] = int(float(line.rsplit(" ", 1)[1]))
+        return {key: count for key, count in sorted(counts.items()) if count}
+
     def engines(self) -> Any:
-        return json.loads(self._seamctl("engines", "--json"))
+        return json.loads(self.seamctl("engines", "--json"))
+
+    def engine(self, engine: Engine) -> Any:
+        """The gateway's view of one engine."""
+        [view] = (view for view in self.engines() if view["url"].rstrip("/") == engine.url)
+        return view
 
     def explain(self, request_id: str) -> str:
-        return self._seamctl("explain", request_id)
+        return self.seamctl("explain", request_id)
+
+    def attempts(self, request_id: str) -> Any:
+        [record] = json.loads(self.seamctl("explain", request_id, "--json"))["requests"]
+        return record["tries"]
 
     def decode_engine(self, request_id: str) -> str:
         """The name of the engine that the last attempt's response came from."""
-        [record] = json.loads(self._seamctl("explain", request_id, "--json"))[
-            "requests"
-        ]
-        return str(record["tries"][-1]["decode"])
+        return str(self.attempts(request_id)[-1]["decode"])
 
-    def _seamctl(self, *arguments: str) -> str:
+    def cuts(self, request_id: str) -> list[int]:
+        """For each move of the request's stream, the output tokens before it."""
+        found = (MOVED.match(attempt.get("failed") or "") for attempt in self.attempts(request_id))
+        return [int(match[1]) for match in found if match]
+
+    def seamctl(self, *arguments: str) -> str:
         done = subprocess.run(
             [self.programs / "seamctl", *arguments, "--agent", self.agent.url],
             capture_output=True,
@@ -68,13 +90,13 @@ class Gateway:
         return done.stdout.strip()
 
 
-def start_one_command(programs: Path, state: Path, flags: list[str]) -> Gateway:
+def start_one_command(programs: Path, state: Path, flags: list[str], local_below_tokens: int) -> Gateway:
     """Starts a gateway from flags alone, with no file and no other agents."""
     port, api = free_ports(2)
     command: list[str | Path] = [
         programs / "seam-agent", *flags,
         "--port", str(port), "--set", f"api.bind={HOST}:{api}",
-        "--set", f"gateway.local_below_tokens={LOCAL_BELOW_TOKENS}",
+        "--set", f"gateway.local_below_tokens={local_below_tokens}",
     ]  # fmt: skip
     process = Process("one-command gateway", command, state / f"gateway-{port}.log")
     agent = Agent(f"http://{HOST}:{api}", process)
@@ -93,9 +115,9 @@ class Mesh:
         tables = f'[engine]\nurl = "{engine.url}"\npriority = true\n{more}'
         return self._start(engine.name, engine.role, api, tables)
 
-    def start_gateway(self, name: str, port: int, api: int) -> Gateway:
+    def start_gateway(self, name: str, port: int, api: int, more: str) -> Gateway:
         tables = f'[gateway]\nbind = "{HOST}:{port}"\n'
-        tables += f"local_below_tokens = {LOCAL_BELOW_TOKENS}"
+        tables += f"local_below_tokens = {LOCAL_BELOW_TOKENS}\n{more}"
         agent = self._start(name, "router", api, tables)
         return Gateway(f"http://{HOST}:{port}", agent, self._programs)
 

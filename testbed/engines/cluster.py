@@ -12,7 +12,7 @@ from subprocess import SubprocessError
 import openai
 
 import engines
-from agents import Gateway, Mesh, start_one_command
+from agents import LOCAL_BELOW_TOKENS, Gateway, Mesh, start_one_command
 from engines import Engine, Role
 from lib.loopback import HOST, free_ports, get
 from lib.processes import Process, stop_all, wait_until
@@ -85,9 +85,9 @@ class Cluster:
         return wait_until(engine.healthy, ENGINE_STARTS_S, what, [engine.process])
 
     def start_agents(
-        self, without: str | None = None, gateways: int = 1
+        self, without: str | None = None, gateways: int = 1, more: str = ""
     ) -> list[Process]:
-        """Starts a new mesh, with all engines except `without`."""
+        """Starts a new mesh, with all engines except `without`. `more` has keys for `[gateway]`."""
         known = [engine for engine in self.engines.values() if engine.name != without]
         self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)))
         self._agents = [
@@ -97,7 +97,7 @@ class Cluster:
             for one in known
         ]
         self.gateways = [
-            self._mesh.start_gateway(f"gateway-{at}", port, api)
+            self._mesh.start_gateway(f"gateway-{at}", port, api, more)
             for at, (port, api) in enumerate(self._gateway_ports[:gateways])
         ]
         self.gateway = self.gateways[0].url
@@ -118,7 +118,9 @@ class Cluster:
         )
         return started
 
-    def start_one_command(self, served: list[Engine], *more: str) -> Gateway:
+    def start_one_command(
+        self, served: list[Engine], *more: str, local_below_tokens: int = LOCAL_BELOW_TOKENS
+    ) -> Gateway:
         """Starts a gateway that watches these engines itself, and waits for it."""
         flags = list(more)
         for engine in served:
@@ -126,7 +128,7 @@ class Cluster:
             flags += [flag, engine.url]
             if engine.bootstrap_port:
                 flags.append(str(engine.bootstrap_port))
-        gateway = start_one_command(self._programs, self.state, flags)
+        gateway = start_one_command(self._programs, self.state, flags, local_below_tokens)
         self.processes.append(gateway.agent.process)
         wait_until(
             lambda: gateway.engines_up() == len(served),

@@ -13,9 +13,9 @@ ROUTER_STARTS_S = 120
 
 
 @contextmanager
-def seam(cluster: Cluster, without: str | None) -> Iterator[str]:
+def seam(cluster: Cluster, without: str | None, more: str = "") -> Iterator[str]:
     """Yields the gateway URL of fresh agents, with no state from earlier rounds."""
-    agents = cluster.start_agents(without)
+    agents = cluster.start_agents(without, more=more)
     yield cluster.gateway
     stop_all(agents)
 

@@ -24,6 +24,10 @@ from lib.loopback import call
 SLOW = "decode-1"
 # The best case for any gateway: Seam, configured without the slow engine.
 WITHOUT = "without"
+# Seam with `gateway.resume = "failures"`, which leaves streams on a slow engine.
+FAILURES = "failures"
+# Seam in a round in which nothing becomes slow.
+NO_FAULT = "no_fault"
 
 
 async def throttle(engine: Engine) -> None:
@@ -57,15 +61,19 @@ def play(
     """Starts one gateway and runs one round through it."""
 
     async def fault() -> None:
-        if args.slow != "nothing":
+        if args.slow != "nothing" and name != NO_FAULT:
             await (slow_path if args.slow == "path" else throttle)(cluster.engines[SLOW])
 
     if name in gateways.POLICIES:
         gateway = gateways.router(cluster, name)
     else:
-        gateway = gateways.seam(cluster, without=SLOW if name == WITHOUT else None)
+        more = 'resume = "failures"' if name == FAILURES else ""
+        gateway = gateways.seam(cluster, SLOW if name == WITHOUT else None, more)
     with gateway as url:
-        answers = asyncio.run(stream.play(url, seed, args.rate, args.seconds, fault))
+        answers = asyncio.run(stream.play(url, seed, args.rate, args.seconds, args.tokens, fault))
+        if name not in gateways.POLICIES:
+            moves = [f"{count} {result} ({cause})" for (cause, result), count in cluster.gateways[0].moves().items()]
+            print(f"round {seed + 1}, {name}, moves: {', '.join(moves) or 'none'}", file=sys.stderr)
         if args.out and name == "seam":
             lines = (json.dumps(record) + "\n" for record in cluster.decisions())
             (args.out / f"decisions-{seed + 1}.jsonl").write_text("".join(lines))
@@ -98,9 +106,8 @@ def compare(cluster: Cluster, args: argparse.Namespace) -> None:
         file = args.out / f"gray-{args.slow}"
         file.with_suffix(".json").write_text(json.dumps(rounds, default=asdict))
         report.draw(rounds, args.seconds, args.slow, file.with_suffix(".svg"))
-    errors = [
-        one.error for played in rounds.get("seam", []) for one in played if one.error
-    ]
+    own = [answers for name, played in rounds.items() if name not in gateways.POLICIES for answers in played]
+    errors = [one.error for answers in own for one in answers if one.error]
     if errors:
         raise RuntimeError(f"Seam failed {len(errors)} requests, first: {errors[0]}")
 
@@ -115,24 +122,27 @@ def arguments() -> argparse.Namespace:
     add(
         "--gateways",
         nargs="+",
-        choices=[*names, WITHOUT],
+        choices=[*names, FAILURES, NO_FAULT, WITHOUT],
         metavar="NAME",
         help=f"seam; vllm-router's {', '.join(gateways.POLICIES)};\n"
+        f'{FAILURES}: Seam with gateway.resume = "failures";\n'
+        f"{NO_FAULT}: Seam, and nothing becomes slow;\n"
         f"{WITHOUT}: Seam without the slow engine (all that apply)",
     )
     add("--rounds", type=int, default=1, help="through each gateway (1)")
     add("--seconds", type=int, default=70, help="of one round (70)")
     add("--rate", type=float, help="requests a second (0.5; path: 10)")
+    add("--tokens", type=int, default=24, help="of each response (24)")
     add("--out", type=Path, help="a folder for the chart, all times and decisions")
     add("--installed", type=Path, help=argparse.SUPPRESS)
     add("--programs", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
     if args.slow == "engine":
-        names.append(WITHOUT)
+        names += [FAILURES, NO_FAULT, WITHOUT]
     args.gateways = list(dict.fromkeys(args.gateways or names))
     if args.rate is None:
         args.rate = 10 if args.slow == "path" else 0.5
-    for key, least, most in ("rounds", 1, 10), ("seconds", 20, 600), ("rate", 0.2, 50):
+    for key, least, most in ("rounds", 1, 10), ("seconds", 20, 600), ("rate", 0.2, 50), ("tokens", 8, 512):
         if not least <= (found := getattr(args, key)) <= most:
             parser.error(f"--{key}: found {found}, allowed {least} to {most}")
     return args

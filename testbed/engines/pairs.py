@@ -1,6 +1,6 @@
 """Tests the one-command gateway with real engines that get both legs at once.
 
-Process by `pairs`, in a network namespace. README.md lists the checks.
+Started by `pairs`, in a network namespace. README.md lists the checks.
 """
 
 import itertools
@@ -8,19 +8,17 @@ import json
 import select
 import sys
 import time
-from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from functools import partial
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from http.client import HTTPConnection
 from pathlib import Path
-from threading import Event
 
 import engines
 import sglang_engines
 import tools
 from agents import Gateway
 from checks import Expected, Fleet, check_table, compare
-from client import TIMEOUT_S, ask, connect
+from client import TIMEOUT_S, Answer, ask, connect
 from cluster import ROLES, Cluster, running
 from engines import Engine
 from figures import heading, row
@@ -28,6 +26,7 @@ from lib.processes import wait_until
 from load import Load
 from prompts import Request, conversations, requests
 from reference import query_reference
+from resumable import Baseline, Streams, check_streams, long_cases
 
 # Each prompt is sent twice, streamed and plain.
 REQUESTS = 16
@@ -38,7 +37,9 @@ IDLE_S = 90
 LEAVING_CLIENTS = 3
 # A CPU takes seconds for either.
 LONG_PROMPT_TOKENS = 400
-LONG_STREAM_TOKENS = 900
+LONG_STREAM_TOKENS = {"sglang": 48, "vllm": 96}
+# The gateway's error event says this of a stream that it cannot continue.
+NOT_RESUMED = "the stream was not resumed"
 
 
 @dataclass
@@ -142,61 +143,53 @@ def leave_during_prefill(setup: Setup, gateway: Gateway) -> None:
         raise RuntimeError("every request was answered before its client could leave")
 
 
-def stays_intact(stream: HTTPResponse, enough: Event) -> bool:
-    """Reads a stream until its end, or until an event arrives after `enough` is set."""
-    try:
-        while line := stream.readline():
-            if line.startswith(b"data: [DONE]"):
-                return True
-            if line.startswith(b"data: "):
-                if "error" in json.loads(line.removeprefix(b"data: ")):
-                    return False
-                if enough.is_set():
-                    return True
-    except (HTTPException, ConnectionError):
-        pass
-    return False
-
-
 def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) -> None:
-    """Only the streams that the engine has begun break off."""
+    """No request fails, except that SGLang's chats on that engine end with an error event."""
     prefill, survivor, victim = setup.served
-    # Round robin gives each decode engine one of the two long streams.
+    tokens = LONG_STREAM_TOKENS[setup.fleet]
+    baseline = Baseline([setup.reference], setup.model, long_cases(2, 2, tokens))
+    # Round robin gives each decode engine one long chat and one long completion, since they begin in turn.
     gateway = setup.start_gateway("--decode-policy", "round_robin")
-    options = {"stream": True, "max_tokens": LONG_STREAM_TOKENS, "ignore_eos": True}
-    with ExitStack() as stack:
-        streams, enough = [], Event()
-        for prompt, _ in conversations(2, 80, seed=2):
-            client = send_completion(gateway, setup.model, prompt, **options)
-            streams.append(stack.enter_context(closing(client)).getresponse())
-            if not any(line.startswith(b"data: ") for line in streams[-1]):
-                raise RuntimeError("a long stream ended before its first token")
-        readers = Load(partial(stays_intact, enough=enough), streams, len(streams))
-        send = partial(ask, connect(gateway.url), model=setup.model)
-        load = Load(send, itertools.cycle(wanted), AT_ONCE)
-        wait_until(lambda: victim.running() > 1, LIMIT_S, "the victim has requests")
+    readers = []
+    for case in baseline.cases:
+        readers.append(Streams(gateway.url, setup.model, [case], 1))
+        wait_until(lambda: readers[-1].begun() == 1, LIMIT_S, "a long stream begins")
+    send = partial(ask, connect(gateway.url), model=setup.model)
+    load = Load(send, itertools.cycle(wanted), AT_ONCE)
+    try:
+        wait_until(
+            lambda: victim.running() > 2 or any(reader.events() > tokens // 2 for reader in readers),
+            LIMIT_S,
+            "the victim has more requests, or a long stream is half over",
+        )
         victim.process.kill()
         goal = len(load.results()) + 2 * AT_ONCE
         wait_until(lambda: len(load.results()) >= goal, LIMIT_S, "responses continue")
+    finally:
         load.stop()
-        answers = load.wait(LIMIT_S)
-        enough.set()
-        broken = readers.wait(LIMIT_S).count(False)
-    row("long streams that broke off, of one on each decode engine", broken)
-    if broken != 1:
-        raise RuntimeError(f"{broken} of the two long streams broke off, expected 1")
-    lost = [
-        answer
-        for answer in answers
-        if answer.error
-        and answer.request.stream
-        and answer.id
-        and gateway.decode_engine(answer.request_id).endswith(f"-{victim.port}")
-    ]
-    row("other streams that it had begun, and that broke off", len(lost))
-    row("other responses", len(answers) - len(lost))
-    compare([answer for answer in answers if answer not in lost], expected)
+    answers = load.wait(LIMIT_S)
+    streams = [stream for reader in readers for stream in reader.wait(LIMIT_S)]
+
+    def is_refused(chat: bool, request_id: str, error: str | None) -> bool:
+        """SGLang streams no token ids in a chat, so no engine can continue one."""
+        is_expected = setup.fleet == "sglang" and chat and NOT_RESUMED in (error or "")
+        return is_expected and gateway.decode_engine(request_id).endswith(f"-{victim.port}")
+
+    def is_lost(answer: Answer) -> bool:
+        return is_refused(answer.request.prompt.chat, answer.request_id, answer.error)
+
+    kept_streams = [it for it in streams if not is_refused(it.case.prompt.chat, it.request_id, it.error_event)]
+    kept = [answer for answer in answers if not is_lost(answer)]
+    row("long streams", len(streams))
+    row("  chats that ended with an error event", len(streams) - len(kept_streams))
+    if not check_streams(gateway, baseline, kept_streams):
+        raise RuntimeError("no long stream was continued on another engine")
+    row("other responses", len(answers))
+    row("  chats that ended with an error event", len(answers) - len(kept))
+    compare(kept, expected)
     row("  retries", gateway.metric("seam_gateway_retries_total"))
+    for (cause, result), count in gateway.moves().items():
+        row(f"moves for {cause}: {result}", count)
     check_idle(gateway, [prefill, survivor])
 
 

@@ -28,6 +28,9 @@ WORDS = (
     "umbrella university vegetables villages vinegar volcano warehouse waterfall "
     "wilderness"
 )
+# Most of these take several tokens.
+CHINESE = "山水天地日月风雨花草春秋东西南北大小中国人家学生时间"
+EMOJI = "🌍🎉🚀🍎🐍🔥🌙🎈🐳🍀🎸💡"
 MAX_TOKENS = 8
 # One prompt in this many starts with a shared prefix. The rest of it is as long as the
 # other prompts.
@@ -60,6 +63,20 @@ def conversations(count: int, words: int, seed: int) -> list[tuple[str, str]]:
     """Returns openings of `words` tokens with follow-ups. No two share a prefix."""
     draw = random.Random(seed)
     return [(f"{seed} {n} {_row(draw, words)}", _row(draw, 10)) for n in range(count)]
+
+
+def periodic(draw: random.Random, chat: bool, alphabet: int) -> Prompt:
+    """Returns a prompt that repeats a row of about 20 tokens, so that the model does too.
+
+    The alphabets are 0 for English, 1 for Chinese, and 2 for emoji among English words.
+    """
+    words = draw.sample(WORDS.split(), 18)
+    mixed = (f"{word} {emoji}" for word, emoji in zip(words, draw.sample(EMOJI, 5), strict=False))
+    row = [" ".join(words), "".join(draw.sample(CHINESE, 8)), " ".join(mixed)][alphabet]
+    if chat:
+        return Prompt(True, (row, row, row))
+    start = row[:2] if alphabet == 1 else " ".join(row.split()[:3])
+    return Prompt(False, (f"{row} {row} {start}",))
 
 
 def _prompts(count: int) -> list[Prompt]:

@@ -1,6 +1,6 @@
 """Checks Seam's gateway against real vLLM, with agents and as one command.
 
-Process by `run`. README.md lists the checks.
+Started by `run`. README.md lists the checks.
 """
 
 import itertools
@@ -23,10 +23,13 @@ from lib.processes import stop_all, wait_until
 from load import Load
 from prompts import Prompt, Request, requests
 from reference import Reference, query_reference
+from resumable import Baseline, Streams, check_streams, long_cases
 
 AT_ONCE = 8
 # Per gateway. A starting engine uses one of the two CPUs.
 AT_ONCE_MEANWHILE = 3
+# Per gateway, half of them chats. They are long enough to be in flight at the crash.
+LONG_STREAMS, LONG_STREAM_TOKENS = 4, 48
 # Shorter than the 30 s after which vLLM frees unfetched KV blocks by itself.
 IDLE_S = 15
 SPLIT_SHARE = 0.95
@@ -111,8 +114,10 @@ def lose_an_engine(
     wanted: list[Request],
     expected: Expected,
 ) -> None:
-    """A decode engine crashes under load from all gateways, and is restarted."""
+    """A decode engine crashes under load from all gateways, and is restarted. No request fails."""
     victim = cluster.engines[VICTIM]
+    each = LONG_STREAMS // 2 * len(gateways)
+    baseline = Baseline(cluster.decode, MODEL, long_cases(each, each, LONG_STREAM_TOKENS))
     retries = "seam_gateway_retries_total"
     before = {name: gateway.metric(retries) for name, gateway in gateways.items()}
     # Each gateway has its own prompts, so that none finds the other's KV.
@@ -125,6 +130,11 @@ def lose_an_engine(
         loads[name] = Load(partial(ask, connect(gateway.url)), tasks, AT_ONCE_MEANWHILE)
     try:
         wait_until(lambda: victim.running() > 1, 60, f"{VICTIM} has requests in flight")
+        streams = {
+            name: Streams(gateway.url, MODEL, baseline.cases[n :: len(gateways)], LONG_STREAMS)
+            for n, (name, gateway) in enumerate(gateways.items())
+        }
+        wait_until(lambda: all(it.begun() == LONG_STREAMS for it in streams.values()), 60, "the long streams begin")
         crash_with_a_request(victim, cluster.engines["prefill-0"])
         wait_until(lambda: not victim.process.is_running(), 60, f"{VICTIM} exits")
         victim.process.kill()
@@ -143,16 +153,15 @@ def lose_an_engine(
             load.stop()
     for name, gateway in gateways.items():
         answers = loads[name].wait(limit_s(AT_ONCE_MEANWHILE))
-        # Only streams that the engine had begun cannot be retried.
-        lost = [
-            it for it in served_by(victim, answers) if it.error and it.request.stream
-        ]
-        row(f"responses during the crash, {name}", len(answers) - len(lost))
-        compare([answer for answer in answers if answer not in lost], expected)
+        row(f"responses during the crash, {name}", len(answers))
+        compare(answers, expected)
         row("  retries", gateway.metric(retries) - before[name])
-        row("  streams that broke off with the engine", len(lost))
         row("  served by the restarted engine", len(served_by(engine, answers)))
+        row(f"long streams during the crash, {name}", LONG_STREAMS)
+        check_streams(gateway, baseline, streams[name].wait())
         wait_until(gateway.is_idle, IDLE_S, f"no requests are in flight, {name}")
+    if not any(("failure", "moved") in gateway.moves() for gateway in gateways.values()):
+        raise RuntimeError("no stream was continued after the crash")
 
 
 def check_disaggregated(cluster: Cluster, count: int) -> None:

@@ -5,6 +5,7 @@ equally likely by the reference's logprobs, either is accepted. Any other differ
 an error.
 """
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from os.path import commonprefix
 
@@ -57,10 +58,12 @@ def _with_end(text: str, finish: str | None) -> str:
     return text + END if finish == "stop" else text
 
 
-def query_reference(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -> Reference:
-    """Queries an engine directly. The engine must be idle."""
-    # Avoid cache hits on KV that came from another engine.
-    own_cache = {"cache_salt": "alone"}
+def query_reference(
+    client: openai.OpenAI, prompt: Prompt, model: str = MODEL, options: Mapping[str, object] | None = None
+) -> Reference:
+    """Queries an engine directly, which must be idle. `options` override fields of the body."""
+    # The salt avoids cache hits on KV that came from another engine.
+    more = {"cache_salt": "alone", **(options or {})}
     if prompt.chat:
         chat = client.chat.completions.create(
             model=model,
@@ -69,7 +72,7 @@ def query_reference(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -
             temperature=0,
             logprobs=True,
             top_logprobs=CANDIDATES,
-            extra_body=own_cache,
+            extra_body=more,
         ).choices[0]
         assert chat.logprobs and chat.logprobs.content
         tokens = [
@@ -88,7 +91,7 @@ def query_reference(client: openai.OpenAI, prompt: Prompt, model: str = MODEL) -
         max_tokens=MAX_TOKENS,
         temperature=0,
         logprobs=CANDIDATES,
-        extra_body=own_cache,
+        extra_body=more,
     ).choices[0]
     found = choice.logprobs
     assert found and found.tokens and found.token_logprobs and found.top_logprobs

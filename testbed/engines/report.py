@@ -24,6 +24,8 @@ TITLES = {
 # Label, colour and dashes.
 LINES = {
     "seam": ("Seam", "#0072b2", "-"),
+    "failures": ('Seam, resume = "failures"', "#56b4e9", "--"),
+    "no_fault": ("Seam, no fault", "#009e73", ":"),
     "without": ("Seam, the good engine alone", "#555555", ":"),
     "cache_aware": ("vllm-router, cache_aware", "#d55e00", "--"),
     "round_robin": ("vllm-router, round_robin", "#e69f00", "-."),
@@ -43,16 +45,21 @@ def after(played: Played, seconds: float) -> list[Answer]:
     return sent(played, seconds / 2 + STEP_S, math.inf)
 
 
+def caught(played: Played, seconds: float) -> list[Answer]:
+    """The responses that were in flight when the fault began, or were sent before a gateway could detect it."""
+    return [one for one in sent(played, 0, seconds / 2 + STEP_S) if one.sent_s + one.took_s > seconds / 2]
+
+
 def latency(answers: Sequence[Answer], share: float) -> float:
     """Returns a quantile of the responses' durations, in seconds."""
     return quantile((one.took_s for one in answers), share)
 
 
 def row(name: str, played: Played, seconds: float) -> str:
-    halves = [
-        " / ".join(f"{latency(half, share):.2f}" for share in (0.5, 0.9, 0.99))
-        + f" ({len(half)})"
-        for half in (sent(played, 0, seconds / 2), after(played, seconds))
+    groups = sent(played, 0, seconds / 2), caught(played, seconds), after(played, seconds), sent(played, 0, math.inf)
+    cells = [
+        " / ".join(f"{latency(group, share):.2f}" for share in (0.5, 0.9, 0.99)) + f" ({len(group)})"
+        for group in groups
     ]
     means = [statistics.mean(one.took_s for one in answers) for answers in played]
     mean = f"{statistics.mean(means):.2f}"
@@ -60,7 +67,7 @@ def row(name: str, played: Played, seconds: float) -> str:
         error = statistics.stdev(means) / math.sqrt(len(means))
         mean += f" ± {STUDENT[len(means) - 2] * error:.2f}"
     failed = sum(one.error is not None for one in chain(*played))
-    return f"| {LINES[name][0]} | {' | '.join(halves)} | {mean} | {failed} |"
+    return f"| {LINES[name][0]} | {' | '.join(cells)} | {mean} | {failed} |"
 
 
 def first_tokens(rounds: Rounds) -> Rounds:
@@ -74,8 +81,9 @@ def first_tokens(rounds: Rounds) -> Rounds:
 def table(what: str, rounds: Rounds, seconds: float) -> str:
     head = [
         f"{what} in seconds, p50 / p90 / p99 (requests); 95 % interval of rounds",
-        f"| gateway | first half | second, from {STEP_S} s on | mean of all | failed |",
-        "| --- | --- | --- | --- | --- |",
+        "Of fewer than 100 requests, p99 is the slowest.",
+        f"| gateway | first half | caught by the fault | second, from {STEP_S} s on | all | mean of all | failed |",
+        "| --- | --- | --- | --- | --- | --- | --- |",
     ]
     return "\n".join(head + [row(*each, seconds) for each in rounds.items()])
 

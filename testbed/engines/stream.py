@@ -15,7 +15,6 @@ from engines import MODEL
 # Each is one token.
 WORDS = ["government", "information", "development", "university", "environment"]
 PROMPT_WORDS = 100
-ANSWER_TOKENS = 24
 TIMEOUT_S = 120
 # Sent before the clock starts, so that the engines have connected to each other.
 WARM_UP = 4
@@ -39,6 +38,7 @@ async def play(
     seed: int,
     rate: float,
     seconds: float,
+    tokens: int,
     fault: Callable[[], Awaitable[None]],
 ) -> list[Answer]:
     """The fault runs from half way until the end. A seed gives the same arrivals."""
@@ -54,23 +54,23 @@ async def play(
         timeout=aiohttp.ClientTimeout(total=TIMEOUT_S),
         connector=aiohttp.TCPConnector(limit=0),
     ) as client:
-        await asyncio.gather(*(ask(client, draw, 0) for _ in range(WARM_UP)))
+        await asyncio.gather(*(ask(client, draw, tokens, 0) for _ in range(WARM_UP)))
         faulty = asyncio.create_task(half_way())
-        answers = await asyncio.gather(*(ask(client, draw, at) for at in arrivals))
+        answers = await asyncio.gather(*(ask(client, draw, tokens, at) for at in arrivals))
         if not faulty.cancel():
             faulty.result()
         return answers
 
 
 async def ask(
-    client: aiohttp.ClientSession, draw: random.Random, after_s: float
+    client: aiohttp.ClientSession, draw: random.Random, tokens: int, after_s: float
 ) -> Answer:
     # A unique first word avoids cache hits from another gateway's round.
     words = [uuid.uuid4().hex[:6], *draw.choices(WORDS, k=PROMPT_WORDS)]
     body = {
         "model": MODEL,
         "prompt": " ".join(words),
-        "max_tokens": ANSWER_TOKENS,
+        "max_tokens": tokens,
         "ignore_eos": True,
         "temperature": 0,
         "stream": True,
@@ -80,6 +80,9 @@ async def ask(
     try:
         async with client.post("/v1/completions", json=body) as reply:
             line = await reply.content.readline()
+            # Seam sends empty lines as keep-alives while the first token is late.
+            while line.isspace():
+                line = await reply.content.readline()
             answer.first_s = round(time.monotonic() - began, 3)
             text = (line + await reply.content.read()).decode(errors="replace")
         if reply.status != 200 or '"length"' not in text:

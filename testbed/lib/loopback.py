@@ -6,6 +6,7 @@ import socket
 import urllib.error
 import urllib.request
 from collections.abc import Mapping
+from http.client import HTTPException
 from typing import Any
 
 HOST = "127.0.0.1"
@@ -48,7 +49,7 @@ def get(url: str, timeout: float = 5) -> str | None:
         with open_url(url, timeout=timeout) as response:
             body: bytes = response.read()
             return body.decode() if response.status == 200 else None
-    except OSError:
+    except (OSError, HTTPException):
         return None
 
 
