@@ -33,7 +33,6 @@ use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
     Request, ResumePlan, Route, Step, StepResult, Target, Usage, response_key,
 };
-use crate::engines::EngineKind;
 
 /// A queued request polls for capacity at least this often, because backoff expiry sends no notification.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -322,9 +321,9 @@ impl Proxy {
             }
         }
         self.accounting.first_byte(parts.status);
-        let adapter = self.responder.as_ref().and_then(|target| target.engine.kind).map(EngineKind::adapter);
+        let kind = self.responder.as_ref().and_then(|target| target.engine.kind);
         let plan = plan.filter(|_| parts.status.is_success() && headers::is_stream(&parts.headers));
-        let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(adapter)?, plan))));
+        let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?, plan))));
         if let Some(caller) = Arc::get_mut(&mut self.caller) {
             // A stream may last for minutes, so it keeps no more of its request than a continuation needs.
             let is_resumable = matches!(plan, Some(Ok(_)));

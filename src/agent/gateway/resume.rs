@@ -13,8 +13,9 @@ use std::time::Duration;
 use axum::BoxError;
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::accounting::Ending;
 use super::stream_start::ABORTED;
@@ -22,6 +23,7 @@ use super::upstream::{Breakage, Read, Upstream};
 use crate::cores::routing::{
     Attempt, Input, Interruption, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict,
 };
+use crate::io::config::GatewayOptions;
 use continuation::Continuation;
 use migrate::WarmUp;
 
@@ -44,7 +46,42 @@ pub(super) struct ResumableStream {
     ready: VecDeque<Result<Bytes, String>>,
     next_review: Instant,
     warm_up: Option<Box<WarmUp>>,
+    /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
+    is_pinned: bool,
     is_closed: bool,
+}
+
+/// The futures of a move are boxed, because every stream would otherwise have their size.
+enum State {
+    Flowing(Box<ResumableStream>),
+    /// The stream has broken. Holds the interval between keep-alives, which is zero if there are none.
+    Recovering(BoxFuture<'static, Box<ResumableStream>>, Duration),
+}
+
+impl State {
+    async fn next(mut self) -> Option<(Result<Bytes, BoxError>, Self)> {
+        loop {
+            self = match self {
+                Self::Flowing(mut stream) => match stream.next().await {
+                    Ok(item) => return Some((item?, Self::Flowing(stream))),
+                    Err(breakage) => {
+                        let interval = stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive);
+                        let recovered = async move {
+                            stream.recover(breakage).await;
+                            stream
+                        };
+                        Self::Recovering(Box::pin(recovered), interval)
+                    }
+                },
+                Self::Recovering(recovered, Duration::ZERO) => Self::Flowing(recovered.await),
+                Self::Recovering(mut recovered, interval) => match timeout(interval, &mut recovered).await {
+                    Ok(stream) => Self::Flowing(stream),
+                    // An empty line, because not every client can skip a comment.
+                    Err(_) => return Some((Ok(Bytes::from_static(b"\n")), Self::Recovering(recovered, interval))),
+                },
+            };
+        }
+    }
 }
 
 impl ResumableStream {
@@ -58,25 +95,28 @@ impl ResumableStream {
             held: VecDeque::new(),
             ready: VecDeque::new(),
             warm_up: None,
+            is_pinned: false,
             is_closed: false,
         });
-        Body::from_stream(futures_util::stream::unfold(stream, async |mut stream| Some((stream.next().await?, stream))))
+        Body::from_stream(futures_util::stream::unfold(State::Flowing(stream), State::next))
     }
 
-    async fn next(&mut self) -> Option<Result<Bytes, BoxError>> {
+    /// The next item for the client; `None` at the end.
+    async fn next(&mut self) -> Result<Option<Result<Bytes, BoxError>>, Breakage> {
         loop {
             match self.ready.pop_front() {
-                Some(Ok(bytes)) => return Some(Ok(bytes)),
+                Some(Ok(bytes)) => return Ok(Some(Ok(bytes))),
                 Some(Err(error)) => {
                     // The server writes what it has buffered only when the body is pending.
                     tokio::task::yield_now().await;
-                    return Some(Err(error.into()));
+                    return Ok(Some(Err(error.into())));
                 }
-                None if self.is_closed => return None,
+                None if self.is_closed => return Ok(None),
                 None => {}
             }
             if self.held.is_empty() && self.upstream.last_frame_at >= self.next_review {
-                self.review().await;
+                // The time since the last frame is the client's, who may have been slow to take it.
+                self.review(Duration::ZERO).await;
                 continue;
             }
             let read = match self.held.pop_front() {
@@ -84,13 +124,8 @@ impl ResumableStream {
                 None => self.upstream.read().await,
             };
             match read {
-                Read::Silence => self.review().await,
-                read => {
-                    if let Err(breakage) = self.accept(read) {
-                        // The futures of a move are boxed, because every stream would otherwise have their size.
-                        Box::pin(self.recover(breakage)).await;
-                    }
-                }
+                Read::Silence => self.review(self.upstream.last_frame_at.elapsed()).await,
+                read => self.accept(read)?,
             }
         }
     }
@@ -107,11 +142,8 @@ impl ResumableStream {
                 result.map_err(breakage_of)
             }
             Read::Silence => Ok(()),
-            Read::End if self.transcript.obstacle().is_none() && !self.transcript.is_finished() => {
-                Err(Breakage::new(Ending::EngineDisconnected, "the stream ended before its last token"))
-            }
             Read::End => {
-                let rest = self.transcript.take_partial();
+                let rest = self.transcript.end().map_err(|why| Breakage::new(Ending::EngineDisconnected, why))?;
                 self.send(rest);
                 self.close(Ending::Complete);
                 Ok(())
@@ -153,16 +185,19 @@ impl ResumableStream {
     }
 
     /// Moves the stream if the router wants that.
-    async fn review(&mut self) {
+    async fn review(&mut self, silence: Duration) {
         let proxy = &self.upstream.proxy;
         self.next_review = Instant::now() + REVIEW_INTERVAL;
         if let Some(warm_up) = self.warm_up.take_if(|warm_up| warm_up.is_over()) {
             return Box::pin(self.finish_warm_up(*warm_up)).await;
         }
-        let can_move = self.warm_up.is_none() && self.transcript.obstacle().is_none() && !self.transcript.is_finished();
-        let silent_ms = self.upstream.last_frame_at.elapsed().as_millis() as u64;
+        let can_move = !self.is_pinned
+            && self.warm_up.is_none()
+            && self.transcript.obstacle().is_none()
+            && !self.transcript.is_finished();
+        let silent_ms = silence.as_millis() as u64;
         if can_move && proxy.gateway.cores.router.read_router(|router| router.needs_review(proxy.id, silent_ms)) {
-            match self.ask_router() {
+            match self.ask_router(silent_ms) {
                 Verdict::Move(granted) => Box::pin(self.migrate(granted)).await,
                 Verdict::Wait => self.next_review = Instant::now() + WAITING_REVIEW_INTERVAL,
                 Verdict::Stay | Verdict::Refuse(_) => {}
@@ -170,13 +205,13 @@ impl ResumableStream {
         }
     }
 
-    fn ask_router(&self) -> Verdict {
+    fn ask_router(&self, silent_ms: u64) -> Verdict {
         let (proxy, output_tokens) = (&self.upstream.proxy, self.transcript.output_tokens());
         let progress = Progress {
             tokens: self.transcript.ids().len() as u64,
             output_tokens: output_tokens as u64,
             remaining_tokens: self.plan.remaining_tokens(output_tokens),
-            silent_ms: self.upstream.last_frame_at.elapsed().as_millis() as u64,
+            silent_ms,
         };
         match proxy.gateway.cores.router.step(Input::Review(proxy.id, progress)) {
             Some(Output::Reviewed(_, verdict)) => verdict,

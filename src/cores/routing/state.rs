@@ -262,7 +262,7 @@ impl RequestState {
                 fleet.record_model(&self.demand, target);
             }
         }
-        // Free the block hashes: a stream may last for minutes, and will not be routed again.
+        // A stream may last for minutes, and its continuation would bring its own hashes.
         self.demand.blocks = Blocks::default();
     }
 

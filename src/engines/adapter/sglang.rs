@@ -1,4 +1,5 @@
 //! The SGLang adapter: reads `/ready`, `/v1/loads`, `/metrics` and `/server_info`.
+//! Its error responses are read in `engines/error_responses.rs`.
 
 use serde::Deserialize;
 use serde_json::Value;

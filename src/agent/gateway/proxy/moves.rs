@@ -93,8 +93,9 @@ impl Proxy {
     /// Adds the attempts of a request that has ended to the client's record.
     pub(super) fn record_trace(&self, output: Option<Output>) {
         let Some(Output::Routed(_, mut trace)) = output else { return };
-        if let Some(last) = trace.attempts.last_mut().filter(|_| self.is_over && self.accounting.is_continuation()) {
-            last.failed.get_or_insert_with(|| format!("{}its response had not begun", Attempt::NOT_USED));
+        for attempt in trace.attempts.iter_mut().filter(|_| self.is_over && self.accounting.is_continuation()) {
+            let why = attempt.failed.as_deref().unwrap_or("its response had not begun");
+            attempt.failed = Some([Attempt::NOT_USED, why].concat());
         }
         self.accounting.add_trace(trace);
     }

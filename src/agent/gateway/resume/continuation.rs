@@ -68,7 +68,7 @@ impl Continuation {
                     }
                 }
                 Read::Silence => {}
-                Read::End => return Err(broken(Ending::EngineDisconnected, "the stream ended before its last token")),
+                Read::End => return Err(broken(Ending::EngineDisconnected, "the stream ended before its last event")),
                 Read::Broken(breakage) => return Err(Unusable::Broken(breakage)),
             }
         }

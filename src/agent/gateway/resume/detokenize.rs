@@ -6,32 +6,40 @@ use axum::http::Method;
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE};
 use http_body_util::Full;
 use serde::Deserialize;
+use tokio::time::{Instant, sleep};
 
 use super::super::proxy::Proxy;
 use super::super::{headers, identity};
 use crate::agent::http::{self, NewConnection};
-use crate::cores::routing::{Contact, Cut, Transcript};
+use crate::cores::routing::{Contact, Cut, CutSearch};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const MAX_RESPONSE: usize = 1 << 20;
 
-/// The point from which another engine can continue the stream of `proxy`.
+/// Completes the search for the point from which another engine can continue the stream of `proxy`. Engines that fail
+/// are asked again until `patience` has passed.
 ///
 /// # Errors
-/// The reason why there is none.
-pub(super) async fn find_cut(proxy: &Proxy, transcript: &Transcript) -> Result<Cut, String> {
-    let Some(mut search) = transcript.search()? else { return Ok(Cut::default()) };
-    let mut error = "no other engine is up that could continue it".to_owned();
-    for engine in proxy.gateway.cores.router.read_router(|router| router.tokenizers(proxy.id)) {
-        error = loop {
-            match detokenize(proxy, &engine, search.tokens()).await.map(|text| search.advance(&text)) {
-                Ok(Some(cut)) => return Ok(cut?),
-                Ok(None) => {}
-                Err(error) => break format!("POST /detokenize on {} failed: {error}", engine.name),
-            }
-        };
+/// The reason why there is no such point.
+pub(super) async fn find_cut(proxy: &Proxy, search: Option<CutSearch>, patience: Duration) -> Result<Cut, String> {
+    let Some(mut search) = search else { return Ok(Cut::default()) };
+    let (began, mut error) = (Instant::now(), "no other engine is up that could continue it".to_owned());
+    loop {
+        for engine in proxy.gateway.cores.router.read_router(|router| router.tokenizers(proxy.id)) {
+            error = loop {
+                match detokenize(proxy, &engine, search.tokens()).await.map(|text| search.advance(&text)) {
+                    Ok(Some(cut)) => return Ok(cut?),
+                    Ok(None) => {}
+                    Err(error) => break format!("POST /detokenize on {} failed: {error}", engine.name),
+                }
+            };
+        }
+        if began.elapsed() >= patience {
+            return Err(error);
+        }
+        sleep(RETRY_PAUSE).await;
     }
-    Err(error)
 }
 
 async fn detokenize(proxy: &Proxy, engine: &Contact, tokens: &[u32]) -> Result<String, String> {

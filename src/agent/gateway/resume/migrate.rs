@@ -1,5 +1,5 @@
 //! Moves a stream that still flows. Its engine goes on generating until the continuation has caught up, so a move that
-//! fails or is too slow loses nothing.
+//! fails or is too slow loses no token.
 //!
 //! Sampling makes the two engines' tokens differ, so the client can have only one's. The old engine's are therefore
 //! held back from the cut on, and passed on if the move is abandoned.
@@ -7,17 +7,19 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::super::upstream::{Read, Upstream};
-use super::continuation::Continuation;
+use super::continuation::{Continuation, Unusable};
 use super::{ResumableStream, detokenize};
-use crate::cores::routing::{Attempt, Cause, Cut, Input, Move, MoveCause, glance};
+use crate::cores::routing::{Attempt, Cause, Cut, Input, Mismatch, Move, MoveCause, glance};
 
 /// A continuation gets this long to catch up, plus `TIMEOUT_FACTOR` times its expected delay.
-const MIN_TIMEOUT: Duration = Duration::from_secs(5);
+const MIN_TIMEOUT: Duration = Duration::from_secs(3);
 const TIMEOUT_FACTOR: u64 = 4;
+/// The client waits while the cut is found, so a slow tokenizer ends the move.
+const CUT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The limit on the old engine's frames that are held back, in bytes. Beyond it, they wait in the connection.
 const MAX_HELD_BYTES: usize = 1 << 20;
 
@@ -58,7 +60,7 @@ impl ResumableStream {
         let cut = Cut::after(self.transcript.output_tokens());
         let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut);
         let task = proxy.gateway.cores.runtime.spawn(async move {
-            let started = tokio::time::timeout(limit, started).await.map_err(|_| "the prompt took too long")??;
+            let started = timeout(limit, started).await.map_err(|_| "the prompt took too long")??;
             started.upstream.proxy.end_attempt(format!("{}it only filled the cache for the move", Attempt::NOT_USED));
             Ok(())
         });
@@ -75,14 +77,18 @@ impl ResumableStream {
 
     /// Returns a continuation that has caught up with the old engine.
     async fn race(&mut self, granted: &Move) -> Result<Continuation, String> {
-        let cut = detokenize::find_cut(&self.upstream.proxy, &self.transcript).await?;
+        let found = detokenize::find_cut(&self.upstream.proxy, self.transcript.search()?, Duration::ZERO);
+        let cut = timeout(CUT_TIMEOUT, found).await.map_err(|_| "POST /detokenize took too long")??;
         let started = Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut);
         let (old_tokens, mut continuation) = (AtomicUsize::new(self.transcript.output_tokens()), None);
         let caught_up = async {
             let continuation: &mut Continuation = continuation.insert(started.await?);
             let mut target = cut.tokens;
             loop {
-                continuation.reach(target).await.map_err(|unusable| unusable.detail())?;
+                continuation.reach(target).await.map_err(|unusable| {
+                    self.is_pinned |= matches!(unusable, Unusable::Mismatch(Mismatch::Prompt | Mismatch::Parser));
+                    unusable.detail()
+                })?;
                 target = old_tokens.load(Ordering::Relaxed);
                 // Only a faster engine can catch up. The others are needed because the old one is about to go.
                 let transcript = &continuation.transcript;

@@ -2,19 +2,18 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::super::accounting::Ending;
 use super::super::upstream::Breakage;
 use super::continuation::{Continuation, Unusable};
 use super::{ResumableStream, detokenize};
-use crate::cores::routing::{Attempt, Cause, Mismatch, MoveCause, Verdict};
-use crate::engines::error_responses::status_of;
+use crate::cores::routing::{Attempt, Cause, Cut, CutSearch, Mismatch, MoveCause, Verdict};
 
 /// How often a broken stream asks for its turn in the move budget.
 const BUDGET_POLL: Duration = Duration::from_millis(25);
-/// The least time for which it asks, however short `gateway.wait` is.
-const MIN_BUDGET_WAIT: Duration = Duration::from_secs(5);
+/// How long it keeps asking for the text of its last tokens. The other engines are busiest just after a failure.
+const TOKENIZER_PATIENCE: Duration = Duration::from_secs(10);
 /// The continuations that are sampled until one begins with the text that the client already has.
 const MAX_SAMPLES: usize = 4;
 
@@ -45,18 +44,18 @@ impl ResumableStream {
         self.close(breakage.ending);
     }
 
+    async fn find_cut(&self, needs_overlap: bool) -> Result<Cut, NotResumed> {
+        let search = self.transcript.search().map_err(|why| (why.to_owned(), "refused"))?;
+        let search = if needs_overlap { search.map(CutSearch::with_overlap) } else { search };
+        detokenize::find_cut(&self.upstream.proxy, search, TOKENIZER_PATIENCE).await.map_err(|why| (why, "failed"))
+    }
+
     /// If a continuation fails too, `breakage` becomes that failure.
     async fn resume(&mut self, breakage: &mut Breakage) -> Result<(), NotResumed> {
-        let refused = |why: &str| (why.to_owned(), "refused");
-        let error = breakage.event.as_ref().and_then(|event| serde_json::from_slice(event).ok());
-        if error.is_some_and(|error| status_of(&error) < 500) {
-            return Err(refused("the engine found the request at fault"));
-        }
-        self.transcript.obstacle().map_or(Ok(()), |why| Err(refused(why)))?;
+        self.transcript.obstacle().map_or(Ok(()), |why| Err((why.to_owned(), "refused")))?;
         self.upstream.proxy.mark_broken(breakage.ending.cause());
         self.await_budget().await?;
-        let cut = detokenize::find_cut(&self.upstream.proxy, &self.transcript).await.map_err(|why| (why, "failed"))?;
-        let mut samples = 0;
+        let (mut cut, mut samples) = (self.find_cut(false).await?, 0);
         loop {
             let started = Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut);
             let mut continuation = started.await.map_err(|why| (why, "failed"))?;
@@ -66,11 +65,14 @@ impl ResumableStream {
                 return Ok(());
             };
             let cause = match unusable {
-                Unusable::Mismatch(why @ (Mismatch::Text | Mismatch::Parser)) => {
+                Unusable::Mismatch(why @ (Mismatch::Text | Mismatch::Channel | Mismatch::Parser)) => {
                     continuation.upstream.proxy.end_attempt(format!("{}{why}", Attempt::NOT_USED));
                     samples += 1;
-                    if why == Mismatch::Parser || samples == MAX_SAMPLES {
-                        return Err((why.to_string(), "failed"));
+                    drop(continuation);
+                    match why {
+                        Mismatch::Text if samples < MAX_SAMPLES => {}
+                        Mismatch::Channel if samples == 1 => cut = self.find_cut(true).await?,
+                        _ => return Err((why.to_string(), "failed")),
                     }
                     continue;
                 }
@@ -86,17 +88,13 @@ impl ResumableStream {
         }
     }
 
+    /// Needs no timeout: the moves ahead end or lose their claims, and a late engine soon counts as up or down.
     async fn await_budget(&self) -> Result<(), NotResumed> {
-        let limit = self.upstream.proxy.gateway.configured(|config| config.wait).max(MIN_BUDGET_WAIT);
-        let began = Instant::now();
         loop {
-            match self.ask_router() {
+            match self.ask_router(0) {
                 Verdict::Move(_) => return Ok(()),
                 Verdict::Refuse(why) => return Err((why.to_owned(), "refused")),
-                Verdict::Wait | Verdict::Stay if began.elapsed() < limit => sleep(BUDGET_POLL).await,
-                Verdict::Wait | Verdict::Stay => {
-                    return Err((format!("the other engines had no capacity for {} s", limit.as_secs()), "failed"));
-                }
+                Verdict::Wait | Verdict::Stay => sleep(BUDGET_POLL).await,
             }
         }
     }

@@ -178,8 +178,13 @@ impl Fleet {
     /// engines however busy they are, because their purpose is to keep such prompts away from the streams. For the same
     /// reason, this records the wait that a local request avoids, which still counts toward spreading its prefix among
     /// the prefill engines.
-    pub(in crate::cores::routing) fn try_locally(&mut self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
-        let (policy, excluded, half) = (Policy::Seam, &Exclusions::default(), demand.block_tokens.div_ceil(2).max(1));
+    pub(in crate::cores::routing) fn try_locally(
+        &mut self,
+        now: Mono,
+        demand: &Demand,
+        excluded: &Exclusions,
+    ) -> Option<(u64, u64)> {
+        let (policy, half) = (Policy::Seam, demand.block_tokens.div_ceil(2).max(1));
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
         decodes.flat_map(|engine| &engine.endpoints).find(|rank| rank.prefixes.has_at_least(&demand.blocks, half))?;
         let local = self.choose_aggregated(now, demand, true, policy, excluded).ok()?;

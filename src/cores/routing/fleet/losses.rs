@@ -17,7 +17,7 @@ const MEDIA_TIMEOUT_FACTOR: u64 = 4;
 const MIN_LOST_AFTER_MS: u64 = 5_000;
 
 impl Fleet {
-    fn watched(&self, endpoint: EndpointId) -> Option<&Engine> {
+    pub(super) fn watched(&self, endpoint: EndpointId) -> Option<&Engine> {
         self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())
     }
 

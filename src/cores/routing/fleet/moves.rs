@@ -29,6 +29,8 @@ const MAX_TOKENIZERS: usize = 3;
 pub(in crate::cores::routing) enum Trouble {
     /// The engine or the rank is dead or stuck.
     Down(State),
+    /// The stream is silent, and the engine's status is unknown because its agent is gone.
+    Unwatched,
     /// The endpoint generates nothing, but passes its health checks.
     Stalled,
     /// An operator wants the engine empty at once.
@@ -48,12 +50,16 @@ pub(in crate::cores::routing) struct Offer {
     pub(in crate::cores::routing) delay_ms: u64,
     pub(in crate::cores::routing) token_ms: Option<f64>,
     pub(in crate::cores::routing) is_degraded: bool,
+    /// The endpoint that computes the prompt has a prefix cache.
+    pub(in crate::cores::routing) keeps_prompts: bool,
 }
 
 impl Fleet {
     /// The reason to leave `target` for a stream that has had no byte for `silent_ms`, if there is one.
     pub(in crate::cores::routing) fn trouble(&self, target: &Target, silent_ms: u64) -> Option<Trouble> {
-        let engine = self.engine(target.endpoint.engine).filter(|it| it.is_watched() || it.is_removed())?;
+        let Some(engine) = self.watched(target.endpoint) else {
+            return (silent_ms >= STALL_MS).then_some(Trouble::Unwatched);
+        };
         let rank = engine.endpoints.get(usize::from(target.endpoint.rank))?;
         // A request that selected none of several ranks may be on any of them.
         let own = Some(rank).filter(|_| target.rank.is_some() || engine.endpoints.len() == 1);
@@ -109,7 +115,7 @@ impl Fleet {
         origin: &Target,
         turn: u64,
     ) -> Vec<Arc<Contact>> {
-        let fits = |engine: &&Engine| engine.is_available() && engine.serves(demand) && self.is_alike(origin, engine);
+        let fits = |engine: &&Engine| engine.is_up() && engine.serves(demand) && self.is_alike(origin, engine);
         let mut engines: Vec<&Engine> = self.engines.iter().filter(fits).collect();
         let first = turn.checked_rem(engines.len() as u64).unwrap_or(0);
         engines.rotate_left(first as usize);
@@ -159,6 +165,7 @@ impl Fleet {
             delay_ms: (prefill_us + pick.cost.delay_us()) / 1_000,
             token_ms: pick.endpoint.token_time.ms(),
             is_degraded: pick.tier.is_degraded,
+            keeps_prompts: prefill_us > 0 || pick.engine.keeps_prompts(),
         })
     }
 }

@@ -7,10 +7,11 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 
 use super::{BadBody, Request, member, string};
+use crate::cores::routing::demand::hash_of;
+use crate::cores::routing::prefix::tokens_of;
 use crate::cores::routing::resume::StreamOptions;
-use crate::cores::routing::{Demand, Route, Transcript};
-use crate::engines::adapter::Adapter;
-use crate::engines::{Feature, Features};
+use crate::cores::routing::{Blocks, Demand, Route, Transcript};
+use crate::engines::{EngineKind, Feature, Features};
 
 const STRUCTURED: &str = "it asks for structured output, whose grammar would start again";
 const PENALTY: &str = "it has a penalty that counts only output tokens";
@@ -158,12 +159,13 @@ fn is_set(json: &str) -> bool {
 }
 
 impl ResumePlan {
-    /// The transcript for the request's stream from an engine with this adapter.
+    /// The transcript for the request's stream from an engine of this kind.
     ///
     /// # Errors
     /// That kind of engine streams no token ids on the request's route.
-    pub(crate) fn transcript(&self, adapter: Option<&Adapter>) -> Result<Transcript, &'static str> {
-        let streams = adapter.map(|it| &it.token_streams).filter(|it| it.routes.contains(&self.demand.route.path()));
+    pub fn transcript(&self, kind: Option<EngineKind>) -> Result<Transcript, &'static str> {
+        let streams =
+            kind.map(|it| &it.adapter().token_streams).filter(|it| it.routes.contains(&self.demand.route.path()));
         let streams = streams.ok_or("this kind of engine streams no token ids on its route")?;
         let lag_chars = if streams.lags_by_stop_length { self.options.lag_chars } else { 0 };
         let mut transcript = Transcript::new(StreamOptions { lag_chars, ..self.options.clone() });
@@ -186,7 +188,7 @@ impl ResumePlan {
     /// The memory of the kept fields, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.members.len()
+        self.members.len() + size_of_val(&*self.demand.blocks)
     }
 
     /// The request that continues from `ids`, of which the last `output_tokens` are output.
@@ -206,15 +208,28 @@ impl ResumePlan {
         };
         let mut request = Request::parse(route, Bytes::from(format!("{{{}{limits}{prompt}}}", self.members)))?;
         let (tokens, prompt_tokens) = (ids.len() as u64, ids.len().saturating_sub(output_tokens) as u64);
-        // It keeps the hashes of the original prompt, so that it is routed to an endpoint that has those cached.
         request.demand = Demand {
             tokens,
             block_tokens: self.demand.block_tokens * tokens / prompt_tokens.max(1),
+            blocks: self.blocks(ids, prompt_tokens),
             is_text: false,
             max_output_tokens: remaining,
             ..self.demand.clone()
         };
         request.chat_token_ids = (route == Route::Chat).then(|| list.into());
         Ok(request)
+    }
+
+    /// The hashes of the original prompt, which lead to an endpoint that has it cached, followed by hashes of the other
+    /// ids, which lead a second continuation to the endpoint of the first.
+    fn blocks(&self, ids: &[u32], prompt_tokens: u64) -> Blocks {
+        let Demand { blocks, block_tokens, fingerprint, .. } = &self.demand;
+        let boundary = |count| (tokens_of(count) * prompt_tokens / (*block_tokens).max(1)) as usize;
+        let mut last = *fingerprint;
+        let further = (blocks.len()..).map_while(|at| {
+            last = hash_of((last, ids.get(boundary(at)..boundary(at + 1)).filter(|block| !block.is_empty())?));
+            Some(last)
+        });
+        blocks.iter().copied().chain(further).collect()
     }
 }

@@ -65,6 +65,7 @@ pub struct CutSearch {
     earliest: usize,
     tail: String,
     withholding: Withholding,
+    needs_overlap: bool,
     alignment: Option<Alignment>,
 }
 
@@ -92,8 +93,15 @@ impl CutSearch {
             earliest: candidate.saturating_sub(rewind),
             tail: tail.text.clone(),
             withholding,
+            needs_overlap: false,
             alignment: None,
         }
+    }
+
+    /// Looks only for a cut after which the continuation has to repeat some of the client's text.
+    #[must_use]
+    pub fn with_overlap(self) -> Self {
+        Self { needs_overlap: true, ..self }
     }
 
     /// The tokens whose text is needed next.
@@ -127,11 +135,22 @@ impl CutSearch {
     }
 
     fn align(&self, text: &str) -> Option<Alignment> {
-        let released = text.strip_suffix(last_chars(text, self.withholding.lag_chars))?;
-        let mut endings = MATCHED_CHARS.into_iter().map(|count| last_chars(&self.tail, count));
-        let delivered = endings.find_map(|ending| Some(released.rfind(ending)? + ending.len()))?;
-        let is_only_lag = self.withholding.is_plain && delivered == released.len();
-        Some(Alignment { text: text.to_owned(), delivered, limit: if is_only_lag { text.len() } else { delivered } })
+        let Withholding { lag_chars, is_plain, .. } = self.withholding;
+        let released = text.strip_suffix(last_chars(text, lag_chars))?;
+        let [long, short] = MATCHED_CHARS.map(|count| last_chars(&self.tail, count));
+        // The stream leaves out special tokens, which the text has, so the long ending may be missing or come early.
+        let is_complete = is_plain && lag_chars == 0 && text.ends_with(last_chars(&self.tail, 1));
+        let unique = || released.rfind(short).filter(|at| released.find(short) == Some(*at)).map(|at| at + short.len());
+        let delivered = match is_complete {
+            true => text.len(),
+            false => released.rfind(long).map(|at| at + long.len()).or_else(unique)?,
+        };
+        let limit = match is_plain && delivered == released.len() {
+            _ if self.needs_overlap => delivered.saturating_sub(1),
+            true => text.len(),
+            false => delivered,
+        };
+        Some(Alignment { text: text.to_owned(), delivered, limit })
     }
 
     /// Whether `text` ends with the beginning of a stop string.

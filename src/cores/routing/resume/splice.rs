@@ -20,6 +20,10 @@ pub enum Mismatch {
     /// The engine has sampled other text than the client already has. Another attempt may match.
     #[error("the new text differs from the last characters that the client has")]
     Text,
+    /// The engine has gone on with content after reasoning, or the reverse. Either the reasoning ended exactly at the
+    /// cut, or its parser does not know where it is. A cut with an overlap tells the two apart.
+    #[error("the engine did not continue the reasoning or the content that the client had last")]
+    Channel,
     /// The engine's reasoning or tool parser cannot start in the middle of a response.
     #[error("the engine's output parser did not continue from the middle of the response")]
     Parser,
@@ -65,14 +69,8 @@ impl Splice {
         match (self.channel, first_text) {
             // Nothing has gone to the client yet, so this is an ordinary response.
             (None, _) => {}
-            (Some(before), Some(now)) => {
-                // The token that ends the reasoning has no text.
-                let has_ended_reasoning = now == Channel::Content && self.silent_tokens > 0;
-                if now != before && !(has_ended_reasoning && self.overlap.is_empty()) {
-                    return Err(if has_ended_reasoning { Mismatch::Text } else { Mismatch::Parser });
-                }
-                self.channel = None;
-            }
+            (Some(before), Some(now)) if before != now => return Err(Mismatch::Channel),
+            (Some(_), Some(_)) => self.channel = None,
             (Some(_), None) if event.has_tool_call() => self.channel = None,
             (Some(_), None) => {
                 self.silent_tokens += event.token_ids().map_or(0, |ids| ids_in(ids).count());

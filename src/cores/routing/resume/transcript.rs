@@ -34,6 +34,12 @@ pub(in crate::cores::routing) struct StreamOptions {
     pub(in crate::cores::routing) lag_chars: usize,
 }
 
+impl StreamOptions {
+    fn wants_each_token(&self) -> bool {
+        self.wants_token_ids || self.wants_logprobs
+    }
+}
+
 /// The reason why the rest of a stream is not passed on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interruption {
@@ -145,6 +151,11 @@ impl Transcript {
         let mut edits = Edits::new(line);
         self.record(&event, &mut edits).map_err(Interruption::Mismatch)?;
         if self.inherited_tokens.is_some() && event.is_role() {
+            return Ok(false);
+        }
+        // vLLM sends such an event, for a token that its parser has swallowed, only because it was asked for the ids.
+        let is_empty = event.texts().next().is_none() && memchr::memmem::find(data, br#""delta":{}"#).is_some();
+        if is_empty && event.finish_reason().is_none() && !self.options.wants_each_token() {
             return Ok(false);
         }
         let hides_prompt = !self.options.wants_token_ids || self.inherited_tokens.is_some();
@@ -292,9 +303,13 @@ impl Transcript {
         self.is_done
     }
 
-    /// Takes the bytes of a last event that the engine has not terminated.
-    pub fn take_partial(&mut self) -> Vec<u8> {
-        std::mem::take(&mut self.partial)
+    /// Takes the bytes after the last whole event, when the engine's body has ended.
+    ///
+    /// # Errors
+    /// The stream has token ids, and so is of a known form, but lacks its last event.
+    pub fn end(&mut self) -> Result<Vec<u8>, &'static str> {
+        let rest = std::mem::take(&mut self.partial);
+        if self.is_done || self.prompt_tokens == 0 { Ok(rest) } else { Err("the stream ended before its last event") }
     }
 
     /// The events that a finished response still lacks, if its engine has failed just before sending them.
@@ -316,7 +331,7 @@ impl Transcript {
         self.obstacle().map_or(Ok(()), Err)?;
         let options = &self.options;
         // These clients would see a token twice if it were generated again.
-        let must_keep_all = (options.wants_token_ids || options.wants_logprobs) && self.output_tokens > 0;
+        let must_keep_all = options.wants_each_token() && self.output_tokens > 0;
         let Some(tail) = &self.tail else { return if must_keep_all { Err(NO_CUT) } else { Ok(None) } };
         let is_plain = tail.channel == Channel::Content && !options.has_tools;
         let withholding = Withholding { stops: options.stops.clone(), lag_chars: options.lag_chars, is_plain };

@@ -84,6 +84,10 @@ impl RequestState {
 
     /// Rejects a request that has crashed two engines.
     pub(super) fn reject_if_poison(&mut self, now: Mono, fleet: &Fleet) -> Option<Step> {
+        // The failures that led to a continuation are counted by `moves.rs`.
+        if self.history.is_continuation() && self.failures == 0 {
+            return None;
+        }
         let seconds = fleet.poison.refused_until(self.demand.fingerprint)?.ms_since(now).div_ceil(1_000);
         let message = format!(
             "two engines failed while serving this request, so it may have crashed them; identical requests are \

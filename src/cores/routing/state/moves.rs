@@ -81,7 +81,7 @@ pub struct Move {
 pub enum Verdict {
     /// The stream stays where it is.
     Stay,
-    /// It is to move, but other moves come first. Ask again soon.
+    /// It is to move, but other moves come first, or the engine for it is late with its status. Ask again soon.
     Wait,
     /// Continue it now. End the request afterwards, or report that the move was abandoned.
     Move(Move),
@@ -123,7 +123,7 @@ impl RequestState {
     pub(in crate::cores::routing) fn needs_review(&self, fleet: &Fleet, silent_ms: u64) -> bool {
         let is_allowed = |trouble| match self.rules.resume {
             ResumeMode::Off => false,
-            ResumeMode::Failures => matches!(trouble, Trouble::Down(_) | Trouble::Evacuated),
+            ResumeMode::Failures => matches!(trouble, Trouble::Down(_) | Trouble::Unwatched | Trouble::Evacuated),
             ResumeMode::All => true,
         };
         let trouble = || fleet.trouble(self.responder()?, silent_ms);
@@ -145,7 +145,8 @@ impl RequestState {
             Demand { tokens: progress.tokens, max_output_tokens: progress.remaining_tokens, ..self.demand.clone() };
         let excluded = self.excluded_for_move(fleet);
         let Some((prefill_ms, allowance)) = fleet.move_allowance(now, &demand, &excluded) else {
-            return refuse("no other engine is up that could continue it");
+            let may_recover = is_broken && fleet.has_late_engine(now, &demand);
+            return if may_recover { Verdict::Wait } else { refuse("no other engine is up that could continue it") };
         };
         let granted = match is_broken {
             true => Move { cause: MoveCause::Failure, why: String::new(), delay_ms: prefill_ms, needs_warm_up: false },
@@ -180,12 +181,14 @@ impl RequestState {
     ) -> Option<Move> {
         let origin = self.responder().filter(|_| self.needs_review(fleet, progress.silent_ms))?;
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
-        let Offer { delay_ms, token_ms, is_degraded } = fleet.offer(now, demand, may_aggregate, excluded)?;
+        let Offer { delay_ms, token_ms, is_degraded, keeps_prompts } =
+            fleet.offer(now, demand, may_aggregate, excluded)?;
         let expected = progress.output_tokens.max(MIN_EXPECTED_TOKENS);
         let ahead = progress.remaining_tokens.map_or(expected, |remaining| remaining.min(expected)) as f64;
         let pays = |gain_ms: f64, least_ms: f64| !is_degraded && gain_ms >= least_ms.max(GAIN_FACTOR * delay_ms as f64);
         let (cause, why) = match fleet.trouble(origin, progress.silent_ms)? {
             Trouble::Down(state) => (MoveCause::Failure, format!("{origin} is {}", state.as_str())),
+            Trouble::Unwatched => (MoveCause::Failure, format!("{origin} is silent, and has lost its agent")),
             Trouble::Stalled => {
                 (MoveCause::Failure, format!("{origin} has generated nothing for {} s", progress.silent_ms / 1_000))
             }
@@ -202,7 +205,7 @@ impl RequestState {
                 (MoveCause::Slow, format!("{origin} takes {times}; expected gain {gain_ms:.0} ms, cost {delay_ms} ms"))
             }
         };
-        let needs_warm_up = cause != MoveCause::Failure && delay_ms > MAX_PAUSE_MS;
+        let needs_warm_up = cause != MoveCause::Failure && keeps_prompts && delay_ms > MAX_PAUSE_MS;
         Some(Move { cause, why, delay_ms, needs_warm_up })
     }
 

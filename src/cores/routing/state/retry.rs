@@ -1,5 +1,5 @@
 //! Decides whether a failed leg is retried, and which endpoints the retry must avoid. The limit on the retries of all
-//! requests together is in `fleet/retry_budget.rs`.
+//! requests together is in `fleet/retry_budget.rs`, and `waiting.rs` spends it.
 
 use super::{NextAttempt, RequestState};
 use crate::base::core::Mono;

@@ -29,7 +29,8 @@ impl RequestState {
         if fleet.has_only_unpaired_prefill(&self.demand) {
             return self.aggregate(now, fleet, NotSplit::NoPath);
         }
-        self.local_costs = self.may_stay_local(fleet).then(|| fleet.try_locally(now, &self.demand)).flatten();
+        self.local_costs =
+            self.may_stay_local(fleet).then(|| fleet.try_locally(now, &self.demand, &self.failed_decode)).flatten();
         if self.local_costs.is_some() {
             return self.aggregate(now, fleet, NotSplit::Short);
         }

@@ -59,7 +59,7 @@ impl RequestState {
         if next.is_retry && self.may_be_faulty() && fleet.has_faulty_requests(now) {
             // Likely faulty requests have their own budget, so they neither drain the shared one nor wait to fail.
             if fleet.suspect_retry_budget.withdraw(now).is_err() {
-                self.add_to_failure("not retried, because other requests have just failed on every engine");
+                self.add_to_failure("not retried: the request itself may be at fault, and the retry budget for such requests is used up");
                 let last = self.attempts.last().and_then(|attempt| attempt.failed.as_deref()).unwrap_or_default();
                 let message = format!("the request failed on {last}");
                 return self.reject(RejectReason::EnginesFailed, message);
