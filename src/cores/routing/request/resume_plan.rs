@@ -43,7 +43,7 @@ const REPLACED_FIELDS: [&str; 9] = [
 ];
 /// OpenAI's limit on a completion that names none. vLLM and SGLang follow it.
 const DEFAULT_COMPLETION_TOKENS: u64 = 16;
-/// The limits on stop strings. The search for a cut takes a call for each character of the longest.
+/// The limits on stop strings. The search for a cut may take a call for each byte of the longest.
 const MAX_STOPS: usize = 64;
 const MAX_STOP_CHARS: usize = 128;
 

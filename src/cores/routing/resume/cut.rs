@@ -8,7 +8,7 @@ use super::event::Channel;
 
 /// The tokens that are detokenized before the earliest possible cut. They cover [`MATCHED_CHARS`] of four bytes each.
 const CONTEXT_TOKENS: usize = 128;
-/// The search goes back this many tokens, plus one for each character of the longest stop string.
+/// The search goes back this many tokens, plus one for each byte of the longest stop string.
 const MAX_REWIND: usize = 8;
 /// The characters at the end of the client's text that are looked for. The shorter match is for text from which the
 /// engine has removed a special token.
@@ -83,7 +83,7 @@ impl CutSearch {
     /// `ids` are those of the prompt and of `output` tokens. If `must_keep_all`, no token may be generated again.
     pub(super) fn new(ids: &[u32], output: usize, tail: &Tail, withholding: Withholding, must_keep_all: bool) -> Self {
         let candidate = if withholding.lag_chars > 0 || must_keep_all { output } else { tail.tokens };
-        let longest_stop = withholding.stops.iter().map(|stop| stop.chars().count()).max().unwrap_or(0);
+        let longest_stop = withholding.stops.iter().map(String::len).max().unwrap_or(0);
         let rewind = if must_keep_all { 0 } else { MAX_REWIND + longest_stop };
         let end = ids.len() - (output - candidate);
         let start = end.saturating_sub(CONTEXT_TOKENS + rewind + 4 * withholding.lag_chars);
