@@ -216,7 +216,8 @@ impl Agent {
         if let Some(mesh) = cores.mesh.get() {
             mesh.publish_node(own_record.clone());
             if cores.ledger.get().is_none() {
-                // With a ledger, its first output publishes the host record, including the recovery state.
+                // A host with a ledger skips this: the ledger's first output publishes the host record, together with
+                // its recovery state.
                 mesh.publish_host(host_record(&parts));
             }
         }

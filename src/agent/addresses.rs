@@ -83,7 +83,7 @@ impl Addresses {
         }
         for (index, rail) in config.rails.iter().enumerate() {
             let Some(advertised) = config.rail_advertise(rail) else { continue };
-            // A rail without its own `advertise` prefers the mesh's address.
+            // If a rail has no `advertise` of its own, prefer the IP address that was chosen for the mesh.
             let before = if rail.advertise.is_some() { before.rails.get(&rail.name) } else { found.mesh.as_ref() };
             let (key, before) = (format!("rails[{index}].advertise"), before.map(SocketAddr::ip));
             found.rails.insert(rail.name.clone(), address(&key, &advertised, rail.bind.ip(), before, resolver).await?);

@@ -22,7 +22,8 @@ pub(crate) struct Console {
     pub(crate) orders: Orders,
     /// The newest overview, shared by all viewers.
     pub(crate) seen: Mutex<Option<Seen>>,
-    /// The time of the last order given here. A change makes streams refresh at once.
+    /// When an operator last gave an order through this agent. Overview streams watch it, and refresh as soon as it
+    /// changes.
     pub(crate) given: watch::Sender<Option<Instant>>,
 }
 

@@ -80,7 +80,8 @@ async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64
             .view()
             .loads(now)
             .map(|(node, load, _)| {
-                // Count a draining host's unknown capacity as 0, so that a dead engine keeps its pool's gauge.
+                // Count a draining host's unknown capacity as 0. Otherwise one dead engine would hide the KV gauge of
+                // its whole pool.
                 let kv_bytes = known_kv_bytes(load.kv_bytes_free).or(load.draining.then_some(0));
                 (node.clone(), load.max_sessions.saturating_sub(load.active_sessions), kv_bytes)
             })

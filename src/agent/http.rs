@@ -49,9 +49,9 @@ pub(crate) struct SendError {
 /// How far a failed request got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Reach {
-    /// There was no connection, so the engine has not seen it.
+    /// There was no connection, so the engine has not seen the request.
     Unreached,
-    /// It was sent on a reused connection that the engine had probably closed already.
+    /// The request was sent on a reused connection that the engine had probably closed already.
     Stale,
     Sent,
 }

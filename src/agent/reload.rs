@@ -100,7 +100,7 @@ impl Agent {
             Ok::<_, ReloadError>((new, config, access, clients, engines, identity))
         });
         let (new, config, access, clients, (hosted_credentials, direct), identity) = read.await?;
-        // An order applied concurrently would send the policy the old configuration.
+        // Pause orders during the reload: applying one would send the policy settings from the old configuration.
         let _paused = self.parts.console.orders.paused().await;
         if let Some(identity) = identity {
             self.set_identity(&identity)?;

@@ -56,7 +56,7 @@ pub struct Service(Option<Arc<ServiceInner>>);
 /// The state shared by the service's operations.
 pub(crate) struct ServiceInner {
     pub(crate) parts: Arc<Parts>,
-    /// The same as in `parts`. Nearly every operation uses it.
+    /// A shortcut to `parts.cores`, which nearly every operation uses.
     pub(crate) cores: Arc<Cores>,
     pub(crate) engine_admin: EngineAdmin,
     pub(crate) order_applier: Arc<OrderApplier>,

@@ -13,7 +13,7 @@ use crate::io::config::{AgentConfig, Config};
 pub(crate) const MAX_LEASE_TTL_MS: u64 = 3_600_000;
 /// The largest session count that an engine may report.
 pub(crate) const MAX_SESSIONS: u32 = 1_000_000;
-/// A reading may be dated this far ahead of this host's clock, in milliseconds.
+/// How far an engine's report may be timestamped ahead of this host's clock, in milliseconds.
 pub(crate) const MAX_AHEAD_MS: u64 = 60_000;
 
 /// A sample is discarded if this host's scheduling delay during it exceeded this, in milliseconds.
@@ -42,7 +42,8 @@ pub(crate) fn health(config: &Config) -> health::Settings {
 pub(crate) fn probe(config: &Config, seed: u64) -> Rates {
     let bytes = |size: u64| u32::try_from(size).unwrap_or(u32::MAX);
     let (min_samples, bulk) = match config.policy.profile {
-        // This profile has no unproven paths, and would treat large samples as slow ones.
+        // The reference profile needs no minimum number of samples, and would mistake a bulk probe's longer duration
+        // for a slow path.
         Profile::Reference => (0, 0),
         Profile::Mesh => (config.policy.thresholds.min_samples, config.probe.bulk),
     };

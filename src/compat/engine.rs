@@ -90,7 +90,7 @@ impl Pairing {
 }
 
 /// The status of an engine, with all its ranks as one.
-#[deprecated = "it has no ranks; read `GET /v1/engines`"]
+#[deprecated = "does not report data-parallel ranks; read `GET /v1/engines`"]
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Card {
@@ -151,7 +151,7 @@ impl From<&Card> for EngineLine {
 }
 
 /// One poll of an engine.
-#[deprecated = "it has no ranks; read `GET /v1/engines`"]
+#[deprecated = "does not report data-parallel ranks; read `GET /v1/engines`"]
 #[derive(Clone, Debug, PartialEq)]
 pub struct Reading {
     pub health: Health,
@@ -160,7 +160,7 @@ pub struct Reading {
 }
 
 /// Derives a [`Card`] from successive polls.
-#[deprecated = "it has no ranks; read `GET /v1/engines`"]
+#[deprecated = "does not report data-parallel ranks; read `GET /v1/engines`"]
 #[derive(Clone, Debug)]
 pub struct Judge {
     tracker: StatusTracker,

@@ -15,7 +15,7 @@ struct Causes {
     ordered: bool,
     engine: bool,
     leaving: bool,
-    /// Start of the drain, unless only the engine causes it, in milliseconds since the Unix epoch.
+    /// When the drain began, in milliseconds since the Unix epoch. `None` if the engine's state is its only cause.
     since_ms: Option<u64>,
 }
 

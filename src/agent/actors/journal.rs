@@ -193,7 +193,7 @@ impl Journal {
         let missed = self.missed.swap(0, Ordering::Relaxed);
         if missed > 0 {
             let message = queue::Message::Event(Box::new((now, Heard::Missed(missed))));
-            // If the writer is gone, the next send detects it.
+            // Ignore a failure: if the writer is gone, sending the event itself fails too and reports it.
             let _ = self.sender.send(self.sender.force_reserve(0), message);
         }
         let event = event();

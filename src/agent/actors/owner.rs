@@ -311,8 +311,8 @@ impl<E: Effects> State<E> {
         self.arm();
     }
 
-    /// Moves the alarm earlier if necessary, never later. An early alarm only costs a step, and deadlines mostly move
-    /// later.
+    /// Moves the alarm earlier if the core's deadline requires it, but never later. Most changes postpone the deadline,
+    /// and an alarm that fires too early only causes one extra step.
     fn arm(&self) {
         let Some(deadline) = self.core.deadline().map(|at: Mono| self.clock.instant(at)) else { return };
         self.alarm.send_if_modified(|armed| {

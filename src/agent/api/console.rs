@@ -70,7 +70,7 @@ pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Json<Decision
     Ok(Json(api.service.all_decisions(decision_filter(&uri)?).await?))
 }
 
-/// The query of `GET /v1/mesh/why`: browsers would rewrite some ids in a path.
+/// The query of `GET /v1/mesh/why`. The id is a query parameter because browsers would rewrite some ids in a URL path.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WhyQuery {

@@ -20,9 +20,8 @@ use crate::cores::policy::overrides::{Override, OverrideTarget};
 use crate::cores::policy::{CostedPolicy, Input};
 use crate::io::config::AgentConfig;
 
-/// Anti-entropy: an order's issuer may be gone, or be this host before a restart, so members are asked in turn for
-/// their orders. The values are the number of initial requests, sent one per second, and the seconds between later
-/// requests.
+/// How often this agent polls another member for its orders: how many polls it sends at startup, one per second, and
+/// the seconds between later polls. Polling finds orders whose issuer is gone, or was this host before a restart.
 const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
 
 /// Applies orders to this host's drain state and policy.
@@ -78,7 +77,8 @@ impl OrderApplier {
         let cores = &self.cores;
         self.console.orders.insert(order, left_ms);
         let is_in_effect = self.console.orders.book().holding(cores.clock.now().mono).any(|(known, _)| known == order);
-        // Only a new order ends a local drain: one that arrives late may be older than that drain.
+        // End a local drain only here, for an undrain order that was just given. An order that is learned later from a
+        // peer may be older than the drain.
         if is_in_effect && order.action == Action::Undrain && order.host.as_ref() == Some(&self.node) {
             cores.drain.set_operator(false, |input| cores.send_to_own_ledger(input));
         }

@@ -62,7 +62,7 @@ impl History {
         self.lock().since_ms.remove(path);
     }
 
-    /// The start of a path's degradation, or else of its current state.
+    /// When a degraded path became degraded; for any other path, when its current state began.
     pub(crate) fn since_ms(&self, path: &PathId) -> Option<u64> {
         self.lock().since_ms.get(path).copied()
     }

@@ -10,8 +10,8 @@ use crate::base::model::{LeaseCall, LeaseId, LeaseReply};
 use crate::cores::host::Heard;
 use crate::cores::host::lease_calls::{Call, Next};
 
-/// Retries a call until it gets a response or gives up, and passes the result to the policy if it needs it. A call
-/// backs off only while it has one of `backoff_permits`.
+/// Retries a lease call until it gets a response or runs out of attempts, and passes any result that the policy needs
+/// to the policy. Backing off takes one of `backoff_permits`; if none is free, the call is dropped.
 pub(crate) async fn run(cores: Arc<Cores>, backoff_permits: Arc<Semaphore>, mut call: Call) {
     let mut permit = None;
     loop {

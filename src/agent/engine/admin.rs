@@ -101,8 +101,11 @@ impl EngineAdmin {
     pub(crate) fn remove(&self, name_or_url: &str) -> Result<NodeName, ServiceError> {
         let engine = self.find(name_or_url)?;
         if let Some(agent) = engine.agent {
-            let message =
-                format!("the agent {agent} reports {}: drain that host with `seamctl drain {agent}`", engine.name);
+            let message = format!(
+                "cannot remove {}, because it belongs to the agent on {agent}; drain that host with \
+                 `seamctl drain {agent}`",
+                engine.name
+            );
             return Err(ServiceError::Conflict(message));
         }
         if self.direct.is_discovered(&engine.name) {

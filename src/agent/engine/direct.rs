@@ -28,7 +28,7 @@ use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
 const MAX_ENGINES_AT_FULL_RATE: usize = 16;
 /// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// While an agent polls an engine, how often the gateway checks whether that agent is gone.
+/// How often the gateway checks whether the agent that polls an engine is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The engines that the gateway polls itself, except while an agent reports them.
@@ -295,7 +295,7 @@ pub(crate) async fn watch(direct: Arc<DirectEngines>) {
             tasks.spawn(watch_one(direct.clone(), engine));
         }
         while tasks.try_join_next().is_some() {}
-        // The sender lives in `direct`.
+        // Cannot fail: `direct` owns the sender.
         let _ = wanted.changed().await;
     }
 }
@@ -318,8 +318,8 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
             }
             continue;
         }
-        // A host's drain order still applies to its engine after the agent has stopped, which is the usual next step.
-        // An engine is not a mesh member, so its generation is 0.
+        // Operators usually drain a host and then stop its agent, so an order that names the former agent still drains
+        // the engine. The generation is 0 because an engine is not a mesh member.
         let is_drained = || {
             let (book, now) = (direct.console.orders.book(), direct.cores.clock.now().mono);
             former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))

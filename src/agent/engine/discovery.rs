@@ -39,7 +39,6 @@ pub(crate) async fn run(direct: Arc<DirectEngines>) {
     let (mut changes, mut served) = (discovery.settings.subscribe(), Served::default());
     loop {
         let settings = changes.borrow_and_update().clone();
-        // The sender lives in `direct`.
         if let Some(settings) = &settings {
             let watcher = Watcher { direct: &direct, settings, served: &mut served, pods: None, failure: None };
             tokio::select! {

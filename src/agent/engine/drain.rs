@@ -20,8 +20,8 @@ use crate::engines::{EngineStatus, State};
 /// The work that one engine reports. Any change restarts the engine's drain timer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct EngineWork {
-    /// Requests on the ranks that are up. If a gauge stays stale after an abort, its rank counts as stuck and is left
-    /// out.
+    /// Requests on the ranks that are up. This leaves out a rank whose gauge still counts an aborted request, because
+    /// that rank is marked stuck.
     requests: u64,
     /// Whether `requests` is known to be current.
     is_confirmed: bool,
@@ -30,7 +30,8 @@ pub(crate) struct EngineWork {
     offers_kv: bool,
     /// The engine has reported its load before, but now its status routes fail or time out.
     is_unreadable: bool,
-    /// This field and the next are not waited for; a change in them only restarts the timer.
+    /// A drain does not wait for this field or `is_draining`. They are here so that a change in either restarts the
+    /// timer.
     token_time_ms: Option<f64>,
     is_draining: bool,
 }
@@ -38,7 +39,7 @@ pub(crate) struct EngineWork {
 impl EngineWork {
     pub(crate) fn of_hosted(status: &EngineStatus, is_draining: bool) -> Self {
         let (is_up, had_metrics) = (status.state == State::Up, !status.ranks.is_empty());
-        // Gateways send nothing to an engine that is down, so the start of a drain changes nothing for it.
+        // An engine that is down gets no requests anyway, so starting a drain must not restart its timer.
         let idle = Self { is_draining: is_draining && is_up, ..Self::default() };
         if !is_up || !status.load.is_read {
             return Self { is_unreadable: had_metrics && (is_up || status.is_late), ..idle };
@@ -58,8 +59,8 @@ impl EngineWork {
         Self {
             // An engine that times out or is shutting down is marked dead, but may still be streaming responses.
             requests: engine.ranks.iter().filter(|it| it.state != State::Stuck).map(|it| u64::from(it.requests)).sum(),
-            // Without engine metrics, the request counts are the gateways' own and current. With them, they may be
-            // stale.
+            // A rank that reports no KV capacity has no metrics, so its request count comes from the gateways and is
+            // current. A count from an engine's metrics may be stale.
             is_confirmed: engine.state == State::Up && ranks().all(|rank| rank.kv_tokens == 0),
             kv_tokens: ranks().map(|it| it.kv_tokens.saturating_sub(it.kv_tokens_free)).fold(0, u64::saturating_add),
             offers_kv: engine.role == EngineRole::Prefill,

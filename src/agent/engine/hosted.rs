@@ -23,7 +23,8 @@ use crate::io::config::{AgentConfig, EngineSpec};
 
 /// Maximum leases whose requests have not appeared in a poll yet. A ledger never has more leases than this.
 const MAX_UNPOLLED_LEASES: usize = 65_536;
-/// How long a lease waits for an engine's metrics to show its request. Such a lease does not expire in the ledger.
+/// How long a lease is kept while waiting for its request to appear in the engine's metrics. The ledger does not expire
+/// such a lease by itself.
 const MAX_LEASE_WAIT: Duration = Duration::from_secs(5);
 
 /// The report of an agent's engines that is sent to gateways. Gateways of version 0.2 read only the first engine, and
@@ -143,8 +144,8 @@ impl HostedEngines {
         decodes: &[(&EngineSpec, EngineStatus)],
         polled_leases: Vec<LeaseId>,
     ) {
-        // If no engine is up, the host grants no leases, and the load of stuck or sleeping engines is the best
-        // estimate.
+        // Count only the engines that are up. If none is, count the stuck and sleeping ones as the best estimate; the
+        // host grants no leases then anyway.
         let has_one_up = decodes.iter().any(|(_, status)| status.state == State::Up);
         let counts =
             |status: &&EngineStatus| if has_one_up { status.state == State::Up } else { status.state != State::Dead };

@@ -40,7 +40,8 @@ pub(crate) struct Poller {
     polls_until_refresh: u32,
     /// The patient fetch in flight, and when it began.
     patient: Option<(Instant, AbortOnDropHandle<(Fetcher, Poll)>)>,
-    /// How long the last patient fetch took, while polls time out and patient fetches do not.
+    /// How long the last patient (long-timeout) fetch took. Used for an engine that responds, but too slowly for a
+    /// normal poll.
     usual_delay: Duration,
     /// The trial request in flight to a stuck rank.
     trial: Option<AbortOnDropHandle<bool>>,

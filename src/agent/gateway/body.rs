@@ -21,7 +21,8 @@ use super::error::GatewayError;
 use super::state::Gateway;
 use crate::io::config::{GatewayOptions, format_size};
 
-/// How long the rest of a rejected request's body is read and discarded, and the longest pause allowed in it.
+/// How long the gateway keeps reading and discarding the body of a rejected request. It stops sooner if the client
+/// sends nothing for `LINGER_PAUSE`.
 const LINGER: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(2);
 /// A body is decompressed in steps of this many bytes.

@@ -52,7 +52,8 @@ struct Choices {
     parts: Parts,
     pending: BTreeSet<usize>,
     in_flight: usize,
-    /// 1 until a part has been prefilled, so that a request that crashes engines does not reach all of them at once.
+    /// How many parts may be in flight. It is 1 until a part has been prefilled, so that a request that crashes engines
+    /// does not reach all of them at once.
     max_in_flight: usize,
     /// Whether another part may start: none was deferred since the last one ended, and the bodies in flight are within
     /// the size limit.

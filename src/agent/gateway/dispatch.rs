@@ -23,7 +23,7 @@ use crate::engines::Model;
 
 /// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
 const CORS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout of a request without a body that is passed to any engine.
+/// The timeout of a bodiless request that the gateway forwards to an arbitrary engine.
 const PASS_THROUGH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The resource that a URL path names.

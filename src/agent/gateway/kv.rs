@@ -130,8 +130,8 @@ impl Drop for HeldKv {
             let Some(target) = target.filter(is_reachable) else { return };
             let (parameters, tokens) = (offer.parameters.as_str(), offer.tokens.as_deref());
             if request.demand.features.intersects(Features::NEED_OUTPUT) {
-                // The engine would reject a limit of one token. Instead, open a stream and close it after its first
-                // token.
+                // The engine would reject this request with a limit of one output token. Instead, open a stream and
+                // close it after its first token.
                 let stream = Request::clone(&request).with_field("stream", "true");
                 let call = Call::new(&gateway, &target, &stream, &caller, &attempt);
                 let _ = timeout(KV_EXPIRY, call.start(Leg::Decode { parameters, tokens })).await;

@@ -24,9 +24,9 @@ const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
 const TTL_MS: u64 = 10_000;
 /// The limit on unsent notices: more than the requests that can be in flight.
 const MAX_UNSENT: usize = 65_536;
-/// This long after a request was sent, the agent's poll of the engine counts it, and its lease is no longer needed.
+/// This long after a request is sent, the agent has seen it in the engine's metrics, so its lease is no longer needed.
 const POLLED_AFTER: Duration = Duration::from_secs(3);
-/// Notices within this time share one message. One message per request would cost as much as the request.
+/// Notices are batched for this long, because a message for each request would cost as much as proxying the request.
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const MAX_BATCH: usize = 1_024;
 /// The first id of the gateway's lease requests. It avoids collisions with the policy on the same host, whose ids start
@@ -158,7 +158,7 @@ impl Leases {
         match reply {
             Some(LeaseCallReply::Lease(LeaseReply::Granted { lease, .. })) => Ok(Some(self.activate(lease.id))),
             Some(LeaseCallReply::Lease(LeaseReply::Refused { refusal, .. })) => match refusal {
-                // In these cases the engine knows better than its agent whether it can serve.
+                // These refusals do not mean that the engine cannot serve the request, so send it without a lease.
                 LeaseRefusal::NotDecode | LeaseRefusal::Unreachable | LeaseRefusal::Size | LeaseRefusal::Recovering => {
                     Ok(None)
                 }

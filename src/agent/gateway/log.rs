@@ -82,7 +82,7 @@ fn error_of(record: &RequestRecord) -> Option<String> {
     }
     // Report the first failure: later attempts often fail only because the first one's engine is excluded.
     let attempt = record.tries.iter().find_map(|attempt| attempt.failed.as_deref());
-    // The earlier attempts of a broken stream were retried, and are not why it broke.
+    // If the stream broke, omit that cause: it belongs to an earlier attempt, which was retried.
     let cause = attempt.filter(|cause| !is_broken && !ended.contains(cause));
     let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
     Some(if is_broken { format!("{ended}, after status {status}") } else { format!("{status}, {ended}{cause}") })

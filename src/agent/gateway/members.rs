@@ -17,8 +17,8 @@ use crate::cores::routing::{Address, Input, StatusUpdate};
 
 /// How often the members are compared with the subscriptions.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
-/// The hosts blamed for degraded paths, and the models of engines that are not up, are refreshed once in this many
-/// rounds.
+/// Every this many rounds, refresh which hosts are blamed for degraded paths, and which models belong to engines that
+/// are not up.
 const ROUNDS_PER_BLAME: u32 = 4;
 const FIRST_BACKOFF: Duration = Duration::from_secs(1);
 /// The backoff limit for a member that has never reported an engine. Agents of Seam 0.1 never do.

@@ -69,7 +69,8 @@ async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName
     let mut inherited = BTreeSet::<(NodeName, u16)>::new();
     loop {
         let endpoints: BTreeSet<_> = cores.router.read(|fleet, _| {
-            // Do not copy again after an engine restarts: it has lost its cache, and the peer may not know that yet.
+            // Forget an engine only when it is removed. A restarted engine has lost its cache, so copying the peer's
+            // index again could bring back stale prefixes.
             inherited.retain(|(engine, _)| fleet.contact(engine).is_some());
             fleet
                 .prompt_engines()

@@ -10,7 +10,7 @@ use serde_json::Value;
 pub(super) const ABORTED: &str = "the engine aborted the request";
 
 pub(super) fn was_aborted(response: &[u8]) -> bool {
-    // Generated text cannot match: inside a JSON string, the quotes would be escaped.
+    // Generated text cannot match this pattern, because its quotes would be escaped inside a JSON string.
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
     FINDER.find(response).is_some()
 }

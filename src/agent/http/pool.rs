@@ -154,8 +154,8 @@ async fn sweep(origins: Weak<Origins>) {
 /// the connection, which aborts the request.
 pub(crate) struct ResponseBody {
     body: Incoming,
-    /// The last time that the reader had to wait for data. The engine's idle timer cannot have started earlier, however
-    /// slowly the body was read.
+    /// When the reader last had to wait for data. The connection counts as idle from then, because the engine may have
+    /// finished sending, and started its idle timer, long before a slow reader reaches the end.
     awaited: Instant,
     connection: Option<(Sender, Arc<Origin>)>,
 }

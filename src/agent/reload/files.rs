@@ -84,7 +84,8 @@ impl Versions {
         Self { loaded: digest, last_seen: digest, failed: None }
     }
 
-    /// Whether to load the files. Two polls must agree, because a half-written file can be valid too.
+    /// Whether to load the files. Two polls in a row must see the same contents, because a half-written file can look
+    /// valid.
     fn observe(&mut self, digest: blake3::Hash) -> bool {
         let is_stable = std::mem::replace(&mut self.last_seen, digest) == digest;
         self.failed.take_if(|failed| *failed != digest);

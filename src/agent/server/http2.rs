@@ -82,8 +82,8 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 }
 
 tokio::task_local! {
-    /// The number of consecutive checks by [`until_stalled`] at which the response was waiting for its client to read.
-    /// `None` while it is not.
+    /// How many checks in a row [`until_stalled`] has found the response waiting for its client to read. `None` while
+    /// the response is not waiting for the client.
     static STALLED_CHECKS: Cell<Option<u32>>;
 }
 
@@ -176,7 +176,7 @@ pub(super) async fn serve(
         () = server.closing.cancelled() => {}
     }
     connection.as_mut().graceful_shutdown();
-    // A stream's task ends before its last bytes are sent.
+    // A stream's task ends before its last bytes are sent, so allow time to send them.
     let linger = if streams.tasks.is_empty() { GOAWAY_TIMEOUT } else { DEAD_PEER };
     let drained = async {
         server.closing.cancelled().await;

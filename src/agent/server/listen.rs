@@ -130,7 +130,8 @@ impl<S: HttpService> Connections<S> {
             .serve_connection(TokioIo::new(stream), self.service);
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
-            // A request that has arrived is read before the shutdown can close its connection.
+            // Poll the connection first, so that a request that has already arrived is read before shutdown closes the
+            // connection.
             biased;
             _ = connection.as_mut() => return,
             () = self.server.closing.cancelled() => connection.as_mut().graceful_shutdown(),

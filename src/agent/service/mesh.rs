@@ -19,8 +19,8 @@ use crate::cores::console::{Decided, Decisions, Heard, OrderLine, Overview, Path
 
 /// The time for which a cached overview is reused.
 const CACHE_TTL: Duration = Duration::from_millis(200);
-/// The interval between a stream's overviews: the time added per member, the time added per cell of the path matrix,
-/// and the minimum. The first two are a few hundred times the CPU time needed to collect the data.
+/// Sets the interval between streamed overviews: (time per member, time per cell of the path matrix, minimum interval).
+/// The first two are a few hundred times the CPU time needed to collect the data.
 const PACE: (Duration, Duration, Duration) =
     (Duration::from_millis(15), Duration::from_micros(200), Duration::from_secs(1));
 

@@ -192,7 +192,7 @@ impl ServiceInner {
     /// Warnings about engines that several agents report, which would be counted twice.
     fn shared_engine_notes(&self) -> Vec<String> {
         let mut at: BTreeMap<String, BTreeSet<NodeName>> = BTreeMap::new();
-        // The engine of a host that has left may have another agent now.
+        // Count only current members: after a host leaves, another agent may report its engine.
         let members = self.cores.hosts(|_| true);
         for engine in self.engine_views() {
             at.entry(engine.url).or_default().extend(engine.agent.filter(|host| members.contains_key(host)));

@@ -127,13 +127,14 @@ impl ServiceInner {
             kind: SampleKind::Reported,
             outcome,
             elapsed_ms: report.duration_ms,
-            // Bytes that never arrived cannot account for wire time.
+            // Count bytes only on success: a failed transfer did not spend its time sending them.
             bytes: if outcome == SampleOutcome::Ok { report.bytes } else { 0 },
             attempted_bytes: report.bytes,
             inflight_bytes: report.inflight_bytes.unwrap_or(0),
             // Unknown; the health core judges this host's lateness only from its own samples.
             late_ms: 0.0,
-            // Without an age, the sample gets the time of the step that processes it, so no probe can be newer.
+            // A sample without an age is timestamped when the health core processes it, so it is never discarded as
+            // older than a probe.
             taken: report.age_ms.filter(|age_ms| *age_ms > 0).map(|age_ms| Mono(now.0.saturating_sub(age_ns(age_ms)))),
         };
         Ok((path, sample))

@@ -65,7 +65,7 @@ impl Service {
         });
         let read = read.await.map_err(|full| overloaded("ledger", full))?;
         let (mut landed, may_repeat) = read.ok_or(ServiceError::ShuttingDown)?;
-        // Taken last, so that a call that fails earlier consumes no arrivals.
+        // Take the undelivered arrivals last, so that they are not lost if an earlier step fails.
         let undelivered = inner.parts.inbound.arrivals.take_undelivered();
         landed.retain(|arrival| may_repeat || undelivered.contains(&arrival.lease));
         Ok((landed, later))

@@ -11,9 +11,10 @@ use crate::cores::host::stalls::Stalls;
 
 /// The task's wakeup interval.
 const BEAT: Duration = Duration::from_millis(5);
-/// The interval on a host that measures no paths and only feeds a gauge. Each beat wakes an idle thread.
+/// The wakeup interval on a host that measures no paths, where the delay only feeds a gauge. It is long because each
+/// wakeup costs CPU on an idle host.
 const IDLE_BEAT: Duration = Duration::from_millis(100);
-/// Delays up to this are the timer's own resolution.
+/// Delays up to this long are ignored, because they are within the timer's resolution.
 const GRAIN: Duration = Duration::from_millis(2);
 
 /// The stalls of this host.

@@ -30,7 +30,7 @@ pub(crate) use closed::ClosedPorts;
 pub(crate) struct Settings {
     pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     pub(crate) seed: u64,
-    /// Whether this host has engines, which then move the data themselves.
+    /// Whether this host has engines. If so, they transfer the KV caches, and Seam does not.
     pub(crate) has_hosted_engines: bool,
 }
 
@@ -215,7 +215,8 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
     traffic.cores.metrics.probed(rail.kind, result, (small && result != ProbeResult::Skipped).then_some(elapsed));
     // Fall back to the mesh's round-trip time only if the path has never responded: later losses are real.
     if small && !probe.warm && result == ProbeResult::Lost {
-        // Only with a hosted engine: if Seam moves the data itself, it needs this port.
+        // Fall back only if the engines transfer the KV caches. Seam's own transfers use the probed port, so they would
+        // fail too.
         if let Some(mesh) = traffic.cores.mesh.get().filter(|_| has_hosted_engines)
             && let Some(round_trip) = traffic.closed_ports.round_trip(mesh, &probe.path).await
         {

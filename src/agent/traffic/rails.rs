@@ -19,7 +19,7 @@ pub(crate) struct Rail {
     pub(crate) backend: Arc<dyn Backend>,
     /// The fault injection switch, if faults are allowed.
     pub(crate) faults: Option<FaultSwitch>,
-    /// The backend itself if it is QUIC, whose responders report their load.
+    /// Set if the backend is QUIC. Only over QUIC can a probed host be asked for its load.
     pub(crate) quic: Option<Arc<QuicRail>>,
     /// The TLS endpoint, kept for certificate renewal. `None` for a backend without certificates.
     endpoint: Option<Endpoint>,

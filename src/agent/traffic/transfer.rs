@@ -84,7 +84,8 @@ impl Actor for TransferActor {
             Message::Begun { key, kv_bytes, feed, first } => state.begun(key, kv_bytes, feed, first),
             Message::Chunk(lease, chunk, blocks, reply) => state.chunk(&lease, chunk, blocks, reply),
             Message::Stop { transfer, lease, cancelled } => {
-                // Transfers that the policy has refused, or will refuse, ignore this.
+                // Signal every request for this transfer. The policy lets only one of them run, and the others ignore
+                // the signal.
                 for (_, (control, _)) in state.running.range((transfer.clone(), 0)..=(transfer, u64::MAX)) {
                     control.send_replace(Some((lease.clone(), cancelled)));
                 }
@@ -144,7 +145,7 @@ impl State {
                             "chunk {} of {lease} was sent again, and the newer call gets the response",
                             chunk.index
                         );
-                        // The earlier caller may have gone away, hence the retry.
+                        // Ignore a failure: the chunk was probably sent again because the earlier caller has gone away.
                         let _ = before.send(Err(ServiceError::Conflict(detail)));
                     }
                     return;

@@ -26,8 +26,8 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use banner::Banner;
 use notify::ServiceManager;
 
-/// mimalloc replaces the libc allocator, which takes a sixth of a request's time, and returns transfer buffers to the
-/// kernel after each use.
+/// mimalloc replaces the libc allocator, which takes a sixth of a request's time and keeps returning transfer buffers
+/// to the kernel only to allocate them again.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

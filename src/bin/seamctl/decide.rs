@@ -41,7 +41,7 @@ fn decide(input: &mut impl BufRead, profile: Profile, name: &str) -> Result<(), 
         number += 1;
         let refuse = |detail: String| Failure::usage(anyhow::anyhow!("{name}:{number}: {detail}"));
         bytes.clear();
-        // One byte past the limit is enough to detect an overlong line.
+        // Read just past the limit, which is enough to detect an overlong line.
         let limit = MAX_LINE_BYTES as u64 + 2;
         let read = input.take(limit).read_until(b'\n', &mut bytes).map_err(|error| refuse(error.to_string()))?;
         if read == 0 {

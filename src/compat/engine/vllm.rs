@@ -1,5 +1,5 @@
 //! Parsers of vLLM's status routes, as released in 0.2. They add up its ranks.
-#![deprecated = "it has no ranks; read `GET /v1/engines`"]
+#![deprecated = "does not report data-parallel ranks; read `GET /v1/engines`"]
 
 use super::{Facts, Served};
 pub use crate::engines::EngineMetrics as Figures;

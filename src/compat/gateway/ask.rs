@@ -8,7 +8,8 @@ use crate::engines::connector::LegFields;
 use crate::engines::connector::sglang::bootstrap_fields;
 use crate::engines::{Feature, Features};
 
-/// The features that prevent splitting an `Ask`. In 0.2 this cannot depend on the engines.
+/// The features that keep an `Ask` from being split into prefill and decode. The list is fixed, because the 0.2 API
+/// does not know which engines will serve the request.
 const NEVER_SPLIT: Features =
     Features::of(&[Feature::BestOf, Feature::BeamSearch, Feature::NamedTool, Feature::PromptLogprobs]);
 

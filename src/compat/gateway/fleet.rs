@@ -9,7 +9,7 @@ use crate::compat::engine::{Card, Connector, Load, Pairing, Secret, Served, Stat
 use crate::cores::routing::{self, Address, EndpointId, StatusUpdate, Target};
 
 /// An engine that was chosen for a leg.
-#[deprecated = "it names no rank"]
+#[deprecated = "does not identify the engine's data-parallel rank"]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chosen {
     pub node: NodeName,
@@ -33,7 +33,7 @@ impl Chosen {
 }
 
 /// The engines of a gateway, one per node.
-#[deprecated = "it has one engine of one rank per node"]
+#[deprecated = "supports only one engine per node, with one data-parallel rank"]
 #[derive(Clone, Debug, Default)]
 pub struct Fleet {
     pub(super) real: routing::Fleet,
@@ -157,7 +157,8 @@ impl Fleet {
 
     #[must_use]
     pub fn has_lost(&self, now: Mono, node: &NodeName, since: Mono) -> Option<String> {
-        // Callers have no connection to watch, so for them a failed health check is final.
+        // Callers of this API cannot tell whether the request's connection is still open, so a failed health check
+        // alone counts as losing the engine.
         let has_failed = self.cards.get(node).is_some_and(|card| card.state == State::Dead && !card.is_late);
         self.real
             .loss(now, self.endpoint(node)?, false, (since, false))

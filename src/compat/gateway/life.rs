@@ -30,7 +30,7 @@ impl Rules {
 }
 
 /// The next action for a request.
-#[deprecated = "it names no rank"]
+#[deprecated = "does not identify the engine's data-parallel rank"]
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     Place { prefill: Chosen },
@@ -111,7 +111,7 @@ impl Refusal {
 }
 
 /// The routing state of one request.
-#[deprecated = "it has one engine of one rank per node"]
+#[deprecated = "supports only one engine per node, with one data-parallel rank"]
 #[derive(Clone, Debug)]
 pub struct Life {
     real: RequestState,

@@ -11,7 +11,8 @@ use super::report::{GrayReport, MachineReport, Report};
 
 /// The interval between measurements of scheduling delay.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
-/// The scheduling delay from which a probe makes a path look degraded. It equals `latency_degraded_ms`.
+/// A scheduling delay of at least this long during a probe makes the path look degraded. It equals
+/// `latency_degraded_ms`.
 const HARMFUL_DELAY: Duration = Duration::from_millis(5);
 /// The share of the stream's duration above which such delays may hide a fault.
 const MAX_DELAYED_SHARE: f64 = 0.1;
@@ -41,7 +42,8 @@ impl Lateness {
         }
     }
 
-    /// Judges the effect on a run. Delays are harmless if the injected fault, and nothing else, was detected.
+    /// Judges whether scheduling delays spoiled a run. They did not if the injected fault, and nothing else, was
+    /// detected.
     pub(crate) fn judge(&self, report: &Report) -> MachineReport {
         let ms = |us: &AtomicU64| us.load(Ordering::Relaxed) as f64 / 1_000.0;
         let held_up_ms = ms(&self.held_up_us);

@@ -76,7 +76,7 @@ pub(crate) struct Planned {
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Plan {
     pub(crate) requests: Vec<Planned>,
-    /// True KV bytes for each byte that is moved, at least 1.
+    /// The factor by which real KV sizes are scaled down, at least 1.
     pub(crate) shrink: f64,
     /// The largest request's true KV bytes.
     pub(crate) largest_true_bytes: u64,
@@ -96,7 +96,8 @@ impl Plan {
         let shrink = (largest_true_bytes as f64 / LARGEST_BYTES as f64).max(1.0);
         let token_time_ms = TOKEN_TIME_MS / options.speedup;
         let mut rng = ChaCha8Rng::seed_from_u64(options.seed);
-        // The built-in stream is drawn from the same seed; another ChaCha stream keeps them apart.
+        // The built-in requests use the same seed, so switch to another ChaCha stream to get independent random
+        // numbers.
         rng.set_stream(1);
         let mix = Mix::default();
         let requests: Vec<_> = trace

@@ -143,7 +143,7 @@ fn pairing(status: &EngineStatus) -> Finding {
         return Finding::ok(WHAT, "none: it serves aggregated requests only");
     }
     let facts: String = status.pairing.facts.iter().map(|(name, value)| format!(", {name} {value:?}")).collect();
-    // Its serialized name is the one in the configuration.
+    // Serialize the connector to get the name that the configuration uses for it.
     let connector = serde_json::json!(status.pairing.connector);
     Finding::ok(WHAT, format!("uses connector {}{facts}", connector.as_str().unwrap_or_default()))
 }

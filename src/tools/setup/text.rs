@@ -144,7 +144,8 @@ impl Setup {
 
 fn written(mut table: Table) -> String {
     let mut text = HEAD.to_owned();
-    // Top-level keys must come first, so that the parser rejects them under their own names.
+    // Write top-level keys before any section. Otherwise TOML would put them in that section, and the error would name
+    // the wrong key.
     let loose = table.iter().filter(|(name, value)| !value.is_table() && *name != "rails");
     let loose: Table = loose.map(|(name, value)| (name.clone(), value.clone())).collect();
     table.retain(|name, _| !loose.contains_key(name));

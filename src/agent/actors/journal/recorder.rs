@@ -24,7 +24,7 @@ pub(super) struct Recorder<C: Recorded> {
     epoch: u64,
     /// Steps that did not fit the queue. No further step is sent until a snapshot has been sent.
     lost: Option<Lost>,
-    /// The step in progress. Without a reservation it is dropped, unless it panics.
+    /// The step in progress. If no queue capacity was reserved for it, it is recorded only if it panics.
     open: Option<(Now, C::Input, Option<Reservation>)>,
 }
 
@@ -47,7 +47,7 @@ impl<C: Recorded> Recorder<C> {
         let Some(reservation) = self.sender.reserve(core.core_bytes()) else { return false };
         let resumed = Resumed { snapshot: core.taped_snapshot(), now, lost: self.lost.take() };
         self.epoch = epoch;
-        // If the writer is gone, sending the step detects it.
+        // Ignore a failure: if the writer is gone, sending the step fails too and reports it.
         let _ = self.sender.send(reservation, Message::Snapshot(Box::new(resumed)));
         true
     }

@@ -69,7 +69,8 @@ struct Open {
     writer: Writer<Output>,
     /// Steps that are still buffered.
     unwritten: Losses,
-    /// Dropped steps covered by gap entries that are still buffered; `gaps` counts those entries.
+    /// The dropped steps that are reported by gap entries not yet written to disk. `gaps` is the number of those
+    /// entries.
     unwritten_gaps: Losses,
     gaps: u64,
     /// External events that are still buffered.
@@ -293,7 +294,7 @@ impl Segments {
         let first = !std::mem::replace(&mut self.has_tried_open, true);
         let path =
             self.folder.path().join(segment_name(&self.incarnation.node, self.incarnation.generation, self.next));
-        // The first segment needs no new epoch: the cores already send their first snapshots.
+        // A new epoch makes every core send a snapshot. For the first segment, they send one anyway.
         if !first {
             next_epoch(&self.epoch);
         }

@@ -45,8 +45,8 @@ struct Pending {
 const ROUNDS: u32 = 2;
 
 impl Pending {
-    /// Counts a round that began with `requests`. Returns the number of the flush that can complete now, and whether
-    /// the writer can close now.
+    /// Called after each round of writes, with the `requests` that were read before it. Returns the number of the flush
+    /// that can complete now, if any, and whether the writer can close now.
     fn round(&mut self, requests: &Requests, queue_state: &QueueState) -> (Option<u64>, bool) {
         if requests.close {
             self.close.get_or_insert(0);

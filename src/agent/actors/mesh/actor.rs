@@ -217,7 +217,8 @@ impl State {
                     (deps.persist)(identity.generation);
                 }
             }
-            // The report may be dropped: one name conflict check at a time is enough, and they only run after startup.
+            // Drop the report if the channel is full or closed: one check for a name conflict at a time is enough, and
+            // the checks run only for a while after startup.
             Output::Rival { addr } => _ = deps.conflicts.try_send(addr),
             Output::Refused { reason, from } => {
                 deps.stats.count_refusal(reason);

@@ -126,8 +126,8 @@ pub(super) async fn read_message<T: Wire>(stream: &mut (impl AsyncRead + Unpin))
     codec::decode(&read_bytes(stream, T::LIMIT).await?).map_err(StreamError::broken)
 }
 
-/// Encodes a lease call as a request, and returns it with the call's size. A request ID that is too long for the call
-/// is shortened there and follows in full in a second frame, which agents of version 0.1 do not read.
+/// Encodes a lease call as a request, and returns it with the call's size. An overlong request ID is shortened in the
+/// first frame and sent in full in a second one, which agents of version 0.1 do not read.
 pub(super) fn lease_call(call: &LeaseCall) -> Result<(Vec<u8>, usize), StreamError> {
     let message = codec::encode(&first::Call::from(call.clone())).map_err(StreamError::broken)?;
     let mut bytes = encode_request(Kind::Lease, &message)?;

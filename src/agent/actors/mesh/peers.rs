@@ -80,7 +80,7 @@ impl Peers {
             let moved = peer.addr.replace(addr).is_some_and(|old| old != addr);
             peer.is_up = true;
             if moved && peer.open().is_some_and(|connection| connection.remote() != addr) {
-                // That connection leads to an earlier incarnation.
+                // The member has moved, so the open connection leads to its previous incarnation. Drop it.
                 peer.rpc_channel = None;
                 peer.connection.send_replace(Dial::Idle { failed: None });
             }

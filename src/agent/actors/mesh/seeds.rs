@@ -27,8 +27,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(1);
 const HOLDER_TIMEOUT: Duration = Duration::from_millis(400);
 /// Initial and maximum backoff for a seed that does not respond.
 const RETRY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// A lower cap on the backoff, and how long it applies after startup or the last contact with the seed. Retries start
-/// fast because a headless Service gets its addresses only as its pods start.
+/// The maximum backoff shortly after startup or after the last contact with the seed, and the length of that period.
+/// Retries start fast because a headless Service gets its addresses only as its pods start.
 const EAGER_RETRY: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 /// Interval between lookups of a connected seed.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(10);
@@ -163,7 +163,7 @@ pub(super) async fn follow(seed: HostPort, network: impl SeedNetwork) {
         if !network.report_seed(node.clone(), addr).await {
             return;
         }
-        // A replaced seed may know no peers, so a lost connection must be noticed soon.
+        // Check the connection often: a seed that has been replaced may know no peers until this node reconnects to it.
         let next_lookup = Instant::now() + LOOKUP_INTERVAL;
         loop {
             sleep(CHECK_INTERVAL).await;

@@ -42,7 +42,8 @@ pub(super) struct Server {
     pub(super) calls: Arc<Semaphore>,
     pub(super) open: Arc<Semaphore>,
     pub(super) started: Instant,
-    /// The runtime that serves shared streams. Their handlers run there, so it is woken once per batch.
+    /// The runtime that serves the shared RPC streams. The RPC handlers run on it too, so a batch of calls needs only
+    /// one wakeup.
     runtime: Handle,
 }
 

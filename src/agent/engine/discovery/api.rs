@@ -23,7 +23,7 @@ use crate::io::config::discovery::{DiscoveryConfig, is_dns_label};
 
 const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 const PAGE_PODS: usize = 100;
-/// A million pods; Kubernetes supports 150,000 in a cluster.
+/// Enough pages for a million pods. Kubernetes supports 150,000 in a cluster.
 const MAX_PAGES: usize = 10_000;
 const MAX_PAGE_BYTES: usize = 64 << 20;
 /// etcd stores objects of up to 1.5 MiB, and their JSON is larger.

@@ -52,7 +52,7 @@ impl Guard {
         spec: &EngineSpec,
         credentials: &Credentials,
     ) -> EngineStatus {
-        // An engine whose polls time out may just be busy, in which case its kernel still accepts connections.
+        // Polls also time out on an engine that is only busy. Its kernel still accepts connections, so try one.
         if (self.identity.doubt().is_some() || self.last.is_late) && self.accepts_connections().await {
             self.verify(cores, discovery, spec, credentials).await;
         }
@@ -88,8 +88,8 @@ impl Guard {
         false
     }
 
-    /// Checks whether the process at the address is still the pod's engine. The API server is asked last, because its
-    /// response says nothing about a process that appears later.
+    /// Checks whether the process at the address is still the pod's engine. Asks the API server last, because another
+    /// pod could take over the address after the API server has responded.
     async fn verify(&mut self, cores: &Cores, discovery: &Discovery, spec: &EngineSpec, credentials: &Credentials) {
         if Instant::now() < self.confirm_at {
             return;

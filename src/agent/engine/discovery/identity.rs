@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use crate::base::core::Mono;
 use crate::engines::EngineStatus;
 
-/// How long, in milliseconds, the API server's confirmation of a pod is not trusted once a different process has
-/// replaced the known one. The pods of a dead node stay ready until its heartbeats time out, by default up to 50 s.
+/// After a different process appears at a pod's address, ignore the API server's claim that the pod is ready for this
+/// many milliseconds. The pods of a dead node stay ready until its heartbeats time out, by default up to 50 s.
 const NODE_GRACE_MS: u64 = 60_000;
 
 /// What identifies an engine process. Either field may be unknown.

@@ -62,7 +62,7 @@ impl Discovery {
     /// Waits until the pods have been listed once, or that has failed.
     pub(crate) async fn first_result(&self) {
         if self.settings.borrow().is_some() {
-            // `self` keeps the sender alive.
+            // Cannot fail: `self` owns the sender.
             let _ = self.notes.subscribe().wait_for(Option::is_some).await;
         }
     }

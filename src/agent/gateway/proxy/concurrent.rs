@@ -24,7 +24,7 @@ use crate::engines::error_responses::is_schema_error;
 enum Stopped {
     Prefill(CallError),
     Decode(CallError),
-    /// The prefill engine, or in the next variant the decode engine, rejected the request as invalid.
+    /// The prefill engine rejected the request as invalid.
     PrefillRejected(Box<Response<Bytes>>),
     DecodeRejected(Box<Response<Bytes>>),
 }

@@ -94,7 +94,8 @@ impl Proxy {
             return Next::Report(StepResult::Failed(Cause::KvUnreachable.because(detail)));
         }
         self.activate_lease(is_placed);
-        // Once an engine may have fetched the KV cache, a second fetch could return another prompt's.
+        // Use the offer only once: after an engine may have fetched the KV cache, a second fetch could return another
+        // prompt's cache.
         let offer = self.kv.as_mut().and_then(|kv| kv.offer.take());
         let leg = match &offer {
             Some(offer) => Leg::Decode { parameters: &offer.parameters, tokens: offer.tokens.as_deref() },

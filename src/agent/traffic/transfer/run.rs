@@ -128,7 +128,7 @@ impl Source {
             let given = self.blocks.bytes_so_far();
             match self.blocks.waiting() {
                 Some(waiting) if waiting >= self.chunk_timeout => return,
-                // Waiting starts only once all supplied blocks have arrived.
+                // The transfer is waiting for its next chunk, so all blocks supplied so far have arrived.
                 Some(_) => {
                     arrived = given;
                     in_flight = None;

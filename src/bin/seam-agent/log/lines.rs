@@ -26,7 +26,7 @@ pub(super) struct Lines<W> {
 struct Buffer<W> {
     out: W,
     bytes: Vec<u8>,
-    /// When the last request log line arrived, not counting those that found a flush already scheduled.
+    /// When the last request log line arrived. Not updated while a flush is scheduled.
     since: Option<Instant>,
     /// Whether a task is scheduled to flush the buffer.
     is_flush_scheduled: bool,

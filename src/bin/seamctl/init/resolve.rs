@@ -133,7 +133,8 @@ pub(super) fn is_system_wide(dir: &Path) -> bool {
     dir.starts_with("/etc")
 }
 
-/// A state directory that is writable by all local agents that run as the same user as the one configured in `dir`.
+/// A state directory that this agent shares with the same user's other agents on this host. `dir` is the directory of
+/// its configuration.
 fn shared_state(dir: &Path) -> PathBuf {
     match std::env::home_dir() {
         _ if is_system_wide(dir) => STATE.into(),

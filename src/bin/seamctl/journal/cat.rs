@@ -131,8 +131,8 @@ impl Cat {
     }
 }
 
-/// Serializes an input or a snapshot without the enclosing name of its core, which is printed as a separate field.
-/// Returns null for the snapshot of a mesh core that has already run.
+/// Serializes an input or a snapshot without the enum tag that names its core, because the core is printed as a
+/// separate field. Returns null for the snapshot of a mesh core that has already run.
 fn inside(of_core: &impl Serialize) -> Result<Value, Error> {
     Ok(match to_json(of_core)? {
         Value::Object(named) => named.into_values().next().unwrap_or_default(),

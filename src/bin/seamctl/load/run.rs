@@ -173,8 +173,8 @@ async fn serve(
     }
 }
 
-/// Releases the leases of failed attempts: if only the response was lost, the bytes have arrived and nothing will
-/// consume them. Errors are ignored, because most attempts fail when their host is gone.
+/// Releases the leases of failed attempts. An attempt may have delivered its bytes and lost only its response, and
+/// nothing would consume those bytes. Errors are ignored, because an attempt usually fails when its host is gone.
 async fn release_failed(hosts: &Hosts, attempts: &[TransferAttempt]) {
     let failed = attempts.iter().filter(|attempt| attempt.result != TransferResult::Delivered);
     let _ = join_all(failed.map(|attempt| release(hosts, &attempt.lease))).await;

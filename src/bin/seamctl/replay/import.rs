@@ -64,7 +64,7 @@ pub(super) fn text(imported: &Imported) -> String {
     );
     if imported.cut_short > 0 {
         let ended = lives(imported.cut_short);
-        text.push_str(&format!("The trace continued after {ended} had ended; --speedup makes it shorter.\n"));
+        text.push_str(&format!("{ended} ended before the trace did; raise --speedup to fit more of it in.\n"));
     }
     if let Some(first) = &imported.first_refusal {
         let which = count(imported.refused as usize, "request");

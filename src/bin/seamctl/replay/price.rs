@@ -1,5 +1,5 @@
-//! Describes the benefit and the latency cost of Seam's choices in a replay. These sentences count more cases than the
-//! columns of the table that compares policies, so they also state how many of them the columns include.
+//! Describes the benefit and the latency cost of Seam's choices in a replay. Each sentence counts more requests than
+//! the related column of the policy comparison table does, so it also gives that column's count.
 
 use seam::replay::Summary;
 use seam::rivals::Policy;

@@ -267,7 +267,7 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     ));
     text.push_str(&asked.rules());
     text.push_str(asked.others(&report.choosers));
-    // Each chooser's row counts the same requests.
+    // The class counts are the same for every policy, so take them from Seam's row.
     if let Some(row) = report.choosers.iter().find(|row| row.chooser == Chooser::Seam) {
         text.push_str(&format!("{}.\n{}", classes::counts(row.strict, row.tolerant, row.neither), classes::note()));
     }
