@@ -263,7 +263,7 @@ impl Replay {
             pools: self.pools.len() as u64,
             strict_requests: totals.strict,
             tolerant_requests: totals.tolerant,
-            // A request is never both.
+            // No request is both strict and tolerant, so this cannot underflow.
             neither_requests: totals.requests - totals.strict - totals.tolerant,
             strict_workloads_protected_by_seam: totals.protected_by_seam,
             headroom_preserved_by_seam: totals.preserved_by_seam,

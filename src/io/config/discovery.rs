@@ -228,7 +228,7 @@ mod tests {
             ("selector = 'app=\"vllm\"'", "allowed a value"),
             ("selector = 'app=$(NAME)'", "allowed a value"),
             ("selector = 'a=1 a=2'", "two values"),
-            ("prefill_selector = 'a=1'\ndecode_selector = 'a=1,b=2'", "prefill_selector takes all"),
+            ("prefill_selector = 'a=1'\ndecode_selector = 'a=1,b=2'", "prefill_selector matches all"),
             ("selector = 'a=1'\nnamespace = '../Prod'", "gateway.discovery.namespace"),
             ("selector = 'a=1'\nport = 0", "gateway.discovery.port"),
             ("selector = 'a=1'\nwatch_timeout = '0s'", "gateway.discovery.watch_timeout"),

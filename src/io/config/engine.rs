@@ -94,7 +94,7 @@ pub(super) fn default_bytes_per_token() -> u64 {
     128 << 10
 }
 
-/// Parses a connector's name, for the released type of `[engine]` or the current one of `[[engines]]`.
+/// Parses a connector's name. Generic because `[engine]` and `[[engines]]` use different connector types.
 pub(super) fn connector<'de, D: Deserializer<'de>, C: From<engines::Connector>>(
     from: D,
 ) -> Result<Option<C>, D::Error> {

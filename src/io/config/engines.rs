@@ -112,7 +112,8 @@ pub(crate) struct EngineSpec {
     pub(crate) roles: Vec<Role>,
     /// `decode.max_sessions`, if that is set.
     pub(crate) max_sessions: Option<u32>,
-    /// Whether it comes from `[engine]`, whose role does not indicate how the engine was started.
+    /// Whether it comes from `[engine]`. Its role is then copied from the node, and may not be the role that the engine
+    /// was started with.
     pub(crate) is_section: bool,
 }
 

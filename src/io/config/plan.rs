@@ -57,9 +57,9 @@ coded!(
 coded!(
     /// A policy that chooses the path and the decode host.
     Contender {
-        /// Seam's agents, moving the bytes themselves, with `least_bad` in every class.
+        /// Seam with its agents moving the KV bytes, and `on_no_admissible = "least_bad"` for every class.
         Seam = "seam",
-        /// Seam as `/v1/route` decides, with each class's `on_no_admissible`.
+        /// Seam as a caller of `/v1/route` sees it: each class keeps its configured `on_no_admissible`.
         SeamRoute = "seam_route",
         /// Round robin.
         RoundRobin = "round_robin",

@@ -8,7 +8,7 @@ use super::units::duration;
 use crate::base::model::{Mode, OnNoAdmissible, Profile, Workload, WorkloadName, builtin_workloads};
 use crate::cores::health::Thresholds;
 
-/// The key of the threshold whose default depends on the profile.
+/// The key of the PRS limit, the only threshold whose default depends on the profile.
 pub(super) const PRS_LIMIT: &str = "policy.thresholds.prs_reject_threshold";
 
 /// `[policy]`: the routing policy.

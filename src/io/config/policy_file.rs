@@ -22,7 +22,8 @@ struct PolicyFile {
 pub struct PolicyText {
     /// The effective policy: the file's values, and defaults for the rest.
     pub policy: PolicyConfig,
-    /// The explicit keys of a file that has only this table. `None` for a full configuration, whose defaults apply too.
+    /// The keys that a policy-only file sets. `None` for a full configuration, where omitted keys count as set to their
+    /// defaults.
     pub said: Option<Said>,
     /// Whether the file sets the threshold whose default depends on the profile.
     has_prs_limit: bool,

@@ -122,7 +122,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
             break;
         }
     }
-    // A missing key may be just misspelt, and the misspelling has a line number.
+    // List problems with a line number first: a misspelt key is often the reason for a "missing key" problem.
     problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
     Err(ConfigError { origin: origin.to_owned(), problems })
 }

@@ -12,7 +12,7 @@ use crate::io::net::MAX_RENEWAL_INTERVAL;
 /// The environment variable with the secret, for an agent whose `[tls]` names no credentials.
 pub(super) const SECRET_VARIABLE: &str = "SEAM_SECRET";
 
-/// The keys of `[tls]` that [`TlsConfig`] does not have.
+/// The `[tls]` keys for cluster secrets. They are kept apart from [`TlsConfig`], whose fields are public API.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TlsOptions {

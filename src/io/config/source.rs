@@ -167,8 +167,8 @@ impl ConfigSource {
         entry.map(drop).map_err(|detail| ("engine".to_owned(), detail))
     }
 
-    /// Restates errors in terms of flags. The merged text has no lines that a user could look up, and repeats each
-    /// `engine.…` for every engine.
+    /// Rewrites errors for a configuration that flags contributed to. Drops the line numbers, which refer to merged
+    /// text that the user never sees. Reports a bad `engine.…` setting once, instead of once per engine.
     fn in_terms_of_flags(&self, error: ConfigError) -> ConfigError {
         let mut problems: Vec<Problem> = Vec::new();
         for Problem { key, detail, .. } in error.problems {

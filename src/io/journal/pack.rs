@@ -200,7 +200,8 @@ impl<R: Read> Unpacker<R> {
         Ok(self.entry.split_at_checked(head))
     }
 
-    /// Skips one entry without decompressing it. Returns the pack's size for its first entry, and 0 for the others.
+    /// Skips one entry without decompressing it. Returns the size of the whole pack if the entry is the first in its
+    /// pack, and 0 otherwise.
     pub(super) fn skip(&mut self) -> Result<Option<u64>, Damage> {
         let first = self.left == 0;
         if first && !self.next_pack()? {

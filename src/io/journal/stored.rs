@@ -17,7 +17,7 @@ const MAX_NAMES: usize = 32;
 /// Maximum characters of such a name.
 const MAX_NAME: usize = 120;
 
-/// An entry, or its head: a snapshot's state follows as the body.
+/// An entry as it is stored. A snapshot's state is not included; it is written after this, as the entry's body.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Stored<'a> {
@@ -173,7 +173,7 @@ impl Skipped {
 pub(super) struct Decoder {
     /// Whether another build wrote them.
     foreign: bool,
-    /// Whether that build may be newer, in which case unknown data is skipped.
+    /// Whether the build that wrote them may be newer than this one. If so, unknown data is skipped.
     lenient: bool,
     pub(super) skipped: Skipped,
     /// The raw, decodable outputs of the last step, if another build wrote it.

@@ -130,7 +130,7 @@ fn generate_ca(cluster: &str, uri: &str) -> Result<(rcgen::Certificate, KeyPair)
 pub fn issue(ca_dir: &Path, out_dir: &Path, node: &NodeName, sans: &[String]) -> Result<Issued, CertsError> {
     let [cert, key] = file_names(node).map(|name| out_dir.join(name));
     let cas_own = ca_dir.join(CA_CERT);
-    // A node named `ca` would collide with the CA's file.
+    // Skip the copy of the CA's certificate if the node is named `ca`, because both files would be `ca.pem`.
     let ca = Some(out_dir.join(CA_CERT)).filter(|ca| *ca != cert).unwrap_or_else(|| cas_own.clone());
     let issued = Issued { cert, key, ca };
     refuse_existing(&issued)?;
@@ -287,7 +287,7 @@ fn read_ca(path: &Path) -> Result<(CertificateDer<'static>, String), CertsError>
         .map_err(|error| content(format!("not a certificate in PEM form ({error})")))?;
     let cluster = {
         let anchor = webpki::anchor_from_trusted_cert(&cert).map_err(|error| content(error.to_string()))?;
-        // The subject has only a common name, so the cluster's name runs to its end.
+        // The common name is the subject's only field, so everything after the prefix is the cluster's name.
         let found = memchr::memmem::find(&anchor.subject, CA_SUBJECT.as_bytes());
         let cluster = found.and_then(|at| anchor.subject.get(at + CA_SUBJECT.len()..));
         let cluster = cluster.and_then(|cluster| String::from_utf8(cluster.to_vec()).ok());

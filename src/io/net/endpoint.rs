@@ -83,8 +83,8 @@ impl Connection {
         self.quinn.close_reason().is_none()
     }
 
-    /// Whether the peer sent a stateless reset. The connection then belonged to an earlier incarnation, and the current
-    /// one has received nothing that was sent on it.
+    /// Whether the peer sent a stateless reset, which means that it has restarted since this connection was opened. Its
+    /// new process has received nothing that was sent on this connection.
     #[must_use]
     pub fn is_of_earlier_life(&self) -> bool {
         matches!(self.quinn.close_reason(), Some(ConnectionError::Reset))

@@ -4,7 +4,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs, UdpSocket}
 
 use super::{Advertised, DEFAULT_MESH_PORT};
 
-/// Documentation addresses (RFC 5737, RFC 3849), used to select the default route.
+/// Addresses reserved for documentation (RFC 5737, RFC 3849). No specific route should cover them, so looking one up
+/// finds the default route.
 const ELSEWHERE: [IpAddr; 2] =
     [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 

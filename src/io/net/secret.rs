@@ -101,7 +101,7 @@ impl FromStr for Secrets {
     type Err = InvalidSecret;
 
     fn from_str(text: &str) -> Result<Self, InvalidSecret> {
-        // Editors add a byte order mark, and environment files keep their quotes.
+        // Ignore byte order marks, which some editors add, and quotes, which some environment file loaders leave in.
         let words = text.split(|c: char| c.is_whitespace() || matches!(c, '\u{feff}' | '"' | '\''));
         let parsed: Result<Vec<_>, _> = words.filter(|word| !word.is_empty()).map(Secret::parse).collect();
         match parsed.map_err(InvalidSecret)?.as_slice() {

@@ -248,7 +248,8 @@ impl NodeIdentity {
         &self.key_pkcs8
     }
 
-    /// The error that this certificate or its CA's will have after `time`, such as expiry; `None` if both stay valid.
+    /// Checks whether this certificate and its CA will still be valid `time` from now. Returns the reason if not, such
+    /// as expiry.
     #[must_use]
     pub fn over_within(&self, time: Duration) -> Option<String> {
         let then = UnixTime::since_unix_epoch(Duration::from_secs(UnixTime::now().as_secs()).saturating_add(time));

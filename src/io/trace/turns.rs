@@ -10,8 +10,8 @@ const MAX_SESSIONS: usize = 1 << 20;
 /// The most bytes of buffered turns. Beyond it, the earliest is released even if it is not due.
 const MAX_WAITING_BYTES: usize = 64 << 20;
 
-/// A reorder buffer for turns. First turns and requests without a session are in arrival order in the trace, so nothing
-/// still unread can precede them.
+/// A reorder buffer for turns. The trace lists first turns, and requests without a session, in arrival order. Once one
+/// of those is read, every buffered turn that arrives before it can be released.
 #[derive(Default)]
 pub(super) struct Turns {
     /// The arrival time of each session's latest turn, by the hash of its name.

@@ -12,7 +12,8 @@ use super::PathError;
 use crate::base::model::Extent;
 use crate::io::arena::{Arena, Run};
 
-/// The minimum interval between checks of a paused deadline, so that a nearly expired one does not spin.
+/// Extra sleep before a deadline is checked again while it is paused. Without it, a deadline that was paused just
+/// before it expired would be checked in a busy loop.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The most blocks read at a time; the chunks of a long prompt add up to millions.
@@ -271,7 +272,8 @@ impl Deadline {
             let recheck = if self.waits() { RECHECK_INTERVAL } else { Duration::ZERO };
             let until = self.begun + self.limit + grace + self.waited() + recheck;
             tokio::select! {
-                // Prefer the result of work that ends at the same deadline: it is more specific.
+                // If the work finishes just as the deadline passes, return its result, which says more than a bare
+                // timeout.
                 biased;
                 done = &mut work => return Ok(done),
                 // Waiting for the source may have extended the deadline meanwhile.

@@ -200,7 +200,7 @@ impl Backend for QuicRail {
     fn close(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             self.shared.writes.close();
-            // Senders of writes that take longer see their connection close.
+            // Give incoming writes a moment to finish. Any that take longer fail when their connection closes.
             let _ = tokio::time::timeout(RESPONSE_TIMEOUT, self.shared.writes.wait()).await;
             self.dialer.clear();
             self.endpoint.close().await;

@@ -91,7 +91,7 @@ pub(super) trait Engine: Sized + 'static {
     /// The longest sleep while only waiting for an announcement.
     const IDLE_SLEEP: Duration;
 
-    /// Returns the compatibility rule if these two versions must not be connected.
+    /// If these two versions must not be connected, returns the rule that they break, for the error message.
     fn version_rule(_ours: &str, _theirs: &str) -> Option<&'static str> {
         None
     }

@@ -25,9 +25,10 @@ use crate::base::lru::Lru;
 /// two requests; much longer avoids a pool for minutes after it has recovered.
 const TAU_MS: f64 = 10_000.0;
 
-/// The initial estimate for a pool without samples: the default RTT of the balancers in Linkerd's proxy (tower has
-/// none; its documentation shows one second). It exceeds a healthy path's latency, so that new pools are not flooded.
-/// Next to 3 ms pools, an unseen one loses every draw for up to τ · ln(30 / 3), or 23 s; at 1,000 ms it would be 58 s.
+/// The initial estimate for a pool without samples. This is the default RTT in Linkerd's proxy; tower has no default,
+/// and its documentation uses one second. It exceeds a healthy path's latency, so that new pools are not flooded. If
+/// the other pools take 3 ms, a new pool loses every draw for up to τ · ln(30 / 3) = 23 s. With an initial estimate of
+/// one second, that would be 58 s.
 const UNSEEN_MS: f64 = 30.0;
 
 /// The slowdown of an idle, healthy path: both the initial and the resting estimate.

@@ -11,7 +11,7 @@ use crate::io::config::ProbeConfig;
 use crate::io::config::plan::Contender;
 use crate::lab::sim::{Notice, Settings, Then};
 
-/// Large enough that only sessions limit a decode host.
+/// A decode host's KV capacity, set so high that its session limit is always reached first.
 const KV_BYTES: u64 = 1 << 60;
 
 /// Simulator settings for the script's fleet, with an agent's defaults and the plan's `[policy]`.
@@ -43,7 +43,7 @@ pub(super) struct Agents {
     pending: BTreeMap<RequestId, usize>,
     /// The lease of each request that has a session.
     leases: BTreeMap<usize, LeaseId>,
-    /// For each engine: when a poll last found it generating, and its time per token then.
+    /// For each engine: the time of the last poll at which it was generating, and its time per token at that poll.
     token_times_ms: BTreeMap<usize, (f64, f64)>,
 }
 

@@ -1,8 +1,8 @@
 //! The baselines and the oracle in a comparison.
 //!
-//! Each prefill host has its own baseline instance, which learns from that host's transfers. Where the model is in
-//! doubt, it favours them: they know every host's load exactly and at once, like a quote without the round trip; they
-//! know which hosts are draining or down; and one failed call marks a host as unreachable for exactly as long as it is.
+//! Each prefill host has its own baseline instance, which learns from that host's transfers. The simulation errs in
+//! the baselines' favour. They know every host's load exactly and at once, and which hosts are draining or down. After
+//! one failed call, they avoid an unreachable host until the moment it is reachable again.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,8 +20,8 @@ use crate::io::config::plan::Contender;
 use crate::lab::baselines::{Ask, Finished, Policy, Rival, Sight};
 use crate::lab::sim::{Notice, Process};
 
-/// The requests behind a host's response to a Prequal probe, which is their median slowdown: how many, and their
-/// maximum age in milliseconds.
+/// A host answers a Prequal probe with the median slowdown of its recent requests. These are the maximum number of
+/// those requests, and their maximum age in milliseconds.
 const RECENT: (usize, f64) = (3, 30_000.0);
 
 pub(super) struct Balancers {
@@ -84,7 +84,8 @@ impl Balancers {
     }
 
     fn choose(&mut self, run: &Run<'_>, request: &Request, failed: &[Route]) -> Option<Route> {
-        // Prequal has no lease, but its probes would show that a host is full.
+        // These policies never choose a full host. Prequal has no leases, but its probes would show that a host is
+        // full.
         let leases = matches!(self.policy, Contender::P2cSlowdownLease | Contender::Prequal | Contender::Oracle);
         let is_eligible = |route: &Route| {
             run.engines.get(route.decode).is_some_and(|engine| engine.is_open)
@@ -152,8 +153,8 @@ impl Balancers {
         let (at_ms, route) = (run.now_ms(), attempt.route);
         let (token_ms, idle_ms) = (run.engines.get(route.decode)?.token_ms(), run.fleet.token_ms(1));
         let elapsed_ms = at_ms - attempt.chosen_ms + token_ms;
-        // Cap the ideal time, so that the reported slowdown is at least the slowdown of the engine's time per token. A
-        // lease quote would reveal that.
+        // A lease quote would reveal a slow engine, so let the baseline see it too: cap the ideal time, so that the
+        // reported slowdown is at least that of the engine's time per token.
         let ideal_ms = (run.request(attempt.request)?.wire_ms + idle_ms).min(elapsed_ms * idle_ms / token_ms);
         if self.policy == Contender::Prequal {
             let recent = self.recent.entry((route.decode, route.rail)).or_default();

@@ -113,7 +113,7 @@ pub(super) fn minus(one: &BySeed, other: &BySeed) -> BySeed {
     one.iter().zip(other).map(|(one, other)| Some((*one)? - (*other)?)).collect()
 }
 
-/// Each seed's mean over several cases, which share that seed's part of the trace.
+/// Averages several cases, seed by seed. Runs with the same seed use the same part of the trace.
 pub(super) fn pooled(cases: impl Iterator<Item = BySeed>) -> BySeed {
     let cases: Vec<BySeed> = cases.collect();
     let of = |seed| Mean::of(cases.iter().map(|case| *case.get(seed)?)).map(|mean| mean.value);

@@ -10,7 +10,8 @@ use crate::base::model::{PathId, PathState};
 use crate::cores::policy::record::DecisionRecord;
 use crate::lab::sim::Audit;
 
-/// An operation that began during a fault may finish, and count against its path, this long after the fault.
+/// For this long after a fault ends, its path still counts as faulty, because operations that began during the fault
+/// may still be finishing.
 const GRACE_MS: f64 = 10_000.0;
 
 #[derive(Default)]

@@ -14,7 +14,8 @@ use crate::lab::sim::Fault;
 const FIRST_REQUEST_MS: f64 = 5_000.0;
 const SILENCE_MS: f64 = 30_000.0;
 const FLAP_MS: Range<f64> = 5_000.0..60_000.0;
-/// The interval between bursts, how long background load occupies the sessions, and the requests' offset into a burst.
+/// In milliseconds: the interval between bursts, the duration of a burst's background load, and the delay from the
+/// start of a burst to its extra requests.
 const BURST_MS: (f64, f64, f64) = (15_000.0, 500.0, 10.0);
 
 /// A path, as indexes of its prefill host, decode host and rail.

@@ -31,7 +31,8 @@ const HEADERS: usize = 66;
 const STEP_MS: u64 = 20;
 /// The timeout after which a measurement is reported as missing.
 const TIMEOUT_MS: u64 = 60_000;
-/// The interval at which load is republished, and the period in which every record is refreshed once.
+/// In milliseconds: the interval at which a host republishes its load, and the time in which every record is refreshed
+/// once.
 const REPUBLISH_MS: (u64, u64) = (24_000, 120_000);
 /// The duration of each loss phase, and the number of updates tracked in it.
 const LOSSY: (u64, u64) = (15_000, 15);
@@ -67,7 +68,8 @@ struct Experiment {
     sent: Sent,
     /// The number of hosts that declared each member down, by name and renewal count.
     downs: BTreeMap<(NodeName, u64), usize>,
-    /// Each update's delay to every host that has received it, keyed by revision, which is its publication time.
+    /// For each load update, the time that it took to reach each host so far. The key is the update's revision, which
+    /// is also the time it was published.
     updates: BTreeMap<u64, Vec<f64>>,
 }
 

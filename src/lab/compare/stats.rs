@@ -19,7 +19,7 @@ impl Mean {
         let freedom = values.len().checked_sub(1)? as f64;
         let value = values.iter().sum::<f64>() / (freedom + 1.0);
         let within = values.len().checked_sub(2).map(|row| {
-            // Beyond the table, the first terms of the series expansion are accurate to 0.2 %.
+            // For larger samples, approximate Student's t by a series expansion, which is accurate to 0.2 %.
             let student = STUDENT.get(row).copied().unwrap_or(1.96 + 2.372 / freedom + 2.823 / (freedom * freedom));
             let squares: f64 = values.iter().map(|one| (one - value) * (one - value)).sum();
             student * libm::sqrt(squares / freedom / (freedom + 1.0))

@@ -8,8 +8,8 @@ use crate::io::trace::{Builtin, TraceError, TraceReader, TraceRequest};
 
 /// The most requests read from a trace, and in one run.
 pub(super) const MAX_REQUESTS: usize = 500_000;
-/// Gaps are capped at this multiple of their 99th percentile. Otherwise an idle night would fill a whole run, and
-/// squeeze its requests into one moment.
+/// Gaps between requests are capped at this multiple of the 99th percentile gap. Otherwise, when a trace is scaled to
+/// the length of a run, one idle night would take up most of the run and the requests would arrive all at once.
 const LONGEST_PAUSE: f64 = 10.0;
 /// A trace with fewer requests than this gets a warning. A run of the default plan uses about this many.
 const FEW_REQUESTS: usize = 1_000;

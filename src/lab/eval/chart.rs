@@ -195,7 +195,7 @@ impl LineChart {
     /// The chart as one SVG document that ends with a line feed.
     ///
     /// # Errors
-    /// The data exceeds a limit, not finite, or outside its axis.
+    /// The data exceeds a limit, is not finite, or lies outside its axis.
     pub fn to_svg(&self) -> Result<String, ChartError> {
         check::line_chart(self)?;
         Ok(line::draw(self))
@@ -278,7 +278,7 @@ impl BarChart {
     /// The chart as one SVG document that ends with a line feed.
     ///
     /// # Errors
-    /// The data exceeds a limit, not finite, or outside its axis.
+    /// The data exceeds a limit, is not finite, or lies outside its axis.
     pub fn to_svg(&self) -> Result<String, ChartError> {
         check::bar_chart(self)?;
         bar::draw(self)

@@ -175,7 +175,7 @@ impl Episode {
                     taken = routed.chosen;
                     played.routes.push(routed);
                 }
-                // The log names the prototype's choice; release the session taken in this run instead.
+                // Release the session that this run took. The episode records the prototype's choice, which may differ.
                 Op::Release => {
                     if let Some(pool) = taken.take().and_then(|index: usize| state.pools.get_mut(index)) {
                         pool.capacity.active_sessions -= 1;

@@ -53,7 +53,7 @@ pub(super) const PREFIX_BLOCKS: &str = "prefix_blocks";
 impl Column {
     /// The name in the header.
     pub(super) fn name(self) -> &'static str {
-        // There are as many names as columns.
+        // `NAMES` has an entry for every column, so the default is never used.
         NAMES.get(self as usize).copied().unwrap_or_default()
     }
 }
@@ -76,7 +76,7 @@ impl Columns {
             let allowed = format!("a CSV request trace, whose header has the columns {}", NAMES.join(", "));
             lines.malformed("the first line", found, &allowed)
         };
-        // A valid header can start like JSON, if an extra column has such a name.
+        // Report the file as JSON only if it fails as CSV, because an extra column's name may start like JSON.
         let json = fields.begins_json();
         fields.split(lines).map_err(|error| if json { no_trace(lines, "JSON") } else { error })?;
         let header: Vec<&str> = (0..fields.len()).map(|index| fields.get(index)).collect();

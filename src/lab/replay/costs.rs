@@ -4,7 +4,8 @@ use super::journal::{Item, What};
 use super::retrial::Retrial;
 use crate::base::model::NodeName;
 
-/// The gateway's cost of this step's request on each decode host, in milliseconds. Empty for all other items.
+/// The gateway's cost estimate for each decode host, in milliseconds, if `item` is a route request that has them. Empty
+/// for any other item.
 #[must_use]
 pub fn gateway_costs(item: &Item) -> &[(NodeName, u32)] {
     item.costs.as_slice()

@@ -37,7 +37,8 @@ pub fn state_of(thresholds: &Thresholds, latency_ms: f64, jitter_ms: f64, drop_r
     }
 }
 
-/// Builds the candidate for a row. It counts as proven and fresh, because the row is all that the trace knows.
+/// Builds the candidate for a row. Its path counts as having enough recent samples, because a trace gives neither
+/// sample counts nor ages.
 pub(super) fn candidate(thresholds: &Thresholds, row: &Row, pool: &Pool) -> Candidate {
     let Row { latency_ms, jitter_ms, drop_rate, .. } = *row;
     let sample_count = thresholds.min_samples.max(1);

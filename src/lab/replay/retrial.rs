@@ -153,7 +153,7 @@ pub struct Retrial {
     tallies: Tallies,
     explained: Vec<Explained>,
     not_tried: u64,
-    /// The trace as opened at the start, for the first incarnation that uses it.
+    /// The trace reader that was opened at startup, kept until the first incarnation needs it.
     opened: Option<Arrivals>,
     /// The trace's remaining requests for this incarnation; `None` until the node is ready to route.
     stream: Option<Stream>,
@@ -381,8 +381,8 @@ impl Retrial {
         self.pending.add(Decided { at: now, request_id: request_id.clone(), seam, changed, choices });
     }
 
-    /// Counts a request that the policy rejects as invalid. A recorded request counts as not tried, because the agent
-    /// rejected it too.
+    /// Counts a request that the policy rejects as invalid. If it comes from the journal, it is counted in `not_tried`,
+    /// because the agent rejected it too.
     fn refused(&mut self, problem: &policy::RouteProblem) {
         let Some(imported) = &mut self.imported else {
             self.not_tried += 1;

@@ -107,7 +107,7 @@ pub(super) struct Lane {
     pub(super) incarnation: usize,
     /// State changes, by time. `None` means unknown.
     pub(super) changes: Vec<(u64, Option<PathState>)>,
-    /// The time from which changes were dropped at the limit, so that the state is unknown.
+    /// The time of the first state change that was dropped at the limit. The path's state is unknown from then on.
     pub(super) cut: Option<u64>,
     /// The times at which the path was removed.
     pub(super) gone: Vec<u64>,
@@ -291,7 +291,7 @@ impl Incarnation {
         {
             self.leases.remove(&oldest);
         }
-        // Ended leases leave their ids in the queue, so bound it separately.
+        // The queue keeps the ids of ended leases, so it needs a limit of its own.
         while self.oldest_leases.len() >= 2 * MAX_LEASES {
             let Some(oldest) = self.oldest_leases.pop_front() else { break };
             self.leases.remove(&oldest);

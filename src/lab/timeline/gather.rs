@@ -267,7 +267,7 @@ impl Facts {
             *last = (at, state);
             return;
         }
-        // After one dropped change, later ones would give a false history.
+        // Once one change has been dropped, drop the later ones too. Drawing them would show a false history.
         if known.cut.is_some() {
             self.left_out += 1;
             return;

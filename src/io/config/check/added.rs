@@ -31,7 +31,7 @@ fn engines(checks: &mut Checks, config: &AgentConfig) {
     for (index, engine) in config.engines.iter().enumerate() {
         entry(checks, &format!("engines[{index}]"), engine);
         checks.require(config.hosts(engine) || config.gateway.is_some(), &format!("engines[{index}].role"), || {
-            format!("found {}, which node.roles does not cover; add that role, or a section [gateway]", engine.role)
+            format!("found {}, which is not in node.roles; add it there, or add a [gateway] section", engine.role)
         });
     }
     let (hosted, mut urls) = (config.hosted_engines(), BTreeMap::new());
@@ -84,7 +84,7 @@ fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
         if let Some((first, ..)) = config.selectors().take(index).find(|(_, _, first)| first.covers(selector)) {
             checks.refuse(
                 key(name),
-                format!("found {selector}, but {first} takes all of those pods first; add a label to {first}"),
+                format!("found {selector}, but {first} matches all those pods first; make {first} more specific"),
             );
         }
     }
@@ -111,7 +111,7 @@ fn secret(checks: &mut Checks, config: &AgentConfig) {
     if let Some(path) = &config.tls_options.secret_file {
         let text = path.to_string_lossy();
         checks.require(!text.is_empty(), "tls.secret_file", || "found \"\", allowed the path of a file".to_owned());
-        // Paths are logged and printed, so a secret must not be accepted as one.
+        // Reject a secret given in place of the path, because paths are logged and printed.
         let is_secret =
             text.split("seam1_").skip(1).any(|rest| rest.bytes().take_while(u8::is_ascii_hexdigit).count() >= 16);
         checks.require(!is_secret, "tls.secret_file", || {

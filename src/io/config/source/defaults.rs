@@ -87,7 +87,7 @@ fn gateway(table: &Table, host: &impl Host) -> Defaults {
         ("node.roles", vec!["router"].into()),
         ("gateway.bind", bind.to_string().into()),
     ];
-    // A gateway on loopback has no load balancer that needs notice of a shutdown.
+    // A gateway on loopback is not behind a load balancer, so it can shut down without a notice period.
     defaults.extend(bind.ip().is_loopback().then(|| ("gateway.notice", "0s".into())));
     defaults
 }

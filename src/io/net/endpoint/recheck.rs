@@ -47,8 +47,8 @@ pub(super) fn is_recheck(quinn: &quinn::Connection) -> bool {
     data.is_some_and(|data| data.protocol.as_deref() == Some(ALPN))
 }
 
-/// Closes a connection whose handshake used the identity `before`, if the current identity `now` would have refused the
-/// peer's certificate.
+/// Closes a new connection if its peer's secret was removed during the handshake. `before` is the identity that the
+/// handshake used, and `now` is the current one.
 pub(super) fn refuse_if_dropped(
     connection: &Connection,
     before: &NodeIdentity,
@@ -101,7 +101,7 @@ impl Endpoint {
             }
         };
         let key = public_key(&quinn);
-        // If this side closed first, the peer would count a failed handshake.
+        // Let the peer close the connection: if this side closed first, the peer would count a failed handshake.
         tokio::spawn(timeout(HANDSHAKE_TIMEOUT, async move { quinn.closed().await }));
         key
     }

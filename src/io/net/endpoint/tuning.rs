@@ -12,12 +12,12 @@ use socket2::{Domain, Protocol, Socket, Type};
 const KIB: u32 = 1024;
 const MIB: u32 = 1024 * KIB;
 
-/// The largest datagram sent over the loopback device. Large datagrams help only without segmentation offload, because
-/// its batches must stay under 64 KiB.
+/// The largest datagram sent over the loopback device. Such datagrams gain nothing with segmentation offload, because a
+/// whole GSO batch must stay under 64 KiB.
 const LOOPBACK_MTU: u16 = 65_000;
 
-/// The round-trip time assumed before the first measurement. A lost first datagram costs three times this, which would
-/// be a second with the usual 333 ms.
+/// The round-trip time assumed before the first measurement. A lost first datagram is resent after three times this
+/// value, so QUIC's default of 333 ms would delay the handshake by a second.
 const INITIAL_RTT: Duration = Duration::from_millis(100);
 
 /// Endpoint options that an operator may need to change for a network or a kernel.

@@ -46,7 +46,7 @@ impl Arrivals {
         let _guard = Waiting { arrivals: self, number };
         on_registered();
         if receiver.await.is_err() {
-            // Nothing will arrive. The caller has a deadline.
+            // The announcement can no longer arrive. Wait until the caller's deadline cancels this future.
             std::future::pending::<()>().await;
         }
     }

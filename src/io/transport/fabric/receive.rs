@@ -22,12 +22,14 @@ use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDE
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cap on the deadline that a sender may ask for.
 const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
-/// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
+/// Added to the sender's deadline. The sender normally cancels at its own deadline, so the receiver times out only if
+/// the sender is dead or stalled.
 const GRACE: Duration = Duration::from_millis(500);
 /// How long to wait for a sender to stop after its lease is voided or its deadline passes, and for a late announcement.
 /// Slightly longer than a sender waits for its library.
 const STOP_TIMEOUT: Duration = Duration::from_secs(6);
-/// The delay before rehashing; many times the latency from a device to memory.
+/// The delay before hashing the arena again after a mismatch. It is far longer than a NIC's last bytes take to reach
+/// memory.
 const REHASH_DELAY: Duration = Duration::from_millis(1);
 /// Bytes hashed between yields to the runtime.
 const HASH_CHUNK_BYTES: u64 = 256 * 1024;
@@ -189,7 +191,7 @@ impl Offer<'_> {
                         let reason = "the lease was voided during the transfer".to_owned();
                         respond(peer, out, &Outcome::Refused(reason)).await;
                         match timeout(STOP_TIMEOUT, put).await {
-                            // A put that completed before the sender saw the refusal is also over.
+                            // If the put completed before the sender saw the refusal, no further bytes can land either.
                             Ok(Ended::Arrived(_) | Ended::Over) => Ended::Over,
                             Ok(Ended::Unknown) | Err(_) => Ended::Unknown,
                         }
@@ -222,8 +224,8 @@ impl Offer<'_> {
         }
     }
 
-    /// Waits for the put to end. Outlasts the sender's deadline, because a sender reports an abort only after its last
-    /// chunk has ended.
+    /// Waits for the put to end. The wait extends past the sender's deadline, because a sender reports an abort only
+    /// after its last chunk has ended.
     async fn wait_for_put(&self, session: &Session, number: u64, incoming: &mut RecvStream) -> Ended {
         let put = async {
             let done = match timeout(self.limit + STOP_TIMEOUT, read_report(incoming)).await {

@@ -103,7 +103,8 @@ pub(super) async fn write(shared: &Arc<Shared>, peer: &Peer, write: Write) -> Re
     written.map_err(|error| add_suspected_cause(error, || link.get().and_then(|link| link.doubt())))
 }
 
-/// Adds the link's suspected cause to a timeout. The deadline fires before the link could report it itself.
+/// Adds a suspected cause, such as a version mismatch, to a timeout error. The link cannot add it, because the caller's
+/// deadline fires before the link returns.
 fn add_suspected_cause(error: PathError, what: impl FnOnce() -> Option<String>) -> PathError {
     match error {
         PathError::TimedOut { peer, limit_ms, doubt: None } => PathError::TimedOut { peer, limit_ms, doubt: what() },
@@ -147,14 +148,14 @@ impl Job {
             () = self.cancel.cancelled() => Err(path_error(&self.peer.node, &self.deadline, FabricError::Cancelled)),
             offered = with_deadline(&self.peer, &self.deadline, NO_GRACE, self.offered(&lease)) => offered,
         }?;
-        // After the deadline, the put gets extra time only to drain.
+        // Allow `DRAIN` beyond the deadline, so that the chunks of an aborted put can finish.
         with_deadline(&self.peer, &self.deadline, DRAIN, self.moved(offered, first, source)).await
     }
 
     /// Requests the target extents, retrying once if the session has ended meanwhile.
     async fn offered(&self, lease: &LeaseId) -> Result<Offered, PathError> {
         let node = &self.peer.node;
-        // A streamed source has no known duration, so the lease's expiry bounds it.
+        // A streamed write takes an unknown time, so send no deadline. The receiver stops it when the lease expires.
         let deadline_ms = if self.is_upfront { millis(self.deadline.limit) } else { u64::MAX };
         for _ in 0..2 {
             let outbound = outbound(&self.shared, &self.peer, &self.deadline).await?;

@@ -36,7 +36,7 @@ pub(crate) struct Request {
     handle: Handle,
     local: Handle,
     remote: Handle,
-    /// The error from posting it, after which part of it may still have started.
+    /// The error from posting the request, if any. Part of the request may have started despite it.
     refused: Option<FabricError>,
 }
 

@@ -32,7 +32,7 @@ type StalledSince = Box<dyn Fn(Instant) -> Duration + Send + Sync>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ResponderLoad {
     pub(crate) stalled: Duration,
-    /// Bulk probes that it served for other hosts. The prober knows its own.
+    /// The number of bulk probes that the responder served for hosts other than the one asking.
     pub(crate) bulk_probes: u32,
 }
 

@@ -22,7 +22,8 @@ use crate::io::transport::stream::{CODE_CANCELLED, CODE_MALFORMED, CODE_RESPONDE
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The cap on the deadline that a sender may ask for.
 const MAX_DEADLINE: Duration = Duration::from_secs(3_600);
-/// Added to the sender's deadline: a live sender cancels first, so this only catches one that cannot.
+/// Added to the sender's deadline. The sender normally cancels at its own deadline, so the receiver times out only if
+/// the sender is dead or stalled.
 const GRACE: Duration = Duration::from_millis(500);
 /// Stream chunks read at a time.
 const PIECES: usize = 16;
@@ -85,7 +86,7 @@ async fn serve_stream(shared: &Shared, peer: &NodeName, mut out: SendStream, mut
             let streams = IncomingWrite { incoming: &mut incoming, parts: None };
             write(shared, peer, streams, &lease, bytes, limit(deadline_ms)).await
         }
-        // A streamed source has no known duration, so the lease's expiry bounds it.
+        // A streamed write takes an unknown time, so allow the maximum. It is stopped when its lease expires.
         Request::Parts { lease, bytes } => {
             let streams = IncomingWrite { incoming: &mut incoming, parts: Some(&mut out) };
             write(shared, peer, streams, &lease, bytes, MAX_DEADLINE).await

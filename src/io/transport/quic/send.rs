@@ -124,8 +124,8 @@ impl Stream<'_> {
     async fn send_all(mut self, mut source: Reader, mut acked: watch::Receiver<u64>) -> Result<[u8; 32], PathError> {
         let mut parts = 0;
         loop {
-            // Waiting for the source pauses the deadline, which must keep running while a part is in flight. So wait
-            // for the acknowledgements first.
+            // Wait until all parts sent so far are acknowledged before waiting for the source. Waiting for the source
+            // pauses the deadline, and that must not happen while a part is in flight.
             if !source.is_ready() {
                 let ended = |_| gone(self.peer, "the peer ended the stream early".to_owned());
                 acked.wait_for(|acked| *acked >= parts).await.map_err(ended)?;

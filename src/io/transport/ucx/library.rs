@@ -75,8 +75,8 @@ pub(super) fn open(configured: Option<&Path>) -> Result<(Api, Found), LibraryErr
 
 fn load(path: &Path) -> Result<Api, LibraryError> {
     Api::load(path).map_err(|detail| {
-        // The loader names the missing file, which is this library or one of its dependencies. An explicitly configured
-        // file is already known to exist.
+        // The loader's message starts with the name of the missing file. Use that to tell a missing library from a
+        // missing dependency. A configured path has already been checked to exist.
         let is_missing = detail.contains("No such file") && detail.starts_with(&*path.to_string_lossy());
         match is_missing {
             true => LibraryError::Missing { looked_in: "the dynamic loader's search path".to_owned() },

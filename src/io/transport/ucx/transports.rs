@@ -64,7 +64,7 @@ fn is_rdma(transport: &str) -> bool {
     transport == "ib" || ["rc", "dc", "ud", "srd", "gga"].iter().any(|prefix| transport.starts_with(prefix))
 }
 
-/// Whether a transport stays within the host, in which case no network is expected.
+/// Whether a transport stays within the host, and so uses no NIC.
 fn is_local(transport: &str) -> bool {
     ["self", "posix", "sysv", "xpmem", "cma", "knem"].contains(&transport)
 }
@@ -85,7 +85,7 @@ pub(super) fn doubt(chosen: &[Chosen], tls: Option<&str>, bandwidth_gbps: f64, h
                 return Some(format!("{chosen_list}, though TLS = {tls:?} asks for RDMA"));
             }
         }
-        // An exclusion list may well exclude RDMA on purpose.
+        // A list that starts with `^` excludes transports, and may exclude RDMA on purpose, so do not warn about RDMA.
         Some(_) => {}
         None => {
             if !host.rdma.is_empty() {

@@ -98,7 +98,8 @@ pub(super) unsafe fn query_port(context: *mut sys::ibv_context, port: u8) -> Res
     let table = unsafe { context.byte_sub(std::mem::offset_of!(sys::verbs_context, context)) };
     let table = table.cast::<sys::verbs_context>();
     let below = size_of::<sys::verbs_context>() - std::mem::offset_of!(sys::verbs_context, query_port);
-    // SAFETY: `sz` follows all the function pointers, and gives how far back this library's structure extends.
+    // SAFETY: `sz` is present in every version, because new fields are added at the start of the structure. It holds
+    // the size of the structure in the loaded library.
     let known = unsafe { (*table).sz } >= below;
     // SAFETY: `known` shows that the field exists.
     let query = if known { unsafe { (*table).query_port } } else { None };

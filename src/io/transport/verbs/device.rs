@@ -324,7 +324,8 @@ impl Region {
     }
 }
 
-/// Builds the registration error. Other rails' locked memory counts too, so any limit may be the cause.
+/// Builds the error for a failed registration. `ENOMEM` is blamed on the locked-memory limit even if this rail alone
+/// would fit, because other rails count against the same limit.
 fn not_registered(bytes: u64, all: u64, error: &io::Error, limit: Option<u64>) -> VerbsError {
     match (error.raw_os_error(), limit) {
         (Some(libc::ENOMEM), Some(limit)) => VerbsError::Memlock { bytes, limit, needed: all },

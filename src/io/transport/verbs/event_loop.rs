@@ -33,11 +33,11 @@ const MAX_WRITE_BYTES: u64 = 256 * 1024;
 const MAX_GATHER_ENTRIES: usize = 16;
 /// The pause after a wake-up from the device that yields no event.
 const EMPTY_PAUSE: Duration = Duration::from_millis(10);
-/// The retry settings of every queue pair. With Soft-RoCE, a dead peer is detected after 5 timeouts of 134 ms; the
-/// InfiniBand specification lets a device take up to four times as long, 2.7 s. Retries stay below 7, which some
-/// devices treat as infinite. The timeout is no shorter because a brief host stall would cause retransmission, and
-/// Soft-RoCE in Linux 6.1 then restarts a message in its middle, which its own receiver rejects as an invalid request.
-/// A peer that has run out of receives gets a quarter of a second.
+/// The retry settings of every queue pair. With Soft-RoCE, a dead peer is detected after 5 timeouts of 134 ms. The
+/// InfiniBand specification lets a device take up to four times as long, 2.7 s. The retry counts stay below 7, which
+/// some devices treat as infinite. A shorter timeout would let a brief host stall trigger a retransmission. Soft-RoCE
+/// in Linux 6.1 retransmits from the middle of a message, which its own receiver rejects as invalid. If the peer has no
+/// receive posted, the sender retries for a quarter of a second.
 const RETRY: RetrySettings = RetrySettings { timeout: 15, retries: 4, receive_retries: 6, receive_pause: 24 };
 
 /// Logs a panic of the thread, after which every call fails.
@@ -198,12 +198,13 @@ impl EventLoop {
                 Err(TryRecvError::Disconnected) => return false,
             }
         }
-        // More may be queued, and their senders will not signal again.
+        // Wake this thread again: more commands may be queued, and their senders have already signalled.
         self.shared.waker.wake();
         true
     }
 
-    /// Applies cancellations and releases. Must run after all queued commands, which may precede them.
+    /// Applies cancellations and releases. Call it only once the command queue is empty, because the put or queue pair
+    /// that one refers to may still be waiting there.
     fn apply_releases(&mut self, now: Instant) -> bool {
         let Releases { pairs, puts, all } = std::mem::take(&mut *self.shared.releases());
         for (pair, put) in puts {
@@ -242,7 +243,7 @@ impl EventLoop {
             },
             Command::Close(number, reply) => {
                 self.destroy(number);
-                // The result is also correct for a pair that was already closed. Sending fails only if the caller is
+                // Report success unless destroying the pair failed, now or earlier. Sending fails only if the caller is
                 // gone.
                 let _ = reply.send(!self.shared.stuck().contains(&number));
             }

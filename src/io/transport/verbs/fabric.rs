@@ -57,7 +57,7 @@ impl Fabric for Verbs {
 
     fn welcome<'a>(&'a self, _peer: &'a NodeName, greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>> {
         Box::pin(async move {
-            // The welcome grants write access to the whole arena.
+            // A host that only sends must refuse, because a welcome gives the peer write access to the whole arena.
             if !self.receives {
                 return Err(FabricError::Local("this host only sends, and accepts no incoming transfers".to_owned()));
             }
@@ -221,7 +221,7 @@ struct VerbsEntry {
 
 impl Entry for VerbsEntry {
     fn arrived(&self, number: u64) -> BoxFuture<'_, ()> {
-        // The completion wakes the thread, so no signal is needed.
+        // The callback is empty: the device's completion event wakes the verbs thread, so nothing else has to.
         Box::pin(self.arrivals.arrived(u64::from(announced(number)), || {}))
     }
 

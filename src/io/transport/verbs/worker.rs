@@ -46,7 +46,7 @@ pub(super) enum Command {
     Close(u64, oneshot::Sender<bool>),
 }
 
-/// Pending releases and cancellations, bounded by the pairs and puts that exist.
+/// Queue pairs to release and puts to cancel. The lists need no limit, because they name only existing pairs and puts.
 #[derive(Default)]
 pub(super) struct Releases {
     pub(super) pairs: Vec<u64>,
@@ -66,7 +66,7 @@ impl Shared {
         self.releases.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Queue pairs that could not be destroyed, bounded by the device's own limit.
+    /// Queue pairs that could not be destroyed. The device's limit on queue pairs bounds this set.
     pub(super) fn stuck(&self) -> MutexGuard<'_, BTreeSet<u64>> {
         // As above.
         self.stuck.lock().unwrap_or_else(PoisonError::into_inner)

@@ -49,7 +49,8 @@ pub(super) struct EventLoop<E: Engine> {
     transfers: Vec<Transfer<E>>,
     /// Abandoned requests that have not ended, with their peers.
     abandoned: Vec<(E::Peer, E::Request)>,
-    /// Keep polling the idle library until this time, since announcements may still be on their way out.
+    /// Keep polling the library until this time even when idle, because it may not have sent its last announcements
+    /// yet.
     linger_until: Option<Instant>,
     engine: E,
     known: HashMap<E::Peer, PeerState>,
@@ -80,9 +81,9 @@ impl StallDetector {
 #[derive(Default)]
 struct PeerState {
     users: usize,
-    /// Its connections have failed, so it must be registered again before further use.
+    /// Whether the connections to this peer have failed. It must then be registered again before further use.
     failed: bool,
-    /// The time since which it has had abandoned requests that have not ended.
+    /// Since when this peer has had abandoned requests still in flight.
     stuck: Option<Instant>,
 }
 
@@ -137,7 +138,7 @@ impl<E: Engine> EventLoop<E> {
         self.stall_detector.beat(now);
     }
 
-    /// Runs queued commands. `Err` means shut down, and holds the channel to confirm that on, if any.
+    /// Runs queued commands. `Err` tells the thread to shut down; if it holds a channel, confirm the shutdown there.
     fn run_commands(&mut self, commands: &Receiver<Command<E>>) -> Result<bool, Option<oneshot::Sender<()>>> {
         // Take at most one queue's worth, so that puts in flight are not starved.
         for taken in 0..MAX_COMMANDS {

@@ -144,8 +144,8 @@ impl<E: Engine> Entry for WorkerEntry<E> {
     }
 
     fn close(&self) -> BoxFuture<'_, bool> {
-        // The peer keeps its remote key, and posted writes still land. Other puts of the session may still be
-        // announced, so the token stays valid until the session ends.
+        // Return false: the peer keeps its remote key, so its writes can still land. Do not revoke its token here,
+        // because it may still announce other puts of this session.
         Box::pin(std::future::ready(false))
     }
 }

@@ -23,9 +23,9 @@ const WINDOW: usize = 4;
 pub(super) struct AbortTimeouts {
     /// The time for a put's last chunks to drain. Also the time without progress after which a put counts as stuck.
     pub(super) drain: Duration,
-    /// The further time until the peer is aborted, even with other puts in flight. Well below `transfer.fence_max`,
-    /// after which the receiver reuses its memory: a config is refused if that is shorter than both timeouts plus a
-    /// margin.
+    /// The additional time after `drain` until the peer is aborted, even if other puts to it are in flight. Both
+    /// timeouts must end well before `transfer.fence_max`, when the receiver reuses its memory. Config validation
+    /// enforces that.
     pub(super) stuck: Duration,
 }
 
@@ -149,7 +149,8 @@ impl<E: Engine> Transfer<E> {
         }
         if self.in_flight.is_empty() {
             return match self.stage {
-                // A put that was aborted before any post is over, and a failed one cannot be flushed.
+                // Skip the flush if a chunk has failed (it cannot be flushed), or if the put was aborted before
+                // anything was posted.
                 Stage::Posting if self.failed || !self.posted && self.aborted.is_some() => self.end(),
                 Stage::Posting => self.enter(Stage::Flushing, engine),
                 Stage::Flushing if self.failed || self.aborted.is_some() => self.end(),

@@ -64,7 +64,7 @@ fn widened(low: f64, high: f64) -> (f64, f64) {
     }
 }
 
-/// Extends a vertical axis's range to zero, if that costs at most half of the height.
+/// Extends a vertical axis's range to include zero, if the data then still spans at least half of the axis.
 pub(super) fn with_near_zero(low: f64, high: f64) -> (f64, f64) {
     if low >= 0.0 && low <= high / 2.0 {
         (0.0, high)

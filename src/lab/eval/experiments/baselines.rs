@@ -11,7 +11,7 @@ use crate::lab::replay::TOLERANT_UP_TO;
 
 /// Random policies run all trials once for each of this many seeds, and their results are pooled.
 const SEEDS: u64 = 20;
-/// All policies that need no prefix blocks, which the episodes lack.
+/// The policies compared. Those that need prefix blocks are left out, because the episodes have none.
 const POLICIES: [Policy; 9] = [
     Policy::Seam,
     Policy::LowestLatency,

@@ -239,7 +239,7 @@ impl<C: Replayable> Track<C> {
     }
 }
 
-/// A snapshot's size in bytes and its hash, so that comparing a large core needs no two serialised copies.
+/// A snapshot's size in bytes and its hash. Comparing these avoids holding two large serialised snapshots in memory.
 fn size_and_hash(snapshot: &Snapshot) -> (u64, blake3::Hash) {
     let mut hasher = blake3::Hasher::new();
     let mut buffered = BufWriter::new(&mut hasher);

@@ -117,8 +117,8 @@ impl Report {
         self.lives.iter().flat_map(|life| &life.cores).map(CoreReport::unverifiable).sum()
     }
 
-    /// Whether recorded data is damaged or missing. A truncated last entry does not count. Steps without the snapshot
-    /// that must precede them in every segment do count.
+    /// Whether recorded data is damaged or missing. A truncated last entry is not damage. A missing snapshot is,
+    /// because every segment must have one for each core.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         let no_snapshot = |core: &CoreReport| core.not_verifiable.contains_key(&Lost::NoSnapshot);

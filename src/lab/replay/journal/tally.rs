@@ -99,7 +99,7 @@ impl Tally {
             Entry::Snapshot(_) => {}
             Entry::Turn(turn) => self.count_step(Some(turn.input.part()), &turn.said),
             Entry::Unknown(Unknown { panicked: true, .. }) => self.panics += 1,
-            // An entry without a time was a snapshot.
+            // An unknown entry with no time is a snapshot, so it does not count as a step.
             Entry::Unknown(Unknown { part, now, said, .. }) => self.count_step(now.map(|_| *part), said),
             Entry::Gap(gap) => {
                 self.gaps += 1;

@@ -60,8 +60,8 @@ pub struct Change {
     pub from: Option<String>,
     /// The path that the changed rules choose, if any.
     pub to: Option<String>,
-    /// The changed rules' verdict on the old choice and the recorded rules' verdict on the new one, as text with reason
-    /// codes. If the changed rules refuse the request as invalid, their reason.
+    /// An explanation with reason codes: how the changed rules judge the old choice, and how the recorded rules judge
+    /// the new one. If the changed rules reject the request as invalid, the reason for that instead.
     pub why: String,
     /// The changed rules' verdict on `from`; `None` if `from` is `None` or is not a candidate under those rules.
     pub now: Option<Rule>,

@@ -115,7 +115,7 @@ impl Tallies {
         if let Some(changed) = &decided.changed
             && changed.as_deref().ok().and_then(chosen_path) != seam
         {
-            // Incarnations are processed in sequence, but may overlap in time.
+            // Keep the earliest time: an incarnation that is processed later may have run earlier.
             self.first_change =
                 Some(self.first_change.map_or(decided.at.wall_ms, |first| first.min(decided.at.wall_ms)));
             match self.changes.len() < MAX_CHANGES {

@@ -100,7 +100,7 @@ impl World {
             Input::PublishLoad(record) => self.publish(node, Rumour::Load(record)),
             Input::PublishPaths(chunks) => self.publish_paths(node, chunks),
             Input::PublishHost(record) => self.publish(node, Rumour::Host(record)),
-            // Node records are delivered on joining.
+            // Ignore other inputs. A node record is sent to each peer when the node joins.
             _ => {}
         }
     }

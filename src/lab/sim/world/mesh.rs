@@ -38,7 +38,7 @@ impl World {
         let publishes_host = !record.has_role(Role::Decode) && !self.first_release.contains(&node);
         self.post(node, Told::Mesh(Input::PublishNode(record)));
         if publishes_host {
-            // On a decode host, the ledger's first output publishes this record.
+            // Publish an empty host record. Decode hosts skip this, because their ledger publishes one.
             self.post(node, Told::Mesh(Input::PublishHost(HostRecord::default())));
         }
         self.set_timer(node, 1, LocalEvent::ContactSeeds { backoff_ms: RETRY_MS.0 });
@@ -119,8 +119,8 @@ impl World {
         self.post(node, Told::Mesh(Input::SyncAsked { exchange, from: name, bytes: Blob(bytes) }));
     }
 
-    /// Whether an exchange uses the encoding with field names although one of its two hosts runs the first release,
-    /// which can neither read nor send it.
+    /// Whether a message uses the encoding with field names and one of the two hosts runs the first release, which does
+    /// not support that encoding.
     fn is_incompatible(&self, one: usize, other: usize, bytes: &[u8]) -> bool {
         Form::of(bytes) == Form::Named && (self.first_release.contains(&one) || self.first_release.contains(&other))
     }

@@ -68,7 +68,7 @@ impl World {
         self.set_timer(node, interval_ms, LocalEvent::EngineReport);
     }
 
-    /// Sets a decode engine's number of sessions without a lease, and reports it to the ledger.
+    /// Sets how many sessions a decode engine runs that have no lease, and reports that number to the ledger.
     pub fn engine_runs(&mut self, node: usize, others: u32) {
         self.engine_runs_at(node, others, None);
     }

@@ -111,7 +111,7 @@ impl World {
                 write.receiving = true;
                 write.extents = extents;
                 write.received_before = received;
-                // The bytes follow right behind the request, so they start to arrive here.
+                // The sender does not wait for admission, so the bytes start to arrive at once.
                 write.flows = write.sending;
                 let wait_ms = write.deadline_ms + GRACE_MS;
                 self.set_timer(node, wait_ms, LocalEvent::ReceiverTimeout { write: id });

@@ -128,7 +128,7 @@ fn process(sheet: &mut Sheet, node: &NodeName, incarnations: &[&Incarnation]) {
         }
         let ends = match (&incarnation.end, incarnation.interrupted) {
             (End::Open, Some((_, causes))) => causes.describe(),
-            (End::Open, None) => "the journal ends here without a word: killed, or it still ran".to_owned(),
+            (End::Open, None) => "the journal ends here with no shutdown: killed or still running".to_owned(),
             (End::Closed, _) => "closed in order".to_owned(),
             (End::Panicked(part), _) => format!("the {part} core panicked"),
         };

@@ -83,7 +83,7 @@ impl Facts {
             (Some((_, false)), false) => return,
             (Some((_, true)), true) => MemberEventKind::Restarted,
             (Some((_, false)) | None, true) => MemberEventKind::Joined,
-            // This includes a member that joined before the journal begins.
+            // A member that was never seen to join can leave too, because it may have joined before the journal begins.
             (Some((_, true)) | None, false) => MemberEventKind::Left,
         };
         if !self.reserve_change() {
