@@ -19,7 +19,7 @@ pub struct RouteRequest {
     pub workload: WorkloadName,
     /// The number of KV bytes to transfer; at least 1.
     pub kv_bytes: u64,
-    /// The caller's request id. Repeating it returns the same lease while that is held. Generated if absent.
+    /// The caller's request id; generated if absent. Repeating the id returns the same lease, while that lease is held.
     #[serde(default)]
     pub request_id: Option<RequestId>,
     /// Restricts the choice to hosts that serve this model.
@@ -273,8 +273,8 @@ pub struct CapacityReport {
     /// Leases that `active_sessions` already counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub adopted: Option<Vec<LeaseId>>,
-    /// When the engine took this reading, in milliseconds since the Unix epoch: leases delivered
-    /// before then count as contained in `active_sessions`.
+    /// When the engine took this reading, in milliseconds since the Unix epoch. Seam assumes that `active_sessions`
+    /// includes every lease delivered before then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub as_of: Option<u64>,
     /// The engine's start time, in milliseconds since the Unix epoch. A changed value means a restart, and ends the

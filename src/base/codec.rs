@@ -183,8 +183,9 @@ fn decode_prefix<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), String
 const MIN_ALLOCATION_LIMIT: usize = 1024;
 const MAX_ALLOCATION_LIMIT: usize = 1 << 30;
 
-/// Imposes a run-time allocation limit, by using up the rest of bincode's fixed limit before decoding. bincode's limit
-/// is a const parameter of the decoder, so each distinct limit would compile every message's decoder again.
+/// Gives bincode an allocation limit that is chosen at run time. Its own limit is a const parameter, and every distinct
+/// value would compile all decoders again. So that limit is fixed and large, and this wrapper uses up all but the
+/// wanted amount before it decodes.
 struct Bounded<T>(T);
 
 impl<'de, T: DeserializeOwned> BorrowDecode<'de, usize> for Bounded<T> {

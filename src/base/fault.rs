@@ -26,7 +26,7 @@ coded!(
     FaultPattern {
         /// Normal (b, 0.3): a healthy path.
         Clean = "clean",
-        /// 5 % uniform between 4 b and 8 b, the others normal (1.5 b, 0.8).
+        /// Normal (1.5 b, 0.8), except that 5 % of operations are uniform between 4 b and 8 b.
         Degraded = "degraded",
         /// Normal (b, 1.2 b).
         Jitter = "jitter",

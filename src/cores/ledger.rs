@@ -72,7 +72,8 @@ pub struct Held {
     /// The time since which the engine has reported being idle although this lease was delivered.
     #[serde(default)]
     idle_since: Option<Mono>,
-    /// Whether the engine once ran at least as many sessions as there were delivered leases, including this one.
+    /// Whether the engine must have run this lease's request: it once reported at least as many sessions as there were
+    /// delivered leases, including this one.
     #[serde(default)]
     has_run: bool,
 }

@@ -6,7 +6,7 @@ use std::hash::{BuildHasher, Hasher};
 use foldhash::fast::FixedState;
 use serde_json::Value;
 
-/// The part of an error body that [`signature`] reads.
+/// The maximum number of bytes of an error body that [`signature`] reads.
 const MAX_SIGNED_BYTES: usize = 1_024;
 
 /// The error object of an error body, an error event or a failed response, in any of the APIs' forms.

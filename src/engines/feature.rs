@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 pub enum Feature {
     /// The logprobs of the prompt, which only the engine that computes it has.
     PromptLogprobs,
-    /// Another output for each token of the prompt, or logprobs that each event of a stream repeats.
+    /// Other per-token prompt outputs, such as hidden states, or prompt logprobs that every event of a stream repeats.
     PromptOutputs,
     /// More than `MAX_TRANSFERRED_LOGPROBS` logprobs for each token.
     ManyLogprobs,

@@ -1,6 +1,7 @@
 //! A Prometheus histogram, used to bound the observations made between two scrapes.
 
-/// The maximum number of buckets kept; vLLM has thirteen. Larger observations are bounded only by the sum.
+/// The maximum number of buckets kept; vLLM has thirteen. For observations beyond the last kept bucket, the histogram's
+/// sum is the only upper bound.
 const BOUNDS: usize = 16;
 
 /// One histogram, summed over its label sets.

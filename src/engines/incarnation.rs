@@ -30,8 +30,8 @@ impl Incarnation {
         *self == Self::default()
     }
 
-    /// Whether `later` was read from the same process. The token counter shows this only if it is read often, so that a
-    /// successor has no time to catch up.
+    /// Whether `later` was read from the same process. Without `start`, this relies on the token counter, which must be
+    /// read often enough that a successor cannot catch up in between.
     pub(crate) fn is_continued_by(self, later: Self) -> bool {
         !self.is_unknown() && later.start == self.start && later.tokens >= self.tokens
     }

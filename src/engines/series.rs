@@ -35,7 +35,7 @@ pub(super) fn values<'a>(text: &'a str, name: &'a str) -> impl Iterator<Item = f
 impl<'a> Series<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let (name, labels, rest) = match line.split_once('{') {
-            // A label's value may hold a brace, but what follows the last one is the value.
+            // A label's value may contain a brace, so split at the last one. The sample's value follows it.
             Some((name, rest)) => {
                 let (labels, rest) = rest.rsplit_once('}')?;
                 (name, labels, rest)

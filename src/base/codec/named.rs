@@ -94,7 +94,7 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     let mut on_skipped = |path: serde_ignored::Path<'_>| skipped(path.to_string());
     let mut reader = reader(bytes);
     let reporting = serde_ignored::Deserializer::new(&mut reader, &mut on_skipped);
-    // `serde_ignored` refuses maps with such keys, so fall back to plain decoding.
+    // `serde_ignored` fails on maps with non-string keys, so fall back to decoding without reports.
     erased_serde::deserialize(&mut <dyn Erased>::erase(reporting)).or_else(|_| decode_named_erased(what, bytes))
 }
 

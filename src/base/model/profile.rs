@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub enum Profile {
     /// The published prototype exactly.
     Reference,
-    /// The prototype's rules, corrected and extended for a live mesh.
+    /// The published prototype's rules, corrected and extended for a live mesh.
     #[default]
     Mesh,
 }

@@ -82,7 +82,7 @@ coded!(
 coded!(
     /// The outcome of a routing request.
     Outcome {
-        /// The chosen path is healthy and the healthiest.
+        /// The chosen path is healthy, and no admissible path is healthier.
         Admitted = "admitted",
         /// The chosen path is degraded.
         AdmittedDespiteDegradation = "admitted_despite_degradation",

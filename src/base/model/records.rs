@@ -122,8 +122,8 @@ pub struct HostRecord {
 }
 
 impl HostRecord {
-    /// Whether the host is still recovering, given its free KV bytes. Load records spread faster than this record, and
-    /// show no free bytes until recovery ends.
+    /// Whether the host is still recovering. A recovering host reports no free KV bytes, so free bytes in its load
+    /// record mean that recovery has ended, even if this slower-spreading record still says otherwise.
     #[must_use]
     pub fn recovers(&self, kv_bytes_free: u64) -> bool {
         self.recovering && kv_bytes_free == 0

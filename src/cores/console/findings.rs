@@ -114,13 +114,13 @@ impl<'a> Findings<'a> {
     }
 
     fn failures(&mut self, reports: &BTreeMap<&NodeName, &Report>, failures: &BTreeMap<NodeName, Failures>) {
-        // A gateway of 0.2 reports only how many responses had a 5xx status.
+        // A Seam 0.2 gateway reports only how many responses had a 5xx status.
         let counts = |it: &Report| Failures { requests: it.traffic.requests, failed: it.traffic.failed, last: None };
         let older = reports.iter().filter(|(node, _)| !failures.contains_key(**node));
         let older: Vec<_> = older.map(|(node, report)| (*node, counts(report))).collect();
         let all = failures.iter().chain(older.iter().map(|(node, counts)| (*node, counts)));
         let Some(FailureSummary { text, is_critical }) = FailureSummary::of(all) else { return };
-        // A few failures rank below the warnings that may name their cause.
+        // A small number of failures is listed after the other warnings, because one of those may name the cause.
         let (level, subject) =
             if is_critical { (Level::Critical, Subject::Admission) } else { (Level::Warning, Subject::Other) };
         self.add(level, subject, "SeamGatewayFailures", (text, None));

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::base::model::{NodeName, RailName};
 
-/// A ledger whose KV capacity is neither configured nor reported starts from 64 TiB, so that it never refuses a lease
-/// for its size. No real host has half of that.
+/// Free KV bytes above this are a placeholder. A host whose KV capacity is neither configured nor reported announces 64
+/// TiB, so that no lease is refused for its size.
 const MAX_REAL_KV_BYTES: u64 = 32 << 40;
 
 /// For each host, its rails without a configured bandwidth, and the Gb/s that it assumes for them.

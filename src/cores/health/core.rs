@@ -167,8 +167,9 @@ impl HealthCore {
             Err(reason) => Err(reason),
         };
         if sample.kind == SampleKind::Probe {
-            // Silence detection subtracts only the stall time that this probe measured itself. The timeouts on several
-            // silent paths overlap, and would never reach the limit if each also lost the catch-up time of the others.
+            // For silence detection, subtract only the stall measured during this probe, not the host's catch-up time.
+            // Otherwise probes that time out together on several dead paths would excuse each other, and none of those
+            // paths would ever count as silent.
             sample.late_ms = own_late_ms;
             result = tracked.track.detect_silence(&self.settings, now, &sample, self.stall.frozen(), result);
         }

@@ -92,7 +92,7 @@ impl MeshTrack {
         if let Some(reason) = measured.unreliable {
             return Err(reason);
         }
-        // A sample that is discarded below is older than a stored one, so it cannot advance `newest`.
+        // Safe even if the sample is discarded below: it is then older than a stored one, so `newest` does not change.
         self.newest = self.newest.max(Some(taken));
         let large = measured.idle_wire_ms >= MIN_BULK_WIRE_MS;
         let counts = match (sample.kind, sample.outcome) {

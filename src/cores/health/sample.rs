@@ -63,7 +63,7 @@ impl Sample {
     /// Returns the start time, given the core's time `now`.
     pub(crate) fn began(&self, now: Mono) -> Mono {
         let elapsed_ns = if self.elapsed_ms >= 0.0 { self.elapsed_ms * 1e6 } else { 0.0 };
-        // Saturates: a sample older than the clock began at its origin.
+        // If the start would be before the clock's zero, use zero.
         Mono(self.taken.unwrap_or(now).0.saturating_sub(elapsed_ns as u64))
     }
 }

@@ -22,8 +22,8 @@ pub fn gfs(thresholds: &Thresholds, stats: &WindowStats) -> f64 {
     (weighted + LATENCY_DROP_INTERACTION * latency * drop).min(1.0)
 }
 
-/// The mesh profile refuses a candidate above this PRS, unless configured otherwise. Severity is at
-/// most 0.55 on a path that carries work, so the prototype's 0.75 is never reached.
+/// The mesh profile's default limit on the Propagation Risk Score (PRS); a candidate above it is refused. The published
+/// prototype's 0.75 would never apply, because a usable path has a severity of at most 0.55.
 const MESH_PRS_LIMIT: f64 = 0.25;
 
 /// The thresholds of the reference policy, named as in the published prototype, followed by those that only the mesh
@@ -31,19 +31,19 @@ const MESH_PRS_LIMIT: f64 = 0.25;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Thresholds {
-    /// Latency from which a replayed row counts as DEGRADED_USABLE, in milliseconds.
+    /// Latency from which a row of a replayed trace counts as DEGRADED_USABLE, in milliseconds.
     pub latency_degraded_ms: f64,
-    /// Latency from which a replayed row counts as DEGRADED_RESTRICTED, in milliseconds.
+    /// Latency from which a row of a replayed trace counts as DEGRADED_RESTRICTED, in milliseconds.
     pub latency_restricted_ms: f64,
     /// The p99 latency at which the latency term of GFS reaches its maximum, in milliseconds.
     pub latency_quarantine_ms: f64,
-    /// Jitter from which a replayed row counts as DEGRADED_USABLE, in milliseconds.
+    /// Jitter from which a row of a replayed trace counts as DEGRADED_USABLE, in milliseconds.
     pub jitter_degraded_ms: f64,
-    /// Half the jitter at which the jitter term of GFS reaches its maximum, in milliseconds.
+    /// The jitter term of GFS reaches its maximum at twice this jitter, in milliseconds.
     pub jitter_restricted_ms: f64,
-    /// Drop rate from which a replayed row counts as DEGRADED_USABLE.
+    /// Drop rate from which a row of a replayed trace counts as DEGRADED_USABLE.
     pub drop_degraded: f64,
-    /// Drop rate from which a replayed row counts as DEGRADED_RESTRICTED.
+    /// Drop rate from which a row of a replayed trace counts as DEGRADED_RESTRICTED.
     pub drop_restricted: f64,
     /// The drop rate at which the drop term of GFS reaches its maximum.
     pub drop_quarantine: f64,

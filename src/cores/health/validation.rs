@@ -47,8 +47,8 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
         return Err(Discard::Late);
     }
     let moved_ms = wire_ms(sample.bytes as f64, bandwidth_gbps);
-    // A failure can be faster than the wire, but a success cannot. Half the wire time allows for a bandwidth that is
-    // configured too low.
+    // A success cannot be faster than the link allows, although a failure can. Reject it only below half the wire time,
+    // in case the bandwidth is configured too low.
     let too_fast = sample.outcome == SampleOutcome::Ok && moved_ms >= MIN_WIRE_MS && sample.elapsed_ms < moved_ms / 2.0;
     // At its fair share of the rail, the sample takes bytes / (bandwidth * bytes / (bytes + inflight)), which equals
     // the wire time of all the bytes together.

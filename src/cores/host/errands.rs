@@ -6,7 +6,8 @@ use crate::base::model::LeaseCall;
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{Input, Output};
 
-/// Appends the steps for one policy output. Responses produce none: the caller delivers them by key.
+/// Appends the steps for one policy output. A response to a call, such as [`Output::Answer`], adds no step: the caller
+/// sends it to whoever made that call.
 pub fn policy_said(output: Output, out: &mut Vec<Step>) {
     match output {
         Output::Decided(record) => {
@@ -20,7 +21,8 @@ pub fn policy_said(output: Output, out: &mut Vec<Step>) {
         Output::GiveBack(lease) => {
             out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::Release(lease))));
         }
-        // Delivered data stays with its engine; an unused lease expires by its TTL.
+        // Giving up is safe if the data did arrive: the decode engine then keeps it. If the call is lost, an unused
+        // lease still expires by its TTL.
         Output::GiveUp(lease) => out.push(Step::Call(Call::about(lease.node.clone(), LeaseCall::GiveUp(lease)))),
         Output::Stop { transfer, lease, cancelled } => out.push(Step::Stop { transfer, lease, cancelled }),
         Output::Answer { .. } | Output::Plan { .. } | Output::Done { .. } | Output::OverrideEnded(_) => {}

@@ -22,8 +22,8 @@ impl Headroom {
         Self { node, generation, host_record, has_published: false }
     }
 
-    /// Appends the steps for one ledger output. `ledger` is in its state after the step. Responses produce no steps:
-    /// the caller delivers them by key.
+    /// Appends the steps for one ledger output. Pass `ledger` as it is after producing that output. A response to a
+    /// call adds no step: the caller sends it to whoever made that call.
     pub fn ledger_said(&mut self, ledger: &Ledger, output: Output, out: &mut Vec<Step>) {
         match output {
             Output::Load(record) => {

@@ -284,8 +284,8 @@ impl Prober {
         Some(Probed { path: probe.path.id.clone(), kind: probe.kind, first, measured })
     }
 
-    /// Ends a probe that had no response, substituting a round-trip time measured another way. This does not help to
-    /// prove the path.
+    /// Ends a probe that had no response, using a round-trip time that was measured another way. The result does not
+    /// count towards the `min_samples` that a new path needs.
     pub fn measured_otherwise(&mut self, probe: &Probe, round_trip_ms: f64, at: Mono) -> Option<Probed> {
         self.paths.get_mut(&probe.path.id)?.small.take_if(|number| *number == probe.number)?;
         let (ended, elapsed_ms, late_ms) = (Ended::Landed, round_trip_ms, 0.0);
@@ -334,7 +334,8 @@ impl Prober {
 }
 
 impl ProbedPath {
-    /// Makes a probe, unless one of that kind is still in flight: one timeout gives one sample.
+    /// Creates a probe, unless one of that kind is still in flight. Overlapping probes would turn one outage into
+    /// several timeouts.
     fn send(
         &mut self,
         kind: SampleKind,
@@ -372,7 +373,7 @@ impl Rates {
     }
 
     fn is_proven(&self, path: &ProbedPath) -> bool {
-        // The first response is not a sample.
+        // `>` rather than `>=`, because the first response is not used as a sample.
         path.responses > self.min_samples
     }
 

@@ -19,7 +19,7 @@ pub struct Reports {
 }
 
 impl Reports {
-    /// Appends the steps for one output of the health core. `core` is in its state after the step.
+    /// Appends the steps for one output of the health core. Pass `core` as it is after producing that output.
     pub fn health_said(&mut self, core: &HealthCore, now: Now, output: Output, out: &mut Vec<Step>) {
         match output {
             Output::Report(report) => {
@@ -30,7 +30,7 @@ impl Reports {
             Output::Transition { .. } => self.has_changes = true,
             Output::Gone(_) => {
                 self.has_changes = true;
-                // If it was the only path, no report follows, so publish at once.
+                // Normally another path's next report triggers the publication. With no path left, publish at once.
                 if core.paths().next().is_none() {
                     self.published_at = None;
                 }

@@ -8,7 +8,8 @@ use crate::cores::health::stall::CATCH_UP_MS;
 
 /// Maximum stalls kept; the oldest are evicted.
 const MAX_STALLS: usize = 256;
-/// A shorter stall leaves no significant backlog, in milliseconds. A busy host has many of them every second.
+/// The shortest stall that is followed by a catch-up period, in milliseconds. Shorter ones leave no significant
+/// backlog, and a busy host has many of them every second.
 const PAUSE_MS: f64 = 100.0;
 
 /// The periods in which this host was stalled or catching up, oldest first and disjoint.

@@ -9,8 +9,8 @@ use crate::base::model::{LeaseId, PathId, PathSpec};
 use crate::cores::health::{Sample, SampleKind, SampleOutcome};
 use crate::cores::policy::Input;
 
-/// The fixed part of the shortest timeout that a healthy path is expected to meet, in milliseconds. An attempt with a
-/// shorter timeout produces no health sample.
+/// A transfer's timeout counts against the path only if it was at least this many milliseconds plus twice the wire
+/// time. Even a healthy path could miss a shorter one.
 const MIN_FAIR_DEADLINE_MS: f64 = 100.0;
 
 /// The outcome of a transfer attempt or a probe.

@@ -6,9 +6,9 @@ use super::{EngineWord, Held, Ledger, Output, Stage};
 use crate::base::core::Now;
 use crate::base::model::LeaseId;
 
-/// Reports from the engine's previous incarnation are ignored for this many milliseconds after the latest accepted
-/// report. The limit exists because reports can be reordered, so the incarnation taken for the previous one may be the
-/// live one.
+/// Reports from the engine's previous incarnation are ignored until no report has been accepted for this many
+/// milliseconds. They are not ignored forever, because reordered reports can make the live incarnation look like the
+/// previous one.
 const OVERLAP_MS: u64 = 10_000;
 
 impl Ledger {
@@ -34,8 +34,8 @@ impl Ledger {
         let is_newly_adopted = |number: &u64| self.held.get(number).is_some_and(|held| !held.taken_up);
         let has_adopted_more = named.iter().flatten().any(is_newly_adopted);
         match &named {
-            // If the engine lists its leases, stop counting only those. A delivered lease that it has not adopted yet
-            // would otherwise be counted by neither the engine nor the ledger.
+            // If the engine lists its leases, its session count covers only those. The ledger keeps counting the other
+            // delivered leases, which would otherwise be counted by nobody.
             Some(named) => named.iter().for_each(|&number| self.mark_adopted(number)),
             None => seen.iter().for_each(|&number| self.absorb(number)),
         }

@@ -32,8 +32,8 @@ impl Ledger {
         self.recovery.is_some()
     }
 
-    /// Whether the next incarnation may skip recovery if this one exits now with all streams closed: no lease is
-    /// delivered, and no ungated write can arrive.
+    /// Whether the next incarnation may skip crash recovery if this one exits now with all streams closed. That
+    /// requires that the engine holds no delivered lease, and that no write can arrive without the ledger's consent.
     #[must_use]
     pub fn leaves_nothing(&self) -> bool {
         let gone = |stage| stage != Stage::Delivered && self.settings.writes_are_gated;

@@ -166,8 +166,8 @@ impl MeshCore {
             return;
         }
         match kind {
-            // A live member keeps its leases even if its records expire. Its key expires with its node record, so its
-            // new records are rejected and its headroom goes stale.
+            // Nothing to do: a live member keeps its leases even if its records expire. Its public key expires with its
+            // node record, so its new records are rejected and its headroom goes stale.
             RecordKind::Node | RecordKind::Load => {}
             // Reset the host record to its defaults.
             RecordKind::Host => {
@@ -326,7 +326,7 @@ impl MeshCore {
     }
 
     fn on_member_renamed(&mut self, now: Now, old: &Member, new: Member, out: &mut Vec<Output>) {
-        // If liveness is unchanged, a rename is foca's only signal that the old identity is gone.
+        // A member that restarts without being seen as down causes no down event from foca, only this rename.
         if self.live.contains_key(&new.name) {
             if old.generation != new.generation {
                 self.syncs.forget(&old.name);

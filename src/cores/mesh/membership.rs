@@ -84,7 +84,8 @@ impl Membership {
             self.get(&member.name).is_some_and(|known| known.id() == member && known.state() == foca::State::Down)
         };
         if suspected.is_some_and(|member| !is_down(&member)) {
-            // The member refuted the suspicion in time. Drop the packet in which foca still tells it that it is down.
+            // The member refuted the suspicion in time, but foca has still queued a packet that declares it down. Drop
+            // that packet.
             effects.sends.truncate(sent);
         }
         true

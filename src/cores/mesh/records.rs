@@ -353,9 +353,9 @@ fn understands(form: Form, kind: RecordKind) -> bool {
     form == Form::Named || kind.form() == Form::First
 }
 
-/// Caps the age that a relay claims for a record, which cannot be verified. A record claimed to be expired is rejected
-/// before its version is stored, so it can still arrive from another peer. Any other keeps at least half its TTL, by
-/// which time its origin has refreshed it (`core/own.rs`).
+/// Returns the age to use for a relayed record, at most half its TTL, because the relay's claim cannot be verified. The
+/// origin refreshes the record within the remaining half (`core/own.rs`). A record that is claimed to be expired is
+/// rejected without storing its version, so another peer can still supply it.
 fn counted_age_ms(age_ms: u32, ttl_ms: u32) -> Result<u64, Refusal> {
     let ttl_ms = u64::from(ttl_ms).min(MAX_TTL_MS);
     let age_ms = u64::from(age_ms);

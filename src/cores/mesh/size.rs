@@ -88,7 +88,7 @@ impl Timing {
             probe_period: Duration::from_millis(self.probe),
             probe_rtt: Duration::from_millis(self.probe_rtt),
             num_indirect_probes: count(5),
-            // With only four transmissions a rumour would miss 2 % of hosts, which must then wait for an exchange.
+            // Five transmissions: with four, a rumour would miss 2 % of hosts, which must then wait for an exchange.
             max_transmissions: NonZeroU8::MIN.saturating_add(4),
             suspect_to_down_after: Duration::from_millis(self.suspicion),
             remove_down_after: Some(Duration::from_millis(TOMBSTONE_MS)),

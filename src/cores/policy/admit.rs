@@ -9,7 +9,7 @@ use crate::base::model::{PathState, Reason};
 
 /// The highest effective criticality admitted on a DEGRADED_RESTRICTED path.
 pub const RESTRICTED_CRITICALITY: f64 = 0.50;
-/// The highest effective criticality admitted on a DEGRADED_USABLE path. A release-path class is never below it.
+/// The highest effective criticality admitted on a DEGRADED_USABLE path. A release-path class always exceeds it.
 pub const USABLE_CRITICALITY: f64 = 0.85;
 /// The highest effective criticality admitted on a RESTORED path.
 pub const RESTORED_CRITICALITY: f64 = 0.60;

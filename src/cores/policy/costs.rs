@@ -114,9 +114,8 @@ pub(super) fn choose(
             candidate_record.detail.get_or_insert_with(|| "the gateway sent no cost for it".into());
         }
     }
-    // A second host is asked only if its offer can win. If engines transfer the KV cache themselves, a different GFS
-    // band does not rule that host out: a millisecond of jitter must not move a conversation away from its prefix
-    // cache.
+    // Also ask a second host, if it costs no more than the best. If engines transfer the KV cache themselves, it may be
+    // in a different GFS band: a millisecond of jitter must not move a conversation away from its prefix cache.
     let second = cheapest(contenders.iter().filter(|one| {
         (one.is_equal || mover == Mover::Engine)
             && one.key() <= best.key()

@@ -74,7 +74,8 @@ fn decide_for(terms: &Terms<'_>, demand: Demand, candidates: &[Candidate]) -> De
         Assessment { prs, fae, verdict, load, alternates, rank: None }
     };
     let mut assessments: Vec<Assessment> = candidates.iter().enumerate().map(assess).collect();
-    // Rank in a separate pass, for speed: within the first, the hash call would spill every score to the stack.
+    // Ranking is a separate pass for speed. In the pass above, its call to the hash function would make the compiler
+    // spill every score to the stack.
     for (candidate, assessment) in candidates.iter().zip(&mut assessments) {
         if assessment.verdict.admits() {
             assessment.rank = Some(Rank::of(policy, &rules, candidate, &assessment.load, terms.tie));
@@ -133,7 +134,7 @@ impl Choice {
         };
         let outcome = match assessment.verdict.code {
             Reason::AdmittedLeastBad => Outcome::AdmittedLeastBad,
-            // No candidate can be healthier than a healthy, idle one.
+            // Skip the search if the chosen candidate is healthy and idle (all zeros), since none can be healthier.
             _ if own != [0.0; 3] && candidates.iter().zip(assessments).any(is_healthier) => {
                 Outcome::ReroutedToAlternate
             }

@@ -216,7 +216,12 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         {
             format!("utilization {:.4} > that of an equally healthy host", candidate.capacity.utilization)
         }
-        Skipped::HealthySpared => format!("healthy paths are spared while {} is sufficient", best.path_state),
+        Skipped::HealthySpared => {
+            format!(
+                "this class tolerates a {} path, so healthy paths are kept for classes that need them",
+                best.path_state
+            )
+        }
         Skipped::SoftSaturated => format!(
             "soft saturated, {} active ≥ soft limit {}",
             candidate.capacity.active_sessions, candidate.capacity.soft_limit

@@ -8,12 +8,12 @@ use super::decide::{Decision, Terms, decide_for_lease};
 use super::demand::takes_least_bad;
 use crate::base::model::{Profile, Reason};
 
-/// How long a report of being full is trusted, in milliseconds, if a least-bad request would otherwise be refused.
-/// Gossip takes longer than this, so in effect the value is a rate limit on lease requests to a full host.
+/// If a class that accepts the least bad candidate finds no host, a host that reported being full is asked anyway once
+/// that report is this many milliseconds old. In effect, this rate-limits lease requests to a full host.
 pub const FULL_FOR_MS: u64 = 20;
 
-/// Decides for a request that will ask for a lease. Only the first round goes to hosts with a stale report of being
-/// full, which leaves the later rounds for hosts with capacity.
+/// Decides for a request that will ask for a lease. In the first round, a host whose report of being full is stale may
+/// be asked anyway. Later rounds are kept for hosts that report capacity.
 pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candidate]) -> Decision {
     let mut decide_trusting = |ms: Option<u64>| {
         let ms = ms.filter(|_| terms.profile == Profile::Mesh);

@@ -9,8 +9,8 @@ use super::rules::LiveRules;
 use super::slow::is_slow;
 use crate::base::model::PathState;
 
-/// A transfer is late if it takes this many milliseconds longer than on the fastest healthy candidate. A shorter
-/// backlog has drained by the time that gossip reports it.
+/// A transfer is late if it takes this many milliseconds longer than on the fastest healthy candidate. A smaller
+/// difference is ignored, because such a backlog has drained by the time that gossip reports it.
 pub const LATE_BY_MS: f64 = 250.0;
 /// To be late, a transfer must also take this many times as long.
 pub const LATE_TIMES: f64 = 1.5;
@@ -27,8 +27,8 @@ impl Late {
         if candidate.predicted_ms? > from_ms {
             return Some(Self::Predicted);
         }
-        // Blame on a healthy path means that it shares a NIC or rail with low-bandwidth paths. On a degraded path it
-        // may be due only to jitter, so it does not count.
+        // `blame` is set on a healthy path if it shares a NIC or rail with low-bandwidth paths. On a degraded path,
+        // `blame` may come from jitter alone, so it is ignored.
         let seems_well = matches!(candidate.health.state, PathState::Healthy | PathState::Restored);
         (seems_well && candidate.blame.is_some() && !candidate.overridden).then_some(Self::Neighbours)
     }

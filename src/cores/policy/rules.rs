@@ -50,8 +50,8 @@ impl<'a> Rules<'a> {
 }
 
 impl LiveRules<'_> {
-    /// Returns a refusal if the candidate is unproven or stale. An override needs no samples, and another observer's
-    /// report is valid as long as its record.
+    /// Returns a refusal if the candidate has too few samples or only old ones. An overridden path needs no samples,
+    /// and another observer's report does not go stale until its mesh record expires.
     #[inline]
     pub(super) fn unknown(&self, candidate: &Candidate) -> Option<Verdict> {
         if candidate.overridden {

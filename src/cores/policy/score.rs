@@ -10,7 +10,7 @@ use crate::cores::health::Thresholds;
 pub const DEPENDENCE_FLOOR: f64 = 0.25;
 /// Below this GFS, FAE is 0.
 pub const FAE_GFS_FLOOR: f64 = 0.01;
-/// The lower bound of the GFS by which the reference profile's FAE divides the loss.
+/// The reference profile's FAE is the loss divided by GFS. That divisor is at least this.
 pub const FAE_GFS_DIVISOR: f64 = 0.05;
 /// In FAE, the share of work exposed to a failure is at least this times the host's utilization.
 pub const LOSS_PER_UTILIZATION: f64 = 0.25;

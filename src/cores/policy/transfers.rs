@@ -12,8 +12,8 @@ use crate::base::model::{Lease, LeaseId, Mover, PathId, PathSpec, Profile, Reque
 /// A transfer is abandoned if it has reported no result this many milliseconds after its budget ran out.
 const REPORT_GRACE_MS: u64 = 5_000;
 
-/// After a failed transfer on a path, the next one's deadline is this multiple of its predicted time, and at least
-/// `TRIAL_DEADLINE_MS`: enough if the path has recovered, and short if it has not.
+/// After a transfer has failed on a path, the next transfer there gets this multiple of its predicted time, and at
+/// least `TRIAL_DEADLINE_MS`. That is enough for a recovered path, and fails fast on one that is still broken.
 const TRIAL_DEADLINE_FACTOR: f64 = 4.0;
 const TRIAL_DEADLINE_MS: u64 = 250;
 

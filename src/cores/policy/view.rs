@@ -397,7 +397,7 @@ impl View {
         }
         let median = |(pool, mut times): (&PoolName, Vec<f64>)| {
             times.sort_by(f64::total_cmp);
-            // With two hosts use the faster, since the other should be able to match it.
+            // With two hosts, use the faster one's time as the median; otherwise the slower could never count as slow.
             let middle = if times.len() == 2 { 0 } else { times.len() / 2 };
             let median = times.get(middle).copied().filter(|_| times.len() >= MEDIAN_HOSTS)?;
             Some((pool.clone(), median))

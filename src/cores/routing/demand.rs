@@ -88,7 +88,8 @@ impl Demand {
         (prefix::tokens_of(count) * self.tokens / self.block_tokens.max(1)).min(self.tokens)
     }
 
-    /// Converts prompt tokens to prefix index tokens: the shortest match at which `tokens` are cached. At least 1.
+    /// Converts a count of prompt tokens to the unit of the prefix index, which estimates tokens from text length. At
+    /// least 1.
     #[inline]
     pub(super) fn block_tokens_of(&self, tokens: u64) -> u64 {
         (tokens * self.block_tokens / self.tokens.max(1)).max(1)

@@ -98,7 +98,8 @@ fn string_end(text: &[u8], mut at: usize) -> Option<usize> {
     }
 }
 
-/// The number of bytes that are certainly inside a string whose first byte is literal. Never splits an escape.
+/// The number of leading bytes of `text` that are certainly string content. The first byte must need no escape
+/// handling. The count never ends inside an escape sequence.
 #[inline(always)]
 fn content(text: &[u8]) -> usize {
     let (mut last, mut rest) = (0, text);

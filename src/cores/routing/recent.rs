@@ -9,7 +9,7 @@ use crate::base::core::Mono;
 
 /// The entries of one generation. At least this many are kept, and at most twice as many.
 const GENERATION: usize = 65_536;
-/// An entry that is dropped sooner than this after its last write may still be needed, in milliseconds.
+/// An entry that is evicted within this many milliseconds of its last write counts as dropped early.
 const NEEDED_FOR_MS: u64 = 600_000;
 
 /// Two generations, keyed by hashes. When the new one is full, it replaces the old one.

@@ -14,8 +14,8 @@ use crate::engines::Load;
 const POLLED_AFTER_MS: u64 = 1_000;
 /// The maximum number of unreported transfers per pair. It equals the number of samples that determine a path's state.
 const MAX_UNREPORTED: usize = crate::cores::health::live::BULK_SAMPLES;
-/// The engine's share of the elapsed time is known only to within this factor, because its token time is a mean, read a
-/// second later.
+/// The uncertainty of the decode time that is subtracted from the elapsed time, as a factor either way. The engine's
+/// token time is only a mean, and is read a second later.
 const TOKEN_TIME_UNCERTAINTY: f64 = 2.0;
 
 /// A KV transfer from one engine to another.
@@ -113,7 +113,8 @@ impl Finished {
         let (shortest_ms, longest_ms) = load.fetch_ms?;
         let elapsed_ms = self.at.ms_since(since) as f64;
         let without = |step_ms: f64| {
-            // The decode step in which the engine notices the KV cache's arrival is part of its reported time too.
+            // The engine's reported transfer time also includes the decode step in which it notices the KV cache's
+            // arrival, so subtract one more step.
             let fetch_ms = (elapsed_ms - step_ms * self.tokens as f64).max(shortest_ms).min(longest_ms).min(elapsed_ms);
             (fetch_ms - step_ms).max(0.0)
         };

@@ -34,7 +34,8 @@ impl Usage {
                 let written = field("\"cache_creation_input_tokens\":").unwrap_or(0);
                 Self { prompt_tokens: tokens + cached_tokens.unwrap_or(0) + written, cached_tokens }
             }
-            // vLLM always has the field on this route, and fills it in only with the flag.
+            // On this route vLLM always sends `cached_tokens`, but fills it in only with
+            // `--enable-prompt-tokens-details`. So the value cannot be trusted.
             Route::Responses => Self { prompt_tokens: tokens, cached_tokens: None },
             _ => Self { prompt_tokens: tokens, cached_tokens: field("\"cached_tokens\":") },
         };
@@ -49,7 +50,7 @@ pub(crate) fn response_key(start: &[u8]) -> Option<u64> {
     Some(key_of(id.get(..memchr::memchr(b'"', id)?)?))
 }
 
-/// The number at the start of `text`, unless more digits may follow.
+/// The number at the start of `text`; `None` if it reaches the end of `text`, where it may have been cut off.
 fn number(text: &[u8]) -> Option<u64> {
     let text = text.trim_ascii_start();
     let digits = text.get(..text.iter().position(|byte| !byte.is_ascii_digit())?)?;

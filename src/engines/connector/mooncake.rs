@@ -23,7 +23,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
 fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option<ConcurrentLegs> {
     let BootstrapServer { host, port, .. } = prefill;
     let position = match rank {
-        // A server for one node lists its local ranks, and one for the whole deployment the global ones.
+        // The bootstrap server lists either this node's ranks, by local index, or all ranks of the deployment, by
+        // global id.
         Some(rank) if prefill.ranks.len() == rank.count as usize => rank.index as usize,
         Some(rank) => prefill.ranks.iter().position(|(id, _)| *id == rank.id)?,
         None => (random as usize).checked_rem(prefill.ranks.len())?,

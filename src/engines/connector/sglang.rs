@@ -29,8 +29,9 @@ fn legs(prefill: BootstrapServer<'_>, rank: Option<Rank>, random: u64) -> Option
     // A room is a signed 64-bit number, and 0 means none.
     let fields = match rank.filter(|rank| rank.count > 1) {
         None => bootstrap_fields(host, port, (random >> 1).max(1)),
-        // By default the room modulo the number of ranks selects the prefill rank, and a request that names another
-        // rank fails. With other load balancing methods only the field counts. So both must select the same rank.
+        // Make the room and `disagg_prefill_dp_rank` select the same prefill rank. By default SGLang uses the room
+        // modulo the number of ranks, and fails a request that names another rank. With other load balancing methods it
+        // uses only the field.
         Some(Rank { index, count, .. }) => {
             let room = ((random >> 2) / u64::from(count) + 1) * u64::from(count) + u64::from(index);
             format!(r#"{},"disagg_prefill_dp_rank":{index}"#, bootstrap_fields(host, port, room))
@@ -54,7 +55,8 @@ fn add_prompt_logprobs(prefill: &Value, decode: &mut Value) -> Option<()> {
     if let Some(meta) = prefill.get("meta_info") {
         let inputs = meta.as_object()?.iter().filter(|(name, _)| name.starts_with("input_"));
         decode.get_mut("meta_info")?.as_object_mut()?.extend(inputs.map(|(name, it)| (name.clone(), it.clone())));
-        // The prefill engine has sampled the first output token too, and sends only its top logprobs along.
+        // The prefill engine samples the first output token, but does not pass its `output_token_ids_logprobs` to the
+        // decode engine. Copy them too.
         const FIRST: &str = "/meta_info/output_token_ids_logprobs/0";
         if let Some((row, missing)) = prefill.pointer(FIRST).zip(decode.pointer_mut(FIRST).filter(|it| it.is_null())) {
             missing.clone_from(row);
@@ -69,7 +71,7 @@ fn add_prompt_logprobs(prefill: &Value, decode: &mut Value) -> Option<()> {
         return Some(());
     }
     for (name, list) in into.as_object_mut()? {
-        // The prefill leg has generated one token, with which the decode leg starts.
+        // Drop the prefill leg's last entry. It is the first output token, which the decode response has too.
         if let Some(((_, prompt), list)) =
             from.get(name).and_then(|it| it.as_array()?.split_last()).zip(list.as_array_mut())
         {

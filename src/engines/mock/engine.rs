@@ -91,7 +91,7 @@ impl Engine {
 
     /// Waits until the engine is killed or has crashed, and its port is closed. `POST /mock/restart` does not count.
     pub async fn exited(&self) {
-        // `self` keeps the sender alive.
+        // Cannot fail, because `self` keeps the channel's sender alive.
         _ = self.shared.exited.subscribe().wait_for(|exited| *exited).await;
     }
 

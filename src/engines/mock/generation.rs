@@ -19,7 +19,7 @@ use super::{Faults, lock};
 
 /// Prompt tokens that share a step with the decode batch, which waits for them (chunked prefill).
 const PREFILL_CHUNK_TOKENS: usize = 1_024;
-/// The lag that decoding may catch up after a late timer, so that its average rate is right.
+/// After a late timer, decoding catches up by at most this much, so that its average rate stays right.
 const MAX_CATCH_UP: Duration = Duration::from_millis(5);
 /// The maximum lag of the metrics while a stream event of many tokens is being generated.
 const MAX_METRICS_LAG: Duration = Duration::from_millis(500);
@@ -176,7 +176,7 @@ impl Generation {
         params.to_string()
     }
 
-    /// Splits the blocks of one prompt off the request's own.
+    /// Moves the KV blocks of one prompt out of the request, so that they can outlive it.
     fn take_kv(&mut self, index: usize) -> Option<Kv> {
         let prompt = self.request.prompts.get(index)?;
         let blocks = prompt.tokens.len().div_ceil(self.connection.shared.options.block_tokens);
@@ -280,10 +280,10 @@ impl Generation {
         Ok(())
     }
 
-    /// Takes the time of `count` decode steps. A single step keeps the length that it began with. Several follow the
-    /// batch and the prefills as those change, so the stream interval does not affect how long a response takes.
+    /// Sleeps for `count` decode steps. A single step's length is fixed when it begins. Over several steps, the length
+    /// follows changes in the batch and the prefills, so the stream interval does not affect how long a response takes.
     ///
-    /// Records progress while it waits, but never the last step. Returns how many steps it has recorded, and until
+    /// Records every step but the last in the metrics while it waits. Returns how many steps it has recorded, and until
     /// when.
     async fn decode_steps(&mut self, count: usize) -> (usize, Instant) {
         let (mut recorded, mut since) = (0, Instant::now());
@@ -338,7 +338,7 @@ impl Generation {
         if due > Instant::now() {
             sleep_until(due).await;
         } else {
-            // An instant engine must still let other tasks run.
+            // Yield even if there is no time to wait, so that other tasks can run.
             tokio::task::coop::consume_budget().await;
         }
         let was_paused = self.connection.shared.wait_while(Some(&self.rank), Faults::is_paused).await;

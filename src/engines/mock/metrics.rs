@@ -67,7 +67,8 @@ pub(super) fn text(connection: &Connection) -> String {
                 process.constant_metrics.get_or_init(|| vllm_constant(page(String::new(), "vllm"), options, started));
             vllm(page(started.map(line).unwrap_or_default(), "vllm"), options) + constant
         }
-        // The mock starts at once, so the fraction of its start time stands in for a measured duration.
+        // SGLang reports a startup duration that differs between starts. The mock starts instantly, so it reports the
+        // fractional seconds of its start time instead.
         Kind::Sglang => sglang(page(String::new(), "sglang"), options, process.started.as_secs_f64().fract()),
     }
 }

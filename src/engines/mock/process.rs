@@ -81,7 +81,7 @@ impl Shared {
         if !is_blocked(&self.faults.borrow()) {
             return false;
         }
-        // `self` keeps the sender alive.
+        // Cannot fail, because `self` keeps the channel's sender alive.
         _ = self.faults.subscribe().wait_for(|ranks| !is_blocked(ranks)).await;
         true
     }

@@ -44,7 +44,7 @@ pub(super) struct Kv {
     pub(super) _blocks: Option<OwnedSemaphorePermit>,
 }
 
-/// The progress of a transfer. Its sender is dropped when the transfer ends.
+/// The progress of a transfer, sent on a watch channel that closes when the transfer ends.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Progress {
     pub(super) prefill_arrived: bool,

@@ -167,14 +167,16 @@ impl BandwidthTrack {
             self.flaps.decay(thresholds, now);
         }
         let ratio = self.ratio();
-        // A good newest sample never degrades the path: the earlier ones may have been slow because the peer stalled.
+        // Do not degrade the path if its newest sample is good: the earlier ones may have been slow only because the
+        // peer stalled.
         let newest = self.newest.back().zip(self.proven).map_or(0.0, |(bulk, proven)| bulk.share / proven);
         let judged = ratio.map(|ratio| ratio.max(newest)).filter(|_| self.newest.len() >= MIN_BULK_SAMPLES);
         let indicated = judged.map_or(PathState::Healthy, |ratio| bandwidth_state(thresholds, ratio));
         if worse(self.state, indicated) != self.state {
             return self.escalate(thresholds, now, indicated);
         }
-        // A path without large samples recovers, since it would get none while it carries no traffic.
+        // With no large samples, let the path recover. Otherwise it never would, because an avoided path gets no
+        // transfers to measure.
         let recovered_to = ratio.map_or(PathState::Healthy, |ratio| stage(thresholds, ratio, BANDWIDTH_HYSTERESIS));
         if now >= self.hold_until && worse(self.state, recovered_to) != recovered_to {
             self.state = one_milder(self.state);

@@ -13,10 +13,11 @@ use crate::cores::health::{Handover, Thresholds};
 
 /// Number of baseline handovers kept per path.
 const BASELINE_SIZE: usize = 32;
-/// A full baseline replaces one entry per this many milliseconds, so that growing congestion does not become normal.
+/// Once the baseline is full, it accepts at most one new entry in this many milliseconds. This keeps slowly growing
+/// congestion from becoming the norm.
 const RENEW_MS: u64 = 10_000;
-/// Number of nearest neighbours, by bytes, that give the expected time. With a smaller baseline, handovers are not
-/// judged.
+/// The expected time comes from this many baseline handovers, those closest in size. Until the baseline has this many,
+/// handovers are not judged.
 const NEIGHBOURS: usize = 8;
 /// Tolerated multiple of the expected time, because sizes are estimated from text length.
 const MARGIN: f64 = 1.5;

@@ -19,9 +19,8 @@ pub(super) struct Silence {
     newest: Mono,
     /// Time waited since the last response, in milliseconds.
     waited_ms: f64,
-    /// The path's last reliable latencies, in milliseconds, kept from a silence until the path is healthy again. They
-    /// replace the timing of responses that a frozen host cannot measure. Up to a window of them is kept, so that a
-    /// jittery path stays jittery.
+    /// The path's last reliable latencies, in milliseconds, saved when it goes silent. A frozen host cannot time
+    /// responses, so it reuses these until the path is healthy again. Several are kept, to preserve the path's jitter.
     timed_ms: VecDeque<f64>,
     /// Number of good responses to skip after a lost or slow probe. A frozen host discards the bad probes, so counting
     /// all good ones would make a lossy or slow path look healthy.
@@ -35,9 +34,9 @@ impl Silence {
         self.newest == ended
     }
 
-    /// Records a lost or refused probe. Returns true if the path is silent, so that the loss counts even on a frozen
-    /// host. Returns false for a path without any measured latency, because it could not recover while the host is
-    /// frozen.
+    /// Records a lost or refused probe. Returns true if the path is silent, in which case the loss counts even on a
+    /// frozen host. Always returns false if the path has no measured latency: a frozen host would have no latency to
+    /// restore the path with.
     pub(super) fn record_loss(&mut self, thresholds: &Thresholds, probe: &Sample, window: &FreshWindow) -> bool {
         // A single refusal may come from a connection that timed out while this host stalled.
         let is_refused = probe.outcome == SampleOutcome::Failed && probe.late_ms < SILENCE_MS;

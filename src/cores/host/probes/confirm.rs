@@ -2,8 +2,7 @@
 //!
 //! The health core judges by the p99 of a short window, so one slow sample degrades a path. But a probe is also slow
 //! when the agent at either end is not scheduled, or is busy with a bulk probe. So a probe that is slower than usual
-//! starts a
-//! *round* of further probes, and the health core gets at most one sample for the whole round.
+//! starts a *round* of further probes, and the health core gets at most one sample for the whole round.
 
 #[cfg(test)]
 mod tests;
@@ -26,12 +25,12 @@ const REPEATS_IF_SUSPECT: u32 = 2;
 const BASELINE_SAMPLES: usize = 10;
 /// A bulk probe is suspect if it takes longer than the path's previous one by this fraction.
 const BULK_MARGIN: f64 = 0.25;
-/// Concurrent bulk probes excuse a duration of up to this multiple of the usual one. Without the limit a slow link
-/// would go unnoticed, because all bulk probes overlap there.
+/// A bulk probe that overlaps others may take up to this multiple of its usual time without counting as slow. There
+/// must be a limit, because on a slow link all bulk probes overlap.
 const MAX_CROWDING: f64 = 16.0;
-/// An agent detects its stalls with a timer, which misses the start of each stall, and short stalls entirely. So a
-/// measured stall excuses a delay of this many times its length. The factor is larger for a bulk probe, which spans
-/// many scheduler time slices.
+/// A measured stall explains a probe delay of up to this many times its length. Stalls are underestimated, because the
+/// timer that detects them misses the start of each, and misses short ones entirely. The factor is larger for a bulk
+/// probe, which spans many scheduler time slices.
 const LATENESS_FACTOR: f64 = 2.0;
 const BULK_LATENESS_FACTOR: f64 = 4.0;
 
@@ -48,7 +47,8 @@ impl Limits {
     /// Derives the thresholds. Returns `None` under the reference profile, where every probe is a sample.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let thresholds = &settings.thresholds;
-        // The standard deviation of samples between 0 and x is at most x / √2.
+        // How much GFS can rise per millisecond of delay, through latency and jitter. Delays between 0 and x cause a
+        // jitter (standard deviation) of at most x / √2.
         let gfs_per_ms = thresholds.w_latency / thresholds.latency_quarantine_ms
             + thresholds.w_jitter * FRAC_1_SQRT_2 / (2.0 * thresholds.jitter_restricted_ms);
         match settings.profile {
@@ -122,7 +122,7 @@ impl Reading {
         let (shared_bytes, slow_ms, factor) = if kind == SampleKind::Probe {
             (measured.shared_here.min(RAIL_QUEUE_BYTES), expected.limits.slow_ms, LATENESS_FACTOR)
         } else {
-            // Echoing a bulk probe makes any responder a little late.
+            // Echoing a bulk probe always delays the responder a little, so ignore a stall below `max_late_ms`.
             let was_stalled = interference.responder_late_ms > expected.limits.max_late_ms;
             (measured.shared_here, expected.margin_ms, if was_stalled { BULK_LATENESS_FACTOR } else { 0.0 })
         };
@@ -133,7 +133,8 @@ impl Reading {
         // time.
         let stalled_ms = interference.responder_late_ms.min(excess_ms);
         measured.elapsed_ms -= stalled_ms;
-        // The health core would discard a late probe, so it can neither confirm a delay nor be its round's sample.
+        // The health core discards a probe during which this host stalled. So such a probe cannot confirm a delay, or
+        // be the sample that its round reports.
         let is_late = expected.is_late(&measured);
         let is_crowded = interference.has_bulk_probe
             && (kind == SampleKind::Probe || time_ms < MAX_CROWDING * expected.usual_ms.max(expected.margin_ms));
@@ -191,7 +192,8 @@ impl LatencyFilter {
     /// Returns the next probe's expected duration. Until there is a sample, the baseline is its wire time, `wire_ms`.
     pub(super) fn expected(&self, limits: Limits, wire_ms: f64) -> Expected {
         let usual_ms = self.reported_ms.iter().copied().reduce(f64::min).unwrap_or(wire_ms);
-        // Start a round at half the harmful delay. That finds jitter sooner, which offsets the time that a round takes.
+        // Send confirming probes once a delay is half of what could degrade the path. Confirmation takes time, and
+        // starting it early makes up for that.
         Expected { usual_ms, margin_ms: limits.slow_ms / 2.0, limits }
     }
 

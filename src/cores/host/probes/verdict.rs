@@ -42,8 +42,8 @@ impl Prober {
         let Self { paths, rates, probes, bytes, sent, limits, .. } = self;
         let Some(path) = paths.get_mut(&probe.path.id) else { return Verdict::Withhold };
         let round_started = path.latency.round_started().filter(|_| is_small);
-        // Outside a round, a probe that this host's own stall delayed skips confirmation. The health core discards it,
-        // but must count it to detect that the host is frozen.
+        // If this host stalled during the probe and no confirmation round is running, report the probe unconfirmed. The
+        // health core discards it, but counts such probes to detect that the host is frozen.
         let expected = probe.expected.filter(|expected| {
             let is_late = expected.is_late(&measured);
             measured.ended == Ended::Landed && !probed.first && (!is_late || round_started.is_some())
@@ -54,8 +54,8 @@ impl Prober {
             } else {
                 path.bandwidth.cancel();
             }
-            // The health core excuses a timeout if this host was stalled for most of it. The same goes for the
-            // responder of a bulk probe, which needs its CPU throughout.
+            // The health core ignores a timeout if this host was stalled for most of it. Likewise, drop a bulk probe
+            // whose responder was stalled for most of it, because echoing needs the responder's CPU throughout.
             let is_excused = is_suspect && remote.responder_late_ms > measured.elapsed_ms / 2.0;
             return if is_excused && !is_small { Verdict::Withhold } else { Verdict::Report(probed) };
         };
@@ -64,7 +64,8 @@ impl Prober {
         let step = if is_small {
             let round_ms = (rates.interval_ms / 2).min(MAX_ROUND_MS);
             let has_time = round_started.is_none_or(|started| measured.at.ms_since(started) < round_ms);
-            // Repeats may overdraw the budget by a second's worth, which scheduled probes then wait for.
+            // Confirming probes may exceed the probe budget by one second's worth. Scheduled probes then wait until it
+            // has refilled.
             path.latency.observe(reading, has_time && probes.has(1.0 - f64::from(rates.budget_per_s.max(1))))
         } else {
             path.bandwidth.observe(reading)

@@ -26,7 +26,7 @@ struct SuspicionRecord {
     member: Member,
     incarnation: foca::Incarnation,
     since: Mono,
-    /// The last time that a claim was downgraded to this suspicion.
+    /// The last time that a peer's claim that the member is down was treated as only a suspicion.
     raised: Option<Mono>,
 }
 
@@ -160,8 +160,8 @@ impl MeshCore {
         }
     }
 
-    /// Raises this node's generation above any later claim to its name, which can only be a dead incarnation or a false
-    /// claim.
+    /// If `claim` has this node's name and would supersede it, rejoins with a higher generation. Such a claim is either
+    /// about a dead incarnation or false.
     pub(super) fn outrank(&mut self, now: Now, claim: &Member, out: &mut Vec<Output>) {
         let mine = self.membership.identity();
         if claim.name != mine.name || !claim.supersedes(mine) {

@@ -97,7 +97,7 @@ impl Breakers {
         }
     }
 
-    /// Opens a breaker for a failure that no request can have caused.
+    /// Opens a breaker at once, for a failure that cannot be the request's fault.
     pub(super) fn open(&mut self, now: Mono, key: Key) {
         let breaker = self.entry(now, key);
         (breaker.errors, breaker.is_confirmed) = (breaker.errors.max(MAX_ERRORS), true);

@@ -92,7 +92,8 @@ impl Fleet {
     pub(in crate::cores::routing) fn fastest_prefill_ms(&self, now: Mono, demand: &Demand) -> u64 {
         let min_ms = |engine: &Engine, rank: &Endpoint| {
             let own = demand.tokens - rank.cached_tokens(demand);
-            // One of the queued prompts may be almost done, and with a priority this one may overtake them all.
+            // Assume the best case: one queued prompt is almost done, and if the engine supports priorities, this
+            // request overtakes the whole queue.
             let queued = rank.queued_tokens() - rank.queued_tokens() / u64::from(rank.work().prefills.max(1));
             rank.pace.min_ms(now, own + if engine.status.priority == Priority::None { queued } else { 0 })
         };

@@ -33,7 +33,7 @@ pub(in crate::cores::routing) struct DecodeSearch<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::cores::routing) enum Scope<'a> {
     Any,
-    /// The engines without a live agent, which an agent's refusal does not cover.
+    /// Only engines without a live agent. An agent's refusal to choose a host does not rule these out.
     WithoutAgent,
     /// The engines on the host that an agent chose.
     Host(&'a NodeName),
@@ -175,9 +175,9 @@ impl Fleet {
     /// cost of splitting, in milliseconds.
     ///
     /// Only a decode endpoint that has most of the prompt cached is considered. A cold prompt goes to the prefill
-    /// engines however busy they are, because their purpose is to keep such prompts away from the streams. For the same
-    /// reason, this records the wait that a local request avoids, which still counts toward spreading its prefix among
-    /// the prefill engines.
+    /// engines however busy they are, because computing it on a decode engine would stall the running streams. The wait
+    /// that the request would have had on a prefill engine still counts toward making its prefix hot, so that more
+    /// prefill engines come to cache it.
     pub(in crate::cores::routing) fn try_locally(&mut self, now: Mono, demand: &Demand) -> Option<(u64, u64)> {
         let (policy, excluded, half) = (Policy::Seam, &Exclusions::default(), demand.block_tokens.div_ceil(2).max(1));
         let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));

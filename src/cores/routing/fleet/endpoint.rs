@@ -142,7 +142,8 @@ impl Endpoint {
         let queue_us = self.prompts.remaining_us(now, pace_us).saturating_add(self.peer_tokens() * pace_us);
         Quote {
             work,
-            // Slow start: a new endpoint has no load and would otherwise get every request of a burst.
+            // Slow start: double the queue time of a new endpoint. It has no load, and would otherwise get every
+            // request of a burst.
             queue_us: queue_us.min(MAX_QUEUE_US) << u8::from(self.pace.is_warming_up()),
             pace_us,
             usual_pace_us: self.pace.usual_us,
@@ -188,7 +189,8 @@ impl Endpoint {
     /// Whether a prompt with this many tokens would have to wait on this endpoint.
     pub(super) fn is_full(&self, tokens: u64) -> bool {
         let (load, requests) = (&self.load, self.requests());
-        // A prompt that can never fit is for the engine to reject, and an idle engine will not free anything.
+        // Waiting for KV space helps only if the prompt can ever fit, and some request is running that will free space.
+        // Otherwise send the prompt, and let the engine decide.
         let lacks_kv = load.kv_tokens_free < tokens && tokens <= load.kv_tokens && requests > 0;
         (load.max_sessions > 0 && requests >= load.max_sessions) || lacks_kv
     }

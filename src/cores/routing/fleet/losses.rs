@@ -8,7 +8,7 @@ use crate::base::core::Mono;
 use crate::cores::routing::Demand;
 use crate::engines::State;
 
-/// If another engine could take a request, it waits on a dead engine for only `stuck_after` divided by this.
+/// A request on a dead engine is given up after `stuck_after` divided by this, if another engine could take it.
 const FAILOVER_DIVISOR: u64 = 3;
 /// An engine may download media for this many times its `stuck_after`. vLLM allows 30 s for each item.
 const MEDIA_TIMEOUT_FACTOR: u64 = 4;

@@ -24,15 +24,15 @@ use crate::engines::{Incarnation, State};
 
 /// Beyond this many orphans, the oldest abandoned ones are dropped early.
 const MAX_ORPHANS: usize = 1_024;
-/// How long an agent's report confirms the process at the engine's address, in milliseconds. No pod is replaced that
-/// fast.
+/// For this many milliseconds after an agent's report, the engine's address is trusted to belong to the same process.
+/// No pod is replaced that fast.
 const REPORT_VALID_MS: u64 = 1_500;
 /// How long a proof is valid unless a later check fails, in milliseconds.
 const PROOF_VALID_MS: u64 = 3_000;
 /// How long a request that has no other engine waits for a proof or for the agent, in milliseconds.
 const AWAITED_MS: u64 = 10_000;
-/// An orphan is abandoned after this many milliseconds without a proof. In that time, no replacement engine can start
-/// and overtake the orphan's token counter.
+/// An orphan is abandoned after this many milliseconds without a proof. Any longer, and a replacement engine could
+/// serve enough tokens for its counter to pass as the orphan's.
 const MAX_UNPROVEN_MS: u64 = 30_000;
 /// How long the abandoned engine of a host that died stays listed, in milliseconds.
 const LISTED_MS: u64 = 600_000;

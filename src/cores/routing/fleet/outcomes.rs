@@ -14,12 +14,14 @@ use crate::engines::{Features, State};
 const BACKOFF_MS: u64 = 250;
 /// The backoff doubles at most this many times, to 4 s.
 const MAX_DOUBLINGS: u32 = 4;
-/// The time without prefill legs after an engine returned no KV cache, in milliseconds. Usually the engine is
+/// How long an engine gets no prefill legs after it returned no KV cache, in milliseconds. Usually such an engine is
 /// misconfigured.
 const NO_KV_MS: u64 = 30_000;
-/// As `NO_KV_MS`, for a route without KV transfer, which only another version of the engine would fix.
+/// The same pause, if the engine may lack KV transfer on the request's route. It is longer, because only another
+/// version of the engine would fix that.
 const NO_KV_ON_ROUTE_MS: u64 = 600_000;
-/// The time after a faulty request during which more are expected, in milliseconds. Exceeds the retry budget's window.
+/// After a request has caused server errors itself, further server errors are suspected to have the same cause for this
+/// many milliseconds. Exceeds the retry budget's window.
 const FAULTY_REQUESTS_MS: u64 = 30_000;
 /// The time for which an agent that timed out is not asked for placements, in milliseconds.
 const SILENT_AGENT_MS: u64 = 3_000;
@@ -76,7 +78,8 @@ impl Fleet {
             (Cause::Disconnected, _) => vec![Charge(Key::Engine(target.endpoint.engine), MAX_ERRORS)],
             (Cause::Lost, _) => vec![Charge(own, MAX_ERRORS)],
             (_, Some(pair)) if !target.has_siblings() => vec![Charge(pair, 1)],
-            // The pair is at fault only if several ranks fail, so each rank counts against it once.
+            // Only a rank's first error also counts against the pair, because the pair is at fault only if several
+            // ranks fail.
             (_, Some(pair)) if !self.breakers.has_errors(own) => vec![Charge(pair, 1), Charge(own, 1)],
             _ => vec![Charge(own, 1)],
         };

@@ -100,7 +100,8 @@ impl Pace {
         if self.fresh(now).count() < MIN_SAMPLES {
             return 0;
         }
-        // Every sample includes a fixed cost, so short prompts say little about far longer ones.
+        // Extrapolate to at most twice the largest sample. Every sample includes a fixed cost, so short prompts
+        // overestimate the time of far longer ones.
         let max_tokens = self.fresh(now).map(|sample| sample.tokens.saturating_mul(2)).max().unwrap_or(0);
         (tokens.min(max_tokens) as f64 * self.fresh(now).map(Sample::us_per_token).fold(f64::MAX, f64::min) / 1e3)
             as u64

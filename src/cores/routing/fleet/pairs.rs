@@ -101,7 +101,8 @@ impl Fleet {
         if demand.features == Features::default() {
             return None;
         }
-        // Some pairs can merge prompt logprobs, but those of a single engine are exact.
+        // Prefer a single engine for prompt logprobs. Some pairs can merge them from both legs, but only a single
+        // engine's are exact.
         if demand.features.contains(Feature::PromptLogprobs) && may_aggregate() {
             return Some(Feature::PromptLogprobs);
         }

@@ -61,7 +61,7 @@ impl Poison {
     pub(super) fn record(&mut self, fingerprint: u64, failure: Failure, has_recovered: bool) {
         let Failure { engine, is_crash, .. } = failure;
         let failures = self.by_fingerprint.entry(fingerprint).or_default();
-        // An engine can crash a second time only after it has served or restarted.
+        // Keep one failure per engine. Count a second crash only if the engine has served or restarted since the first.
         failures.retain(|it| it.engine != engine || it.is_crash && (has_recovered || !is_crash));
         let is_known = !is_crash && !has_recovered && failures.iter().any(|it| it.engine == engine);
         if !is_known && failures.len() < MAX_FAILURES {

@@ -32,13 +32,13 @@ pub(super) struct Run {
 /// One endpoint's queue of prompts. Bounded by the requests in flight.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Prompts {
-    /// Each prompt, with the run that ends when it is computed.
+    /// Each prompt, with the start time and total tokens against which its completion is timed.
     queue: VecDeque<(Prompt, Run)>,
     tokens: u64,
     long: u32,
     /// The time at which the endpoint began the first prompt.
     since: Mono,
-    /// The runs of prompts up to this id are not valid samples, because the queue was not served in order.
+    /// Prompts up to this id are not used to measure prefill speed, because the queue was not served in order.
     last_unmeasured: u64,
 }
 

@@ -96,8 +96,8 @@ impl Queue {
         self.waiting.iter().filter(move |(kind, _)| competes(kind)).map(|(_, clients)| clients)
     }
 
-    /// The requests here that are served before `ticket`, exact up to `limit`. Beyond each client's oldest, it assumes
-    /// that all requests have the same size.
+    /// The requests in this queue that are served before `ticket`, exact up to `limit`. For clients with several
+    /// waiting requests, the order assumes that all requests have the same size.
     fn ahead<'a>(
         &'a self,
         ticket: &'a Ticket,

@@ -9,7 +9,7 @@ use super::{Endpoint, EndpointId, Engine, EngineRole, Fleet};
 use crate::base::core::Mono;
 use crate::engines::State;
 
-/// Queued prompts count as the number of engines that would compute them in this many microseconds.
+/// A prefill backlog counts as the number of engines needed to clear it in this many microseconds.
 const BACKLOG_HORIZON_US: f64 = 5e6;
 /// The demand for a role without engines. Yields one replica at any usual autoscaler target.
 const FIRST_ENGINE: f64 = 0.5;
@@ -83,7 +83,7 @@ impl Fleet {
         let plateau = |(id, rank): (EndpointId, &Endpoint)| {
             let (running, is_queueing) = (rank.load.running, rank.load.waiting > 0 && rank.load.running >= MIN_PLATEAU);
             let lasts = |&(size, since): &(u32, Mono)| {
-                // A report may fall between the end of one request and the start of the next.
+                // Allow some slack: a full batch looks smaller if it is polled just after a request has ended.
                 let slack = (size / 32).max(1);
                 // Keep a detected limit after its queue has drained, or an autoscaler would undo each scale-up.
                 match now.ms_since(since) >= PLATEAU_MS {
@@ -176,7 +176,8 @@ impl Deployment<'_> {
         (is_needed || self.engines.is_empty()) && !self.with_role(role).any(Engine::is_available)
     }
 
-    /// The share of the decode engines' requests that only wait for their prompts, because both legs are sent at once.
+    /// The share of the decode engines' requests that are only waiting for their prefill to finish. This happens with
+    /// connectors that send both legs at once.
     fn share_held_by_prompts(&self) -> f64 {
         let ranks = |role| {
             let engines = self.with_role(role).filter(|engine| engine.status.pairing.connector.is_concurrent());

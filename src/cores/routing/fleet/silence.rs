@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use super::median::lower_median;
 use crate::base::core::Mono;
 
-/// An endpoint is silent after requests were overdue there for this many milliseconds in all, and for this many times
-/// as long as its peers take to respond.
+/// An endpoint is silent once requests have been overdue there for a total of `MIN_SILENCE_MS` milliseconds, and also
+/// for `PEER_FACTOR` times as long as its peers take to respond.
 const MIN_SILENCE_MS: u64 = 2_000;
 const PEER_FACTOR: f64 = 4.0;
 /// A request is overdue after this many times the expected time to compute its prompt and those queued before it.
@@ -33,7 +33,8 @@ struct Awaited {
 pub(super) struct Silence {
     /// The requests that have no first byte yet, in the order in which they were routed.
     awaited: VecDeque<Awaited>,
-    /// Since the last response: the time with an overdue request, the first such request, and the clients that gave up.
+    /// The total time with an overdue request, in milliseconds. This and the next two fields count from the last
+    /// response.
     overdue_ms: u64,
     first_overdue: Option<u64>,
     abandoned: u8,

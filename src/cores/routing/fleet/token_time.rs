@@ -10,7 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::engines::TOKEN_TIME_HOLDS_MS;
 
-/// A reported token time is a mean over the last second, and may be half a second old. In milliseconds.
+/// The period that a reported token time may cover, in milliseconds: it is a mean over one second, and may be half a
+/// second old.
 const WINDOW_MS: u64 = 1_500;
 /// If prompts took more of the window than this, the reported time is only an upper bound.
 const MAX_PROMPT_SHARE: f64 = 0.4;

@@ -39,7 +39,8 @@ impl Request {
         let list = (self.demand.route == Route::Completions).then(|| serde_json::from_slice(prompt).ok());
         let has_prompts = |list: &Vec<&RawValue>| list.iter().any(|item| item.get().starts_with(['"', '[']));
         let list = list.flatten().filter(has_prompts);
-        // Engines reject a list of both texts and token ids, of which each part would be valid.
+        // Engines reject a list that mixes texts and token ids. Do not divide it, because each part alone would be
+        // accepted.
         if list.iter().flat_map(|list| list.windows(2)).any(|pair| kind(pair.first()) != kind(pair.last())) {
             return None;
         }

@@ -34,7 +34,7 @@ const TEXT_TYPES: [&str; 7] = ["text", "input_text", "output_text", "refusal", "
 #[derive(Default)]
 pub(super) struct Prompt {
     text: Vec<u8>,
-    /// The part of `text` that stands for media or token ids, and the tokens of those.
+    /// The bytes of `text` that are placeholders for media or token ids. `opaque_tokens` is their token count.
     opaque_bytes: usize,
     opaque_tokens: u64,
     /// The engine has to download some of the prompt's media.
@@ -198,7 +198,8 @@ impl Walk<'_> {
                     let kind = map.next_value::<&RawValue>()?.get().trim_matches('"');
                     self.prompt.has_other_parts |= !TEXT_TYPES.contains(&kind);
                 }
-                // A part needs no type. A `uuid` refers to a media item that the engine has cached.
+                // These fields hold media even in a part without a `type`. A `uuid` refers to a media item that the
+                // engine has cached.
                 "uuid" | "image_pil" | "audio_embeds" | "video_embeds" | "prompt_embeds" => {
                     self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS)
                 }
