@@ -271,7 +271,7 @@ fn overrides_freezes_restarts_and_cuts_are_drawn_with_escaped_text() {
         "d0: the journal is damaged, and 2 segments are missing, 08:00:04.000 to 08:00:06.000",
         ">a process was frozen<",
         ">missing in the journal<",
-        "08:00:06.000 d0: the journal ends here without a word",
+        "08:00:06.000 d0: the journal ends here with no shutdown",
         "08:00:09.000 d0 started, life 2",
         "08:00:10.000 d0 closed in order",
     ] {
@@ -309,7 +309,7 @@ fn starts_and_damaged_ends_are_labelled() {
     ] {
         assert!(late.contains(words), "{words}\n{late}");
     }
-    assert!(!late.contains("p0: the journal ends here without a word"), "{late}");
+    assert!(!late.contains("p0: the journal ends here with no shutdown"), "{late}");
     // The newest segment has no entries, and the segment before it is missing.
     let mut timeline = Timeline::new(Options::default()).unwrap();
     timeline.life(&header);
