@@ -88,7 +88,7 @@ pub enum Heard {
     },
     /// An attempt of a transfer has ended.
     Tried(transfers::Tried),
-    /// A probe has ended. It is recorded here because the choice of its path and time is random.
+    /// A probe has ended. Its path and time are chosen at random, so a replay needs this record to reproduce it.
     Probed(probes::Probed),
     /// This many earlier events were not recorded, because the queue was full or the file was unwritable.
     Missed(u64),

@@ -77,11 +77,11 @@ impl Service {
         if changed {
             let event = Event::Override { ts: wall_ms(), target: &target, state: None, reason: None };
             inner.parts.store.publish(&event);
-            let text = format!("{target} is measured again on {}", inner.node);
+            let text = format!("override of {target} withdrawn on {}", inner.node);
             inner.parts.console.history.record(&inner.node, Kind::Order, text);
             tracing::warn!(%target, "override withdrawn");
         }
-        Ok(done(changed, format!("{target} is measured again"), format!("{target} was not overridden")))
+        Ok(done(changed, format!("override of {target} withdrawn"), format!("{target} was not overridden")))
     }
 
     /// The overrides in effect.

@@ -90,7 +90,7 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
             "the admissible candidates have slow engines, and it is the least bad of the rest".to_owned()
         }
         Outcome::AdmittedLeastBad => "nothing was admissible, and it is the least bad".to_owned(),
-        Outcome::NoAdmissiblePool => "although nothing was admissible".to_owned(),
+        Outcome::NoAdmissiblePool => "it was used even though no candidate was admissible".to_owned(),
     };
     format!("{name} was chosen: {why}")
 }

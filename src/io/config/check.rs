@@ -329,7 +329,7 @@ fn mesh_rules(checks: &mut Checks, found: &Thresholds, probe_interval: Duration)
     checks.require(found.fresh_ms >= proof_ms.max(found.stale_after_ms), &key("fresh_ms"), || {
         let min = proof_ms.max(found.stale_after_ms);
         format!(
-            "found {}, allowed at least {min}: the larger of stale_after_ms and min_samples times probe.interval",
+            "found {}, allowed at least {min}: max(stale_after_ms, min_samples * probe.interval)",
             found.fresh_ms
         )
     });

@@ -75,7 +75,7 @@ impl PolicyConfig {
                 Ok(PolicyText { policy: document.value.policy, said: Some(said), has_prs_limit })
             }
             Some([]) => {
-                let detail = "found nothing, allowed a [policy] table, or an agent's whole configuration".to_owned();
+                let detail = "no settings found; expected a [policy] table or an agent's configuration".to_owned();
                 let problems = vec![Problem { line: None, key: String::new(), detail }];
                 Err(ConfigError { origin: origin.to_owned(), problems })
             }

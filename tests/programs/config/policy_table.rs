@@ -31,7 +31,7 @@ fn the_policy_table_is_read_by_itself_or_from_a_whole_configuration() {
     let classes = read(class).unwrap().policy.classes();
     assert_eq!(classes.last().unwrap().name.as_str(), "nightly");
     for (text, expected) in [
-        ("", "rules.toml: found nothing, allowed a [policy] table, or an agent's whole configuration"),
+        ("", "rules.toml: no settings found; expected a [policy] table or an agent's configuration"),
         ("[polizy]\n", "rules.toml:1: polizy: unknown key `polizy`; did you mean `policy`?"),
         (
             "[policy.thresholds]\nw_latency = 2.0\n",

@@ -135,7 +135,7 @@ fn replay_uses_the_profile_and_thresholds_of_a_config_file() {
             "[policy.thresholds]\nlatency_quarantine_ms = \"high\"\n",
             "latency_quarantine_ms: found \"high\", allowed a number\n",
         ),
-        ("", "found nothing, allowed a [policy] table, or an agent's whole configuration"),
+        ("", "no settings found; expected a [policy] table or an agent's configuration"),
     ] {
         std::fs::write(&config, text).unwrap();
         let output = seamctl(&[PUBLISHED, "--config", config.to_str().unwrap()]);

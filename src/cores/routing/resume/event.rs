@@ -66,7 +66,7 @@ struct Delta<'a> {
 }
 
 impl<'a> Event<'a> {
-    /// The prompt's token ids, which a chat has at the top of its first event and a completion in its choice.
+    /// The prompt's token ids: a top-level field of a chat's first event, or a field of a completion's choice.
     pub(super) fn prompt_token_ids(&self) -> Option<&'a RawValue> {
         self.prompt_token_ids.or_else(|| self.choices.first()?.prompt_token_ids)
     }

@@ -153,7 +153,7 @@ impl Transcript {
         if self.inherited_tokens.is_some() && event.is_role() {
             return Ok(false);
         }
-        // vLLM sends such an event, for a token that its parser has swallowed, only because it was asked for the ids.
+        // When asked for token ids, vLLM sends an empty delta for each token that its parser swallows. Drop those.
         let is_empty = event.texts().next().is_none() && memchr::memmem::find(data, br#""delta":{}"#).is_some();
         if is_empty && event.finish_reason().is_none() && !self.options.wants_each_token() {
             return Ok(false);
