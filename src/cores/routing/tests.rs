@@ -10,6 +10,7 @@ mod costs;
 mod fairness;
 mod membership;
 mod models;
+mod moves;
 mod native_routes;
 mod orphans;
 mod peers;

@@ -1,11 +1,12 @@
-//! Fuzzes client requests to a gateway, and engines' status pages.
+//! Fuzzes client requests to a gateway, and engines' status pages and streams.
 #![allow(deprecated, reason = "the released functions are the public way to the parsers")]
 
 use std::collections::BTreeMap;
 
 use seam::engine::{sglang, vllm};
 use seam::gateway::{Ask, Fleet, Join, Route, Span};
-use seam::unstable::routing::{self, Additions, Leg, Request};
+use seam::unstable::engines::EngineKind;
+use seam::unstable::routing::{self, Additions, Cut, Leg, Request, Transcript};
 use serde_json::value::RawValue;
 
 /// An accepted body yields legs that are valid JSON, and never lets a client refer to another client's KV.
@@ -40,6 +41,8 @@ pub fn run(data: &[u8]) {
                 }
             }
         }
+        10 => resumed(routing::Route::Chat, rest),
+        11 => resumed(routing::Route::Completions, rest),
         choice => {
             let route = Route::SPLIT[usize::from(choice) % Route::SPLIT.len()];
             let Ok(ask) = Ask::read(route, rest.to_vec().into()) else { return };
@@ -70,7 +73,50 @@ fn joined(answer: &[u8], is_stream: bool) {
     }
 }
 
-/// Bodies of each route, and pages as vLLM writes them.
+/// A stream that moves any number of times yields continuations that are valid JSON. `data` has parts that end with a
+/// zero byte: the client's body, and then for each engine its stream and the text of its last tokens.
+fn resumed(route: routing::Route, data: &[u8]) {
+    let mut parts = data.split(|byte| *byte == 0);
+    let Ok(request) = Request::parse(route, parts.next().unwrap_or_default().to_vec().into()) else { return };
+    let Ok(plan) = request.resume_plan() else { return };
+    let mut transcript = plan.transcript(Some(EngineKind::Vllm)).expect("vLLM streams token ids on this route");
+    while let Some(stream) = parts.next() {
+        relay(&mut transcript, stream);
+        _ = (transcript.end(), transcript.closing_events(), routing::glance(stream));
+        let text = String::from_utf8_lossy(parts.next().unwrap_or_default());
+        let Some(cut) = find_cut(&transcript, &text) else { return };
+        assert!(cut.tokens <= transcript.output_tokens());
+        transcript = transcript.continuation(&cut).0;
+        let Ok(continuation) = plan.continuation(transcript.ids(), cut.tokens) else { return };
+        for leg in [Leg::Prefill, Leg::PrefillToCache, Leg::Aggregated] {
+            let body = continuation.body(leg, Additions::default()).joined();
+            serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&body).expect("a leg is a JSON object");
+        }
+    }
+}
+
+/// What the client gets does not depend on the frames in which the stream arrives, apart from last blank lines.
+fn relay(transcript: &mut Transcript, stream: &[u8]) {
+    let (mut in_frames, mut out, mut out_in_frames) = (transcript.clone(), Vec::new(), Vec::new());
+    let result = transcript.relay(stream, &mut out);
+    assert_eq!(stream.chunks(7).try_for_each(|frame| in_frames.relay(frame, &mut out_in_frames)), result);
+    assert_eq!((out.trim_ascii_end(), transcript.ids()), (out_in_frames.trim_ascii_end(), in_frames.ids()));
+}
+
+/// Runs the search for a cut with a tokenizer whose tokens are one character each. A leading `!` asks for an overlap.
+fn find_cut(transcript: &Transcript, text: &str) -> Option<Cut> {
+    let Some(search) = transcript.search().ok()? else { return Some(Cut::default()) };
+    let mut search = if text.starts_with('!') { search.with_overlap() } else { search };
+    let mut text = text.to_owned();
+    loop {
+        if let Some(cut) = search.advance(&text) {
+            return cut.ok();
+        }
+        text.pop();
+    }
+}
+
+/// Bodies of each route, and pages and streams as vLLM writes them.
 pub fn seeds() -> Vec<Vec<u8>> {
     let figures: &[u8] = b"vllm:num_requests_running{engine=\"0\"} 2.0\nvllm:kv_cache_usage_perc{engine=\"0\"} 0.5\n";
     let bodies: [&[u8]; 3] = [
@@ -92,5 +138,35 @@ pub fn seeds() -> Vec<Vec<u8>> {
     ));
     seeds.extend(crate::chosen(8, &[br#"{"sent":[["p",[1,2]]],"work":{"p":{"tokens":3}}}"#, b"[[1,64]]"]));
     seeds.extend(crate::chosen(9, &[br#"{"text":"a","token_ids":[1],"sampling_params":{"max_tokens":3}}"#]));
+    let chat = [
+        r#"{"messages":[],"stop":["bc"],"stream_options":{"include_usage":true}}"#,
+        r#"data: {"id":"a","created":1,"choices":[{"delta":{"role":"assistant"}}],"prompt_token_ids":[1]}
+
+data: {"id":"a","choices":[{"delta":{"reasoning":"ab"},"token_ids":[2,3,4]}]}
+
+"#,
+        "!pabb",
+        r#"data: {"id":"b","created":2,"choices":[{"delta":{"role":"assistant"}}],"prompt_token_ids":[1,2]}
+
+data: {"id":"b","choices":[{"delta":{"reasoning":"bb","reasoning_content":"bb"},"token_ids":[3,4]}]}
+
+data: {"choices":[{"delta":{"content":"x","tool_calls":[]},"finish_reason":"stop","token_ids":[5]}]}
+
+data: {"choices":[],"usage":{"prompt_tokens":2,"completion_tokens":3}}
+
+data: [DONE]
+
+"#,
+    ];
+    let completion = [
+        r#"{"prompt":"p","stop":"xy","max_tokens":9,"min_tokens":5}"#,
+        "data: {\"choices\":[{\"text\":\"a\",\"prompt_token_ids\":[1],\"token_ids\":[2,3]}]}\r\n\r\n: ping\r\n\r\n",
+        "pab",
+        "data: {\"choices\":[{\"text\":\"c\",\"prompt_token_ids\":[1,2,3],\"token_ids\":[4,5]}]}\n\n",
+        "pabcd",
+        "data: {\"error\":{\"code\":500}}\n\n",
+    ];
+    seeds.extend(crate::chosen(10, &[chat.join("\0").as_bytes()]));
+    seeds.extend(crate::chosen(11, &[completion.join("\0").as_bytes()]));
     seeds
 }
