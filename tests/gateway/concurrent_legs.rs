@@ -64,8 +64,12 @@ async fn both_sglang_legs_get_the_client_body_and_a_gateway_chosen_room() {
         let steers = json!({"bootstrap_host": "elsewhere", "bootstrap_room": 0, "rid": "r", "routed_dp_rank": 1});
         assert_eq!(gateway.ask(PLAIN, &with(body.clone(), &steers)).await.choice(0), expected_text(&body));
         let (first, second) = (bodies(&prefill).pop().unwrap(), bodies(&decode).pop().unwrap());
-        let more = json!({"bootstrap_host": "127.0.0.1", "bootstrap_port": prefill.address().port(),
+        let mut more = json!({"bootstrap_host": "127.0.0.1", "bootstrap_port": prefill.address().port(),
             "bootstrap_room": first["bootstrap_room"], "priority": 70});
+        if stream {
+            // The gateway needs the token ids in order to resume the stream.
+            more["return_token_ids"] = true.into();
+        }
         assert_eq!((&first, &second), (&with(body, &more), &first));
         let list = json!({"prompt": ["a", "b", "c"], "n": 2, "stream": stream});
         let several = gateway.ask(PLAIN, &list).await;

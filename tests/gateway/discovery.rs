@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};
 use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, plain, text, with};
+use crate::streams::{Stream, moves};
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 use api_server::ApiServer;
@@ -107,7 +108,8 @@ async fn only_ready_pods_get_requests_and_a_terminating_one_finishes_its_stream(
     let (api, engines) = (ApiServer::start().await, Engines::default());
     let [a, b] = [(); 2].map(|()| engines.start(aggregated()));
     let (pod_a, pod_b) = (pod("a", "any", a.address()), pod("b", "any", b.address()));
-    let gateway = api.gateway(&[]).await;
+    // In this mode the stream stays on the terminating pod.
+    let gateway = api.gateway(&["gateway.resume=failures"]).await;
     gateway.notes("no pod in the namespace llm matches --selector app=llm").await;
     api.put(&unready(pod_a.clone()));
     gateway.notes("no pod that matches --selector app=llm is ready").await;
@@ -134,6 +136,25 @@ async fn only_ready_pods_get_requests_and_a_terminating_one_finishes_its_stream(
     gateway.lists(&[]).await;
     api.put(&pod_b);
     gateway.lists(&["b"]).await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_terminating_pod_hands_its_stream_to_a_ready_one() {
+    let (api, engines) = (ApiServer::start().await, Engines::default());
+    let [a, b] = [(); 2].map(|()| engines.start(aggregated()));
+    let pod_a = pod("a", "any", a.address());
+    api.put(&pod_a);
+    let gateway = api.gateway(&[]).await;
+    gateway.lists(&["a"]).await;
+    a.set_faults(|faults| faults.slow = 100.0);
+    let mut stream = Stream::begin(&gateway, &with(plain(1), &json!({"stream": true, "max_tokens": 500}))).await;
+    api.put(&pod("b", "any", b.address()));
+    gateway.lists(&["a", "b"]).await;
+    api.put(&terminating(pod_a));
+    stream.assert_unbroken().await;
+    assert_eq!(moves(&gateway, r#"cause="drain",result="moved""#).await, 1);
+    until("the terminating pod is empty", async || a.in_flight() == 0).await;
     gateway.ends().await;
 }
 

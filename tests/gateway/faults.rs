@@ -1,25 +1,33 @@
-//! Engines that refuse, hang, die and restart, and clients that disconnect. Responses must be correct and nothing may
-//! leak.
+//! Engines that refuse, hang, die and restart, and clients that disconnect. Responses must be correct, a stream that
+//! has begun must not break, and nothing may leak.
 
 use std::time::Duration;
 
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
+use serde_json::{Value, json};
 
 use crate::engines::{Engine, Leg, Options, expected_text, options};
-use crate::mesh::{Host, Mesh, chat, plain, route, text};
+use crate::mesh::{Host, Mesh, chat, plain, route, with};
+use crate::streams::{Stream, moves};
 use crate::support::common::until;
-use crate::support::http::{Reply, json_request, open};
+use crate::support::http::{Reply, json_request, open, post};
 
 /// Number of seeds. `SEAM_GATEWAY_RUNS` overrides it.
 const RUNS: u64 = 20;
 /// Requests per seed.
 const REQUESTS: usize = 6;
+/// The most seeds that are added because no stream has moved yet.
+const MAX_EXTRA_RUNS: u64 = 100;
+/// A stream lasts about 200 ms, so that faults hit it while it flows.
+const STREAM_TOKENS: usize = 40;
+const TOKEN_TIME: Duration = Duration::from_millis(5);
 
-/// Injects a random, temporary fault into an engine.
+/// Injects a random, temporary fault into an engine, at a random moment.
 async fn inject_fault(engine: &Engine, rng: &mut ChaCha8Rng) {
+    tokio::time::sleep(Duration::from_millis(rng.random_range(0..200))).await;
     let duration = Duration::from_millis(rng.random_range(0..300));
-    match rng.random_range(0..8) {
+    match rng.random_range(0..11) {
         0 => engine.set_faults(|faults| faults.hang = true),
         1 => engine.set_faults(|faults| faults.error_status = Some(503)),
         2 => engine.set_faults(|faults| faults.error_status = Some(500)),
@@ -38,39 +46,59 @@ async fn inject_fault(engine: &Engine, rng: &mut ChaCha8Rng) {
 
 /// Sends one request and may disconnect at any moment. The response must be correct or a visible error.
 async fn client(gateway: &Host, number: usize, leaves_after: Option<Duration>) {
-    let mut body = if number.is_multiple_of(2) { plain(number) } else { chat(number) };
-    let stream = number.is_multiple_of(3);
-    if stream {
-        body["stream"] = true.into();
-    }
-    let answer = async { open(&gateway.url(), json_request(route(&body), &body)).await?.read_to_end().await };
-    let answer = match leaves_after {
-        Some(time) => match tokio::time::timeout(time, answer).await {
-            Ok(answer) => answer,
-            Err(_) => return,
-        },
-        None => answer.await,
-    };
-    // The client can detect an aborted response, because its body is incomplete.
-    let Ok(reply) = answer else { return };
-    let Reply { status, .. } = &reply;
-    if *status == 200 {
-        if !stream || reply.text().ends_with("data: [DONE]\n\n") {
-            assert_eq!(text(&reply, stream), expected_text(&body), "{number}");
+    let body = if number.is_multiple_of(2) { plain(number) } else { chat(number) };
+    let checked = async {
+        if number.is_multiple_of(3) {
+            check_unstreamed(gateway, &body).await;
+        } else {
+            let more = json!({"stream": true, "stream_options": {"include_usage": true}, "max_tokens": STREAM_TOKENS});
+            check_streamed(gateway, &with(body.clone(), &more)).await;
         }
-    } else {
-        assert!(*status >= 500 || *status == 429, "{status}: {}", reply.text());
-        assert!(reply.json()["error"]["message"].is_string(), "{}", reply.text());
+    };
+    match leaves_after {
+        Some(time) => _ = tokio::time::timeout(time, checked).await,
+        None => checked.await,
     }
 }
 
+async fn check_unstreamed(gateway: &Host, body: &Value) {
+    // The client can detect an aborted response, because its body is incomplete.
+    match post(&gateway.url(), route(body), body).await {
+        Ok(reply) if reply.status == 200 => assert_eq!(reply.choice(0), expected_text(body)),
+        Ok(reply) => assert_is_error(&reply),
+        Err(_) => {}
+    }
+}
+
+/// A stream may be refused, but must not break or differ once it has begun.
+async fn check_streamed(gateway: &Host, body: &Value) {
+    let mut stream = Stream::open(&gateway.url(), body).await.unwrap();
+    if let Err(error) = stream.read_rest().await {
+        panic!("the stream broke: {error}: {}", stream.reply().text());
+    }
+    let reply = stream.reply();
+    if reply.status != 200 {
+        assert_is_error(&reply);
+    } else if stream.has_begun() {
+        stream.assert_unbroken().await;
+    } else {
+        // Keep-alives have sent the status, so the refusal is an event.
+        assert!(stream.events()[0]["error"]["message"].is_string(), "{}", reply.text());
+    }
+}
+
+fn assert_is_error(reply: &Reply) {
+    assert!(reply.status >= 500 || reply.status == 429, "{}: {}", reply.status, reply.text());
+    assert!(reply.json()["error"]["message"].is_string(), "{}", reply.text());
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_response_stalled_in_a_frozen_engine_is_aborted() {
+async fn with_resume_off_a_response_stalled_in_a_frozen_engine_is_aborted() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_millis(50), ..options() };
     let slow = mesh.engines.start(slow);
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.beside("d0", "decode", slow, "stuck_after = '5s'").await);
-    let gateway = mesh.gateway().await;
+    let gateway = mesh.gateway_with("g0", "resume = 'off'").await;
     gateway.knows(2).await;
     let mut body = plain(1);
     (body["stream"], body["max_tokens"]) = (true.into(), 100.into());
@@ -85,19 +113,25 @@ async fn a_response_stalled_in_a_frozen_engine_is_aborted() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn whatever_fails_no_answer_is_wrong_and_nothing_is_left_over() {
+async fn seeded_faults_break_no_stream_change_no_text_and_leak_nothing() {
     let runs = std::env::var("SEAM_GATEWAY_RUNS").map_or(RUNS, |runs| runs.parse().unwrap());
     let mut mesh = Mesh::new();
     let mut hosts = Vec::new();
     for (name, role) in [("p0", "prefill"), ("p1", "prefill"), ("d0", "decode"), ("d1", "decode")] {
-        hosts.push(mesh.host(name, role).await);
+        hosts.push(mesh.host_with(name, role, Options { token_time: TOKEN_TIME, ..options() }, "").await);
     }
     let gateway = mesh.gateway().await;
-    gateway.knows(4).await;
-    for seed in 0..runs {
+    for seed in 0_u64.. {
+        // Only one engine fails at a time, in the gateway's view too.
+        gateway.knows(4).await;
+        // Whether a fault hits a stream also depends on the machine's load, so go on until one has.
+        if seed >= runs && moves(&gateway, r#"cause="failure",result="moved""#).await > 0 {
+            break;
+        }
+        assert!(seed < runs + MAX_EXTRA_RUNS, "no stream was moved");
         let mut rng = ChaCha8Rng::seed_from_u64(seed);
         let clients = (0..REQUESTS).map(|number| {
-            let leaves = rng.random_ratio(1, 3).then(|| Duration::from_millis(rng.random_range(0..100)));
+            let leaves = rng.random_ratio(1, 3).then(|| Duration::from_millis(rng.random_range(0..250)));
             let begins = Duration::from_millis(rng.random_range(0..100));
             let gateway = &gateway;
             async move {
@@ -109,8 +143,10 @@ async fn whatever_fails_no_answer_is_wrong_and_nothing_is_left_over() {
         let engine = hosts[rng.random_range(0..4)].engine();
         tokio::join!(clients, inject_fault(engine, &mut rng));
     }
-    gateway.knows(4).await;
     until("every request has ended", async || gateway.busy().await.is_empty()).await;
+    for result in [r#"result="refused""#, r#"result="failed""#] {
+        assert_eq!(moves(&gateway, result).await, 0, "{result}");
+    }
     until("no KV is held", async || mesh.engines.kv().held == 0).await;
     assert_eq!(
         mesh.engines.kv().fetched_twice,
@@ -119,6 +155,7 @@ async fn whatever_fails_no_answer_is_wrong_and_nothing_is_left_over() {
     );
     for host in &hosts {
         until("no lease is left", async || host.leases().await.is_empty()).await;
+        until("the engine has no request", async || host.engine().in_flight() == 0).await;
         until("only the agent's connections to the engine are left", async || host.engine().connections() <= 3).await;
     }
     let answered = hosts.iter().map(|host| host.engine().legs(Leg::Decode)).sum::<u64>();

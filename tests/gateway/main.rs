@@ -19,6 +19,7 @@ mod discovery;
 mod engine_cases;
 mod engines;
 mod errors;
+mod evacuation;
 mod faults;
 mod gray;
 mod intake;
@@ -33,8 +34,10 @@ mod pairs;
 mod peer_gateways;
 mod production;
 mod ranks;
+mod resume;
 mod scripted;
 mod slow_status;
+mod streams;
 mod tls;
 mod traces;
 mod wired;
@@ -112,7 +115,7 @@ async fn short_or_unsplittable_requests_are_served_aggregated() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it() {
+async fn a_decode_engine_that_dies_loses_no_request_and_serves_again_after_a_restart() {
     let mut mesh = Mesh::new();
     let slow = Options { token_time: Duration::from_millis(20), ..options() };
     let p0 = mesh.host("p0", "prefill").await;
@@ -127,11 +130,8 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
             let mut body = plain(number);
             body["max_tokens"] = 12.into();
             body["stream"] = (number % 2 == 0).into();
-            let mut opened = open(&url, json_request(PLAIN, &body)).await.unwrap();
-            assert_eq!(opened.status(), 200);
-            let first = opened.part().await;
-            let broken = first.is_err() || opened.read_to_end().await.is_err();
-            (number % 2 == 0, broken)
+            let reply = post(&url, PLAIN, &body).await.unwrap();
+            assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&body)), "{}", reply.text());
         }
     };
     // Keep sending until after the engine has died: on a busy machine the other one may be preferred for long.
@@ -143,20 +143,15 @@ async fn a_decode_engine_that_dies_loses_only_the_streams_that_had_begun_on_it()
             tokio::time::sleep(Duration::from_millis(20)).await;
             after += usize::from(is_dead.load(Ordering::Relaxed));
         }
-        in_flight.join_all().await
+        in_flight.join_all().await;
     };
     let dies = async {
         until("d0 has received several decode legs", async || d0.engine().legs(Leg::Decode) > 3).await;
         d0.engine().kill().await;
         is_dead.store(true, Ordering::Relaxed);
     };
-    let (ended, ()) = tokio::join!(requests, dies);
-    assert!(
-        ended.iter().all(|(stream, broken)| *stream || !broken),
-        "a non-streaming request completes, on another engine if necessary"
-    );
-    let broken = ended.iter().filter(|(_, broken)| *broken).count();
-    assert_eq!((gateway.unfinished("broken").await, gateway.unfinished("left").await), (broken, 0));
+    tokio::join!(requests, dies);
+    assert_eq!((gateway.unfinished("broken").await, gateway.unfinished("left").await), (0, 0));
     gateway.knows(2).await;
     let before = d0.engine().legs(Leg::Decode);
     d0.engine().restart().await.unwrap();

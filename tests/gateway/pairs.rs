@@ -39,7 +39,8 @@ async fn during_an_upgrade_only_compatible_engines_are_paired() {
     assert_eq!(hosts[4].engine().legs(Leg::Prefill), 0);
     let notes = gateway.client.get::<Status>("/v1/status").await.unwrap().notes.join("\n");
     assert!(
-        notes.contains("blocks gets no split requests, as it has no compatible partner") && notes.contains(r#"block_size "32" and "16""#),
+        notes.contains("blocks gets no split requests, as it has no compatible partner")
+            && notes.contains(r#"block_size "32" and "16""#),
         "{notes}"
     );
     end(hosts.into_iter().chain([gateway])).await;

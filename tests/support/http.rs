@@ -61,6 +61,10 @@ impl StreamingResponse {
         self.response.status()
     }
 
+    pub(crate) fn headers(&self) -> &HeaderMap {
+        self.response.headers()
+    }
+
     /// The next chunk of the body, or `None` at its end.
     pub(crate) async fn part(&mut self) -> io::Result<Option<Bytes>> {
         while let Some(frame) = self.response.body_mut().frame().await {
