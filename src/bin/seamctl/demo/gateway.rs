@@ -41,8 +41,8 @@ pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<()
     let intro =
         format!("Starting two gateways, Seam and round robin, each in front of its own {ENGINES} mock vLLM engines.");
     progress(&intro, false);
-    let seam = Deployment::start("seam").await.map_err(Failure::failed)?;
-    let baseline = Deployment::start("round_robin").await.map_err(Failure::failed)?;
+    let seam = Deployment::start("seam", "all").await.map_err(Failure::failed)?;
+    let baseline = Deployment::start("round_robin", "off").await.map_err(Failure::failed)?;
     let report = stop.run_until_cancelled(compare(&seam, &baseline, options.seed)).await;
     clear_progress_line();
     baseline.shutdown().await;
@@ -131,14 +131,16 @@ async fn narrate(
     }
 }
 
-/// Explains the first of these requests that was retried. If none was, because a health check found the dead engine
-/// first, explains the first request.
+/// Explains the first of these requests that was retried after it was sent to the dead engine. If none was, because a
+/// health check found that engine first, explains the first request.
 async fn explain(seam: &Deployment, ids: &[String]) -> Option<Explained> {
     let mut first = None;
     for id in ids {
         let Ok(found) = seam.api.get::<Found>(&format!("/v1/requests/{id}")).await else { continue };
         let Ok(why) = Why::of(id, &found) else { continue };
-        let retried = found.requests.iter().flat_map(|request| &request.tries).any(|attempt| attempt.failed.is_some());
+        // An attempt also has `failed` set if its stream has moved off the slow engine.
+        let failed = found.requests.iter().flat_map(|request| &request.tries).filter(|it| it.failed.is_some());
+        let retried = failed.filter_map(|it| it.decode.as_ref()).any(|engine| engine.as_str() == KILLED_ENGINE);
         let explained = Explained { request_id: id.clone(), retried, text: why.text };
         if retried {
             return Some(explained);

@@ -26,7 +26,7 @@ pub(super) struct Outcome {
 
 /// A complete response with the expected text.
 pub(super) struct Response {
-    /// The mock's name, from `system_fingerprint`.
+    /// The name of the mock on which the stream began, from `system_fingerprint`.
     pub(super) engine: String,
     pub(super) first_token: Duration,
     pub(super) total: Duration,

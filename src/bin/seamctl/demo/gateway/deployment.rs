@@ -44,12 +44,13 @@ pub(super) struct Measured {
 }
 
 impl Deployment {
-    /// Starts the mock engines and the gateway, and waits until all engines are up. `policy` is a value of
-    /// `gateway.policy`; all other routing keys are defaults.
-    pub(super) async fn start(policy: &str) -> anyhow::Result<Self> {
+    /// Starts the mock engines and the gateway, and waits until all engines are up. The arguments are values of
+    /// `gateway.policy` and `gateway.resume`; all other routing keys are defaults.
+    pub(super) async fn start(policy: &str, resume: &str) -> anyhow::Result<Self> {
         let mut source = ConfigSource::default();
         source.port = Some(0);
-        for setting in [&format!("gateway.policy={policy}"), "node.name=demo", "api.bind=127.0.0.1:0"] {
+        let (policy, resume) = (format!("gateway.policy={policy}"), format!("gateway.resume={resume}"));
+        for setting in [policy.as_str(), resume.as_str(), "node.name=demo", "api.bind=127.0.0.1:0"] {
             source.set(setting).map_err(anyhow::Error::msg)?;
         }
         let mut engines = Vec::new();

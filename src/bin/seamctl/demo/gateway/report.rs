@@ -13,9 +13,10 @@ use crate::paint::{one_line, printable};
 use crate::table::{or_dash, paragraph};
 
 const CAVEATS: &str = "The engines are mocks, with timers in place of a model: this shows routing, not GPU \
-    performance. Round robin is Seam's own gateway.policy=round_robin, with retries and health checks left on, as \
-    real routers have them. Both got the same requests and faults. The engine was killed between two phases; a \
-    stream that it had already begun would have failed with either policy.";
+    performance. Round robin is Seam's own gateway.policy=round_robin with gateway.resume=off, and with retries and \
+    health checks left on, as real routers have them. Both got the same requests and faults. A stream that Seam moved \
+    off the slow engine still counts as served by it. The engine was killed between two phases, when it had no \
+    streams; Seam would have continued them on another engine.";
 
 const NEXT: &str = "Next, with your own engines:
   seam-agent --prefill http://gpu-0:8000 --decode http://gpu-1:8000 --decode http://gpu-2:8000
@@ -44,7 +45,7 @@ pub(super) struct Summary {
     requests: usize,
     pub(super) failed: usize,
     first_error: Option<String>,
-    /// Responses by engine name.
+    /// Responses by the name of the engine on which they began.
     served_by: BTreeMap<String, usize>,
     first_token_ms: Option<Percentiles>,
     /// Each response's mean time between tokens.
