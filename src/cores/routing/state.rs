@@ -408,7 +408,7 @@ impl RequestState {
     /// Whether the request should wait for an engine to return: no attempt has failed yet, and an engine is down only
     /// because its status is late.
     fn may_outwait(&self, now: Mono, fleet: &Fleet) -> bool {
-        self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand)
+        self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand, &self.failed_decode)
     }
 
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {

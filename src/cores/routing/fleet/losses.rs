@@ -3,7 +3,7 @@
 //! An engine that dies closes its connections, which needs no check here. While a connection is open, a failed or late
 //! health check does not prove a crash: the engine may be stopping gracefully, or its server may be busy.
 
-use super::{Endpoint, EndpointId, Engine, Fleet, Target};
+use super::{Endpoint, EndpointId, Engine, Exclusions, Fleet, Target};
 use crate::base::core::Mono;
 use crate::cores::routing::Demand;
 use crate::engines::State;
@@ -73,7 +73,8 @@ impl Fleet {
 
     /// Whether an engine for the request may serve again at any moment: it is down only because its status poll or its
     /// identity check has not completed.
-    pub(in crate::cores::routing) fn has_late_engine(&self, now: Mono, demand: &Demand) -> bool {
-        self.engines.iter().any(|it| (it.is_only_late(now) || it.is_awaited(now)) && it.serves(demand))
+    pub(in crate::cores::routing) fn has_late_engine(&self, now: Mono, demand: &Demand, excluded: &Exclusions) -> bool {
+        let mut engines = self.engines.iter().filter(|engine| !excluded.covers_engine(engine.id));
+        engines.any(|it| (it.is_only_late(now) || it.is_awaited(now)) && it.serves(demand))
     }
 }

@@ -145,7 +145,7 @@ impl RequestState {
             Demand { tokens: progress.tokens, max_output_tokens: progress.remaining_tokens, ..self.demand.clone() };
         let excluded = self.excluded_for_move(fleet);
         let Some((prefill_ms, allowance)) = fleet.move_allowance(now, &demand, &excluded) else {
-            let may_recover = is_broken && fleet.has_late_engine(now, &demand);
+            let may_recover = is_broken && fleet.has_late_engine(now, &demand, &excluded);
             return if may_recover { Verdict::Wait } else { refuse("no other engine is up that could continue it") };
         };
         let granted = match is_broken {
