@@ -71,6 +71,8 @@ pub(crate) struct TokenStreams {
     pub(crate) routes: &'static [&'static str],
     /// Whether its text always lags behind its tokens by the length of the longest stop string, less one character.
     pub(crate) lags_by_stop_length: bool,
+    /// Whether it may release the start of a token that ends in half a character.
+    pub(crate) releases_partial_tokens: bool,
     /// Whether `repetition_penalty` counts the tokens of the prompt like those of the output.
     pub(crate) penalizes_prompt_tokens: bool,
 }

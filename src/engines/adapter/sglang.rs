@@ -28,6 +28,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
         routes: &["/v1/completions"],
         // It withholds whole tokens instead, and only while they begin a stop string.
         lags_by_stop_length: false,
+        releases_partial_tokens: true,
         penalizes_prompt_tokens: false,
     },
     detect_routes: &["/server_info"],

@@ -37,6 +37,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     token_streams: TokenStreams {
         routes: &["/v1/chat/completions", "/v1/completions"],
         lags_by_stop_length: true,
+        releases_partial_tokens: false,
         penalizes_prompt_tokens: true,
     },
     detect_routes: &["/metrics", "/version"],

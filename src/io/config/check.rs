@@ -328,10 +328,7 @@ fn mesh_rules(checks: &mut Checks, found: &Thresholds, probe_interval: Duration)
     let proof_ms = f64::from(found.min_samples) * interval_ms;
     checks.require(found.fresh_ms >= proof_ms.max(found.stale_after_ms), &key("fresh_ms"), || {
         let min = proof_ms.max(found.stale_after_ms);
-        format!(
-            "found {}, allowed at least {min}: max(stale_after_ms, min_samples * probe.interval)",
-            found.fresh_ms
-        )
+        format!("found {}, allowed at least {min}: max(stale_after_ms, min_samples * probe.interval)", found.fresh_ms)
     });
     checks.require(found.min_samples <= found.candidate_window, &key("min_samples"), || {
         format!("found {}, allowed at most candidate_window ({})", found.min_samples, found.candidate_window)

@@ -95,11 +95,13 @@ impl Request {
                 None => self.one_token(additions, &[]),
             },
             Leg::Decode { parameters, tokens } => {
-                let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
+                let [start, tokens, comma, rest] =
+                    with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
                 self.rewrite(all, additions, &[&[PARAMETERS, start, tokens, comma, rest]])
             }
             Leg::Discard { parameters, tokens } => {
-                let [start, tokens, comma, rest] = with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens));
+                let [start, tokens, comma, rest] =
+                    with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
                 self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest])
             }
             Leg::Concurrent(LegFields::Unlimited(fields)) => {

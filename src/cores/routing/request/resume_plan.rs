@@ -16,10 +16,9 @@ use crate::engines::{EngineKind, Feature, Features};
 const STRUCTURED: &str = "it asks for structured output, whose grammar would start again";
 const PENALTY: &str = "it has a penalty that counts only output tokens";
 /// Options with which a continuation would differ from the rest of an unbroken response, and why.
-const OBSTACLES: [(&[&str], &str); 5] = [
+const OBSTACLES: [(&[&str], &str); 4] = [
     (&["structured_outputs", "structural_tag", "json_schema", "regex", "ebnf"], STRUCTURED),
     (&["guided_json", "guided_regex", "guided_choice", "guided_grammar"], STRUCTURED),
-    (&["frequency_penalty", "presence_penalty"], PENALTY),
     (
         &["bad_words", "stop_regex", "repetition_detection", "thinking_token_budget", "thinking"],
         "it has a limit that is checked against the output so far",
@@ -43,7 +42,7 @@ const REPLACED_FIELDS: [&str; 9] = [
 ];
 /// OpenAI's limit on a completion that names none. vLLM and SGLang follow it.
 const DEFAULT_COMPLETION_TOKENS: u64 = 16;
-/// The limits on stop strings. The search for a cut may take a call for each byte of the longest.
+/// The limits on stop strings. The search for a cut may take four calls for each character of the longest.
 const MAX_STOPS: usize = 64;
 const MAX_STOP_CHARS: usize = 128;
 
@@ -93,6 +92,7 @@ impl Request {
                 wants_usage: usage.is_some_and(is_set),
                 has_tools: self.is_set("tools"),
                 lag_chars: if self.is_set("include_stop_str_in_output") { 0 } else { longest_stop.saturating_sub(1) },
+                releases_partial_tokens: false,
                 stops,
             },
         })
@@ -112,15 +112,16 @@ impl Request {
         let has_seed = self.text("seed").is_some_and(|seed| number(seed) != Some(-1.0));
         let reasons = [
             (!route.forwards_token_ids(), "engines stream no token ids on its route"),
-            (self.is_set("echo") || self.is_set("return_prompt_text"), "it asks for its prompt to be returned"),
+            (self.is_set("echo") || self.text("return_prompt_text").is_some(), "it asks for its prompt to be returned"),
             (!self.is_only_tokens || self.is_set("mm_payload"), "its prompt has media"),
             (kind("response_format").is_some_and(|kind| kind != "text"), STRUCTURED),
             (kind("tool_choice").is_some(), "it forces a tool call"),
+            (self.is_set("frequency_penalty") || self.is_set("presence_penalty"), PENALTY),
             (has_seed && !is_greedy, "it has a seed, whose random numbers would start again"),
             (self.text("include_reasoning").is_some_and(|it| !is_set(it)), "it hides the tokens of its reasoning"),
             (route == Route::Completions && self.text("logprobs").is_some(), "its logprobs have text offsets"),
         ];
-        let options = OBSTACLES.iter().map(|(names, why)| (names.iter().any(|name| self.is_set(name)), *why));
+        let options = OBSTACLES.iter().map(|(names, why)| (names.iter().any(|name| self.has_value(name)), *why));
         let found = reasons.into_iter().chain(options).find_map(|(applies, why)| applies.then_some(why));
         let feature = || features.intersection(FEATURES).first().map(Feature::as_str);
         found.or(unsplittable.map(|why| why.as_str())).or_else(feature)
@@ -139,6 +140,14 @@ impl Request {
     /// A top-level field as JSON text, unless it is null.
     fn text(&self, name: &str) -> Option<&str> {
         std::str::from_utf8(self.value(name)?).ok().filter(|text| *text != "null")
+    }
+
+    /// Whether a field is there, and is not an empty string, list or object.
+    fn has_value(&self, name: &str) -> bool {
+        let is_empty = |json: &str| {
+            json.starts_with(['"', '[', '{']) && json.get(1..json.len() - 1).is_some_and(|it| it.trim().is_empty())
+        };
+        self.text(name).is_some_and(|json| !is_empty(json))
     }
 
     fn is_set(&self, name: &str) -> bool {
@@ -168,7 +177,11 @@ impl ResumePlan {
             kind.map(|it| &it.adapter().token_streams).filter(|it| it.routes.contains(&self.demand.route.path()));
         let streams = streams.ok_or("this kind of engine streams no token ids on its route")?;
         let lag_chars = if streams.lags_by_stop_length { self.options.lag_chars } else { 0 };
-        let mut transcript = Transcript::new(StreamOptions { lag_chars, ..self.options.clone() });
+        let mut transcript = Transcript::new(StreamOptions {
+            lag_chars,
+            releases_partial_tokens: streams.releases_partial_tokens,
+            ..self.options.clone()
+        });
         if self.has_repetition_penalty && !streams.penalizes_prompt_tokens {
             // The engine was asked for the ids, so they still have to be hidden.
             transcript.give_up(PENALTY);

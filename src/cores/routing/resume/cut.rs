@@ -8,7 +8,7 @@ use super::event::Channel;
 
 /// The tokens that are detokenized before the earliest possible cut. They cover [`MATCHED_CHARS`] of four bytes each.
 const CONTEXT_TOKENS: usize = 128;
-/// The search goes back this many tokens, plus one for each byte of the longest stop string.
+/// The search goes back this many tokens, plus four for each character of the longest stop string.
 const MAX_REWIND: usize = 8;
 /// The characters at the end of the client's text that are looked for. The shorter match is for text from which the
 /// engine has removed a special token.
@@ -52,6 +52,8 @@ pub(super) struct Withholding {
     pub(super) lag_chars: usize,
     /// No parser would have changed those characters, so the gateway may send them itself.
     pub(super) is_plain: bool,
+    /// The engine may release the start of a token that ends in half a character.
+    pub(super) releases_partial_tokens: bool,
 }
 
 /// A search in progress. Detokenize [`tokens`](Self::tokens), and pass the text to [`advance`](Self::advance), until
@@ -83,8 +85,8 @@ impl CutSearch {
     /// `ids` are those of the prompt and of `output` tokens. If `must_keep_all`, no token may be generated again.
     pub(super) fn new(ids: &[u32], output: usize, tail: &Tail, withholding: Withholding, must_keep_all: bool) -> Self {
         let candidate = if withholding.lag_chars > 0 || must_keep_all { output } else { tail.tokens };
-        let longest_stop = withholding.stops.iter().map(String::len).max().unwrap_or(0);
-        let rewind = if must_keep_all { 0 } else { MAX_REWIND + longest_stop };
+        let longest_stop = withholding.stops.iter().map(|stop| stop.chars().count()).max().unwrap_or(0);
+        let rewind = if must_keep_all { 0 } else { MAX_REWIND + 4 * longest_stop };
         let end = ids.len() - (output - candidate);
         let start = end.saturating_sub(CONTEXT_TOKENS + rewind + 4 * withholding.lag_chars);
         Self {
@@ -113,8 +115,8 @@ impl CutSearch {
     /// Takes the text of [`tokens`](Self::tokens). Returns `None` if the search goes on.
     pub fn advance(&mut self, text: &str) -> Option<Result<Cut, &'static str>> {
         let has_half_char = text.ends_with(char::REPLACEMENT_CHARACTER);
-        // An engine counts its lag from the last whole character.
-        if self.alignment.is_none() && !(has_half_char && self.withholding.lag_chars > 0) {
+        // Most engines release nothing of a token that ends in half a character, and count their lag from before it.
+        if self.alignment.is_none() && (!has_half_char || self.withholding.releases_partial_tokens) {
             let Some(alignment) = self.align(text) else { return Some(Err(NO_CUT)) };
             self.alignment = Some(alignment);
         }

@@ -32,6 +32,7 @@ pub(in crate::cores::routing) struct StreamOptions {
     pub(in crate::cores::routing) stops: Vec<String>,
     /// The characters that the engine holds back in case they begin a stop string.
     pub(in crate::cores::routing) lag_chars: usize,
+    pub(in crate::cores::routing) releases_partial_tokens: bool,
 }
 
 impl StreamOptions {
@@ -334,7 +335,12 @@ impl Transcript {
         let must_keep_all = options.wants_each_token() && self.output_tokens > 0;
         let Some(tail) = &self.tail else { return if must_keep_all { Err(NO_CUT) } else { Ok(None) } };
         let is_plain = tail.channel == Channel::Content && !options.has_tools;
-        let withholding = Withholding { stops: options.stops.clone(), lag_chars: options.lag_chars, is_plain };
+        let withholding = Withholding {
+            stops: options.stops.clone(),
+            lag_chars: options.lag_chars,
+            is_plain,
+            releases_partial_tokens: options.releases_partial_tokens,
+        };
         Ok(Some(CutSearch::new(&self.ids, self.output_tokens, tail, withholding, must_keep_all)))
     }
 
