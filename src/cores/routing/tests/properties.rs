@@ -198,7 +198,7 @@ impl Simulation {
     fn steps(&self) -> impl Iterator<Item = &Step> {
         self.log.iter().flat_map(|(.., outputs)| outputs).filter_map(|output| match output {
             Output::Step { step, .. } => Some(step),
-            Output::Routed(..) => None,
+            Output::Routed(..) | Output::Reviewed(..) => None,
         })
     }
 }
