@@ -161,8 +161,9 @@ def check(cluster: Cluster, count: int, seed: int) -> None:
     row(f"{len(cluster.engines)} engines healthy, after seconds", f"{time.monotonic() - began:.0f}")
     phases = Phases(cluster, count, random.Random(seed))
     steps = {
-        "a decode engine is drained": phases.drain,
         "connections to a decode engine are reset": phases.reset,
+        # Not first: cold engines take so long for a prompt that these short streams would end before they could move.
+        "a decode engine is drained": phases.drain,
         "a decode engine is killed": phases.kill_split,
         "an aggregated engine is killed": phases.kill_aggregated,
     }

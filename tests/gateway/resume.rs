@@ -295,6 +295,26 @@ async fn a_stream_stays_on_a_slow_engine_if_only_failures_are_resumed() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_prompt_is_cached_on_the_other_engine_before_its_stream_moves() {
+    // The prompt takes 1.5 s, which is more than a stream is made to pause.
+    let options = Options { prefix_cache: true, prefill_time: Duration::from_millis(100), ..aggregated() };
+    let generators = Vec::from([(); 2].map(|()| Engines::default().start(unhurried(options.clone()))));
+    let gateway = Host::direct(&[(&generators[0], Both), (&generators[1], Both)], &[]).await;
+    let fleet = Fleet { gateway, prefill: None, generators, agents: Vec::new(), _mesh: None };
+    let body = streamed(json!({"model": "tiny", "prompt": "word".repeat(15_000)}));
+    let (mut stream, origin, other) = fleet.begin(&body).await;
+    fleet.drain(origin).await;
+    until("the stream has moved", async || moves(&fleet.gateway, r#"result="moved""#).await == 1).await;
+    assert!(other.counters()[0].cached_tokens >= 14_900, "{:?}", other.counters());
+    speed_up(other);
+    speed_up(origin);
+    stream.assert_unbroken().await;
+    let explained = explained(&fleet.gateway.record(&stream.reply()).await);
+    assert!(explained.contains("not used: it only filled the cache"), "{explained}");
+    fleet.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_move_to_an_engine_that_dies_leaves_the_stream_intact() {
     let fleet = Fleet::pool(2, Kind::Vllm, &[]).await;
     let (mut stream, origin, other) = fleet.begin(&streamed(chat(0))).await;

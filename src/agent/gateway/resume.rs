@@ -150,6 +150,9 @@ impl ResumableStream {
             }
             Read::Broken(breakage) => Err(breakage),
         };
+        if self.transcript.is_finished() {
+            self.abandon_warm_up("the response ended first");
+        }
         if self.transcript.is_done() {
             // Clients disconnect as soon as they have read the last event, which may be before the body ends.
             self.upstream.proxy.end(Ending::Complete);
@@ -163,7 +166,7 @@ impl ResumableStream {
 
     fn close(&mut self, ending: Ending<'_>) {
         self.upstream.proxy.end(ending);
-        (self.is_closed, self.warm_up) = (true, None);
+        self.is_closed = true;
     }
 
     fn account_memory(&mut self) {

@@ -69,9 +69,14 @@ impl ResumableStream {
 
     pub(super) async fn finish_warm_up(&mut self, WarmUp { granted, task }: WarmUp) {
         match task.await.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(()) if self.transcript.is_finished() => self.abandon(&granted, "the response ended first"),
             Ok(()) => self.migrate(Move { needs_warm_up: false, ..granted }).await,
             Err(why) => self.abandon(&granted, &why),
+        }
+    }
+
+    pub(super) fn abandon_warm_up(&mut self, why: &str) {
+        if let Some(warm_up) = self.warm_up.take() {
+            self.abandon(&warm_up.granted, why);
         }
     }
 

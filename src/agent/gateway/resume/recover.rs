@@ -22,7 +22,7 @@ type NotResumed = (String, &'static str);
 
 impl ResumableStream {
     pub(super) async fn recover(&mut self, mut breakage: Breakage) {
-        self.warm_up = None;
+        self.abandon_warm_up("the stream broke first");
         if self.transcript.is_done() {
             return self.close(Ending::Complete);
         }
