@@ -30,6 +30,7 @@ mod orphans;
 mod peers;
 mod proxy;
 mod relay;
+mod respond;
 mod resume;
 mod state;
 mod stream_start;

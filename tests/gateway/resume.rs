@@ -301,7 +301,7 @@ async fn a_long_prompt_is_cached_on_the_other_engine_before_its_stream_moves() {
     let generators = Vec::from([(); 2].map(|()| Engines::default().start(unhurried(options.clone()))));
     let gateway = Host::direct(&[(&generators[0], Both), (&generators[1], Both)], &[]).await;
     let fleet = Fleet { gateway, prefill: None, generators, agents: Vec::new(), _mesh: None };
-    let body = streamed(json!({"model": "tiny", "prompt": "word".repeat(15_000)}));
+    let body = json!({"model": "tiny", "prompt": "word".repeat(15_000), "stream": true, "max_tokens": OUTPUT_TOKENS});
     let (mut stream, origin, other) = fleet.begin(&body).await;
     fleet.drain(origin).await;
     until("the stream has moved", async || moves(&fleet.gateway, r#"result="moved""#).await == 1).await;

@@ -232,7 +232,7 @@ fn each_rule_refuses_its_violation() {
             edit("bind = \"127.0.0.1:7982\"", "bind = \"gpu-1:7982\""),
             "rails[0].bind: found \"gpu-1:7982\", allowed an IP address of this host and a port",
         ),
-        (edit("[[rails]]\nname = \"r0\"\nbind = \"127.0.0.1:7982\"", ""), "rails: found none"),
+        (edit("[[rails]]\nname = \"r0\"\nbind = \"127.0.0.1:7982\"", ""), "rails: at least one rail is required"),
         (with("[[rails]]\nname = \"r0\"\nbind = \"127.0.0.1:0\"\n"), "rails[1].name: found r0 a second time"),
         #[cfg(not(feature = "verbs"))]
         (
@@ -277,7 +277,7 @@ fn each_rule_refuses_its_violation() {
         ),
         (
             with("[policy]\nprofile = \"mesh\"\nthresholds = {bandwidth_restricted = 0.7}\n"),
-            "policy.thresholds.bandwidth_restricted: found 0.7, allowed at most bandwidth_degraded, 0.6",
+            "policy.thresholds.bandwidth_restricted: found 0.7, allowed at most bandwidth_degraded (0.6)",
         ),
         (
             with("[policy.thresholds]\ncandidate_window = 61\n"),

@@ -17,9 +17,8 @@ use tokio::task::JoinSet;
 use super::accounting::{Accounting, Ending};
 use super::caller::Caller;
 use super::error::{GatewayError, MAX_ERROR};
-use super::proxy::Proxy;
 use super::state::{FromEngine, Gateway};
-use super::{body, headers};
+use super::{body, headers, respond};
 use crate::cores::routing::{MergeError, Parts, ResponseMerger};
 
 /// The maximum number of parts of one request that are in flight at once.
@@ -166,7 +165,7 @@ impl Choices {
         // Each part has its own copy of the prompt, so limit their total size.
         self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
         let (permit, accounting) = (body::permit(&self.gateway, request.len())?, self.accounting.for_choice(index));
-        let response = Proxy::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
+        let response = respond::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
         self.tasks.spawn(async move { _ = sender.send(forward(response.await, index, &sender).await).await });
         self.in_flight += 1;
         Ok(())

@@ -12,9 +12,8 @@ use super::accounting::{self, Accounting};
 use super::caller::Caller;
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
-use super::proxy::Proxy;
 use super::state::Gateway;
-use super::{body, choices, headers, traces};
+use super::{body, choices, headers, respond, traces};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::routing::{Class, Demand, Request, Route};
 use crate::io::config::GatewayOptions;
@@ -58,7 +57,7 @@ pub(super) async fn serve(
     let caller = Arc::new(caller);
     let response: Pending = match parts {
         Some(parts) => Box::pin(choices::serve(gateway, caller, parts, accounting, permit)),
-        None => Box::pin(Proxy::serve(gateway, caller, request, accounting, permit)),
+        None => Box::pin(respond::serve(gateway, caller, request, accounting, permit)),
     };
     match keep_alive {
         Some(keep_alive) => keep_alive.bridge(response).await,

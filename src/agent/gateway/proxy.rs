@@ -7,8 +7,6 @@ mod sequential;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::http::HeaderMap;
-use axum::http::header::CONTENT_LENGTH;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
@@ -19,19 +17,15 @@ use super::accounting::{Accounting, Ending};
 use super::call::{self, Call, CallError, Outcome, Started};
 use super::caller::Caller;
 use super::error::GatewayError;
-use super::headers;
 use super::kv::HeldKv;
 use super::leases::{ActiveLease, HeldPlacement};
-use super::relay::Relay;
-use super::resume::ResumableStream;
-use super::state::{FromEngine, Gateway};
-use super::upstream::Upstream;
+use super::state::Gateway;
 use crate::agent::rpc::RouteRpc;
 use crate::base::core::Mono;
 use crate::base::model::RequestId;
 use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
-    Request, ResumePlan, Route, Step, StepResult, Target, Usage, response_key,
+    Request, Route, Step, StepResult, Target, Usage, response_key,
 };
 
 /// A queued request polls for capacity at least this often, because backoff expiry sends no notification.
@@ -90,30 +84,31 @@ enum Unserved {
 }
 
 impl Proxy {
-    /// Serves a request, and returns when its response begins.
+    /// Routes a request, and returns when an engine's response begins.
+    ///
+    /// # Errors
+    /// The complete error response for the client.
     pub(super) async fn serve(
         gateway: Arc<Gateway>,
         caller: Arc<Caller>,
-        mut request: Request,
+        request: Request,
         accounting: Accounting,
         body_permit: OwnedSemaphorePermit,
-    ) -> Response {
-        let (client, session) =
-            (headers::client(&caller.headers, caller.name.as_deref()), headers::session(&caller.headers));
-        request.demand.identify(client, session);
-        let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
-        request.needs_token_ids = matches!(plan, Some(Ok(_)));
+    ) -> Result<(Box<Self>, Started), Response> {
         let (request, class, deadline) = (Arc::new(request), caller.class, caller.deadline);
         let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_permit);
         let limit = proxy.gateway.cores.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
         if let Some(rejection) = request.reject_if_longer_than(limit) {
-            return proxy.reject(rejection);
+            return Err(proxy.reject(rejection));
         }
         let input = Input::Begin { request: proxy.id, name, demand: request.demand.clone(), class, deadline };
         match proxy.route(input, &request).await {
-            Ok(started) => proxy.relay(started, plan),
-            Err(Unserved::Rejected(rejection)) => proxy.reject(rejection),
-            Err(Unserved::Invalid(response)) => proxy.respond(call::to_client(*response), Ending::Complete),
+            Ok(started) => {
+                proxy.begin_client_response(&started);
+                Ok((proxy, started))
+            }
+            Err(Unserved::Rejected(rejection)) => Err(proxy.reject(rejection)),
+            Err(Unserved::Invalid(response)) => Err(proxy.respond(call::to_client(*response), Ending::Complete)),
         }
     }
 
@@ -305,11 +300,8 @@ impl Proxy {
         failure
     }
 
-    /// Gives the client an engine's response as it arrives. `plan` is set if the gateway tries to resume it.
-    fn relay(mut self: Box<Self>, started: Started, plan: Option<Result<ResumePlan, &'static str>>) -> Response {
-        let Started { mut parts, first, rest, .. } = started;
-        headers::to_client(&mut parts.headers);
-        parts.extensions.insert(FromEngine);
+    /// Reports the response that the client is about to get.
+    fn begin_client_response(&mut self, Started { parts, first, .. }: &Started) {
         if !parts.status.is_success() {
             self.gateway.cores.router.step(Input::Invalid(self.id));
         }
@@ -321,24 +313,6 @@ impl Proxy {
             }
         }
         self.accounting.first_byte(parts.status);
-        let kind = self.responder.as_ref().and_then(|target| target.engine.kind);
-        let plan = plan.filter(|_| parts.status.is_success() && headers::is_stream(&parts.headers));
-        let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?, plan))));
-        if let Some(caller) = Arc::get_mut(&mut self.caller) {
-            // A stream may last for minutes, so it keeps no more of its request than a continuation needs.
-            let is_resumable = matches!(plan, Some(Ok(_)));
-            caller.headers = if is_resumable { headers::detached(&caller.headers) } else { HeaderMap::new() };
-        }
-        let upstream = Upstream::new(first, rest, self);
-        let body = match plan {
-            Some(Ok((transcript, plan))) => {
-                parts.headers.remove(CONTENT_LENGTH);
-                ResumableStream::body(upstream, transcript, plan)
-            }
-            Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle)),
-            None => Relay::body(upstream, None),
-        };
-        Response::from_parts(parts, body)
     }
 
     /// Reports that the response has begun, and frees what only an attempt needs.

@@ -11,6 +11,7 @@ use super::super::upstream::Upstream;
 use super::super::{body, error, headers};
 use super::{Proxy, Unserved};
 use crate::cores::routing::{Attempt, Cause, Input, MoveCause, Output, Request};
+use crate::engines::EngineKind;
 
 impl Proxy {
     /// Routes `request` as the continuation of this one's stream, and resolves when its response begins.
@@ -60,6 +61,11 @@ impl Proxy {
     /// The id of the attempt that generates the response.
     pub(in crate::agent::gateway) fn attempt(&self) -> &str {
         &self.attempt
+    }
+
+    /// The kind of the engine that generates the response.
+    pub(in crate::agent::gateway) fn responder_kind(&self) -> Option<EngineKind> {
+        self.responder.as_ref()?.engine.kind
     }
 
     /// The endpoint that generates the response, for messages.

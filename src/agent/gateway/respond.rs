@@ -1,0 +1,57 @@
+//! Serves one request, or one part of a request: has the proxy find an engine, and chooses how its response is relayed.
+
+use std::sync::Arc;
+
+use axum::http::HeaderMap;
+use axum::http::header::CONTENT_LENGTH;
+use axum::response::Response;
+use tokio::sync::OwnedSemaphorePermit;
+
+use super::accounting::Accounting;
+use super::call::Started;
+use super::caller::Caller;
+use super::headers;
+use super::proxy::Proxy;
+use super::relay::Relay;
+use super::resume::ResumableStream;
+use super::state::{FromEngine, Gateway};
+use super::upstream::Upstream;
+use crate::cores::routing::Request;
+
+/// Returns when the response begins.
+pub(super) async fn serve(
+    gateway: Arc<Gateway>,
+    caller: Arc<Caller>,
+    mut request: Request,
+    accounting: Accounting,
+    body_permit: OwnedSemaphorePermit,
+) -> Response {
+    let client = headers::client(&caller.headers, caller.name.as_deref());
+    request.demand.identify(client, headers::session(&caller.headers));
+    let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
+    request.needs_token_ids = matches!(plan, Some(Ok(_)));
+    let (mut proxy, Started { mut parts, first, rest, .. }) =
+        match Proxy::serve(gateway, caller, request, accounting, body_permit).await {
+            Ok(begun) => begun,
+            Err(response) => return response,
+        };
+    headers::to_client(&mut parts.headers);
+    parts.extensions.insert(FromEngine);
+    let plan = plan.filter(|_| parts.status.is_success() && headers::is_stream(&parts.headers));
+    let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(proxy.responder_kind())?, plan))));
+    if let Some(caller) = Arc::get_mut(&mut proxy.caller) {
+        // A stream may last for minutes, so it keeps no more of its request than a continuation needs.
+        let is_resumable = matches!(plan, Some(Ok(_)));
+        caller.headers = if is_resumable { headers::detached(&caller.headers) } else { HeaderMap::new() };
+    }
+    let upstream = Upstream::new(first, rest, proxy);
+    let body = match plan {
+        Some(Ok((transcript, plan))) => {
+            parts.headers.remove(CONTENT_LENGTH);
+            ResumableStream::body(upstream, transcript, plan)
+        }
+        Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle)),
+        None => Relay::body(upstream, None),
+    };
+    Response::from_parts(parts, body)
+}
