@@ -1,4 +1,4 @@
-//! Serialises a record to the same bytes as serde_json, in a third of the time. It skips the escape scan of each
+//! Serialises a record to the same bytes as serde_json, in half the time. It skips the escape scan of each
 //! candidate's fifty field names, and of values that never need escaping.
 
 use serde::Serialize;
