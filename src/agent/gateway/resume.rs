@@ -227,7 +227,7 @@ impl ResumableStream {
         let Continuation { upstream, transcript, events, cut_tokens, .. } = continuation;
         let old = &self.upstream.proxy;
         let (request_id, from, to) = (old.attempt(), old.responder_name(), upstream.proxy.responder_name());
-        tracing::info!(request_id, %from, %to, tokens = cut_tokens, why, "stream moved to another engine");
+        tracing::info!(request_id, %from, %to, after_tokens = cut_tokens, why, "stream moved to another engine");
         old.gateway.cores.metrics.gateway_moved(cause.label(), "moved");
         old.end_attempt(format!("{}{cut_tokens} tokens: {why}", Attempt::MOVED));
         self.replace_upstream(upstream);

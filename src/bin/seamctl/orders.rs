@@ -166,8 +166,8 @@ impl PutBack {
 #[derive(Args)]
 #[command(group = ArgGroup::new("terms").args(["ttl", "reason"]).multiple(true).requires("host"))]
 pub(crate) struct Drain {
-    /// The member to drain, until --for expires or it restarts [default: the agent's own host, until `undrain` or a
-    /// restart].
+    /// The member to drain, or an engine as `seamctl engines` names it, until --for expires or it restarts [default:
+    /// the agent's own host, until `undrain` or a restart].
     host: Option<NodeName>,
     #[command(flatten)]
     common: OrderFlags,

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::super::proxy::Proxy;
 use super::super::{headers, identity};
 use crate::agent::http::{self, NewConnection};
-use crate::cores::routing::{Contact, Cut, CutSearch};
+use crate::cores::routing::{Contact, Cut, CutSearch, Verdict};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -24,7 +24,7 @@ const MAX_RESPONSE: usize = 1 << 20;
 /// The reason why there is no such point.
 pub(super) async fn find_cut(proxy: &Proxy, search: Option<CutSearch>, patience: Duration) -> Result<Cut, String> {
     let Some(mut search) = search else { return Ok(Cut::default()) };
-    let (began, mut error) = (Instant::now(), "no other engine is up that could continue it".to_owned());
+    let (began, mut error) = (Instant::now(), Verdict::NO_ENGINE.to_owned());
     loop {
         for engine in proxy.gateway.cores.router.read_router(|router| router.tokenizers(proxy.id)) {
             error = loop {

@@ -93,6 +93,7 @@ impl ResumableStream {
         loop {
             match self.ask_router(0) {
                 Verdict::Move(_) => return Ok(()),
+                Verdict::Refuse(why @ Verdict::NO_ENGINE) => return Err((why.to_owned(), "failed")),
                 Verdict::Refuse(why) => return Err((why.to_owned(), "refused")),
                 Verdict::Wait | Verdict::Stay => sleep(BUDGET_POLL).await,
             }

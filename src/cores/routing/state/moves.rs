@@ -89,6 +89,11 @@ pub enum Verdict {
     Refuse(&'static str),
 }
 
+impl Verdict {
+    /// The only reason for a refusal that lies in the fleet, and not in the request.
+    pub(crate) const NO_ENGINE: &'static str = "no other engine is up that could continue it";
+}
+
 /// The moves of one stream. A continuation inherits the counts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MoveHistory {
@@ -146,7 +151,7 @@ impl RequestState {
         let excluded = self.excluded_for_move(fleet);
         let Some((prefill_ms, allowance)) = fleet.move_allowance(now, &demand, &excluded) else {
             let may_recover = is_broken && fleet.has_late_engine(now, &demand, &excluded);
-            return if may_recover { Verdict::Wait } else { refuse("no other engine is up that could continue it") };
+            return if may_recover { Verdict::Wait } else { refuse(Verdict::NO_ENGINE) };
         };
         let granted = match is_broken {
             true => Move { cause: MoveCause::Failure, why: String::new(), delay_ms: prefill_ms, needs_warm_up: false },

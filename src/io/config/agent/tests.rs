@@ -63,6 +63,8 @@ fn errors_name_the_line_the_key_and_what_is_allowed() {
             GATEWAY.to_owned() + "policy = 'best'",
             "g:4: gateway.policy: found \"best\", allowed one of seam, round_robin",
         ),
+        (GATEWAY.to_owned() + "resume = 'never'", "gateway.resume: found \"never\", allowed one of off, failures, all"),
+        (GATEWAY.to_owned() + "resume = false", "gateway.resume: found false, allowed one of this key's names"),
         (GATEWAY.to_owned() + "retries = 99", "gateway.retries: found 99, allowed 0 to 7"),
         (GATEWAY.to_owned() + "[decode]\nmax_sessions = 0", "decode.max_sessions: found 0, allowed 1 to"),
         (
