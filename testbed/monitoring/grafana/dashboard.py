@@ -54,6 +54,8 @@ ROWS = [
         ("timeseries", "Requests in flight", [("sum by (state) (seam_gateway_requests)", "{{state}}")], {"none": NO_GATEWAY}),
         ("timeseries", "Attempts that failed before a response began, per minute",
          [(news("reason", "seam_gateway_retries_total"), "{{reason}}")], {"none": "0"}),
+        ("timeseries", "Moves of streams to other engines, per minute",
+         [(news("cause, result", "seam_gateway_moves_total"), "{{cause}}: {{result}}")], {"none": "0"}),
         ("timeseries", "Broken responses and early client disconnects, per minute",
          [(news("reason", "seam_gateway_unfinished_total"), "{{reason}}")], {"none": "0"}),
         ("timeseries", "Engines by state", [("max by (state) (seam_gateway_engines)", "{{state}}")],
