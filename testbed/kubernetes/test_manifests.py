@@ -104,7 +104,9 @@ class ChartTest(ClusterTest):
         example = self.namespace("example")
         with tempfile.NamedTemporaryFile("w", suffix=".json") as values:
             engines = {"replicas": 1, "resources": {"requests": {"cpu": "10m"}}}
-            config = {"gateway": {"classes": [{"model": AWKWARD_TEXT, "workload": "batch"}], "retries": 2}}
+            classes = [{"model": AWKWARD_TEXT, "workload": "batch"}]
+            # A resumed stream would finish on the replacement pod, even if the deleted one did not wait for it.
+            config = {"gateway": {"classes": classes, "retries": 2, "resume": "off"}}
             json.dump(
                 {
                     "engines": {"kind": "vllm", "image": "localhost/vllm:test", "both": engines, "idleSeconds": 2},
