@@ -99,7 +99,7 @@ pub enum Input {
     /// A request's response has failed after it began.
     Broken(u64, Cause),
     /// Asks whether a request's stream should move to another endpoint. Send it after [`Input::Broken`], and while
-    /// [`Router::needs_review`] holds.
+    /// `Router::needs_review` holds.
     Review(u64, Progress),
     /// A request begins that continues the stream of another, whose move was granted.
     Continue {
