@@ -178,6 +178,22 @@ async fn reading_the_wrong_kv_gives_wrong_text_with_status_200() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_prefill_engine_that_dies_during_a_fetch_never_causes_wrong_text() {
+    let (_mocks, prefill, decode) = two();
+    let body = prompt("Once upon a time");
+    // The kill sweeps over the fetch, which runs on another thread.
+    for delay in (0..3_000).step_by(10).map(Duration::from_micros) {
+        let offer = prefilled(&prefill, &body).await;
+        let (decode, leg) = (Arc::clone(&decode), body.clone());
+        let decoding = tokio::spawn(async move { decoded(&decode, &leg, &offer).await });
+        std::thread::sleep(delay);
+        prefill.restart().await.unwrap();
+        let reply = decoding.await.unwrap();
+        assert!(reply.status == 500 || reply.choice(0) == expected_text(&body), "{}", reply.text());
+    }
+}
+
 #[tokio::test]
 async fn unfetched_kv_occupies_the_prefill_cache_until_it_expires() {
     let mocks = Engines::default();

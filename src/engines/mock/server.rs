@@ -95,7 +95,12 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, _counted: GaugeGu
     let service = hyper::service::service_fn(|request| {
         let connection = Arc::clone(&connection);
         // Boxed, so that an idle connection does not hold the memory of a request.
-        Box::pin(async move { Ok::<_, Infallible>(handle(&connection, request).await) })
+        Box::pin(async move {
+            let response = handle(&connection, request).await;
+            // Another thread may have killed the engine and dropped its KV meanwhile. A dead process sends nothing.
+            let is_dead = connection.process.exit.is_cancelled() && !connection.caused_exit.load(Ordering::Relaxed);
+            if is_dead { Err("the engine has exited") } else { Ok(response) }
+        })
     });
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(connection.shared.options.keep_alive);
