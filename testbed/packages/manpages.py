@@ -19,6 +19,8 @@ COLUMNS = 100
 HEADING = re.compile(r"([A-Z][\w ]*):")
 # In long help, an entry's description follows below it, indented further than any entry.
 ENTRY = re.compile(r" {2,6}(\S.*?)(?: {2,}(.*))?")
+# Commands are listed under several headings. Unlike options and arguments, they start with a small letter.
+COMMAND = re.compile(r"[a-z][a-z-]*")
 FILES = {
     "/etc/seam/agent.toml": "The configuration that the unit seam-agent.service uses.",
     "/var/lib/seam": "What the agent keeps from one start to the next.",
@@ -55,8 +57,9 @@ def helps(programs: Path, command: list[str]) -> Iterator[tuple[list[str], Help]
     )
     said = parse(text)
     yield command, said
-    for name in said.lists.get("Commands", {}):
-        yield from helps(programs, [*command, name])
+    for entries in said.lists.values():
+        for name in filter(COMMAND.fullmatch, entries):
+            yield from helps(programs, [*command, name])
 
 
 def parse(text: str) -> Help:
@@ -83,7 +86,8 @@ def parse(text: str) -> Help:
             meaning[-1] += " " + line.strip()
         elif line.strip():
             meaning.append(" ".join(line.split()))
-    said.lists.get("Commands", {}).pop("help", None)
+    for entries in said.lists.values():
+        entries.pop("help", None)
     said.after = after.strip().split("\n\n") if after else []
     return said
 
@@ -110,7 +114,7 @@ def page(command: list[str], said: Help, footer: str) -> Iterator[str]:
     for heading, entries in said.lists.items():
         yield f".SH {heading.upper()}"
         for term, meaning in entries.items():
-            tag = link(f"{name}-{term}") if heading == "Commands" else syntax(term)
+            tag = link(f"{name}-{term}") if COMMAND.fullmatch(term) else syntax(term)
             yield from (".TP", tag, "\n.br\n".join(map(prose, meaning)))
     yield from closing(said.after)
     if command == ["seam-agent"]:
