@@ -18,7 +18,7 @@ const RUNS: u64 = 20;
 /// Requests per seed.
 const REQUESTS: usize = 6;
 /// The most seeds that are added because no stream has moved yet.
-const MAX_EXTRA_RUNS: u64 = 100;
+const MAX_EXTRA_RUNS: u64 = 30;
 /// A stream lasts about 200 ms, so that faults hit it while it flows.
 const STREAM_TOKENS: usize = 40;
 const TOKEN_TIME: Duration = Duration::from_millis(5);
@@ -42,6 +42,16 @@ async fn inject_fault(engine: &Engine, rng: &mut ChaCha8Rng) {
     if !engine.is_alive() {
         engine.restart().await.unwrap();
     }
+}
+
+/// Kills a decode engine once it has generated more tokens than all responses that are not streamed have, or after a
+/// while without that.
+async fn kill_mid_stream(engine: &Engine) {
+    let generated = || engine.counters()[0].output_tokens;
+    let streams_from = generated() + STREAM_TOKENS as u64 / 2;
+    let streams = until("the engine generates a stream", async || generated() >= streams_from);
+    _ = tokio::time::timeout(Duration::from_secs(5), streams).await;
+    engine.restart().await.unwrap();
 }
 
 /// Sends one request and may disconnect at any moment. The response must be correct or a visible error.
@@ -124,7 +134,7 @@ async fn seeded_faults_break_no_stream_change_no_text_and_leak_nothing() {
     for seed in 0_u64.. {
         // Only one engine fails at a time, in the gateway's view too.
         gateway.knows(4).await;
-        // Whether a fault hits a stream also depends on the machine's load, so go on until one has.
+        // On a busy machine every fault may come before the streams. Then go on, with faults that wait for one.
         if seed >= runs && moves(&gateway, r#"cause="failure",result="moved""#).await > 0 {
             break;
         }
@@ -140,8 +150,12 @@ async fn seeded_faults_break_no_stream_change_no_text_and_leak_nothing() {
             }
         });
         let clients = futures_util::future::join_all(clients.collect::<Vec<_>>());
-        let engine = hosts[rng.random_range(0..4)].engine();
-        tokio::join!(clients, inject_fault(engine, &mut rng));
+        if seed < runs {
+            let engine = hosts[rng.random_range(0..4)].engine();
+            tokio::join!(clients, inject_fault(engine, &mut rng));
+        } else {
+            tokio::join!(clients, kill_mid_stream(hosts[rng.random_range(2..4)].engine()));
+        }
     }
     until("every request has ended", async || gateway.busy().await.is_empty()).await;
     for result in [r#"result="refused""#, r#"result="failed""#] {
