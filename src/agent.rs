@@ -42,6 +42,7 @@ pub(crate) mod gateway;
 mod gauges;
 pub(crate) mod http;
 pub(crate) mod launch;
+mod nics;
 mod parts;
 pub mod reload;
 mod rpc;
@@ -179,7 +180,8 @@ impl Agent {
         let mesh = start_mesh(&config, advertised.mesh, &identity, &cores, events, prepared).await?;
         let generation = mesh.generation();
         let _ = cores.mesh.set(mesh);
-        let rails = rails::start(&config, &identity, &arena, &cores, &parts.inbound, &parts.traffic.lateness)?;
+        let rails =
+            rails::start(&config, &advertised, &identity, &arena, &cores, &parts.inbound, &parts.traffic.lateness)?;
         let _ = parts.traffic.rails.set(rails.clone());
         if let Some(hosted) = engine::HostedEngines::new(&config)? {
             let _ = parts.hosted.set(hosted);
@@ -209,6 +211,9 @@ impl Agent {
         let prober = probe::Settings { config: current.clone(), seed: random()?, has_hosted_engines: hosted.is_some() };
         supervise(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
         tasks.spawn(supervisor::vital("gauges", gauges::run(parts.clone(), node.clone())));
+        if config.has_role(Role::Prefill) || config.has_role(Role::Decode) {
+            tasks.spawn(supervisor::vital("nics", nics::watch(parts.clone(), current.clone())));
+        }
         let _ = cores.own_record.set(own_record.clone().into());
         let address_publisher = address_publisher(parts.clone(), config.clone());
         let follow = addresses::follow(Arc::new(config.base.clone()), advertised, addresses::System, address_publisher);

@@ -5,5 +5,6 @@ pub mod config;
 pub mod journal;
 pub mod metrics;
 pub mod net;
+pub(crate) mod nics;
 pub mod trace;
 pub mod transport;

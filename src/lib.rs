@@ -78,6 +78,19 @@ pub mod unstable {
         pub use crate::engines::*;
     }
 
+    #[cfg(feature = "agent")]
+    pub mod routing_log {
+        pub use crate::lab::replay::routing::*;
+    }
+
+    pub mod nics {
+        pub use crate::cores::nics::*;
+    }
+
+    pub mod traffic {
+        pub use crate::cores::console::traffic::*;
+    }
+
     pub mod routing {
         pub use crate::cores::routing::*;
     }

@@ -27,6 +27,7 @@ mod leases;
 mod log;
 mod members;
 mod orphans;
+mod output_tokens;
 mod peers;
 mod proxy;
 mod relay;

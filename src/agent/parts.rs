@@ -3,6 +3,8 @@
 
 use std::sync::{Arc, OnceLock};
 
+use tokio::sync::watch;
+
 use crate::agent::actors::handles::Cores;
 use crate::agent::actors::ledger::Inbound;
 use crate::agent::console::Console;
@@ -12,6 +14,7 @@ use crate::agent::gateway::{GatewayHandle, Log};
 use crate::agent::store::Store;
 use crate::agent::traffic::state::TrafficState;
 use crate::cores::console::found::Found;
+use crate::cores::nics::Nic;
 use crate::io::metrics::Metrics;
 
 pub(crate) struct Parts {
@@ -28,6 +31,8 @@ pub(crate) struct Parts {
     /// Set if this agent has a gateway.
     pub(crate) gateway: OnceLock<Arc<GatewayHandle>>,
     pub(crate) gateway_log: Arc<Log>,
+    /// This host's NICs at their last reading.
+    pub(crate) nics: watch::Sender<Vec<Nic>>,
 }
 
 impl Parts {
@@ -44,6 +49,7 @@ impl Parts {
             drain_timers: DrainTimers::default(),
             gateway: OnceLock::new(),
             gateway_log: Arc::default(),
+            nics: watch::Sender::default(),
             cores,
             console,
         }

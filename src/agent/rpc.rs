@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 use crate::agent::store::DecisionFilter;
 use crate::base::api::SampleReport;
 use crate::base::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName};
+use crate::cores::console::traffic::TrafficQuery;
 use crate::cores::health::Handover;
 use crate::cores::policy::Costs;
 use crate::cores::policy::record::DecisionRecord;
@@ -64,6 +65,9 @@ pub(crate) enum Rpc {
     /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
     /// if not. Agents of 0.2 do not know this RPC.
     Evacuate { host: NodeName },
+    /// This gateway's traffic: a [`GatewayTraffic`](crate::cores::console::traffic::GatewayTraffic), or null if the agent
+    /// has no gateway. Agents of 0.2 do not know this RPC.
+    Traffic(TrafficQuery),
 }
 
 impl Rpc {
@@ -87,7 +91,8 @@ impl Rpc {
             | Self::Decisions(_)
             | Self::Order { .. }
             | Self::Orders
-            | Self::Evacuate { .. } => false,
+            | Self::Evacuate { .. }
+            | Self::Traffic(_) => false,
         }
     }
 }

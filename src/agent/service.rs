@@ -14,6 +14,7 @@ mod report;
 mod requests;
 mod rpc_handler;
 mod samples;
+mod traffic;
 mod transfers;
 
 use std::sync::Arc;

@@ -50,7 +50,8 @@ pub(super) fn prepare_journal(
         records: config.records.clone(),
         config_hash: Box::new(move || current.borrow().hash()),
     };
-    journal::prepare_with(settings, cores.metrics.clone(), cores.clock, data_dir)
+    let prepared = journal::prepare_with(settings, cores.metrics.clone(), cores.clock, data_dir)?;
+    Ok(if config.gateway.is_some() { prepared.map(Prepared::with_routing_log) } else { prepared })
 }
 
 /// Starts the API. If no address is configured and the default port is in use, for example by another gateway on this
@@ -123,6 +124,9 @@ pub(super) async fn start_mesh(
         let Some(prepared) = prepared else { return Ok(None) };
         let journal = prepared.begin(generation)?;
         let tape = journal.tape();
+        if let Some(recorder) = journal.routing_recorder() {
+            shared.router.record_with(recorder);
+        }
         // This closure runs only once, so `set` cannot fail.
         let _ = shared.journal.set(journal);
         Ok(tape)

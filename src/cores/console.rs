@@ -18,7 +18,9 @@ mod paths;
 mod refusals;
 mod registry;
 mod report;
+mod series;
 mod text;
+pub(crate) mod traffic;
 pub(crate) mod unknown;
 mod why;
 

@@ -15,9 +15,11 @@
 mod address;
 mod class;
 mod cost;
+mod decision;
 mod demand;
 mod explain;
 mod fleet;
+mod input_fields;
 mod merge;
 mod outline;
 mod pieces;
@@ -32,11 +34,13 @@ mod rules;
 mod span;
 mod state;
 mod step;
+mod timing;
 mod transfers;
 mod usage;
 
 pub use address::Address;
 pub use class::Class;
+pub use decision::{Decision, EndpointName};
 pub use demand::{Demand, Lookup, Unsplittable};
 pub use explain::explain;
 pub(crate) use explain::summarize;
@@ -61,6 +65,7 @@ pub(crate) use state::{QUEUE_FULL, RequestState};
 pub use step::{
     Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
 };
+pub use timing::{Stage, StageKind, TimedRequest};
 pub use transfers::{PendingTransfer, Transfer, TransferTimer};
 pub use usage::Usage;
 pub(crate) use usage::response_key;

@@ -12,6 +12,7 @@ mod engine_url;
 mod engines;
 mod error;
 mod gateway;
+mod nics;
 pub mod plan;
 mod policy;
 mod policy_file;

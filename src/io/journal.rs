@@ -23,6 +23,7 @@ mod format1;
 mod frame;
 mod pack;
 mod read;
+pub(crate) mod routing;
 mod said;
 mod stored;
 #[cfg(test)]

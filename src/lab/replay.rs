@@ -29,6 +29,7 @@ mod known;
 mod outcomes;
 mod requests;
 pub mod retrial;
+pub(crate) mod routing;
 mod summary;
 pub(crate) mod timestamp;
 

@@ -14,6 +14,7 @@ from lib.processes import until
 PREFILL = ["prefill-0", "prefill-1", "prefill-2"]
 DECODE = ["decode-0", "decode-1", "decode-2", "decode-3", "decode-4"]
 SLOW, DEAD, RECOVERING, DRAINED = DECODE[1:]
+SLOW_NIC = "mlx5_3"
 TOKEN = "a-token-for-tests"
 RAIL = """
     [probe]
@@ -35,7 +36,7 @@ class Incident(Mesh):
     def begin(self) -> None:
         """Starts all agents, without faults."""
         for name in PREFILL + DECODE:
-            self.configure_sidecar(name, self.start_engine(name.split("-")[0]))
+            self.configure_sidecar(name, self.start_engine(name.split("-")[0], ranks=4 if name in DECODE else 1, time_scale=1))
         # Without engine reports, a host stays in recovery for as long as its leases could last.
         no_engine = '[transfer]\nmover = "engine"\nlease_ttl = "10m"'
         capacity = '[decode]\npool = "default"\nmax_sessions = 8\nkv_bytes = "1GiB"'
@@ -48,7 +49,20 @@ class Incident(Mesh):
         until("all agents are ready", lambda: self.conditions() == ["ready"] * len(self.api))
 
     def configure_sidecar(self, name: str, url: str) -> None:
-        self.configure(name, name.split("-")[0], f'[engine]\nurl = "{url}"{RAIL}')
+        for number in range(4):
+            self.set_nic(name, f"mlx5_{number}", state="4: ACTIVE", link_layer="InfiniBand", rate="400 Gb/sec (4X NDR)")
+        nics = f'[nics]\nsysfs = "{self.state}/sys-{name}"'
+        self.configure(name, name.split("-")[0], f'[engine]\nurl = "{url}"\n{nics}{RAIL}')
+
+    def set_nic(self, host: str, nic: str, **files: str) -> None:
+        """Writes the files of a port into the host's mock of sysfs."""
+        port = self.state / f"sys-{host}/class/infiniband/{nic}/ports/1"
+        port.mkdir(parents=True, exist_ok=True)
+        for file, content in files.items():
+            (port / file).write_text(content)
+
+    def slow_down_nic(self) -> None:
+        self.set_nic(SLOW, SLOW_NIC, rate="100 Gb/sec (1X NDR)")
 
     def overview(self) -> Any:
         return self.call("gateway", "GET", "mesh")
@@ -56,8 +70,8 @@ class Incident(Mesh):
     def conditions(self) -> list[str]:
         return [host["condition"] for host in self.overview()["hosts"]]
 
-    def request(self, name: str) -> None:
-        body = {"model": "tiny", "prompt": f"{name} " + "a long prompt " * 200}
+    def request(self, name: str, repeats: int = 200) -> None:
+        body = {"model": "tiny", "prompt": "a system prompt " * 70 + f"{name} a prompt " * repeats, "stream": True}
         headers = {"content-type": "application/json", "x-request-id": name}
         url = f"http://{self.gateway}/v1/completions"
         request = urllib.request.Request(url, json.dumps(body).encode(), headers)
@@ -91,6 +105,7 @@ def main() -> None:
     with Incident() as incident:
         incident.begin()
         incident.inject_faults()
+        incident.slow_down_nic()
         print(*(f"{name}: {url}" for name, url in incident.api.items()), sep="\n")
         print(f"guarded needs the token {TOKEN}; requests are request-1, request-2, …")
         sys.stdout.flush()

@@ -6,17 +6,21 @@ import shutil
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
-from incident import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, TOKEN, Incident
+from incident import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, SLOW_NIC, TOKEN, Incident
 from lib.agents import programs_dir
 from lib.processes import until
 
 SHOTS = Path("target/console")
 MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
-VERDICT = re.compile(rf"{SLOW} is slow for everybody since \d\d:\d\d: drain it")
+SLOW_HOST = re.compile(rf"{SLOW} is slow for everybody since \d\d:\d\d: drain it")
+VERDICT = re.compile(
+    rf"{SLOW_NIC} on {SLOW} runs at 100 of 400 Gb/s since \d\d:\d\d, and the host is slow for everybody: drain it"
+)
 # Violations observed in any page.
 problems: list[str] = []
 
@@ -42,6 +46,7 @@ def finds_what_is_wrong(page: Page) -> None:
     expect(row(page, DEAD)).to_contain_text(re.compile(r"engine dead since \d\d:\d\d"))
     expect(row(page, RECOVERING)).to_contain_text("recovering")
     expect(row(page, DRAINED)).to_contain_text("empty now, you can stop it")
+    expect(row(page, SLOW).locator(".nics .critical")).to_have_text(f"{SLOW_NIC} runs at 100 of 400 Gb/s")
     expect(page.locator("#hosts")).not_to_contain_text("full")
     expect(page.locator("#history")).to_contain_text(f"{RECOVERING} started")
     cell = page.locator(f'[data-key="{PREFILL[0]}>{SLOW}"]')
@@ -62,8 +67,28 @@ def finds_what_is_wrong(page: Page) -> None:
     page.keyboard.press("Escape")
 
 
-def follows_a_request(incident: Incident, page: Page) -> None:
-    incident.request(MARKUP)
+def shows_the_traffic(page: Page) -> None:
+    for title, value in (("Time to first token", r"p50 \d.*p99 \d"), ("Time per token", r"p50 \d"), ("Cache hits", r"\d %")):
+        expect(page.locator("figcaption", has_text=title)).to_contain_text(re.compile(value))
+    expect(page.locator("figure").first.locator(".mark.critical").first).to_be_attached()
+    expect(page.locator("#engines p", has_text=DEAD)).to_contain_text("dead")
+    expect(page.locator("#answers")).to_contain_text("Which host do I drain?")
+    expect(page.locator("#answers")).not_to_contain_text("Why is nothing admitted?")
+
+
+def explains_a_slow_request(incident: Incident, page: Page) -> None:
+    incident.request(MARKUP, repeats=2_000)
+    page.locator("#requests").get_by_role("button", name=MARKUP).click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text(f"Request {MARKUP}")
+    expect(dialog).to_contain_text(re.compile(r"mostly .*prefill on prefill-.*transfer on decode-.*decode on decode-.*lowest cost"))
+    dialog.screenshot(path=SHOTS / "waterfall.png")
+    dialog.get_by_role("button", name="Explain in full").click()
+    expect(page.locator("#why")).to_contain_text(f"request {MARKUP} at gateway gateway")
+    page.reload()
+
+
+def follows_a_request(page: Page) -> None:
     page.get_by_label("Request or decision id").fill(MARKUP)
     page.keyboard.press("Enter")
     expect(page.locator("#why")).to_contain_text(f"request {MARKUP} at gateway gateway")
@@ -110,13 +135,14 @@ def switches_modes_and_drains(incident: Incident, page: Page) -> None:
 
 
 def fits_three_screens(page: Page) -> None:
-    for name, width, dark in (("desk", 1280, 0), ("tablet", 820, 1), ("phone", 375, 0)):
+    for name, width in (("desk", 1280), ("tablet", 820), ("phone", 375)):
         page.set_viewport_size({"width": width, "height": 900})
-        page.emulate_media(color_scheme="dark" if dark else "light")
         expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
         if page.evaluate("document.documentElement.scrollWidth") > width:
             problems.append(f"the page is wider than a {name}")
-        page.screenshot(path=SHOTS / f"{name}.png", full_page=True)
+        for scheme in "dark", "light":
+            page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
+            page.screenshot(path=SHOTS / f"{name}-{scheme}.png", full_page=True)
     page.set_viewport_size({"width": 1280, "height": 880})
     page.screenshot(path=SHOTS / "console.png")
 
@@ -148,10 +174,34 @@ def stays_readable_when_large(incident: Incident, page: Page) -> None:
     page.reload()
 
 
+def shows_a_large_fleet(incident: Incident, page: Page) -> None:
+    """Tests only the page, by giving it 100 engines of 8 ranks."""
+    traffic = incident.call("gateway", "GET", "mesh/traffic")
+    model = next(engine for engine in traffic["engines"] if engine["state"] == "up" and not engine["draining"])
+
+    def rank(engine: int, number: int) -> dict[str, object]:
+        slow = 4.0 if (engine, number) == (77, 3) else None
+        load = {"rank": number, "requests": (engine * 7 + number * 13) % 64, "token_time_ms": 20 * (slow or 1)}
+        return {**model["ranks"][0], **load, "slow": slow}
+
+    traffic["engines"] = [{**model, "name": f"gpu-{n}", "ranks": [rank(n, r) for r in range(8)]} for n in range(100)]
+    traffic["models"][MARKUP] = traffic["models"]["tiny"] = traffic["points"][-1][1]
+    page.route("**/traffic?*", lambda route: route.fulfill(json=traffic))
+    began = time.monotonic()
+    page.reload()
+    page.wait_for_function("() => document.querySelectorAll('.ranks span').length === 800")
+    print(f"a page with 100 engines of 8 ranks loaded in {time.monotonic() - began:.2f} s")
+    expect(page.locator("#engines p").first).to_contain_text(re.compile("gpu-77 .* rank 3 slow"))
+    expect(page.locator("#models")).to_contain_text(MARKUP)
+    page.locator("#fleet").screenshot(path=SHOTS / "fleet.png")
+    page.unroute("**/traffic?*")
+    page.reload()
+
+
 def enforces_access_control(incident: Incident, browser: Browser) -> None:
     page = opened(browser, incident.api["guarded"])
     for token, expected in (("another", "not this agent's token"), (TOKEN, VERDICT)):
-        page.get_by_label("token").fill(token)
+        page.get_by_label("API token").fill(token)
         page.keyboard.press("Enter")
         expect(page.get_by_role("heading", level=1)).to_contain_text(expected)
     page.close()
@@ -221,14 +271,18 @@ def main() -> None:
         page = opened(browser, incident.api["gateway"])
         expect(page.get_by_role("heading", level=1)).to_contain_text("all well")
         incident.inject_faults()
-        expect(page.get_by_role("heading", level=1)).to_have_text(VERDICT)
+        expect(page.get_by_role("heading", level=1)).to_have_text(SLOW_HOST)
+        incident.slow_down_nic()
         for number in range(40):
             incident.request(f"request-{number}")
+        shows_the_traffic(page)
         fits_three_screens(page)
         finds_what_is_wrong(page)
-        follows_a_request(incident, page)
+        explains_a_slow_request(incident, page)
+        follows_a_request(page)
         switches_modes_and_drains(incident, page)
         stays_readable_when_large(incident, page)
+        shows_a_large_fleet(incident, page)
         enforces_access_control(incident, browser)
         seamctl_agrees(incident)
         shows_when_it_is_stale(incident, page)

@@ -88,10 +88,11 @@ class Mesh:
     def start(self, programs: Path, name: str) -> None:
         self.agents[name] = start_agent(programs, self.state / f"{name}.toml")
 
-    def start_engine(self, role: str, ranks: int = 1) -> str:
-        """Starts a mock engine that responds at once, and returns its URL."""
+    def start_engine(self, role: str, ranks: int = 1, time_scale: int = 0) -> str:
+        """Starts a mock engine that responds at once unless it has a `time_scale`, and returns its URL."""
         port = free_port()
-        url, flags = f"http://{HOST}:{port}", [f"--port={port}", f"--role={role}", f"--ranks={ranks}", "--time-scale=0"]
+        url = f"http://{HOST}:{port}"
+        flags = [f"--port={port}", f"--role={role}", f"--ranks={ranks}", f"--time-scale={time_scale}"]
         command = [str(programs_dir() / "seamctl"), "mock-engine", *flags]
         engine = Process("the mock engine", command, self.state / f"engine-{port}.log", own_session=False)
         self._engines.append(engine)

@@ -64,7 +64,7 @@ def from_trace(path: Path, part: int, seconds: int) -> list[Request]:
     are coarse, so the requests of one timestamp are spread up to the next.
     """
     count = REQUESTS_PER_S * seconds
-    with gzip.open(path, "rt") as lines:
+    with gzip.open(path, "rt") if path.suffix == ".gz" else path.open() as lines:
         kept = (row for row in map(json.loads, lines) if zlib.crc32(str(row["hash_ids"][:2]).encode()) % PARTS == part)
         rows = list(itertools.islice(kept, count))
     if len(rows) < count:

@@ -29,7 +29,7 @@ fn words(mesh: &Overview) -> Vec<&str> {
 }
 
 impl Host {
-    async fn sees(&self, what: &str, is: impl Fn(&Overview) -> bool) {
+    pub(crate) async fn sees(&self, what: &str, is: impl Fn(&Overview) -> bool) {
         until(what, async || is(&self.client.get("/v1/mesh").await.unwrap())).await;
     }
 
@@ -50,7 +50,7 @@ impl Host {
     }
 
     /// Fetches `path` and validates the response against `schema` in the OpenAPI document.
-    async fn documented<T: serde::de::DeserializeOwned>(&self, path: &str, schema: &str) -> T {
+    pub(crate) async fn documented<T: serde::de::DeserializeOwned>(&self, path: &str, schema: &str) -> T {
         let mut document: Value = self.client.get("/v1/openapi.json").await.unwrap();
         document["$ref"] = format!("#/components/schemas/{schema}").into();
         let answer: Value = self.client.get(path).await.unwrap();

@@ -30,16 +30,19 @@ mod mock_control;
 mod mock_ranks;
 mod mock_vllm;
 mod multiple_choices;
+mod nics;
 mod pairs;
 mod peer_gateways;
 mod production;
 mod ranks;
 mod resume;
+mod routing_log;
 mod scripted;
 mod slow_status;
 mod streams;
 mod tls;
 mod traces;
+mod traffic;
 mod wired;
 mod workers;
 
@@ -170,37 +173,29 @@ async fn a_decode_engine_that_dies_loses_no_request_and_serves_again_after_a_res
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_request_is_counted_exactly_once() {
     let mut mesh = Mesh::new();
-    let slow = Options { token_time: Duration::from_millis(150), ..options() };
-    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host_with("d0", "decode", slow, "").await);
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
     let gateway = mesh.gateway().await;
     gateway.knows(2).await;
     let sessions = async || {
         let members: Vec<MemberLine> = d0.client.get("/v1/members").await.unwrap();
         members.iter().find(|member| member.node.as_str() == "d0").and_then(|member| member.sessions).unwrap().0
     };
-    let requests = (0..5).map(|number| {
-        let mut body = plain(number);
-        body["max_tokens"] = 20.into();
-        let gateway = &gateway;
-        async move { gateway.ask(PLAIN, &body).await.status }
-    });
+    let stall = |stall| d0.engine().set_faults(|faults| faults.stall = stall);
+    stall(true);
+    let requests = (0..5).map(async |number| gateway.ask(PLAIN, &plain(number)).await.status);
     let watched = async {
-        // Never more than five, and exactly five once the engine has been polled.
-        until("all five requests are counted", async || {
-            let counted = sessions().await;
-            assert!(counted <= 5, "{counted} sessions of 5 requests");
-            counted == 5
-        })
-        .await;
+        until("all five requests are in the engine", async || d0.engine().legs(Leg::Decode) == 5).await;
+        // A request that arrives during a poll may be in the engine's count and still have its lease, until the next.
         until("the engine's own count has replaced the leases", async || d0.leases().await.is_empty()).await;
-        assert_eq!(sessions().await, 5);
+        until("five sessions are counted", async || sessions().await == 5).await;
+        stall(false);
     };
     let (statuses, ()) = tokio::join!(futures_util::future::join_all(requests), watched);
     assert_eq!(statuses, [200; 5]);
     until("no session is counted", async || sessions().await == 0).await;
-    let (url, mut body) = (gateway.url(), plain(5));
-    body["max_tokens"] = 20.into();
-    let waits = tokio::spawn(async move { post(&url, PLAIN, &body).await });
+    stall(true);
+    let url = gateway.url();
+    let waits = tokio::spawn(async move { post(&url, PLAIN, &plain(5)).await });
     until("the request has reached the engine", async || sessions().await == 1).await;
     waits.abort();
     until("the client that disconnected before its response is counted", async || {

@@ -24,7 +24,10 @@ async fn knows_one_of(gateway: &Host, mut prompts: impl Iterator<Item = (usize, 
 async fn cached_prefixes_are_shared_with_current_and_later_gateways() {
     let mut mesh = Mesh::new();
     let hosts = [mesh.host("p0", "prefill").await, mesh.host("p1", "prefill").await, mesh.host("d0", "decode").await];
-    let (first, second) = (mesh.gateway().await, mesh.gateway_with("g1", "").await);
+    // A gateway with a journal keys its hashes, each with a key of its own.
+    let journal = |name: &str| format!("[journal]\ndir = {:?}", mesh.dir.path().join(format!("journal-{name}")));
+    let (first_journal, third_journal) = (journal("g0"), journal("g2"));
+    let (first, second) = (mesh.gateway_with("g0", &first_journal).await, mesh.gateway_with("g1", "").await);
     tokio::join!(first.knows(3), second.knows(3));
     let mut sent = Vec::new();
     for number in 0..250 {
@@ -32,9 +35,9 @@ async fn cached_prefixes_are_shared_with_current_and_later_gateways() {
     }
     let mut sent = sent.into_iter().rev();
     knows_one_of(&second, &mut sent).await;
-    first.ends().await;
-    let third = mesh.gateway_with("g2", "").await;
+    second.ends().await;
+    let third = mesh.gateway_with("g2", &third_journal).await;
     third.knows(3).await;
     knows_one_of(&third, &mut sent).await;
-    end(hosts.into_iter().chain([second, third])).await;
+    end(hosts.into_iter().chain([first, third])).await;
 }

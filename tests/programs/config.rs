@@ -389,6 +389,7 @@ fn schema() -> BTreeMap<&'static str, Vec<String>> {
         "transfer",
         "arena",
         "metrics",
+        "nics",
         "journal",
         "records",
     ] {

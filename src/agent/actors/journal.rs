@@ -3,6 +3,7 @@
 //! ```text
 //! owner of a core ──▶ recorder ──┐
 //! owner of a core ──▶ recorder ──┼──▶ bounded queue ──▶ writer's thread ──┬──▶ segments (input logs)
+//! the router ──────▶ recorder ───┤                                        ├──▶ routing log
 //! policy's effects ── decided ───┘                                        └──▶ JSON lines (decisions)
 //! ```
 //!
@@ -20,6 +21,8 @@ mod recorder;
 mod records;
 mod repair;
 mod retention;
+mod routing_files;
+mod routing_recorder;
 mod segments;
 mod tape;
 #[cfg(test)]
@@ -29,7 +32,7 @@ mod writer;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::agent::clock::Clock;
@@ -46,6 +49,8 @@ pub(crate) use control::flush_all;
 use queue::{JOURNAL_QUEUE, RECORDS_QUEUE, Sender};
 use recorder::{Recorder, TakeCosts};
 use records::RecordFiles;
+use routing_files::RoutingFiles;
+pub(crate) use routing_recorder::RoutingRecorder;
 use segments::Segments;
 use writer::Writer;
 
@@ -74,6 +79,7 @@ pub struct Prepared {
     folder: Option<Folder>,
     metrics: Arc<Metrics>,
     clock: Clock,
+    has_routing_log: bool,
 }
 
 /// A running journal. Clones share it; it stops when the last clone and the last input log are dropped.
@@ -85,6 +91,8 @@ pub struct Journal {
     has_records: bool,
     /// External events dropped since the last recorded one.
     missed: Arc<AtomicU64>,
+    /// Set if there is a routing log: its writer's request for a snapshot.
+    wants_routing_snapshot: Option<Arc<AtomicBool>>,
 }
 
 /// Creates and locks the directories, and repairs a torn end of the previous incarnation's newest segment. Returns
@@ -119,10 +127,15 @@ pub(crate) fn prepare_with(
         let path = &records.dir;
         folder::make(path).map_err(|source| FolderError::Io { key: "records.dir", path: path.clone(), source })?;
     }
-    Ok(Some(Prepared { settings, folder, metrics, clock }))
+    Ok(Some(Prepared { settings, folder, metrics, clock, has_routing_log: false }))
 }
 
 impl Prepared {
+    /// Adds a routing log to the journal. It gets half of `journal.retain`.
+    pub(crate) fn with_routing_log(self) -> Self {
+        Self { has_routing_log: true, ..self }
+    }
+
     /// Starts the writer.
     ///
     /// # Errors
@@ -136,7 +149,15 @@ impl Prepared {
 
     /// Builds the journal and its writer without starting the writer.
     fn assemble(self, generation: Generation) -> (Journal, Writer) {
-        let Self { settings: Settings { node, journal, records, config_hash }, folder, metrics, clock } = self;
+        let Self { settings, folder, metrics, clock, has_routing_log } = self;
+        let Settings { node, mut journal, records, config_hash } = settings;
+        let wants_routing_snapshot = (has_routing_log && journal.is_some()).then(|| Arc::new(AtomicBool::new(true)));
+        let routing_files = journal.as_mut().zip(wants_routing_snapshot.clone()).map(|(journal, wants_snapshot)| {
+            journal.retain /= 2;
+            // Each half must still hold two files, or a restart would delete the log of the run before it.
+            journal.segment_size = journal.segment_size.min(journal.retain / 2);
+            RoutingFiles::new(journal.clone(), metrics.clone(), wants_snapshot)
+        });
         let (sender, queue) = queue::queue(Arc::new(Control::default()));
         let missed: Arc<AtomicU64> = Arc::default();
         let (has_input_logs, has_records) = (journal.is_some(), records.is_some());
@@ -146,8 +167,8 @@ impl Prepared {
             Segments::new(incarnation, journal, folder, epoch, (metrics.clone(), missed.clone()))
         });
         let record_files = records.map(|records| RecordFiles::new(node, generation, records, metrics.clone()));
-        let writer = Writer::new(queue, segments, record_files, sender.control.clone());
-        (Journal { sender, metrics, has_input_logs, has_records, missed }, writer)
+        let writer = Writer::new(queue, segments, record_files, routing_files, sender.control.clone());
+        (Journal { sender, metrics, has_input_logs, has_records, missed, wants_routing_snapshot }, writer)
     }
 }
 
@@ -166,6 +187,11 @@ impl Journal {
     fn recorder<C: Recorded>(&self, take_costs: TakeCosts<C::Input>) -> TapeOf<C> {
         let recorder = || Recorder::<C>::new(self.sender.clone(), self.metrics.clone(), take_costs);
         self.has_input_logs.then(|| Box::new(recorder()) as Box<dyn Tape<C>>)
+    }
+
+    /// The recorder for the router, or `None` without a routing log.
+    pub(crate) fn routing_recorder(&self) -> Option<RoutingRecorder> {
+        Some(RoutingRecorder::new(self.sender.clone(), self.metrics.clone(), self.wants_routing_snapshot.clone()?))
     }
 
     /// Queues a decision record.

@@ -16,6 +16,7 @@ use super::state::ApiState;
 use crate::agent::service::ServiceError;
 use crate::agent::service::evacuation::Evacuation;
 use crate::base::model::NodeName;
+use crate::cores::console::traffic::{MAX_MINUTES, MeshTraffic, Sort, TrafficQuery};
 use crate::cores::console::{Decisions, Ordered, Paths, Why};
 
 type Api = State<Arc<ApiState>>;
@@ -27,6 +28,10 @@ const SCRIPT: &str = concat!(
     include_str!("console/matrix.js"),
     include_str!("console/hour.js"),
     include_str!("console/acts.js"),
+    include_str!("console/charts.js"),
+    include_str!("console/engines.js"),
+    include_str!("console/requests.js"),
+    include_str!("console/traffic.js"),
     include_str!("console/page.js"),
 );
 const MANUAL: &str = include_str!("../../../docs/operations.md");
@@ -69,6 +74,21 @@ pub(super) async fn paths(State(api): Api, uri: Uri) -> Result<Json<Paths>, Refu
 
 pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Json<Decisions>, Refusal> {
     Ok(Json(api.service.all_decisions(decision_filter(&uri)?).await?))
+}
+
+/// The query of `GET /v1/mesh/traffic`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct TrafficParameters {
+    model: Option<String>,
+    minutes: Option<u64>,
+    #[serde(default)]
+    sort: Sort,
+}
+
+pub(super) async fn traffic(State(api): Api, uri: Uri) -> Result<Json<MeshTraffic>, Refusal> {
+    let TrafficParameters { model, minutes, sort } = query(&uri)?;
+    Ok(Json(api.service.traffic(TrafficQuery { model, minutes: minutes.unwrap_or(MAX_MINUTES), sort }).await?))
 }
 
 /// The query of `GET /v1/mesh/why`. The id is a query parameter because browsers would rewrite some ids in a URL path.

@@ -1,7 +1,7 @@
 //! What is reported about a request: its record, its metrics, its span and its log line.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, MutexGuard, PoisonError};
+use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
 use axum::http::StatusCode;
@@ -13,7 +13,10 @@ use super::error::GatewayError;
 use super::state::Gateway;
 use super::stream_start::ABORTED;
 use super::{log, traces};
-use crate::cores::routing::{Attempt, Cause, Demand, RequestRecord, ServingMode, Span, Trace};
+use crate::cores::console::traffic::Counts;
+use crate::cores::routing::{
+    Attempt, Cause, Demand, RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, Trace, Unsplittable,
+};
 
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
@@ -21,6 +24,9 @@ pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";
 /// The maximum number of attempts in the record of a request that is served in parts. Failed attempts are kept up to
 /// twice this number.
 const MAX_ATTEMPTS: usize = 16;
+
+/// The maximum number of stages in a record.
+const MAX_STAGES: usize = 4 * MAX_ATTEMPTS;
 
 /// A record truncates an unknown URL path to this many characters.
 const MAX_PATH_CHARS: usize = 100;
@@ -89,6 +95,9 @@ pub(super) struct Accounting {
     choice: Option<usize>,
     /// Set for the continuation of a stream. Like a part, it only adds its attempts.
     is_continuation: bool,
+    is_streamed: bool,
+    /// The response has several choices, whose tokens say nothing about the pace of one.
+    has_choices: bool,
     span: Option<Span>,
     /// The request's model, if the fleet knows it. Other names come from clients, and must not become metric labels.
     model: Option<Arc<str>>,
@@ -128,6 +137,8 @@ impl Accounting {
             arrived,
             choice: None,
             is_continuation: false,
+            is_streamed: demand.is_streamed,
+            has_choices: matches!(demand.unsplittable, Some(Unsplittable::SeveralChoices | Unsplittable::PromptList)),
             span,
             model: demand.model.clone().filter(|_| is_known_model),
             has_keep_alives: None,
@@ -157,6 +168,62 @@ impl Accounting {
         }
     }
 
+    pub(super) fn is_streamed(&self) -> bool {
+        self.is_streamed
+    }
+
+    /// Records a stage that ends now.
+    pub(super) fn add_stage(&self, kind: StageKind, attempt: &str, began: Instant) {
+        let (start_ms, end_ms) = (millis(began - self.arrived), millis(self.arrived.elapsed()));
+        let stages = &mut self.record().stages;
+        if stages.len() < MAX_STAGES {
+            stages.push(Stage { kind, attempt: attempt.to_owned(), start_ms, end_ms });
+        }
+    }
+
+    /// Records the prompt's tokens, and how many were cached. A continuation's prompt is not the client's.
+    pub(super) fn set_cached(&self, prompt_tokens: u64, cached_tokens: u64) {
+        if !self.is_continuation {
+            self.record().prompt_and_cached_tokens = Some((prompt_tokens, cached_tokens.min(prompt_tokens)));
+        }
+    }
+
+    pub(super) fn add_output_tokens(&self, tokens: u64) {
+        let sum = &mut self.record().output_tokens;
+        *sum = sum.saturating_add(tokens);
+    }
+
+    pub(super) fn count_move(&self) {
+        self.count_traffic(|counts| counts.moves += 1);
+    }
+
+    fn count_traffic(&self, change: impl FnOnce(&mut Counts)) {
+        self.gateway.log.count_traffic(&self.gateway.cores.metrics, self.model.as_deref(), change);
+    }
+
+    /// Adds a request that has ended to its model's figures.
+    fn count_ended(&self, request: &mut TimedRequest) {
+        request.is_failed = self.gateway.log.count(request);
+        let decode_ms = request.total_ms.zip(request.first_byte_ms).map(|(total, first)| total - first);
+        let gaps = request.output_tokens.saturating_sub(1);
+        request.per_token_ms =
+            decode_ms.filter(|_| self.is_streamed && !self.has_choices && gaps > 0).map(|ms| ms / gaps as f64);
+        let is_success = (200..300).contains(&request.status);
+        let (prompt_tokens, cached_tokens) =
+            request.prompt_and_cached_tokens.filter(|_| is_success).unwrap_or_default();
+        self.count_traffic(|counts| {
+            counts.requests += 1;
+            counts.errors += u64::from(request.is_failed);
+            counts.prompt_tokens += prompt_tokens;
+            counts.cached_tokens += cached_tokens;
+            request.per_token_ms.into_iter().for_each(|ms| counts.per_token.record(ms));
+        });
+        if let Some(model) = &self.model {
+            let tokens = (prompt_tokens, cached_tokens);
+            self.gateway.cores.metrics.count_model_ending(model, request.is_failed, tokens, request.per_token_ms);
+        }
+    }
+
     fn subordinate(&self, choice: Option<usize>, is_continuation: bool) -> Self {
         let (gateway, entry) = (self.gateway.clone(), self.entry.clone());
         Self {
@@ -165,8 +232,10 @@ impl Accounting {
             arrived: self.arrived,
             choice,
             is_continuation,
+            is_streamed: self.is_streamed,
+            has_choices: self.has_choices,
             span: None,
-            model: None,
+            model: self.model.clone(),
             has_keep_alives: None,
         }
     }
@@ -200,6 +269,7 @@ impl Accounting {
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
         if status.is_success() {
             metrics.gateway_first_token(&record.workload, elapsed);
+            self.count_traffic(|counts| counts.first_token.record(millis(elapsed)));
         }
         if let Some(model) = &self.model {
             metrics.count_model_response(model, record.status, status.is_success().then_some(elapsed));
@@ -224,7 +294,7 @@ impl Accounting {
             ended.push_str(" (the client got status 200 with keep-alives, then an error event)");
         }
         (record.total_ms, record.ended) = (Some(millis(elapsed)), Some(ended));
-        self.gateway.log.count(&record);
+        self.count_ended(&mut record);
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
@@ -247,8 +317,8 @@ impl Accounting {
         );
     }
 
-    fn record(&self) -> MutexGuard<'_, RequestRecord> {
-        self.entry.lock().unwrap_or_else(PoisonError::into_inner)
+    fn record(&self) -> MutexGuard<'_, TimedRequest> {
+        log::lock(&self.entry)
     }
 }
 
@@ -263,6 +333,10 @@ impl Drop for Accounting {
 pub(super) fn refuse(gateway: &Gateway, id: &str, sender: (&str, Option<String>), error: GatewayError) -> Response {
     gateway.cores.metrics.gateway_answered(&gateway.default_workload(), error.status.as_u16(), None, None);
     gateway.log.count_rejected(error.status.as_u16(), &error.message);
+    gateway.log.count_traffic(&gateway.cores.metrics, None, |counts| {
+        counts.requests += 1;
+        counts.errors += u64::from(error.status.is_server_error());
+    });
     tracing::info!(request_id = id, status = error.status.as_u16(), why = error.message, "request refused");
     refuse_uncounted(gateway, id, sender, error)
 }

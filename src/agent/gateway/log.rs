@@ -1,5 +1,5 @@
-//! The records of the newest requests, for `seamctl explain`, and the failures of the last minute, for `seamctl
-//! status`.
+//! What a gateway remembers for operators: the newest requests, the failures of the last minute, and the traffic of the
+//! last hour.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,9 +7,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::agent::clock::wall_ms;
 use crate::agent::settings::millis;
 use crate::cores::console::failures::{Failures, LastFailure};
-use crate::cores::routing::RequestRecord;
+use crate::cores::console::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
+use crate::cores::routing::{RequestRecord, TimedRequest};
+use crate::io::metrics::Metrics;
 
 /// The maximum number of records kept. Each takes a few KB.
 const MAX_REQUESTS: usize = 10_000;
@@ -19,18 +22,19 @@ const BUCKET: Duration = Duration::from_secs(1);
 const MAX_ERROR_CHARS: usize = 300;
 
 /// One request, whose record grows until it is over.
-pub(crate) type Entry = Arc<Mutex<RequestRecord>>;
+pub(crate) type Entry = Arc<Mutex<TimedRequest>>;
 
 #[derive(Default)]
 pub(crate) struct Log {
     /// The request records, oldest first.
     entries: Mutex<VecDeque<Entry>>,
     window: Mutex<Window>,
+    series: Mutex<Series>,
 }
 
 impl Log {
     pub(super) fn add(&self, record: RequestRecord) -> Entry {
-        let entry = Arc::new(Mutex::new(record));
+        let entry = Arc::new(Mutex::new(record.into()));
         let mut entries = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         entries.push_back(Arc::clone(&entry));
         let oldest = (entries.len() > MAX_REQUESTS).then(|| entries.pop_front());
@@ -41,21 +45,45 @@ impl Log {
 
     /// The requests with one of these request or attempt ids, newest first.
     pub(crate) fn find(&self, names: &[String]) -> Vec<RequestRecord> {
-        let entries: Vec<Entry> =
-            self.entries.lock().unwrap_or_else(PoisonError::into_inner).iter().rev().cloned().collect();
+        let entries = self.newest_first();
         let records = entries.iter().filter_map(|entry| {
-            let record = entry.lock().unwrap_or_else(PoisonError::into_inner);
+            let record = lock(entry);
             let named =
                 names.contains(&record.request_id) || record.tries.iter().any(|attempt| names.contains(&attempt.name));
-            named.then(|| record.clone())
+            named.then(|| record.record.clone())
         });
         records.take(100).collect()
     }
 
-    /// Counts a request that has ended.
-    pub(super) fn count(&self, record: &RequestRecord) {
+    /// A copy of the list, so that a search does not hold up new requests.
+    fn newest_first(&self) -> Vec<Entry> {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner).iter().rev().cloned().collect()
+    }
+
+    /// The traffic and the notable requests for the console.
+    pub(crate) fn traffic(&self, query: &TrafficQuery) -> GatewayTraffic {
+        let (now_ms, entries) = (wall_ms(), self.newest_first());
+        let mut traffic =
+            GatewayTraffic::of(&self.series.lock().unwrap_or_else(PoisonError::into_inner), query, now_ms);
+        let ranked = entries.iter().filter_map(|entry| Some((query.rank(&lock(entry), now_ms)?, entry)));
+        traffic.requests = TrafficQuery::notable(ranked.collect()).map(|entry| lock(entry).clone()).collect();
+        traffic
+    }
+
+    /// Changes the current counts of a model; `None` if the fleet does not know the request's.
+    pub(crate) fn count_traffic(&self, metrics: &Metrics, model: Option<&str>, change: impl FnOnce(&mut Counts)) {
+        let mut series = self.series.lock().unwrap_or_else(PoisonError::into_inner);
+        if !series.count(wall_ms(), model.unwrap_or(""), change) {
+            metrics.dropped("console_models");
+        }
+    }
+
+    /// Counts a request that has ended, and returns whether it failed.
+    pub(super) fn count(&self, record: &RequestRecord) -> bool {
         let failure = error_of(record).map(|error| failure(&error, Some(&record.request_id)));
+        let is_failed = failure.is_some();
         self.window().add(Instant::now(), failure);
+        is_failed
     }
 
     /// Counts a request that was rejected before it had a record.
@@ -71,6 +99,10 @@ impl Log {
     fn window(&self) -> MutexGuard<'_, Window> {
         self.window.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+pub(super) fn lock(entry: &Entry) -> MutexGuard<'_, TimedRequest> {
+    entry.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Why a request failed; `None` if it succeeded, if it was a client error, or if the client left.

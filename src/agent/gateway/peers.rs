@@ -22,7 +22,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
     loop {
-        let (update, missed) = cores.router.read(|fleet, _| fleet.peer_update(&mut cursor));
+        let (update, missed) = cores.router.peer_update(&mut cursor);
         if missed > 0 {
             cores.metrics.dropped_many("gateway_news", missed as u64);
         }

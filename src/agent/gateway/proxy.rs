@@ -3,6 +3,7 @@
 mod concurrent;
 mod moves;
 mod sequential;
+mod stages;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +26,7 @@ use crate::base::core::Mono;
 use crate::base::model::RequestId;
 use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
-    Request, Route, Step, StepResult, Target, Usage, response_key,
+    Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
 };
 
 /// A queued request polls for capacity at least this often, because backoff expiry sends no notification.
@@ -41,11 +42,14 @@ pub(super) struct Proxy {
     body_permit: OwnedSemaphorePermit,
     accounting: Accounting,
     phase: Option<Phase>,
+    /// The current stage, and its start.
+    stage: Option<(StageKind, Instant)>,
     placement: Option<HeldPlacement>,
     kv: Option<HeldKv>,
     lease: Option<ActiveLease>,
-    /// The endpoint that generates the response, and the id of that attempt.
+    /// The endpoint that generates the response.
     responder: Option<Target>,
+    /// The id of the current attempt.
     attempt: String,
     /// The last error response from an engine. If all attempts fail, it is more useful to the client than the gateway's
     /// own error.
@@ -53,8 +57,12 @@ pub(super) struct Proxy {
     route: Route,
     /// No engine has reported the prompt's token usage yet.
     awaits_usage: bool,
+    /// The usage that the current leg reports has the prompt's cache hits.
+    has_cache_usage: bool,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
+    /// The tokens that the client has got, from all engines that served its stream.
+    pub(super) output_tokens: u64,
     is_broken: bool,
     is_over: bool,
 }
@@ -131,6 +139,7 @@ impl Proxy {
             body_permit,
             accounting,
             phase: None,
+            stage: None,
             placement: None,
             kv: None,
             lease: None,
@@ -139,7 +148,9 @@ impl Proxy {
             last_error: None,
             route: demand.route,
             awaits_usage: !demand.blocks.is_empty(),
+            has_cache_usage: false,
             needs_new_connection: false,
+            output_tokens: 0,
             is_broken: false,
             is_over: false,
         };
@@ -158,6 +169,7 @@ impl Proxy {
             };
             let attempt = Attempt { request, name: &attempt };
             self.release_earlier_attempt(&step);
+            self.begin_step(&step, attempt);
             let next = match step.clone() {
                 Step::Reject(rejection) => return Err(Unserved::Rejected(rejection)),
                 Step::Place { prefill, query } => {
@@ -174,10 +186,7 @@ impl Proxy {
                 Step::Wait(until) => self.wait(until, &mut changes).await,
             };
             let result = match next {
-                Next::Relay(started) => {
-                    self.attempt = attempt.name.to_owned();
-                    return Ok(started);
-                }
+                Next::Relay(started) => return Ok(started),
                 Next::ClientError(response) => {
                     self.gateway.cores.router.step(Input::Invalid(self.id));
                     return Err(Unserved::Invalid(response));
@@ -318,6 +327,7 @@ impl Proxy {
     /// Reports that the response has begun, and frees what only an attempt needs.
     fn begin_response(&mut self) {
         self.record_trace(self.gateway.cores.router.step(Input::FirstByte(self.id)));
+        self.set_stage(self.accounting.is_streamed().then_some(StageKind::Decode));
         (self.kv, self.last_error) = (None, None);
         drop(self.body_permit.split(self.body_permit.num_permits()));
     }
@@ -326,6 +336,9 @@ impl Proxy {
     pub(super) fn read_usage(&mut self, part: &[u8]) {
         if let Some(usage) = self.awaits_usage.then(|| Usage::find(self.route, part)).flatten() {
             self.awaits_usage = false;
+            if self.has_cache_usage {
+                self.record_cache_hits(usage);
+            }
             self.gateway.cores.router.step(Input::Usage(self.id, usage));
         }
     }
@@ -375,6 +388,11 @@ impl Proxy {
         }
         (self.placement, self.kv, self.lease) = (None, None, None);
         self.set_phase(None);
+        self.set_stage(None);
+        if self.output_tokens > 0 {
+            self.accounting.add_output_tokens(self.output_tokens);
+            self.gateway.cores.router.record_response(self.id, self.output_tokens);
+        }
         self.record_trace(self.gateway.cores.router.report(last_input));
     }
 }

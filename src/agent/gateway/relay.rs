@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
 use super::accounting::Ending;
+use super::output_tokens;
 use super::stream_start::{ABORTED, is_error_event, was_aborted};
 use super::upstream::{Breakage, Read, Upstream};
 
@@ -32,6 +33,8 @@ impl Relay {
         if was_aborted(data) {
             return Err(Breakage::new(Ending::EngineAborted, ABORTED));
         }
+        let proxy = &mut self.upstream.proxy;
+        proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data);
         if is_error_event(data) {
             self.end(&Breakage::new(Ending::EngineFailed, "the engine sent an error event"));
         } else if self.upstream.is_end_stream() || data.ends_with(b"data: [DONE]\n\n") {

@@ -20,9 +20,7 @@ use tokio::time::{Instant, timeout};
 use super::accounting::Ending;
 use super::stream_start::ABORTED;
 use super::upstream::{Breakage, Read, Upstream};
-use crate::cores::routing::{
-    Attempt, Input, Interruption, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict,
-};
+use crate::cores::routing::{Input, Interruption, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict};
 use crate::io::config::GatewayOptions;
 use continuation::Continuation;
 use migrate::WarmUp;
@@ -137,6 +135,7 @@ impl ResumableStream {
                 let data = frame.into_data().unwrap_or_default();
                 let mut events = Vec::with_capacity(data.len());
                 let result = self.transcript.relay(&data, &mut events);
+                self.upstream.proxy.output_tokens = self.transcript.output_tokens() as u64;
                 self.send(events);
                 self.account_memory();
                 result.map_err(breakage_of)
@@ -228,9 +227,9 @@ impl ResumableStream {
         let old = &self.upstream.proxy;
         let (request_id, from, to) = (old.attempt(), old.responder_name(), upstream.proxy.responder_name());
         tracing::info!(request_id, %from, %to, after_tokens = cut_tokens, why, "stream moved to another engine");
-        old.gateway.cores.metrics.gateway_moved(cause.label(), "moved");
-        old.end_attempt(format!("{}{cut_tokens} tokens: {why}", Attempt::MOVED));
+        old.record_moved(cause, cut_tokens, why);
         self.replace_upstream(upstream);
+        self.upstream.proxy.output_tokens = transcript.output_tokens() as u64;
         self.transcript = transcript;
         self.send(events);
         self.account_memory();

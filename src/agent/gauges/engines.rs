@@ -1,13 +1,15 @@
-//! The gauges of engines and ranks, and a log line when routing starts or stops avoiding a rank that is up.
+//! The gauges of engines and ranks, and a log line and an event when routing starts or stops avoiding a rank that is up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::actors::handles::Cores;
+use crate::agent::console::History;
 use crate::agent::engine::HostedEngines;
 use crate::agent::parts::Parts;
 use crate::base::model::NodeName;
+use crate::cores::console::Kind;
 use crate::cores::routing::{EngineView, RankView};
 use crate::engines::State;
 
@@ -39,7 +41,7 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
         let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
         cores.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
-    update_models(cores, interval);
+    update_models(parts, interval);
     let forgotten =
         cores.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
     let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
@@ -50,14 +52,20 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
             cores.metrics.dropped_many(queue, count - before);
         }
     }
-    log_changes(&engines, &mut previous.avoided);
+    report_changes(&parts.console.history, &engines, &mut previous.avoided);
 }
 
-fn update_models(cores: &Cores, interval: Duration) {
+fn update_models(parts: &Parts, interval: Duration) {
+    let cores = &parts.cores;
     let (waiting, demand, served) = cores.router.read(|fleet, _| {
         let demand = fleet.demand().map(|(model, role, engines)| (vec![model.to_owned(), role.to_string()], engines));
         (fleet.waiting_by_model(), Vec::from_iter(demand), fleet.served_models())
     });
+    for (model, count) in waiting.iter().filter(|(_, count)| **count > 0) {
+        parts
+            .gateway_log
+            .count_traffic(&cores.metrics, Some(model), |counts| counts.queued = counts.queued.max(*count));
+    }
     let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
     cores.metrics.replace("seam_gateway_model_waiting", waiting);
     cores.metrics.replace("seam_gateway_demand", demand);
@@ -79,7 +87,7 @@ fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[Engin
     }
 }
 
-fn log_changes(engines: &[EngineView], avoided: &mut Avoided) {
+fn report_changes(history: &History, engines: &[EngineView], avoided: &mut Avoided) {
     let before = std::mem::take(avoided);
     for (engine, view) in engines.iter().flat_map(|engine| engine.ranks.iter().map(|rank| (&engine.name, rank))) {
         let (rank, condition) = (view.rank, view.condition());
@@ -91,9 +99,11 @@ fn log_changes(engines: &[EngineView], avoided: &mut Avoided) {
                     %engine, rank, token_time_ms = view.token_time_ms,
                     "endpoint is {condition}; avoiding it"
                 );
+                history.record_shared(engine, Kind::Other, format!("{engine}: rank {rank} is {condition}"));
             }
         } else if view.state == State::Up && previous.is_some() {
             tracing::info!(%engine, rank, "endpoint gets requests again");
+            history.record_shared(engine, Kind::Other, format!("{engine}: rank {rank} has recovered"));
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::console::unknown::AssumedGbps;
 use crate::cores::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
+use crate::cores::nics::NicsByHost;
 
 /// The time for which a cached overview is reused.
 const CACHE_TTL: Duration = Duration::from_millis(200);
@@ -31,6 +32,10 @@ struct MeshBody {
     mesh: Overview,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     assumed_gbps: AssumedGbps,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    nics: NicsByHost,
+    /// The questions whose answers report nothing.
+    all_clear: Vec<String>,
 }
 
 impl Service {
@@ -67,11 +72,12 @@ impl Service {
         let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
         let mut results =
             BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
-        let (mut failures, mut assumed_gbps) = (BTreeMap::new(), AssumedGbps::new());
+        let (mut failures, mut assumed_gbps, mut nics) = (BTreeMap::new(), AssumedGbps::new(), NicsByHost::new());
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
                 Some(RpcResult::Response(host)) => {
-                    let HostReport { report, failures: failed, assumed_gbps: rails } = *host;
+                    let HostReport { report, failures: failed, assumed_gbps: rails, nics: own } = *host;
+                    nics.extend((!own.is_empty()).then(|| (member.node.clone(), own)));
                     failures.extend(failed.map(|failed| (member.node.clone(), failed)));
                     assumed_gbps.extend((!rails.is_empty()).then(|| (member.node.clone(), rails)));
                     Heard::Report(Box::new(report))
@@ -87,13 +93,15 @@ impl Service {
         let now_ms = cores.clock.now().wall_ms;
         let orders = OrderLine::all(&inner.parts.console.orders.shared(), now_ms);
         let history = inner.parts.console.history.shared();
-        let mut mesh = Overview::with_failures((inner.node.clone(), now_ms), members, &failures, orders, history);
+        let mut mesh =
+            Overview::with_failures((inner.node.clone(), now_ms), members, (&failures, &nics), orders, history);
         inner.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
         mesh.next_in_ms = super::millis(pace);
-        let json = serde_json::to_string(&MeshBody { mesh, assumed_gbps });
+        let all_clear = mesh.answers.iter().filter(|it| it.is_all_clear()).map(|it| it.question.clone()).collect();
+        let json = serde_json::to_string(&MeshBody { mesh, assumed_gbps, nics, all_clear });
         let json = json.map_err(|error| ServiceError::Conflict(error.to_string()))?;
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }

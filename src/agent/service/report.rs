@@ -9,6 +9,7 @@ use crate::base::api::{EngineLine, OverrideLine};
 use crate::base::model::{NodeName, RailName, Reason};
 use crate::cores::console::failures::Failures;
 use crate::cores::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
+use crate::cores::nics::Nic;
 use crate::cores::policy::explain::explain_candidate;
 use crate::engines::State;
 
@@ -25,9 +26,11 @@ pub(crate) struct HostReport {
     /// The gateway's recent request failures; `None` if this host has no gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) failures: Option<Failures>,
-    /// The rails without a configured bandwidth, and the default assumed for each.
+    /// The rails whose bandwidth is neither configured nor known from their device, and the default assumed for each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) assumed_gbps: BTreeMap<RailName, f64>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) nics: Vec<Nic>,
 }
 
 impl Service {
@@ -76,11 +79,14 @@ impl Service {
             }
         }
         let config = inner.config.borrow().clone();
+        let device_gbps = |name: &RailName| inner.parts.traffic.rails.get()?.get(name)?.device_gbps;
         let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
+        let unset = unset.filter(|rail| device_gbps(&rail.name).is_none());
         Ok(HostReport {
             report,
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
+            nics: inner.parts.nics.borrow().clone(),
         })
     }
 

@@ -37,7 +37,6 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
     let Ok(rpc) = serde_json::from_slice::<Rpc>(rpc) else { return };
     let has_gateway = inner.config.borrow().gateway.is_some();
     let (parts, cores, service) = (&inner.parts, &inner.cores, Service::new(inner.clone()));
-    let prefixes = |engine: &NodeName, rank| cores.router.read(|fleet, _| fleet.prefixes(engine, rank));
     match rpc {
         Rpc::Engine => stream_engine_reports(parts, responses).await,
         Rpc::Route(rpc) => _ = respond(&responses, &route(&service, rpc).await).await,
@@ -75,8 +74,8 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
         }
         Rpc::News if has_gateway => gateway::stream_updates(cores, responses).await,
         Rpc::News => _ = respond(&responses, &()).await,
-        Rpc::Cached { node } => _ = respond(&responses, &prefixes(&node, 0)).await,
-        Rpc::CachedOnRank { node, rank } => _ = respond(&responses, &prefixes(&node, rank)).await,
+        Rpc::Cached { node } => _ = respond(&responses, &cores.router.prefixes(&node, 0)).await,
+        Rpc::CachedOnRank { node, rank } => _ = respond(&responses, &cores.router.prefixes(&node, rank)).await,
         Rpc::Requests { names } => _ = respond(&responses, &parts.find_requests(&names)).await,
         // Boxed so that these rare RPCs do not enlarge the future of every RPC.
         Rpc::Report => {
@@ -97,6 +96,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             let changed = usize::from(inner.order_applier.accept(&order, left_ms).await);
             let _ = respond(&responses, &Ack { changed }).await;
         }
+        Rpc::Traffic(query) => _ = respond(&responses, &has_gateway.then(|| Box::new(inner.traffic(&query)))).await,
         Rpc::Orders => _ = respond(&responses, &parts.console.orders.shared()).await,
         Rpc::Evacuate { host } => {
             if has_gateway {

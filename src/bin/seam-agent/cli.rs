@@ -56,6 +56,9 @@ struct Cli {
     /// clients' prompts.
     #[arg(long)]
     allow_worker_changes: bool,
+    /// Record every routing choice in this directory, for `seamctl replay`. It holds no prompt text and no key.
+    #[arg(long, value_name = "DIR", overrides_with = "journal")]
+    journal: Option<String>,
     /// Set any configuration key, such as gateway.wait=10s; repeatable.
     #[arg(long, value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -167,6 +170,8 @@ impl Cli {
         let mut settings = self.router.settings(self.host);
         settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
+        // Quoted, so that a name such as 2026 or true stays a path.
+        settings.extend(self.journal.as_deref().map(|dir| format!("journal.dir={}", toml::Value::from(dir))));
         // `--set` comes last, so it overrides the keys that other flags imply.
         for setting in settings.iter().chain(&self.set) {
             source.set(setting).map_err(|problem| usage_error(format!("--set: {problem}")))?;

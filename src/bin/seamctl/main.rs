@@ -27,6 +27,7 @@ mod signals;
 mod simulate;
 mod table;
 mod timeline;
+mod traffic;
 
 use std::process::ExitCode;
 

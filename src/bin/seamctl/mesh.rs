@@ -14,7 +14,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::paint::printable;
 use crate::query::{Agent, QueryFlags};
 use crate::table::{count, or_dash, paragraph, span, table};
-use crate::{paint, signals};
+use crate::{paint, signals, traffic};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum hosts to list, those that are not ready first. `--json` has all of them.
@@ -50,15 +50,17 @@ async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str, json: 
 
 pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
     let Some(mesh) = get(&flags.agent.client()?, "/v1/mesh", flags.json).await? else { return Ok(()) };
-    print(&printable(&overview(&mesh)))
+    print(&printable(&overview(&mesh, "")))
 }
 
-/// Formats the overview. Sentences are not wrapped, so that `grep` finds each one; terminals wrap them anyway.
-fn overview(mesh: &Overview) -> String {
+/// Formats the overview, with `traffic` under its headline. Sentences are not wrapped, so that `grep` finds each one;
+/// terminals wrap them anyway.
+fn overview(mesh: &Overview, traffic: &str) -> String {
     let first = mesh.findings.iter().find(|finding| finding.text == mesh.headline);
     let mut text = format!("{}\n", mesh.headline);
     text.extend(first.and_then(|first| first.next.as_ref()).map(|next| format!("Next: {}\n", next.command())));
     text.push('\n');
+    text.push_str(traffic);
     text.extend(mesh.answers.iter().map(|one| format!("{} {}\n", one.question, one.answer)));
     let others = mesh.findings.iter().filter(|finding| Some(*finding) != first).map(|finding| {
         let next = finding.next.as_ref().filter(|_| finding.level != Level::Notice);
@@ -108,10 +110,14 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
                 "the agent stopped sending updates, so the output above is stale; try another member with --agent"
             )));
         };
-        let mesh: Overview = event.json().map_err(Failure::failed)?;
+        let mut mesh: Overview = event.json().map_err(Failure::failed)?;
+        mesh.answers.retain(|answer| !answer.is_all_clear());
+        // An agent of 0.2 has no such route.
+        let traffic = with_timeout(client.get("/v1/mesh/traffic?minutes=1")).await.ok();
+        let traffic = traffic.as_ref().map(traffic::text).unwrap_or_default();
         event_timeout = REQUEST_TIMEOUT.saturating_add(Duration::from_millis(mesh.next_in_ms));
         let head = format!("{} UTC, cut to fit the window; Ctrl-C to quit", clock(mesh.now_ms));
-        print(&screen(&format!("{head}\n{}", printable(&overview(&mesh)))))?;
+        print(&screen(&format!("{head}\n{}", printable(&overview(&mesh, &traffic)))))?;
     }
 }
 

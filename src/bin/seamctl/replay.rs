@@ -7,6 +7,7 @@ mod import;
 mod journal;
 mod price;
 mod progress;
+pub(crate) mod routing;
 mod whatif;
 
 use std::fs::File;
@@ -24,7 +25,7 @@ use crate::paint::colour;
 use crate::table::{count, numbers};
 use config::With;
 use files::Files;
-pub(crate) use journal::{OTHER_FORMATS, open as journals};
+pub(crate) use journal::{OTHER_FORMATS, find_segments, open as journals, open_beside};
 use progress::{Counted, Progress};
 
 /// The default for `--seed`.
@@ -50,6 +51,9 @@ pub(crate) struct Replay {
     /// table. Omitted keys have their defaults.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
+    /// Route a gateway's recorded requests with this key changed, such as gateway.policy=random; repeatable.
+    #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["explain", "at", "trace"])]
+    set: Vec<String>,
     /// The pools that baseline policies choose from: those that Seam admits, or all that are up (neither quarantined
     /// nor full) [default: admissible].
     #[arg(long, value_name = "WHICH", value_enum)]
@@ -64,7 +68,7 @@ pub(crate) struct Replay {
     #[arg(long)]
     json: bool,
     /// Replay the journals' inputs, and fail unless every output matches the recorded one.
-    #[arg(long, conflicts_with_all = ["policies", "profile", "config", "explain", "at", "trace", "rivals_see", "seed"])]
+    #[arg(long, conflicts_with_all = ["policies", "profile", "config", "set", "explain", "at", "trace", "rivals_see", "seed"])]
     verify: bool,
     /// Show this request's recorded decisions, and what would be decided instead.
     #[arg(long, value_name = "REQUEST")]
@@ -101,6 +105,7 @@ impl Replay {
         }
         let journals_only = [
             ("--verify", self.verify),
+            ("--set", !self.set.is_empty()),
             ("--explain", self.explain.is_some()),
             ("--at", self.at.is_some()),
             ("--trace", self.requests.trace().is_some()),

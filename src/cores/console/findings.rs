@@ -9,6 +9,7 @@ use super::refusals::{causes, grouped, is_refused_only_for_path_health};
 use super::text::{counted, names, since};
 use super::{Cell, Condition, Host, OrderRequest, Overview, Report};
 use crate::base::model::{Action, Blame, NodeName, Role, coded};
+use crate::cores::nics::{Nic, NicsByHost};
 
 /// Maximum number of findings in an overview.
 const MAX_FINDINGS: usize = 50;
@@ -65,11 +66,12 @@ impl<'a> Findings<'a> {
         mesh: &'a Overview,
         reports: &BTreeMap<&NodeName, &Report>,
         failures: &BTreeMap<NodeName, Failures>,
+        nics: &NicsByHost,
     ) -> Vec<(Subject, Finding)> {
         let mut found = Self { mesh, all: Vec::new() };
         found.admission(reports);
         found.failures(reports, failures);
-        found.paths(reports);
+        found.paths(reports, nics);
         mesh.hosts.iter().for_each(|host| found.host(host));
         found.agents(reports);
         found.all.sort_by_key(|(subject, finding)| (finding.level, *subject));
@@ -128,7 +130,7 @@ impl<'a> Findings<'a> {
 
     /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent (one that is
     /// short of CPU time) cannot measure latency, so only its lossy paths count.
-    fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
+    fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>, nics: &NicsByHost) {
         let mesh = self.mesh;
         let is_reachable = |node: &NodeName| {
             mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
@@ -152,6 +154,11 @@ impl<'a> Findings<'a> {
                 (_, true) => "loses traffic from all peers",
                 (_, false) => "is slow for everybody",
             };
+            if let Some(fault) = nics.get(node).and_then(|nics| self.nic_fault(node, likely_cause(nics)?)) {
+                let (level, advice) = self.drain(node, format!("{fault}, and the host {how}"));
+                self.add(level, Subject::Paths, "SeamNicFault", advice);
+                continue;
+            }
             let rails: BTreeSet<_> = cells.iter().map(|cell| cell.only_rail.as_ref()).collect();
             let rail = rails.first().copied().flatten().filter(|_| rails.len() == 1);
             let since = since(cells.iter().filter_map(|cell| cell.since_ms).min(), mesh.now_ms);
@@ -161,11 +168,32 @@ impl<'a> Findings<'a> {
             };
             self.add(level, Subject::Paths, "SeamNodeGfsHigh", advice);
         }
+        self.nics(nics, |node| blamed.keys().any(|(blamed, _)| *blamed == node));
         let is_reported =
             |source, to| [(source, Blame::Source), (to, Blame::Destination)].iter().any(|it| blamed.contains_key(it));
         let mut unattributed: Vec<_> = bad.iter().filter(|(source, cell)| !is_reported(*source, &cell.to)).collect();
         unattributed.sort_by_key(|(_, cell)| std::cmp::Reverse(cell.state));
         unattributed.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
+    }
+
+    /// Reports each faulty NIC, except those that a finding about their host's paths has named.
+    fn nics(&mut self, nics: &NicsByHost, is_blamed: impl Fn(&NodeName) -> bool) {
+        for (node, nics) in nics {
+            let named = likely_cause(nics).filter(|_| is_blamed(node));
+            for text in nics
+                .iter()
+                .filter(|nic| Some(*nic) != named)
+                .filter_map(|nic| self.nic_fault(node, nic))
+                .collect::<Vec<_>>()
+            {
+                let advice = (format!("{text}: check its cable, switch port and slot"), None);
+                self.add(Level::Warning, Subject::Paths, "SeamNicFault", advice);
+            }
+        }
+    }
+
+    fn nic_fault(&self, node: &NodeName, nic: &Nic) -> Option<String> {
+        Some(format!("{} on {node} {}{}", nic.name, nic.fault.as_ref()?, since(nic.since_ms, self.mesh.now_ms)))
     }
 
     fn path(&mut self, source: &NodeName, cell: &Cell) {
@@ -277,4 +305,10 @@ impl<'a> Findings<'a> {
             self.add(Level::Notice, Subject::Other, "", (text, None));
         }
     }
+}
+
+/// The first faulty NIC that may carry KV caches. On a host with RDMA ports, the other devices do not.
+fn likely_cause(nics: &[Nic]) -> Option<&Nic> {
+    let has_rdma = nics.iter().any(|nic| nic.rdma_layer.is_some());
+    nics.iter().find(|nic| nic.fault.is_some() && nic.rdma_layer.is_some() == has_rdma)
 }

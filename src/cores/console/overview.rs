@@ -10,6 +10,7 @@ use super::text::{clock, counted, names};
 use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Role};
+use crate::cores::nics::NicsByHost;
 
 /// Maximum number of path events in the history, and separately of all other events.
 const MAX_SHOWN: usize = 1_000;
@@ -17,6 +18,15 @@ const MAX_SHOWN: usize = 1_000;
 const NEWEST: usize = 4;
 /// Milliseconds for which a member that went down stays listed.
 const GONE_FOR_MS: u64 = 600_000;
+// The starts of the answers that report no problem.
+const NO_BAD_PATH: &str = "none of";
+const NOT_SEAM: &str = "no: path scoring is not keeping requests from hosts with capacity";
+const ADMITTED: &str = "requests are admitted:";
+const NO_DRAIN: &str = "none: no drain would help";
+const NO_CHANGE: &str = "nothing in the last hour";
+// The caveats with which such an answer still has something to say.
+const NO_REPORT: &str = "no report from";
+const NO_RESPONSE: &str = "with a host that does not answer or is frozen";
 
 /// The result of asking a member for its report.
 #[derive(Clone, Debug, PartialEq)]
@@ -86,6 +96,15 @@ pub struct Answer {
     pub answer: String,
 }
 
+impl Answer {
+    /// Whether the answer only says that nothing is wrong, or that nothing has changed.
+    #[must_use]
+    pub fn is_all_clear(&self) -> bool {
+        [NO_BAD_PATH, NOT_SEAM, ADMITTED, NO_DRAIN, NO_CHANGE].iter().any(|start| self.answer.starts_with(start))
+            && ![NO_REPORT, NO_RESPONSE].iter().any(|caveat| self.answer.contains(caveat))
+    }
+}
+
 impl Overview {
     /// Builds the overview from the members' reports, the orders in effect and the local history. `asked` is the name
     /// of the agent that queried the members, and its current time.
@@ -96,14 +115,14 @@ impl Overview {
         orders: Vec<OrderLine>,
         history: Vec<Happening>,
     ) -> Self {
-        Self::with_failures(asked, members, &BTreeMap::new(), orders, history)
+        Self::with_failures(asked, members, (&BTreeMap::new(), &NicsByHost::new()), orders, history)
     }
 
-    /// As [`of`](Self::of), with the failed requests that gateways have reported.
+    /// As [`of`](Self::of), with the failed requests that gateways have reported, and the hosts' NICs.
     pub(crate) fn with_failures(
         (by, now_ms): (NodeName, u64),
         mut members: Vec<(MemberLine, Heard)>,
-        failures: &BTreeMap<NodeName, Failures>,
+        (failures, nics): (&BTreeMap<NodeName, Failures>, &NicsByHost),
         mut orders: Vec<OrderLine>,
         mut history: Vec<Happening>,
     ) -> Self {
@@ -149,7 +168,7 @@ impl Overview {
             history,
         };
         let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
-        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures);
+        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures, nics);
         mesh.answers = mesh.answers(&findings);
         mesh.findings = findings.into_iter().map(|(_, finding)| finding).collect();
         mesh.headline = mesh.headline();
@@ -189,7 +208,7 @@ impl Overview {
     fn missing_reports_note(&self) -> String {
         let silent = self.hosts.iter().filter(|host| host.condition == Condition::Unanswered).map(|host| &host.node);
         let hosts = names(silent.chain(&self.older));
-        if hosts.is_empty() { hosts } else { format!("; no report from: {hosts}") }
+        if hosts.is_empty() { hosts } else { format!("; {NO_REPORT}: {hosts}") }
     }
 
     fn answers(&self, findings: &[(Subject, Finding)]) -> Vec<Answer> {
@@ -211,15 +230,12 @@ impl Overview {
             let took = route_us
                 .checked_div(routes)
                 .map(|us| format!(", and routing a request takes {:.1} ms", us as f64 / 1e3));
-            format!(
-                "no: path scoring is not keeping requests from hosts with capacity{}{caveat}",
-                took.unwrap_or_default()
-            )
+            format!("{NOT_SEAM}{}{caveat}", took.unwrap_or_default())
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
         let admitted = first(&|subject, _| subject <= Subject::Admission).unwrap_or_else(|| {
-            format!("requests are admitted: {taking} of {all} decode hosts accept requests, and {decided}{caveat}")
+            format!("{ADMITTED} {taking} of {all} decode hosts accept requests, and {decided}{caveat}")
         });
         let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
         [
@@ -229,7 +245,7 @@ impl Overview {
             ),
             ("Is Seam the problem?", seam),
             ("Why is nothing admitted?", admitted),
-            ("Which host do I drain?", drain.unwrap_or_else(|| format!("none: no drain would help{caveat}"))),
+            ("Which host do I drain?", drain.unwrap_or_else(|| format!("{NO_DRAIN}{caveat}"))),
             ("What changed?", self.changes()),
         ]
         .map(|(question, answer)| Answer { question: question.to_owned(), answer })
@@ -244,8 +260,8 @@ impl Overview {
         };
         let out = some(|cell| cell.taken_out, "taken out");
         let doubted = some(|cell| !cell.taken_out && cell.doubt.is_some(), "unproven or stale");
-        let away = some(Cell::is_bad, "with a host that does not answer or is frozen");
-        format!("none of {}{out}{doubted}{away}", counted(cells().count() as u64, "host pair"))
+        let away = some(Cell::is_bad, NO_RESPONSE);
+        format!("{NO_BAD_PATH} {}{out}{doubted}{away}", counted(cells().count() as u64, "host pair"))
     }
 
     fn changes(&self) -> String {
@@ -256,7 +272,7 @@ impl Overview {
             format!("{}, the last at {}", counted(paths.len() as u64, "path state change"), clock(last.ts))
         });
         let parts: Vec<String> = newest.chain(more).chain(paths).collect();
-        if parts.is_empty() { "nothing in the last hour".to_owned() } else { parts.join("; ") }
+        if parts.is_empty() { NO_CHANGE.to_owned() } else { parts.join("; ") }
     }
 }
 

@@ -58,6 +58,37 @@ fn a_healthy_mesh_reports_its_request_rate() {
     let mesh = mesh([("p0", json!({"traffic": {"requests": 400}})), ("d0", json!({"traffic": {"requests": 12}}))]);
     assert_eq!((mesh.headline.as_str(), &mesh.findings[..]), ("all well: 412 requests a minute, 0 retried", &[][..]));
     assert!(answer(&mesh, "Is Seam").starts_with("no: ") && answer(&mesh, "Which host").starts_with("none"));
+    assert!(mesh.answers.iter().all(Answer::is_all_clear), "{:?}", mesh.answers);
+}
+
+#[test]
+fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management() {
+    let findings = |faulty: &str| {
+        let nic = |name: &str, rdma_layer: Option<&str>| {
+            let fault = (name == faulty).then_some("flaps");
+            json!({"name": name, "rdma_layer": rdma_layer, "fault": fault, "since_ms": A_MINUTE_AGO})
+        };
+        let nics =
+            serde_json::from_value(json!({"d1": [nic("eno1", None), nic("mlx5_0", Some("InfiniBand"))]})).unwrap();
+        let gray = gray("d1", "destination");
+        let members = [("p0", gray.clone()), ("p1", gray), ("d0", json!({})), ("d1", json!({}))];
+        let (members, more) = (members.map(|(name, report)| member(name, report)).into(), (&Default::default(), &nics));
+        let mesh = Overview::with_failures((node("p0"), NOW_MS), members, more, Vec::new(), Vec::new());
+        assert_eq!(mesh.answers.iter().filter(|answer| !answer.is_all_clear()).count(), 2);
+        Vec::from_iter(mesh.findings.into_iter().map(|finding| finding.text))
+    };
+    assert_eq!(findings("mlx5_0"), ["mlx5_0 on d1 flaps since 18:09, and the host is slow for everybody: drain it"]);
+    let apart = [
+        "d1 is slow for everybody since 18:09: drain it",
+        "eno1 on d1 flaps since 18:09: check its cable, switch port and slot",
+    ];
+    assert_eq!(findings("eno1"), apart);
+}
+
+#[test]
+fn an_answer_is_not_all_clear_while_a_report_is_missing() {
+    let mesh = mesh([("p0", json!({})), ("d0", json!({})), ("d1", Value::Null)]);
+    assert_eq!(mesh.answers.iter().filter(|answer| answer.is_all_clear()).count(), 1, "{:?}", mesh.answers);
 }
 
 #[test]
@@ -95,7 +126,13 @@ fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
     };
     let failures = [(node("d0"), failures(900, "earlier")), (node("p0"), failures(10, "later"))].into();
     let members = vec![member("p0", json!({"traffic": {"requests": 5, "failed": 2}})), member("d0", json!({}))];
-    let both = Overview::with_failures((node("p0"), NOW_MS), members, &failures, Vec::new(), Vec::new());
+    let both = Overview::with_failures(
+        (node("p0"), NOW_MS),
+        members,
+        (&failures, &Default::default()),
+        Vec::new(),
+        Vec::new(),
+    );
     let text =
         "4 of 10 requests failed in the last minute at d0, p0; last error: 502, timeout; run: seamctl explain later";
     assert_eq!((both.headline.as_str(), both.findings[0].level), (text, Level::Critical));

@@ -88,6 +88,12 @@ impl Demand {
         (prefix::tokens_of(count) * self.tokens / self.block_tokens.max(1)).min(self.tokens)
     }
 
+    /// The hash of the shortest prefix that has at least `block_tokens`; `None` if the prompt's blocks have fewer.
+    pub(crate) fn prefix_hash(&self, block_tokens: u64) -> Option<u64> {
+        let mut blocks = (1..).zip(self.blocks.iter());
+        blocks.find(|(count, _)| prefix::tokens_of(*count) >= block_tokens).map(|(_, hash)| *hash)
+    }
+
     /// Converts a count of prompt tokens to the unit of the prefix index, which estimates tokens from text length. At
     /// least 1.
     #[inline]

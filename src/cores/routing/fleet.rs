@@ -142,6 +142,10 @@ impl Fleet {
         self.slowness.thresholds = thresholds;
     }
 
+    pub(super) fn thresholds(&self) -> &Thresholds {
+        &self.slowness.thresholds
+    }
+
     fn position(&self, id: EngineId) -> Option<usize> {
         self.engines.binary_search_by_key(&id, |engine| engine.id).ok()
     }

@@ -73,11 +73,25 @@ pub(super) struct PrefixIndex {
     tokens: u64,
 }
 
+/// Stored without its field names, because uses are most of a router's snapshot.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[serde(from = "[u64; 3]", into = "[u64; 3]")]
 struct Use {
     number: u64,
     block: u64,
     tokens: u64,
+}
+
+impl From<[u64; 3]> for Use {
+    fn from([number, block, tokens]: [u64; 3]) -> Self {
+        Self { number, block, tokens }
+    }
+}
+
+impl From<Use> for [u64; 3] {
+    fn from(Use { number, block, tokens }: Use) -> Self {
+        [number, block, tokens]
+    }
 }
 
 impl PrefixIndex {

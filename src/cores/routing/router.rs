@@ -167,6 +167,16 @@ impl Router {
         &self.rules
     }
 
+    pub(crate) fn thresholds(&self) -> &Thresholds {
+        self.fleet.thresholds()
+    }
+
+    /// As [`Input::Configure`], without advancing time.
+    pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
+        self.rules = rules;
+        self.fleet.set_thresholds(thresholds);
+    }
+
     /// Whether some request would be routed, now or after waiting for capacity.
     pub(crate) fn is_ready(&self) -> bool {
         self.fleet.can_serve(self.rules.local)
@@ -214,10 +224,7 @@ impl Core for Router {
         }
         match input {
             Input::Tick => fleet.sample_demand(now),
-            Input::Configure(rules, thresholds) => {
-                self.rules = rules;
-                fleet.set_thresholds(*thresholds);
-            }
+            Input::Configure(rules, thresholds) => self.configure(rules, *thresholds),
             Input::Status(update) => fleet.update(now, *update),
             Input::EngineRemoved(name) => fleet.remove_direct(&name),
             Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),

@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 18] = [
+pub(super) const ADDED_KEYS: [&str; 19] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -18,6 +18,7 @@ pub(super) const ADDED_KEYS: [&str; 18] = [
     "gateway.idle_timeout",
     "gateway.tls",
     "gateway.discovery",
+    "nics",
     "tls.secret_file",
     "tls.renew_every",
 ];

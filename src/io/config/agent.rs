@@ -8,6 +8,7 @@ use serde::Deserialize;
 use super::added_keys::ADDED_KEYS;
 use super::engines::derived_name;
 use super::gateway::GatewayOptions;
+use super::nics::NicsConfig;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
 use super::units::Span;
@@ -24,6 +25,7 @@ struct Added {
     gateway: GatewayOptions,
     decode: SessionLimit,
     tls: TlsOptions,
+    nics: NicsConfig,
 }
 
 #[derive(Default, Deserialize)]
@@ -39,6 +41,7 @@ pub struct AgentConfig {
     pub(crate) engines: Vec<EngineEntry>,
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
+    pub(crate) nics: NicsConfig,
     /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
     pub(super) env_secrets: Option<Secrets>,
     /// `decode.max_sessions`, if the text sets it.
@@ -50,6 +53,8 @@ pub struct AgentConfig {
     pub(crate) has_pool: bool,
     /// The rails whose `bandwidth_gbps` is set. The others have a default that may not match their network.
     pub(crate) rails_with_bandwidth: Vec<RailName>,
+    /// Whether `[[rails]]` is set. If it is not, an agent beside an engine has one rail, on the mesh's address.
+    pub(crate) has_listed_rails: bool,
     /// Whether `base.engine` is only a placeholder for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
     /// Settings that were dropped or ignored, with the reasons.
@@ -74,11 +79,13 @@ impl From<Config> for AgentConfig {
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
             has_pool: true,
+            has_listed_rails: true,
             rails_with_bandwidth: base.rails.iter().map(|rail| rail.name.clone()).collect(),
             base,
             engines: Vec::new(),
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
+            nics: NicsConfig::default(),
             env_secrets: None,
             has_implied_engine: false,
             warnings: Vec::new(),
@@ -117,7 +124,7 @@ impl AgentConfig {
     pub(super) fn parse(text: &str, origin: &str, env_secrets: Option<&Secrets>) -> Result<Self, ConfigError> {
         let added = reader::read::<Added>(text, origin);
         let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
-        let (Added { engines, gateway, decode, tls }, mut document) =
+        let (Added { engines, gateway, decode, tls, nics }, mut document) =
             match (added, reader::read_without(text, origin, skipped)) {
                 (Ok(added), Ok(base)) => (added.value, base),
                 (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
@@ -136,11 +143,13 @@ impl AgentConfig {
             engines,
             gateway_options: gateway,
             tls_options: tls,
+            nics,
             env_secrets,
             warnings,
             max_sessions: decode.max_sessions,
             has_split_threshold: document.has_key("gateway.local_below_tokens"),
             has_pool: document.has_key("decode.pool"),
+            has_listed_rails: document.has_key("rails"),
             rails_with_bandwidth: rails_with_bandwidth(text),
             has_implied_engine,
             ..base.into()
@@ -186,6 +195,7 @@ impl AgentConfig {
         let has_added_keys = !self.engines.is_empty()
             || self.gateway_options != GatewayOptions::default()
             || self.tls_options != TlsOptions::default()
+            || self.nics != NicsConfig::default()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost || (self.base.decode.is_some() && !self.has_pool);
         if !has_added_keys && !has_unset_keys {
@@ -207,6 +217,9 @@ impl AgentConfig {
             }
             if let Some(toml::Value::Table(tls)) = table.get_mut("tls") {
                 tls.extend(toml::Table::try_from(&self.tls_options).ok()?);
+            }
+            if self.nics != NicsConfig::default() {
+                table.insert("nics".to_owned(), toml::Value::try_from(&self.nics).ok()?);
             }
             if let Some(toml::Value::Table(decode)) = table.get_mut("decode").filter(|_| !self.has_pool) {
                 decode.remove("pool");
@@ -329,6 +342,7 @@ impl AgentConfig {
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
             self.max_sessions = new.max_sessions;
         }
+        self.nics.clone_from(&new.nics);
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
     }
 

@@ -43,7 +43,11 @@ pub fn list(dir: &Path) -> io::Result<Vec<Segment>> {
 /// Parses a segment's file name, or returns `None` if it is not one.
 #[must_use]
 pub fn named(path: PathBuf) -> Option<Segment> {
-    if path.extension()? != EXTENSION {
+    parse_name(path, EXTENSION)
+}
+
+pub(super) fn parse_name(path: PathBuf, extension: &str) -> Option<Segment> {
+    if path.extension()? != extension {
         return None;
     }
     let (rest, number) = path.file_stem()?.to_str()?.rsplit_once('-')?;

@@ -5,6 +5,7 @@ use std::io::Read;
 use super::format1::{self, Format1};
 use super::frame::{FORMAT_1, Frames, read_prologue};
 use super::pack::Unpacker;
+use super::routing::RoutingEntry;
 use super::stored::Decoder;
 use super::{Damage, Entry, Header, JournalError, Skipped};
 use crate::base::codec::{self, Blob, CodecError};
@@ -89,6 +90,17 @@ impl<R: Read> Reader<R> {
         };
         self.ended = !matches!(skipped, Ok(Some(_)));
         skipped
+    }
+
+    /// As [`next_entry`](Self::next_entry), for a routing log. Do not call it again after an error.
+    pub(crate) fn next_routing(&mut self) -> Result<Option<RoutingEntry>, Damage> {
+        let at = self.at();
+        let bytes = match &mut self.entries {
+            Entries::Format1(entries) => entries.next()?,
+            Entries::Packed(unpacker) => unpacker.next()?.map(|(head, _)| head),
+        };
+        let entry = bytes.map(|bytes| codec::decode_named_erased("routing entry", bytes));
+        entry.transpose().map_err(|source| Damage::Entry { at, source })
     }
 
     /// Data skipped so far because a later version wrote it.

@@ -4,6 +4,7 @@ use std::io::{self, Write};
 
 use super::frame::{write_entry, write_prologue};
 use super::pack::Packer;
+use super::routing::RoutingEntry;
 use super::{Entry, Header, stored};
 use crate::base::codec;
 use crate::cores::policy::Costs;
@@ -57,13 +58,25 @@ impl<W: Write> Writer<W> {
             _ => self.packer.append(&mut self.out, &self.bytes)?,
         };
         self.written += written as u64;
-        let bytes = self.packer.appended() - before;
+        self.shrink_buffers();
+        Ok(self.packer.appended() - before)
+    }
+
+    /// As [`append`](Self::append), for a routing log.
+    pub(crate) fn append_routing(&mut self, entry: &RoutingEntry) -> io::Result<()> {
+        self.bytes.clear();
+        codec::append_named("routing entry", entry, &mut self.bytes).map_err(io::Error::other)?;
+        self.written += self.packer.append(&mut self.out, &self.bytes)? as u64;
+        self.shrink_buffers();
+        Ok(())
+    }
+
+    fn shrink_buffers(&mut self) {
         for buffer in [&mut self.bytes, &mut self.pieces] {
             if buffer.capacity() > MAX_KEPT_BUFFER {
                 *buffer = Vec::new();
             }
         }
-        Ok(bytes)
     }
 
     /// Writes all appended entries to `out`.

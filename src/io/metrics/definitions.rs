@@ -45,6 +45,10 @@ const TRANSFER_BUCKETS: &[f64] =
 pub(super) const RESPONSE_BUCKETS: &[f64] =
     &[0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 25.0, 60.0, 120.0, 300.0];
 
+/// Buckets for the time between two tokens.
+pub(super) const TOKEN_BUCKETS: &[f64] =
+    &[0.005, 0.01, 0.015, 0.02, 0.03, 0.04, 0.05, 0.075, 0.1, 0.15, 0.25, 0.5, 1.0];
+
 const PATH: &[&str] = &["peer", "pool", "rail", "backend"];
 
 /// Every metric of an agent.
@@ -153,6 +157,7 @@ pub const DEFINITIONS: &[Definition] = &[
         &["rail", "counter"],
         "Errors of a rail's RDMA device and port since the agent started, by the name of the kernel counter or device event.",
     ),
+    gauge("seam_nic_fault", None, &["nic"], "1 while a NIC of this host is down, slow, flapping or lossy, else 0."),
     counter("seam_samples_discarded_total", None, &["reason"], "Samples discarded, by reason."),
     gauge("seam_members", None, &["state"], "Members of the mesh by state."),
     counter("seam_gossip_bytes_total", Some(Unit::Bytes), &["direction", "kind"], "Bytes of mesh traffic."),
@@ -266,6 +271,30 @@ pub const DEFINITIONS: &[Definition] = &[
         &["model"],
         RESPONSE_BUCKETS,
         "Time from the arrival of a request for a known model to the first byte of a successful response.",
+    ),
+    histogram(
+        "seam_gateway_model_per_token_seconds",
+        &["model"],
+        TOKEN_BUCKETS,
+        "Mean time between the output tokens of each stream of a known model.",
+    ),
+    counter(
+        "seam_gateway_model_errors_total",
+        None,
+        &["model"],
+        "Requests for each known model that got a 5xx status or whose stream broke.",
+    ),
+    counter(
+        "seam_gateway_model_prompt_tokens_total",
+        None,
+        &["model"],
+        "Prompt tokens of the successful requests for each known model.",
+    ),
+    counter(
+        "seam_gateway_model_cached_tokens_total",
+        None,
+        &["model"],
+        "Those prompt tokens that were cached, by the engine's count or else by the gateway's estimate.",
     ),
     gauge("seam_gateway_model_waiting", None, &["model"], "Requests for each model that wait in the gateway's queue."),
     gauge(

@@ -6,11 +6,18 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use super::definitions::RESPONSE_BUCKETS;
+use super::definitions::{RESPONSE_BUCKETS, TOKEN_BUCKETS};
 use super::{DEFINITIONS, Metrics};
 
 const REQUESTS: &str = "seam_gateway_model_requests_total";
 const FIRST_TOKEN: &str = "seam_gateway_model_first_token_seconds";
+const PER_TOKEN: &str = "seam_gateway_model_per_token_seconds";
+/// The names of [`Series::totals`].
+const TOTALS: [&str; 3] = [
+    "seam_gateway_model_errors_total",
+    "seam_gateway_model_prompt_tokens_total",
+    "seam_gateway_model_cached_tokens_total",
+];
 /// Maximum number of models with their own series.
 const MAX_MODELS: usize = 1_000;
 /// The time for which a removed model's series outlive its last request, so that they are still scraped.
@@ -22,34 +29,81 @@ pub(super) struct Models(Mutex<BTreeMap<String, Series>>);
 #[derive(Default)]
 struct Series {
     by_status: BTreeMap<u16, u64>,
-    /// Time-to-first-token counts per bucket, not cumulative. The last bucket is `+Inf`.
-    first_tokens: [u64; RESPONSE_BUCKETS.len() + 1],
-    first_token_seconds: f64,
+    first_token: Histogram<{ RESPONSE_BUCKETS.len() + 1 }>,
+    per_token: Histogram<{ TOKEN_BUCKETS.len() + 1 }>,
+    /// Failed requests, prompt tokens and cached tokens.
+    totals: [u64; TOTALS.len()],
     /// The time for which the model has had neither an engine nor a request.
     unused: Duration,
 }
 
-impl Series {
-    fn record(&mut self, status: u16, first_token: Option<Duration>) {
-        *self.by_status.entry(status).or_default() += 1;
-        self.unused = Duration::ZERO;
-        if let Some(seconds) = first_token.map(|elapsed| elapsed.as_secs_f64())
-            && let Some(count) = self.first_tokens.get_mut(RESPONSE_BUCKETS.partition_point(|bound| *bound < seconds))
-        {
+struct Histogram<const N: usize> {
+    /// The count of each bucket, not cumulative. The last bucket is `+Inf`.
+    counts: [u64; N],
+    seconds: f64,
+}
+
+impl<const N: usize> Default for Histogram<N> {
+    fn default() -> Self {
+        Self { counts: [0; N], seconds: 0.0 }
+    }
+}
+
+impl<const N: usize> Histogram<N> {
+    fn record(&mut self, bounds: &[f64], seconds: f64) {
+        if let Some(count) = self.counts.get_mut(bounds.partition_point(|bound| *bound < seconds)) {
             *count += 1;
-            self.first_token_seconds += seconds;
+            self.seconds += seconds;
         }
+    }
+
+    fn render(&self, text: &mut String, (name, bounds): (&str, &[f64]), model: &str) {
+        let mut count = 0;
+        for (bound, in_bucket) in bounds.iter().map(f64::to_string).chain(["+Inf".to_owned()]).zip(self.counts) {
+            count += in_bucket;
+            let _ = writeln!(text, "{name}_bucket{{model=\"{model}\",le=\"{bound}\"}} {count}");
+        }
+        let _ = writeln!(text, "{name}_sum{{model=\"{model}\"}} {}", self.seconds);
+        let _ = writeln!(text, "{name}_count{{model=\"{model}\"}} {count}");
     }
 }
 
 impl Metrics {
     /// Counts a response for a known model. `first_token` is the time to its first byte, if it is a success.
     pub(crate) fn count_model_response(&self, model: &str, status: u16, first_token: Option<Duration>) {
+        self.change_model(model, |series| {
+            *series.by_status.entry(status).or_default() += 1;
+            if let Some(elapsed) = first_token {
+                series.first_token.record(RESPONSE_BUCKETS, elapsed.as_secs_f64());
+            }
+        });
+    }
+
+    /// Counts the end of a request for a known model, with its prompt tokens and those that were cached.
+    pub(crate) fn count_model_ending(
+        &self,
+        model: &str,
+        is_failed: bool,
+        tokens: (u64, u64),
+        per_token_ms: Option<f64>,
+    ) {
+        self.change_model(model, |series| {
+            for (total, more) in series.totals.iter_mut().zip([is_failed.into(), tokens.0, tokens.1]) {
+                *total += more;
+            }
+            if let Some(ms) = per_token_ms {
+                series.per_token.record(TOKEN_BUCKETS, ms / 1e3);
+            }
+        });
+    }
+
+    fn change_model(&self, model: &str, change: impl FnOnce(&mut Series)) {
         let mut models = self.models.lock();
         if let Some(series) = models.get_mut(model) {
-            series.record(status, first_token);
+            series.unused = Duration::ZERO;
+            change(series);
         } else if models.len() < MAX_MODELS {
-            models.entry(model.to_owned()).or_default().record(status, first_token);
+            change(models.entry(model.to_owned()).or_default());
         } else {
             self.dropped("metrics");
         }
@@ -79,16 +133,20 @@ impl Models {
         }
         text.push('\n');
         describe(text, FIRST_TOKEN, "histogram");
-        for (model, series) in models.iter().map(|(model, series)| (escape(model), series)) {
-            let (bounds, mut count) = (RESPONSE_BUCKETS.iter().map(f64::to_string).chain(["+Inf".to_owned()]), 0);
-            for (bound, in_bucket) in bounds.zip(series.first_tokens) {
-                count += in_bucket;
-                let _ = writeln!(text, "{FIRST_TOKEN}_bucket{{model=\"{model}\",le=\"{bound}\"}} {count}");
-            }
-            let _ = writeln!(text, "{FIRST_TOKEN}_sum{{model=\"{model}\"}} {}", series.first_token_seconds);
-            let _ = writeln!(text, "{FIRST_TOKEN}_count{{model=\"{model}\"}} {count}");
-        }
+        models
+            .iter()
+            .for_each(|(model, it)| it.first_token.render(text, (FIRST_TOKEN, RESPONSE_BUCKETS), &escape(model)));
         text.push('\n');
+        describe(text, PER_TOKEN, "histogram");
+        models.iter().for_each(|(model, it)| it.per_token.render(text, (PER_TOKEN, TOKEN_BUCKETS), &escape(model)));
+        text.push('\n');
+        for (index, name) in TOTALS.iter().enumerate() {
+            describe(text, name, "counter");
+            for (model, total) in models.iter().filter_map(|(model, it)| Some((escape(model), it.totals.get(index)?))) {
+                let _ = writeln!(text, "{name}{{model=\"{model}\"}} {total}");
+            }
+            text.push('\n');
+        }
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Series>> {

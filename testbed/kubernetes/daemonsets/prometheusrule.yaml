@@ -149,6 +149,13 @@ spec:
           annotations:
             summary: "{{ $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
             runbook: docs/operations.md#seamnodegfshigh
+        - alert: SeamNicFault
+          expr: max by (cluster, namespace, node, nic) (seam_nic_fault) > 0
+          for: 1m
+          labels: {severity: warning}
+          annotations:
+            summary: "{{ $labels.nic }} on {{ $labels.node }} is down, slow, flapping or lossy"
+            runbook: docs/operations.md#seamnicfault
         - alert: SeamHeadroomNearlyGone
           # A pool without hosts has no series; count it as 0.
           expr: >-

@@ -15,6 +15,12 @@ def news(by, counter):
             f"or increase({counter}[1m]))")
 
 
+def percentiles(histogram):
+    """Returns the queries for each model's p50 and p99."""
+    return [(f"histogram_quantile(0.{share}, sum by (model, le) (rate({histogram}_bucket[1m])))", f"{{{{model}}}} p{share}")
+            for share in (50, 99)]
+
+
 NO_GATEWAY = "no gateway"
 
 ROWS = [
@@ -30,25 +36,33 @@ ROWS = [
         ("table", "Version and profile by host", [("sum by (node, version, profile) (seam_build_info)", "")], {}),
     ]),
     ("Do clients of the gateway get responses?", [
+        # These six are the console's charts, under the same names.
+        ("timeseries", "Requests per second",
+         [("sum by (model, code) (rate(seam_gateway_model_requests_total[1m]))", "{{model}} {{code}}")],
+         {"unit": "reqps", "none": NO_GATEWAY}),
+        ("timeseries", "Errors per second", [("sum by (model) (rate(seam_gateway_model_errors_total[1m]))", "{{model}}")],
+         {"unit": "reqps", "none": NO_GATEWAY}),
+        ("timeseries", "Time to first token", percentiles("seam_gateway_model_first_token_seconds"),
+         {"unit": "s", "none": NO_GATEWAY}),
+        ("timeseries", "Time per token", percentiles("seam_gateway_model_per_token_seconds"),
+         {"unit": "s", "none": NO_GATEWAY}),
+        ("timeseries", "Cache hits",
+         [(("sum by (model) (rate(seam_gateway_model_cached_tokens_total[1m])) "
+            "/ sum by (model) (rate(seam_gateway_model_prompt_tokens_total[1m]))"), "{{model}}")],
+         {"unit": "percentunit", "max": 1, "none": NO_GATEWAY}),
+        ("timeseries", "Queued requests", [("sum by (model) (seam_gateway_model_waiting)", "{{model}}")],
+         {"none": NO_GATEWAY}),
         ("timeseries", "Requests by status", [("seam:gateway_requests:rate1m", "{{workload}} {{code}}")],
          {"unit": "reqps", "none": NO_GATEWAY}),
         ("timeseries", "Requests by serving mode and reason for not splitting",
          [("sum by (way, why) (rate(seam_gateway_requests_total[1m]))", "{{way}} {{why}}")],
          {"unit": "reqps", "none": NO_GATEWAY}),
-        ("timeseries", "Time to first byte by class, p99",
+        ("timeseries", "Time to first token by class, p99",
          [("histogram_quantile(0.99, sum by (workload, le) (rate(seam_gateway_first_token_seconds_bucket[1m])))", "{{workload}}")],
          {"unit": "s", "none": NO_GATEWAY}),
         ("timeseries", "Request duration by class, p99",
          [("histogram_quantile(0.99, sum by (workload, le) (rate(seam_gateway_seconds_bucket[1m])))", "{{workload}}")],
          {"unit": "s", "none": NO_GATEWAY}),
-        ("timeseries", "Requests by model and status",
-         [("sum by (model, code) (rate(seam_gateway_model_requests_total[1m]))", "{{model}} {{code}}")],
-         {"unit": "reqps", "none": NO_GATEWAY}),
-        ("timeseries", "Time to first byte by model, p99",
-         [("histogram_quantile(0.99, sum by (model, le) (rate(seam_gateway_model_first_token_seconds_bucket[1m])))", "{{model}}")],
-         {"unit": "s", "none": NO_GATEWAY}),
-        ("timeseries", "Queued requests by model", [("sum by (model) (seam_gateway_model_waiting)", "{{model}}")],
-         {"none": NO_GATEWAY}),
         ("timeseries", "Demand, in engines", [("max by (model, role) (seam_gateway_demand)", "{{model}} {{role}}")],
          {"none": NO_GATEWAY}),
         ("timeseries", "Requests in flight", [("sum by (state) (seam_gateway_requests)", "{{state}}")], {"none": NO_GATEWAY}),
@@ -79,6 +93,8 @@ ROWS = [
          [("seam:source_gray:ratio", "{{node}}")], {"unit": "percentunit", "max": 1}),
         ("timeseries", "Share of gray paths by destination (100% points to that host, less to the network)",
          [("seam:destination_gray:ratio", "{{peer}}")], {"unit": "percentunit", "max": 1}),
+        ("timeseries", "Faulty NICs", [("max by (node, nic) (seam_nic_fault) > 0", "{{nic}} on {{node}}")],
+         {"max": 1, "none": "no faulty NIC"}),
         ("timeseries", "Path gray failure score (GFS)", [("seam_path_gfs", "{{node}} to {{peer}} {{rail}}")], {"max": 1}),
         ("timeseries", "Path latency, p99", [("seam_path_latency_p99_seconds", "{{node}} to {{peer}} {{rail}}")],
          {"unit": "s"}),

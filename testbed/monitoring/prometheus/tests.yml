@@ -427,6 +427,19 @@ tests:
           - exp_labels: {severity: warning, node: d1}
             exp_annotations: {summary: "d1 is recovering from a crash and grants no leases", runbook: docs/operations.md#seamrecovering}
 
+  - name: SeamNicFault
+    interval: 15s
+    input_series:
+      - {series: 'seam_nic_fault{node="d0", nic="mlx5_0"}', values: "0x2 1 0x16"}
+      - {series: 'seam_nic_fault{node="d0", nic="mlx5_3"}', values: "0x2 1x17"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: SeamNicFault, exp_alerts: []}
+      - eval_time: 3m
+        alertname: SeamNicFault
+        exp_alerts:
+          - exp_labels: {severity: warning, node: d0, nic: mlx5_3}
+            exp_annotations: {summary: "mlx5_3 on d0 is down, slow, flapping or lossy", runbook: docs/operations.md#seamnicfault}
+
   - name: SeamEngineSilent
     interval: 15s
     input_series:

@@ -14,6 +14,7 @@ use crate::base::core::Now;
 use crate::cores::host::Heard;
 use crate::cores::policy::Costs;
 use crate::cores::policy::record::DecisionRecord;
+use crate::io::journal::routing::RoutingEntry;
 use crate::io::journal::{Entry, Input, Part, Snapshot};
 
 /// The `queue` label of `seam_queue_dropped_total` for dropped steps.
@@ -42,6 +43,8 @@ pub(super) enum Message {
     Event(Box<(Now, Heard)>),
     /// A decision was made.
     Decision(Arc<DecisionRecord>),
+    /// An entry of the routing log.
+    Routing(Box<RoutingEntry>),
 }
 
 /// A recorded step, which the writer turns into an entry.

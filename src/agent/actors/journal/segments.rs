@@ -317,18 +317,22 @@ impl Segments {
         }
     }
 
-    fn create(&mut self, path: PathBuf) -> io::Result<Writer<Output>> {
-        self.folder.renew().map_err(io::Error::other)?;
-        let header = Header {
+    /// The header of a file with this number that is opened now.
+    pub(super) fn header(&self, segment: u64) -> Header {
+        Header {
             node: self.incarnation.node.clone(),
             generation: self.incarnation.generation,
-            segment: self.next,
+            segment,
             build: crate::BUILD.to_owned(),
             config_hash: (self.incarnation.config_hash)(),
             opened: self.incarnation.clock.now(),
             says: Said::KINDS.iter().map(ToString::to_string).collect(),
-        };
-        let begun = Writer::begin(Output::create(path.clone())?, &header)
+        }
+    }
+
+    fn create(&mut self, path: PathBuf) -> io::Result<Writer<Output>> {
+        self.folder.renew().map_err(io::Error::other)?;
+        let begun = Writer::begin(Output::create(path.clone())?, &self.header(self.next))
             .and_then(|mut writer| Ok((writer.get_mut().write_out()?, writer)));
         // A segment without a header is useless.
         let (written, writer) = begun.inspect_err(|_| output::discard(&path))?;

@@ -5,6 +5,7 @@ mod disk;
 mod losses;
 mod records;
 mod rotation;
+mod routing;
 mod start;
 
 use std::fs::File;

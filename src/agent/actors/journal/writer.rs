@@ -1,4 +1,4 @@
-//! The journal's writer thread, which polls the queue and writes segments and decision records.
+//! The journal's writer thread, which polls the queue and writes segments, the routing log and decision records.
 
 use std::sync::Arc;
 use std::sync::mpsc::TryRecvError;
@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use super::control::{Control, Requests};
 use super::queue::{MAX_ENTRIES, Message, Queue};
 use super::records::RecordFiles;
+use super::routing_files::RoutingFiles;
 use super::segments::Segments;
 
 /// The poll interval after a write. While idle it doubles up to `MAX_POLL`, which is long enough to cost almost no
@@ -19,6 +20,7 @@ pub(super) struct Writer {
     queue: Queue,
     segments: Option<Segments>,
     record_files: Option<RecordFiles>,
+    routing_files: Option<RoutingFiles>,
     control: Arc<Control>,
 }
 
@@ -82,9 +84,10 @@ impl Writer {
         queue: Queue,
         segments: Option<Segments>,
         record_files: Option<RecordFiles>,
+        routing_files: Option<RoutingFiles>,
         control: Arc<Control>,
     ) -> Self {
-        Self { queue, segments, record_files, control }
+        Self { queue, segments, record_files, routing_files, control }
     }
 
     /// Runs until a close is requested or all senders are gone.
@@ -137,6 +140,7 @@ impl Writer {
         // Tick first, so that a segment is open for the entries.
         self.segments.iter_mut().for_each(|segments| segments.tick(now));
         self.record_files.iter_mut().for_each(|record_files| record_files.tick(now));
+        self.routing_files.iter_mut().for_each(|routing_files| routing_files.tick(now));
         let (mut queue_state, mut has_written) = (QueueState::Backlog, false);
         for _ in 0..MAX_ENTRIES {
             match self.queue.next() {
@@ -156,6 +160,7 @@ impl Writer {
         }
         self.segments.iter_mut().for_each(Segments::write_out);
         self.record_files.iter_mut().for_each(RecordFiles::write_out);
+        self.routing_files.iter_mut().for_each(RoutingFiles::write_out);
         (queue_state, has_written)
     }
 
@@ -170,6 +175,11 @@ impl Writer {
             Message::Panicked(panicked) => segments.write_panic(panicked.0, panicked.1),
             Message::Lost(part, lost) => segments.add_lost(part, lost),
             Message::Event(event) => segments.write_event(event.0, event.1),
+            Message::Routing(entry) => {
+                if let Some(routing_files) = &mut self.routing_files {
+                    routing_files.write(*entry, |number| segments.header(number));
+                }
+            }
             Message::Decision(_) => {}
         }
     }
@@ -177,11 +187,13 @@ impl Writer {
     fn sync(&mut self) {
         self.segments.iter_mut().for_each(Segments::sync);
         self.record_files.iter_mut().for_each(RecordFiles::sync);
+        self.routing_files.iter_mut().for_each(RoutingFiles::sync);
     }
 
     /// Records a clean shutdown.
     fn close(mut self) {
         self.record_files.iter_mut().for_each(RecordFiles::sync);
+        self.routing_files.iter_mut().for_each(RoutingFiles::sync);
         if let Some(segments) = self.segments.take() {
             segments.close();
         }

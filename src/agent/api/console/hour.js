@@ -4,6 +4,14 @@ const HOUR_MS = 3_600_000;
 const MAX_LANES = 14;
 const MAX_LINES = 200;
 
+/** The class that colours an event; empty if it is neither good nor bad news. */
+function severity({ kind, text, path }) {
+  if (path) return ["healthy", "restored"].includes(path[2]) ? "well" : "warning";
+  if (kind === "start" || / (up|has recovered)$/.test(text)) return "well";
+  if (/ (left|discovered|removed)$/.test(text)) return "";
+  return { gone: "critical", engine: "critical", other: "warning" }[kind] ?? "";
+}
+
 function showHour({ history, now_ms }) {
   show($("history"), history.slice(0, MAX_LINES), (newest) => {
     const line = (one) => make("li", null, make("time", null, clock(one.ts, true)), " ", one.text);
@@ -21,8 +29,7 @@ function showHour({ history, now_ms }) {
     const forgotten = ({ ts, path }) => lives.findLast((one) => one.ts > ts && path[0].includes(`>${one.node}/`))?.ts ?? end;
     const marks = (events) => events.map((one, newer) => {
       if (one.path) return span(one.ts, Math.min(events[newer - 1]?.ts ?? end, forgotten(one)), one.path[2], one.text);
-      const className = { start: "well", gone: one.text.endsWith(" left") ? "" : "critical", engine: one.text.endsWith(" up") ? "well" : "critical" }[one.kind];
-      return span(one.ts, one.ts, className ?? "", one.text);
+      return span(one.ts, one.ts, severity(one), one.text);
     });
     const lane = ([name, events]) => {
       const first = events.at(-1);

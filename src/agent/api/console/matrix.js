@@ -25,6 +25,7 @@ function words(source, cell) {
 }
 
 function showMatrix(mesh) {
+  $("paths").hidden = !mesh.rows.length;
   for (const { source, cells } of mesh.rows) {
     const assumed = Object.values(mesh.assumed_gbps?.[source] ?? {});
     for (const cell of cells) cell.isAssumed = assumed.includes(cell.gbps);
@@ -32,7 +33,6 @@ function showMatrix(mesh) {
   const every = new Set(mesh.rows.flatMap((row) => row.cells.map((cell) => cell.to)));
   const isLarge = (rows, columns) => columns > MAX_WORDED.columns || rows > MAX_WORDED.rows;
   $("narrow").hidden = !isLarge(mesh.rows.length, every.size);
-  for (const id of ["matrix", "answers"]) $(id).parentElement.classList.toggle("wide", every.size > 4);
   const narrow = $("only-bad").checked && !$("narrow").hidden;
   const rows = narrow ? mesh.rows.filter((row) => row.cells.some(isBad)) : mesh.rows;
   const columns = narrow ? new Set(rows.flatMap((row) => row.cells.filter(isBad).map((cell) => cell.to))) : every;
@@ -44,7 +44,7 @@ function showMatrix(mesh) {
       return { source, cells: heads.map((head) => to.get(head)) };
     });
     if (!isLarge(grid.length, heads.length)) $("pointed").textContent = "";
-    if (!grid.length) return narrow ? "No path is bad." : "No prefill host has a path.";
+    if (!grid.length) return "No path is bad.";
     return isLarge(grid.length, heads.length) ? picture(grid, heads) : worded(grid, heads);
   });
 }

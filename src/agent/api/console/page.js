@@ -26,24 +26,28 @@ function draw(mesh) {
   $("wrong").hidden = !others.length;
   show($("findings"), others, () => others.map((finding) =>
     make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", finding.text, " ", steps(finding))));
-  show($("answers"), mesh.answers, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
+  const notable = mesh.answers.filter(({ question }) => !mesh.all_clear.includes(question));
+  $("answers").parentElement.hidden = !notable.length;
+  show($("answers"), notable, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
   show($("orders"), mesh.orders.map(({ text, by, end }) => ({ text, by, end })), (orders) => {
     const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "Cancel order"));
     return orders.length ? orders.map(line) : make("li", null, "No active orders.");
   });
-  showHosts(mesh.hosts);
+  showHosts(mesh.hosts, new Map(Object.entries(mesh.nics ?? {})));
   showMatrix(mesh);
   showHour(mesh);
+  refreshTraffic();
 }
 
-function showHosts(hosts) {
-  const rank = (host) => 2 * (host.condition === "ready") + !host.roles.includes("decode");
+function showHosts(hosts, nics) {
+  const isWell = (host) => host.condition === "ready" && !nics.get(host.node)?.some((nic) => nic.fault);
+  const rank = (host) => 2 * isWell(host) + !host.roles.includes("decode");
   const row = ({ node, roles, pool, condition, words, engine, sessions, waiting, kv_used, token_time_ms }) => {
     const isDrained = ["draining", "empty"].includes(condition);
     const takesWork = condition !== "down" && (engine || roles.some((role) => role !== "prefill"));
     const order = isDrained ? { action: "undrain", host: node } : { action: "drain", host: node, ttl: "1h" };
     return [
-      node,
+      [node, nics.has(node) && nicTags(nics.get(node))],
       make("span", { className: `tag ${condition}` }, words),
       roles.join(", ") + (pool ? ` (${pool})` : ""),
       engine && [engine.state, ...engine.models.slice(0, 1)].join(", "),
@@ -55,7 +59,7 @@ function showHosts(hosts) {
     ];
   };
   const heads = ["host", "state", "role", "engine", "sessions", "waiting", "KV memory", "token time", "order"];
-  show($("hosts"), hosts, () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other)).map(row)));
+  show($("hosts"), [hosts, [...nics]], () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other)).map(row)));
 }
 
 function runbook(alert) {

@@ -53,6 +53,8 @@ function table(heads, rows) {
 /** In UTC, like the agent's messages and logs. */
 const clock = (ms, seconds = false) => new Date(ms).toISOString().slice(11, seconds ? 19 : 16);
 const percent = (share) => `${Math.round(share * 100)} %`;
+const amount = (value) => String(value >= 100 ? Math.round(value) : Number(value.toPrecision(2)));
+const duration = (ms) => (ms >= 1000 ? `${Number((ms / 1000).toPrecision(3))} s` : `${amount(ms)} ms`);
 
 /** Calls the API and throws on an error status. The path is relative, so that the page works behind a proxy's prefix. */
 async function call(path, { body, signal } = {}) {

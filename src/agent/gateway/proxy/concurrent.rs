@@ -16,7 +16,7 @@ use super::super::headers;
 use super::super::kv::{KV_EXPIRY, first_token_failure};
 use super::super::state::Gateway;
 use super::{Attempt, Next, Proxy};
-use crate::cores::routing::{Cause, Failure, Input, Leg, Phase, Request, StepResult, Target};
+use crate::cores::routing::{Cause, Failure, Input, Leg, Phase, Request, StepResult, Target, Usage};
 use crate::engines::connector::{Calls, ConcurrentLegs, LegFields};
 use crate::engines::error_responses::is_schema_error;
 
@@ -156,9 +156,11 @@ impl Proxy {
                 let Some(running) = &mut leg.running else { return Ok(Bytes::new()) };
                 let response = running.await;
                 leg.running = None;
-                response.inspect(|_| {
+                response.inspect(|response| {
+                    Usage::find(self.route, response).into_iter().for_each(|usage| self.record_cache_hits(usage));
                     pair.gateway.cores.router.step(Input::PrefillDone(self.id));
                     self.set_phase(Some(Phase::Answering));
+                    self.set_stage(Some(self.transfer_stage()));
                 })
             };
             let started = async {

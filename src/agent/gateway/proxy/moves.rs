@@ -47,6 +47,7 @@ impl Proxy {
     /// Ends this request without ending the client's, which `next` serves from now on.
     pub(in crate::agent::gateway) fn hand_over(&mut self, next: &mut Self) {
         std::mem::swap(&mut self.accounting, &mut next.accounting);
+        next.output_tokens = std::mem::take(&mut self.output_tokens);
         self.release(Input::End(self.id));
     }
 
@@ -54,6 +55,7 @@ impl Proxy {
     pub(in crate::agent::gateway) fn mark_broken(&mut self, cause: Cause) {
         if !self.is_over && !std::mem::replace(&mut self.is_broken, true) {
             self.lease = None;
+            self.set_stage(None);
             self.gateway.cores.router.step(Input::Broken(self.id, cause));
         }
     }
@@ -76,6 +78,13 @@ impl Proxy {
     /// Records why that attempt does not deliver the end of the response.
     pub(in crate::agent::gateway) fn end_attempt(&self, why: String) {
         self.accounting.end_attempt(&self.attempt, why);
+    }
+
+    /// Records and counts that another attempt continues the stream.
+    pub(in crate::agent::gateway) fn record_moved(&self, cause: MoveCause, after_tokens: usize, why: &str) {
+        self.gateway.cores.metrics.gateway_moved(cause.label(), "moved");
+        self.accounting.count_move();
+        self.end_attempt(format!("{}{after_tokens} tokens: {why}", Attempt::MOVED));
     }
 
     /// Records and counts a stream that has failed for good. `result` is the label of the moves counter.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,19 +14,22 @@ use crate::agent::errors::StartError;
 use crate::agent::traffic::lateness::Lateness;
 use crate::base::model::{BackendKind, RailRecord};
 use crate::io::arena::Arena;
-use crate::io::config::{Config, RailConfig};
+use crate::io::config::{AgentConfig, Config, RailConfig};
 use crate::io::net::{Endpoint, EndpointOptions, NodeIdentity};
+use crate::io::nics;
 use crate::io::transport::Backend;
 use crate::io::transport::fabric::{Fabric, FabricRail};
 use crate::io::transport::mock::{FaultSwitch, Faulty};
 use crate::io::transport::quic::QuicRail;
+use crate::io::transport::verbs::sysfs;
 
 /// Starts the configured rails, skipping any whose backend is unavailable on this host.
 ///
 /// # Errors
 /// An address cannot be bound, fault settings are invalid, or no rail starts.
 pub(crate) fn start(
-    config: &Config,
+    config: &AgentConfig,
+    advertised: &Addresses,
     identity: &NodeIdentity,
     arena: &Arc<Arena>,
     cores: &Arc<Cores>,
@@ -69,12 +73,32 @@ pub(crate) fn start(
             }
         };
         let (backend, faults) = with_faults(rail, backend)?;
-        rails.insert(rail.name.clone(), Rail { quic, ..Rail::new(rail.backend, backend, faults, Some(endpoint)) });
+        let device_gbps = device_gbps(config, rail, advertised);
+        rails.insert(
+            rail.name.clone(),
+            Rail { quic, device_gbps, ..Rail::new(rail.backend, backend, faults, Some(endpoint)) },
+        );
     }
     match failed {
         Some(error) if rails.is_empty() => Err(error),
         _ => Ok(Rails(Arc::new(rails))),
     }
+}
+
+fn device_gbps(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Option<f64> {
+    let gbps = match rail.backend {
+        _ if config.rails_with_bandwidth.contains(&rail.name) => None,
+        // The mesh's address is often on a management network, which does not carry the engines' KV caches.
+        _ if !config.has_listed_rails => None,
+        BackendKind::Quic => {
+            let address = advertised.rails.get(&rail.name).filter(|_| rail.bind.ip().is_unspecified());
+            nics::gbps_of_address(&config.nics.sysfs, address.unwrap_or(&rail.bind).ip())
+        }
+        BackendKind::Verbs => sysfs::choose(Path::new("/"), &rail.verbs.clone().unwrap_or_default()).ok()?.port.gbps(),
+        // NIXL and UCX choose their own devices.
+        BackendKind::Mock | BackendKind::Nixl | BackendKind::Ucx => None,
+    };
+    gbps.inspect(|gbps| tracing::info!(rail = %rail.name, gbps, "rail uses the bandwidth of its device"))
 }
 
 /// Starts a rail's transfer library. Returns `None` for a rail that uses QUIC.
@@ -142,7 +166,7 @@ pub(crate) fn records(config: &Config, rails: &Rails, advertised: &Addresses) ->
             group: rail.group.clone(),
             backend: rail.backend,
             address: address.unwrap_or_else(|| started.backend.address()),
-            bandwidth_gbps: rail.bandwidth_gbps,
+            bandwidth_gbps: started.device_gbps.unwrap_or(rail.bandwidth_gbps),
         })
     };
     config.rails.iter().filter_map(record).collect()

@@ -42,6 +42,14 @@ fn the_clap_definition_is_valid_and_has_no_duplicate_flags() {
 }
 
 #[test]
+fn the_journal_directory_is_taken_as_typed() {
+    for dir in ["2026", "true", "a \"b\"\\c"] {
+        let launch = parse_args(["--port", "0", "--journal", dir]).unwrap();
+        assert_eq!(config(&launch)["journal"]["dir"].as_str(), Some(dir));
+    }
+}
+
+#[test]
 fn an_sglang_router_line_works() {
     let launch = launch(
         "--pd-disaggregation --mini-lb --prefill http://p0:30000 8998 --prefill http://p1:30000 none \

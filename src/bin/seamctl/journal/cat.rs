@@ -6,11 +6,12 @@ use std::path::PathBuf;
 use clap::Args;
 use seam::journal::{Entry, Part, Turn, Unknown};
 use seam::replay::journal::{Item, Life, What, missing, not_understood, to_json};
+use seam::unstable::routing_log::{FileReport, RoutingEntry, RoutingLogs};
 use serde::Serialize;
 use serde_json::{Error, Value, json};
 
 use crate::exit::Failure;
-use crate::replay;
+use crate::replay::{self, routing};
 
 /// The flags of `seamctl journal cat`.
 #[derive(Args)]
@@ -18,9 +19,9 @@ pub(crate) struct Cat {
     /// Journal segments, or directories of them.
     #[arg(value_name = "FILE|DIR", required = true)]
     files: Vec<PathBuf>,
-    /// Print only the entries of this core (state machine): health, policy, ledger or mesh.
+    /// Print only the entries of this core (state machine): health, policy, ledger, mesh or routing.
     #[arg(long, value_name = "CORE", value_parser = part)]
-    part: Option<Part>,
+    part: Option<Core>,
     /// Print only steps with a significant output, such as a decision or a state change.
     #[arg(long)]
     said: bool,
@@ -29,14 +30,23 @@ pub(crate) struct Cat {
     snapshots: bool,
 }
 
-fn part(text: &str) -> Result<Part, String> {
-    let found = Part::ALL.iter().find(|part| part.as_str() == text);
-    found.copied().ok_or_else(|| "allowed: health, policy, ledger, mesh".to_owned())
+/// A core whose steps are recorded.
+#[derive(Clone, Copy, PartialEq)]
+enum Core {
+    InSegments(Part),
+    Routing,
+}
+
+fn part(text: &str) -> Result<Core, String> {
+    let found = Part::ALL.iter().find(|part| part.as_str() == text).copied().map(Core::InSegments);
+    let found = found.or((text == "routing").then_some(Core::Routing));
+    found.ok_or_else(|| "allowed: health, policy, ledger, mesh, routing".to_owned())
 }
 
 impl Cat {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let history = replay::journals(&self.files)?;
+        let logs = routing::find(&self.files)?;
+        let history = replay::open_beside(&self.files, &logs)?;
         let mut out = BufWriter::new(std::io::stdout().lock());
         let (mut damaged, mut other_formats) = (0_u64, false);
         for incarnation in history.lives() {
@@ -65,18 +75,54 @@ impl Cat {
                 }
             }
         }
+        let routing_files = self.print_routing(&logs, &mut out)?;
         written(out.flush())?;
+        eprint!("{}", routing::problems("seamctl: ", &routing_files));
         for stray in history.stray_reports() {
             damaged += 1;
             eprintln!("seamctl: {}: {}", stray.file.display(), stray.error);
         }
         match damaged {
             0 if other_formats => Err(Failure::usage(anyhow::anyhow!(replay::OTHER_FORMATS))),
-            0 => Ok(()),
+            0 => routing::check(&routing_files),
             _ => Err(Failure::failed(anyhow::anyhow!(
                 "some journal entries cannot be read; `seamctl journal verify` lists the damaged files"
             ))),
         }
+    }
+
+    fn print_routing(&self, logs: &RoutingLogs, out: &mut impl Write) -> Result<Vec<FileReport>, Failure> {
+        if self.part.is_some_and(|part| part != Core::Routing) {
+            return Ok(Vec::new());
+        }
+        let mut result = Ok(());
+        let files = logs.read(|file, entry| {
+            if result.is_ok() && (!self.said || matches!(entry, RoutingEntry::Step { decision: Some(_), .. })) {
+                result = self.routing_entry(&entry).map_err(Failure::failed).and_then(|entry| {
+                    let (path, node, generation) = (file.path.display(), &file.header.node, file.header.generation);
+                    let line = json!({
+                        "file": path.to_string(), "at": file.at, "node": node, "generation": generation, "entry": entry,
+                    });
+                    written(writeln!(out, "{line}"))
+                });
+            }
+        });
+        result.map(|()| files)
+    }
+
+    fn routing_entry(&self, entry: &RoutingEntry) -> Result<Value, Error> {
+        Ok(match entry {
+            RoutingEntry::Snapshot { router, lost } if self.snapshots => {
+                json!({ "kind": "snapshot", "part": "routing", "lost": lost, "snapshot": to_json(router)? })
+            }
+            RoutingEntry::Snapshot { lost, .. } => json!({ "kind": "snapshot", "part": "routing", "lost": lost }),
+            RoutingEntry::Step { now, input, decision } => {
+                json!({ "kind": "step", "part": "routing", "now": now, "input": to_json(input)?, "decision": decision })
+            }
+            RoutingEntry::Response { request, output_tokens } => {
+                json!({ "kind": "response", "part": "routing", "request": request, "output_tokens": output_tokens })
+            }
+        })
     }
 
     fn wants(&self, entry: &Entry) -> bool {
@@ -84,7 +130,7 @@ impl Cat {
             Entry::Turn(Turn { said, .. }) | Entry::Unknown(Unknown { said, .. }) => !said.is_empty(),
             _ => false,
         };
-        self.part.is_none_or(|part| entry.part() == Some(part)) && (said || !self.said)
+        self.part.is_none_or(|part| entry.part().map(Core::InSegments) == Some(part)) && (said || !self.said)
     }
 
     fn line(&self, incarnation: &Life, item: &Item, entry: &Entry) -> Result<Value, Error> {
@@ -141,7 +187,7 @@ fn inside(of_core: &impl Serialize) -> Result<Value, Error> {
 }
 
 /// Checks the result of a write to standard output. If the pipe is closed, the process exits quietly.
-fn written(result: std::io::Result<()>) -> Result<(), Failure> {
+pub(super) fn written(result: std::io::Result<()>) -> Result<(), Failure> {
     match result {
         Err(error) if error.kind() == ErrorKind::BrokenPipe => std::process::exit(0),
         result => {

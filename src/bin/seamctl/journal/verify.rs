@@ -8,9 +8,11 @@ use clap::Args;
 use seam::journal::{Damage, Entry, JournalError, Reader};
 use seam::model::{Generation, NodeName};
 use seam::replay::journal::{Broken, Fault, History, Life, SegmentFile, missing};
+use seam::unstable::routing_log::{self, FileState};
 use serde::Serialize;
 
 use crate::exit::{Failure, print, print_json};
+use crate::replay::{find_segments, routing};
 use crate::table::{bytes, count};
 
 /// The flags of `seamctl journal verify`.
@@ -67,8 +69,9 @@ struct Missing {
 
 impl Verify {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let history = History::open(&self.files).map_err(Failure::usage)?;
-        let report = Report::new(&history);
+        let logs = routing::find(&self.files)?;
+        let mut report = Report::new(&find_segments(&self.files, &logs)?);
+        report.files.extend(logs.read(|_, _| {}).into_iter().map(FileReport::from));
         match self.json {
             true => print_json(&report)?,
             false => print(&report.text())?,
@@ -165,6 +168,19 @@ impl FileReport {
             }
         };
         Self { file: segment.path.to_path_buf(), entries, bytes: segment.bytes, state, detail }
+    }
+}
+
+impl From<routing_log::FileReport> for FileReport {
+    fn from(routing_log::FileReport { file, entries, bytes, state, detail, .. }: routing_log::FileReport) -> Self {
+        let state = match state {
+            FileState::Sound => State::Sound,
+            FileState::Torn if entries == 0 => State::Empty,
+            FileState::Torn => State::Torn,
+            FileState::OtherFormat => State::OtherFormat,
+            FileState::Damaged => State::Damaged,
+        };
+        Self { file, entries, bytes, state, detail }
     }
 }
 

@@ -7,10 +7,11 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use seam::replay::journal::{History, HistoryError, in_step};
+use seam::unstable::routing_log::{self, RoutingLogs};
 use serde::Serialize;
 
 use super::progress::Progress;
-use super::{Replay, cannot_open, whatif};
+use super::{Replay, cannot_open, routing, whatif};
 use crate::exit::{Failure, print, print_json};
 
 /// Whether `paths` are journals rather than CSV traces. A mix of both is an error.
@@ -44,13 +45,29 @@ fn is_journal(path: &Path) -> Result<bool, Failure> {
     let mut head = Vec::new();
     let file = File::open(path).map_err(|error| cannot_open(path, error))?;
     file.take(MAGIC.len() as u64).read_to_end(&mut head).map_err(|error| cannot_open(path, error))?;
-    Ok(head == MAGIC || path.extension().is_some_and(|extension| extension == "journal"))
+    Ok(head == MAGIC || path.extension().is_some_and(|extension| extension == "journal") || RoutingLogs::is_file(path))
 }
 
 /// Opens the journals. Fails unless at least one is readable.
 pub(crate) fn open(paths: &[PathBuf]) -> Result<History, Failure> {
-    let history = History::open(paths).map_err(|error: HistoryError| Failure::usage(error))?;
-    if history.is_readable() {
+    open_beside(paths, &RoutingLogs::default())
+}
+
+/// Finds the segments among `paths`. A path need not have any if there are routing logs.
+pub(crate) fn find_segments(paths: &[PathBuf], logs: &RoutingLogs) -> Result<History, Failure> {
+    let mut paths: Vec<_> = paths.iter().filter(|path| !RoutingLogs::is_file(path)).collect();
+    loop {
+        match History::open(&paths) {
+            Err(HistoryError::Empty { path }) if !logs.is_empty() => paths.retain(|other| **other != path),
+            result => return result.map_err(Failure::usage),
+        }
+    }
+}
+
+/// As [`open`], but no journal need be readable if there are routing logs.
+pub(crate) fn open_beside(paths: &[PathBuf], logs: &RoutingLogs) -> Result<History, Failure> {
+    let history = find_segments(paths, logs)?;
+    if history.is_readable() || !logs.is_empty() {
         return Ok(history);
     }
     let stray = history.strays().first().map(|stray| format!("{}: {}", stray.path.display(), stray.error));
@@ -69,18 +86,20 @@ pub(super) fn run(replay: &Replay) -> Result<(), Failure> {
     if replay.out.is_some() {
         return Err(Failure::usage(anyhow::anyhow!("--out applies only to CSV traces, but the inputs are journals")));
     }
-    let history = open(&replay.files)?;
+    let logs = routing::find(&replay.files)?;
+    let history = open_beside(&replay.files, &logs)?;
     let explains = replay.explain.is_some() || replay.at.is_some();
     let other_rules = replay.config.is_some() || replay.profile.is_some() || !replay.policies.is_empty();
     let other_traffic = replay.requests.trace().is_some();
-    match (replay.verify, explains || other_rules || other_traffic) {
-        (true, _) => verify(replay, &history),
-        (false, true) => whatif::run(replay, &history),
-        (false, false) => overview(replay, &history),
+    match (replay.verify, explains || other_traffic, other_rules || !replay.set.is_empty()) {
+        (true, ..) => verify(replay, &history, &logs),
+        (false, true, _) => whatif::run(replay, &history, &logs, None),
+        (false, false, true) => whatif::run(replay, &history, &logs, routing::what_if(replay, &logs)?.as_ref()),
+        (false, false, false) => overview(replay, &history, &logs),
     }
 }
 
-fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
+fn verify(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<(), Failure> {
     let hook = std::panic::take_hook();
     // Silence panics inside a replayed core, because the report shows them.
     std::panic::set_hook(Box::new(move |info| {
@@ -91,6 +110,8 @@ fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
     let mut progress = Progress::of_journals(history.bytes());
     let report = history.verify(|bytes| progress.passed(bytes));
     progress.end();
+    let routed = routing_log::verify(logs);
+    let differences = report.differences() + routed.errors() as u64;
     if replay.json {
         #[derive(Serialize)]
         struct Verified<'a> {
@@ -100,30 +121,43 @@ fn verify(replay: &Replay, history: &History) -> Result<(), Failure> {
             differences: u64,
             #[serde(flatten)]
             report: &'a seam::replay::journal::Report,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            routing: Option<&'a routing_log::Verification>,
         }
         print_json(&Verified {
-            identical: report.is_identical(),
+            identical: report.is_identical() && differences == 0 && routing::check(&routed.files).is_ok(),
             verified: report.verified(),
             not_verifiable: report.unverifiable(),
-            differences: report.differences(),
+            differences,
             report: &report,
+            routing: (!logs.is_empty()).then_some(&routed),
         })?;
     } else {
-        print(&text::of_report(&report))?;
+        let agents = has_files(history).then(|| text::of_report(&report));
+        print(&paragraphs([agents, (!logs.is_empty()).then(|| routing::verification_text(&routed))]))?;
     }
-    match (report.differences(), report.is_damaged()) {
+    match (differences, report.is_damaged()) {
         (0, false) if report.other_formats() > 0 => Err(Failure::usage(anyhow::anyhow!(OTHER_FORMATS))),
-        (0, false) => Ok(()),
+        (0, false) => routing::check(&routed.files),
         (0, true) => Err(Failure::failed(anyhow::anyhow!("the journal is damaged or part of it is missing"))),
         _ => Err(Failure::failed(anyhow::anyhow!("the replay differs from the journal"))),
     }
+}
+
+fn has_files(history: &History) -> bool {
+    !history.lives().is_empty() || !history.strays().is_empty()
+}
+
+/// Joins the parts that are present with blank lines.
+pub(super) fn paragraphs(parts: [Option<String>; 2]) -> String {
+    parts.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 
 /// The advice for journals in a format that this version cannot read.
 pub(crate) const OTHER_FORMATS: &str =
     "some segments have a newer format; use the seamctl of the version that wrote them";
 
-fn overview(replay: &Replay, history: &History) -> Result<(), Failure> {
+fn overview(replay: &Replay, history: &History, logs: &RoutingLogs) -> Result<(), Failure> {
     let of_choosers = [("--rivals-see", replay.rivals_see.is_some()), ("--seed", replay.seed.is_some())];
     if let Some((option, _)) = of_choosers.into_iter().find(|(_, is_given)| *is_given) {
         return Err(Failure::usage(anyhow::anyhow!(
@@ -134,8 +168,13 @@ fn overview(replay: &Replay, history: &History) -> Result<(), Failure> {
     let lives = history.overviews(|bytes| progress.passed(bytes));
     progress.end();
     let strays = history.stray_reports();
-    if replay.json {
-        return print_json(&serde_json::json!({ "lives": lives, "strays": strays }));
+    let routed = (!logs.is_empty()).then(|| routing_log::verify(logs));
+    match (replay.json, &routed) {
+        (true, None) => print_json(&serde_json::json!({ "lives": lives, "strays": strays })),
+        (true, Some(routed)) => print_json(&serde_json::json!({ "lives": lives, "strays": strays, "routing": routed })),
+        (false, _) => {
+            let agents = has_files(history).then(|| text::of_overviews(&lives, &strays));
+            print(&paragraphs([agents, routed.as_ref().map(routing::summary_text)]))
+        }
     }
-    print(&text::of_overviews(&lives, &strays))
 }

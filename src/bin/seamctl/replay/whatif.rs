@@ -12,18 +12,26 @@ use seam::replay::retrial::{
 };
 use seam::rivals::Choosable;
 use seam::timeline::parse_time;
+use seam::unstable::routing_log::{Alternatives, RoutingLogs};
 use serde::Serialize;
 
+use super::journal::paragraphs;
 use super::journal::text::notable;
 use super::progress::Progress;
-use super::{Replay, classes, config, import};
+use super::{Replay, classes, config, import, routing};
 use crate::exit::{Failure, print, print_json};
 use crate::table::{count, numbers, or_dash, paragraph};
 
 /// Maximum changes to print; `--json` has all that were kept.
 const PRINTED_CHANGES: usize = 20;
 
-pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
+/// `routed` is the result for the gateways' `logs`, which is printed too.
+pub(super) fn run(
+    replay: &Replay,
+    history: &History,
+    logs: &RoutingLogs,
+    routed: Option<&Alternatives>,
+) -> Result<(), Failure> {
     let wanted = wanted(replay)?;
     let settings = Settings {
         rules: changed(replay, config::load(replay)?),
@@ -35,13 +43,26 @@ pub(super) fn run(replay: &Replay, history: &History) -> Result<(), Failure> {
     };
     let (report, explained, seen) = replay_journals(history, settings)?;
     let asked = Parameters::of(replay, &report);
+    if !logs.is_empty() && routed.is_none() && report.requests == 0 && explained.is_empty() {
+        eprintln!("seamctl: {}", routing::NOT_REPLAYED);
+    }
     if let Some((request, at)) = wanted {
         return explained_request(replay, &request, at, explained, &asked, &seen);
     }
     if replay.json {
-        return print_json(&With { asked: &asked, report: &report, seen: &seen });
+        #[derive(Serialize)]
+        struct WithRouting<'a> {
+            #[serde(flatten)]
+            agents: With<'a, Report>,
+            #[serde(skip_serializing_if = "Option::is_none")]
+            routing: Option<&'a Alternatives>,
+        }
+        let agents = With { asked: &asked, report: &report, seen: &seen };
+        return print_json(&WithRouting { agents, routing: routed });
     }
-    print(&text(&report, &asked, &seen))
+    // A gateway without agents makes no path decisions.
+    let agents = (routed.is_none() || report.requests > 0).then(|| text(&report, &asked, &seen));
+    print(&paragraphs([agents, routed.map(routing::alternatives_text)]))
 }
 
 /// The parameters of the what-if run.

@@ -29,6 +29,20 @@ pub struct PeerUpdate {
     backlogs: Backlogs,
 }
 
+impl PeerUpdate {
+    /// Replaces the hash of each block.
+    pub(crate) fn map_hashes(&mut self, map: impl Fn(u64) -> u64) {
+        for (_, blocks) in &mut self.sent {
+            *blocks = blocks.iter().copied().map(&map).collect();
+        }
+    }
+
+    /// The number of blocks in all its prompts.
+    pub(crate) fn block_count(&self) -> usize {
+        self.sent.iter().map(|(_, blocks)| blocks.len()).sum()
+    }
+}
+
 impl Fleet {
     /// The next update for a peer, and the number of prompts that it has missed. `cursor` starts as `None`.
     pub(crate) fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {

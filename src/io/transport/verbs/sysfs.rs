@@ -331,18 +331,18 @@ fn parsed(text: &str) -> Option<[u8; 16]> {
     Some(address.octets())
 }
 
-fn text(path: &Path) -> Option<String> {
+pub(crate) fn text(path: &Path) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_owned())
 }
 
-fn names(folder: &Path) -> Vec<String> {
+pub(crate) fn names(folder: &Path) -> Vec<String> {
     let entries = fs::read_dir(folder).into_iter().flatten().flatten();
     let mut names: Vec<String> = entries.filter_map(|entry| entry.file_name().into_string().ok()).collect();
     names.sort();
     names
 }
 
-fn numbers(folder: &Path) -> Vec<u32> {
+pub(crate) fn numbers(folder: &Path) -> Vec<u32> {
     let mut numbers: Vec<u32> = names(folder).iter().filter_map(|name| name.parse().ok()).collect();
     numbers.sort_unstable();
     numbers

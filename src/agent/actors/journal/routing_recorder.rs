@@ -1,0 +1,70 @@
+//! Queues the router's steps for the journal's writer. It runs under the router's lock, and never waits.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::queue::{JOURNAL_QUEUE, Message, Sender};
+use crate::base::core::Mono;
+use crate::cores::routing::{Input, Router};
+use crate::io::journal::routing::RoutingEntry;
+use crate::io::metrics::Metrics;
+
+/// The pause in recording after the queue was full, in milliseconds. Resuming needs a snapshot, which delays requests.
+const PAUSE_MS: u64 = 5_000;
+/// The assumed size of an engine's status.
+const STATUS_BYTES: usize = 4_096;
+
+/// The sending end of a routing log.
+pub(crate) struct RoutingRecorder {
+    sender: Sender,
+    metrics: Arc<Metrics>,
+    /// Set by the writer when it needs a new file.
+    wants_snapshot: Arc<AtomicBool>,
+    /// Set after an entry was dropped: all are dropped until a snapshot, which is taken no earlier than this.
+    paused_until: Option<Mono>,
+    lost: u64,
+}
+
+impl RoutingRecorder {
+    pub(super) fn new(sender: Sender, metrics: Arc<Metrics>, wants_snapshot: Arc<AtomicBool>) -> Self {
+        Self { sender, metrics, wants_snapshot, paused_until: None, lost: 0 }
+    }
+
+    /// Begins a new file if one is needed. Call it before each step.
+    pub(crate) fn snapshot_if_due(&mut self, router: &Router, now: Mono) {
+        let is_due = match self.paused_until {
+            Some(until) => now >= until && self.sender.is_half_free(),
+            None => self.wants_snapshot.load(Ordering::Relaxed),
+        };
+        if let Some(reservation) = is_due.then(|| self.sender.reserve(0)).flatten() {
+            self.wants_snapshot.store(false, Ordering::Relaxed);
+            let snapshot = RoutingEntry::Snapshot { router: Box::new(router.clone()), lost: self.lost };
+            match self.sender.send(reservation, Message::Routing(Box::new(snapshot))) {
+                true => (self.paused_until, self.lost) = (None, 0),
+                false => self.paused_until = Some(now.plus_ms(PAUSE_MS)),
+            }
+        }
+    }
+
+    pub(crate) fn record(&mut self, entry: RoutingEntry, now: Mono) {
+        let reservation = self.paused_until.is_none().then(|| self.sender.reserve(bytes_of(&entry))).flatten();
+        if !reservation.is_some_and(|reservation| self.sender.send(reservation, Message::Routing(Box::new(entry)))) {
+            self.paused_until.get_or_insert(now.plus_ms(PAUSE_MS));
+            self.lost += 1;
+            self.metrics.dropped(JOURNAL_QUEUE);
+        }
+    }
+}
+
+/// Estimates an entry's memory, for the limit of the queue.
+fn bytes_of(entry: &RoutingEntry) -> usize {
+    let RoutingEntry::Step { input, .. } = entry else { return size_of::<RoutingEntry>() };
+    size_of::<RoutingEntry>()
+        + match input {
+            Input::Begin { demand, .. } | Input::Continue { demand, .. } => size_of_val(&*demand.blocks),
+            Input::Peer(_, update) => update.block_count() * size_of::<u64>(),
+            Input::PeerPrefixes(.., blocks) => size_of_val(blocks.as_slice()),
+            Input::Status(_) | Input::StatusOfRemoved(..) => STATUS_BYTES,
+            _ => 0,
+        }
+}

@@ -1,0 +1,72 @@
+// Notable requests: their list, and each one's waterfall with the reason for every choice.
+
+const stageName = (kind) => kind.replaceAll("_", " ");
+const took = (stage) => stage.end_ms - stage.start_ms;
+
+/** The stages as bars on the request's own time axis. */
+function bars(request, stages) {
+  const share = (ms) => `${(100 * ms) / (request.total_ms || 1)}%`;
+  const bar = (stage) => make("i", { className: stage.kind, title: stageName(stage.kind), style: { left: share(stage.start_ms), width: share(took(stage)) } });
+  return make("div", { className: "stages" }, stages.map(bar));
+}
+
+/** The kind of stage that took longest, with its time. */
+function mostly({ stages }) {
+  const sums = [...Map.groupBy(stages, (stage) => stage.kind)].map(([kind, all]) => [kind, all.reduce((sum, stage) => sum + took(stage), 0)]);
+  const [kind, ms] = sums.sort((one, other) => other[1] - one[1])[0] ?? [];
+  return kind && `${stageName(kind)} ${duration(ms)}`;
+}
+
+function waterfall(request) {
+  const { stages, tries, prompt_and_cached_tokens: tokens } = request;
+  const row = (attempt) => (stage) => {
+    const engine = { queue: null, prefill: attempt?.prefill ?? attempt?.decode }[stage.kind] ?? (stage.kind !== "queue" && attempt?.decode);
+    return [make("span", null, stageName(stage.kind), engine && make("small", null, ` on ${engine}`)), bars(request, [stage]), make("span", null, duration(took(stage)))];
+  };
+  const reasons = (attempt) => [
+    attempt.prefill ? `prefill on ${attempt.prefill}: ${attempt.prefill_why}` : attempt.prefill_why && `not split: ${attempt.prefill_why}`,
+    attempt.decode && `${attempt.prefill ? "decode" : "served"} on ${attempt.decode}: ${attempt.decode_why}`,
+  ].filter(Boolean).map((text) => make("small", { className: "across" }, text));
+  const attempt = (one, at) => [
+    make("b", { className: "across" }, `Attempt ${at + 1}${one.choice == null ? "" : `, for choice ${one.choice}`}`),
+    stages.filter((stage) => stage.attempt === one.name).map(row(one)).flat(),
+    reasons(one),
+    one.failed && make("span", { className: "across tag warning" }, one.failed),
+  ].flat();
+  const before = stages.filter((stage) => !tries.some((one) => one.name === stage.attempt)).map(row());
+  const facts = [
+    `status ${request.status}, ${request.ended}`,
+    tokens && `${tokens[0]} prompt tokens, ${percent(tokens[1] / (tokens[0] || 1))} cached`,
+    request.output_tokens > 0 && `${request.output_tokens} output tokens`,
+    request.per_token_ms != null && `${duration(request.per_token_ms)} per token`,
+    `class ${request.workload}, at ${request.gateway}`,
+  ];
+  const explain = () => {
+    $("detail").onclose = () => find(request.request_id).then(() => $("why").focus());
+    $("detail").close();
+  };
+  return [
+    stages.length > 0 && make("p", null, make("b", null, `${duration(request.total_ms)} in all, mostly ${mostly(request)}`)),
+    make("p", null, facts.filter(Boolean).join("; ")),
+    make("div", { className: "waterfall" }, before, tries.map(attempt)),
+    button("Explain in full", "Explain in full", explain),
+  ];
+}
+
+function showRequests(requests) {
+  show($("requests"), requests, () => {
+    const time = (ms) => (ms == null ? null : duration(ms));
+    const row = (request) => [
+      button(request.request_id, `${request.request_id} at ${request.ts}`, () => detail(`Request ${request.request_id}`, async () => waterfall(request))),
+      clock(request.ts, true),
+      make("span", { className: request.is_failed ? "tag critical" : "", title: request.ended }, request.is_failed && request.status < 400 ? "broken" : String(request.status || "left")),
+      time(request.first_byte_ms),
+      time(request.per_token_ms),
+      time(request.total_ms),
+      bars(request, request.stages),
+      [mostly(request), request.tries.length > 1 && `${request.tries.length} attempts`].filter(Boolean).join(", "),
+    ];
+    const heads = ["request", "arrived", "status", "first token", "per token", "total", "stages", "mostly"];
+    return requests.length ? table(heads, requests.map(row)) : make("caption", null, "No request has ended in this range.");
+  });
+}

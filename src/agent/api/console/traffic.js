@@ -1,0 +1,60 @@
+// Polls the gateways' traffic, and draws the parts of the page that show it.
+
+const TRAFFIC_MS = 2_000;
+const MAX_MINUTES = 60;
+
+/** Counts queries, so that a late response to an earlier choice is ignored. */
+let trafficQueries = 0;
+let gateways = [];
+
+/** The start of the range: the chosen one, or that of the oldest gateway. A new one would be a dot in a whole hour. */
+function since({ history, now_ms }) {
+  if ($("range").value) return now_ms - 60_000 * $("range").value;
+  const starts = gateways.map((gateway) => history.find((event) => event.kind === "start" && event.node === gateway)?.ts ?? 0);
+  return starts.length ? Math.min(...starts, now_ms - 60_000) : 0;
+}
+
+function showModels(models) {
+  const names = [...new Set([...Object.keys(models), $("model").value])].filter(Boolean).sort();
+  const chosen = $("model").value;
+  show($("model"), names, () => [make("option", { value: "" }, "all"), names.map((name) => make("option", { value: name }, name))]);
+  $("model").value = chosen;
+  $("models").parentElement.hidden = Object.keys(models).length < 2;
+  show($("models"), models, () => {
+    const cells = (figures) => CHARTS.map(({ lines, format }) => Object.keys(lines).map((name) => (figures[name] == null ? "–" : format(figures[name]))).join(", "));
+    const rows = Object.entries(models).sort(([, one], [, other]) => other.requests_per_s - one.requests_per_s);
+    const heads = CHARTS.map(({ title, lines }) => `${title.toLowerCase()} ${Object.values(lines).join(", ")}`);
+    return table(["model, in the last minute", ...heads], rows.map(([model, figures]) => [model || "(no known model)", ...cells(figures)]));
+  });
+}
+
+async function loadTraffic() {
+  const number = ++trafficQueries;
+  const from = since(newest);
+  const minutes = Math.min(MAX_MINUTES, Math.ceil((newest.now_ms - from) / 60_000));
+  const parameters = query({ model: $("model").value, minutes, sort: $("sort").value });
+  const traffic = await ask(`mesh/traffic?${parameters}`).catch((error) => error);
+  if (number !== trafficQueries || !newest) return;
+  const silent = traffic.not_asked?.length && `no answer from ${traffic.not_asked.slice(0, 3).join(", ")}`;
+  $("traffic-note").textContent = traffic instanceof Error ? `not live: ${traffic.message}` : silent || "";
+  if (traffic instanceof Error) return;
+  const hadGateways = gateways.length > 0;
+  gateways = traffic.gateways;
+  // The range depends on the gateways, which only the first response has named.
+  if (!hadGateways && gateways.length) return loadTraffic();
+  $("traffic").hidden = $("notable").hidden = !traffic.gateways.length;
+  showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest.history);
+  showModels(traffic.models);
+  showEngines(traffic.engines);
+  showRequests(traffic.requests);
+}
+
+/** Called with each overview, so it stops with them and slows down with them in a large mesh. */
+let trafficDue = 0;
+function refreshTraffic() {
+  if (performance.now() < trafficDue) return;
+  trafficDue = Infinity;
+  loadTraffic().finally(() => (trafficDue = performance.now() + TRAFFIC_MS));
+}
+
+for (const id of ["model", "range", "sort"]) $(id).onchange = loadTraffic;

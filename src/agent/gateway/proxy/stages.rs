@@ -1,0 +1,51 @@
+//! Times the stages of a request, and notes how much of its prompt was cached.
+
+use tokio::time::Instant;
+
+use super::{Attempt, Proxy};
+use crate::cores::routing::{StageKind, Step, Usage};
+
+impl Proxy {
+    /// Records that the request begins this step of the router's.
+    pub(super) fn begin_step(&mut self, step: &Step, attempt: Attempt<'_>) {
+        let (stage, computes_prompt) = match step {
+            // A queued request takes a step at each poll.
+            Step::Wait(_) | Step::Place { .. } if matches!(self.stage, Some((StageKind::Queue, _))) => return,
+            Step::Wait(_) | Step::Place { .. } => (Some(StageKind::Queue), None),
+            Step::Prefill { prefill, .. } | Step::Concurrent { prefill, .. } => {
+                (Some(StageKind::Prefill), Some(prefill))
+            }
+            Step::Decode { .. } => (Some(self.transfer_stage()), None),
+            Step::Aggregated { target } if self.accounting.is_streamed() => (Some(StageKind::Prefill), Some(target)),
+            Step::Aggregated { target } => (Some(StageKind::PrefillAndDecode), Some(target)),
+            Step::Reject(_) => (None, None),
+        };
+        self.set_stage(stage);
+        attempt.name.clone_into(&mut self.attempt);
+        // A decode engine counts what it has fetched as cached.
+        self.has_cache_usage = matches!(step, Step::Prefill { .. } | Step::Aggregated { .. });
+        if let Some(target) = computes_prompt {
+            let tokens = attempt.request.demand.tokens;
+            self.accounting.set_cached(tokens, tokens.saturating_sub(target.uncached_tokens));
+        }
+    }
+
+    /// Replaces the estimate with the count of the engine that computed the prompt, if it gives one.
+    pub(super) fn record_cache_hits(&self, usage: Usage) {
+        if let Some(cached_tokens) = usage.cached_tokens {
+            self.accounting.set_cached(usage.prompt_tokens, cached_tokens);
+        }
+    }
+
+    /// The stage between a prefill leg and the first byte.
+    pub(super) fn transfer_stage(&self) -> StageKind {
+        if self.accounting.is_streamed() { StageKind::Transfer } else { StageKind::TransferAndDecode }
+    }
+
+    /// Ends the current stage, and begins `next`.
+    pub(super) fn set_stage(&mut self, next: Option<StageKind>) {
+        if let Some((kind, began)) = std::mem::replace(&mut self.stage, next.map(|kind| (kind, Instant::now()))) {
+            self.accounting.add_stage(kind, &self.attempt, began);
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! The gateways' part of `seamctl replay` and `seamctl journal`: finds their routing logs, and formats the results.
+
+use std::fmt::Write as _;
+use std::path::PathBuf;
+
+use seam::replay::journal::utc;
+use seam::rivals::Policy;
+use seam::unstable::routing::Decision;
+use seam::unstable::routing_log::{
+    Alternatives, FileReport, FileState, GatewayReport, Outcomes, RoutingLogs, RuleChanges, Verification, alternatives,
+};
+
+use super::journal::OTHER_FORMATS;
+use super::{Replay, config};
+use crate::exit::Failure;
+use crate::paint::printable;
+use crate::table::{count, numbers, paragraph};
+
+/// Maximum changed requests to print for one set of rules; `--json` has all that were kept.
+const PRINTED_CHANGES: usize = 10;
+
+pub(crate) fn find(paths: &[PathBuf]) -> Result<RoutingLogs, Failure> {
+    RoutingLogs::find(paths).map_err(Failure::usage)
+}
+
+/// The advice when the flags concern only path decisions, and the inputs have a gateway's requests.
+pub(super) const NOT_REPLAYED: &str = "the gateway's routing log was not replayed: that takes --policy seam or \
+     round_robin, --set gateway.KEY=VALUE, or a whole configuration with a [gateway] section. `seamctl journal cat \
+     --part routing` shows its requests";
+
+/// Fails if a file is damaged, or of a later format.
+pub(crate) fn check(files: &[FileReport]) -> Result<(), Failure> {
+    let has = |state| files.iter().any(|file| file.state == state);
+    if has(FileState::Damaged) {
+        return Err(Failure::failed(anyhow::anyhow!("a routing log is damaged or part of it is missing")));
+    }
+    if has(FileState::OtherFormat) { Err(Failure::usage(anyhow::anyhow!(OTHER_FORMATS))) } else { Ok(()) }
+}
+
+/// A line for each gap and each file that could not be read to its end, which starts with `prefix`.
+pub(crate) fn problems(prefix: &str, files: &[FileReport]) -> String {
+    let lines = files.iter().flat_map(|FileReport { file, lost, detail, .. }| {
+        let gap =
+            (*lost > 0).then(|| format!("before this file, the gateway dropped {}", count(*lost as usize, "step")));
+        gap.into_iter().chain(detail.clone()).map(move |problem| format!("{prefix}{}: {problem}\n", file.display()))
+    });
+    lines.collect()
+}
+
+/// Decides the gateways' requests again; `None` if no flag concerns a gateway.
+pub(super) fn what_if(replay: &Replay, logs: &RoutingLogs) -> Result<Option<Alternatives>, Failure> {
+    if logs.is_empty() {
+        let message = "--set changes a gateway's rules, but the inputs have no routing log (*.routing)";
+        return if replay.set.is_empty() { Ok(None) } else { Err(Failure::usage(anyhow::anyhow!(message))) };
+    }
+    config::load(replay)?;
+    let file = replay.config.iter().map(|file| format!("--config {}", file.display()));
+    let name = file.chain(replay.set.iter().cloned()).collect::<Vec<_>>().join(", ");
+    let changed = (name, replay.config.as_deref(), replay.set.clone());
+    let policies = replay.policies.iter().filter(|policy| matches!(policy, Policy::Seam | Policy::RoundRobin));
+    let policies = policies.map(|policy| (policy.to_string(), None, vec![format!("gateway.policy={policy}")]));
+    let mut rules = Vec::new();
+    for (name, file, settings) in [changed].into_iter().chain(policies) {
+        let changes = RuleChanges::new(file, &settings).map_err(|why| Failure::usage(anyhow::anyhow!("--set: {why}")));
+        rules.extend(changes?.map(|changes| (name, changes)));
+    }
+    Ok((!rules.is_empty()).then(|| alternatives(logs, &rules)))
+}
+
+fn headline(GatewayReport { node, generation, requests, decisions, .. }: &GatewayReport) -> String {
+    let (requests, decisions) = (count(*requests as usize, "request"), count(*decisions as usize, "routing decision"));
+    format!("Gateway {node}, incarnation {generation}: {requests}, {decisions}\n")
+}
+
+pub(super) fn summary_text(Verification { gateways, files }: &Verification) -> String {
+    let next = "Next: --policy round_robin or --set gateway.KEY=VALUE shows what the gateway would have chosen\n";
+    gateways.iter().map(headline).collect::<String>() + &problems("Note: ", files) + next
+}
+
+pub(super) fn verification_text(Verification { gateways, files }: &Verification) -> String {
+    let shown = |decision: &Option<Decision>| decision.as_ref().map_or("nothing".to_owned(), ToString::to_string);
+    let mut text = String::new();
+    for gateway in gateways {
+        text += &headline(gateway);
+        // Writing to a string cannot fail.
+        for it in &gateway.differences {
+            let (time, file, recorded, replayed) =
+                (utc(it.ts), it.file.display(), shown(&it.recorded), shown(&it.replayed));
+            let _ = writeln!(text, "  {time}, {file}, byte {}: recorded: {recorded}; replayed: {replayed}", it.at);
+        }
+        let (verified, steps) = (gateway.verified, count(gateway.steps as usize, "step"));
+        let _ = match (gateway.differences.is_empty(), gateway.build == seam::BUILD) {
+            (true, _) => writeln!(text, "  Identical: {steps} replayed, every decision as recorded."),
+            (false, true) => writeln!(text, "  Different: only {verified} of {steps} replayed as recorded."),
+            (false, false) => {
+                writeln!(
+                    text,
+                    "  {verified} of {steps} replayed as recorded; another build wrote it: {}",
+                    gateway.build
+                )
+            }
+        };
+    }
+    printable(&(text + &problems("Note: ", files)))
+}
+
+pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alternatives) -> String {
+    let row = |it: &Outcomes| {
+        let (busiest, all) = (it.responses.values().max().copied().unwrap_or(0), it.responses.values().sum::<u64>());
+        let [differ, split, queued, rejected, undecided] =
+            [it.differ, it.split, it.queued, it.rejected, it.undecided].map(|it| it.to_string());
+        let share = format!("{:.1}", 100.0 * busiest as f64 / all.max(1) as f64);
+        [it.rules.clone(), differ, split, queued, rejected, undecided, it.responses.len().to_string(), share]
+    };
+    let head = [
+        "\ngateway's rules",
+        "\ndiffer",
+        "\nsplit",
+        "\nqueued",
+        "\nrejected",
+        "\nundecided",
+        "endpoints\nused",
+        "busiest\nendpoint %",
+    ];
+    let mut text = numbers(head, outcomes.iter().map(row)) + "\n";
+    text += &paragraph(
+        &format!(
+            "{} routed again. Engines respond as recorded, so after the first choice that differs the figures are \
+             estimates.",
+            count(*requests as usize, "request")
+        ),
+        0,
+    );
+    for outcomes in outcomes.iter().filter(|outcomes| outcomes.differ > 0) {
+        let _ = writeln!(text, "\nThe first requests that differ under {}:", outcomes.rules);
+        for it in outcomes.changes.iter().take(PRINTED_CHANGES) {
+            let _ = writeln!(text, "  {} {}: {} instead of {}", utc(it.ts), it.name, it.replayed, it.recorded);
+        }
+    }
+    let next = "Next: seamctl journal export writes these requests as a trace, for seamctl compare and the race\n";
+    printable(&(text + &problems("Note: ", files) + next))
+}

@@ -1,0 +1,272 @@
+//! Judges a host's NICs by successive readings of their state and counters, which `io/nics.rs` takes from sysfs.
+//!
+//! A fault is reported after two bad readings in a row, and cleared after ten good ones. Congestion is load, not a fault.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::{Mono, Now};
+use crate::base::model::NodeName;
+
+const READINGS_TO_REPORT: u32 = 2;
+const READINGS_TO_CLEAR: u32 = 10;
+/// A link flaps if it has gone down twice within this many milliseconds.
+const FLAP_WINDOW_MS: u64 = 600_000;
+/// Far above the background of a sound link, which is a few errors an hour.
+const MAX_ERRORS_PER_S: f64 = 5.0;
+/// Retransmissions are a fault from this many a second and this share of the sent packets on.
+const MIN_RETRANSMISSIONS_PER_S: f64 = 5.0;
+const MAX_RETRANSMITTED: f64 = 0.01;
+/// The fewest ports of one model whose majority sets the rate that is expected of each.
+const MIN_SIBLINGS: usize = 3;
+
+/// The NICs of each host that has any.
+pub type NicsByHost = BTreeMap<NodeName, Vec<Nic>>;
+
+/// What a counter counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CounterKind {
+    /// Times that the link went down.
+    LinkDowns,
+    /// Corrupt symbols and packets.
+    LinkErrors,
+    /// Timeouts and sequence errors, each of which makes the transport send again.
+    Retransmissions,
+    /// Congestion notices, sent or received.
+    CongestionNotices,
+    /// Packets sent.
+    SentPackets,
+    /// Bytes sent.
+    SentBytes,
+    /// Bytes received.
+    ReceivedBytes,
+}
+
+/// One counter of a port.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Counter {
+    /// What it counts.
+    pub kind: CounterKind,
+    /// The count since some reset.
+    pub value: u64,
+    /// It has stopped at its largest value, and shows nothing until it is reset.
+    pub is_saturated: bool,
+}
+
+/// The speed and width of a PCIe link.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct PcieLink {
+    /// Gigatransfers per second on each lane.
+    pub gt_per_s: f64,
+    /// The number of lanes.
+    pub lanes: u32,
+}
+
+/// One port at one moment. What a driver does not report is absent.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Reading {
+    /// The device, with `:PORT` from its second port on.
+    pub name: String,
+    /// The link layer of an RDMA port, such as `InfiniBand`; `None` for a plain network device.
+    pub rdma_layer: Option<String>,
+    /// Equal for ports of the same hardware.
+    pub model: Option<String>,
+    /// The link carries traffic.
+    pub is_up: bool,
+    /// The negotiated rate.
+    pub gbps: Option<f64>,
+    /// The negotiated width.
+    pub lanes: Option<u32>,
+    /// The device's PCIe link, and the best that the device can do.
+    pub pcie: Option<(PcieLink, PcieLink)>,
+    /// The counters, by name.
+    pub counters: BTreeMap<&'static str, Counter>,
+}
+
+/// One port as operators see it. Rates are those since the previous reading. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Nic {
+    /// As in [`Reading`].
+    pub name: String,
+    /// As in [`Reading`].
+    pub rdma_layer: Option<String>,
+    /// The link carries traffic. A port that has never been up is unused, not faulty.
+    pub is_up: bool,
+    /// The negotiated rate, while the link is up.
+    pub gbps: Option<f64>,
+    /// The highest rate that the port has had, or that of most ports of its model on this host.
+    pub expected_gbps: Option<f64>,
+    /// The negotiated width.
+    pub lanes: Option<u32>,
+    /// Bytes sent per second.
+    pub sent_bytes_per_s: f64,
+    /// Bytes received per second.
+    pub received_bytes_per_s: f64,
+    /// Link errors per second.
+    pub errors_per_s: f64,
+    /// Retransmissions per second.
+    pub retransmissions_per_s: f64,
+    /// Congestion notices per second.
+    pub congestion_notices_per_s: f64,
+    /// The counters that have stopped at their largest value.
+    pub saturated: Vec<String>,
+    /// What is wrong, worded to follow the port's name: `runs at 100 of 400 Gb/s`.
+    pub fault: Option<String>,
+    /// The fault's first reading, in milliseconds since the Unix epoch.
+    pub since_ms: Option<u64>,
+}
+
+/// The history of one host's ports.
+#[derive(Debug, Default)]
+pub struct Monitor(BTreeMap<String, Port>);
+
+#[derive(Debug, Default)]
+struct Port {
+    counters: BTreeMap<&'static str, Counter>,
+    read_at: Mono,
+    was_up: bool,
+    peak_gbps: Option<f64>,
+    /// The last two times that the link went down, the earlier first.
+    downs: [Option<Mono>; 2],
+    /// The readings in a row that were bad, or good, and the wall time of the first bad one.
+    bad: u32,
+    good: u32,
+    bad_since_ms: u64,
+    fault: Option<(String, u64)>,
+    /// The last bad reading had link errors.
+    had_errors: bool,
+}
+
+impl Monitor {
+    /// Takes a reading of all ports. A port that is missing is forgotten: devices also vanish when they are given to a
+    /// container. Network devices that have never had a rate, such as virtual and wireless ones, are left out.
+    pub fn update(&mut self, now: Now, readings: &[Reading]) -> Vec<Nic> {
+        let mut before = std::mem::take(&mut self.0);
+        let judge = |reading: &Reading| {
+            let is_watched = reading.rdma_layer.is_some() || reading.rate().is_some();
+            let mut port = before.remove(&reading.name).or_else(|| is_watched.then(Port::default))?;
+            let nic = port.update(now, reading, usual_gbps(reading, readings));
+            self.0.insert(reading.name.clone(), port);
+            Some(nic)
+        };
+        readings.iter().filter_map(judge).collect()
+    }
+}
+
+impl Reading {
+    /// A link that is down reports some default.
+    fn rate(&self) -> Option<f64> {
+        self.gbps.filter(|_| self.is_up)
+    }
+}
+
+/// The rate of more than half of the active ports that are like `port`.
+fn usual_gbps(port: &Reading, all: &[Reading]) -> Option<f64> {
+    let is_alike = |it: &&Reading| port.model.is_some() && it.model == port.model && it.rdma_layer == port.rdma_layer;
+    let rates: Vec<f64> = all.iter().filter(is_alike).filter_map(Reading::rate).collect();
+    let is_usual = |rate: &&f64| rates.iter().filter(|other| other == rate).count() * 2 > rates.len();
+    rates.iter().find(is_usual).copied().filter(|_| rates.len() >= MIN_SIBLINGS)
+}
+
+impl PcieLink {
+    /// Before 8 GT/s, ten bits carry a byte.
+    fn gbps(self) -> f64 {
+        self.gt_per_s * f64::from(self.lanes) * if self.gt_per_s < 8.0 { 0.8 } else { 128.0 / 130.0 }
+    }
+}
+
+impl Port {
+    fn update(&mut self, now: Now, reading: &Reading, usual_gbps: Option<f64>) -> Nic {
+        let before = std::mem::replace(&mut self.counters, reading.counters.clone());
+        let seconds = now.mono.ms_since(std::mem::replace(&mut self.read_at, now.mono)).max(1) as f64 / 1e3;
+        // A counter that is lower than before has wrapped or was reset. Either way its increase is unknown.
+        let increases = |kind| {
+            let (counters, before) =
+                (reading.counters.iter().filter(move |(_, counter)| counter.kind == kind), &before);
+            counters.filter_map(move |(name, counter)| counter.value.checked_sub(before.get(name)?.value))
+        };
+        let per_s = |kind| increases(kind).fold(0.0, |sum, increase| sum + increase as f64) / seconds;
+        // A RoCE port and its network device both count the same event.
+        for _ in 0..increases(CounterKind::LinkDowns).max().unwrap_or(0).min(2) {
+            let [_, last] = self.downs;
+            self.downs = [last, Some(now.mono)];
+        }
+        self.was_up |= reading.is_up;
+        self.peak_gbps = self.peak_gbps.into_iter().chain(reading.rate()).reduce(f64::max);
+        let saturated = reading.counters.iter().filter(|(_, counter)| counter.is_saturated);
+        let mut nic = Nic {
+            name: reading.name.clone(),
+            rdma_layer: reading.rdma_layer.clone(),
+            is_up: reading.is_up,
+            gbps: reading.rate(),
+            expected_gbps: self.peak_gbps.into_iter().chain(usual_gbps).reduce(f64::max),
+            lanes: reading.lanes.filter(|_| reading.is_up),
+            sent_bytes_per_s: per_s(CounterKind::SentBytes),
+            received_bytes_per_s: per_s(CounterKind::ReceivedBytes),
+            errors_per_s: per_s(CounterKind::LinkErrors),
+            retransmissions_per_s: per_s(CounterKind::Retransmissions),
+            congestion_notices_per_s: per_s(CounterKind::CongestionNotices),
+            saturated: saturated.map(|(name, _)| (*name).to_owned()).collect(),
+            fault: None,
+            since_ms: None,
+        };
+        let is_blind = reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
+        self.had_errors = nic.errors_per_s >= MAX_ERRORS_PER_S || self.had_errors && is_blind;
+        let problem = self.problem(now.mono, &nic, reading.pcie, per_s(CounterKind::SentPackets));
+        self.settle(now.wall_ms, problem);
+        (nic.fault, nic.since_ms) = self.fault.clone().unzip();
+        nic
+    }
+
+    /// The worst thing about one reading.
+    fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>, packets_per_s: f64) -> Option<String> {
+        if !nic.is_up {
+            return self.was_up.then(|| "is down".to_owned());
+        }
+        if let Some((gbps, expected)) = nic.gbps.zip(nic.expected_gbps).filter(|(gbps, expected)| gbps < expected) {
+            return Some(format!("runs at {gbps} of {expected} Gb/s"));
+        }
+        // A slot that is slower than the card matters only if it is also slower than the port.
+        let is_bottleneck =
+            |(link, best): &(PcieLink, PcieLink)| link.gbps() < best.gbps().min(nic.gbps.unwrap_or(0.0));
+        if let Some((link, best)) = pcie.filter(is_bottleneck) {
+            let [link, best] = [link, best].map(|it| format!("x{} at {} GT/s", it.lanes, it.gt_per_s));
+            return Some(format!("has a PCIe link of {link} instead of {best}"));
+        }
+        let [earlier_down, _] = self.downs;
+        if earlier_down.is_some_and(|at| now.ms_since(at) < FLAP_WINDOW_MS) {
+            return Some("flaps".to_owned());
+        }
+        if self.had_errors {
+            return Some(match nic.errors_per_s >= MAX_ERRORS_PER_S {
+                true => format!("has {:.0} link errors a second", nic.errors_per_s),
+                false => "has had more link errors than it can count".to_owned(),
+            });
+        }
+        // Congested switches drop packets too, and then send at least as many notices.
+        let (resent, limit) = (nic.retransmissions_per_s, packets_per_s * MAX_RETRANSMITTED);
+        let is_lossy = resent >= limit.max(MIN_RETRANSMISSIONS_PER_S) && resent > nic.congestion_notices_per_s;
+        is_lossy.then(|| format!("retransmits {resent:.0} times a second"))
+    }
+
+    fn settle(&mut self, wall_ms: u64, problem: Option<String>) {
+        let Some(problem) = problem else {
+            (self.bad, self.good) = (0, self.good.saturating_add(1));
+            self.fault.take_if(|_| self.good >= READINGS_TO_CLEAR);
+            return;
+        };
+        if self.bad == 0 {
+            self.bad_since_ms = wall_ms;
+        }
+        (self.bad, self.good) = (self.bad.saturating_add(1), 0);
+        match &mut self.fault {
+            Some((text, _)) => *text = problem,
+            None => self.fault = (self.bad >= READINGS_TO_REPORT).then_some((problem, self.bad_since_ms)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,54 @@
+//! The routing log: the files in which a gateway records its router.
+//!
+//! They have the header and the framing of a journal segment, but entries of their own, because the released
+//! [`Entry`](super::Entry) cannot gain variants. Each file begins with a snapshot and has no gap, so it replays alone.
+
+use std::path::PathBuf;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Header, Segment, files};
+use crate::base::core::Now;
+use crate::cores::routing::{Decision, Input, Router};
+
+/// The file extension of a routing log.
+pub const ROUTING_EXTENSION: &str = "routing";
+
+/// One entry of a routing log.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[allow(clippy::large_enum_variant, reason = "nearly every entry is a step")]
+pub enum RoutingEntry {
+    /// The first entry of a file.
+    Snapshot {
+        /// The state before the file's first step.
+        router: Box<Router>,
+        /// The entries that were dropped since the end of the previous file.
+        lost: u64,
+    },
+    /// One step of the router.
+    Step {
+        /// The step's time.
+        now: Now,
+        /// The input, with keyed hashes.
+        input: Input,
+        /// The result, if the input asked for one.
+        decision: Option<Decision>,
+    },
+    /// The length of a response, which the router does not learn. It precedes the step that ends the request.
+    Response {
+        /// The request's number in the steps.
+        request: u64,
+        /// The tokens of the response, including those before a move.
+        output_tokens: u64,
+    },
+}
+
+pub(crate) fn file_name(header: &Header) -> String {
+    format!("{}-{}-{:06}.{ROUTING_EXTENSION}", header.node, header.generation, header.segment)
+}
+
+/// Parses the file name of a routing log, or returns `None` if it is not one.
+pub(crate) fn named(path: PathBuf) -> Option<Segment> {
+    files::parse_name(path, ROUTING_EXTENSION)
+}

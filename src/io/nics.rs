@@ -1,0 +1,168 @@
+//! Reads a host's RDMA ports and physical network devices from sysfs, without privileges.
+//!
+//! The files are described in the kernel's `Documentation/ABI`: `sysfs-class-infiniband`, `sysfs-class-net`,
+//! `sysfs-class-net-statistics` and `sysfs-bus-pci`. Each RDMA driver names its own `hw_counters`.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+
+use crate::cores::nics::CounterKind::{
+    CongestionNotices, LinkDowns, LinkErrors, ReceivedBytes, Retransmissions, SentBytes, SentPackets,
+};
+use crate::cores::nics::{Counter, CounterKind, PcieLink, Reading};
+use crate::io::transport::verbs::sysfs::{is_active, names, numbers, text};
+
+/// The most ports that are read.
+const MAX_PORTS: usize = 256;
+
+/// A counter's file, what it counts, and its width in bits if it stops at its largest value.
+type Source = (&'static str, CounterKind, Option<u32>);
+
+/// The counters of an RDMA port. Of those for traffic, only the first that exists is read.
+const RDMA_COUNTERS: &[Source] = &[
+    // InfiniBand's own, which mlx4 and mlx5 also have for RoCE.
+    ("counters/link_downed", LinkDowns, Some(8)),
+    ("counters/symbol_error", LinkErrors, Some(16)),
+    ("counters/port_rcv_errors", LinkErrors, Some(16)),
+    ("counters/port_xmit_packets", SentPackets, None),
+    ("counters/port_xmit_data", SentBytes, None),
+    ("counters/port_rcv_data", ReceivedBytes, None),
+    // NVIDIA: mlx5.
+    ("hw_counters/local_ack_timeout_err", Retransmissions, None),
+    ("hw_counters/packet_seq_err", Retransmissions, None),
+    ("hw_counters/implied_nak_seq_err", Retransmissions, None),
+    ("hw_counters/np_cnp_sent", CongestionNotices, None),
+    ("hw_counters/rp_cnp_handled", CongestionNotices, None),
+    // Broadcom: bnxt_re. AWS's efa has the same names for its traffic.
+    ("hw_counters/to_retransmits", Retransmissions, None),
+    ("hw_counters/seq_err_naks_rcvd", Retransmissions, None),
+    ("hw_counters/tx_cnp_pkts", CongestionNotices, None),
+    ("hw_counters/rx_cnp_pkts", CongestionNotices, None),
+    ("hw_counters/tx_pkts", SentPackets, None),
+    ("hw_counters/tx_bytes", SentBytes, None),
+    ("hw_counters/rx_bytes", ReceivedBytes, None),
+    // AWS: efa.
+    ("hw_counters/retrans_pkts", Retransmissions, None),
+    // Intel: irdma.
+    ("hw_counters/RetransSegs", Retransmissions, None),
+    ("hw_counters/tcpRetransSegs", Retransmissions, None),
+    ("hw_counters/cnpSent", CongestionNotices, None),
+    ("hw_counters/cnpHandled", CongestionNotices, None),
+    ("hw_counters/ip4OutPkts", SentPackets, None),
+    ("hw_counters/ip4OutOctets", SentBytes, None),
+    ("hw_counters/ip4InOctets", ReceivedBytes, None),
+    // Soft-RoCE: rxe.
+    ("hw_counters/completer_retry_err", Retransmissions, None),
+    ("hw_counters/sent_pkts", SentPackets, None),
+    ("hw_counters/sent_bytes", SentBytes, None),
+    ("hw_counters/rcvd_bytes", ReceivedBytes, None),
+];
+const NET_COUNTERS: &[Source] = &[
+    ("carrier_down_count", LinkDowns, None),
+    ("statistics/rx_crc_errors", LinkErrors, None),
+    ("statistics/rx_frame_errors", LinkErrors, None),
+    ("statistics/tx_packets", SentPackets, None),
+    ("statistics/tx_bytes", SentBytes, None),
+    ("statistics/rx_bytes", ReceivedBytes, None),
+];
+/// InfiniBand's data counters are in words of this many bytes.
+const WORD_BYTES: u64 = 4;
+
+/// Reads every port under `sysfs`. A network device that belongs to an RDMA port only adds its counters to that.
+pub(crate) fn read(sysfs: &Path) -> Vec<Reading> {
+    let (rdma, net) = (sysfs.join("class/infiniband"), sysfs.join("class/net"));
+    let mut devices: Vec<String> =
+        names(&net).into_iter().filter(|name| net.join(name).join("device").exists()).collect();
+    let mut readings = Vec::new();
+    for device in names(&rdma) {
+        let folder = rdma.join(&device);
+        let own_devices = names(&folder.join("device/net"));
+        devices.retain(|name| !own_devices.contains(name));
+        for port in numbers(&folder.join("ports")) {
+            let name = if port > 1 { format!("{device}:{port}") } else { device.clone() };
+            let mut reading = rdma_port(name, &folder, port);
+            let is_of_port =
+                |name: &&String| parse(&net.join(name).join("dev_port")).unwrap_or(0) == port.saturating_sub(1);
+            if let Some(name) = own_devices.iter().find(is_of_port) {
+                add_counters(&mut reading.counters, &net.join(name), NET_COUNTERS);
+            }
+            readings.push(reading);
+        }
+    }
+    readings.extend(devices.into_iter().take(MAX_PORTS).map(|name| network_device(&net.join(&name), name)));
+    readings.truncate(MAX_PORTS);
+    readings
+}
+
+/// The rate of the physical or bonded network device that has this address. Virtual devices report a made-up one.
+pub(crate) fn gbps_of_address(sysfs: &Path, address: IpAddr) -> Option<f64> {
+    let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == address)?;
+    let folder = sysfs.join("class/net").join(interface.name);
+    (folder.join("device").exists() || folder.join("bonding").exists()).then(|| network_gbps(&folder)).flatten()
+}
+
+fn rdma_port(name: String, device: &Path, port: u32) -> Reading {
+    let folder = device.join("ports").join(port.to_string());
+    // As in `400 Gb/sec (4X NDR)`.
+    let rate = text(&folder.join("rate")).unwrap_or_default();
+    let mut reading = Reading {
+        name,
+        rdma_layer: Some(text(&folder.join("link_layer")).unwrap_or_else(|| "Unknown".to_owned())),
+        is_up: text(&folder.join("state")).is_some_and(|state| is_active(&state)),
+        gbps: leading_number(&rate),
+        lanes: rate.split_once('(').and_then(|(_, width)| width.split_once('X')?.0.parse().ok()),
+        ..hardware(&device.join("device"))
+    };
+    add_counters(&mut reading.counters, &folder, RDMA_COUNTERS);
+    reading
+}
+
+fn network_device(folder: &Path, name: String) -> Reading {
+    let is_up = text(&folder.join("operstate")).is_some_and(|state| state == "up");
+    let mut reading = Reading { name, is_up, gbps: network_gbps(folder), ..hardware(&folder.join("device")) };
+    add_counters(&mut reading.counters, folder, NET_COUNTERS);
+    reading
+}
+
+/// `speed` is in Mb/s. Where it is unknown, it is -1, the same as an unsigned number, or unreadable.
+fn network_gbps(folder: &Path) -> Option<f64> {
+    parse::<i32>(&folder.join("speed")).filter(|mbps| *mbps > 0 && *mbps != 0xffff).map(|mbps| f64::from(mbps) / 1e3)
+}
+
+/// A reading with only the fields that a PCI device's folder has.
+fn hardware(device: &Path) -> Reading {
+    let link = |which: &str| {
+        // As in `16.0 GT/s PCIe`. A virtual function has `Unknown`, and no lanes.
+        let gt_per_s = leading_number(&text(&device.join(format!("{which}_link_speed")))?)?;
+        let lanes = parse(&device.join(format!("{which}_link_width"))).filter(|lanes| (1..=32).contains(lanes))?;
+        Some(PcieLink { gt_per_s, lanes })
+    };
+    let model = text(&device.join("vendor")).zip(text(&device.join("device")));
+    let model = model.map(|(vendor, device)| format!("{vendor}:{device}"));
+    Reading { model, pcie: link("current").zip(link("max")), ..Reading::default() }
+}
+
+fn add_counters(counters: &mut BTreeMap<&'static str, Counter>, folder: &Path, sources: &[Source]) {
+    for &(file, kind, bits) in sources {
+        if matches!(kind, SentPackets | SentBytes | ReceivedBytes) && counters.values().any(|it| it.kind == kind) {
+            continue;
+        }
+        // A counter that the port lacks is missing, or reads `N/A (no PMA)`.
+        let Some(value) = parse::<u64>(&folder.join(file)) else { continue };
+        let is_saturated = bits.is_some_and(|bits| value == (1 << bits) - 1);
+        let value = if file.ends_with("_data") { value.wrapping_mul(WORD_BYTES) } else { value };
+        counters.insert(file, Counter { kind, value, is_saturated });
+    }
+}
+
+fn parse<T: std::str::FromStr>(path: &Path) -> Option<T> {
+    text(path)?.parse().ok()
+}
+
+fn leading_number(text: &str) -> Option<f64> {
+    text.split(' ').next()?.parse().ok().filter(|number: &f64| number.is_finite() && *number > 0.0)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,117 @@
+//! Turns the requests of routing logs into a trace in Mooncake's format.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+
+use serde::Serialize;
+
+use super::logs::{FileReport, RoutingLogs};
+use crate::cores::routing::{Demand, Input};
+use crate::io::journal::routing::RoutingEntry;
+
+/// The tokens that one of a row's `hash_ids` stands for.
+const BLOCK_TOKENS: u64 = 512;
+/// The limit on a row's `input_length`, and so on its ids. A request body cannot hold more.
+const MAX_INPUT_TOKENS: u64 = 1 << 28;
+
+/// One line of the trace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct TraceRow {
+    /// Milliseconds since the first request.
+    pub timestamp: u64,
+    /// The prompt's tokens.
+    pub input_length: u64,
+    /// The response's tokens; 0 if there was none.
+    pub output_length: u64,
+    /// An id for each block of the prompt. Equal ids mean equal prefixes.
+    pub hash_ids: Vec<u64>,
+}
+
+struct Request {
+    ts: u64,
+    demand: Demand,
+    /// The engine's own count.
+    prompt_tokens: Option<u64>,
+    output_tokens: u64,
+    is_invalid: bool,
+}
+
+/// The valid requests that generate text, of one model or of all, in the order of their arrival; and a report on each file.
+pub fn export(logs: &RoutingLogs, model: Option<&str>) -> (impl Iterator<Item = TraceRow> + use<>, Vec<FileReport>) {
+    // `in_flight` maps a request's number, or that of its continuation, to its place in `requests`.
+    let (mut requests, mut in_flight) = (Vec::<Request>::new(), BTreeMap::<u64, usize>::new());
+    let files = logs.read(|file, entry| match entry {
+        RoutingEntry::Snapshot { .. } if file.follows_previous => {}
+        RoutingEntry::Snapshot { .. } => in_flight.clear(),
+        RoutingEntry::Response { request, output_tokens } => {
+            if let Some(request) = in_flight.get(&request).and_then(|at| requests.get_mut(*at)) {
+                request.output_tokens = output_tokens;
+            }
+        }
+        RoutingEntry::Step { now, input, .. } => match input {
+            Input::Begin { request, demand, .. }
+                if !demand.route.is_auxiliary() && (model.is_none() || demand.model.as_deref() == model) =>
+            {
+                in_flight.insert(request, requests.len());
+                requests.push(Request {
+                    ts: now.wall_ms,
+                    demand,
+                    prompt_tokens: None,
+                    output_tokens: 0,
+                    is_invalid: false,
+                });
+            }
+            Input::Continue { request, origin, .. } => {
+                in_flight.extend(in_flight.get(&origin).map(|at| (request, *at)));
+            }
+            Input::Usage(request, usage) => {
+                if let Some(request) = in_flight.get(&request).and_then(|at| requests.get_mut(*at)) {
+                    request.prompt_tokens.get_or_insert(usage.prompt_tokens);
+                }
+            }
+            Input::Invalid(request) => {
+                if let Some(request) = in_flight.get(&request).and_then(|at| requests.get_mut(*at)) {
+                    request.is_invalid = true;
+                }
+            }
+            Input::End(request) | Input::Cancel(request) => _ = in_flight.remove(&request),
+            _ => {}
+        },
+    });
+    (rows(requests), files)
+}
+
+fn rows(mut requests: Vec<Request>) -> impl Iterator<Item = TraceRow> {
+    // A stream whose continuation was refused has had a response.
+    requests.retain(|request| !request.is_invalid || request.output_tokens > 0);
+    requests.sort_by_key(|request| request.ts);
+    let (first_ts, ratios) = (requests.first().map_or(0, |first| first.ts), token_ratios(&requests));
+    let (mut ids, mut next_id) = (HashMap::new(), 0..);
+    requests.into_iter().map(move |Request { ts, demand, prompt_tokens, output_tokens, .. }| {
+        let input_length = prompt_tokens.unwrap_or(demand.tokens).clamp(1, MAX_INPUT_TOKENS);
+        let ratio = ratios.get(&demand.model).filter(|_| demand.is_text).copied().unwrap_or(1.0);
+        let id_of = |block: u64| {
+            let end = block * BLOCK_TOKENS;
+            let mut fresh = || next_id.next().unwrap_or_default();
+            match (end <= input_length).then(|| demand.prefix_hash((end as f64 / ratio) as u64)).flatten() {
+                Some(hash) => *ids.entry((hash, block)).or_insert_with(fresh),
+                // A last block that is not full is shared with no other prompt.
+                None => fresh(),
+            }
+        };
+        let hash_ids = (1..=input_length.div_ceil(BLOCK_TOKENS)).map(id_of).collect();
+        TraceRow { timestamp: ts - first_ts, input_length, output_length: output_tokens, hash_ids }
+    })
+}
+
+/// For each model, the engines' tokens per token of the prefix index. Blocks must end at the same byte in all prompts,
+/// so this is one figure for the whole trace.
+fn token_ratios(requests: &[Request]) -> BTreeMap<Option<Arc<str>>, f64> {
+    let mut sums = BTreeMap::<_, (f64, f64)>::new();
+    for Request { demand, prompt_tokens, .. } in requests.iter().filter(|it| it.demand.is_text) {
+        let (tokens, block_tokens) = sums.entry(demand.model.clone()).or_default();
+        *tokens += prompt_tokens.unwrap_or(demand.tokens) as f64;
+        *block_tokens += demand.block_tokens as f64;
+    }
+    sums.into_iter().map(|(model, (tokens, block_tokens))| (model, tokens.max(1.0) / block_tokens.max(1.0))).collect()
+}

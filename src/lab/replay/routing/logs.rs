@@ -1,0 +1,181 @@
+//! Finds the files of routing logs, and reads their entries in order.
+
+use std::fs::File;
+use std::io::{self, BufReader};
+use std::path::{Path, PathBuf};
+
+use serde::Serialize;
+
+use crate::base::model::{Generation, NodeName};
+use crate::io::journal::routing::{self, ROUTING_EXTENSION, RoutingEntry};
+use crate::io::journal::{Damage, Header, JournalError, Reader};
+
+/// The routing logs of any number of gateways, sorted by node, incarnation and number.
+#[derive(Debug, Default)]
+pub struct RoutingLogs(Vec<(Option<Identity>, PathBuf)>);
+
+/// A file's node, incarnation and number.
+type Identity = (NodeName, Generation, u64);
+
+/// The file that an entry comes from.
+#[derive(Clone, Copy, Debug)]
+pub struct LogFile<'a> {
+    /// Its path.
+    pub path: &'a Path,
+    /// Its header.
+    pub header: &'a Header,
+    /// The byte at which the entry's pack begins.
+    pub at: u64,
+    /// The file before it in its incarnation was read to its end.
+    pub follows_previous: bool,
+}
+
+/// How far a file could be read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FileState {
+    /// To its end.
+    Sound,
+    /// An incarnation's newest file ends within an entry, as after a crash or while it is written.
+    Torn,
+    /// A later version wrote something that this one cannot read.
+    OtherFormat,
+    /// Anything else, or the file before it is missing.
+    Damaged,
+}
+
+/// The result of reading one file.
+#[derive(Clone, Debug, Serialize)]
+pub struct FileReport {
+    /// Its path.
+    pub file: PathBuf,
+    /// The entries that were read.
+    pub entries: u64,
+    /// The entries that the gateway dropped before it began this file.
+    pub lost: u64,
+    /// Its size.
+    pub bytes: u64,
+    /// How far it could be read.
+    pub state: FileState,
+    /// The problem, unless it is sound.
+    pub detail: Option<String>,
+}
+
+impl RoutingLogs {
+    /// Whether a path names a file of a routing log.
+    #[must_use]
+    pub fn is_file(path: &Path) -> bool {
+        path.extension().is_some_and(|extension| extension == ROUTING_EXTENSION) && !path.is_dir()
+    }
+
+    /// Finds the logs among `paths`, in those that are directories, and in their direct subdirectories. A file that is
+    /// given twice counts once.
+    ///
+    /// # Errors
+    /// A path cannot be read. The message names it.
+    pub fn find(paths: &[impl AsRef<Path>]) -> io::Result<Self> {
+        let mut found = Vec::new();
+        paths.iter().try_for_each(|path| collect(path.as_ref(), 2, &mut found))?;
+        let mut files: Vec<_> = found.into_iter().map(|path| (identity(&path), path)).collect();
+        files.sort();
+        files.dedup_by(|one, other| one.0.is_some() && one.0 == other.0);
+        Ok(Self(files))
+    }
+
+    /// Whether there is no file.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Passes every readable entry to `visit`, and reports on each file.
+    pub fn read(&self, mut visit: impl FnMut(LogFile<'_>, RoutingEntry)) -> Vec<FileReport> {
+        let mut reports: Vec<FileReport> = Vec::new();
+        for (index, (identity, path)) in self.0.iter().enumerate() {
+            let number_at = |index: Option<usize>| {
+                let ((node, generation, number), own) = (self.0.get(index?)?.0.as_ref()?, identity.as_ref()?);
+                (*node == own.0 && *generation == own.1).then_some(*number)
+            };
+            let (previous, own) = (number_at(index.checked_sub(1)), number_at(Some(index)));
+            let is_adjacent = previous.is_some_and(|previous| own == previous.checked_add(1));
+            let follows_previous = is_adjacent && reports.last().is_some_and(|last| last.state == FileState::Sound);
+            let is_newest = identity.is_some() && number_at(Some(index + 1)).is_none();
+            let (mut entries, mut lost) = (0, 0);
+            let result = read_file(path, is_newest, |header, at, entry| {
+                entries += 1;
+                if let RoutingEntry::Snapshot { lost: before, .. } = entry {
+                    lost = before;
+                }
+                visit(LogFile { path, header, at, follows_previous }, entry);
+            });
+            let (state, detail) = match result {
+                Ok(()) if previous.is_some() && !is_adjacent => {
+                    (FileState::Damaged, Some("the file before it is missing".to_owned()))
+                }
+                Ok(()) => (FileState::Sound, None),
+                Err((state, detail)) => (state, Some(detail)),
+            };
+            // A running gateway may have deleted its oldest file since it was listed.
+            if let Ok(found) = path.metadata() {
+                reports.push(FileReport { file: path.clone(), entries, lost, bytes: found.len(), state, detail });
+            }
+        }
+        reports
+    }
+}
+
+/// Adds the files at `path`, up to `depth` directories down.
+fn collect(path: &Path, depth: u8, found: &mut Vec<PathBuf>) -> io::Result<()> {
+    let named = |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
+    if RoutingLogs::is_file(path) {
+        // Only a file that the user has named must exist.
+        if depth == 2 {
+            path.metadata().map_err(named)?;
+        }
+        found.push(path.to_owned());
+    } else if depth > 0 && path.is_dir() {
+        for entry in path.read_dir().map_err(named)? {
+            collect(&entry.map_err(named)?.path(), depth - 1, found)?;
+        }
+    }
+    Ok(())
+}
+
+fn open(path: &Path) -> Result<Reader<BufReader<File>>, JournalError> {
+    Reader::open(BufReader::new(File::open(path)?))
+}
+
+/// By the header, or by the name if that is unreadable.
+fn identity(path: &Path) -> Option<Identity> {
+    match open(path).as_ref().map(Reader::header) {
+        Ok(header) => Some((header.node.clone(), header.generation, header.segment)),
+        Err(_) => routing::named(path.to_owned()).map(|file| (file.node, file.generation, file.number)),
+    }
+}
+
+fn read_file(
+    path: &Path,
+    is_newest: bool,
+    mut visit: impl FnMut(&Header, u64, RoutingEntry),
+) -> Result<(), (FileState, String)> {
+    let mut reader = open(path).map_err(|error| match &error {
+        JournalError::Format { .. } => (FileState::OtherFormat, error.to_string()),
+        JournalError::Header(Damage::Torn { .. }) if is_newest => (FileState::Torn, error.to_string()),
+        _ => (FileState::Damaged, error.to_string()),
+    })?;
+    loop {
+        let at = reader.at();
+        match reader.next_routing() {
+            Ok(Some(entry)) => visit(reader.header(), at, entry),
+            Ok(None) => return Ok(()),
+            Err(damage) => {
+                let state = match damage {
+                    Damage::Torn { .. } if is_newest => FileState::Torn,
+                    Damage::Entry { .. } if reader.header().may_know_more() => FileState::OtherFormat,
+                    _ => FileState::Damaged,
+                };
+                return Err((state, damage.to_string()));
+            }
+        }
+    }
+}

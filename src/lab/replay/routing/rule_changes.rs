@@ -1,0 +1,97 @@
+//! The settings that a what-if replay puts in place of the recorded ones.
+
+use std::path::Path;
+
+use crate::cores::health::Thresholds;
+use crate::cores::routing::Rules;
+use crate::io::config::{AgentConfig, ConfigSource};
+
+/// Copies one key's value from the second rules to the first.
+type CopyKey = fn(&mut Rules, &Rules);
+
+/// The keys that a router reads.
+const KEYS: [(&str, CopyKey); 8] = [
+    ("gateway.policy", |to, from| {
+        (to.policy, to.prefill_policy, to.decode_policy) = (from.policy, from.prefill_policy, from.decode_policy);
+    }),
+    ("gateway.prefill_policy", |to, from| to.prefill_policy = from.prefill_policy),
+    ("gateway.decode_policy", |to, from| to.decode_policy = from.decode_policy),
+    ("gateway.local", |to, from| to.local = from.local),
+    ("gateway.local_below_tokens", |to, from| {
+        (to.local_below_tokens, to.splits_by_cost) = (from.local_below_tokens, from.splits_by_cost);
+    }),
+    ("gateway.wait", |to, from| to.wait_ms = from.wait_ms),
+    ("gateway.retries", |to, from| to.retries = from.retries),
+    ("gateway.poison_ttl", |to, from| to.poison_ttl_ms = from.poison_ttl_ms),
+];
+
+/// Other settings for a router.
+#[derive(Clone, Debug)]
+pub struct RuleChanges {
+    /// A whole configuration, which replaces the recorded one.
+    file: Option<(Rules, Thresholds)>,
+    /// The values of single keys, and the means to apply each.
+    values: Rules,
+    keys: Vec<CopyKey>,
+}
+
+impl RuleChanges {
+    /// Takes the `[gateway]` section of a configuration file, and then `settings` of the form `KEY=VALUE`. Returns
+    /// `None` if neither concerns a gateway.
+    ///
+    /// # Errors
+    /// A message that names the bad key or value.
+    pub fn new(file: Option<&Path>, settings: &[String]) -> Result<Option<Self>, String> {
+        let mut source = ConfigSource::default();
+        source.port = Some(0);
+        let mut keys = Vec::new();
+        for setting in settings {
+            source.set(setting)?;
+            let key = setting.split('=').next().unwrap_or_default().trim();
+            let (_, copy) = KEYS.iter().find(|(name, _)| *name == key).ok_or_else(|| {
+                format!("found the key {key:?}, allowed one of {}", KEYS.map(|(name, _)| name).join(", "))
+            })?;
+            keys.push(*copy);
+        }
+        let values = source.load().map_err(|error| error.to_string())?.rules();
+        // A file with only a `[policy]` table is no whole configuration. The caller has reported any other fault.
+        let config = file.and_then(|file| AgentConfig::from_toml(&std::fs::read_to_string(file).ok()?, "").ok());
+        let config = config.filter(|config| config.gateway.is_some());
+        let file = config.map(|config| (config.rules(), config.policy.thresholds.clone()));
+        Ok((file.is_some() || !keys.is_empty()).then_some(Self { file, values, keys }))
+    }
+
+    /// Changes the recorded settings.
+    pub(super) fn apply(&self, rules: Rules, thresholds: Thresholds) -> (Rules, Thresholds) {
+        let (mut rules, thresholds) = self.file.clone().unwrap_or((rules, thresholds));
+        self.keys.iter().for_each(|copy| copy(&mut rules, &self.values));
+        (rules, thresholds)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cores::routing::Policy;
+
+    fn changes(settings: &[&str]) -> Result<Option<RuleChanges>, String> {
+        RuleChanges::new(None, &settings.iter().map(ToString::to_string).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn only_the_given_keys_replace_the_recorded_ones() {
+        let recorded = Rules { retries: 7, splits_by_cost: true, ..Rules::default() };
+        let changes = changes(&["gateway.decode_policy=random", "gateway.policy = round_robin", "gateway.wait=2s"]);
+        let (rules, _) = changes.unwrap().unwrap().apply(recorded, Thresholds::default());
+        let (policy, decode_policy) = (Policy::RoundRobin, Policy::Random);
+        assert_eq!(rules, Rules { policy, prefill_policy: policy, decode_policy, wait_ms: 2_000, ..recorded });
+    }
+
+    #[test]
+    fn a_bad_key_or_value_is_named() {
+        assert!(changes(&[]).unwrap().is_none());
+        assert!(changes(&["gateway.bind=x"]).unwrap_err().starts_with("found the key \"gateway.bind\", allowed"));
+        assert!(changes(&["gateway.policy=fast"]).unwrap_err().contains("gateway.policy"));
+        assert!(changes(&["gateway.wait"]).unwrap_err().contains("KEY=VALUE"));
+    }
+}

@@ -1,0 +1,130 @@
+//! A router with other rules that runs beside the recorded one, on the same fleet and the same requests.
+//!
+//! A request gets its recorded inputs for as long as both routers decide alike. Once they differ, those inputs describe
+//! calls that the shadow has not made. Its calls then succeed, at the times when the recorded request progressed.
+
+use std::collections::BTreeMap;
+
+use super::rule_changes::RuleChanges;
+use crate::base::core::{Core as _, Now};
+use crate::cores::routing::{
+    Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Usage,
+};
+
+pub(super) struct Shadow<'a> {
+    router: Box<Router>,
+    changes: &'a RuleChanges,
+    /// The requests in flight for which the routers have differed, each with the step that it has not completed.
+    diverged: BTreeMap<u64, Option<Step>>,
+}
+
+impl<'a> Shadow<'a> {
+    pub(super) fn new(mut router: Box<Router>, changes: &'a RuleChanges) -> Self {
+        let (rules, thresholds) = changes.apply(*router.rules(), router.thresholds().clone());
+        router.configure(rules, thresholds);
+        Self { router, changes, diverged: BTreeMap::new() }
+    }
+
+    /// Follows one recorded step, and returns the shadow's decisions, each with its request.
+    pub(super) fn follow(&mut self, now: Now, input: Input, recorded: Option<&Decision>) -> Vec<(u64, Decision)> {
+        let mut run = Run { router: &mut self.router, now, decisions: Vec::new() };
+        let Some(request) = input.request() else {
+            let is_tick = matches!(input, Input::Tick);
+            run.step(match input {
+                Input::Configure(rules, thresholds) => {
+                    let (rules, thresholds) = self.changes.apply(rules, *thresholds);
+                    Input::Configure(rules, Box::new(thresholds))
+                }
+                input => input,
+            });
+            for (request, pending) in self.diverged.iter_mut().filter(|_| is_tick) {
+                run.poll_queue(*request, pending);
+            }
+            return run.decisions;
+        };
+        let Some(pending) = self.diverged.get_mut(&request) else {
+            let step = run.step(input);
+            if step.is_some() && run.decisions.last().map(|(_, decision)| decision) != recorded {
+                self.diverged.insert(request, run.place(request, step));
+            }
+            return run.decisions;
+        };
+        run.poll_queue(request, pending);
+        match input {
+            Input::Result(_, StepResult::Prefilled(_)) | Input::PrefillDone(_) => run.finish_prefill(request, pending),
+            Input::FirstByte(_) => {
+                run.finish_prefill(request, pending);
+                if pending.take_if(|step| matches!(step, Step::Decode { .. } | Step::Aggregated { .. })).is_some() {
+                    run.step(input);
+                }
+            }
+            // What the recorded engine had cached says nothing about the shadow's.
+            Input::Usage(_, usage) => _ = run.step(Input::Usage(request, Usage { cached_tokens: None, ..usage })),
+            Input::Stored(..) | Input::Invalid(_) => _ = run.step(input),
+            Input::End(_) | Input::Cancel(_) => {
+                run.step(Input::End(request));
+                self.diverged.remove(&request);
+            }
+            _ => {}
+        }
+        run.decisions
+    }
+}
+
+/// The steps of the shadow at one instant.
+struct Run<'a> {
+    router: &'a mut Router,
+    now: Now,
+    decisions: Vec<(u64, Decision)>,
+}
+
+impl Run<'_> {
+    fn step(&mut self, input: Input) -> Option<Step> {
+        let mut outputs = Vec::new();
+        self.router.step(self.now, input, &mut outputs);
+        let output = outputs.pop()?;
+        let decision = Decision::of(&output)?;
+        let Output::Step { request, step, .. } = output else { return None };
+        self.decisions.push((request, decision));
+        Some(step)
+    }
+
+    /// Answers in the place of the agents until the request needs an engine or waits.
+    fn place(&mut self, request: u64, mut step: Option<Step>) -> Option<Step> {
+        while let Some(Step::Place { query, .. }) = &step {
+            step = self.step(Input::Result(request, StepResult::Placed(cheapest(query))));
+        }
+        step
+    }
+
+    fn resume(&mut self, request: u64, result: StepResult) -> Option<Step> {
+        let step = self.step(Input::Result(request, result));
+        self.place(request, step)
+    }
+
+    fn poll_queue(&mut self, request: u64, pending: &mut Option<Step>) {
+        if matches!(pending, Some(Step::Wait(_))) {
+            *pending = self.resume(request, StepResult::Waited);
+        }
+    }
+
+    fn finish_prefill(&mut self, request: u64, pending: &mut Option<Step>) {
+        *pending = match pending.take() {
+            Some(Step::Prefill { query, .. }) => {
+                self.resume(request, StepResult::Prefilled(query.as_ref().map(cheapest)))
+            }
+            Some(Step::Concurrent { prefill, decode, is_placed }) => {
+                self.step(Input::PrefillDone(request));
+                Some(Step::Decode { prefill, decode, is_placed })
+            }
+            step => step,
+        };
+    }
+}
+
+/// The choice of an agent whose paths are all healthy.
+fn cheapest(query: &PlacementQuery) -> Result<Placement, NoPlacement> {
+    let hosts = query.costs.iter().filter(|(host, _)| !query.exclude.contains(host));
+    let (node, _) = hosts.min_by_key(|(_, cost)| *cost).ok_or_else(|| NoPlacement::Refused(String::new()))?;
+    Ok(Placement { node: node.clone(), lease: None, decision: None, why: String::new() })
+}

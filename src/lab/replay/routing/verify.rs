@@ -1,0 +1,117 @@
+//! Gives a router its recorded inputs again, and compares each decision with the recorded one.
+
+use std::path::PathBuf;
+
+use serde::Serialize;
+
+use super::logs::{FileReport, LogFile, RoutingLogs};
+use crate::base::core::Core as _;
+use crate::base::model::{Generation, NodeName};
+use crate::cores::routing::{Decision, Input, Router};
+use crate::io::journal::routing::RoutingEntry;
+
+/// The result of [`verify`].
+#[derive(Clone, Debug, Serialize)]
+pub struct Verification {
+    /// One for each incarnation of a gateway.
+    pub gateways: Vec<GatewayReport>,
+    /// One for each file.
+    pub files: Vec<FileReport>,
+}
+
+/// The replay of one incarnation of a gateway.
+#[derive(Clone, Debug, Serialize)]
+pub struct GatewayReport {
+    /// The gateway.
+    pub node: NodeName,
+    /// The incarnation.
+    pub generation: Generation,
+    /// The build that wrote the log.
+    pub build: String,
+    /// The client requests that began.
+    pub requests: u64,
+    /// The recorded decisions.
+    pub decisions: u64,
+    /// The recorded steps.
+    pub steps: u64,
+    /// The steps that were replayed with the recorded result. Those after a difference in their file are not replayed.
+    pub verified: u64,
+    /// The entries that the gateway dropped instead of recording them.
+    pub lost: u64,
+    /// The first difference in each file that has one.
+    pub differences: Vec<Difference>,
+}
+
+/// A step that the replay decided differently.
+#[derive(Clone, Debug, Serialize)]
+pub struct Difference {
+    /// The file.
+    pub file: PathBuf,
+    /// The byte at which the step's pack begins.
+    pub at: u64,
+    /// The step's time, in milliseconds since the Unix epoch.
+    pub ts: u64,
+    /// The gateway's decision.
+    pub recorded: Option<Decision>,
+    /// The replay's.
+    pub replayed: Option<Decision>,
+}
+
+impl Verification {
+    /// The differences in logs that this build wrote. Another build may have other rules.
+    #[must_use]
+    pub fn errors(&self) -> usize {
+        self.gateways.iter().filter(|it| it.build == crate::BUILD).map(|it| it.differences.len()).sum()
+    }
+}
+
+impl GatewayReport {
+    fn new(LogFile { header, .. }: LogFile<'_>) -> Self {
+        Self {
+            node: header.node.clone(),
+            generation: header.generation,
+            build: header.build.clone(),
+            requests: 0,
+            decisions: 0,
+            steps: 0,
+            verified: 0,
+            lost: 0,
+            differences: Vec::new(),
+        }
+    }
+}
+
+/// Replays every file from its snapshot.
+#[must_use]
+pub fn verify(logs: &RoutingLogs) -> Verification {
+    let (mut gateways, mut router, mut outputs) = (Vec::<GatewayReport>::new(), None::<Box<Router>>, Vec::new());
+    let files = logs.read(|file, entry| {
+        if gateways.last().is_none_or(|it| it.node != file.header.node || it.generation != file.header.generation) {
+            gateways.push(GatewayReport::new(file));
+        }
+        let Some(report) = gateways.last_mut() else { return };
+        match entry {
+            RoutingEntry::Snapshot { router: snapshot, lost } => {
+                router = Some(snapshot);
+                report.lost = report.lost.saturating_add(lost);
+            }
+            RoutingEntry::Step { now, input, decision: recorded } => {
+                report.steps += 1;
+                report.requests += u64::from(matches!(input, Input::Begin { .. }));
+                report.decisions += u64::from(recorded.is_some());
+                let Some(running) = &mut router else { return };
+                running.step(now, input, &mut outputs);
+                let replayed = outputs.pop().as_ref().and_then(Decision::of);
+                if replayed == recorded {
+                    report.verified += 1;
+                } else {
+                    let (at, ts, file) = (file.at, now.wall_ms, file.path.to_owned());
+                    report.differences.push(Difference { file, at, ts, recorded, replayed });
+                    router = None;
+                }
+            }
+            RoutingEntry::Response { .. } => {}
+        }
+    });
+    Verification { gateways, files }
+}

@@ -1,0 +1,92 @@
+//! The gateways' traffic as the console gets it: figures by model, and each request's stages.
+
+use std::time::Duration;
+
+use seam::unstable::routing::EngineRole::Both;
+use seam::unstable::routing::TimedRequest;
+use seam::unstable::traffic::MeshTraffic;
+use serde_json::json;
+
+use crate::direct::aggregated;
+use crate::engines::{Engine, Options};
+use crate::mesh::{Host, Mesh, PLAIN, end, plain, with};
+use crate::streams::{OUTPUT_TOKENS, Stream};
+use crate::support::common::until;
+
+/// Waits until all members respond, and list this many requests.
+async fn traffic(host: &Host, query: &str, requests: usize) -> MeshTraffic {
+    let mut found = None;
+    until("all requests are listed", async || {
+        let traffic: &MeshTraffic =
+            found.insert(host.documented(&format!("/v1/mesh/traffic?{query}"), "MeshTraffic").await);
+        traffic.requests.len() == requests && traffic.not_asked.is_empty()
+    })
+    .await;
+    found.unwrap()
+}
+
+fn stages(request: &TimedRequest) -> Vec<&str> {
+    assert!(request.stages.iter().all(|it| it.start_ms <= it.end_ms && Some(it.end_ms) <= request.total_ms));
+    request.stages.iter().map(|stage| stage.kind.as_str()).filter(|kind| *kind != "queue").collect()
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn any_member_shows_the_requests_of_all_gateways_with_their_stages() {
+    let mut mesh = Mesh::new();
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
+    let (g0, g1) = (mesh.gateway().await, mesh.gateway_with("g1", "").await);
+    tokio::join!(g0.knows(2), g1.knows(2));
+    assert_eq!(g0.ask(PLAIN, &with(plain(1), &json!({"stream": true}))).await.status, 200);
+    assert_eq!(g1.ask(PLAIN, &plain(2)).await.status, 200);
+    let all = traffic(&d0, "minutes=10&sort=newest", 2).await;
+    let [plain_one, streamed] = &all.requests[..] else { panic!("{all:?}") };
+    assert_eq!((stages(streamed), streamed.output_tokens), (vec!["prefill", "transfer", "decode"], 6));
+    assert_eq!((stages(plain_one), plain_one.output_tokens), (vec!["prefill", "transfer_and_decode"], 6));
+    assert!(streamed.per_token_ms.is_some() && plain_one.per_token_ms.is_none());
+    assert_eq!(streamed.stages.last().unwrap().attempt, streamed.tries.last().unwrap().name);
+    assert_eq!((all.gateways.len(), all.engines.len(), all.step_ms), (2, 2, 5_000));
+    assert!(all.models["tiny"].requests_per_s > 0.0 && all.models["tiny"].first_token_p99_ms.is_some());
+    assert!(traffic(&p0, "model=other", 0).await.points.iter().all(|(_, figures)| figures.requests_per_s == 0.0));
+    let choices = with(plain(3), &json!({"stream": true, "n": 3, "temperature": 1}));
+    assert_eq!(g0.ask(PLAIN, &choices).await.status, 200);
+    let newest = traffic(&d0, "sort=newest", 3).await.requests.remove(0);
+    assert_eq!((newest.output_tokens, newest.per_token_ms), (18, None));
+    for (query, field) in [("minutes=0", "minutes"), ("minutes=61", "minutes"), ("sort=fast", "sort"), ("m=1", "m")] {
+        let error = p0.client.get::<MeshTraffic>(&format!("/v1/mesh/traffic?{query}")).await.unwrap_err();
+        assert!(error.status() == Some(400) && error.to_string().contains(field), "{error}");
+    }
+    end([p0, d0, g0, g1]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn cache_hits_moves_and_errors_reach_the_console_and_the_metrics() {
+    let options = Options { prefix_cache: true, token_time: Duration::from_millis(20), ..aggregated() };
+    let engines = [(); 2].map(|()| Engine::start(options.clone()).unwrap());
+    let gateway = Host::direct(&[(&engines[0], Both), (&engines[1], Both)], &[]).await;
+    let mut reported = (0, 0);
+    for _ in 0..2 {
+        let usage = &gateway.ask(PLAIN, &plain(1)).await.json()["usage"];
+        reported.0 += usage["prompt_tokens"].as_u64().unwrap();
+        reported.1 += usage["prompt_tokens_details"]["cached_tokens"].as_u64().unwrap();
+    }
+    let ratio = traffic(&gateway, "", 2).await.models["tiny"].cache_hit_ratio;
+    assert!(reported.1 > 0 && ratio == Some(reported.1 as f64 / reported.0 as f64), "{ratio:?}, {reported:?}");
+    gateway.shows(&format!(r#"seam_gateway_model_cached_tokens_total{{model="tiny"}} {}"#, reported.1)).await;
+
+    let body = with(plain(2), &json!({"stream": true, "max_tokens": OUTPUT_TOKENS}));
+    let mut stream = Stream::begin(&gateway, &body).await;
+    let origin = usize::from(stream.events()[0]["system_fingerprint"] == engines[1].name());
+    engines[origin].kill().await;
+    engines[1 - origin].set_faults(|faults| faults.slow = 0.0);
+    stream.assert_unbroken().await;
+    engines[1 - origin].set_faults(|faults| faults.error_status = Some(500));
+    assert_eq!(gateway.ask(PLAIN, &plain(3)).await.status, 500);
+    let all = traffic(&gateway, "sort=per_token", 2).await;
+    let [failed, moved] = &all.requests[..] else { panic!("{all:?}") };
+    assert_eq!((failed.is_failed, failed.status, moved.output_tokens), (true, 500, OUTPUT_TOKENS as u64));
+    assert_eq!(stages(moved), ["prefill", "decode", "prefill", "decode"]);
+    assert!(all.models["tiny"].moves == 1 && all.models["tiny"].errors_per_s > 0.0, "{:?}", all.models);
+    gateway.shows(r#"seam_gateway_model_errors_total{model="tiny"} 1"#).await;
+    gateway.shows(r#"seam_gateway_model_per_token_seconds_count{model="tiny"} 1"#).await;
+    gateway.ends().await;
+}
