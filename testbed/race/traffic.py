@@ -68,7 +68,7 @@ def from_trace(path: Path, part: int, seconds: int) -> list[Request]:
         kept = (row for row in map(json.loads, lines) if zlib.crc32(str(row["hash_ids"][:2]).encode()) % PARTS == part)
         rows = list(itertools.islice(kept, count))
     if len(rows) < count:
-        raise SystemExit(f"part {part} of the trace lasts only {len(rows) // REQUESTS_PER_S} s")
+        raise SystemExit(f"part {part} of the trace has {len(rows)} requests, and --seconds {seconds} needs {count}")
     ticks = sorted({row["timestamp"] for row in rows})
     following, draw = dict(zip(ticks, [*ticks[1:], ticks[-1] + 1], strict=True)), random.Random(1)
     times = sorted(draw.uniform(row["timestamp"], following[row["timestamp"]]) - ticks[0] for row in rows)
