@@ -182,7 +182,8 @@ async fn reading_the_wrong_kv_gives_wrong_text_with_status_200() {
 async fn a_prefill_engine_that_dies_during_a_fetch_never_causes_wrong_text() {
     let (_mocks, prefill, decode) = two();
     let body = prompt("Once upon a time");
-    // The kill sweeps over the fetch, which runs on another thread.
+    // The delay moves the kill across the fetch, which runs on another thread. The assertion holds for any delay.
+    // Tokio's timers are too coarse for steps of 10 µs.
     for delay in (0..3_000).step_by(10).map(Duration::from_micros) {
         let offer = prefilled(&prefill, &body).await;
         let (decode, leg) = (Arc::clone(&decode), body.clone());

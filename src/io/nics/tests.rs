@@ -1,4 +1,4 @@
-//! The trees are written by hand, after the drivers' documentation. None was copied from hardware.
+//! The trees follow the drivers' documentation. None was copied from hardware.
 
 use tempfile::TempDir;
 

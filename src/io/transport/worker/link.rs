@@ -145,7 +145,7 @@ impl<E: Engine> Entry for WorkerEntry<E> {
 
     fn close(&self) -> BoxFuture<'_, bool> {
         // Return false: the peer keeps its remote key, so its writes can still land. Do not revoke its token here,
-        // because it may still announce other puts of this session.
+        // because it may still announce other puts with that token.
         Box::pin(std::future::ready(false))
     }
 }
