@@ -1,5 +1,6 @@
 //! Tests specific to fabric rails: sessions, and fencing after an aborted put.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use seam::transport::{PathError, Write};
@@ -112,4 +113,24 @@ async fn a_rail_of_another_kind_is_refused() {
     let d = other.node("d", MIB);
     let error = p.probe(&d.peer, 64).await.unwrap_err();
     assert!(matches!(error, PathError::Refused { .. }), "{error:?}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_link_whose_setup_outlasts_a_probe_serves_a_later_one() {
+    let world = World::new(Kind::Memory);
+    let (p, d) = (world.node("p", MIB), world.node("d", MIB));
+    let paused = d.held.welcomes().await;
+    // A probe that times out before the peer has shown any sign of life ends its setup, so wait for one that did not.
+    let mut greetings = 0;
+    for attempt in 1.. {
+        let probed = p.backend.probe(&d.peer, 64, Duration::from_millis(500)).await;
+        assert!(matches!(probed, Err(PathError::TimedOut { .. })), "{probed:?}");
+        if std::mem::replace(&mut greetings, p.held.greetings.load(Ordering::Relaxed)) == greetings {
+            break;
+        }
+        assert!(attempt < 20, "each probe has started the setup again");
+    }
+    drop(paused);
+    p.probe(&d.peer, 64).await.unwrap();
+    assert_eq!(p.held.greetings.load(Ordering::Relaxed), greetings);
 }

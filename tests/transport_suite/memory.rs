@@ -25,19 +25,30 @@ struct Inside {
     arrived: watch::Sender<BTreeSet<u64>>,
 }
 
-/// Controls that pause the puts of all links of one fabric.
+/// Controls that pause the puts of all links of one fabric, and its welcomes.
 #[derive(Clone, Default)]
-pub(crate) struct Held(Arc<watch::Sender<Option<u64>>>, Arc<AtomicU64>);
+pub(crate) struct Held {
+    limit: Arc<watch::Sender<Option<u64>>>,
+    drain_ms: Arc<AtomicU64>,
+    welcomes: Arc<tokio::sync::Mutex<()>>,
+    /// The number of links that the fabric has begun to set up.
+    pub(crate) greetings: Arc<AtomicU64>,
+}
 
 impl Held {
     /// Pauses each put after `bytes`; `None` resumes them.
     pub(crate) fn after(&self, bytes: Option<u64>) {
-        let _ = self.0.send_replace(bytes);
+        let _ = self.limit.send_replace(bytes);
+    }
+
+    /// Pauses the welcomes until the guard is dropped.
+    pub(crate) async fn welcomes(&self) -> impl Sized {
+        self.welcomes.lock().await
     }
 
     /// Sets the time that an aborted put takes to drain.
     pub(crate) fn drains(&self, time: Duration) {
-        self.1.store(time.as_millis().try_into().unwrap(), Ordering::Relaxed);
+        self.drain_ms.store(time.as_millis().try_into().unwrap(), Ordering::Relaxed);
     }
 }
 
@@ -78,11 +89,13 @@ impl Fabric for Memory {
 
     fn greet<'a>(&'a self, _peer: &'a NodeName) -> BoxFuture<'a, Result<Greeting, FabricError>> {
         let opening = Box::new(Beginning(Arc::clone(&self.arena), self.held.clone()));
+        self.held.greetings.fetch_add(1, Ordering::Relaxed);
         Box::pin(async { Ok(Greeting { words: Vec::new(), opening }) })
     }
 
     fn welcome<'a>(&'a self, _peer: &'a NodeName, _greeting: Vec<u8>) -> BoxFuture<'a, Result<Welcome, FabricError>> {
         Box::pin(async {
+            drop(self.held.welcomes().await);
             let number = NEXT.fetch_add(1, Ordering::Relaxed);
             let inside =
                 Arc::new(Inside { arena: Arc::clone(&self.arena), arrived: watch::Sender::new(BTreeSet::new()) });
@@ -115,7 +128,7 @@ impl Outlet {
 
     async fn copy(&self, pieces: Vec<Piece>, number: Option<u64>) -> Result<(), FabricError> {
         let mut copied = 0;
-        let mut held = self.held.0.subscribe();
+        let mut held = self.held.limit.subscribe();
         for piece in pieces {
             let mut done = 0;
             while done < piece.bytes {
@@ -153,7 +166,7 @@ impl Link for Outlet {
                     copied.unwrap_or(Err(FabricError::TimedOut)),
             };
             if result.is_err() {
-                tokio::time::sleep(Duration::from_millis(self.held.1.load(Ordering::Relaxed))).await;
+                tokio::time::sleep(Duration::from_millis(self.held.drain_ms.load(Ordering::Relaxed))).await;
             }
             Put { result, over: true }
         })
@@ -161,7 +174,7 @@ impl Link for Outlet {
 
     fn probe(&self, payload_bytes: u32, deadline: Duration) -> BoxFuture<'_, Result<(), FabricError>> {
         Box::pin(async move {
-            let mut held = self.held.0.subscribe();
+            let mut held = self.held.limit.subscribe();
             let free = held.wait_for(|most| most.is_none_or(|most| u64::from(payload_bytes) < most));
             tokio::time::timeout(deadline, free).await.map_err(|_| FabricError::TimedOut)?.unwrap();
             self.far().map(drop)

@@ -1,9 +1,11 @@
 //! A rail's pool of outgoing QUIC connections: one dial at a time per key, and silent connections are dropped.
 
 use std::net::SocketAddr;
+use std::pin::pin;
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use super::blocks::{Deadline, Elapsed};
+use super::blocks::Deadline;
 use super::slots::{Slot, Slots};
 use super::{PathError, Peer};
 use crate::base::model::NodeName;
@@ -42,33 +44,48 @@ impl Dialer {
         deadline: &Deadline,
         work: impl AsyncFnOnce(Connection) -> Result<T, PathError> + Clone,
     ) -> Result<T, PathError> {
+        self.run_with_grace(peer, purpose, (deadline, Duration::ZERO), work).await
+    }
+
+    /// As [`run`](Self::run), but a peer that has sent anything by the deadline gets `grace` more.
+    pub(super) async fn run_with_grace<T>(
+        &self,
+        peer: &Peer,
+        purpose: Purpose,
+        (deadline, grace): (&Deadline, Duration),
+        work: impl AsyncFnOnce(Connection) -> Result<T, PathError> + Clone,
+    ) -> Result<T, PathError> {
         let addr = peer
             .address
             .parse()
             .map_err(|_| PathError::Local(format!("address of {}: {:?} is not IP:PORT", peer.node, peer.address)))?;
         let slot = self.cached.slot((peer.node.clone(), addr, purpose));
-        let mut used = None;
-        let attempt = async {
+        // The connection in use, and the datagrams that had arrived on it before.
+        let used = Mutex::new(None);
+        let used = || used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut attempt = pin!(async {
             let connection = self.connection(&slot, peer, addr).await?;
-            used = Some((connection.clone(), datagrams_received(&connection)));
+            *used() = Some((connection.clone(), datagrams_received(&connection)));
             let done = work.clone()(connection.clone()).await;
             if done.is_ok() || !connection.is_of_earlier_life() {
                 return done;
             }
             let connection = self.connection(&slot, peer, addr).await?;
-            used = Some((connection.clone(), datagrams_received(&connection)));
+            *used() = Some((connection.clone(), datagrams_received(&connection)));
             work(connection).await
-        };
-        let result = deadline.within(Duration::ZERO, attempt).await;
-        result.unwrap_or_else(|Elapsed| {
-            if let Some((connection, before)) = used
-                && datagrams_received(&connection) == before
-                && let Ok(mut cached) = slot.try_lock()
-            {
-                cached.take_if(|cached| cached.quinn().stable_id() == connection.quinn().stable_id());
-            }
-            Err(PathError::TimedOut { peer: peer.node.clone(), limit_ms: millis(deadline.limit), doubt: None })
-        })
+        });
+        if let Ok(done) = deadline.within(Duration::ZERO, &mut attempt).await {
+            return done;
+        }
+        let timed_out = PathError::TimedOut { peer: peer.node.clone(), limit_ms: millis(deadline.limit), doubt: None };
+        let Some((connection, before)) = used().take() else { return Err(timed_out) };
+        if datagrams_received(&connection) != before {
+            return deadline.within(grace, attempt).await.unwrap_or(Err(timed_out));
+        }
+        if let Ok(mut cached) = slot.try_lock() {
+            cached.take_if(|cached| cached.quinn().stable_id() == connection.quinn().stable_id());
+        }
+        Err(timed_out)
     }
 
     /// Drops the cached connections to a peer, which are useless once it has restarted.

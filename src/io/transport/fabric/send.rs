@@ -24,6 +24,8 @@ const HASH_CHUNK_BYTES: u64 = 256 * 1024;
 const NO_GRACE: Duration = Duration::ZERO;
 /// The time that an aborted put has to drain.
 const DRAIN: Duration = Duration::from_secs(5);
+/// The time that the libraries at both ends get to set up a link, beyond the deadline of the operation that needs it.
+const SETUP_GRACE: Duration = Duration::from_secs(10);
 
 /// A link to a peer, and the session that it is part of.
 pub(super) struct Outbound {
@@ -315,14 +317,26 @@ async fn hash(arena: &Arena, mut run: Run, hasher: &mut blake3::Hasher) -> Resul
 
 /// Returns the cached link to a peer, or sets up a new one.
 async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Result<Arc<Outbound>, PathError> {
-    let slot = shared.links.slot((peer.node.clone(), peer.address.clone()));
-    let mut cached = slot.lock().await;
+    let mut cached = shared.links.slot((peer.node.clone(), peer.address.clone())).lock_owned().await;
     if let Some(outbound) = cached.as_ref().filter(|outbound| !outbound.is_over()) {
         return Ok(Arc::clone(outbound));
     }
     *cached = None;
+    // The setup outlives this call. If it takes longer than a probe may, each probe would otherwise start it again, and
+    // the path would never work.
+    let (rail, peer, limit) = (Arc::clone(shared), peer.clone(), deadline.limit.min(SETUP_GRACE));
+    let setup = shared.tasks.spawn(async move {
+        let outbound = with_deadline(&peer, &limit.into(), SETUP_GRACE, set_up(&rail, &peer, limit)).await?;
+        *cached = Some(Arc::clone(&outbound));
+        Ok(outbound)
+    });
+    setup.await.unwrap_or_else(|error| Err(PathError::Local(format!("setting up a link failed: {error}"))))
+}
+
+/// Opens a session with a peer, which must show a sign of life within `limit`.
+async fn set_up(shared: &Shared, peer: &Peer, limit: Duration) -> Result<Arc<Outbound>, PathError> {
     let node = &peer.node;
-    let local = |error: FabricError| path_error(node, deadline, error);
+    let local = |error: FabricError| path_error(node, &limit.into(), error);
     let Greeting { words, opening } = shared.fabric.greet(node).await.map_err(local)?;
     let request = Request::Hello { greeting: words };
     let hello = async |connection| {
@@ -334,7 +348,8 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
             Reply::Place { .. } | Reply::NoSession => Err(gone(node, "unexpected response to a hello".to_owned())),
         }
     };
-    let (session, welcome, out, mut incoming) = shared.dialer.run(peer, Purpose::Small, deadline, hello).await?;
+    let (session, welcome, out, mut incoming) =
+        shared.dialer.run_with_grace(peer, Purpose::Small, (&limit.into(), SETUP_GRACE), hello).await?;
     let link = opening.connect(welcome).await.map_err(local)?;
     let over = Arc::new(AtomicBool::new(false));
     let ended = Arc::clone(&over);
@@ -343,9 +358,7 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
         let _ = incoming.read_chunk(1, true).await;
         ended.store(true, Ordering::Relaxed);
     });
-    let outbound = Arc::new(Outbound { session, link, _stream: out, over });
-    *cached = Some(Arc::clone(&outbound));
-    Ok(outbound)
+    Ok(Arc::new(Outbound { session, link, _stream: out, over }))
 }
 
 async fn with_deadline<T>(

@@ -219,7 +219,12 @@ impl Port {
     /// # Errors
     /// [`NoPort`] says what the port has instead.
     pub fn address_now(&self, index: Option<u8>) -> Result<Address, NoPort> {
-        Self { gids: gids(&self.folder), ..self.clone() }.address(index)
+        // A table has up to 1,024 files. No address is better than an IPv4 one, so first see if that is still there.
+        let known = self.address(index).ok().filter(|known| is_ipv4(&known.gid));
+        let is_there = |known: &Address| {
+            gid(&self.folder, known.gid_index.into()).is_some_and(|gid| gid.raw == Some(known.gid) && self.fits(&gid))
+        };
+        known.filter(is_there).map_or_else(|| Self { gids: gids(&self.folder), ..self.clone() }.address(index), Ok)
     }
 
     fn address(&self, index: Option<u8>) -> Result<Address, NoPort> {
@@ -315,14 +320,14 @@ fn port(device: String, folder: PathBuf, number: u32) -> Option<Port> {
 
 /// Reads the GID table entries that are in use.
 fn gids(folder: &Path) -> Vec<Gid> {
-    let types = folder.join("gid_attrs/types");
-    let gids = numbers(&types).into_iter().take(MAX_GIDS).filter_map(|index| {
-        // Reading the type of an unused entry fails.
-        let kind = text(&types.join(index.to_string())).filter(|kind| !kind.is_empty())?;
-        let raw = text(&folder.join("gids").join(index.to_string())).and_then(|text| parsed(&text));
-        Some(Gid { index, kind, raw })
-    });
-    gids.collect()
+    numbers(&folder.join("gid_attrs/types")).into_iter().take(MAX_GIDS).filter_map(|index| gid(folder, index)).collect()
+}
+
+fn gid(folder: &Path, index: u32) -> Option<Gid> {
+    // Reading the type of an unused entry fails.
+    let kind = text(&folder.join(format!("gid_attrs/types/{index}"))).filter(|kind| !kind.is_empty())?;
+    let raw = text(&folder.join(format!("gids/{index}"))).and_then(|text| parsed(&text));
+    Some(Gid { index, kind, raw })
 }
 
 /// Parses a GID as sysfs prints it: eight groups of four digits.
