@@ -15,6 +15,7 @@ mod bandwidth;
 mod flaps;
 mod handovers;
 mod latency;
+mod probe_speed;
 mod proven;
 mod silence;
 mod transfers;
@@ -35,6 +36,7 @@ pub use bandwidth::{
 };
 pub use flaps::{Flaps, MAX_SLOWDOWN};
 pub use latency::LatencyTrack;
+pub(crate) use probe_speed::is_far_slower;
 pub use proven::{PROVEN_FOR_MS, Proven};
 pub use silence::SILENCE_MS;
 pub use transfers::{Stage, TransferTrack};
@@ -58,6 +60,8 @@ pub struct MeshTrack {
     usual: handovers::Baseline,
     #[serde(default)]
     silence: silence::Silence,
+    #[serde(default)]
+    short_probes: probe_speed::Baseline,
 }
 
 impl MeshTrack {
@@ -115,6 +119,9 @@ impl MeshTrack {
                 self.bandwidth.add(taken, share)
             }
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) => {
+                if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 {
+                    self.add_short_probe(&settings.thresholds, taken, sample, measured, rail.share(now));
+                }
                 self.add_small_sample(settings, taken, measured.point, false)
             }
             (
@@ -262,6 +269,23 @@ impl MeshTrack {
         self.latency.observe(&settings.thresholds, taken, &window, failed);
         self.transfers.observe_window(settings, taken, self.latency.is_clean());
         true
+    }
+
+    /// Adds a bulk probe that is too short to measure bandwidth to the bandwidth track, if it is evidence all the same.
+    fn add_short_probe(
+        &mut self,
+        thresholds: &Thresholds,
+        taken: Mono,
+        probe: &Sample,
+        measured: &ValidSample,
+        proven: Option<f64>,
+    ) {
+        let moving_ms = (probe.elapsed_ms - self.stats(thresholds).base_latency_ms).max(measured.shared_wire_ms);
+        let is_healthy = self.bandwidth.state() == PathState::Healthy;
+        if let Some((speed, proven)) = self.short_probes.relative_speed(probe.bytes, moving_ms, is_healthy).zip(proven)
+        {
+            self.bandwidth.add(taken, speed * proven);
+        }
     }
 
     fn record_success(&mut self, settings: &Settings, taken: Mono, bytes: u64) -> bool {

@@ -115,7 +115,7 @@ pub struct Prober {
     term: u64,
     term_began: Mono,
     sent: u64,
-    /// Canaries that wait for a bulk probe in flight; at most one per path.
+    /// Bulk probes outside the schedule that are yet to be sent: for each path one canary, or a few follow-ups.
     canaries: Vec<Canary>,
     /// The thresholds for confirming slow probes; `None` if every probe counts without confirmation.
     limits: Option<Limits>,

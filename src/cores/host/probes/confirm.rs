@@ -270,6 +270,11 @@ impl BulkFilter {
         Expected { usual_ms, margin_ms: (limits.slow_ms / 2.0).max(usual_ms * BULK_MARGIN), limits }
     }
 
+    /// The time of the newest sample, in milliseconds.
+    pub(super) fn reported_ms(&self) -> Option<f64> {
+        self.reported_ms
+    }
+
     /// Forgets the probe that was being repeated.
     pub(super) fn cancel(&mut self) {
         self.unconfirmed = None;

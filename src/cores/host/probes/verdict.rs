@@ -1,9 +1,11 @@
 //! Handles a finished probe: reports a sample, or sends another probe to [confirm](super::confirm) it.
 
-use super::confirm::{Interference, Limits, Reading, Step};
+use super::confirm::{Interference, Limits, Reading, Step, wire_ms};
 use super::{Probe, Probed, Prober};
 use crate::base::core::Mono;
-use crate::cores::health::{self, SampleKind};
+use crate::base::model::BackendKind;
+use crate::cores::health::live::{MIN_BULK_WIRE_MS, is_far_slower};
+use crate::cores::health::{self, Canary, SampleKind};
 use crate::cores::host::transfers::{Ended, Measured};
 
 /// Pause between a small probe's response and the next probe of its round, in milliseconds: several scheduler slices.
@@ -12,6 +14,8 @@ const REPEAT_AFTER_MS: u64 = 20;
 const MAX_ROUND_MS: u64 = 500;
 /// A bulk probe in flight for more than this many milliseconds is assumed stuck, and so does not delay other probes.
 const BULK_LOAD_MS: u64 = 1_000;
+/// The extra bulk probes after a path's speed has jumped: enough to move the median of the bandwidth track.
+const FOLLOW_UPS: usize = 3;
 
 /// The action after a probe has ended.
 #[derive(Clone, Debug, PartialEq)]
@@ -22,6 +26,14 @@ pub(crate) enum Verdict {
     Repeat { probe: Probe, at: Mono },
     /// Send no sample to the health core.
     Withhold,
+}
+
+impl Probe {
+    /// Whether a bulk probe is too short to measure bandwidth. Over QUIC the CPU is the limit, so none is.
+    fn is_short(&self) -> bool {
+        self.path.id.backend != BackendKind::Quic
+            && wire_ms(self.bytes.into(), self.path.bandwidth_gbps) < MIN_BULK_WIRE_MS
+    }
 }
 
 impl Prober {
@@ -39,7 +51,7 @@ impl Prober {
         if !is_small && measured.ended == Ended::Landed {
             self.bulk_ended = self.bulk_ended.max(Some(measured.at));
         }
-        let Self { paths, rates, probes, bytes, sent, limits, .. } = self;
+        let Self { paths, rates, probes, bytes, sent, limits, canaries, .. } = self;
         let Some(path) = paths.get_mut(&probe.path.id) else { return Verdict::Withhold };
         let round_started = path.latency.round_started().filter(|_| is_small);
         // If this host stalled during the probe and no confirmation round is running, report the probe unconfirmed. The
@@ -68,7 +80,19 @@ impl Prober {
             // has refilled.
             path.latency.observe(reading, has_time && probes.has(1.0 - f64::from(rates.budget_per_s.max(1))))
         } else {
-            path.bandwidth.observe(reading)
+            let before_ms = path.bandwidth.reported_ms();
+            let step = path.bandwidth.observe(reading);
+            let has_jumped = |(before, now): (f64, f64)| is_far_slower(before.max(now), before.min(now));
+            if probe.is_short()
+                && measured.shared_here == 0
+                && before_ms.zip(path.bandwidth.reported_ms()).is_some_and(has_jumped)
+                && canaries.iter().all(|canary| canary.path != probe.path.id)
+            {
+                let (path, deadline_ms) = (probe.path.id.clone(), probe.deadline_ms);
+                canaries
+                    .extend(std::iter::repeat_n(Canary { path, bytes: probe.bytes.into(), deadline_ms }, FOLLOW_UPS));
+            }
+            step
         };
         match step {
             // Timestamp the sample at the end of its round, because the health core rejects out-of-order samples.

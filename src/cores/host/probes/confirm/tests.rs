@@ -4,7 +4,7 @@ use super::super::{Probe, Prober, Rates, Verdict};
 use super::*;
 use crate::base::core::{Core, Now};
 use crate::base::model::{PathSpec, PathState};
-use crate::cores::health::{Canary, HealthCore, Input, Output};
+use crate::cores::health::{Canary, HealthCore, Input, Output, SampleOutcome};
 use crate::cores::host::probes::Hints;
 
 const SMALL_MS: f64 = 0.4;
@@ -285,8 +285,8 @@ fn a_link_so_slow_that_all_bulk_probes_overlap_is_noticed() {
 
 #[test]
 fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
-    // The bandwidth track takes the median of five samples; the latency track needs one.
-    for (backend, samples) in [("quic", 3), ("verbs", 1)] {
+    // The bandwidth track takes the median of five samples. The latency track needs one, which has three follow-ups.
+    for (backend, samples) in [("quic", 3..=3), ("verbs", 1..=4)] {
         let (mut bench, mut sent) = (Bench::warm(backend, Profile::Mesh, 200), 0);
         while bench.alarms.is_empty() && bench.now < Mono(0).plus_ms(200_000) {
             bench.run(1, SampleKind::Bulk, |_| {
@@ -294,7 +294,8 @@ fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
                 Some(after(200.0))
             });
         }
-        assert_eq!((bench.alarms.len(), sent), (1, samples + 1), "{backend}");
+        assert_eq!(bench.alarms.len(), 1, "{backend}");
+        assert!(samples.contains(&(sent - 1)), "{backend}: {sent} probes");
     }
 }
 
@@ -314,4 +315,34 @@ fn a_canary_is_never_repeated_or_withheld() {
     assert!(bench.hints.canary(Canary { path: bench.path.id.clone(), bytes: 2 << 20, deadline_ms: 250 }));
     let canary = bench.due().into_iter().find(|probe| probe.kind == SampleKind::Bulk).unwrap();
     assert_eq!(canary.expected, None);
+}
+
+/// A path over verbs, on which one long transfer has shown what the rail can do.
+fn proven_verbs() -> Bench {
+    let mut bench = Bench::warm("verbs", Profile::Mesh, 200);
+    let (ended, bytes, at) = (Ended::Landed, 1 << 30, bench.now);
+    let measured = Measured { ended, elapsed_ms: 90.0, bytes, shared_here: 0, shared_there: 0, late_ms: 0.0, at };
+    let sample = measured.sample(bench.path.id.clone(), SampleKind::Transfer, SampleOutcome::Ok, 0);
+    bench.health.step(Now { mono: at, wall_ms: 0 }, Input::Sample(sample), &mut Vec::new());
+    bench
+}
+
+#[test]
+fn short_bulk_probes_reveal_a_collapse_without_a_transfer_and_also_its_end() {
+    let mut bench = proven_verbs();
+    let health = |bench: &Bench| bench.health.paths().next().unwrap().1;
+    bench.run(15, SampleKind::Bulk, |_| Some(after(6.5)));
+    assert_eq!(health(&bench).state, PathState::QuarantineCandidate, "{:?}", health(&bench));
+    bench.run(300, SampleKind::Bulk, |_| Some(after(6.5)));
+    assert_eq!((health(&bench).state, bench.alarms.len()), (PathState::QuarantineCandidate, 1));
+    bench.run(45, SampleKind::Bulk, |_| None);
+    assert_eq!(health(&bench).state, PathState::Healthy, "sooner than the slow samples expire");
+}
+
+#[test]
+fn short_bulk_probes_that_share_the_link_or_are_slow_only_briefly_raise_no_alarm() {
+    let mut bench = proven_verbs();
+    bench.run(30, SampleKind::Bulk, |number| (number < 2).then(|| after(6.5)));
+    bench.run(120, SampleKind::Bulk, |_| Some(after(3.0)));
+    assert_eq!(bench.alarms, []);
 }
