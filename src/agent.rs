@@ -199,7 +199,7 @@ impl Agent {
 
         let rails = settings::own(&config, &records).rails;
         let directory = Directory::new(node.clone(), rails, cores.ledger.get().is_some());
-        tasks.spawn(supervisor::vital("directory", steps::follow(executor, directory, event_receiver)));
+        tasks.spawn(supervisor::vital("directory", steps::follow(executor.clone(), directory, event_receiver)));
         let transfers = Transfers::default();
         supervise(
             &supervisor,
@@ -212,7 +212,7 @@ impl Agent {
         supervise(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
         tasks.spawn(supervisor::vital("gauges", gauges::run(parts.clone(), node.clone())));
         if config.has_role(Role::Prefill) || config.has_role(Role::Decode) {
-            tasks.spawn(supervisor::vital("nics", nics::watch(parts.clone(), current.clone())));
+            tasks.spawn(supervisor::vital("nics", nics::watch(parts.clone(), executor, current.clone())));
         }
         let _ = cores.own_record.set(own_record.clone().into());
         let address_publisher = address_publisher(parts.clone(), config.clone());
@@ -261,7 +261,14 @@ impl Agent {
         cores.router.configure(&config);
         if let Some(hosted) = hosted.clone() {
             let history = parts.console.history.clone();
-            let watch = engine::hosted::watch(cores.clone(), hosted, history, generation, current.clone());
+            let watch = engine::hosted::watch(
+                cores.clone(),
+                hosted,
+                history,
+                generation,
+                current.clone(),
+                parts.nics.subscribe(),
+            );
             tasks.spawn(supervisor::vital("engine", watch));
         }
         let has_gateway = config.gateway.is_some();

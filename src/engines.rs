@@ -40,7 +40,7 @@ pub(crate) use models::parse_models;
 pub use pairing::{Facts, Pairing};
 pub use priority::Priority;
 pub use rates::TOKEN_TIME_HOLDS_MS;
-pub use status::{Credentials, EngineStatus, Load, RankStatus, Secret, State};
+pub use status::{Credentials, EngineStatus, Load, NicFault, RankStatus, Secret, State};
 pub use tracker::Limits;
 pub(crate) use tracker::{Poll, StatusTracker};
 pub(crate) use version::Version;

@@ -139,6 +139,13 @@ async fn strict_classes_avoid_a_path_with_jitter_and_loss_until_it_recovers() {
     wire.set("bad");
     until("r0 is no longer healthy", async || line(&p0, "r0").await.health.state != PathState::Healthy).await;
     println!("jitter and loss on r0: {:?}", line(&p0, "r0").await.health);
+    until("the sender's NIC counts retransmissions", async || {
+        let mesh: serde_json::Value = p0.client.get("/v1/mesh").await.unwrap();
+        let mut nics = mesh["nics"]["p0"].as_array().into_iter().flatten();
+        let lossy = nics.find(|nic| nic["name"] == devices[0].0 && nic["retransmissions_per_s"].as_f64() > Some(0.0));
+        lossy.inspect(|nic| println!("jitter and loss at the NIC: {nic}")).is_some()
+    })
+    .await;
     let over = served(&p0, "interactive", 20).await;
     assert!(over.iter().all(|rail| rail == "r1"), "{over:?}");
 

@@ -1,45 +1,99 @@
-//! Reads this host's NICs once a second, and reports their faults in the log, the metrics and the console.
+//! Reads this host's NICs once a second, and reports their faults: to operators, and as evidence for routing.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
+use super::effects::steps::Executor;
 use super::parts::Parts;
+use crate::base::model::{NodeName, ObservedPath};
 use crate::cores::console::Kind;
-use crate::cores::nics::{Monitor, Nic};
+use crate::cores::nics::{Monitor, Nic, paths};
 use crate::io::config::AgentConfig;
-use crate::io::nics;
+use crate::io::nics::{self, topology};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
-pub(super) async fn watch(parts: Arc<Parts>, current: watch::Receiver<Arc<AgentConfig>>) {
-    let mut monitor = Monitor::default();
+pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
+    let (mut monitor, mut reported) = (Monitor::default(), Vec::new());
+    let (mut ports, mut gpus, mut unknown) = (Vec::new(), BTreeMap::new(), Vec::new());
     loop {
         let config = current.borrow().clone();
-        let sysfs = config.nics.sysfs.clone();
+        let (sysfs, node) = (config.nics.sysfs.clone(), &config.node.name);
         // Drivers ask the firmware for some counters, which takes milliseconds.
-        let mut readings = tokio::task::spawn_blocking(move || nics::read(&sysfs)).await.unwrap_or_default();
+        let mut readings = spawn_blocking(move || nics::read(&sysfs)).await.unwrap_or_default();
         readings.retain(|reading| !config.nics.ignore.contains(&reading.name));
-        let now = monitor.update(parts.cores.clock.now(), &readings);
-        let before = parts.nics.send_replace(now.clone());
-        let (node, history) = (&config.node.name, &parts.console.history);
-        for Nic { name, fault, .. } in &now {
-            match (fault, before.iter().any(|nic| nic.name == *name && nic.fault.is_some())) {
-                (Some(fault), false) => {
-                    tracing::warn!(nic = name, "NIC check failed: {name} {fault}");
-                    history.record(node, Kind::Other, format!("{name} on {node} {fault}"));
-                }
-                (None, true) => {
-                    tracing::info!(nic = name, "NIC has recovered");
-                    history.record(node, Kind::Other, format!("{name} on {node} has recovered"));
-                }
-                _ => {}
-            }
+        let mut now = monitor.update(parts.cores.clock.now(), &readings);
+
+        // A port that has never been up serves no GPU, however near it is.
+        let in_use = now.iter().filter(|nic| nic.rdma_layer.is_some() && nic.expected_gbps.is_some());
+        let in_use: Vec<String> = in_use.map(|nic| nic.name.clone()).collect();
+        if in_use != ports {
+            ports.clone_from(&in_use);
+            let sysfs = config.nics.sysfs.clone();
+            gpus = spawn_blocking(move || topology::nearest_gpus(&sysfs, &in_use)).await.unwrap_or_default();
+        }
+        now.iter_mut().for_each(|nic| nic.gpus = gpus.get(&nic.name).cloned().unwrap_or_default());
+
+        warn_of_unknown_ports(&config, &now, &mut unknown);
+        announce(&parts, node, &parts.nics.send_replace(now.clone()), &now);
+        let paths = faulty_paths(&parts, &config, &now).unwrap_or_default();
+        if paths != reported {
+            reported.clone_from(&paths);
+            executor.report_nic_paths(node.clone(), paths);
         }
         let faults = now.into_iter().map(|nic| (vec![nic.name], u8::from(nic.fault.is_some()).into()));
         parts.cores.metrics.replace("seam_nic_fault", faults);
         tokio::time::sleep(INTERVAL).await;
     }
+}
+
+/// Logs the faults that have begun or ended, and adds them to the console's history.
+fn announce(parts: &Parts, node: &NodeName, before: &[Nic], now: &[Nic]) {
+    let history = &parts.console.history;
+    for Nic { name, fault, .. } in now {
+        match (fault, before.iter().any(|nic| nic.name == *name && nic.fault.is_some())) {
+            (Some(fault), false) => {
+                tracing::warn!(nic = name, "NIC check failed: {name} {fault}");
+                history.record(node, Kind::Other, format!("{name} on {node} {fault}"));
+            }
+            (None, true) => {
+                tracing::info!(nic = name, "NIC has recovered");
+                history.record(node, Kind::Other, format!("{name} on {node} has recovered"));
+            }
+            _ => {}
+        }
+    }
+}
+
+/// Warns once of each port that an engine lists and this agent does not see. `warned` has those of the last call.
+fn warn_of_unknown_ports(config: &AgentConfig, nics: &[Nic], warned: &mut Vec<String>) {
+    let known: Vec<&str> = nics.iter().map(|nic| nic.name.as_str()).collect();
+    let listed = config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics);
+    let mut unknown: Vec<String> = listed.filter(|name| !known.contains(&name.as_str())).collect();
+    unknown.sort();
+    unknown.dedup();
+    for name in unknown.iter().filter(|name| !warned.contains(name)) {
+        tracing::warn!("engines.nics: found {name:?}, allowed one of the ports that this agent watches: {known:?}");
+    }
+    *warned = unknown;
+}
+
+/// The paths over this host's rails whose NIC has a fault.
+fn faulty_paths(parts: &Parts, config: &AgentConfig, nics: &[Nic]) -> Option<Vec<ObservedPath>> {
+    let rails = parts.traffic.rails.get()?;
+    let faulty = config.rails.iter().filter_map(|rail| {
+        let name = rails.get(&rail.name)?.nic.as_ref()?;
+        Some((&rail.name, nics.iter().find(|nic| nic.name == *name && nic.fault.is_some())?))
+    });
+    let faulty = Some(Vec::from_iter(faulty)).filter(|faulty| !faulty.is_empty())?;
+    let own = parts.cores.own_record()?;
+    Some(parts.cores.read_directory(|directory| {
+        let peers = directory.peers().values().map(|peer| &*peer.record);
+        paths::reports(&own, peers, &faulty, &config.policy.thresholds)
+    }))
 }

@@ -2,6 +2,9 @@
 //!
 //! A fault is reported after two bad readings in a row, and cleared after ten good ones. Congestion is load, not a fault.
 
+pub(crate) mod paths;
+pub(crate) mod ranks;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
@@ -116,7 +119,21 @@ pub struct Nic {
     pub fault: Option<String>,
     /// The fault's first reading, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
+    /// The fraction of its bandwidth that the fault leaves, if it is one of rate: 0 for a port that is down.
+    pub bandwidth_ratio: Option<f64>,
+    /// The GPUs that have no nearer port in the PCIe tree, counted from 0 in the order of their PCI addresses.
+    pub gpus: Vec<u16>,
 }
+
+impl Nic {
+    /// Whether engines are likely to send KV caches over this port. On a host with RDMA ports, they use no other.
+    pub(crate) fn may_carry_kv(&self, all: &[Self]) -> bool {
+        self.rdma_layer.is_some() || all.iter().all(|nic| nic.rdma_layer.is_none())
+    }
+}
+
+/// What is wrong with a port: its [`Nic::fault`] and [`Nic::bandwidth_ratio`].
+type Problem = (String, Option<f64>);
 
 /// The history of one host's ports.
 #[derive(Debug, Default)]
@@ -134,7 +151,7 @@ struct Port {
     bad: u32,
     good: u32,
     bad_since_ms: u64,
-    fault: Option<(String, u64)>,
+    fault: Option<(Problem, u64)>,
     /// The last bad reading had link errors.
     had_errors: bool,
 }
@@ -209,32 +226,39 @@ impl Port {
             retransmissions_per_s: per_s(CounterKind::Retransmissions),
             congestion_notices_per_s: per_s(CounterKind::CongestionNotices),
             saturated: saturated.map(|(name, _)| (*name).to_owned()).collect(),
-            fault: None,
-            since_ms: None,
+            ..Nic::default()
         };
         let is_blind = reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
         self.had_errors = nic.errors_per_s >= MAX_ERRORS_PER_S || self.had_errors && is_blind;
         let problem = self.problem(now.mono, &nic, reading.pcie, per_s(CounterKind::SentPackets));
         self.settle(now.wall_ms, problem);
-        (nic.fault, nic.since_ms) = self.fault.clone().unzip();
+        if let Some(((text, ratio), since_ms)) = self.fault.clone() {
+            (nic.fault, nic.bandwidth_ratio, nic.since_ms) = (Some(text), ratio, Some(since_ms));
+        }
         nic
     }
 
     /// The worst thing about one reading.
-    fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>, packets_per_s: f64) -> Option<String> {
+    fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>, packets_per_s: f64) -> Option<Problem> {
         if !nic.is_up {
-            return self.was_up.then(|| "is down".to_owned());
+            return self.was_up.then(|| ("is down".to_owned(), Some(0.0)));
         }
         if let Some((gbps, expected)) = nic.gbps.zip(nic.expected_gbps).filter(|(gbps, expected)| gbps < expected) {
-            return Some(format!("runs at {gbps} of {expected} Gb/s"));
+            return Some((format!("runs at {gbps} of {expected} Gb/s"), Some(gbps / expected)));
         }
         // A slot that is slower than the card matters only if it is also slower than the port.
-        let is_bottleneck =
-            |(link, best): &(PcieLink, PcieLink)| link.gbps() < best.gbps().min(nic.gbps.unwrap_or(0.0));
-        if let Some((link, best)) = pcie.filter(is_bottleneck) {
+        if let Some(((link, best), gbps)) = pcie.zip(nic.gbps)
+            && let ratio = link.gbps() / best.gbps().min(gbps)
+            && ratio < 1.0
+        {
             let [link, best] = [link, best].map(|it| format!("x{} at {} GT/s", it.lanes, it.gt_per_s));
-            return Some(format!("has a PCIe link of {link} instead of {best}"));
+            return Some((format!("has a PCIe link of {link} instead of {best}"), Some(ratio)));
         }
+        self.unreliability(now, nic, packets_per_s).map(|text| (text, None))
+    }
+
+    /// What is wrong with a port that has its full rate.
+    fn unreliability(&self, now: Mono, nic: &Nic, packets_per_s: f64) -> Option<String> {
         let [earlier_down, _] = self.downs;
         if earlier_down.is_some_and(|at| now.ms_since(at) < FLAP_WINDOW_MS) {
             return Some("flaps".to_owned());
@@ -251,7 +275,7 @@ impl Port {
         is_lossy.then(|| format!("retransmits {resent:.0} times a second"))
     }
 
-    fn settle(&mut self, wall_ms: u64, problem: Option<String>) {
+    fn settle(&mut self, wall_ms: u64, problem: Option<Problem>) {
         let Some(problem) = problem else {
             (self.bad, self.good) = (0, self.good.saturating_add(1));
             self.fault.take_if(|_| self.good >= READINGS_TO_CLEAR);
@@ -262,7 +286,7 @@ impl Port {
         }
         (self.bad, self.good) = (self.bad.saturating_add(1), 0);
         match &mut self.fault {
-            Some((text, _)) => *text = problem,
+            Some((known, _)) => *known = problem,
             None => self.fault = (self.bad >= READINGS_TO_REPORT).then_some((problem, self.bad_since_ms)),
         }
     }

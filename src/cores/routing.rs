@@ -47,6 +47,7 @@ pub(crate) use explain::summarize;
 pub(crate) use fleet::Exclusions;
 pub use fleet::{
     Contact, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, Proof, RankView, StatusUpdate, Target,
+    TimedPair,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;

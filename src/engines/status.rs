@@ -68,9 +68,29 @@ pub struct EngineStatus {
     /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics, or its agent runs Seam 0.2.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ranks: Vec<RankStatus>,
+    /// The faults of the NICs that carry the engine's KV caches. Only an agent on its host knows them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub nic_faults: Vec<NicFault>,
+}
+
+/// The fault of one NIC, and the ranks that it affects.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NicFault {
+    /// The port and what is wrong with it: `mlx5_3 runs at 100 of 400 Gb/s`.
+    pub text: String,
+    /// The port carries nothing.
+    pub is_down: bool,
+    /// Positions in [`EngineStatus::ranks`]; 0 for an engine that reports no ranks.
+    pub ranks: Vec<u16>,
 }
 
 impl EngineStatus {
+    /// The worst NIC fault of the rank at this position.
+    pub(crate) fn nic_fault(&self, rank: u16) -> Option<&NicFault> {
+        self.nic_faults.iter().filter(|fault| fault.ranks.contains(&rank)).min_by_key(|fault| !fault.is_down)
+    }
+
     /// Whether the engine accepts aggregated requests.
     pub(crate) fn serves_aggregated(&self) -> bool {
         self.aggregated_only || self.pairing.connector.protocol().serves_aggregated

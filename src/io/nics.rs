@@ -3,6 +3,8 @@
 //! The files are described in the kernel's `Documentation/ABI`: `sysfs-class-infiniband`, `sysfs-class-net`,
 //! `sysfs-class-net-statistics` and `sysfs-bus-pci`. Each RDMA driver names its own `hw_counters`.
 
+pub(crate) mod topology;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -80,8 +82,7 @@ pub(crate) fn read(sysfs: &Path) -> Vec<Reading> {
         let own_devices = names(&folder.join("device/net"));
         devices.retain(|name| !own_devices.contains(name));
         for port in numbers(&folder.join("ports")) {
-            let name = if port > 1 { format!("{device}:{port}") } else { device.clone() };
-            let mut reading = rdma_port(name, &folder, port);
+            let mut reading = rdma_port(port_name(&device, port), &folder, port);
             let is_of_port =
                 |name: &&String| parse(&net.join(name).join("dev_port")).unwrap_or(0) == port.saturating_sub(1);
             if let Some(name) = own_devices.iter().find(is_of_port) {
@@ -95,11 +96,19 @@ pub(crate) fn read(sysfs: &Path) -> Vec<Reading> {
     readings
 }
 
-/// The rate of the physical or bonded network device that has this address. Virtual devices report a made-up one.
-pub(crate) fn gbps_of_address(sysfs: &Path, address: IpAddr) -> Option<f64> {
+/// The name of an RDMA port in readings.
+pub(crate) fn port_name(device: &str, port: u32) -> String {
+    if port > 1 { format!("{device}:{port}") } else { device.to_owned() }
+}
+
+/// The name and rate of the physical or bonded port that has this address. Virtual devices report a made-up rate.
+pub(crate) fn port_of_address(sysfs: &Path, address: IpAddr) -> Option<(String, Option<f64>)> {
     let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == address)?;
-    let folder = sysfs.join("class/net").join(interface.name);
-    (folder.join("device").exists() || folder.join("bonding").exists()).then(|| network_gbps(&folder)).flatten()
+    let folder = sysfs.join("class/net").join(&interface.name);
+    let port = parse::<u32>(&folder.join("dev_port")).unwrap_or(0).saturating_add(1);
+    let name =
+        names(&folder.join("device/infiniband")).first().map_or(interface.name, |device| port_name(device, port));
+    (folder.join("device").exists() || folder.join("bonding").exists()).then(|| (name, network_gbps(&folder)))
 }
 
 fn rdma_port(name: String, device: &Path, port: u32) -> Reading {

@@ -136,6 +136,28 @@ async fn a_pair_with_slow_transfers_is_avoided() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_without_traffic_learns_of_a_slow_pair_from_another() {
+    let (mut mesh, engines) = (Mesh::new(), Engines::default());
+    let [p0, d0] = [(); 2].map(|()| engines.start(Options { prefill_time: Duration::from_millis(350), ..options() }));
+    let entry = |url, role| format!("\n[[engines]]\nurl = '{url}'\nrole = '{role}'\n");
+    let listed = entry(p0.url(), "prefill") + &entry(d0.url(), "decode");
+    let (busy, idle) = (mesh.gateway_with("g0", &listed).await, mesh.gateway_with("g1", &listed).await);
+    tokio::join!(busy.knows(2), idle.knows(2));
+    let mut number = 0;
+    // Until the gateways have met, samples are lost, so alternate until the idle one has a baseline and then slow ones.
+    until("the idle gateway counts the pair as slow", async || {
+        number += 1;
+        let fetch_ms = if number % 20 < 14 { 0 } else { 900 };
+        d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), fetch_ms));
+        assert_eq!(busy.ask(PLAIN, &with(plain(number), &json!({"stream": true}))).await.status, 200);
+        let status: Status = idle.client.get("/v1/status").await.unwrap();
+        status.notes.iter().any(|note| note.contains("KV transfers from"))
+    })
+    .await;
+    end([busy, idle]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_operator_drains_an_engine_that_has_no_agent() {
     let engines = Engines::default();
     let [a, b] = [(); 2].map(|()| engines.start(aggregated()));

@@ -2,12 +2,14 @@
 
 use std::path::Path;
 
+use seam::api::PathLine;
 use seam::console::Paths;
+use seam::model::PathState;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::engines::options;
-use crate::mesh::{Mesh, end};
+use crate::engines::{Engines, Options, options};
+use crate::mesh::{Mesh, PLAIN, end, plain};
 use crate::support::common::until;
 
 fn write(sysfs: &Path, file: &str, content: &str) {
@@ -62,4 +64,64 @@ async fn a_rail_has_the_bandwidth_of_its_device_unless_one_is_configured() {
     })
     .await;
     end([p0, p1, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_rank_of_a_slow_nic_is_avoided() {
+    let (mut mesh, engines, sysfs) = (Mesh::new(), Engines::default(), TempDir::new().unwrap());
+    let set_rate = |device: &str, rate| write(sysfs.path(), &format!("infiniband/{device}/ports/1/rate"), rate);
+    for device in ["mlx5_0", "mlx5_1"] {
+        write(sysfs.path(), &format!("infiniband/{device}/ports/1/state"), "4: ACTIVE");
+        set_rate(device, "400 Gb/sec (4X NDR)");
+    }
+    let decode = engines.start(Options { ranks: 2, ..options() });
+    let (url, path) = (decode.url(), sysfs.path());
+    let more = format!(
+        "[nics]\nsysfs = {path:?}\n[[engines]]\nname = 'd0'\nurl = '{url}'\nrole = 'decode'\nnics = ['mlx5_0', 'mlx5_1']"
+    );
+    let (d0, client) = mesh.agent("d0", "decode", &more).await;
+    let (p0, g0) = (mesh.host("p0", "prefill").await, mesh.gateway().await);
+    g0.knows(2).await;
+    until("the port has been read", async || client.text("/metrics").await.unwrap().contains("mlx5_0")).await;
+    set_rate("mlx5_0", "100 Gb/sec (1X NDR)");
+    let fault = "mlx5_0 runs at 100 of 400 Gb/s";
+    until("the gateway knows the rank of the NIC", async || {
+        let ranks = g0.engines().await.into_iter().filter(|it| it.name.as_str() == "d0").flat_map(|it| it.ranks);
+        ranks.map(|rank| rank.nic_fault).eq([Some(fault.to_owned()), None])
+    })
+    .await;
+    for number in 0..4 {
+        let reply = g0.ask(PLAIN, &plain(number)).await;
+        let why = g0.record(&reply).await.tries.pop().unwrap().decode_why;
+        assert!(why.contains("rank 1, ") && why.contains(&format!("avoided d0 rank 0 ({fault})")), "{why}");
+    }
+    end([p0, g0]).await;
+    d0.shutdown().await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_slow_nic_at_either_end_limits_the_paths_over_its_rail() {
+    let (mut mesh, trees) = (Mesh::new(), [(); 2].map(|()| TempDir::new().unwrap()));
+    let [source, destination] = trees.each_ref().map(|sysfs| {
+        write(sysfs.path(), "net/lo/device/vendor", "0x8086");
+        write(sysfs.path(), "net/lo/operstate", "up");
+        write(sysfs.path(), "net/lo/speed", "100000");
+        format!(
+            "[nics]\nsysfs = {:?}\n[[rails]]\nname = 'r0'\nbind = '127.0.0.1:0'\n[probe]\nbulk = '0B'\n",
+            sysfs.path()
+        )
+    });
+    let p0 = mesh.host_with("p0", "prefill", options(), &source).await;
+    let d0 = mesh.host_with("d0", "decode", options(), &destination).await;
+    for (host, sysfs, mbps, ratio) in [(&d0, &trees[1], "25000", 0.25), (&p0, &trees[0], "10000", 0.1)] {
+        host.shows(r#"seam_nic_fault{nic="lo"} 0"#).await;
+        write(sysfs.path(), "net/lo/speed", mbps);
+        until("the path has the NIC's share of its bandwidth", async || {
+            let lines: Vec<PathLine> = p0.client.get("/v1/paths").await.unwrap();
+            lines.iter().any(|it| it.health.bandwidth_ratio == Some(ratio) && it.health.state != PathState::Healthy)
+        })
+        .await;
+    }
+    end([p0, d0]).await;
 }

@@ -86,6 +86,10 @@ impl Cores {
         self.read_directory(|directory| directory.peers().get(node)?.record.pool.clone())
     }
 
+    pub(crate) fn own_record(&self) -> Option<NodeRecord> {
+        Some(self.own_record.get()?.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
     pub(crate) fn own_pool(&self) -> Option<PoolName> {
         self.own_record.get()?.lock().unwrap_or_else(PoisonError::into_inner).pool.clone()
     }

@@ -4,16 +4,19 @@ mod hash_key;
 
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
-use tokio::sync::watch;
+use tokio::sync::{broadcast, watch};
 
 use super::journal::RoutingRecorder;
 use crate::agent::clock::Clock;
 use crate::base::core::{Core as _, Mono};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Decision, Fleet, Input, Output, PeerUpdate, Router};
+use crate::cores::routing::{Decision, Fleet, Input, Output, PeerUpdate, Router, TimedPair};
 use crate::io::config::AgentConfig;
 use crate::io::journal::routing::RoutingEntry;
 use hash_key::HashKey;
+
+/// The most transfer times that wait for the next update of a peer gateway.
+const MAX_SHARED_TRANSFERS: usize = 1_024;
 
 /// The owner of the [`Router`].
 ///
@@ -26,6 +29,8 @@ pub(crate) struct RouterHandle {
     /// Set while the router is recorded. All hashes within the router are then keyed with it.
     key: OnceLock<HashKey>,
     changed: watch::Sender<()>,
+    /// The transfers that this gateway has timed, for its peers.
+    pub(crate) transfers: broadcast::Sender<TimedPair>,
 }
 
 struct State {
@@ -39,7 +44,13 @@ impl RouterHandle {
     pub(crate) fn new(clock: Clock) -> Self {
         let router = Router::new(getrandom::u64().unwrap_or_default());
         let state = Mutex::new(State { router, outputs: Vec::new(), recorder: None });
-        Self { clock, state, key: OnceLock::new(), changed: watch::Sender::default() }
+        Self {
+            clock,
+            state,
+            key: OnceLock::new(),
+            changed: watch::Sender::default(),
+            transfers: broadcast::Sender::new(MAX_SHARED_TRANSFERS),
+        }
     }
 
     /// Records all later steps. Call it before the first request or peer update, whose hashes would not be keyed.

@@ -1,6 +1,6 @@
 //! Performs the steps that [`host`](crate::cores::host) derives from the cores' outputs.
 
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Semaphore, mpsc};
 
@@ -11,10 +11,12 @@ use crate::agent::clock::wall_ms;
 use crate::agent::console::Console;
 use crate::agent::store::{Event, Store};
 use crate::agent::traffic::state::TrafficState;
+use crate::base::model::{NodeName, ObservedPath, PathsRecord};
 use crate::cores::console::Kind;
 use crate::cores::host::directory::Directory;
 use crate::cores::host::{Step, Told};
-use crate::cores::mesh::MeshEvent;
+use crate::cores::mesh::{self, MeshEvent, chunk_paths};
+use crate::cores::policy;
 
 /// Maximum queued mesh events.
 pub(crate) const MAX_EVENTS: usize = 65_536;
@@ -43,6 +45,14 @@ pub(crate) struct Executor {
     traffic: Arc<TrafficState>,
     /// One permit per lease call in backoff.
     backoff_permits: Arc<Semaphore>,
+    unhealthy_paths: Mutex<UnhealthyPaths>,
+}
+
+/// The two parts of the one list of paths that a host publishes.
+#[derive(Default)]
+struct UnhealthyPaths {
+    measured: Vec<PathsRecord>,
+    over_faulty_nics: Vec<ObservedPath>,
 }
 
 impl Executor {
@@ -54,7 +64,7 @@ impl Executor {
         traffic: Arc<TrafficState>,
     ) -> Self {
         let backoff_permits = Arc::new(Semaphore::new(MAX_CALLS_IN_BACKOFF));
-        Self { cores, store, console, inbound, traffic, backoff_permits }
+        Self { cores, store, console, inbound, traffic, backoff_permits, unhealthy_paths: Mutex::default() }
     }
 
     /// Performs the steps in order. Lease calls are spawned.
@@ -96,8 +106,28 @@ impl Executor {
         }
     }
 
+    /// Reports all paths that cross a faulty NIC of this host, `node`, to its own policy and to the mesh.
+    pub(crate) fn report_nic_paths(&self, node: NodeName, paths: Vec<ObservedPath>) {
+        let record = PathsRecord { chunk: 0, paths: paths.clone() };
+        self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
+        self.publish_paths(|all| all.over_faulty_nics = paths);
+    }
+
+    fn publish_paths(&self, change: impl FnOnce(&mut UnhealthyPaths)) {
+        // Publish under the lock, so that the newest list comes last.
+        let mut all = self.unhealthy_paths.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut all);
+        let Some(mesh) = self.cores.mesh.get() else { return };
+        if all.over_faulty_nics.is_empty() {
+            return mesh.publish_paths(all.measured.clone());
+        }
+        let measured = all.measured.iter().flat_map(|chunk| &chunk.paths);
+        mesh.publish_paths(chunk_paths(&Vec::from_iter(measured.chain(&all.over_faulty_nics).cloned())));
+    }
+
     fn deliver(&self, message: Told) {
         match message {
+            Told::Mesh(mesh::Input::PublishPaths(chunks)) => self.publish_paths(|all| all.measured = chunks),
             Told::Health(input) => self.cores.send_to_health(input),
             Told::Policy(input) => self.cores.send_to_policy(input),
             Told::Ledger(input) => self.cores.send_to_ledger(input),

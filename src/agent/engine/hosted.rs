@@ -18,6 +18,8 @@ use crate::agent::settings;
 use crate::base::model::{Generation, LeaseId, NodeName, Role};
 use crate::cores::console::Kind;
 use crate::cores::ledger::{self, EngineWord, Input};
+use crate::cores::nics::Nic;
+use crate::cores::nics::ranks::{self, Placement};
 use crate::engines::{Credentials, EngineStatus, Health, Load, State};
 use crate::io::config::{AgentConfig, EngineSpec};
 
@@ -255,6 +257,7 @@ pub(crate) async fn watch(
     history: Arc<History>,
     generation: Generation,
     config: watch::Receiver<Arc<AgentConfig>>,
+    nics: watch::Receiver<Vec<Nic>>,
 ) {
     let mut pollers: Vec<Poller> = config.borrow().hosted_engines().iter().map(Poller::new).collect();
     let mut interval = tokio::time::interval(POLL_INTERVAL);
@@ -272,6 +275,12 @@ pub(crate) async fn watch(
             join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || cores.clock.now()))).await;
         for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
             status.draining = cores.drain.is_operator_drained();
+            // The NICs of an engine that transfers no KV caches do not matter.
+            if !status.aggregated_only {
+                let (listed, ranks) = (&spec.entry.nics, status.ranks.len().max(1));
+                status.nic_faults =
+                    ranks::faults(&nics.borrow(), Placement { listed, ranks, is_only_engine: specs.len() == 1 });
+            }
             announce(&history, &config.node.name, &spec.name, &old.status, status);
         }
         if !config.has_pool && cores.ledger.get().is_some() {

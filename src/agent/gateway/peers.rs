@@ -1,9 +1,10 @@
-//! Exchanges recent prompts and load with the other gateways of the mesh.
+//! Exchanges recent prompts, load and transfer times with the other gateways of the mesh.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
@@ -21,8 +22,16 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Sends updates to another gateway for as long as it listens.
 pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
+    let mut transfers = cores.router.transfers.subscribe();
     loop {
-        let (update, missed) = cores.router.peer_update(&mut cursor);
+        let (mut update, mut missed) = cores.router.peer_update(&mut cursor);
+        for _ in 0..transfers.len() {
+            match transfers.try_recv() {
+                Ok(transfer) => update.transfers.push(transfer),
+                Err(TryRecvError::Lagged(count)) => missed += count as usize,
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
+        }
         if missed > 0 {
             cores.metrics.dropped_many("gateway_news", missed as u64);
         }

@@ -1,6 +1,6 @@
 //! Times the KV transfers between engines, and reports each sample to the router, which uses it in the cost of that
 //! pair. If both engines have agents, the prefill host's agent gets the sample too, because it assesses the path's
-//! health.
+//! health. Otherwise the other gateways do, so that each assesses it by the transfers of all.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};
@@ -52,8 +52,10 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
             let agent = |engine: &NodeName| fleet.contact(engine)?.agent.clone();
             for (prefill, samples) in timer(&gateway).due(now, |engine| fleet.load(engine)) {
                 for (decode, handover) in samples {
-                    if let Some((source, destination)) = agent(&prefill).zip(agent(&decode)) {
-                        for_agents.entry(source).or_default().push((destination, handover));
+                    match agent(&prefill).zip(agent(&decode)) {
+                        Some((source, to)) => for_agents.entry(source).or_default().push((to, handover)),
+                        // Fails only if no other gateway listens.
+                        None => _ = gateway.cores.router.transfers.send((prefill.clone(), decode.clone(), handover)),
                     }
                     for_router.push(Input::Transfer { prefill: prefill.clone(), decode, handover });
                 }

@@ -23,6 +23,8 @@ pub(crate) struct Rail {
     pub(crate) quic: Option<Arc<QuicRail>>,
     /// The rate of the rail's device at startup, if it is known and no bandwidth is configured.
     pub(crate) device_gbps: Option<f64>,
+    /// The port that the rail uses, by its name in the console, if that is known.
+    pub(crate) nic: Option<String>,
     /// The TLS endpoint, kept for certificate renewal. `None` for a backend without certificates.
     endpoint: Option<Endpoint>,
     in_flight_bytes: AtomicU64,
@@ -37,7 +39,17 @@ impl Rail {
         endpoint: Option<Endpoint>,
     ) -> Self {
         let (in_flight_bytes, landed_bytes) = (AtomicU64::new(0), AtomicU64::new(0));
-        Self { kind, backend, faults, quic: None, device_gbps: None, endpoint, in_flight_bytes, landed_bytes }
+        Self {
+            kind,
+            backend,
+            faults,
+            quic: None,
+            device_gbps: None,
+            nic: None,
+            endpoint,
+            in_flight_bytes,
+            landed_bytes,
+        }
     }
 
     /// Adds to the bytes delivered over this rail, and returns the previous total, which wraps.

@@ -307,8 +307,7 @@ impl<'a> Findings<'a> {
     }
 }
 
-/// The first faulty NIC that may carry KV caches. On a host with RDMA ports, the other devices do not.
+/// The first faulty NIC that may carry KV caches.
 fn likely_cause(nics: &[Nic]) -> Option<&Nic> {
-    let has_rdma = nics.iter().any(|nic| nic.rdma_layer.is_some());
-    nics.iter().find(|nic| nic.fault.is_some() && nic.rdma_layer.is_some() == has_rdma)
+    nics.iter().find(|nic| nic.fault.is_some() && nic.may_carry_kv(nics))
 }

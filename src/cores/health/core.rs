@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::live::Proven;
 use super::stall::Stall;
 use super::{
-    Canary, Discard, Handover, Input, MAX_ELAPSED_MS, Output, PathReport, ProfileTrack, Sample, SampleKind,
-    SampleOutcome, Settings, validation,
+    Canary, Discard, Handover, Input, Output, PathReport, ProfileTrack, Sample, SampleKind, SampleOutcome, Settings,
+    validation,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
@@ -205,10 +205,9 @@ impl HealthCore {
     }
 
     fn on_handover(&mut self, now: Mono, path: PathId, handover: &Handover, out: &mut Vec<Output>) {
-        let is_valid = (0.0..=handover.most_ms).contains(&handover.least_ms) && handover.most_ms <= MAX_ELAPSED_MS;
         let track = match self.paths.get_mut(&path) {
             None => Err(Discard::UnknownPath),
-            Some(_) if !is_valid => Err(Discard::Invalid),
+            Some(_) if !handover.is_valid() => Err(Discard::Invalid),
             Some(tracked) => Ok(&mut tracked.track),
         };
         let track = match track {

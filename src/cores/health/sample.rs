@@ -83,6 +83,13 @@ pub struct Handover {
     pub beside_bytes: u64,
 }
 
+impl Handover {
+    /// Whether the bounds of its duration are in order and plausible.
+    pub(crate) fn is_valid(&self) -> bool {
+        (0.0..=self.most_ms).contains(&self.least_ms) && self.most_ms <= super::MAX_ELAPSED_MS
+    }
+}
+
 coded!(
     /// The reason that a sample or a path was discarded.
     Discard {

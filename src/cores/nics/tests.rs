@@ -51,6 +51,7 @@ fn a_lower_rate_is_reported_at_the_second_reading_and_cleared_at_the_tenth() {
     assert_eq!(host.fault(1, &[]), "");
     let nic = host.read(1, &[]);
     assert_eq!((nic.fault.as_deref(), nic.since_ms), (Some("runs at 100 of 400 Gb/s"), Some(6_000)));
+    assert_eq!(nic.bandwidth_ratio, Some(0.25));
     host.ports[0].gbps = Some(400.0);
     assert_eq!(host.read(9, &[]).since_ms, Some(6_000));
     assert_eq!(host.fault(1, &[]), "");

@@ -5,6 +5,7 @@ mod costs;
 mod late;
 mod lease_requests;
 mod names;
+mod nic_faults;
 mod serve;
 mod transfers;
 

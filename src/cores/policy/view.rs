@@ -1,10 +1,12 @@
 //! The view: the merged table of paths and decode hosts from which each decision takes its candidates.
 //!
-//! This node's own samples take precedence, and other observers' reports fill the gaps. A host's headroom is its report
-//! with the highest revision, from gossip or a lease quote, plus this node's pending lease requests to it.
+//! This node's own samples take precedence, and other observers' reports fill the gaps. A faulty NIC at either end
+//! limits a path's health. A host's headroom is its report with the highest revision, from gossip or a lease quote, plus
+//! this node's pending lease requests to it.
 
 mod blame_cache;
 mod candidates;
+mod nic_faults;
 mod peer;
 
 use std::collections::BTreeMap;
@@ -22,6 +24,7 @@ use crate::base::model::{
 };
 use crate::cores::health::PathReport;
 use blame_cache::BlameCache;
+use nic_faults::NicFaults;
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
 
@@ -61,6 +64,9 @@ pub struct View {
     index: BTreeMap<PathId, usize>,
     /// Each observer's reports of unhealthy paths, by chunk number.
     observed: Observed,
+    /// Derived from `observed`.
+    #[serde(skip)]
+    nic_faults: NicFaults,
     /// Cached blame data, derived from the degraded paths.
     #[serde(skip)]
     blame_cache: BlameCache,
@@ -117,6 +123,7 @@ impl View {
             rows: Vec::new(),
             index: BTreeMap::new(),
             observed: BTreeMap::new(),
+            nic_faults: NicFaults::default(),
             blame_cache: BlameCache::default(),
             token_medians: BTreeMap::new(),
             medians_are_stale: false,
@@ -127,6 +134,7 @@ impl View {
     /// Rebuilds the derived fields after deserialisation.
     pub(super) fn restored(mut self) -> Self {
         self.reindex();
+        self.nic_faults = NicFaults::of(&self.observed, &self.own.node);
         self.peers_changed();
         self
     }
@@ -288,7 +296,7 @@ impl View {
                 load.map_or(0, |load| load.record.inbound_bytes).saturating_add(bytes)
             }
         };
-        Some(predicted_ms(&row.spec, &row.health, all_bytes))
+        Some(predicted_ms(&row.spec, &self.nic_faults.limit(path, row.health), all_bytes))
     }
 
     /// Returns the size in bytes of the largest failed transfer on a path, until one of that size succeeds; otherwise
@@ -314,7 +322,7 @@ impl View {
         self.rows.iter().map(move |row| ViewedPath {
             spec: row.spec.clone(),
             target: row.target.clone(),
-            health: row.health,
+            health: self.nic_faults.limit(&row.spec.id, row.health),
             evidence: row.evidence,
             age_ms: row.heard.map(|heard| now.mono.ms_since(heard.mono)),
         })
@@ -350,7 +358,7 @@ impl View {
     #[must_use]
     pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         let ((degraded_pairs, narrow), (sources, destinations)) = (self.blame_data(), self.witnesses);
-        narrow.blame(path, self.own.rails.len(), destinations).or_else(|| {
+        self.nic_faults.blame(path).or_else(|| narrow.blame(path, self.own.rails.len(), destinations)).or_else(|| {
             state.is_degraded().then(|| degraded_pairs.blame(&path.source, &path.destination, sources, destinations))?
         })
     }
@@ -448,6 +456,7 @@ impl View {
 
     /// Uses other observers' reports for paths on which this node has no samples.
     fn fill_from_observers(&mut self) {
+        self.nic_faults = NicFaults::of(&self.observed, &self.own.node);
         let observed = worst(&self.observed, &self.own.node);
         for row in self.rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
             (row.health, row.evidence) = match observed.get(&row.spec.id) {

@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use crate::engines::NicFault;
+
 /// The extra cost of a computed token, as a multiple of its time: it delays later prompts and evicts cached ones.
 const CACHE_WEIGHT: u64 = 4;
 /// The cost of each response in the batch, in microseconds.
@@ -14,6 +16,11 @@ const RESPONSE_US: f64 = 20_000.0;
 const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of moving a session to another endpoint, in microseconds. Bounds the extra load that affinity accepts.
 const SESSION_US: u64 = 300_000;
+/// The cost of a KV transfer over a faulty NIC, in microseconds. It is a cost rather than a ban, because a slow transfer
+/// still beats a long queue, or computing a long cached prompt again.
+const FAULTY_NIC_US: u64 = 1_000_000;
+/// The same for a NIC that is down: more than any queue.
+const DEAD_NIC_US: u64 = 3_600_000_000;
 /// The fixed time of a second call and a KV transfer, in microseconds.
 pub(super) const SPLIT_US: u64 = 20_000;
 
@@ -41,6 +48,11 @@ impl Work {
     }
 }
 
+/// The cost of a KV transfer over a NIC with this fault, in microseconds.
+pub(super) fn nic_us(fault: &NicFault) -> u64 {
+    if fault.is_down { DEAD_NIC_US } else { FAULTY_NIC_US }
+}
+
 /// The inputs of the cost function for one endpoint, apart from the prompt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quote {
@@ -57,6 +69,8 @@ pub(super) struct Quote {
     pub(super) slowdown: f64,
     /// The request belongs to a session on another endpoint.
     pub(super) leaves_session: bool,
+    /// See [`nic_us`]; 0 if the endpoint's NICs have no fault.
+    pub(super) nic_us: u64,
 }
 
 /// The terms of a cost, in microseconds. Those that do not apply to the [`Work`] are 0.
@@ -76,6 +90,8 @@ pub(super) struct Cost {
     batch: u64,
     /// See [`SESSION_US`].
     session: u64,
+    /// See [`FAULTY_NIC_US`].
+    nic: u64,
 }
 
 impl Quote {
@@ -93,10 +109,14 @@ impl Quote {
             ..Cost::default()
         };
         match self.work {
-            Work::Prefill => prompt(),
-            Work::Decode { transfer_us } => {
-                Cost { transfer: uncached_tokens * transfer_us, batch: batch(), session, ..Cost::default() }
-            }
+            Work::Prefill => Cost { nic: self.nic_us, ..prompt() },
+            Work::Decode { transfer_us } => Cost {
+                transfer: uncached_tokens * transfer_us,
+                batch: batch(),
+                session,
+                nic: self.nic_us,
+                ..Cost::default()
+            },
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
                 let stall = stalled_us.saturating_mul(self.responses * self.work.stall_percent()) / 100;
@@ -119,7 +139,7 @@ impl Quote {
 impl Cost {
     #[inline]
     pub(super) fn total_us(&self) -> u64 {
-        self.load_us() + self.compute + self.cache + self.stall + self.transfer + self.session
+        self.load_us() + self.compute + self.cache + self.stall + self.transfer + self.session + self.nic
     }
 
     /// The part that is due to other requests.
@@ -137,7 +157,7 @@ impl Cost {
 /// Formats a cost like `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { queue, compute, cache, stall, transfer, batch, session } = *self;
+        let Self { queue, compute, cache, stall, transfer, batch, session, nic } = *self;
         let terms = [
             ("queue ", queue),
             ("compute ", compute),
@@ -146,6 +166,7 @@ impl fmt::Display for Cost {
             ("transfer ", transfer),
             ("batch ", batch),
             ("session ", session),
+            ("NIC ", nic),
         ];
         let terms = terms.map(|(name, us)| (name, (us + 500) / 1_000));
         write!(f, "{} ms", terms.iter().map(|(_, ms)| ms).sum::<u64>())?;
@@ -172,6 +193,7 @@ mod tests {
         responses: 5,
         slowdown: 1.5,
         leaves_session: false,
+        nic_us: 0,
     };
 
     #[test]

@@ -69,7 +69,7 @@ use move_budget::MoveBudget;
 pub(super) use moves::{Offer, Trouble};
 pub use orphans::Proof;
 pub(super) use outcomes::Charge;
-pub use peers::PeerUpdate;
+pub use peers::{PeerUpdate, TimedPair};
 use poison::Poison;
 use queue::Queues;
 pub(super) use queue::{Ticket, Waiter};

@@ -241,7 +241,9 @@ impl Core for Router {
             Input::Blamed(hosts) => fleet.set_blamed(&hosts),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
-            Input::Transfer { prefill, decode, handover } => fleet.record_transfer(now, &prefill, &decode, &handover),
+            Input::Transfer { prefill, decode, handover } => {
+                fleet.record_transfer(now, (&prefill, &decode), &handover, None)
+            }
             Input::Begin { request, name, demand, class, deadline } => {
                 let mut state = Box::new(RequestState::new(demand, self.rules, name, class, deadline));
                 let step = state.begin(now, fleet);

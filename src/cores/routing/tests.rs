@@ -12,6 +12,7 @@ mod membership;
 mod models;
 mod moves;
 mod native_routes;
+mod nics;
 mod orphans;
 mod peers;
 mod poison;

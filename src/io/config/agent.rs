@@ -159,6 +159,9 @@ impl AgentConfig {
             return Err(document.refuse(problems));
         }
         config.drop_duplicates();
+        for EngineSpec { name, .. } in config.direct_engines().iter().filter(|engine| !engine.entry.nics.is_empty()) {
+            config.warnings.push(format!("engines.nics has no effect for {name}: set it for an agent on its host"));
+        }
         Ok(config)
     }
 

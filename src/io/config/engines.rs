@@ -12,7 +12,7 @@ use crate::base::model::{NodeName, Role};
 use crate::cores::routing::EngineRole;
 use crate::engines::{Connector, EngineKind, Facts};
 
-/// One entry of `[[engines]]`. Apart from `name`, `role` and the default of `kind`, its keys are those of `[engine]`.
+/// One entry of `[[engines]]`. Apart from `name`, `role`, `nics` and the default of `kind`, its keys are those of `[engine]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EngineEntry {
@@ -42,6 +42,9 @@ pub(crate) struct EngineEntry {
     pub(crate) bootstrap: Option<EngineUrl>,
     #[serde(default, skip_serializing_if = "Facts::is_empty")]
     pub(crate) facts: Facts,
+    /// The ports that carry the engine's KV caches, in the order of its ranks.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) nics: Vec<String>,
 }
 
 fn default_role() -> EngineRole {
@@ -79,6 +82,7 @@ impl EngineEntry {
             connector: section.connector.map(Into::into),
             bootstrap: section.bootstrap,
             facts: section.facts,
+            nics: Vec::new(),
         }
     }
 

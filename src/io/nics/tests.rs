@@ -117,6 +117,6 @@ fn only_physical_network_devices_are_read_and_have_a_rate() {
     let (sysfs, loopback) = (tree(listing), IpAddr::from([127, 0, 0, 1]));
     let found = Vec::from_iter(read(sysfs.path()).into_iter().map(|it| (it.name, it.is_up, it.gbps)));
     assert_eq!(found, [("eno1".to_owned(), true, Some(25.0)), ("eth0".to_owned(), false, None)]);
-    assert_eq!(gbps_of_address(sysfs.path(), loopback), None);
+    assert_eq!(port_of_address(sysfs.path(), loopback), None);
     assert_eq!(read(&sysfs.path().join("absent")), []);
 }

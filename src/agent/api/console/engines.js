@@ -20,6 +20,7 @@ function paceOf(engine, rank, { median }) {
   if (rank.ejected) return ["critical", "ejected"];
   if (engine.draining) return ["draining", "draining"];
   if (rank.slow) return ["degraded_restricted", "slow"];
+  if (rank.nic_fault) return ["degraded_restricted", `avoided: ${rank.nic_fault}`];
   return rank.token_time_ms >= BEHIND * median ? ["warning", "behind"] : ["well", "up"];
 }
 

@@ -73,10 +73,13 @@ pub(crate) fn start(
             }
         };
         let (backend, faults) = with_faults(rail, backend)?;
-        let device_gbps = device_gbps(config, rail, advertised);
+        let (nic, device_gbps) = device(config, rail, advertised).map_or((None, None), |(nic, gbps)| (Some(nic), gbps));
+        if let Some(gbps) = device_gbps {
+            tracing::info!(rail = %rail.name, gbps, "rail uses the bandwidth of its device");
+        }
         rails.insert(
             rail.name.clone(),
-            Rail { quic, device_gbps, ..Rail::new(rail.backend, backend, faults, Some(endpoint)) },
+            Rail { quic, device_gbps, nic, ..Rail::new(rail.backend, backend, faults, Some(endpoint)) },
         );
     }
     match failed {
@@ -85,20 +88,29 @@ pub(crate) fn start(
     }
 }
 
-fn device_gbps(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Option<f64> {
-    let gbps = match rail.backend {
-        _ if config.rails_with_bandwidth.contains(&rail.name) => None,
+/// The name of a rail's port, and its rate unless a bandwidth is configured.
+fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Option<(String, Option<f64>)> {
+    let needs_rate = !config.rails_with_bandwidth.contains(&rail.name);
+    match rail.backend {
         // The mesh's address is often on a management network, which does not carry the engines' KV caches.
         _ if !config.has_listed_rails => None,
         BackendKind::Quic => {
             let address = advertised.rails.get(&rail.name).filter(|_| rail.bind.ip().is_unspecified());
-            nics::gbps_of_address(&config.nics.sysfs, address.unwrap_or(&rail.bind).ip())
+            let (name, gbps) = nics::port_of_address(&config.nics.sysfs, address.unwrap_or(&rail.bind).ip())?;
+            Some((name, gbps.filter(|_| needs_rate)))
         }
-        BackendKind::Verbs => sysfs::choose(Path::new("/"), &rail.verbs.clone().unwrap_or_default()).ok()?.port.gbps(),
+        BackendKind::Verbs => {
+            let verbs = rail.verbs.clone().unwrap_or_default();
+            // Choosing a port reads every GID table, so avoid it where the configuration says enough.
+            if let Some(device) = verbs.device.as_ref().filter(|_| !needs_rate) {
+                return Some((nics::port_name(device, verbs.port.unwrap_or(1).into()), None));
+            }
+            let port = sysfs::choose(Path::new("/"), &verbs).ok()?.port;
+            Some((nics::port_name(&port.device, port.number.into()), port.gbps().filter(|_| needs_rate)))
+        }
         // NIXL and UCX choose their own devices.
         BackendKind::Mock | BackendKind::Nixl | BackendKind::Ucx => None,
-    };
-    gbps.inspect(|gbps| tracing::info!(rail = %rail.name, gbps, "rail uses the bandwidth of its device"))
+    }
 }
 
 /// Starts a rail's transfer library. Returns `None` for a rail that uses QUIC.

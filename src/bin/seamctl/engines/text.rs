@@ -103,7 +103,8 @@ fn problems(engine: &EngineView) -> Vec<String> {
     }
     let mut by_problem: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for rank in &engine.ranks {
-        if let Some(problem) = rank_problem(rank) {
+        let nic = rank.nic_fault.as_ref().map(|fault| format!("avoided for KV transfers: {}", one_line(fault)));
+        for problem in rank_problem(rank).into_iter().chain(nic) {
             by_problem.entry(problem).or_default().push(rank.rank.to_string());
         }
     }
@@ -135,6 +136,7 @@ mod tests {
             state: State::Up,
             ejected: false,
             slow: None,
+            nic_fault: None,
             requests: 2,
             waiting: 0,
             max_sessions: 0,

@@ -14,7 +14,8 @@ impl View {
         let mut found = Vec::with_capacity(self.rows.len());
         found.extend(self.rows.iter().filter_map(|row| {
             let peer = self.peers.get(&row.spec.id.destination)?;
-            Some(self.candidate(now, &demand, peer, &row.spec, &row.target, row.health, row.evidence, row.heard))
+            let health = self.nic_faults.limit(&row.spec.id, row.health);
+            Some(self.candidate(now, &demand, peer, &row.spec, &row.target, health, row.evidence, row.heard))
         }));
         found
     }

@@ -3,6 +3,7 @@
 use std::fmt::Write as _;
 
 use super::breaker::Key;
+use super::target::Purpose;
 use super::{EndpointId, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::Role;
@@ -12,15 +13,16 @@ use crate::cores::routing::Demand;
 const MAX_NAMED: usize = 3;
 
 impl Fleet {
-    /// Appends the unhealthy endpoints with this role, other than `chosen`, to `text`.
+    /// Appends the unhealthy endpoints that could serve this purpose, other than `chosen`, to `text`.
     pub(super) fn describe_avoided(
         &self,
         now: Mono,
         demand: &Demand,
-        role: Role,
+        purpose: Purpose,
         chosen: EndpointId,
         text: &mut String,
     ) {
+        let role = if purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
         let mut count = 0;
         let mut add = |what: std::fmt::Arguments<'_>| {
             count += 1;
@@ -47,6 +49,9 @@ impl Fleet {
                     _ if self.breakers.is_open(now, Key::Rank(id)) => "ejected",
                     _ if rank.silence.is_silent() => "silent",
                     _ if rank.is_slow && role == Role::Decode => "slow",
+                    _ if rank.nic_us > 0 && purpose != Purpose::Aggregated => {
+                        engine.status.nic_fault(id.rank).map_or("", |fault| &fault.text)
+                    }
                     _ => continue,
                 };
                 match rank.global_rank.filter(|_| engine.endpoints.len() > 1) {

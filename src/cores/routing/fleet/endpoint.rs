@@ -62,6 +62,9 @@ pub(super) struct Endpoint {
     /// The time at which `slowdown` rose above the threshold.
     pub(super) slow_since: Option<Mono>,
     pub(super) is_slow: bool,
+    /// The cost that a fault of the endpoint's NIC adds to a KV transfer, in microseconds.
+    #[serde(default)]
+    pub(super) nic_us: u64,
     /// The endpoint has just generated tokens, or does not report whether it has.
     pub(super) is_generating: bool,
     pub(super) silence: Silence,
@@ -150,6 +153,7 @@ impl Endpoint {
             responses: u64::from(self.batch_size()) + 1,
             slowdown: self.slowdown.unwrap_or(1.0),
             leaves_session,
+            nic_us: self.nic_us,
         }
     }
 

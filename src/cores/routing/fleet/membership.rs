@@ -13,7 +13,7 @@ use super::engine::AgentWatch;
 use super::{Contact, Endpoint, Engine, EngineId, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
-use crate::cores::routing::Address;
+use crate::cores::routing::{Address, cost};
 use crate::engines::{Credentials, EngineKind, EngineStatus, Features, MAX_RANKS, RankStatus, State};
 
 /// The longest time that an engine keeps the slot of a cancelled request, in milliseconds.
@@ -294,7 +294,8 @@ impl Engine {
         }
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
         let mut ranks = ranks.into_iter();
-        for endpoint in &mut self.endpoints {
+        for (rank, endpoint) in (0..).zip(&mut self.endpoints) {
+            endpoint.nic_us = status.nic_fault(rank).map_or(0, cost::nic_us);
             let (global_rank, state, load, is_generating) = match ranks.next() {
                 Some(RankStatus { id, state, load, is_generating }) => (Some(id), state, load, is_generating),
                 None => (None, status.state, status.load.clone(), false),

@@ -86,17 +86,21 @@ impl Fleet {
     }
 
     /// Records a KV transfer: updates the pair's cost, and checks its path for slowness unless agents do that.
+    /// `peer` is the gateway that timed it, if that is another.
     pub(in crate::cores::routing) fn record_transfer(
         &mut self,
         now: Mono,
-        prefill: &NodeName,
-        decode: &NodeName,
+        (prefill, decode): (&NodeName, &NodeName),
         sample: &Handover,
+        peer: Option<&NodeName>,
     ) {
         let Some(pair) = self.id_of(prefill).zip(self.id_of(decode)) else { return };
         let tokens = self.load(decode).and_then(|load| sample.bytes.checked_div(load.bytes_per_token)).unwrap_or(0);
         let has_agents = [pair.0, pair.1].iter().all(|id| self.engine(*id).and_then(Engine::live_agent).is_some());
-        self.slowness.record_transfer(now, pair, sample, tokens, has_agents);
+        self.slowness.record_cost(now, pair, sample, tokens);
+        if !has_agents {
+            self.slowness.assess(now, pair, sample, peer);
+        }
     }
 
     /// The names of the prefill and the decode engine of each slow pair.

@@ -1,4 +1,5 @@
-//! State that gateways exchange so that several route as one: where prompts were sent, and the work in flight.
+//! State that gateways exchange so that several route as one: where prompts were sent, the work in flight, and how long
+//! KV transfers took.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,14 @@ use super::demand_meter::Backlogs;
 use super::endpoint::Work;
 use super::{Endpoint, EndpointId, Fleet, RecentPrompts};
 use crate::base::model::{NodeName, Role};
+use crate::cores::health::Handover;
 use crate::cores::routing::Blocks;
 
+/// A timed KV transfer: the names of its prefill and its decode engine, and its duration and size.
+pub type TimedPair = (NodeName, NodeName, Handover);
+
 /// One gateway's update for another. Later versions may add fields.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PeerUpdate {
     /// The prompts since the last update, with their engines.
@@ -27,6 +32,9 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
+    /// The KV transfers since the last update that no agent assesses.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) transfers: Vec<TimedPair>,
 }
 
 impl PeerUpdate {
@@ -69,6 +77,9 @@ impl Fleet {
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
         let now = self.now;
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
+        for (prefill, decode, sample) in update.transfers.iter().filter(|(.., sample)| sample.is_valid()) {
+            self.record_transfer(now, (prefill, decode), sample, Some(gateway));
+        }
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.

@@ -7,7 +7,6 @@ use super::search::Tier;
 use super::target::Purpose;
 use super::{Endpoint, EndpointId, Engine, Fleet, Target};
 use crate::base::core::Mono;
-use crate::base::model::Role;
 use crate::cores::routing::cost::Cost;
 use crate::cores::routing::{Demand, Policy};
 use crate::engines::connector::Rank;
@@ -80,8 +79,13 @@ impl Pick<'_> {
             text.push_str(if applies { remark } else { "" });
         }
         if self.policy == Policy::Seam {
-            let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
-            self.fleet.describe_avoided(self.now, demand, role, self.id, &mut text);
+            if endpoint.nic_us > 0
+                && self.purpose != Purpose::Aggregated
+                && let Some(fault) = self.engine.status.nic_fault(self.id.rank)
+            {
+                let _ = write!(text, "; its NIC {}", fault.text);
+            }
+            self.fleet.describe_avoided(self.now, demand, self.purpose, self.id, &mut text);
         }
         text
     }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::EngineId;
 use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::health::{Handover, MeshTrack, Thresholds};
 
 /// The maximum number of tracked pairs. Transfers of further pairs are not evaluated.
@@ -18,6 +19,9 @@ const MIN_TRANSFER_US: u64 = 4;
 const MIN_TRANSFER_TOKENS: u64 = 1_024;
 /// A pair's measured transfer time expires after this many milliseconds, because an avoided pair gets no new samples.
 const TRANSFER_EXPIRY_MS: u64 = 30_000;
+/// One stall of an engine delays the transfers of all gateways. Their samples arrive within this many milliseconds of
+/// each other, and count once.
+const ECHO_MS: u64 = 500;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Slowness {
@@ -29,6 +33,9 @@ pub(super) struct Slowness {
     slow_pairs: BTreeSet<(EngineId, EngineId)>,
     /// For each pair: the time of its last transfer, and the EWMA of its microseconds per token.
     transfer_us: BTreeMap<(EngineId, EngineId), (Mono, f64)>,
+    /// For each pair: when its last sample counted, and the gateway that timed it if that was another.
+    #[serde(default)]
+    last_samples: BTreeMap<(EngineId, EngineId), (Mono, Option<NodeName>)>,
 }
 
 impl Slowness {
@@ -51,32 +58,29 @@ impl Slowness {
         measured.map_or(0, |(_, us)| us.min(1e6) as u64).max(MIN_TRANSFER_US)
     }
 
-    /// Records the transfer of a prompt with this many tokens. If both engines have agents, the agents assess the
-    /// path's health instead.
-    pub(super) fn record_transfer(
-        &mut self,
-        now: Mono,
-        pair: (EngineId, EngineId),
-        sample: &Handover,
-        tokens: u64,
-        has_agents: bool,
-    ) {
-        let Self { thresholds, pairs, slow_pairs, transfer_us, .. } = self;
-        if pairs.len() < MAX_PAIRS || pairs.contains_key(&pair) {
-            if tokens >= MIN_TRANSFER_TOKENS {
-                // A lower bound: the path's minimum time, divided by all tokens, whether transferred or already cached.
-                let us = sample.least_ms * 1e3 / tokens as f64;
-                let before = transfer_us.get(&pair).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
-                transfer_us.insert(pair, (now, before.map_or(us, |(_, before)| before.midpoint(us))));
-            }
-            let track = pairs.entry(pair).or_default();
-            if has_agents {
-                return;
-            }
-            track.hand_over(thresholds, now, sample);
-            if track.settle_handovers(thresholds, now).is_degraded() {
-                slow_pairs.insert(pair);
-            }
+    /// Updates a pair's cost with the transfer of a prompt that has this many tokens.
+    pub(super) fn record_cost(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, tokens: u64) {
+        let transfer_us = &mut self.transfer_us;
+        if tokens >= MIN_TRANSFER_TOKENS && (transfer_us.len() < MAX_PAIRS || transfer_us.contains_key(&pair)) {
+            // A lower bound: the path's minimum time, divided by all tokens, whether transferred or already cached.
+            let us = sample.least_ms * 1e3 / tokens as f64;
+            let before = transfer_us.get(&pair).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
+            transfer_us.insert(pair, (now, before.map_or(us, |(_, before)| before.midpoint(us))));
+        }
+    }
+
+    /// Checks a pair's path with a transfer that this gateway has timed, or `peer` has.
+    pub(super) fn assess(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, peer: Option<&NodeName>) {
+        let Self { thresholds, pairs, slow_pairs, last_samples, .. } = self;
+        let is_echo = |(at, from): &(Mono, Option<NodeName>)| from.as_ref() != peer && now.ms_since(*at) < ECHO_MS;
+        if last_samples.get(&pair).is_some_and(is_echo) || pairs.len() >= MAX_PAIRS && !pairs.contains_key(&pair) {
+            return;
+        }
+        last_samples.insert(pair, (now, peer.cloned()));
+        let track = pairs.entry(pair).or_default();
+        track.hand_over(thresholds, now, sample);
+        if track.settle_handovers(thresholds, now).is_degraded() {
+            slow_pairs.insert(pair);
         }
     }
 
@@ -89,8 +93,10 @@ impl Slowness {
     }
 
     pub(super) fn forget(&mut self, id: EngineId) {
-        self.pairs.retain(|(prefill, decode), _| *prefill != id && *decode != id);
-        self.slow_pairs.retain(|pair| self.pairs.contains_key(pair));
-        self.transfer_us.retain(|pair, _| self.pairs.contains_key(pair));
+        let is_kept = |(prefill, decode): &(EngineId, EngineId)| *prefill != id && *decode != id;
+        self.pairs.retain(|pair, _| is_kept(pair));
+        self.slow_pairs.retain(is_kept);
+        self.transfer_us.retain(|pair, _| is_kept(pair));
+        self.last_samples.retain(|pair, _| is_kept(pair));
     }
 }

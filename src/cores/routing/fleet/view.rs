@@ -48,6 +48,9 @@ pub struct RankView {
     pub ejected: bool,
     /// The token time divided by the model's median, if the rank counts as slow.
     pub slow: Option<f64>,
+    /// The fault of a NIC that carries the rank's KV caches, such as `mlx5_3 is down`.
+    #[serde(default)]
+    pub nic_fault: Option<String>,
     /// Running and waiting requests.
     pub requests: u32,
     /// The part of `requests` that waits in the engine.
@@ -138,6 +141,7 @@ impl Fleet {
             ejected: rank.silence.is_silent()
                 || [Key::Engine(engine.id), Key::Rank(id)].into_iter().any(|key| self.breakers.is_open(now, key)),
             slow: rank.slowdown.filter(|_| rank.is_slow),
+            nic_fault: status.nic_fault(id.rank).map(|fault| fault.text.clone()),
             requests: rank.requests().max(rank.prefills),
             waiting: rank.load.waiting,
             max_sessions: rank.load.max_sessions,

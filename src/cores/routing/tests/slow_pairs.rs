@@ -95,3 +95,29 @@ fn a_removed_engine_is_forgotten() {
     gateway.poll("d0", decode());
     assert!(slow_pairs(&gateway).is_empty());
 }
+
+/// One transfer from p0 to d0 that another gateway has timed.
+fn timed_by(gateway: &mut Gateway, peer: &str, ms: f64) {
+    let handover = Handover { least_ms: ms, most_ms: ms, bytes: 10_000, new_bytes: 10_000, beside_bytes: 0 };
+    let update = serde_json::from_value(json!({"transfers": [["p0", "d0", handover]]})).unwrap();
+    gateway.send(Input::Peer(name(peer), update));
+}
+
+#[test]
+fn the_transfers_of_all_gateways_are_pooled_but_one_stall_counts_once() {
+    for (apart_ms, expected) in [(600, &["p0 to d0"][..]), (100, &[])] {
+        let mut gateway = Gateway::direct(two_pairs());
+        (0..16).for_each(|_| timed_by(&mut gateway, "g1", 20.0));
+        gateway.after(1_000);
+        ["g1", "g2", "g3"].into_iter().for_each(|peer| timed_by(gateway.after(apart_ms), peer, 500.0));
+        assert_eq!(slow_pairs(&gateway), expected, "{apart_ms} ms apart");
+    }
+}
+
+#[test]
+fn an_impossible_time_from_a_peer_is_ignored() {
+    let mut gateway = Gateway::direct(two_pairs());
+    (0..16).for_each(|_| timed_by(&mut gateway, "g1", 20.0));
+    (0..5).for_each(|_| timed_by(&mut gateway, "g1", 1e300));
+    assert!(slow_pairs(&gateway).is_empty());
+}

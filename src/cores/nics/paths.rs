@@ -1,0 +1,36 @@
+//! Turns the fault of a rail's NIC into reports on the paths over it, in both directions.
+//!
+//! They are gossiped like measured ones, from which they differ in having no samples. The source's policy takes the
+//! worse of the two.
+
+use super::Nic;
+use crate::base::model::{NodeRecord, ObservedPath, PathHealth, PathSpec, PathState, RailName, Role, paths_between};
+use crate::cores::health::Thresholds;
+use crate::cores::health::live::bandwidth_state;
+
+/// The paths between `own` and its peers that cross one of the `faulty` rails of `own`.
+pub(crate) fn reports<'a>(
+    own: &NodeRecord,
+    peers: impl Iterator<Item = &'a NodeRecord>,
+    faulty: &[(&RailName, &Nic)],
+    thresholds: &Thresholds,
+) -> Vec<ObservedPath> {
+    let between =
+        |source: &NodeRecord, destination: &NodeRecord| match source.sends() && destination.has_role(Role::Decode) {
+            true => paths_between(&source.node, &source.rails, destination),
+            false => Vec::new(),
+        };
+    let report = |path: PathSpec| {
+        // A path has the name of its source's rail, and the address of its destination's.
+        let rail = match path.id.source == own.node {
+            true => &path.id.rail,
+            false => &own.rails.iter().find(|rail| rail.address == path.address)?.name,
+        };
+        let (_, Nic { bandwidth_ratio, .. }) = faulty.iter().find(|(name, _)| *name == rail)?;
+        let by_rate = bandwidth_ratio.map(|ratio| bandwidth_state(thresholds, ratio));
+        let state = by_rate.filter(|state| state.is_degraded()).unwrap_or(PathState::DegradedUsable);
+        let health = PathHealth { state, bandwidth_ratio: *bandwidth_ratio, ..PathHealth::UNKNOWN };
+        Some(ObservedPath { path: path.id, health })
+    };
+    peers.flat_map(|peer| between(own, peer).into_iter().chain(between(peer, own))).filter_map(report).collect()
+}

@@ -1,0 +1,99 @@
+//! Ties a host's faulty NICs to the ranks of its engines. Gateways get the result with each engine's status.
+
+use super::Nic;
+use crate::engines::NicFault;
+
+/// The most faults in one status.
+const MAX_FAULTS: usize = 32;
+
+/// What is known about the ports that an engine uses.
+#[derive(Clone, Copy)]
+pub(crate) struct Placement<'a> {
+    /// The engine's `nics`, which are divided evenly among its ranks, in order. Empty if that key is not set.
+    pub(crate) listed: &'a [String],
+    /// The number of its data-parallel ranks; at least 1.
+    pub(crate) ranks: usize,
+    /// The host has no other engine, so that its GPUs are this one's.
+    pub(crate) is_only_engine: bool,
+}
+
+/// The faults of the ports that an engine uses, or may use.
+pub(crate) fn faults(nics: &[Nic], engine: Placement<'_>) -> Vec<NicFault> {
+    let gpus = nics.iter().flat_map(|nic| &nic.gpus).max().map_or(0, |last| usize::from(*last) + 1);
+    let fault = |nic: &Nic| {
+        let text = format!("{} {}", nic.name, nic.fault.as_ref()?);
+        let ranks: Vec<u16> = (0..).take(engine.ranks).filter(|rank| uses(engine, *rank, nic, nics, gpus)).collect();
+        (!ranks.is_empty()).then(|| NicFault { text, is_down: nic.bandwidth_ratio == Some(0.0), ranks })
+    };
+    nics.iter().filter_map(fault).take(MAX_FAULTS).collect()
+}
+
+fn uses(engine: Placement<'_>, rank: u16, nic: &Nic, all: &[Nic], gpus: usize) -> bool {
+    let Placement { listed, ranks, is_only_engine } = engine;
+    if !listed.is_empty() {
+        let (first, end) =
+            (usize::from(rank) * listed.len() / ranks, ((usize::from(rank) + 1) * listed.len()).div_ceil(ranks));
+        return listed.get(first..end).is_some_and(|own| own.contains(&nic.name));
+    }
+    match gpus {
+        0 => nic.may_carry_kv(all),
+        // With fewer ranks than GPUs, sysfs does not show which GPUs a rank has.
+        _ if is_only_engine && gpus == ranks => nic.gpus.contains(&rank),
+        _ => !nic.gpus.is_empty(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Four RDMA ports `a` to `d`, and the network device `eth`.
+    fn host(faulty: &str, gpus: [&[u16]; 5]) -> Vec<Nic> {
+        let nic = |(name, gpus): (&str, &[u16])| Nic {
+            name: name.to_owned(),
+            rdma_layer: (name != "eth").then(|| "InfiniBand".to_owned()),
+            fault: (name == faulty).then(|| "flaps".to_owned()),
+            gpus: gpus.to_vec(),
+            ..Nic::default()
+        };
+        ["a", "b", "c", "d", "eth"].into_iter().zip(gpus).map(nic).collect()
+    }
+
+    fn affected(nics: &[Nic], listed: &str, ranks: usize, is_only_engine: bool) -> Vec<u16> {
+        let listed: Vec<String> = listed.split_whitespace().map(str::to_owned).collect();
+        let found = faults(nics, Placement { listed: &listed, ranks, is_only_engine });
+        found.into_iter().flat_map(|fault| fault.ranks).collect()
+    }
+
+    #[test]
+    fn listed_ports_are_divided_evenly_among_the_ranks() {
+        let nics = host("c", [&[]; 5]);
+        for (listed, ranks, expected) in [
+            ("a b c d", 4, &[2][..]),
+            ("a b c d", 2, &[1]),
+            ("a b c d", 1, &[0]),
+            ("a b c d", 8, &[4, 5]),
+            ("a c d", 2, &[0, 1]),
+            ("c a c a", 4, &[0, 2]),
+            ("a b", 2, &[]),
+        ] {
+            assert_eq!(affected(&nics, listed, ranks, true), expected, "{listed} for {ranks} ranks");
+        }
+    }
+
+    #[test]
+    fn the_pcie_tree_ties_ranks_only_if_each_has_one_of_the_hosts_gpus() {
+        let gpus: [&[u16]; 5] = [&[0], &[1, 2], &[3], &[], &[]];
+        assert_eq!(affected(&host("b", gpus), "", 4, true), [1, 2]);
+        assert_eq!(affected(&host("b", gpus), "", 4, false), [0, 1, 2, 3]);
+        assert_eq!(affected(&host("b", gpus), "", 2, true), [0, 1]);
+        assert_eq!(affected(&host("d", gpus), "", 2, true), [0; 0], "no GPU is near it");
+    }
+
+    #[test]
+    fn without_ties_every_rank_is_affected_but_not_by_a_management_port() {
+        assert_eq!(affected(&host("a", [&[]; 5]), "", 2, true), [0, 1]);
+        assert_eq!(affected(&host("eth", [&[]; 5]), "", 2, true), [0; 0]);
+        assert_eq!(affected(&host("eth", [&[]; 5])[4..], "", 2, true), [0, 1], "the host's only port");
+    }
+}

@@ -1,0 +1,70 @@
+//! Paths that cross a NIC whose host reports a fault.
+
+use super::lease_requests::{asks, harness};
+use super::*;
+use crate::base::model::{Blame, PathsRecord};
+use crate::cores::nics::{Nic, paths};
+
+fn record(node: &str, role: Role) -> NodeRecord {
+    NodeRecord {
+        node: name(node),
+        roles: vec![role],
+        pool: None,
+        model: None,
+        compat: None,
+        risk_group: None,
+        rails: vec![rail()],
+        certificate: Vec::new(),
+    }
+}
+
+/// Reports a fault of the NIC of `host`, which leaves this share of its bandwidth.
+fn report_fault(harness: &mut Harness, host: &str, bandwidth_ratio: Option<f64>) {
+    let hosts = [record("p0", Role::Prefill), record("d0", Role::Decode), record("d1", Role::Decode)];
+    let own = hosts.iter().find(|record| record.node == name(host)).unwrap();
+    let nic = Nic { bandwidth_ratio, ..Nic::default() };
+    let paths = paths::reports(own, hosts.iter(), &[(&rail().name, &nic)], &Thresholds::default());
+    harness.step(Input::Paths { observer: name(host), record: PathsRecord { chunk: 0, paths } });
+}
+
+fn states(policy: &Policy, now: Now) -> Vec<(PathState, Option<Blame>)> {
+    let view = policy.view();
+    view.paths(now).map(|path| (path.health.state, view.blame(&path.spec.id, path.health.state))).collect()
+}
+
+#[test]
+fn a_fault_at_the_destination_outweighs_good_probes_until_it_is_withdrawn() {
+    let healthy = (PathState::Healthy, None);
+    for (ratio, state) in [
+        (None, PathState::DegradedUsable),
+        (Some(0.8), PathState::DegradedUsable),
+        (Some(0.25), PathState::DegradedRestricted),
+        (Some(0.0), PathState::QuarantineCandidate),
+    ] {
+        let mut harness = harness(&["d0", "d1"]);
+        report_fault(&mut harness, "d0", ratio);
+        harness.healthy("d0");
+        let expected = [(state, Some(Blame::Destination)), healthy];
+        assert_eq!(states(&harness.policy, harness.now), expected, "{ratio:?}");
+        let restored = Policy::restore(decode_named("policy", &named(&harness.policy)).unwrap());
+        assert_eq!(states(&restored, harness.now), expected, "after a snapshot");
+        assert_eq!(asks(&harness.route(1, "a", request("interactive")))[0].0, name("d1"));
+        harness.step(Input::Paths { observer: name("d0"), record: PathsRecord { chunk: 0, paths: Vec::new() } });
+        assert_eq!(states(&harness.policy, harness.now), [healthy; 2]);
+    }
+}
+
+fn named(policy: &Policy) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    append_named("policy", policy, &mut bytes).unwrap();
+    bytes
+}
+
+#[test]
+fn a_fault_at_the_source_limits_all_its_paths_and_improves_none() {
+    let mut harness = harness(&["d0", "d1"]);
+    harness.report("d1", PathState::Quarantined, 0.9, 0.1);
+    report_fault(&mut harness, "p0", Some(0.5));
+    let expected = [PathState::DegradedUsable, PathState::Quarantined].map(|state| (state, Some(Blame::Source)));
+    assert_eq!(states(&harness.policy, harness.now), expected);
+}

@@ -1,0 +1,92 @@
+//! Finds the RDMA ports that are nearest to each GPU in the PCIe tree, which are the ones that UCX and Mooncake prefer.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use crate::io::transport::verbs::sysfs::{names, text};
+
+/// The PCI vendor and class of GPUs: NVIDIA's 3D and VGA controllers, and AMD's accelerators and display controllers.
+const GPUS: [(&str, &str); 4] =
+    [("0x10de", "0x0302"), ("0x10de", "0x0300"), ("0x1002", "0x1200"), ("0x1002", "0x0380")];
+
+/// For each of these RDMA ports, the GPUs that have no nearer one. Empty unless every GPU shares a PCIe switch with a
+/// port: in a flat tree, as in most virtual machines, any port may serve any GPU.
+pub(crate) fn nearest_gpus(sysfs: &Path, ports: &[String]) -> BTreeMap<String, Vec<u16>> {
+    let place = |port: &String| {
+        let device = port.split(':').next()?;
+        Some((port.clone(), sysfs.join("class/infiniband").join(device).join("device").canonicalize().ok()?))
+    };
+    let ports: Vec<(String, PathBuf)> = ports.iter().filter_map(place).collect();
+    let mut nearest = BTreeMap::<String, Vec<u16>>::new();
+    for (number, gpu) in (0..=u16::MAX).zip(gpus(sysfs)) {
+        let Some(most @ 1..) = ports.iter().map(|(_, port)| shared_bridges(&gpu, port)).max() else {
+            return BTreeMap::new();
+        };
+        for (name, _) in ports.iter().filter(|(_, port)| shared_bridges(&gpu, port) == most) {
+            nearest.entry(name.clone()).or_default().push(number);
+        }
+    }
+    nearest
+}
+
+/// The folders of the GPUs, in the order of their addresses, which is that of `nvidia-smi`.
+fn gpus(sysfs: &Path) -> impl Iterator<Item = PathBuf> {
+    let devices = sysfs.join("bus/pci/devices");
+    names(&devices).into_iter().filter_map(move |address| {
+        let folder = devices.join(address).canonicalize().ok()?;
+        let (vendor, class) = text(&folder.join("vendor")).zip(text(&folder.join("class")))?;
+        GPUS.iter().any(|gpu| vendor == gpu.0 && class.starts_with(gpu.1)).then_some(folder)
+    })
+}
+
+/// The number of bridges above both devices. A device's folder is like `devices/pci0000:16/0000:16:01.0/0000:17:00.0`.
+fn shared_bridges(one: &Path, other: &Path) -> usize {
+    let shared = one.iter().zip(other).take_while(|(one, other)| one == other);
+    shared.filter(|(name, _)| name.to_str().is_some_and(|name| name.matches(':').count() == 2)).count()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::symlink;
+
+    use tempfile::TempDir;
+
+    use super::*;
+
+    /// Builds a tree of GPUs and ports, each given by the bus numbers from the root down to it.
+    fn nearest(gpus: &[&[u8]], ports: &[(&str, &[u8])]) -> Vec<(String, Vec<u16>)> {
+        let sysfs = TempDir::new().unwrap();
+        let add = |buses: &[u8], vendor: &str, class: &str, link: &str| {
+            let addresses: PathBuf = buses.iter().map(|bus| format!("0000:{bus:02x}:00.0")).collect();
+            let (folder, link) = (sysfs.path().join("devices/pci0000:00").join(addresses), sysfs.path().join(link));
+            fs::create_dir_all(&folder).unwrap();
+            fs::create_dir_all(link.parent().unwrap()).unwrap();
+            fs::write(folder.join("vendor"), vendor).unwrap();
+            fs::write(folder.join("class"), class).unwrap();
+            symlink(folder, link).unwrap();
+        };
+        add(&[1], "0x1a03\n", "0x030000\n", "bus/pci/devices/0000:01:00.0");
+        for buses in gpus {
+            add(buses, "0x10de\n", "0x030200\n", &format!("bus/pci/devices/0000:{:02x}:00.0", buses.last().unwrap()));
+        }
+        for (name, buses) in ports {
+            add(buses, "0x15b3\n", "0x020700\n", &format!("class/infiniband/{name}/device"));
+        }
+        let names: Vec<String> = ports.iter().map(|(name, _)| (*name).to_owned()).collect();
+        nearest_gpus(sysfs.path(), &names).into_iter().collect()
+    }
+
+    #[test]
+    fn each_gpu_has_the_ports_behind_its_nearest_switch() {
+        let gpus: [&[u8]; 3] = [&[0x40, 0x41, 0x42], &[0x10, 0x11, 0x12], &[0x10, 0x11, 0x13]];
+        let ports: [(&str, &[u8]); 4] =
+            [("a", &[0x10, 0x11, 0x14]), ("b", &[0x40, 0x43]), ("c", &[0x10, 0x15]), ("storage", &[0x70, 0x71])];
+        assert_eq!(nearest(&gpus, &ports), [("a".to_owned(), vec![0, 1]), ("b".to_owned(), vec![2])]);
+    }
+
+    #[test]
+    fn nothing_is_tied_if_a_gpu_shares_no_switch_with_a_port() {
+        assert_eq!(nearest(&[&[0x10, 0x11], &[0x20]], &[("a", &[0x10, 0x12]), ("b", &[0x21])]), []);
+    }
+}
