@@ -30,7 +30,7 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
         let mut now = monitor.update(parts.cores.clock.now(), &readings);
 
         // A port that has never been up serves no GPU, however near it is.
-        let in_use = now.iter().filter(|nic| nic.rdma_layer.is_some() && nic.expected_gbps.is_some());
+        let in_use = now.iter().filter(|nic| nic.rdma_layer.is_some() && (nic.is_up || nic.fault.is_some()));
         let in_use: Vec<String> = in_use.map(|nic| nic.name.clone()).collect();
         if in_use != ports {
             ports.clone_from(&in_use);
@@ -78,7 +78,7 @@ fn warn_of_unknown_ports(config: &AgentConfig, nics: &[Nic], warned: &mut Vec<St
     unknown.sort();
     unknown.dedup();
     for name in unknown.iter().filter(|name| !warned.contains(name)) {
-        tracing::warn!("engines.nics: found {name:?}, allowed one of the ports that this agent watches: {known:?}");
+        tracing::warn!("engines.nics lists {name:?}, but this agent sees only the ports {known:?}");
     }
     *warned = unknown;
 }

@@ -119,8 +119,11 @@ pub struct Nic {
     pub fault: Option<String>,
     /// The fault's first reading, in milliseconds since the Unix epoch.
     pub since_ms: Option<u64>,
-    /// The fraction of its bandwidth that the fault leaves, if it is one of rate: 0 for a port that is down.
+    /// The fraction of its bandwidth that is left, if the fault lowers its rate: 0 for a port that is down.
     pub bandwidth_ratio: Option<f64>,
+    /// One bad peer or switch can cause the fault, so it is no evidence against the port's other paths.
+    #[serde(skip)]
+    pub may_be_remote: bool,
     /// The GPUs that have no nearer port in the PCIe tree, counted from 0 in the order of their PCI addresses.
     pub gpus: Vec<u16>,
 }
@@ -132,8 +135,19 @@ impl Nic {
     }
 }
 
-/// What is wrong with a port: its [`Nic::fault`] and [`Nic::bandwidth_ratio`].
-type Problem = (String, Option<f64>);
+/// What is wrong with a port. [`Nic`] describes the fields.
+#[derive(Clone, Debug)]
+struct Problem {
+    text: String,
+    bandwidth_ratio: Option<f64>,
+    may_be_remote: bool,
+}
+
+impl Problem {
+    fn local(text: String, bandwidth_ratio: Option<f64>) -> Self {
+        Self { text, bandwidth_ratio, may_be_remote: false }
+    }
+}
 
 /// The history of one host's ports.
 #[derive(Debug, Default)]
@@ -232,8 +246,9 @@ impl Port {
         self.had_errors = nic.errors_per_s >= MAX_ERRORS_PER_S || self.had_errors && is_blind;
         let problem = self.problem(now.mono, &nic, reading.pcie, per_s(CounterKind::SentPackets));
         self.settle(now.wall_ms, problem);
-        if let Some(((text, ratio), since_ms)) = self.fault.clone() {
-            (nic.fault, nic.bandwidth_ratio, nic.since_ms) = (Some(text), ratio, Some(since_ms));
+        if let Some((problem, since_ms)) = self.fault.clone() {
+            (nic.fault, nic.since_ms) = (Some(problem.text), Some(since_ms));
+            (nic.bandwidth_ratio, nic.may_be_remote) = (problem.bandwidth_ratio, problem.may_be_remote);
         }
         nic
     }
@@ -241,10 +256,10 @@ impl Port {
     /// The worst thing about one reading.
     fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>, packets_per_s: f64) -> Option<Problem> {
         if !nic.is_up {
-            return self.was_up.then(|| ("is down".to_owned(), Some(0.0)));
+            return self.was_up.then(|| Problem::local("is down".to_owned(), Some(0.0)));
         }
         if let Some((gbps, expected)) = nic.gbps.zip(nic.expected_gbps).filter(|(gbps, expected)| gbps < expected) {
-            return Some((format!("runs at {gbps} of {expected} Gb/s"), Some(gbps / expected)));
+            return Some(Problem::local(format!("runs at {gbps} of {expected} Gb/s"), Some(gbps / expected)));
         }
         // A slot that is slower than the card matters only if it is also slower than the port.
         if let Some(((link, best), gbps)) = pcie.zip(nic.gbps)
@@ -252,27 +267,24 @@ impl Port {
             && ratio < 1.0
         {
             let [link, best] = [link, best].map(|it| format!("x{} at {} GT/s", it.lanes, it.gt_per_s));
-            return Some((format!("has a PCIe link of {link} instead of {best}"), Some(ratio)));
+            return Some(Problem::local(format!("has a PCIe link of {link} instead of {best}"), Some(ratio)));
         }
-        self.unreliability(now, nic, packets_per_s).map(|text| (text, None))
-    }
-
-    /// What is wrong with a port that has its full rate.
-    fn unreliability(&self, now: Mono, nic: &Nic, packets_per_s: f64) -> Option<String> {
         let [earlier_down, _] = self.downs;
         if earlier_down.is_some_and(|at| now.ms_since(at) < FLAP_WINDOW_MS) {
-            return Some("flaps".to_owned());
+            return Some(Problem::local("flaps".to_owned(), None));
         }
         if self.had_errors {
-            return Some(match nic.errors_per_s >= MAX_ERRORS_PER_S {
+            let text = match nic.errors_per_s >= MAX_ERRORS_PER_S {
                 true => format!("has {:.0} link errors a second", nic.errors_per_s),
                 false => "has had more link errors than it can count".to_owned(),
-            });
+            };
+            return Some(Problem::local(text, None));
         }
         // Congested switches drop packets too, and then send at least as many notices.
         let (resent, limit) = (nic.retransmissions_per_s, packets_per_s * MAX_RETRANSMITTED);
         let is_lossy = resent >= limit.max(MIN_RETRANSMISSIONS_PER_S) && resent > nic.congestion_notices_per_s;
-        is_lossy.then(|| format!("retransmits {resent:.0} times a second"))
+        let text = format!("retransmits {resent:.0} times a second");
+        is_lossy.then_some(Problem { text, bandwidth_ratio: None, may_be_remote: true })
     }
 
     fn settle(&mut self, wall_ms: u64, problem: Option<Problem>) {

@@ -106,11 +106,12 @@ impl Executor {
         }
     }
 
-    /// Reports all paths that cross a faulty NIC of this host, `node`, to its own policy and to the mesh.
+    /// Reports all paths that cross a faulty NIC of this host, `node`, each to the policy of its source.
     pub(crate) fn report_nic_paths(&self, node: NodeName, paths: Vec<ObservedPath>) {
-        let record = PathsRecord { chunk: 0, paths: paths.clone() };
+        let (outgoing, incoming) = paths.into_iter().partition(|report| report.path.source == node);
+        let record = PathsRecord { chunk: 0, paths: outgoing };
         self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
-        self.publish_paths(|all| all.over_faulty_nics = paths);
+        self.publish_paths(|all| all.over_faulty_nics = incoming);
     }
 
     fn publish_paths(&self, change: impl FnOnce(&mut UnhealthyPaths)) {

@@ -16,6 +16,7 @@ const MAX_FINDINGS: usize = 50;
 /// Suggested durations for an `advise` order and for all other orders.
 const ADVISE_FOR: &str = "30m";
 const OTHERS_FOR: &str = "1h";
+const CHECK_NIC: &str = "check its cable, switch port and slot";
 
 coded!(
     /// The severity of a finding.
@@ -155,7 +156,12 @@ impl<'a> Findings<'a> {
                 (_, false) => "is slow for everybody",
             };
             if let Some(fault) = nics.get(node).and_then(|nics| self.nic_fault(node, likely_cause(nics)?)) {
-                let (level, advice) = self.drain(node, format!("{fault}, and the host {how}"));
+                let (level, advice) = match cells.iter().all(|cell| cell.only_rail.is_some()) {
+                    true => {
+                        (Level::Warning, (format!("{fault}, and its other rails are preferred: {CHECK_NIC}"), None))
+                    }
+                    false => self.drain(node, format!("{fault}, and the host {how}")),
+                };
                 self.add(level, Subject::Paths, "SeamNicFault", advice);
                 continue;
             }
@@ -186,7 +192,7 @@ impl<'a> Findings<'a> {
                 .filter_map(|nic| self.nic_fault(node, nic))
                 .collect::<Vec<_>>()
             {
-                let advice = (format!("{text}: check its cable, switch port and slot"), None);
+                let advice = (format!("{text}: {CHECK_NIC}"), None);
                 self.add(Level::Warning, Subject::Paths, "SeamNicFault", advice);
             }
         }

@@ -1,9 +1,10 @@
-//! Tracks one path's health under the mesh profile. Four state machines (*tracks*) each judge one kind of evidence, and
+//! Tracks one path's health under the mesh profile. Five state machines (*tracks*) each judge one kind of evidence, and
 //! the worst of their states is the path's state.
 //!
 //! ```text
 //! small samples ──▶ fresh window ──▶ GFS ─────────▶ latency track ─┐
 //! large samples ──▶ achieved / expected bandwidth ─▶ bandwidth track ─┼─▶ worst ─▶ state
+//! short bulk probes ──▶ usual / actual time ───────▶ probe track ────┤
 //! engines' handovers ──▶ usual / actual time ──────▶ handover track ─┤
 //! failed transfers, and later successes ───────────▶ transfer track ─┘
 //! ```
@@ -61,7 +62,7 @@ pub struct MeshTrack {
     #[serde(default)]
     silence: silence::Silence,
     #[serde(default)]
-    short_probes: probe_speed::Baseline,
+    short_probes: probe_speed::ProbeSpeed,
 }
 
 impl MeshTrack {
@@ -119,8 +120,11 @@ impl MeshTrack {
                 self.bandwidth.add(taken, share)
             }
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) => {
-                if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 {
-                    self.add_short_probe(&settings.thresholds, taken, sample, measured, rail.share(now));
+                // A rail without a baseline has carried no large transfer, so its bandwidth does not matter.
+                if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && rail.share(now).is_some() {
+                    let base_ms = self.stats(&settings.thresholds).base_latency_ms;
+                    let moving_ms = (sample.elapsed_ms - base_ms).max(measured.shared_wire_ms);
+                    self.short_probes.add(taken, sample.bytes, moving_ms, self.bandwidth.state());
                 }
                 self.add_small_sample(settings, taken, measured.point, false)
             }
@@ -213,18 +217,20 @@ impl MeshTrack {
             jitter_ms: stats.jitter_ms,
             mean_drop_rate: stats.mean_drop_rate,
             sample_count: stats.sample_count,
-            bandwidth_ratio: self.bandwidth.ratio().into_iter().chain(self.handovers.ratio()).reduce(f64::min),
+            bandwidth_ratio: self.speed_tracks().filter_map(BandwidthTrack::ratio).reduce(f64::min),
             failed_bytes: self.transfers.failed_bytes(),
         }
     }
 
-    /// The worst of the four tracks' states.
+    /// The worst of the five tracks' states.
     #[must_use]
     pub fn state(&self) -> PathState {
-        worse(
-            worse(self.latency.state(), self.bandwidth.state()),
-            worse(self.handovers.state(), self.transfers.state()),
-        )
+        let by_speed = self.speed_tracks().map(BandwidthTrack::state);
+        by_speed.chain([self.transfers.state()]).fold(self.latency.state(), worse)
+    }
+
+    fn speed_tracks(&self) -> impl Iterator<Item = &BandwidthTrack> {
+        [&self.bandwidth, &self.short_probes.track, &self.handovers].into_iter()
     }
 
     /// The track of latency, jitter and losses.
@@ -271,23 +277,6 @@ impl MeshTrack {
         true
     }
 
-    /// Adds a bulk probe that is too short to measure bandwidth to the bandwidth track, if it is evidence all the same.
-    fn add_short_probe(
-        &mut self,
-        thresholds: &Thresholds,
-        taken: Mono,
-        probe: &Sample,
-        measured: &ValidSample,
-        proven: Option<f64>,
-    ) {
-        let moving_ms = (probe.elapsed_ms - self.stats(thresholds).base_latency_ms).max(measured.shared_wire_ms);
-        let is_healthy = self.bandwidth.state() == PathState::Healthy;
-        if let Some((speed, proven)) = self.short_probes.relative_speed(probe.bytes, moving_ms, is_healthy).zip(proven)
-        {
-            self.bandwidth.add(taken, speed * proven);
-        }
-    }
-
     fn record_success(&mut self, settings: &Settings, taken: Mono, bytes: u64) -> bool {
         let clears_failure = self.transfers.record_success(settings, taken, bytes);
         if clears_failure {
@@ -298,6 +287,7 @@ impl MeshTrack {
 
     fn settle_tracks(&mut self, thresholds: &Thresholds) -> PathHealth {
         self.bandwidth.settle(thresholds, self.newest.unwrap_or_default());
+        self.short_probes.track.settle(thresholds, self.newest.unwrap_or_default());
         self.handovers.settle(thresholds, self.newest.unwrap_or_default());
         self.health(thresholds)
     }

@@ -1,7 +1,7 @@
 //! Turns the fault of a rail's NIC into reports on the paths over it, in both directions.
 //!
-//! They are gossiped like measured ones, from which they differ in having no samples. The source's policy takes the
-//! worse of the two.
+//! They reach the source's policy like measured reports, from which they differ in having no samples. It takes the worse
+//! of the two.
 
 use super::Nic;
 use crate::base::model::{NodeRecord, ObservedPath, PathHealth, PathSpec, PathState, RailName, Role, paths_between};
@@ -26,7 +26,7 @@ pub(crate) fn reports<'a>(
             true => &path.id.rail,
             false => &own.rails.iter().find(|rail| rail.address == path.address)?.name,
         };
-        let (_, Nic { bandwidth_ratio, .. }) = faulty.iter().find(|(name, _)| *name == rail)?;
+        let (_, Nic { bandwidth_ratio, .. }) = faulty.iter().find(|(name, nic)| *name == rail && !nic.may_be_remote)?;
         let by_rate = bandwidth_ratio.map(|ratio| bandwidth_state(thresholds, ratio));
         let state = by_rate.filter(|state| state.is_degraded()).unwrap_or(PathState::DegradedUsable);
         let health = PathHealth { state, bandwidth_ratio: *bandwidth_ratio, ..PathHealth::UNKNOWN };

@@ -24,7 +24,7 @@ use crate::base::model::{
 };
 use crate::cores::health::PathReport;
 use blame_cache::BlameCache;
-use nic_faults::NicFaults;
+use nic_faults::{NicFaults, measured};
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
 
@@ -134,7 +134,7 @@ impl View {
     /// Rebuilds the derived fields after deserialisation.
     pub(super) fn restored(mut self) -> Self {
         self.reindex();
-        self.nic_faults = NicFaults::of(&self.observed, &self.own.node);
+        self.nic_faults = NicFaults::of(&self.observed, &self.own.node, &self.own.node);
         self.peers_changed();
         self
     }
@@ -366,7 +366,7 @@ impl View {
     fn blame_data(&self) -> &(DegradedPairs, Narrow) {
         self.blame_cache.get_or_compute(|| {
             let own = self.rows.iter().filter(|row| row.evidence == Evidence::Own && row.health.state.is_degraded());
-            let others = self.observed.values().flatten().filter(|seen| seen.health.state.is_degraded());
+            let others = measured(&self.observed, &self.own.node).filter(|seen| seen.health.state.is_degraded());
             own.map(|row| (&row.spec.id, &row.health)).chain(others.map(|seen| (&seen.path, &seen.health)))
         })
     }
@@ -456,8 +456,8 @@ impl View {
 
     /// Uses other observers' reports for paths on which this node has no samples.
     fn fill_from_observers(&mut self) {
-        self.nic_faults = NicFaults::of(&self.observed, &self.own.node);
-        let observed = worst(&self.observed, &self.own.node);
+        self.nic_faults = NicFaults::of(&self.observed, &self.own.node, &self.own.node);
+        let observed = worst(measured(&self.observed, &self.own.node), &self.own.node);
         for row in self.rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
             (row.health, row.evidence) = match observed.get(&row.spec.id) {
                 Some(health) => (*health, Evidence::Observed),
@@ -468,9 +468,9 @@ impl View {
 }
 
 /// Returns the worst report on each path from `source`; the last one wins a tie.
-fn worst<'a>(observed: &'a Observed, source: &NodeName) -> BTreeMap<&'a PathId, PathHealth> {
+fn worst<'a>(reports: impl Iterator<Item = &'a ObservedPath>, source: &NodeName) -> BTreeMap<&'a PathId, PathHealth> {
     let mut worst = BTreeMap::new();
-    for seen in observed.values().flatten().filter(|seen| seen.path.source == *source) {
+    for seen in reports.filter(|seen| seen.path.source == *source) {
         let known: &mut PathHealth = worst.entry(&seen.path).or_insert(seen.health);
         if seen.health.gfs.total_cmp(&known.gfs).is_ge() {
             *known = seen.health;

@@ -20,7 +20,7 @@ const SESSION_US: u64 = 300_000;
 /// still beats a long queue, or computing a long cached prompt again.
 const FAULTY_NIC_US: u64 = 1_000_000;
 /// The same for a NIC that is down: more than any queue.
-const DEAD_NIC_US: u64 = 3_600_000_000;
+pub(super) const DEAD_NIC_US: u64 = 3_600_000_000;
 /// The fixed time of a second call and a KV transfer, in microseconds.
 pub(super) const SPLIT_US: u64 = 20_000;
 
@@ -146,6 +146,12 @@ impl Cost {
     #[inline]
     pub(super) fn load_us(&self) -> u64 {
         self.queue + self.batch
+    }
+
+    /// The part that no cached prefix lowers: other requests, and a faulty NIC.
+    #[inline]
+    pub(super) fn handicap_us(&self) -> u64 {
+        self.load_us() + self.nic
     }
 
     /// The part that is the request's own time until its first token.

@@ -101,7 +101,8 @@ fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Op
         }
         BackendKind::Verbs => {
             let verbs = rail.verbs.clone().unwrap_or_default();
-            // Choosing a port reads every GID table, so avoid it where the configuration says enough.
+            // Choosing a port reads every GID table, so avoid it where the configuration says enough. Only old
+            // cards have a second port on one device.
             if let Some(device) = verbs.device.as_ref().filter(|_| !needs_rate) {
                 return Some((nics::port_name(device, verbs.port.unwrap_or(1).into()), None));
             }

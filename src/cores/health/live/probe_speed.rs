@@ -1,13 +1,16 @@
-//! Compares a *short* bulk probe with the path's earlier ones.
+//! Derives a path state from *short* bulk probes, by comparing each with the path's earlier ones.
 //!
 //! On a fast rail a bulk probe needs less than a millisecond, too little to measure bandwidth. But it does show that a
-//! path has lost most of its bandwidth, and usually before a transfer does.
+//! path has lost most of its bandwidth, usually before a transfer does, and also while the path is avoided. The track is
+//! separate from that of transfers, because a path can be slow for those and not for probes.
 
 use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::MIN_BULK_WIRE_MS;
+use super::{BandwidthTrack, MIN_BULK_WIRE_MS, PROVEN_FOR_MS};
+use crate::base::core::Mono;
+use crate::base::model::PathState;
 
 /// The number of probes whose median is the baseline.
 const BASELINE_SIZE: usize = 8;
@@ -19,34 +22,49 @@ pub(crate) fn is_far_slower(ms: f64, other_ms: f64) -> bool {
     ms >= other_ms * FAR_SLOWER && ms - other_ms >= MIN_BULK_WIRE_MS
 }
 
-/// The times of a path's recent bulk probes of one size, while it was healthy.
+/// A path's short bulk probes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Baseline {
+pub(super) struct ProbeSpeed {
+    /// The probes that count as evidence, each as a fraction of the usual speed.
+    pub(super) track: BandwidthTrack,
+    /// The size of the probes in `baseline`.
     bytes: u64,
-    times_ms: VecDeque<f64>,
-    /// The last probe was far slower than these.
+    /// When recent probes of the healthy path ended, and their times in milliseconds.
+    baseline: VecDeque<(Mono, f64)>,
+    /// The last probe was far slower than the baseline.
     is_suspect: bool,
 }
 
-impl Baseline {
-    /// Returns the probe's speed as a fraction of the baseline, if it is evidence. On a healthy path it is only if it
-    /// and the one before are far slower. On a degraded one each is, because an avoided path has no other evidence.
-    pub(super) fn relative_speed(&mut self, bytes: u64, ms: f64, is_healthy: bool) -> Option<f64> {
-        if is_healthy && std::mem::replace(&mut self.bytes, bytes) != bytes {
-            self.times_ms.clear();
+impl ProbeSpeed {
+    /// Adds a probe. It is evidence if it and the one before are far slower than usual, or if the path is already in
+    /// doubt, by probes or by `transfers`. Otherwise it joins the baseline.
+    pub(super) fn add(&mut self, taken: Mono, bytes: u64, ms: f64, transfers: PathState) {
+        let is_in_doubt = transfers != PathState::Healthy
+            || self.track.state() != PathState::Healthy
+            || self.track.ratio().is_some_and(|ratio| ratio * FAR_SLOWER <= 1.0);
+        if bytes != self.bytes {
+            // A canary of another size must not cost a degraded path its baseline.
+            if is_in_doubt {
+                return;
+            }
+            (self.bytes, self.baseline) = (bytes, VecDeque::new());
         }
-        let mut times_ms = Vec::from(self.times_ms.clone());
+        self.baseline.retain(|(at, _)| taken.ms_since(*at) < PROVEN_FOR_MS);
+        let mut times_ms = Vec::from_iter(self.baseline.iter().map(|(_, ms)| *ms));
         times_ms.sort_by(f64::total_cmp);
-        let usual_ms = times_ms.get(times_ms.len() / 2).copied().filter(|_| self.bytes == bytes);
+        let usual_ms = times_ms.get(times_ms.len() / 2).copied();
         let was_suspect =
-            std::mem::replace(&mut self.is_suspect, usual_ms.is_some_and(|usual_ms| is_far_slower(ms, usual_ms)));
-        if !is_healthy || self.is_suspect {
-            return usual_ms.filter(|_| !is_healthy || was_suspect).map(|usual_ms| (usual_ms / ms).min(1.0));
+            std::mem::replace(&mut self.is_suspect, usual_ms.is_some_and(|usual| is_far_slower(ms, usual)));
+        match usual_ms {
+            Some(usual_ms) if is_in_doubt || self.is_suspect && was_suspect => {
+                self.track.set_baseline(Some(1.0));
+                self.track.add(taken, (usual_ms / ms).min(1.0));
+            }
+            _ if self.is_suspect => {}
+            _ => {
+                self.baseline.truncate(BASELINE_SIZE - 1);
+                self.baseline.push_front((taken, ms));
+            }
         }
-        if self.times_ms.len() == BASELINE_SIZE {
-            self.times_ms.pop_front();
-        }
-        self.times_ms.push_back(ms);
-        None
     }
 }

@@ -2,7 +2,7 @@
 
 use super::lease_requests::{asks, harness};
 use super::*;
-use crate::base::model::{Blame, PathsRecord};
+use crate::base::model::{Blame, Evidence, PathsRecord};
 use crate::cores::nics::{Nic, paths};
 
 fn record(node: &str, role: Role) -> NodeRecord {
@@ -67,4 +67,19 @@ fn a_fault_at_the_source_limits_all_its_paths_and_improves_none() {
     report_fault(&mut harness, "p0", Some(0.5));
     let expected = [PathState::DegradedUsable, PathState::Quarantined].map(|state| (state, Some(Blame::Source)));
     assert_eq!(states(&harness.policy, harness.now), expected);
+}
+
+#[test]
+fn a_fault_neither_blames_the_whole_host_nor_proves_a_path() {
+    let mut harness = Harness::new();
+    report_fault(&mut harness, "p0", Some(0.1));
+    assert_eq!(harness.policy.view().blamed_sources(), []);
+    assert!(harness.policy.view().paths(harness.now).all(|path| path.evidence == Evidence::None));
+}
+
+#[test]
+fn retransmissions_count_against_no_path_because_one_peer_can_cause_them() {
+    let (own, peer) = (record("p0", Role::Prefill), record("d0", Role::Decode));
+    let nic = Nic { may_be_remote: true, ..Nic::default() };
+    assert_eq!(paths::reports(&own, [&peer].into_iter(), &[(&rail().name, &nic)], &Thresholds::default()), []);
 }

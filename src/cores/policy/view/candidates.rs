@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::nic_faults::{NicFaults, measured};
 use super::peer::{Demand, Peer};
 use super::{View, predicted_ms, target, worst};
 use crate::base::core::Now;
@@ -29,11 +30,12 @@ impl View {
         demand: Demand<'_>,
     ) -> Option<Vec<Candidate>> {
         let rails = &self.peers.get(source)?.record.rails;
-        let (mut found, observed) = (Vec::new(), worst(&self.observed, source));
+        let (mut found, observed) = (Vec::new(), worst(measured(&self.observed, &self.own.node), source));
+        let nic_faults = NicFaults::of(&self.observed, &self.own.node, source);
         for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
             for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {
                 // A source reports only its unhealthy paths.
-                let health = observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN);
+                let health = nic_faults.limit(&spec.id, observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN));
                 let Some(target) = target(&spec, &peer.record) else { continue };
                 found.push(self.candidate(now, &demand, peer, &spec, &target, health, Evidence::Observed, None));
             }

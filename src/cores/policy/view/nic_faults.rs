@@ -1,24 +1,40 @@
-//! This node's paths that cross a faulty NIC, as the NIC's host reports them (see `nics/paths.rs`).
+//! The paths of one source that cross a faulty NIC, as the NIC's host reports them (see `nics/paths.rs`).
 
 use std::collections::BTreeMap;
 
 use super::Observed;
-use crate::base::model::{Blame, NodeName, PathHealth, PathId};
+use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId};
 
 /// For each such path: the end that has the fault, and the best health that the fault allows.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct NicFaults(BTreeMap<PathId, (Blame, PathHealth)>);
 
+/// The end of a path whose NIC a report is about; `None` if the report is a measurement. `own` is this node, because a
+/// source does not gossip the faults of its NICs.
+fn faulty_end(own: &NodeName, observer: &NodeName, report: &ObservedPath) -> Option<Blame> {
+    match observer {
+        _ if report.health.sample_count > 0 => None,
+        _ if *observer == report.path.destination => Some(Blame::Destination),
+        _ => (observer == own).then_some(Blame::Source),
+    }
+}
+
+/// All reports that are measurements. The fault of one NIC says nothing about its host's other paths.
+pub(super) fn measured<'a>(
+    observed: &'a Observed,
+    own: &'a NodeName,
+) -> impl Iterator<Item = &'a ObservedPath> + Clone {
+    observed.iter().flat_map(move |((observer, _), reports)| {
+        reports.iter().filter(move |report| faulty_end(own, observer, report).is_none())
+    })
+}
+
 impl NicFaults {
-    pub(super) fn of(observed: &Observed, own: &NodeName) -> Self {
+    pub(super) fn of(observed: &Observed, own: &NodeName, source: &NodeName) -> Self {
         let mut faults = Self::default();
         for ((observer, _), reports) in observed {
-            for report in reports.iter().filter(|it| it.path.source == *own && it.health.sample_count == 0) {
-                let end = match observer {
-                    _ if observer == own => Blame::Source,
-                    _ if *observer == report.path.destination => Blame::Destination,
-                    _ => continue,
-                };
+            for report in reports.iter().filter(|report| report.path.source == *source) {
+                let Some(end) = faulty_end(own, observer, report) else { continue };
                 let health = faults.limit(&report.path, report.health);
                 faults.0.insert(report.path.clone(), (end, health));
             }

@@ -97,9 +97,12 @@ impl Fleet {
         let Some(pair) = self.id_of(prefill).zip(self.id_of(decode)) else { return };
         let tokens = self.load(decode).and_then(|load| sample.bytes.checked_div(load.bytes_per_token)).unwrap_or(0);
         let has_agents = [pair.0, pair.1].iter().all(|id| self.engine(*id).and_then(Engine::live_agent).is_some());
+        if !self.slowness.admit(now, pair, peer) {
+            return;
+        }
         self.slowness.record_cost(now, pair, sample, tokens);
         if !has_agents {
-            self.slowness.assess(now, pair, sample, peer);
+            self.slowness.assess(now, pair, sample);
         }
     }
 

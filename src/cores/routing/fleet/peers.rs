@@ -37,6 +37,9 @@ pub struct PeerUpdate {
     pub(crate) transfers: Vec<TimedPair>,
 }
 
+/// The released type is `Eq`. Its floats come from clocks and from JSON, so none is NaN.
+impl Eq for PeerUpdate {}
+
 impl PeerUpdate {
     /// Replaces the hash of each block.
     pub(crate) fn map_hashes(&mut self, map: impl Fn(u64) -> u64) {

@@ -10,7 +10,7 @@ use super::pick::Pick;
 use super::target::Purpose;
 use super::{Endpoint, EndpointId, Engine, Exclusions, Fleet};
 use crate::base::core::Mono;
-use crate::cores::routing::cost::{Cost, Quote, Work};
+use crate::cores::routing::cost::{Cost, DEAD_NIC_US, Quote, Work};
 use crate::cores::routing::{Demand, Policy};
 
 /// Reasons to take an endpoint only if no other is left. The order of the fields is their priority.
@@ -18,6 +18,8 @@ use crate::cores::routing::{Demand, Policy};
 pub(super) struct Tier {
     /// The endpoint's circuit breaker is open. Such an endpoint is a candidate only on a host that an agent has chosen.
     pub(super) is_ejected: bool,
+    /// The leg needs a KV transfer, and a NIC for that is down.
+    pub(super) has_dead_nic: bool,
     /// All decode endpoints that can pair with this prefill endpoint are full.
     pub(super) is_stranded: bool,
     /// The engine is not polled any more, by an agent or by the gateway.
@@ -67,7 +69,7 @@ impl Fleet {
         let (mut pick, least_load_us) = self.scan(now, search, 0, engines.clone(), &grade)?;
         let spreads = search.policy == Policy::Seam && !matches!(search.purpose, Purpose::Decode { .. });
         let Some(last_block) = pick.last_cached_block.filter(|_| spreads) else { return Some(pick) };
-        let us = pick.cost.load_us().saturating_sub(least_load_us);
+        let us = pick.cost.handicap_us().saturating_sub(least_load_us);
         if us > 0 && self.affinity.is_hot(last_block, pick.cached_tokens * pick.endpoint.pace.usual_us) {
             let (other, _) = self.scan(now, search, pick.cached_tokens, engines, &grade)?;
             if other.cached_tokens < pick.cached_tokens {
@@ -106,7 +108,8 @@ impl Fleet {
                 let is_ejected = tier.is_ejected || !self.admits_rank(now, (id, endpoint), excluded);
                 let is_degraded = is_adaptive && (tier.is_degraded || endpoint.is_slow && purpose != Purpose::Prefill);
                 let has_failed_others = excluded.is_retry && (tier.has_failed_others || self.has_failed(id, endpoint));
-                let tier = Tier { is_ejected, is_degraded, has_failed_others, ..tier };
+                let has_dead_nic = endpoint.nic_us >= DEAD_NIC_US && purpose != Purpose::Aggregated;
+                let tier = Tier { is_ejected, has_dead_nic, is_degraded, has_failed_others, ..tier };
                 let Some(tier) = grade(engine, endpoint, tier) else { continue };
                 candidates += 1;
                 if leader.as_ref().is_some_and(|leader| tier > leader.tier) {
@@ -121,7 +124,7 @@ impl Fleet {
                     Policy::Seam => {
                         let quote = endpoint.quote(now, work, session.is_some_and(|session| session != id));
                         let cold = quote.cost(demand.tokens - free_tokens);
-                        least_load_us = least_load_us.min(cold.load_us());
+                        least_load_us = least_load_us.min(cold.handicap_us());
                         match obeys_rank {
                             true => cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens)),
                             false => cold.total_us(),

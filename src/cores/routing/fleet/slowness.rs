@@ -58,10 +58,22 @@ impl Slowness {
         measured.map_or(0, |(_, us)| us.min(1e6) as u64).max(MIN_TRANSFER_US)
     }
 
+    /// Notes a pair's transfer that this gateway has timed, or `peer` has. Returns whether it counts.
+    pub(super) fn admit(&mut self, now: Mono, pair: (EngineId, EngineId), peer: Option<&NodeName>) -> bool {
+        let counts = match self.last_samples.get(&pair) {
+            Some((at, from)) => from.as_ref() == peer || now.ms_since(*at) >= ECHO_MS,
+            None => self.last_samples.len() < MAX_PAIRS,
+        };
+        if counts {
+            self.last_samples.insert(pair, (now, peer.cloned()));
+        }
+        counts
+    }
+
     /// Updates a pair's cost with the transfer of a prompt that has this many tokens.
     pub(super) fn record_cost(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, tokens: u64) {
         let transfer_us = &mut self.transfer_us;
-        if tokens >= MIN_TRANSFER_TOKENS && (transfer_us.len() < MAX_PAIRS || transfer_us.contains_key(&pair)) {
+        if tokens >= MIN_TRANSFER_TOKENS {
             // A lower bound: the path's minimum time, divided by all tokens, whether transferred or already cached.
             let us = sample.least_ms * 1e3 / tokens as f64;
             let before = transfer_us.get(&pair).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
@@ -69,14 +81,9 @@ impl Slowness {
         }
     }
 
-    /// Checks a pair's path with a transfer that this gateway has timed, or `peer` has.
-    pub(super) fn assess(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, peer: Option<&NodeName>) {
-        let Self { thresholds, pairs, slow_pairs, last_samples, .. } = self;
-        let is_echo = |(at, from): &(Mono, Option<NodeName>)| from.as_ref() != peer && now.ms_since(*at) < ECHO_MS;
-        if last_samples.get(&pair).is_some_and(is_echo) || pairs.len() >= MAX_PAIRS && !pairs.contains_key(&pair) {
-            return;
-        }
-        last_samples.insert(pair, (now, peer.cloned()));
+    /// Checks a pair's path for slowness with a transfer.
+    pub(super) fn assess(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover) {
+        let Self { thresholds, pairs, slow_pairs, .. } = self;
         let track = pairs.entry(pair).or_default();
         track.hand_over(thresholds, now, sample);
         if track.settle_handovers(thresholds, now).is_degraded() {

@@ -10,7 +10,7 @@ fn transfers(gateway: &mut Gateway, (prefill, decode): (&str, &str), count: usiz
     }
 }
 
-fn slow_down(gateway: &mut Gateway, pair: (&str, &str)) {
+pub(super) fn slow_down(gateway: &mut Gateway, pair: (&str, &str)) {
     transfers(gateway, pair, 16, 20.0);
     transfers(gateway, pair, 5, 500.0);
 }

@@ -57,14 +57,16 @@ pub(super) async fn probe(
     check_probe(payload_bytes)?;
     let deadline = Deadline::from(deadline);
     let outbound = with_deadline(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
-    let started = Instant::now();
+    // If setting the link up took most of the time, a timeout says nothing about the link.
+    let (started, is_fair) = (Instant::now(), deadline.left() >= deadline.limit / 2);
     let probe = async {
         let probed = outbound.link.probe(payload_bytes, deadline.left()).await;
         probed.map_err(|error| path_error(&peer.node, &deadline, error))
     };
     let probed = with_deadline(peer, &deadline, NO_GRACE, probe).await;
     let probed = probed.map_err(|error| add_suspected_cause(error, || outbound.link.doubt()));
-    if matches!(probed, Err(PathError::PeerGone { .. } | PathError::TimedOut { .. })) {
+    if matches!(probed, Err(PathError::PeerGone { .. })) || is_fair && matches!(probed, Err(PathError::TimedOut { .. }))
+    {
         outbound.end();
     }
     probed.map(|()| started.elapsed())
@@ -326,7 +328,8 @@ async fn outbound(shared: &Arc<Shared>, peer: &Peer, deadline: &Deadline) -> Res
     // the path would never work.
     let (rail, peer, limit) = (Arc::clone(shared), peer.clone(), deadline.limit.min(SETUP_GRACE));
     let setup = shared.tasks.spawn(async move {
-        let outbound = with_deadline(&peer, &limit.into(), SETUP_GRACE, set_up(&rail, &peer, limit)).await?;
+        let outbound = with_deadline(&peer, &limit.into(), SETUP_GRACE, set_up(&rail, &peer, limit)).await;
+        let outbound = outbound.inspect_err(|error| tracing::debug!(peer = %peer.node, %error, "link setup failed"))?;
         *cached = Some(Arc::clone(&outbound));
         Ok(outbound)
     });

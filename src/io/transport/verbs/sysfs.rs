@@ -219,7 +219,7 @@ impl Port {
     /// # Errors
     /// [`NoPort`] says what the port has instead.
     pub fn address_now(&self, index: Option<u8>) -> Result<Address, NoPort> {
-        // A table has up to 1,024 files. No address is better than an IPv4 one, so first see if that is still there.
+        // A table has up to 1,024 files. An IPv4 address ranks first, so a known one that is still there is the answer.
         let known = self.address(index).ok().filter(|known| is_ipv4(&known.gid));
         let is_there = |known: &Address| {
             gid(&self.folder, known.gid_index.into()).is_some_and(|gid| gid.raw == Some(known.gid) && self.fits(&gid))

@@ -324,6 +324,7 @@ fn proven_verbs() -> Bench {
     let measured = Measured { ended, elapsed_ms: 90.0, bytes, shared_here: 0, shared_there: 0, late_ms: 0.0, at };
     let sample = measured.sample(bench.path.id.clone(), SampleKind::Transfer, SampleOutcome::Ok, 0);
     bench.health.step(Now { mono: at, wall_ms: 0 }, Input::Sample(sample), &mut Vec::new());
+    bench.run(30, SampleKind::Bulk, |_| None);
     bench
 }
 
@@ -331,7 +332,18 @@ fn proven_verbs() -> Bench {
 fn short_bulk_probes_reveal_a_collapse_without_a_transfer_and_also_its_end() {
     let mut bench = proven_verbs();
     let health = |bench: &Bench| bench.health.paths().next().unwrap().1;
-    bench.run(15, SampleKind::Bulk, |_| Some(after(6.5)));
+    let mut sent = 0;
+    while sent == 0 {
+        bench.run(1, SampleKind::Bulk, |_| {
+            sent += 1;
+            Some(after(6.5))
+        });
+    }
+    bench.run(5, SampleKind::Bulk, |_| {
+        sent += 1;
+        Some(after(6.5))
+    });
+    assert_eq!(sent, 5, "a scheduled probe, its repetition and three follow-ups");
     assert_eq!(health(&bench).state, PathState::QuarantineCandidate, "{:?}", health(&bench));
     bench.run(300, SampleKind::Bulk, |_| Some(after(6.5)));
     assert_eq!((health(&bench).state, bench.alarms.len()), (PathState::QuarantineCandidate, 1));
@@ -345,4 +357,11 @@ fn short_bulk_probes_that_share_the_link_or_are_slow_only_briefly_raise_no_alarm
     bench.run(30, SampleKind::Bulk, |number| (number < 2).then(|| after(6.5)));
     bench.run(120, SampleKind::Bulk, |_| Some(after(3.0)));
     assert_eq!(bench.alarms, []);
+}
+
+#[test]
+fn a_rail_that_stays_slow_for_hours_becomes_the_norm() {
+    let mut bench = proven_verbs();
+    bench.run(2 * 3_600, SampleKind::Bulk, |_| Some(after(5.5)));
+    assert_eq!((bench.health.paths().next().unwrap().1.state, bench.alarms.len()), (PathState::Healthy, 1));
 }
