@@ -1,6 +1,6 @@
 //! Reads this host's NICs once a second, and reports their faults: to operators, and as evidence for routing.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +27,9 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
         // Drivers ask the firmware for some counters, which takes milliseconds.
         let mut readings = spawn_blocking(move || nics::read(&sysfs)).await.unwrap_or_default();
         readings.retain(|reading| !config.nics.ignore.contains(&reading.name));
-        let mut now = monitor.update(parts.cores.clock.now(), &readings);
+        let listed = BTreeSet::from_iter(config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics));
+        let listed = Vec::from_iter(listed.into_iter().filter(|name| !config.nics.ignore.contains(name)));
+        let mut now = monitor.update(parts.cores.clock.now(), &readings, &listed);
 
         // A port that has never been up serves no GPU, however near it is.
         let in_use = now.iter().filter(|nic| nic.rdma_layer.is_some() && (nic.is_up || nic.fault.is_some()));
@@ -39,7 +41,7 @@ pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: w
         }
         now.iter_mut().for_each(|nic| nic.gpus = gpus.get(&nic.name).cloned().unwrap_or_default());
 
-        warn_of_unknown_ports(&config, &now, &mut unknown);
+        unknown = warn_of_unknown_ports(&parts, node, (listed, &now), &unknown);
         announce(&parts, node, &parts.nics.send_replace(now.clone()), &now);
         let paths = faulty_paths(&parts, &config, &now).unwrap_or_default();
         if paths != reported {
@@ -70,17 +72,21 @@ fn announce(parts: &Parts, node: &NodeName, before: &[Nic], now: &[Nic]) {
     }
 }
 
-/// Warns once of each port that an engine lists and this agent does not see. `warned` has those of the last call.
-fn warn_of_unknown_ports(config: &AgentConfig, nics: &[Nic], warned: &mut Vec<String>) {
+/// Returns the ports that engines list and this agent has never seen, after a warning for each that is not in `warned`.
+fn warn_of_unknown_ports(
+    parts: &Parts,
+    node: &NodeName,
+    (mut listed, nics): (Vec<String>, &[Nic]),
+    warned: &[String],
+) -> Vec<String> {
     let known: Vec<&str> = nics.iter().map(|nic| nic.name.as_str()).collect();
-    let listed = config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics);
-    let mut unknown: Vec<String> = listed.filter(|name| !known.contains(&name.as_str())).collect();
-    unknown.sort();
-    unknown.dedup();
-    for name in unknown.iter().filter(|name| !warned.contains(name)) {
-        tracing::warn!("engines.nics lists {name:?}, but this agent sees only the ports {known:?}");
+    listed.retain(|name| !known.contains(&name.as_str()));
+    for name in listed.iter().filter(|name| !warned.contains(name)) {
+        let text = format!("engines.nics lists {name:?}, but {node} has only the ports {known:?}");
+        tracing::warn!("{text}");
+        parts.console.history.record(node, Kind::Other, text);
     }
-    *warned = unknown;
+    listed
 }
 
 /// The paths over this host's rails whose NIC has a fault.

@@ -2,8 +2,8 @@
 //!
 //! A fault is reported after two bad readings in a row, and cleared after ten good ones. Congestion is load, not a fault.
 
-pub(crate) mod paths;
-pub(crate) mod ranks;
+pub mod paths;
+pub mod ranks;
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ pub struct Nic {
     pub name: String,
     /// As in [`Reading`].
     pub rdma_layer: Option<String>,
-    /// The link carries traffic. A port that has never been up is unused, not faulty.
+    /// The link carries traffic. A port that has never been up is unused, unless an engine lists it.
     pub is_up: bool,
     /// The negotiated rate, while the link is up.
     pub gbps: Option<f64>,
@@ -158,6 +158,7 @@ struct Port {
     counters: BTreeMap<&'static str, Counter>,
     read_at: Mono,
     was_up: bool,
+    is_required: bool,
     peak_gbps: Option<f64>,
     /// The last two times that the link went down, the earlier first.
     downs: [Option<Mono>; 2],
@@ -171,18 +172,24 @@ struct Port {
 }
 
 impl Monitor {
-    /// Takes a reading of all ports. A port that is missing is forgotten: devices also vanish when they are given to a
-    /// container. Network devices that have never had a rate, such as virtual and wireless ones, are left out.
-    pub fn update(&mut self, now: Now, readings: &[Reading]) -> Vec<Nic> {
+    /// Takes a reading of all ports. Those in `required` are meant to be up, so one that is not, or that vanishes, is
+    /// down. Any other port that is missing is forgotten: devices also vanish when they are given to a container. Other
+    /// network devices that have never had a rate, such as virtual and wireless ones, are left out.
+    pub fn update(&mut self, now: Now, readings: &[Reading], required: &[String]) -> Vec<Nic> {
         let mut before = std::mem::take(&mut self.0);
+        let is_missing = |name: &&String| required.contains(name) && readings.iter().all(|it| it.name != **name);
+        let missing = before.keys().filter(is_missing).map(|name| Reading { name: name.clone(), ..Reading::default() });
+        let missing: Vec<Reading> = missing.collect();
         let judge = |reading: &Reading| {
-            let is_watched = reading.rdma_layer.is_some() || reading.rate().is_some();
+            let is_required = required.contains(&reading.name);
+            let is_watched = is_required || reading.rdma_layer.is_some() || reading.rate().is_some();
             let mut port = before.remove(&reading.name).or_else(|| is_watched.then(Port::default))?;
+            port.is_required = is_required;
             let nic = port.update(now, reading, usual_gbps(reading, readings));
             self.0.insert(reading.name.clone(), port);
             Some(nic)
         };
-        readings.iter().filter_map(judge).collect()
+        readings.iter().chain(&missing).filter_map(judge).collect()
     }
 }
 
@@ -256,7 +263,7 @@ impl Port {
     /// The worst thing about one reading.
     fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>, packets_per_s: f64) -> Option<Problem> {
         if !nic.is_up {
-            return self.was_up.then(|| Problem::local("is down".to_owned(), Some(0.0)));
+            return (self.was_up || self.is_required).then(|| Problem::local("is down".to_owned(), Some(0.0)));
         }
         if let Some((gbps, expected)) = nic.gbps.zip(nic.expected_gbps).filter(|(gbps, expected)| gbps < expected) {
             return Some(Problem::local(format!("runs at {gbps} of {expected} Gb/s"), Some(gbps / expected)));

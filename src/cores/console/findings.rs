@@ -182,19 +182,20 @@ impl<'a> Findings<'a> {
         unattributed.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
     }
 
-    /// Reports each faulty NIC, except those that a finding about their host's paths has named.
+    /// Reports each faulty NIC, the slowest first, except those that a finding about their host's paths has named.
     fn nics(&mut self, nics: &NicsByHost, is_blamed: impl Fn(&NodeName) -> bool) {
+        let mut faults = Vec::new();
         for (node, nics) in nics {
             let named = likely_cause(nics).filter(|_| is_blamed(node));
-            for text in nics
-                .iter()
-                .filter(|nic| Some(*nic) != named)
-                .filter_map(|nic| self.nic_fault(node, nic))
-                .collect::<Vec<_>>()
-            {
-                let advice = (format!("{text}: {CHECK_NIC}"), None);
-                self.add(Level::Warning, Subject::Paths, "SeamNicFault", advice);
-            }
+            let others = nics.iter().filter(|nic| Some(*nic) != named);
+            faults.extend(
+                others.filter_map(|nic| Some((nic.bandwidth_ratio.unwrap_or(1.0), self.nic_fault(node, nic)?))),
+            );
+        }
+        faults.sort_by(|one, other| one.0.total_cmp(&other.0));
+        for (_, fault) in faults {
+            let text = format!("{fault}: {CHECK_NIC}; seamctl engines shows the ranks that are avoided for it");
+            self.add(Level::Warning, Subject::Paths, "SeamNicFault", (text, None));
         }
     }
 

@@ -80,7 +80,8 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
     assert_eq!(findings("mlx5_0"), ["mlx5_0 on d1 flaps since 18:09, and the host is slow for everybody: drain it"]);
     let apart = [
         "d1 is slow for everybody since 18:09: drain it",
-        "eno1 on d1 flaps since 18:09: check its cable, switch port and slot",
+        "eno1 on d1 flaps since 18:09: check its cable, switch port and slot; seamctl engines shows the ranks that are \
+         avoided for it",
     ];
     assert_eq!(findings("eno1"), apart);
 }

@@ -9,7 +9,7 @@ use crate::cores::health::Thresholds;
 use crate::cores::health::live::bandwidth_state;
 
 /// The paths between `own` and its peers that cross one of the `faulty` rails of `own`.
-pub(crate) fn reports<'a>(
+pub fn reports<'a>(
     own: &NodeRecord,
     peers: impl Iterator<Item = &'a NodeRecord>,
     faulty: &[(&RailName, &Nic)],

@@ -8,17 +8,17 @@ const MAX_FAULTS: usize = 32;
 
 /// What is known about the ports that an engine uses.
 #[derive(Clone, Copy)]
-pub(crate) struct Placement<'a> {
+pub struct Placement<'a> {
     /// The engine's `nics`, which are divided evenly among its ranks, in order. Empty if that key is not set.
-    pub(crate) listed: &'a [String],
+    pub listed: &'a [String],
     /// The number of its data-parallel ranks; at least 1.
-    pub(crate) ranks: usize,
+    pub ranks: usize,
     /// The host has no other engine, so that its GPUs are this one's.
-    pub(crate) is_only_engine: bool,
+    pub is_only_engine: bool,
 }
 
 /// The faults of the ports that an engine uses, or may use.
-pub(crate) fn faults(nics: &[Nic], engine: Placement<'_>) -> Vec<NicFault> {
+pub fn faults(nics: &[Nic], engine: Placement<'_>) -> Vec<NicFault> {
     let gpus = nics.iter().flat_map(|nic| &nic.gpus).max().map_or(0, |last| usize::from(*last) + 1);
     let fault = |nic: &Nic| {
         let text = format!("{} {}", nic.name, nic.fault.as_ref()?);

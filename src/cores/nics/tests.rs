@@ -5,6 +5,7 @@ use super::*;
 struct Host {
     monitor: Monitor,
     ports: Vec<Reading>,
+    required: Vec<String>,
     seconds: u64,
 }
 
@@ -18,7 +19,12 @@ impl Host {
             gbps: Some(*gbps),
             ..Reading::default()
         };
-        Self { monitor: Monitor::default(), ports: rates.iter().enumerate().map(port).collect(), seconds: 0 }
+        Self {
+            monitor: Monitor::default(),
+            ports: rates.iter().enumerate().map(port).collect(),
+            required: Vec::new(),
+            seconds: 0,
+        }
     }
 
     fn counter(&mut self, kind: CounterKind) -> &mut Counter {
@@ -33,7 +39,7 @@ impl Host {
             growth.iter().for_each(|(kind, more)| self.counter(*kind).value += more);
             self.seconds += 1;
             let now = Now { mono: Mono(0).plus_ms(self.seconds * 1_000), wall_ms: self.seconds * 1_000 };
-            nics = self.monitor.update(now, &self.ports);
+            nics = self.monitor.update(now, &self.ports, &self.required);
         }
         nics.remove(0)
     }
@@ -140,5 +146,18 @@ fn retransmissions_are_a_fault_unless_they_are_rare_or_due_to_congestion() {
 #[test]
 fn a_network_device_without_a_rate_is_left_out() {
     let virtio = Reading { name: "eth0".to_owned(), is_up: true, ..Reading::default() };
-    assert_eq!(Monitor::default().update(Now::default(), &[virtio]), []);
+    assert_eq!(Monitor::default().update(Now::default(), &[virtio], &[]), []);
+}
+
+#[test]
+fn a_port_that_an_engine_lists_is_down_if_it_never_came_up_or_has_vanished() {
+    let listing = || Host { required: vec!["mlx5_0".to_owned(), "misspelt".to_owned()], ..Host::new(&[400.0]) };
+    let mut host = listing();
+    host.ports[0].is_up = false;
+    assert_eq!(host.fault(2, &[]), "is down");
+    let mut host = listing();
+    assert_eq!(host.fault(2, &[]), "");
+    host.ports.clear();
+    assert_eq!(host.fault(30, &[]), "is down");
+    assert_eq!(host.monitor.0.len(), 1, "a name that never existed is no port");
 }

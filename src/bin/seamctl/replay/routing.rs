@@ -25,8 +25,8 @@ pub(crate) fn find(paths: &[PathBuf]) -> Result<RoutingLogs, Failure> {
 
 /// The advice when the flags concern only path decisions, and the inputs have a gateway's requests.
 pub(super) const NOT_REPLAYED: &str = "the gateway's routing log was not replayed: that takes --policy seam or \
-     round_robin, --set gateway.KEY=VALUE, or a whole configuration with a [gateway] section. `seamctl journal cat \
-     --part routing` shows its requests";
+     round_robin, --set gateway.KEY=VALUE, or a whole configuration with a [gateway] section, and no --explain. \
+     `seamctl journal cat --part routing` shows its requests";
 
 /// Fails if a file is damaged, or of a later format.
 pub(crate) fn check(files: &[FileReport]) -> Result<(), Failure> {
