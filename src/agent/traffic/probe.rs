@@ -134,20 +134,23 @@ impl State {
 
     fn ended(&mut self, probe: &Probe, observation: &Observation, myself: ActorRef<Message>) {
         let now = self.traffic.cores.clock.now().mono;
+        let is_receiving = self.traffic.cores.read_directory(|it| it.is_receiving(&probe.path.id.destination));
         let probed = match observation {
-            Observation::Measured(measured, remote) => match self.prober.conclude(probe, *measured, *remote) {
-                Verdict::Report(probed) => Some(probed),
-                Verdict::Repeat { probe, at } => {
-                    let (traffic, pause) = (self.traffic.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
-                    let has_hosted_engines = self.settings.has_hosted_engines;
-                    tokio::spawn(async move {
-                        tokio::time::sleep(pause).await;
-                        send(traffic, probe, has_hosted_engines, myself).await;
-                    });
-                    None
+            Observation::Measured(measured, remote) => {
+                match self.prober.conclude(probe, *measured, Interference { is_receiving, ..*remote }) {
+                    Verdict::Report(probed) => Some(probed),
+                    Verdict::Repeat { probe, at } => {
+                        let (traffic, pause) = (self.traffic.clone(), Duration::from_nanos(at.0.saturating_sub(now.0)));
+                        let has_hosted_engines = self.settings.has_hosted_engines;
+                        tokio::spawn(async move {
+                            tokio::time::sleep(pause).await;
+                            send(traffic, probe, has_hosted_engines, myself).await;
+                        });
+                        None
+                    }
+                    Verdict::Withhold => None,
                 }
-                Verdict::Withhold => None,
-            },
+            }
             Observation::ByMesh(round_trip) => {
                 self.prober.measured_otherwise(probe, round_trip.as_secs_f64() * 1e3, now)
             }
@@ -247,5 +250,9 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
 async fn responder_load(rail: &Rail, probe: &Probe, start: Instant, round_trip: Duration) -> Option<Interference> {
     let deadline = (2 * round_trip).max(Duration::from_millis(MIN_DEADLINE_MS));
     let load = rail.quic.as_ref()?.load_of(&peer(&probe.path), start, deadline).await?;
-    Some(Interference { responder_late_ms: load.stalled.as_secs_f64() * 1e3, has_bulk_probe: load.bulk_probes > 0 })
+    Some(Interference {
+        responder_late_ms: load.stalled.as_secs_f64() * 1e3,
+        has_bulk_probe: load.bulk_probes > 0,
+        ..Interference::default()
+    })
 }

@@ -1,6 +1,6 @@
 //! The live peers and the paths to them. Turns mesh events into inputs for the other cores, in the order of the events.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::{Step, Told};
@@ -15,6 +15,8 @@ pub struct Directory {
     rails: Vec<RailRecord>,
     grants: bool,
     peers: BTreeMap<NodeName, Peer>,
+    /// The peers whose last load record had inbound bytes.
+    receiving: BTreeSet<NodeName>,
     version: u64,
 }
 
@@ -34,7 +36,7 @@ impl Directory {
     /// has a ledger.
     #[must_use]
     pub fn new(node: NodeName, rails: Vec<RailRecord>, grants: bool) -> Self {
-        Self { node, rails, grants, peers: BTreeMap::new(), version: 0 }
+        Self { node, rails, grants, peers: BTreeMap::new(), receiving: BTreeSet::new(), version: 0 }
     }
 
     /// The other nodes, by name.
@@ -46,6 +48,11 @@ impl Directory {
     /// Every path of this node.
     pub fn paths(&self) -> impl Iterator<Item = &PathSpec> {
         self.peers.values().flat_map(|peer| &peer.paths)
+    }
+
+    /// Whether KV caches are on their way to a peer, as far as gossip has told.
+    pub(crate) fn is_receiving(&self, node: &NodeName) -> bool {
+        self.receiving.contains(node)
     }
 
     /// A counter that increases whenever peers or paths may have changed.
@@ -62,6 +69,10 @@ impl Directory {
             }
             MeshEvent::Node { .. } => {}
             MeshEvent::Load { node, generation, record } => {
+                match record.inbound_bytes > 0 && self.peers.contains_key(&node) {
+                    true => self.receiving.insert(node.clone()),
+                    false => self.receiving.remove(&node),
+                };
                 send_to_policy(policy::Input::Load { node, generation, record }, out);
             }
             MeshEvent::Paths { observer, record } => send_to_policy(policy::Input::Paths { observer, record }, out),
@@ -110,6 +121,7 @@ impl Directory {
         if self.grants {
             out.push(Step::Tell(Told::Ledger(ledger::Input::HolderDown { node: node.clone(), generation })));
         }
+        self.receiving.remove(node);
         for path in self.peers.remove(node).map(|peer| peer.paths).unwrap_or_default() {
             path_gone(&path, out);
         }

@@ -65,6 +65,8 @@ pub(crate) struct Interference {
     pub(crate) responder_late_ms: f64,
     /// Whether another bulk probe was in flight at either end.
     pub(crate) has_bulk_probe: bool,
+    /// Whether the responder was receiving KV caches, from any host.
+    pub(crate) is_receiving: bool,
 }
 
 /// A probe's expected duration.

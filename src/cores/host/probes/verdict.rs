@@ -47,7 +47,9 @@ impl Prober {
         let Some(probed) = self.ended(probe, measured) else { return Verdict::Withhold };
         let is_small = probe.kind == SampleKind::Probe;
         let is_suspect = probe.expected.is_some_and(|expected| expected.needs_explanation(probe.kind, &measured));
-        let has_bulk_probe = remote.has_bulk_probe || (is_suspect && self.overlaps_bulk_probe(&measured));
+        // Transfers from other hosts crowd a short bulk probe as other bulk probes do.
+        let is_crowded = !is_small && probe.is_short() && remote.is_receiving;
+        let has_bulk_probe = is_crowded || remote.has_bulk_probe || (is_suspect && self.overlaps_bulk_probe(&measured));
         if !is_small && measured.ended == Ended::Landed {
             self.bulk_ended = self.bulk_ended.max(Some(measured.at));
         }

@@ -118,7 +118,9 @@ impl World {
         };
         let Some(cores) = self.cores_mut(node) else { return };
         // Simulated responders report no load, like those of earlier releases.
-        let probed = match cores.prober.conclude(&probe, measured, Interference::default()) {
+        let is_receiving = cores.directory.is_receiving(&probe.path.id.destination);
+        let probed = match cores.prober.conclude(&probe, measured, Interference { is_receiving, ..Default::default() })
+        {
             Verdict::Report(probed) => probed,
             Verdict::Repeat { probe, at } => {
                 return self.set_timer_ns(

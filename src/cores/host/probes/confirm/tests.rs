@@ -23,11 +23,11 @@ fn after(elapsed_ms: f64) -> Answer {
 }
 
 fn stalled(elapsed_ms: f64, responder_late_ms: f64) -> Answer {
-    Answer { remote: Interference { responder_late_ms, has_bulk_probe: false }, ..after(elapsed_ms) }
+    Answer { remote: Interference { responder_late_ms, ..Interference::default() }, ..after(elapsed_ms) }
 }
 
 fn behind_bulk(elapsed_ms: f64) -> Answer {
-    Answer { remote: Interference { responder_late_ms: 0.0, has_bulk_probe: true }, ..after(elapsed_ms) }
+    Answer { remote: Interference { has_bulk_probe: true, ..Interference::default() }, ..after(elapsed_ms) }
 }
 
 /// A prober and a health core with one path of 100 Gb/s.
@@ -356,6 +356,8 @@ fn short_bulk_probes_that_share_the_link_or_are_slow_only_briefly_raise_no_alarm
     let mut bench = proven_verbs();
     bench.run(30, SampleKind::Bulk, |number| (number < 2).then(|| after(6.5)));
     bench.run(120, SampleKind::Bulk, |_| Some(after(3.0)));
+    let remote = Interference { is_receiving: true, ..Interference::default() };
+    bench.run(120, SampleKind::Bulk, |_| Some(Answer { remote, ..after(30.0) }));
     assert_eq!(bench.alarms, []);
 }
 
