@@ -1,7 +1,7 @@
 //! Turns the fault of a rail's NIC into reports on the paths over it, in both directions.
 //!
-//! They reach the source's policy like measured reports, from which they differ in having no samples. It takes the worse
-//! of the two.
+//! They reach the source's policy like measured reports, from which they differ in having no samples. It takes the
+//! worse of the two.
 
 use super::Nic;
 use crate::base::model::{NodeRecord, ObservedPath, PathHealth, PathSpec, PathState, RailName, Role, paths_between};

@@ -1,8 +1,8 @@
 //! The view: the merged table of paths and decode hosts from which each decision takes its candidates.
 //!
 //! This node's own samples take precedence, and other observers' reports fill the gaps. A faulty NIC at either end
-//! limits a path's health. A host's headroom is its report with the highest revision, from gossip or a lease quote, plus
-//! this node's pending lease requests to it.
+//! limits a path's health. A host's headroom is its report with the highest revision, from gossip or a lease quote,
+//! plus this node's pending lease requests to it.
 
 mod blame_cache;
 mod candidates;

@@ -16,8 +16,8 @@ const RESPONSE_US: f64 = 20_000.0;
 const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of moving a session to another endpoint, in microseconds. Bounds the extra load that affinity accepts.
 const SESSION_US: u64 = 300_000;
-/// The cost of a KV transfer over a faulty NIC, in microseconds. It is a cost rather than a ban, because a slow transfer
-/// still beats a long queue, or computing a long cached prompt again.
+/// The cost of a KV transfer over a faulty NIC, in microseconds. It is a cost rather than a ban, because a slow
+/// transfer still beats a long queue, or computing a long cached prompt again.
 const FAULTY_NIC_US: u64 = 1_000_000;
 /// The same for a NIC that is down: more than any queue.
 pub(super) const DEAD_NIC_US: u64 = 3_600_000_000;

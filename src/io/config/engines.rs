@@ -12,7 +12,8 @@ use crate::base::model::{NodeName, Role};
 use crate::cores::routing::EngineRole;
 use crate::engines::{Connector, EngineKind, Facts};
 
-/// One entry of `[[engines]]`. Apart from `name`, `role`, `nics` and the default of `kind`, its keys are those of `[engine]`.
+/// One entry of `[[engines]]`. Apart from `name`, `role`, `nics` and the default of `kind`, its keys are those of
+/// `[engine]`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct EngineEntry {

@@ -1,8 +1,8 @@
 //! Derives a path state from *short* bulk probes, by comparing each with the path's earlier ones.
 //!
 //! On a fast rail a bulk probe needs less than a millisecond, too little to measure bandwidth. But it does show that a
-//! path has lost most of its bandwidth, usually before a transfer does, and also while the path is avoided. The track is
-//! separate from that of transfers, because a path can be slow for those and not for probes.
+//! path has lost most of its bandwidth, usually before a transfer does, and also while the path is avoided. The track
+//! is separate from that of transfers, because a path can be slow for those and not for probes.
 
 use std::collections::VecDeque;
 
@@ -14,7 +14,7 @@ use crate::base::model::PathState;
 
 /// The number of probes whose median is the baseline.
 const BASELINE_SIZE: usize = 8;
-/// A probe that takes this many times as long as another is *far slower*. Other hosts' transfers explain less than that.
+/// A probe that takes this many times as long as another is *far slower*. Other hosts' transfers rarely explain that.
 const FAR_SLOWER: f64 = 6.0;
 
 /// Whether a probe of `ms` is far slower than one of `other_ms`, and by more than this host's timing noise.
