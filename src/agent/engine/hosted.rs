@@ -19,7 +19,7 @@ use crate::base::model::{Generation, LeaseId, NodeName, Role};
 use crate::cores::console::Kind;
 use crate::cores::ledger::{self, EngineWord, Input};
 use crate::cores::nics::Nic;
-use crate::cores::nics::ranks::{self, Placement};
+use crate::cores::nics::ranks::{self, EngineLayout};
 use crate::engines::{Credentials, EngineStatus, Health, Load, State};
 use crate::io::config::{AgentConfig, EngineSpec};
 
@@ -279,7 +279,7 @@ pub(crate) async fn watch(
             if !status.aggregated_only {
                 let (listed, ranks) = (&spec.entry.nics, status.ranks.len().max(1));
                 status.nic_faults =
-                    ranks::faults(&nics.borrow(), Placement { listed, ranks, is_only_engine: specs.len() == 1 });
+                    ranks::faults(&nics.borrow(), EngineLayout { listed, ranks, is_only_engine: specs.len() == 1 });
             }
             announce(&history, &config.node.name, &spec.name, &old.status, status);
         }

@@ -1,6 +1,6 @@
 //! Times the KV transfers between engines, and reports each sample to the router, which uses it in the cost of that
 //! pair. If both engines have agents, the prefill host's agent gets the sample too, because it assesses the path's
-//! health. Otherwise the other gateways do, so that each assesses it by the transfers of all.
+//! health. Otherwise the other gateways get it, so that each judges the pair by the transfers of all.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, MutexGuard, PoisonError, Weak};

@@ -8,7 +8,7 @@ const MAX_FAULTS: usize = 32;
 
 /// What is known about the ports that an engine uses.
 #[derive(Clone, Copy)]
-pub struct Placement<'a> {
+pub struct EngineLayout<'a> {
     /// The engine's `nics`, which are divided evenly among its ranks, in order. Empty if that key is not set.
     pub listed: &'a [String],
     /// The number of its data-parallel ranks; at least 1.
@@ -18,7 +18,7 @@ pub struct Placement<'a> {
 }
 
 /// The faults of the ports that an engine uses, or may use.
-pub fn faults(nics: &[Nic], engine: Placement<'_>) -> Vec<NicFault> {
+pub fn faults(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<NicFault> {
     let gpus = nics.iter().flat_map(|nic| &nic.gpus).max().map_or(0, |last| usize::from(*last) + 1);
     let fault = |nic: &Nic| {
         let text = format!("{} {}", nic.name, nic.fault.as_ref()?);
@@ -28,8 +28,8 @@ pub fn faults(nics: &[Nic], engine: Placement<'_>) -> Vec<NicFault> {
     nics.iter().filter_map(fault).take(MAX_FAULTS).collect()
 }
 
-fn uses(engine: Placement<'_>, rank: u16, nic: &Nic, all: &[Nic], gpus: usize) -> bool {
-    let Placement { listed, ranks, is_only_engine } = engine;
+fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], gpus: usize) -> bool {
+    let EngineLayout { listed, ranks, is_only_engine } = engine;
     if !listed.is_empty() {
         let (first, end) =
             (usize::from(rank) * listed.len() / ranks, ((usize::from(rank) + 1) * listed.len()).div_ceil(ranks));
@@ -61,7 +61,7 @@ mod tests {
 
     fn affected(nics: &[Nic], listed: &str, ranks: usize, is_only_engine: bool) -> Vec<u16> {
         let listed: Vec<String> = listed.split_whitespace().map(str::to_owned).collect();
-        let found = faults(nics, Placement { listed: &listed, ranks, is_only_engine });
+        let found = faults(nics, EngineLayout { listed: &listed, ranks, is_only_engine });
         found.into_iter().flat_map(|fault| fault.ranks).collect()
     }
 

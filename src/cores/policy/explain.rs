@@ -367,8 +367,8 @@ fn evidence(candidate: &CandidateRecord) -> String {
     }
     if let Some(blame) = candidate.blame {
         text.push_str(match blame {
-            Blame::Source => "; blame on the source: several of its paths are degraded, or its NIC",
-            Blame::Destination => "; blame on the destination: several paths to it are degraded, or its NIC",
+            Blame::Source => "; blame on the source: several of its paths are degraded, or its NIC is faulty",
+            Blame::Destination => "; blame on the destination: several paths to it are degraded, or its NIC is faulty",
             Blame::Between if candidate.path_state == PathState::Healthy => "; blame on its rail",
             Blame::Between => "; blame on the path itself: other paths to and from both ends are healthy",
         });

@@ -40,6 +40,19 @@ fn rail() -> RailRecord {
     }
 }
 
+fn node_record(node: &str, role: Role) -> NodeRecord {
+    NodeRecord {
+        node: name(node),
+        roles: vec![role],
+        pool: None,
+        model: None,
+        compat: None,
+        risk_group: None,
+        rails: vec![rail()],
+        certificate: Vec::new(),
+    }
+}
+
 fn path(to: &str) -> PathId {
     format!("p0>{to}/r0/mock").parse().unwrap()
 }
@@ -88,16 +101,7 @@ impl Harness {
     }
 
     fn peer_with(&mut self, host: &str, generation: u64, rails: Vec<RailRecord>) {
-        let record = NodeRecord {
-            node: name(host),
-            roles: vec![Role::Decode],
-            pool: Some("pool".parse().unwrap()),
-            model: None,
-            compat: None,
-            risk_group: None,
-            rails,
-            certificate: Vec::new(),
-        };
+        let record = NodeRecord { pool: Some("pool".parse().unwrap()), rails, ..node_record(host, Role::Decode) };
         self.step(Input::Peer { generation, record: Arc::new(record) });
         self.load(host, generation, 1, 0);
     }

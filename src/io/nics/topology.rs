@@ -1,4 +1,4 @@
-//! Finds the RDMA ports that are nearest to each GPU in the PCIe tree, which are the ones that UCX and Mooncake prefer.
+//! Finds the RDMA ports that are nearest to each GPU in the PCIe tree.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

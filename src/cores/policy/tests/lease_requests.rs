@@ -280,16 +280,7 @@ fn override_replaces_the_measured_state_until_it_expires() {
 fn blame_uses_other_observers_reports() {
     let mut harness = harness(&["d0", "d1", "d2"]);
     for (source, generation) in [("p1", 1), ("p2", 1)] {
-        let record = NodeRecord {
-            node: name(source),
-            roles: vec![Role::Prefill],
-            pool: None,
-            model: None,
-            compat: None,
-            risk_group: None,
-            rails: vec![rail()],
-            certificate: Vec::new(),
-        };
+        let record = node_record(source, Role::Prefill);
         harness.step(Input::Peer { generation, record: Arc::new(record) });
     }
     let blame = |harness: &mut Harness, host: &str| {

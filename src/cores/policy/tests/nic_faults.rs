@@ -5,22 +5,9 @@ use super::*;
 use crate::base::model::{Blame, Evidence, PathsRecord};
 use crate::cores::nics::{Nic, paths};
 
-fn record(node: &str, role: Role) -> NodeRecord {
-    NodeRecord {
-        node: name(node),
-        roles: vec![role],
-        pool: None,
-        model: None,
-        compat: None,
-        risk_group: None,
-        rails: vec![rail()],
-        certificate: Vec::new(),
-    }
-}
-
 /// Reports a fault of the NIC of `host`, which leaves this share of its bandwidth.
 fn report_fault(harness: &mut Harness, host: &str, bandwidth_ratio: Option<f64>) {
-    let hosts = [record("p0", Role::Prefill), record("d0", Role::Decode), record("d1", Role::Decode)];
+    let hosts = [node_record("p0", Role::Prefill), node_record("d0", Role::Decode), node_record("d1", Role::Decode)];
     let own = hosts.iter().find(|record| record.node == name(host)).unwrap();
     let nic = Nic { bandwidth_ratio, ..Nic::default() };
     let paths = paths::reports(own, hosts.iter(), &[(&rail().name, &nic)], &Thresholds::default());
@@ -79,7 +66,7 @@ fn a_fault_neither_blames_the_whole_host_nor_proves_a_path() {
 
 #[test]
 fn retransmissions_count_against_no_path_because_one_peer_can_cause_them() {
-    let (own, peer) = (record("p0", Role::Prefill), record("d0", Role::Decode));
+    let (own, peer) = (node_record("p0", Role::Prefill), node_record("d0", Role::Decode));
     let nic = Nic { may_be_remote: true, ..Nic::default() };
     assert_eq!(paths::reports(&own, [&peer].into_iter(), &[(&rail().name, &nic)], &Thresholds::default()), []);
 }

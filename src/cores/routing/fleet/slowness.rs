@@ -21,7 +21,7 @@ const MIN_TRANSFER_TOKENS: u64 = 1_024;
 const TRANSFER_EXPIRY_MS: u64 = 30_000;
 /// One stall of an engine delays the transfers of all gateways. Their samples arrive within this many milliseconds of
 /// each other, and count once.
-const ECHO_MS: u64 = 500;
+const DEDUP_WINDOW_MS: u64 = 500;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Slowness {
@@ -61,7 +61,7 @@ impl Slowness {
     /// Notes a pair's transfer that this gateway has timed, or `peer` has. Returns whether it counts.
     pub(super) fn admit(&mut self, now: Mono, pair: (EngineId, EngineId), peer: Option<&NodeName>) -> bool {
         let counts = match self.last_samples.get(&pair) {
-            Some((at, from)) => from.as_ref() == peer || now.ms_since(*at) >= ECHO_MS,
+            Some((at, from)) => from.as_ref() == peer || now.ms_since(*at) >= DEDUP_WINDOW_MS,
             None => self.last_samples.len() < MAX_PAIRS,
         };
         if counts {

@@ -58,14 +58,15 @@ pub(super) async fn probe(
     let deadline = Deadline::from(deadline);
     let outbound = with_deadline(peer, &deadline, NO_GRACE, outbound(shared, peer, &deadline)).await?;
     // If setting the link up took most of the time, a timeout says nothing about the link.
-    let (started, is_fair) = (Instant::now(), deadline.left() >= deadline.limit / 2);
+    let (started, has_time) = (Instant::now(), deadline.left() >= deadline.limit / 2);
     let probe = async {
         let probed = outbound.link.probe(payload_bytes, deadline.left()).await;
         probed.map_err(|error| path_error(&peer.node, &deadline, error))
     };
     let probed = with_deadline(peer, &deadline, NO_GRACE, probe).await;
     let probed = probed.map_err(|error| add_suspected_cause(error, || outbound.link.doubt()));
-    if matches!(probed, Err(PathError::PeerGone { .. })) || is_fair && matches!(probed, Err(PathError::TimedOut { .. }))
+    if matches!(probed, Err(PathError::PeerGone { .. }))
+        || has_time && matches!(probed, Err(PathError::TimedOut { .. }))
     {
         outbound.end();
     }

@@ -285,8 +285,9 @@ fn a_link_so_slow_that_all_bulk_probes_overlap_is_noticed() {
 
 #[test]
 fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
-    // The bandwidth track takes the median of five samples. The latency track needs one, which has three follow-ups.
-    for (backend, samples) in [("quic", 3..=3), ("verbs", 1..=4)] {
+    // The bandwidth track takes the median of five samples. The latency track needs one, and the first follow-up
+    // probe is sent in the same second.
+    for (backend, samples) in [("quic", 3), ("verbs", 2)] {
         let (mut bench, mut sent) = (Bench::warm(backend, Profile::Mesh, 200), 0);
         while bench.alarms.is_empty() && bench.now < Mono(0).plus_ms(200_000) {
             bench.run(1, SampleKind::Bulk, |_| {
@@ -294,8 +295,7 @@ fn a_lasting_loss_of_bandwidth_costs_one_more_bulk_probe() {
                 Some(after(200.0))
             });
         }
-        assert_eq!(bench.alarms.len(), 1, "{backend}");
-        assert!(samples.contains(&(sent - 1)), "{backend}: {sent} probes");
+        assert_eq!((bench.alarms.len(), sent), (1, samples + 1), "{backend}");
     }
 }
 
