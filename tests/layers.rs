@@ -1,4 +1,4 @@
-//! The imports between the library's files follow the layers of docs/architecture.md, and form no large cycle.
+//! The imports between the library's files follow the layers of docs/design/architecture.md, and form no large cycle.
 //!
 //! The check reads the sources as text. Tests, comments and `mod` lines are left out, and an item that is imported
 //! through a re-export counts for the file that defines it.

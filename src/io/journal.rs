@@ -14,7 +14,7 @@
 //!
 //! A step holds its whole input, and its outputs in two forms: the notable ones ([`Said`]) in full, and all of them as
 //! a digest. A replay can therefore detect any differing output, and name a differing decision, without the journal
-//! storing every output. `docs/journal.md` describes the bytes.
+//! storing every output. `docs/reference/journal.md` describes the bytes.
 
 mod entry;
 mod error;

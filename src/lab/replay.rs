@@ -2,8 +2,8 @@
 //!
 //! [`replay`] reads a CSV request trace. Each row is one candidate, and adjacent rows with the same request id form one
 //! request. The trace is streamed one request at a time, and all other state is bounded. A candidate's state follows
-//! from its row alone ([`state_of`]), so the result depends only on the trace and the settings. `docs/replay.md`
-//! describes the format and the metrics.
+//! from its row alone ([`state_of`]), so the result depends only on the trace and the settings.
+//! `docs/reference/replay.md` describes the format and the metrics.
 //!
 //! ```
 //! use seam::model::Profile;

@@ -37,7 +37,7 @@ fn outputs_are_reproduced_byte_for_byte_with_no_extra_files() {
         assert!(read(&path) == artifact.text, "{path} differs from the output of `seamctl evaluate`");
     }
     let mut expected: BTreeSet<String> = made.iter().map(|artifact| format!("outputs/{}", artifact.path)).collect();
-    // Recorded from a real run and not reproducible; see docs/replay.md.
+    // Recorded from a real run and not reproducible; see docs/reference/replay.md.
     expected.insert("outputs/recorded/incident.svg".to_owned());
     // These need a trace and many minutes: testbed/bench/compare makes them.
     expected.extend(files(&root().join("outputs/compare")));
@@ -53,11 +53,14 @@ fn rows(text: &str) -> Vec<Vec<String>> {
 #[test]
 fn every_row_of_the_evaluations_results_is_a_row_of_the_committed_tables() {
     let made = rows(&read("outputs/compare/mooncake/tables.md"));
-    let page = read("docs/evaluation.md");
+    let page = read("docs/evidence/evaluation.md");
     let documented = rows(page.split("\n## ").find(|section| section.starts_with("Results")).unwrap());
     assert!(documented.len() > 20, "{}", documented.len());
     for row in documented {
-        assert!(made.contains(&row), "docs/evaluation.md: no row {row:?} in outputs/compare/mooncake/tables.md");
+        assert!(
+            made.contains(&row),
+            "docs/evidence/evaluation.md: no row {row:?} in outputs/compare/mooncake/tables.md"
+        );
     }
 }
 
@@ -66,7 +69,7 @@ fn the_example_in_the_decision_model_matches_the_trace() {
     let trace = read("outputs/scenarios/scenario-e.jsonl");
     let records: Vec<DecisionRecord> = trace.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let mesh: Vec<&DecisionRecord> = records.iter().filter(|record| record.profile == Profile::Mesh).collect();
-    let documented = rows(&read("docs/decision-model.md"));
+    let documented = rows(&read("docs/design/decision-model.md"));
     let row = |head: &str| documented.iter().find(|row| row[0] == head).unwrap_or_else(|| panic!("no row {head:?}"));
     let batch = &mesh[0].candidates;
     assert_eq!(mesh[0].workload.name.as_str(), "batch");

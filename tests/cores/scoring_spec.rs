@@ -1,4 +1,4 @@
-//! Checks the tables in `docs/scoring-spec.md` against the code.
+//! Checks the tables in `docs/design/scoring-spec.md` against the code.
 
 use seam::health::live::{
     BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, COLLAPSE_MS, LONG_WIRE_MS, MAX_SLOWDOWN, MIN_BULK_SAMPLES,
@@ -15,7 +15,7 @@ use seam::policy::select::{SelectionPolicy, Skipped};
 use seam::policy::{admit, score};
 
 fn spec() -> String {
-    std::fs::read_to_string(format!("{}/docs/scoring-spec.md", env!("CARGO_MANIFEST_DIR"))).unwrap()
+    std::fs::read_to_string(format!("{}/docs/design/scoring-spec.md", env!("CARGO_MANIFEST_DIR"))).unwrap()
 }
 
 /// The rows of the table whose first column is headed `heading`, back quotes removed.

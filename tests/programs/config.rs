@@ -480,7 +480,7 @@ fn the_default_file_lists_every_key_with_its_default() {
 
 #[test]
 fn the_documentation_has_one_row_for_every_key_and_no_other() {
-    let text = std::fs::read_to_string("docs/configuration.md").unwrap();
+    let text = std::fs::read_to_string("docs/reference/configuration.md").unwrap();
     let mut documented: Vec<_> = text
         .lines()
         .filter_map(|line| line.strip_prefix("| `")?.split_once('`').map(|(key, _)| key.to_owned()))

@@ -131,8 +131,8 @@ fn the_only_deviation_from_the_published_placements_is_documented() {
             if held != 200 {
                 let expected = format!("{scenario}, `{class}`, {profile} profile: {held} of 200");
                 assert!(
-                    include_str!("../../docs/prototype.md").contains(&expected),
-                    "docs/prototype.md lacks {expected:?}"
+                    include_str!("../../docs/evidence/prototype.md").contains(&expected),
+                    "docs/evidence/prototype.md lacks {expected:?}"
                 );
                 missed += 1;
             }

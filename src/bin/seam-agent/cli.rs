@@ -27,7 +27,7 @@ const EXAMPLES: &str = "  \
 
 const ROUTER_POINTER: &str = "A command line of vllm-router or sglang-router works too, with --policy, --kv-connector, \
     --prometheus-port and the rest. Flags that have no effect are logged, and those that are unsafe to ignore are \
-    errors. See docs/command-line.md.";
+    errors. See docs/reference/command-line.md.";
 
 /// The clap IDs of the gateway's flags, which cannot be combined with `--role`.
 const GATEWAY_FLAGS: [&str; 8] =

@@ -94,10 +94,10 @@ impl Compare {
         if self.json {
             return results.cells().try_for_each(print_line);
         }
-        print(
-            &(shown
-                + "For all results with confidence intervals, use --json or --out DIR. Method: docs/evaluation.md.\n"),
-        )
+        print(&format!(
+            "{shown}For all results with confidence intervals, use --json or --out DIR.\n\
+             Method: docs/evidence/evaluation.md.\n"
+        ))
     }
 
     fn meshes(&self, sizes: &[usize]) -> Result<(), Failure> {
@@ -132,7 +132,7 @@ impl Compare {
         folders.into_iter().flatten().map(|folder| folder.join(name)).find(|file| file.exists()).ok_or_else(|| {
             Failure::usage(anyhow::anyhow!(
                 "{}: traces: found no file {name:?} beside the plan, in the current directory, or in --trace-dir \
-                 (SEAM_TRACE_DIR). docs/evaluation.md lists the public traces; --trace {BUILTIN} needs none",
+                 (SEAM_TRACE_DIR). docs/evidence/evaluation.md lists the public traces; --trace {BUILTIN} needs none",
                 self.plan.display()
             ))
         })

@@ -68,7 +68,9 @@ impl Experiments {
         }
         let next = match &self.out {
             Some(folder) => format!("Written to {0}/experiments: open the .svg files there.", folder.display()),
-            None => "Charts and CSV: seamctl experiments --out DIR. docs/prototype.md explains them.".to_owned(),
+            None => {
+                "Charts and CSV: seamctl experiments --out DIR. docs/evidence/prototype.md explains them.".to_owned()
+            }
         };
         print(&format!("{next}\n"))
     }

@@ -225,7 +225,9 @@ fn explain(message: &str, key: &str, found: &str) -> String {
         return format!("found {found}, allowed one of {}", known.join(", "));
     }
     if message.starts_with("wanted string or table") {
-        return format!("found {found}, allowed one of this key's names, in quotes; docs/configuration.md lists them");
+        return format!(
+            "found {found}, allowed one of this key's names, in quotes; docs/reference/configuration.md lists them"
+        );
     }
     if let Some(field) = message.strip_prefix("missing field ") {
         return format!("the key {field} is missing");

@@ -26,7 +26,7 @@ pub struct Definition {
     pub labels: &'static [&'static str],
     /// Upper bounds of its buckets; none unless it is a histogram.
     pub buckets: &'static [f64],
-    /// Its help text, which docs/metrics.md repeats verbatim.
+    /// Its help text, which docs/reference/metrics.md repeats verbatim.
     pub help: &'static str,
 }
 

@@ -46,7 +46,7 @@ impl<'a> Results<'a> {
     }
 
     /// Yields one row of key-value pairs for each combination of case, class and policy. All rows have the same keys in
-    /// the same order; a value is null if it was not measured. `docs/evaluation.md` explains the keys.
+    /// the same order; a value is null if it was not measured. `docs/evidence/evaluation.md` explains the keys.
     pub fn cells(&self) -> impl Iterator<Item = Vec<(String, Value)>> {
         self.cases.iter().flat_map(move |runs| {
             groups(self.plan).into_iter().enumerate().flat_map(move |(group, (class, _))| {

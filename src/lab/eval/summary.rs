@@ -35,7 +35,7 @@ const HEAD: &str = "\
 Made by `seamctl evaluate`, the same bytes on every run; every number is in the files beside this page. The episodes
 are those of the published prototype: drawn numbers, no network. They show that Seam decides as published
 (`reference`) and where its own profile (`mesh`) decides otherwise. They are no benchmark:
-[docs/evaluation.md](../docs/evaluation.md) compares policies on real traces.
+[docs/evidence/evaluation.md](../docs/evidence/evaluation.md) compares policies on real traces.
 
 ## In one minute
 
@@ -51,7 +51,7 @@ const FOOT: &str = "
 
 - `scenarios/scenario-e.jsonl`, `scenarios/scenario-f.jsonl`: whole decision records, every refused candidate with the
   numbers compared.
-- `docs/prototype.md`, `docs/decision-model.md`: what was measured, how, and what it does not show.
+- `docs/evidence/prototype.md`, `docs/design/decision-model.md`: what was measured, how, and what it does not show.
 - `seamctl replay FILE`: the same comparison on your own request trace.
 ";
 

@@ -1,8 +1,8 @@
-//! Checks `docs/replay.md` against the command's output and the limits in the code.
+//! Checks `docs/reference/replay.md` against the command's output and the limits in the code.
 
 use super::*;
 
-const DOCUMENT: &str = include_str!("../../../docs/replay.md");
+const DOCUMENT: &str = include_str!("../../../docs/reference/replay.md");
 
 #[test]
 fn the_documented_output_matches_the_command() {
@@ -20,7 +20,7 @@ fn the_documented_output_matches_the_command() {
             // The documented lines must appear in the order printed; lines in between may be left out.
             assert!(
                 printed.any(|found| found == line),
-                "docs/replay.md shows {line:?}, which the command does not print at that position"
+                "docs/reference/replay.md shows {line:?}, which the command does not print at that position"
             );
         }
     }

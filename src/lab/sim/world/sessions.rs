@@ -3,7 +3,7 @@
 //!
 //! An engine that reports its status survives an agent restart, and so do its sessions. It has already copied their KV
 //! out of the agent's memory, so its report lists no leases of an earlier incarnation, but still counts those sessions.
-//! An engine that does not report restarts with the agent, as docs/failure-model.md requires of such hosts.
+//! An engine that does not report restarts with the agent, as docs/design/failure-model.md requires of such hosts.
 
 use super::World;
 use crate::base::model::LeaseId;
