@@ -16,6 +16,7 @@ pub(crate) mod discovery;
 pub(crate) mod drain;
 mod fetcher;
 pub(crate) mod hosted;
+mod pause;
 mod poller;
 mod pool;
 pub(crate) mod trial;

@@ -174,7 +174,7 @@ impl Judge {
     }
 
     pub fn read(&mut self, now: Now, terms: Terms, reading: Reading) -> &Card {
-        let ranks = Vec::from_iter(reading.figures.map(|metrics| (0, metrics)));
+        let ranks = Vec::from_iter(reading.figures.map(|figures| (0, figures.real())));
         let status = self.tracker.update(now, terms, Poll { health: reading.health, ranks, models: reading.models });
         let EngineStatus { state, since_ms, detail, is_late, aggregated_only, models, load, .. } = status.clone();
         let fixed = std::mem::take(&mut self.card);

@@ -62,7 +62,7 @@ pub use router::{Input, Output, Router};
 pub use rules::{Policy, ResumeMode, Rules};
 pub use span::Span;
 pub use state::{Move, MoveCause, Progress, Verdict};
-pub(crate) use state::{QUEUE_FULL, RequestState};
+pub(crate) use state::{QUEUE_FULL, Remedy, RequestState};
 pub use step::{
     Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
 };

@@ -10,7 +10,7 @@ pub(crate) mod vllm;
 use serde::{Deserialize, Serialize};
 
 use interface::TokenStreams;
-pub(crate) use interface::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+pub(crate) use interface::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings};
 
 /// An inference server that Seam can route to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

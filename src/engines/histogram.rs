@@ -1,7 +1,7 @@
 //! A Prometheus histogram, used to bound the observations made between two scrapes.
 
-/// The maximum number of buckets kept; vLLM has thirteen. For observations beyond the last kept bucket, the histogram's
-/// sum is the only upper bound.
+/// The maximum number of buckets kept. For observations beyond the last kept bucket, the histogram's sum is the only
+/// upper bound.
 const BOUNDS: usize = 16;
 
 /// One histogram, summed over its label sets.
@@ -25,6 +25,12 @@ impl Histogram {
         self.sum += other.sum;
         self.count += other.count;
         other.buckets.iter().flatten().for_each(|(bound, count)| self.add(*bound, *count));
+    }
+
+    /// The lowest bucket bound below which there are at least `count` observations since `earlier`.
+    pub(super) fn bound_of(&self, earlier: &Self, count: f64) -> Option<f64> {
+        let buckets = self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten());
+        buckets.filter(|((_, now), (_, before))| now - before >= count).map(|((bound, _), _)| *bound).reduce(f64::min)
     }
 
     /// A lower and an upper bound for all observations since `earlier`; `None` if there were none.

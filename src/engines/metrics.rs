@@ -9,6 +9,8 @@ pub struct EngineMetrics {
     pub running: u32,
     /// Requests in the engine's queues.
     pub waiting: u32,
+    /// The part of `waiting` that waits for capacity rather than for remote KV; `None` if the engine does not say.
+    pub queued: Option<u32>,
     /// Capacity of the KV cache in tokens; 0 if not reported.
     pub kv_tokens: u64,
     /// The free part of `kv_tokens`.
@@ -21,6 +23,10 @@ pub struct EngineMetrics {
     pub token_seconds: f64,
     /// The number of latencies in `token_seconds`.
     pub token_count: f64,
+    /// The buckets of those latencies, if the engine exports them.
+    pub token_buckets: Histogram,
+    /// The prompt tokens that the engine has begun to compute itself; 0 if it does not say.
+    pub computed_tokens: f64,
     /// Bytes of KV cache received from other engines.
     pub fetched_bytes: f64,
     /// The tokens that `fetched_bytes` held.
@@ -44,6 +50,8 @@ impl EngineMetrics {
             total.work += rank.work;
             total.token_seconds += rank.token_seconds;
             total.token_count += rank.token_count;
+            total.token_buckets.merge(&rank.token_buckets);
+            total.computed_tokens += rank.computed_tokens;
             total.fetched_bytes += rank.fetched_bytes;
             total.fetched_tokens += rank.fetched_tokens;
             total.fetch_seconds.merge(&rank.fetch_seconds);

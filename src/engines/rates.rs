@@ -1,4 +1,8 @@
 //! Recent rates from an engine's counters: the time per output token, and the duration of KV transfers.
+//!
+//! The token time is the one figure by which gateways and agents call an engine slow, so it must not rise when the
+//! engine is merely busy. A step that also computes a chunk of a prompt takes ten times as long or more, and a preempted
+//! request waits for seconds between two tokens. Both are taken out here.
 
 use std::collections::VecDeque;
 
@@ -7,41 +11,82 @@ use crate::base::core::Mono;
 
 /// The number of samples kept: five seconds at the usual poll interval.
 const MAX_SAMPLES: usize = 10;
-/// The token time uses the shortest window with this many tokens. In a longer window, many earlier fast tokens would
-/// hide a slowdown that has just begun.
+/// The token time uses the shortest window with this many tokens, steps and samples. In a longer window, many earlier
+/// fast tokens would hide a slowdown that has just begun. In a shorter one, a single prefill could delay all tokens.
 const MIN_TOKENS: f64 = 6.0;
-/// The shortest window, in samples. In a shorter one, a single prefill could delay all tokens.
+const MIN_STEPS: f64 = 3.0;
 const MIN_SAMPLES: usize = 2;
-/// The last token time expires after this many milliseconds without new tokens. A slow engine gets no requests, and
+/// This many prompt tokens double the time of a step: about the ratio of a GPU's compute to its memory bandwidth. With
+/// more of them in the mean step, the engine's time per token cannot be told.
+const DOUBLING_TOKENS: f64 = 256.0;
+/// A prompt is counted when it begins, and is assumed to be computed in chunks of this many tokens. Engines use larger
+/// ones, so it is certainly done when it is taken to be.
+const CHUNK_TOKENS: f64 = 512.0;
+/// Bounds the time for which a long overload hides the token time afterwards.
+const MAX_UNFINISHED_TOKENS: f64 = 262_144.0;
+/// The share of the tokens that is assumed to come from steps without a prompt.
+const CLEAN_SHARE: f64 = 0.25;
+/// The last token time expires after this many milliseconds without new tokens. A slow engine gets few requests, and
 /// would otherwise look normal at once.
 pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
+
+#[derive(Clone, Debug)]
+struct Sample {
+    metrics: EngineMetrics,
+    /// Running totals: the decode steps, and the prompt tokens that they were stalled by.
+    steps: f64,
+    stalling_tokens: f64,
+}
 
 /// A sliding window over the metrics of one process.
 #[derive(Clone, Debug, Default)]
 pub(super) struct RecentRates {
     /// Newest first.
-    samples: VecDeque<EngineMetrics>,
+    samples: VecDeque<Sample>,
+    /// The prompt tokens that the engine has begun, and may still be computing.
+    unfinished_tokens: f64,
     /// The time of the last measurement, and the token time in milliseconds.
     token_time: Option<(Mono, f64)>,
 }
 
 impl RecentRates {
-    pub(super) fn add(&mut self, now: Mono, sample: &EngineMetrics) {
-        let tokens_since = |earlier: &EngineMetrics| sample.token_count - earlier.token_count;
-        let new_tokens = self.samples.front().map_or(0.0, tokens_since);
+    pub(super) fn add(&mut self, now: Mono, metrics: &EngineMetrics) {
+        let new_tokens = self.samples.front().map_or(0.0, |last| metrics.token_count - last.metrics.token_count);
         if new_tokens < 0.0 {
             // The counter was reset, so the engine restarted.
             *self = Self::default();
         }
-        self.samples.push_front(*sample);
+        let mut sample = Sample { metrics: *metrics, steps: 0.0, stalling_tokens: 0.0 };
+        if let Some(last) = self.samples.front() {
+            let running = f64::from(metrics.running.max(last.metrics.running).max(1));
+            let begun = self.unfinished_tokens + (metrics.computed_tokens - last.metrics.computed_tokens).max(0.0);
+            // A request that runs alone stalls no other.
+            let begun = if running > 1.0 { begun.min(MAX_UNFINISHED_TOKENS) } else { 0.0 };
+            let steps = new_tokens / running;
+            let computed = begun.min(steps * CHUNK_TOKENS);
+            (sample.steps, sample.stalling_tokens) = (last.steps + steps, last.stalling_tokens + computed);
+            self.unfinished_tokens = begun - computed;
+        }
+        self.samples.push_front(sample);
         self.samples.truncate(MAX_SAMPLES);
-        let window_start = self.samples.iter().skip(MIN_SAMPLES).find(|earlier| tokens_since(earlier) >= MIN_TOKENS);
-        if new_tokens > 0.0
-            && let Some(start) = window_start.or(self.samples.back())
-            && sample.token_seconds >= start.token_seconds
-        {
-            let seconds = (sample.token_seconds - start.token_seconds) / tokens_since(start);
-            self.token_time = Some((now, (seconds * 1e5).round() / 1e2));
+        if new_tokens > 0.0 {
+            self.token_time = self.measure(now).or(self.token_time);
+        }
+    }
+
+    fn measure(&self, now: Mono) -> Option<(Mono, f64)> {
+        let end = self.samples.front()?;
+        let tokens_since = |start: &Sample| end.metrics.token_count - start.metrics.token_count;
+        let is_enough = |start: &&Sample| tokens_since(start) >= MIN_TOKENS && end.steps - start.steps >= MIN_STEPS;
+        let start = self.samples.iter().skip(MIN_SAMPLES).find(is_enough).or(self.samples.back())?;
+        let mean = (end.metrics.token_seconds - start.metrics.token_seconds) / tokens_since(start);
+        let stall = (end.stalling_tokens - start.stalling_tokens) / (end.steps - start.steps) / DOUBLING_TOKENS;
+        let bound = end.metrics.token_buckets.bound_of(&start.metrics.token_buckets, tokens_since(start) * CLEAN_SHARE);
+        let ms = |seconds: f64| (seconds.min(bound.unwrap_or(f64::MAX)) * 1e5).round() / 1e2;
+        match stall <= 1.0 {
+            true => (mean >= 0.0).then(|| (now, ms(mean / (1.0 + stall)))),
+            // A stalled window can show that the engine is faster than it was, but not that it is slower.
+            false => self.token_time.map(|(at, last_ms)| (at, last_ms.min(ms(mean.abs())))),
         }
     }
 
@@ -49,19 +94,21 @@ impl RecentRates {
     /// with unchanged request counts also qualifies.
     pub(super) fn is_generating(&self) -> bool {
         self.samples.front().zip(self.samples.get(1)).is_some_and(|(new, old)| {
+            let (new, old) = (&new.metrics, &old.metrics);
             new.token_count > old.token_count
                 || new.work != old.work && (new.running, new.waiting) == (old.running, old.waiting)
         })
     }
 
-    /// The mean time of the newest output tokens, in milliseconds.
+    /// The time of the newest output tokens, in milliseconds.
     pub(super) fn token_time_ms(&self, now: Mono) -> Option<f64> {
         self.token_time.filter(|(at, _)| now.ms_since(*at) < TOKEN_TIME_HOLDS_MS).map(|(_, ms)| ms)
     }
 
     /// Bounds on the KV transfers in the window, in milliseconds; `None` if there were none.
     pub(super) fn fetch_ms(&self) -> Option<(f64, f64)> {
-        let (min, max) = self.samples.front()?.fetch_seconds.span_since(&self.samples.back()?.fetch_seconds)?;
+        let (new, old) = (&self.samples.front()?.metrics, &self.samples.back()?.metrics);
+        let (min, max) = new.fetch_seconds.span_since(&old.fetch_seconds)?;
         Some((min * 1e3, max * 1e3))
     }
 }

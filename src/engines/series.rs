@@ -49,6 +49,11 @@ impl<'a> Series<'a> {
         value.is_finite().then_some(Self { name, labels, value })
     }
 
+    /// The upper bound of a histogram's bucket.
+    pub(super) fn bound(&self) -> Option<f64> {
+        self.label("le")?.parse().ok()
+    }
+
     /// The value of a label, not unescaped.
     pub(super) fn label(&self, wanted: &str) -> Option<&'a str> {
         let mut rest = self.labels;

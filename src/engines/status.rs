@@ -43,6 +43,21 @@ pub struct EngineStatus {
     /// in flight are not stuck.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_finishing: bool,
+    /// The engine counts as dead, but its server accepts connections and nothing casts doubt on its identity.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub accepts_connections: bool,
+    /// An operator has paused the engine. It counts as asleep, or as dead if its kind shows a pause like a stop.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_paused: bool,
+    /// Several processes answer at the URL, so that no poll describes all of them. The load is then not read.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_balancer: bool,
+    /// `decode.max_sessions` is not set, so the session limit is the engine's own or Seam's default.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_limit: bool,
+    /// `engine.stuck_after` is not set, so it is no limit after which requests are given up.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_default_timeout: bool,
     /// The engine's `engine.stuck_after` in milliseconds; `None` if its agent runs Seam 0.2.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stuck_after_ms: Option<u64>,
@@ -106,6 +121,12 @@ impl EngineStatus {
         self.stuck_after_ms.unwrap_or(DEFAULT_STUCK_AFTER_MS)
     }
 
+    /// Whether requests are given up after `patience_ms` although no other engine takes them. Only an operator's limit
+    /// does that, and never during a pause.
+    pub(crate) fn gives_up_requests(&self) -> bool {
+        !self.has_default_timeout && !self.is_paused && self.state != State::Asleep
+    }
+
     /// The features that the engine's kind and version cannot split.
     pub(crate) fn unsplittable(&self) -> Features {
         // Agents of Seam 0.2 report the version only in `pairing.facts`.
@@ -136,6 +157,9 @@ pub struct RankStatus {
     pub state: State,
     /// The rank's own queue, KV cache and share of the engine's sessions.
     pub load: Load,
+    /// The waiting requests that wait for capacity rather than for remote KV; `None` if the engine does not say.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub queued: Option<u32>,
     /// The rank has generated tokens since the previous poll.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_generating: bool,
@@ -225,7 +249,7 @@ pub struct Load {
     pub kv_tokens_free: u64,
     /// Bytes of KV cache per token.
     pub bytes_per_token: u64,
-    /// The recent time per output token, in milliseconds.
+    /// The recent time per output token, without the stalls that prompts cause, in milliseconds.
     pub token_time_ms: Option<f64>,
     /// Bounds on the durations of the KV transfers in the last five seconds, in milliseconds.
     pub fetch_ms: Option<(f64, f64)>,
@@ -235,6 +259,11 @@ impl Load {
     /// Running and waiting requests.
     pub(crate) fn requests(&self) -> u32 {
         self.running.saturating_add(self.waiting)
+    }
+
+    /// The share of the KV cache that is in use; 0 if unknown.
+    pub(crate) fn kv_use(&self) -> f64 {
+        self.kv_tokens.saturating_sub(self.kv_tokens_free) as f64 / self.kv_tokens.max(1) as f64
     }
 }
 

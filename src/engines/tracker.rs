@@ -185,7 +185,7 @@ impl StatusTracker {
         };
         clear(&mut self.status.load);
         for rank in &mut self.status.ranks {
-            rank.is_generating = false;
+            (rank.is_generating, rank.queued) = (false, None);
             clear(&mut rank.load);
         }
     }
@@ -208,7 +208,8 @@ impl StatusTracker {
             let problem = tracker.problem(now, limits, metrics).or_else(unanswered);
             let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
             let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
-            self.status.ranks.push(RankStatus { id: *id, state, load, is_generating: tracker.rates.is_generating() });
+            let (queued, is_generating) = (metrics.queued, tracker.rates.is_generating());
+            self.status.ranks.push(RankStatus { id: *id, state, load, queued, is_generating });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));
         }
         match first_problem {

@@ -2,6 +2,7 @@
 
 mod hash_key;
 
+use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::{broadcast, watch};
@@ -10,7 +11,7 @@ use super::journal::RoutingRecorder;
 use crate::agent::clock::Clock;
 use crate::base::core::{Core as _, Mono};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Decision, Fleet, Input, Output, PeerUpdate, Router, TimedPair};
+use crate::cores::routing::{Decision, Fleet, Input, Output, PeerUpdate, Router, Step, StepResult, TimedPair};
 use crate::io::config::AgentConfig;
 use crate::io::journal::routing::RoutingEntry;
 use hash_key::HashKey;
@@ -29,6 +30,7 @@ pub(crate) struct RouterHandle {
     /// Set while the router is recorded. All hashes within the router are then keyed with it.
     key: OnceLock<HashKey>,
     changed: watch::Sender<()>,
+    polls_wanted_at: watch::Sender<Mono>,
     /// The transfers that this gateway has timed, for its peers.
     pub(crate) transfers: broadcast::Sender<TimedPair>,
 }
@@ -38,17 +40,20 @@ struct State {
     /// A reusable buffer.
     outputs: Vec<Output>,
     recorder: Option<RoutingRecorder>,
+    /// The newest step of each request that was told to wait, with the name of its attempt.
+    waiters: HashMap<u64, watch::Sender<(String, Step)>>,
 }
 
 impl RouterHandle {
     pub(crate) fn new(clock: Clock) -> Self {
         let router = Router::new(getrandom::u64().unwrap_or_default());
-        let state = Mutex::new(State { router, outputs: Vec::new(), recorder: None });
+        let state = Mutex::new(State { router, outputs: Vec::new(), recorder: None, waiters: HashMap::new() });
         Self {
             clock,
             state,
             key: OnceLock::new(),
             changed: watch::Sender::default(),
+            polls_wanted_at: watch::Sender::default(),
             transfers: broadcast::Sender::new(MAX_SHARED_TRANSFERS),
         }
     }
@@ -63,24 +68,84 @@ impl RouterHandle {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Steps the router. No input has more than one output.
+    /// Steps the router, and hands any capacity that this has freed to the requests that wait. No input has more than
+    /// one output. After [`Step::Wait`], call [`next_step`](Self::next_step).
     pub(crate) fn step(&self, mut input: Input) -> Option<Output> {
         let copy = self.key.get().map(|key| {
             input.map_hashes(|hash| key.apply(hash));
             input.clone()
         });
-        let State { router, outputs, recorder } = &mut *self.lock();
-        let now = self.clock.now();
+        let mut state = self.lock();
+        let output = self.apply(&mut state, input, copy);
+        while state.router.next_waiter().is_some() {
+            // Let others in, because a long queue may be released at once.
+            drop(state);
+            state = self.lock();
+            state.router.next_waiter().into_iter().for_each(|request| self.wake(&mut state, request));
+        }
+        output
+    }
+
+    fn wake(&self, state: &mut State, request: u64) {
+        let input = Input::Result(request, StepResult::Waited);
+        self.apply(state, input.clone(), self.key.get().map(|_| input));
+    }
+
+    /// `copy` is the input again, if it is to be recorded.
+    fn apply(&self, state: &mut State, input: Input, copy: Option<Input>) -> Option<Output> {
+        let (State { router, outputs, recorder, waiters }, now) = (state, self.clock.now());
         if let Some(recorder) = recorder {
             recorder.snapshot_if_due(router, now.mono);
         }
+        if let Input::End(request) | Input::Cancel(request) = &input
+            && !waiters.is_empty()
+        {
+            waiters.remove(request);
+        }
+        let has_waited = matches!(input, Input::Result(_, StepResult::Waited));
         router.step(now, input, outputs);
         let output = outputs.pop();
         if let Some((recorder, input)) = recorder.as_mut().zip(copy) {
             let decision = output.as_ref().and_then(Decision::of);
             recorder.record(RoutingEntry::Step { now, input, decision }, now.mono);
         }
+        if let Some(Output::Step { request, attempt, step }) = &output
+            && (has_waited || matches!(step, Step::Wait(_)))
+        {
+            let next = || (attempt.clone(), step.clone());
+            let slot = waiters.entry(*request).or_insert_with(|| watch::Sender::new(next()));
+            slot.send_if_modified(|known| std::mem::replace(known, next()).1 != *step);
+            let wanted_at = router.fleet().polls_wanted_at;
+            self.polls_wanted_at.send_if_modified(|at| std::mem::replace(at, wanted_at) != wanted_at);
+        }
         output
+    }
+
+    /// Resolves when a request that was told to wait has another step, and returns it with the name of its attempt.
+    pub(crate) async fn next_step(&self, request: u64) -> Option<(String, Step)> {
+        let mut slot = self.lock().waiters.get(&request)?.subscribe();
+        loop {
+            let (attempt, step) = slot.borrow_and_update().clone();
+            let Step::Wait(until) = step else {
+                self.lock().waiters.remove(&request);
+                return Some((attempt, step));
+            };
+            match tokio::time::timeout_at(self.clock.instant(until), slot.changed()).await {
+                Ok(changed) => changed.ok()?,
+                Err(_) => {
+                    let mut state = self.lock();
+                    if matches!(slot.has_changed(), Ok(false)) {
+                        self.wake(&mut state, request);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Resolves when a request that arrived after `since` has found no engine that is up.
+    pub(crate) async fn poll_wanted_after(&self, since: Mono) {
+        // Cannot fail: `self` owns the sender.
+        let _ = self.polls_wanted_at.subscribe().wait_for(|at| *at > since).await;
     }
 
     /// Adds the length of a request's response to the journal, if there is one.
@@ -110,7 +175,7 @@ impl RouterHandle {
         blocks
     }
 
-    /// Steps the router with an input that may have freed capacity, and wakes the requests that wait.
+    /// Steps the router with an input that changes the fleet, and wakes those who have subscribed.
     pub(crate) fn report(&self, input: Input) -> Option<Output> {
         let output = self.step(input);
         self.changed.send_replace(());

@@ -17,6 +17,7 @@ use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_worth_loggi
 use crate::agent::actors::handles::Cores;
 use crate::agent::console::Console;
 use crate::agent::server::ApiError;
+use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::console::Kind;
 use crate::cores::routing::{Address, Input, StatusUpdate};
@@ -28,6 +29,8 @@ use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
 const MAX_ENGINES_AT_FULL_RATE: usize = 16;
 /// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// An engine that is down is polled this often while requests find no other.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// How often the gateway checks whether the agent that polls an engine is still there.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -80,9 +83,14 @@ impl DirectEngine {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn update(&self, status: EngineStatus) -> Input {
+    fn first_update(&self) -> Input {
+        self.update(initial_status(&self.spec), Mono(0))
+    }
+
+    fn update(&self, status: EngineStatus, poll_began: Mono) -> Input {
         let (name, address, credentials) = (self.spec.name.clone(), self.address(), self.credentials.clone());
-        Input::Status(Box::new(StatusUpdate { name, agent: None, address, status, credentials }))
+        let poll_began = Some(poll_began);
+        Input::Status(Box::new(StatusUpdate { name, agent: None, address, status, poll_began, credentials }))
     }
 }
 
@@ -123,7 +131,7 @@ impl DirectEngines {
                 let address = address.unwrap_or_else(|| unresolved(&spec.entry.url));
                 let engine = self.create(Origin::Configured, address, spec, credentials);
                 self.engines.send_modify(|engines| {
-                    self.cores.router.report(engine.update(initial_status(&engine.spec)));
+                    self.cores.router.report(engine.first_update());
                     engines.insert(engine.spec.name.clone(), engine);
                 });
             }
@@ -145,7 +153,7 @@ impl DirectEngines {
                 None if engines.len() >= MAX_ENGINES => Err(AddError::Full),
                 None => {
                     tracing::info!(engine = %engine.spec.name, url = %engine.spec.address, "engine added");
-                    self.cores.router.report(engine.update(initial_status(&engine.spec)));
+                    self.cores.router.report(engine.first_update());
                     engines.insert(engine.spec.name.clone(), engine);
                     Ok(())
                 }
@@ -191,7 +199,7 @@ impl DirectEngines {
                     self.console.history.record_shared(name, Kind::Engine, format!("{name}: engine discovered"));
                 }
                 let engine = self.create(Origin::Discovered(pod), address, spec, credentials);
-                self.cores.router.report(engine.update(initial_status(&engine.spec)));
+                self.cores.router.report(engine.first_update());
                 engines.insert(engine.spec.name.clone(), engine);
             }
         });
@@ -236,11 +244,13 @@ impl DirectEngines {
         self.engines.borrow().get(&engine.spec.name).is_some_and(|current| Arc::ptr_eq(current, engine))
     }
 
-    fn report(&self, engine: &Arc<DirectEngine>, status: EngineStatus) {
+    fn report(&self, engine: &Arc<DirectEngine>, status: EngineStatus, poll_began: Mono) {
         // Hold the lock while reporting, so that a status cannot bring back an engine that is being removed.
         let engines = self.engines.borrow();
         match engines.get(&engine.spec.name) {
-            Some(current) if Arc::ptr_eq(current, engine) => self.cores.router.report(engine.update(status)),
+            Some(current) if Arc::ptr_eq(current, engine) => {
+                self.cores.router.report(engine.update(status, poll_began))
+            }
             Some(_) => None,
             None => self.cores.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
         };
@@ -248,7 +258,7 @@ impl DirectEngines {
 
     /// An engine's `stuck_after`; `None` if it is not listed.
     pub(crate) fn stuck_after(&self, name: &NodeName) -> Option<Duration> {
-        self.engines.borrow().get(name).map(|engine| engine.spec.entry.stuck_after)
+        self.engines.borrow().get(name).map(|engine| engine.spec.entry.stuck_after())
     }
 
     /// Resolves an engine's host name. If another entry turns out to be the same engine, removes one of the two.
@@ -324,7 +334,7 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
             let (book, now) = (direct.console.orders.book(), direct.cores.clock.now().mono);
             former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
         };
-        let started = Instant::now();
+        let (started, poll_began) = (Instant::now(), direct.cores.clock.now().mono);
         let mut status = match &mut guard {
             Some(guard) => guard.poll(&direct.cores, &direct.discovery, &mut poller, spec, &engine.credentials).await,
             None => poller.poll(spec, &engine.credentials, || direct.cores.clock.now()).await.status,
@@ -333,9 +343,16 @@ async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
         if direct.has(&engine) {
             announce(&direct, name, &last, &status);
         }
-        direct.report(&engine, status.clone());
+        direct.report(&engine, status.clone(), poll_began);
         last = status;
-        sleep_until(started + POLL_INTERVAL).await;
+        let wanted = async {
+            direct.cores.router.poll_wanted_after(poll_began).await;
+            sleep_until(started + MIN_POLL_INTERVAL).await;
+        };
+        tokio::select! {
+            () = sleep_until(started + POLL_INTERVAL) => {}
+            () = wanted, if matches!(last.state, State::Dead | State::Unknown) => {}
+        }
         while started.elapsed() < IDLE_POLL_INTERVAL
             && last.draining == is_drained()
             && may_skip_poll(&direct, name, &last)

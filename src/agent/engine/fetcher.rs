@@ -7,6 +7,7 @@ use hyper::StatusCode;
 
 use super::client::{StatusClient, StatusError};
 use super::detect::{detect, list_models};
+use super::pause::PauseCheck;
 use crate::agent::http::EngineClient;
 use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
@@ -33,6 +34,9 @@ pub(super) struct Fetcher {
     pub(super) models_error: Option<String>,
     /// Why the last fetch could not read the load, if a route failed.
     pub(super) load_error: Option<String>,
+    /// The last fetch reached a server, and found nothing that rules it out as this engine.
+    pub(super) is_reachable: bool,
+    pub(super) pause: PauseCheck,
 }
 
 /// The timeout and the optional steps of one fetch.
@@ -52,7 +56,10 @@ impl Fetcher {
 
     pub(super) async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials, effort: Effort) -> Poll {
         let failed = |health| Poll { health, ranks: Vec::new(), models: None };
-        self.try_fetch(spec, credentials, effort).await.unwrap_or_else(failed)
+        self.is_reachable = false;
+        let poll = self.try_fetch(spec, credentials, effort).await;
+        self.pause.is_paused &= poll.is_ok();
+        poll.unwrap_or_else(failed)
     }
 
     async fn try_fetch(
@@ -91,6 +98,7 @@ impl Fetcher {
             }
         }
         let has_answered = models.is_ok() || results.iter().any(Result::is_ok);
+        let is_reachable = results.iter().any(|result| !matches!(result, Err(StatusError::NoResponse(..))));
         self.load_error = results.iter().find_map(|result| Some(result.as_ref().err()?.to_string()));
         let responses = client.responses(adapter.load_routes, results);
         let health = match responses.body(adapter.health_route) {
@@ -110,7 +118,10 @@ impl Fetcher {
         // Only NIXL connectors export metrics, so missing connector metrics matter only if NIXL is expected.
         let expects_nixl = connector.returns_parameters() && spec.entry.role != EngineRole::Both;
         ranks.iter_mut().for_each(|(_, metrics)| metrics.keeps_kv &= expects_nixl);
+        self.pause.lacks_route &= !effort.detects;
+        self.pause.run(&client, adapter.pause_signal, (&health, &mut ranks)).await;
         if health != Health::Well {
+            self.is_reachable = is_reachable && check_role(spec, self.settings.mode).is_ok();
             return Ok(Poll { health, ranks, models: None });
         }
         check_role(spec, self.settings.mode)?;

@@ -4,6 +4,7 @@
 //! fetch, with a long timeout, runs in the background. It refreshes the settings, whose route may wait for the engine's
 //! scheduler, and its result is used for an engine that responds, but always after the short timeout.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -13,12 +14,12 @@ use super::fetcher::{Effort, Fetcher};
 use super::trial::Trial;
 use crate::agent::clock::wall_ms;
 use crate::agent::settings::millis;
-use crate::base::core::Now;
+use crate::base::core::{Mono, Now};
 use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
 use crate::engines::adapter::Mode;
 use crate::engines::{
-    Credentials, EngineKind, EngineStatus, Health, Limits, Pairing, Poll, Priority, State, StatusTracker,
+    Credentials, EngineKind, EngineStatus, Health, Limits, Pairing, Poll, Priority, Processes, State, StatusTracker,
 };
 use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 
@@ -31,10 +32,13 @@ const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
+const PAUSED: &str = "it is paused";
+const BALANCER: &str = "several processes answer at its URL, so its load is the gateway's own count";
 
 pub(crate) struct Poller {
     fetcher: Fetcher,
     tracker: StatusTracker,
+    processes: Processes,
     /// Whether the known settings belong to the engine's current process, as far as polls can tell.
     has_settings: bool,
     polls_until_refresh: u32,
@@ -58,6 +62,7 @@ impl Poller {
         Self {
             fetcher: Fetcher::new(spec),
             tracker: StatusTracker::new(initial_status(spec)),
+            processes: Processes::default(),
             has_settings: false,
             polls_until_refresh: POLLS_BETWEEN_REFRESHES,
             patient: None,
@@ -73,22 +78,29 @@ impl Poller {
         credentials: &Credentials,
         clock: impl Fn() -> Now,
     ) -> Polled {
-        let poll = self.fetch(spec, credentials).await;
+        let mut poll = self.fetch(spec, credentials, clock().mono).await;
+        let is_balancer = self.processes.is_balancer();
+        if is_balancer {
+            // One process's load says nothing about the others. New connections notice when only one is left.
+            poll.ranks.clear();
+            self.fetcher.pool = Arc::default();
+        }
         let health = poll.health.clone();
         let is_as_slow_as_usual = matches!(health, Health::Late(_))
             && self.patient.as_ref().is_some_and(|(began, _)| began.elapsed() < 2 * self.usual_delay);
         if !is_as_slow_as_usual {
             let rank_count = if poll.ranks.is_empty() { self.tracker.status().ranks.len() } else { poll.ranks.len() };
-            let reported_limit = self.fetcher.settings.max_sessions.unwrap_or(u32::MAX);
+            let (configured, reported) = (session_limit(spec, rank_count), self.fetcher.settings.max_sessions);
             let limits = Limits {
-                stuck_after_ms: millis(spec.entry.stuck_after),
+                stuck_after_ms: millis(spec.entry.stuck_after()),
                 bytes_per_token: spec.entry.kv_bytes_per_token,
-                max_sessions: session_limit(spec, rank_count).min(reported_limit),
+                max_sessions: reported.filter(|_| !is_balancer).map_or(configured, |reported| reported.min(configured)),
             };
             self.tracker.update(clock(), limits, poll);
         }
         let mut status = self.tracker.status().clone();
         self.add_settings(spec, &mut status);
+        self.add_condition(spec, &mut status);
         self.try_if_stuck(spec, credentials, &status).await;
         Polled { status, health }
     }
@@ -111,12 +123,16 @@ impl Poller {
         }
     }
 
-    async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials) -> Poll {
-        let patient = self.take_patient_fetch().await;
+    async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials, now: Mono) -> Poll {
+        let patient = self.take_patient_fetch(now).await;
         let is_full = !self.has_settings && !self.tracker.status().is_finishing;
         let effort = Effort { timeout: TIMEOUT, detects: is_full, reads_settings: is_full };
         let mut poll = self.fetcher.fetch(spec, credentials, effort).await;
         let is_late = matches!(poll.health, Health::Late(_));
+        match poll.health {
+            Health::Well => self.processes.observe(now, self.fetcher.incarnation),
+            Health::Broken(_) | Health::Late(_) => self.processes.interrupt(),
+        }
         match (&poll.health, patient) {
             (Health::Late(_), Some((took, patient))) => (self.usual_delay, poll) = (took, patient),
             (Health::Late(_), None) => {}
@@ -133,9 +149,10 @@ impl Poller {
     }
 
     fn start_patient_fetch(&mut self, spec: EngineSpec, credentials: Credentials) {
-        let mut fetcher = self.fetcher.clone();
+        // Polls stay on their connections. New ones may reach another process, behind a balancer or a name that moved.
+        let mut fetcher = Fetcher { pool: Arc::default(), ..self.fetcher.clone() };
         let effort = Effort {
-            timeout: spec.entry.stuck_after * PATIENT_TIMEOUT_FACTOR,
+            timeout: spec.entry.stuck_after() * PATIENT_TIMEOUT_FACTOR,
             detects: !self.has_settings,
             reads_settings: true,
         };
@@ -148,12 +165,17 @@ impl Poller {
     }
 
     /// Adopts the settings of a patient fetch that has succeeded, and returns its duration and result.
-    async fn take_patient_fetch(&mut self) -> Option<(Duration, Poll)> {
+    async fn take_patient_fetch(&mut self, now: Mono) -> Option<(Duration, Poll)> {
         let (began, task) = self.patient.take_if(|(_, task)| task.is_finished())?;
         let (fetcher, poll) = task.await.ok()?;
         match poll.health {
             Health::Well => {
-                (self.fetcher, self.has_settings) = (fetcher, true);
+                // A token counter is not compared, because later polls have overtaken this one's.
+                if self.fetcher.incarnation.is_replaced_by(fetcher.incarnation) {
+                    self.processes.observe(now, fetcher.incarnation);
+                }
+                let (pool, pause) = (self.fetcher.pool.clone(), self.fetcher.pause);
+                (self.fetcher, self.has_settings) = (Fetcher { pool, pause, ..fetcher }, true);
                 return Some((began.elapsed(), poll));
             }
             // If the problem persists, the next poll reports it.
@@ -200,6 +222,20 @@ impl Poller {
         }
         if let Some(problem) = self.problem(status).filter(|_| is_up) {
             status.detail = problem;
+        }
+    }
+
+    /// Adds what the router needs in order to decide whether requests wait for the engine, use it, or leave it.
+    fn add_condition(&self, spec: &EngineSpec, status: &mut EngineStatus) {
+        status.accepts_connections = status.state == State::Dead && (status.is_late || self.fetcher.is_reachable);
+        status.is_balancer = self.processes.is_balancer();
+        status.is_paused = self.fetcher.pause.is_paused && status.state.is_down();
+        status.has_default_limit = spec.max_sessions.is_none();
+        status.has_default_timeout = spec.entry.has_default_timeout();
+        match status.state {
+            State::Asleep if status.is_paused => PAUSED.clone_into(&mut status.detail),
+            State::Up if status.is_balancer => BALANCER.clone_into(&mut status.detail),
+            _ => {}
         }
     }
 

@@ -69,7 +69,7 @@ impl Ending<'_> {
     pub(super) fn cause(self) -> Cause {
         match self {
             Self::EngineDisconnected => Cause::Disconnected,
-            Self::EngineAborted => Cause::Lost,
+            Self::EngineAborted => Cause::Aborted,
             _ => Cause::ServerError,
         }
     }
@@ -246,7 +246,9 @@ impl Accounting {
             (record.way, record.why) = ((!attempts.is_empty()).then_some(mode).or(record.way), not_split);
         }
         if !self.is_subordinate() {
-            record.tries = attempts;
+            // A copy that has lost ends before its original.
+            let at = if record.responder().is_none() { 0 } else { record.tries.len() };
+            record.tries.splice(at..at, attempts);
             return;
         }
         for attempt in attempts {

@@ -16,13 +16,16 @@ use tokio::time::timeout;
 
 use super::caller::Caller;
 use super::error::MAX_ERROR;
+use super::proxy::Stall;
 use super::state::{FromEngine, Gateway};
 use super::stream_start::{
     ABORTED, StreamStart, failed_response, is_error_event, output_tokens, stream_start, was_aborted,
 };
 use super::{headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
-use crate::cores::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Request, Route, Target};
+use crate::cores::routing::{
+    Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Remedy, Request, Route, Target,
+};
 use crate::engines::adapter::RankSelector;
 use crate::engines::connector::LegFields;
 use crate::engines::{EngineKind, Features, error_responses};
@@ -45,6 +48,9 @@ pub(super) struct Call<'a> {
     pub(super) rank: Option<u32>,
     /// Set if an earlier attempt found a pooled connection closed.
     pub(super) needs_new_connection: bool,
+    /// The request's id in the router; `None` for a call that only cleans up.
+    pub(super) number: Option<u64>,
+    pub(super) stall: Option<&'a Stall>,
 }
 
 /// Why a call failed, with the engine's error response if there was one.
@@ -91,7 +97,7 @@ impl<'a> Call<'a> {
         attempt: &'a str,
     ) -> Self {
         let rank = target.rank.filter(|rank| rank.count > 1).map(|rank| rank.index);
-        Self { gateway, target, request, caller, attempt, rank, needs_new_connection: false }
+        Self { gateway, target, request, caller, attempt, rank, needs_new_connection: false, number: None, stall: None }
     }
 
     /// Sends a prefill leg, and returns its whole response.
@@ -139,7 +145,9 @@ impl<'a> Call<'a> {
                 return Err(Cause::Disconnected.because("the response is empty").into());
             }
             if was_aborted(&start) {
-                return Err(Cause::Lost.because(ABORTED).into());
+                let body = [start, collect_body(&mut rest, MAX_BUFFERED).await?].concat();
+                let response = Some(Box::new(Response::from_parts(parts, body.into())));
+                return Err(CallError { failure: Cause::Aborted.because(ABORTED), response });
             }
             let tokens = if is_stream { Some(1) } else { output_tokens(&start) };
             let first = (!start.is_empty()).then(|| Frame::data(start));
@@ -179,7 +187,7 @@ impl<'a> Call<'a> {
         Ok(collect(self.send(leg, true).await?, MAX_BUFFERED).await?)
     }
 
-    /// Waits for `work`, unless the engine's status shows that it has lost the request.
+    /// Waits for `work`, unless the router gives up on the engine.
     async fn unless_lost<T>(
         &self,
         mut work: impl Future<Output = Result<T, CallError>> + Unpin,
@@ -190,9 +198,10 @@ impl<'a> Call<'a> {
             if let Ok(result) = timeout(LOSS_CHECK_INTERVAL, &mut work).await {
                 return result;
             }
-            let Target { endpoint, rank, .. } = self.target;
-            if let Some(why) = cores.router.read(|fleet, now| fleet.loss(now, *endpoint, rank.is_some(), sent)) {
-                return Err(Cause::Lost.because(why).into());
+            match cores.router.read_router(|router| router.remedy(self.number, self.target, sent)) {
+                Some(Remedy::Abandon(why)) => return Err(Cause::Lost.because(why).into()),
+                Some(Remedy::Copy(why)) => self.stall.into_iter().for_each(|stall| stall.raise(why.clone())),
+                None => {}
             }
         }
     }
@@ -288,7 +297,7 @@ impl<'a> Call<'a> {
 
     /// Whether another engine or pair has a longer context than this engine, so that the request may fit there.
     fn fits_elsewhere(&self, is_prefill: bool) -> bool {
-        let longer = |fleet: &Fleet, _| fleet.longer_context(&self.request.demand, self.target, is_prefill);
+        let longer = |fleet: &Fleet, _| fleet.engines.longer_context(&self.request.demand, self.target, is_prefill);
         self.gateway.cores.router.read(longer).is_some()
     }
 

@@ -1,7 +1,8 @@
 //! Sends SSE comments while a stream waits for its first token, so that proxies do not close it as idle.
 //!
 //! The first comment commits the response to status 200. So it is sent only when an engine has had the request for a
-//! while, and a request that is only queued can still get a 503 or 504. Retries continue while comments are being sent.
+//! while, or it has been queued for long: until then it can still get a 503 or 504. Retries continue while comments are
+//! being sent.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,6 +19,9 @@ use tokio::time::timeout;
 use super::error::MAX_ERROR;
 use super::{error, headers};
 use crate::cores::routing::{Phase, Route};
+
+/// A queued request gets comments after this long. Proxies commonly close a connection that is idle for a minute.
+const MAX_SILENT_WAIT: Duration = Duration::from_secs(30);
 
 /// A response that has not begun.
 pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -61,8 +65,9 @@ impl KeepAlive {
     /// interval.
     pub(super) async fn bridge(self, mut response: Pending) -> Response {
         let Self { route, interval, text, calls, has_begun } = self;
-        let mut checks_in_engine = 0;
-        while checks_in_engine < 2 {
+        let (mut checks_in_engine, mut waited) = (0, Duration::ZERO);
+        while checks_in_engine < 2 && waited <= MAX_SILENT_WAIT {
+            waited += interval / 2;
             if let Ok(response) = timeout(interval / 2, &mut response).await {
                 return response;
             }

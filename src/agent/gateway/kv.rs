@@ -124,7 +124,7 @@ impl Drop for HeldKv {
         let (prefill, attempt) = (self.prefill.clone(), format!("{}.0", self.attempt));
         self.gateway.cores.runtime.spawn(async move {
             let target =
-                gateway.cores.router.read(|fleet, now| fleet.discarder(now, &request.demand, prefill.endpoint.engine));
+                gateway.cores.router.read(|fleet, _| fleet.discarder(&request.demand, prefill.endpoint.engine));
             let is_reachable =
                 |target: &Target| offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_none();
             let Some(target) = target.filter(is_reachable) else { return };

@@ -158,10 +158,13 @@ impl Leases {
         match reply {
             Some(LeaseCallReply::Lease(LeaseReply::Granted { lease, .. })) => Ok(Some(self.activate(lease.id))),
             Some(LeaseCallReply::Lease(LeaseReply::Refused { refusal, .. })) => match refusal {
-                // These refusals do not mean that the engine cannot serve the request, so send it without a lease.
-                LeaseRefusal::NotDecode | LeaseRefusal::Unreachable | LeaseRefusal::Size | LeaseRefusal::Recovering => {
-                    Ok(None)
-                }
+                // These refusals do not mean that the engine cannot serve the request, so send it without a lease. Its
+                // KV cache may share blocks with running requests.
+                LeaseRefusal::KvBytes
+                | LeaseRefusal::NotDecode
+                | LeaseRefusal::Unreachable
+                | LeaseRefusal::Size
+                | LeaseRefusal::Recovering => Ok(None),
                 refusal => Err(format!("{host} refused the lease: {refusal}")),
             },
             Some(LeaseCallReply::Changed(_)) | None => Ok(None),

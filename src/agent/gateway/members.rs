@@ -152,8 +152,8 @@ impl Forwarder {
             };
             self.addresses.push((status.url.clone(), address.clone()));
             let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
-            let update =
-                StatusUpdate { name, agent, address, status: status.clone(), credentials: credentials.clone() };
+            let (status, credentials) = (status.clone(), credentials.clone());
+            let update = StatusUpdate { name, agent, address, status, poll_began: None, credentials };
             self.cores.router.report(Input::Status(Box::new(update)));
         }
     }

@@ -1,6 +1,7 @@
 //! Performs the router's steps for one request, until an engine's response is on its way to the client.
 
 mod concurrent;
+mod copies;
 mod moves;
 mod sequential;
 mod stages;
@@ -11,7 +12,7 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::accounting::{Accounting, Ending};
@@ -22,15 +23,12 @@ use super::kv::HeldKv;
 use super::leases::{ActiveLease, HeldPlacement};
 use super::state::Gateway;
 use crate::agent::rpc::RouteRpc;
-use crate::base::core::Mono;
 use crate::base::model::RequestId;
 use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
     Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
 };
-
-/// A queued request polls for capacity at least this often, because backoff expiry sends no notification.
-const MAX_POLL_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) use copies::Stall;
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
@@ -72,6 +70,8 @@ pub(super) struct Proxy {
 struct Attempt<'a> {
     request: &'a Arc<Request>,
     name: &'a str,
+    /// Set unless the request is a copy or a continuation.
+    stall: Option<&'a Stall>,
 }
 
 /// The outcome of one step.
@@ -105,12 +105,14 @@ impl Proxy {
     ) -> Result<(Box<Self>, Started), Response> {
         let (request, class, deadline) = (Arc::new(request), caller.class, caller.deadline);
         let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_permit);
-        let limit = proxy.gateway.cores.router.read_router(|router| router.fleet().max_prompt_tokens(&request.demand));
+        let limit =
+            proxy.gateway.cores.router.read_router(|router| router.fleet().engines.max_prompt_tokens(&request.demand));
         if let Some(rejection) = request.reject_if_longer_than(limit) {
             return Err(proxy.reject(rejection));
         }
-        let input = Input::Begin { request: proxy.id, name, demand: request.demand.clone(), class, deadline };
-        match proxy.route(input, &request).await {
+        let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
+        let input = Input::Begin { request: proxy.id, name, demand, class, deadline };
+        match proxy.route_with_copies(input, &request).await {
             Ok(started) => {
                 proxy.begin_client_response(&started);
                 Ok((proxy, started))
@@ -158,16 +160,19 @@ impl Proxy {
     }
 
     /// Begins the request with `input`, and performs the router's steps until an engine's response begins.
-    async fn route(&mut self, mut input: Input, request: &Arc<Request>) -> Result<Started, Unserved> {
-        let mut changes = self.gateway.cores.router.subscribe();
+    async fn route(
+        &mut self,
+        input: Input,
+        request: &Arc<Request>,
+        stall: Option<&Stall>,
+    ) -> Result<Started, Unserved> {
+        let mut next_step = self.step(input);
         loop {
-            // Only changes after this step end a wait.
-            changes.mark_unchanged();
-            let Some(Output::Step { attempt, step, .. }) = self.gateway.cores.router.step(input) else {
+            let Some((attempt, step)) = next_step else {
                 let message = "internal error: the router has lost the request".to_owned();
                 return Err(Unserved::Rejected(Rejection { reason: RejectReason::Internal, message }));
             };
-            let attempt = Attempt { request, name: &attempt };
+            let attempt = Attempt { request, name: &attempt, stall };
             self.release_earlier_attempt(&step);
             self.begin_step(&step, attempt);
             let next = match step.clone() {
@@ -183,7 +188,11 @@ impl Proxy {
                     Box::pin(self.concurrent(attempt, &prefill, &decode, is_placed)).await
                 }
                 Step::Aggregated { target } => self.aggregated(attempt, &target).await,
-                Step::Wait(until) => self.wait(until, &mut changes).await,
+                Step::Wait(_) => {
+                    self.set_phase(Some(Phase::Waiting));
+                    next_step = Box::pin(self.gateway.cores.router.next_step(self.id)).await;
+                    continue;
+                }
             };
             let result = match next {
                 Next::Relay(started) => return Ok(started),
@@ -203,7 +212,15 @@ impl Proxy {
                     );
                 }
             }
-            input = Input::Result(self.id, result);
+            next_step = self.step(Input::Result(self.id, result));
+        }
+    }
+
+    /// The request's next step, and the name of its attempt.
+    fn step(&self, input: Input) -> Option<(String, Step)> {
+        match self.gateway.cores.router.step(input)? {
+            Output::Step { attempt, step, .. } => Some((attempt, step)),
+            Output::Routed(..) | Output::Reviewed(..) => None,
         }
     }
 
@@ -232,7 +249,8 @@ impl Proxy {
 
     fn call<'a>(&'a self, attempt: Attempt<'a>, target: &'a Target) -> Call<'a> {
         let mut call = Call::new(&self.gateway, target, attempt.request, &self.caller, attempt.name);
-        call.needs_new_connection = self.needs_new_connection;
+        (call.needs_new_connection, call.number, call.stall) =
+            (self.needs_new_connection, Some(self.id), attempt.stall);
         call
     }
 
@@ -272,8 +290,9 @@ impl Proxy {
 
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
         self.set_phase(Some(Phase::Answering));
-        if let Some(host) = &target.engine.agent {
-            let kv_bytes = self.gateway.cores.router.read(|fleet, _| fleet.kv_bytes(&attempt.request.demand));
+        // An agent grants no lease while its engine is down.
+        if let Some(host) = target.engine.agent.as_ref().filter(|_| !target.is_failing) {
+            let kv_bytes = self.gateway.cores.router.read(|fleet, _| fleet.engines.kv_bytes(&attempt.request.demand));
             match Box::pin(self.gateway.leases.acquire(host, attempt.name, kv_bytes)).await {
                 Ok(lease) => self.lease = lease,
                 Err(message) => return Next::Report(StepResult::LeaseRefused(message)),
@@ -281,15 +300,6 @@ impl Proxy {
         }
         let outcome = self.call(attempt, target).start(Leg::Aggregated).await;
         self.on_response(target, outcome)
-    }
-
-    async fn wait(&mut self, until: Mono, changes: &mut watch::Receiver<()>) -> Next {
-        self.set_phase(Some(Phase::Waiting));
-        let until = self.gateway.cores.clock.instant(until).min(Instant::now() + MAX_POLL_INTERVAL);
-        let _ = tokio::time::timeout_at(until, changes.changed()).await;
-        let pause_ms = self.gateway.cores.router.read_router(|router| router.pause_ms(self.id));
-        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-        Next::Report(StepResult::Waited)
     }
 
     /// Handles the outcome of the leg that generates the response.
@@ -305,7 +315,8 @@ impl Proxy {
     }
 
     fn keep_error(&mut self, CallError { failure, response }: CallError) -> Failure {
-        self.last_error = response.or(self.last_error.take());
+        // If the engine with the longer context is down, the request is not at fault.
+        self.last_error = response.filter(|_| failure.cause != Cause::TooLong).or(self.last_error.take());
         failure
     }
 
@@ -345,6 +356,10 @@ impl Proxy {
 
     fn reject(&mut self, rejection: Rejection) -> Response {
         match (rejection.reason, self.last_error.take()) {
+            // A response with the status 200 was aborted, and has the tokens so far.
+            (_, Some(response)) if response.status().is_success() => {
+                return self.respond(call::to_client(*response), Ending::EngineAborted);
+            }
             (RejectReason::EnginesFailed | RejectReason::NoEngine, Some(response)) => {
                 return self.respond(call::to_client(*response), Ending::Complete);
             }
@@ -366,7 +381,7 @@ impl Proxy {
     /// Why a response that has stalled will not continue, if that is known.
     pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
         let (endpoint, is_pinned) = self.responder.as_ref().map(|it| (it.endpoint, it.rank.is_some()))?;
-        self.gateway.cores.router.read(|fleet, _| fleet.death(endpoint, is_pinned, silence.as_millis() as u64))
+        self.gateway.cores.router.read(|fleet, _| fleet.engines.death(endpoint, is_pinned, silence.as_millis() as u64))
     }
 
     /// Records that the response has ended, and releases the request's resources. Later calls have no effect.
@@ -393,7 +408,7 @@ impl Proxy {
             self.accounting.add_output_tokens(self.output_tokens);
             self.gateway.cores.router.record_response(self.id, self.output_tokens);
         }
-        self.record_trace(self.gateway.cores.router.report(last_input));
+        self.record_trace(self.gateway.cores.router.step(last_input));
     }
 }
 

@@ -29,20 +29,18 @@ impl Relay {
         Body::new(Self { upstream, obstacle, is_between_events: false, cut_off: None })
     }
 
-    fn inspect(&mut self, data: &[u8]) -> Result<(), Breakage> {
-        if was_aborted(data) {
-            return Err(Breakage::new(Ending::EngineAborted, ABORTED));
-        }
+    fn inspect(&mut self, data: &[u8]) {
         let proxy = &mut self.upstream.proxy;
         proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data);
-        if is_error_event(data) {
+        if was_aborted(data) {
+            self.end(&Breakage::new(Ending::EngineAborted, ABORTED));
+        } else if is_error_event(data) {
             self.end(&Breakage::new(Ending::EngineFailed, "the engine sent an error event"));
         } else if self.upstream.is_end_stream() || data.ends_with(b"data: [DONE]\n\n") {
             // Clients disconnect as soon as they have read the last event, and a body that has ended is not polled.
             self.upstream.proxy.end(Ending::Complete);
         }
         self.is_between_events = data.ends_with(b"\n\n");
-        Ok(())
     }
 
     fn end(&mut self, breakage: &Breakage) {
@@ -80,7 +78,10 @@ impl hyper::body::Body for Relay {
         }
         let frame = loop {
             match ready!(self.upstream.poll_read(context)) {
-                Read::Frame(frame) => break frame.data_ref().map_or(Ok(()), |data| self.inspect(data)).map(|()| frame),
+                Read::Frame(frame) => {
+                    frame.data_ref().into_iter().for_each(|data| self.inspect(data));
+                    break Ok(frame);
+                }
                 Read::Silence => {}
                 Read::Broken(breakage) => break Err(breakage),
                 Read::End => {

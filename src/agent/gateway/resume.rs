@@ -247,7 +247,9 @@ impl ResumableStream {
 
 fn breakage_of(interruption: Interruption) -> Breakage {
     match interruption {
-        Interruption::Aborted => Breakage::new(Ending::EngineAborted, ABORTED),
+        Interruption::Aborted(events) => {
+            Breakage { event: Some(events), ..Breakage::new(Ending::EngineAborted, ABORTED) }
+        }
         Interruption::Error(event) => {
             Breakage { event: Some(event), ..Breakage::new(Ending::EngineFailed, "the engine sent an error event") }
         }

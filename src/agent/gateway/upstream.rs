@@ -29,7 +29,7 @@ pub(super) struct Breakage {
     pub(super) ending: Ending<'static>,
     /// For logs, `explain` and the client.
     pub(super) detail: String,
-    /// The JSON of the engine's own error event, if it sent one.
+    /// The JSON of the engine's own error event, or the events with which it has aborted the request.
     pub(super) event: Option<Bytes>,
 }
 

@@ -139,7 +139,7 @@ impl ServiceInner {
                      and run seamctl doctor for the prefill engine"
                 )
             });
-            fleet.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
+            fleet.engines.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
         });
         notes.extend(self.parts.direct.discovery.notes());
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {

@@ -285,7 +285,7 @@ impl ServiceInner {
             let specs = self.config.borrow().hosted_engines();
             let pending = specs.iter().zip(report.engines()).map(|(spec, engine)| {
                 let work = EngineWork::of_hosted(&engine.status, self.cores.drain.is_draining());
-                self.parts.drain_timers.pending(&spec.name, work, now, spec.entry.stuck_after)
+                self.parts.drain_timers.pending(&spec.name, work, now, spec.entry.stuck_after())
             });
             pending.fold(Pending::default(), Pending::plus).describe().for_each(|(count, what)| note(count, what));
         }

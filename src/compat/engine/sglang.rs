@@ -31,7 +31,7 @@ pub fn settings(text: &[u8]) -> Option<Settings> {
 #[must_use]
 pub fn figures(loads: &[u8], metrics: &str) -> Option<(Figures, u32)> {
     let (ranks, max_sessions) = parse_loads(loads, metrics)?;
-    Some((Figures::sum(ranks.iter().map(|(_, metrics)| metrics)), max_sessions))
+    Some((Figures::of(&ranks), max_sessions))
 }
 
 pub fn name_adapter(served: &mut Served) {

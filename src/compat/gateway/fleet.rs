@@ -51,7 +51,11 @@ impl Fleet {
     pub fn card(&mut self, now: Mono, node: &NodeName, mut card: Card) {
         let (status, credentials) = (card.status(), card.credentials());
         let (name, agent) = (node.clone(), Some(node.clone()));
-        self.real.update(now, StatusUpdate { name, agent, address: Address::default(), status, credentials });
+        self.real.update(
+            now,
+            StatusUpdate { name, agent, address: Address::default(), status, poll_began: None, credentials },
+        );
+        self.real.queue.unblock();
         self.real.expire(now);
         self.departed.remove(node);
         let known = self.cards.entry(node.clone()).or_default();
@@ -152,7 +156,7 @@ impl Fleet {
 
     #[must_use]
     pub fn misfits(&self) -> Vec<String> {
-        self.real.mismatches()
+        self.real.engines.mismatches()
     }
 
     #[must_use]
@@ -161,18 +165,19 @@ impl Fleet {
         // alone counts as losing the engine.
         let has_failed = self.cards.get(node).is_some_and(|card| card.state == State::Dead && !card.is_late);
         self.real
+            .engines
             .loss(now, self.endpoint(node)?, false, (since, false))
             .or_else(|| self.has_died(node).filter(|_| has_failed))
     }
 
     #[must_use]
     pub fn has_died(&self, node: &NodeName) -> Option<String> {
-        self.real.death(self.endpoint(node)?, false, u64::MAX)
+        self.real.engines.death(self.endpoint(node)?, false, u64::MAX)
     }
 
     #[must_use]
     pub fn longest_prompt(&self, ask: &Ask) -> u64 {
-        self.real.max_prompt_tokens(&ask.demand())
+        self.real.engines.max_prompt_tokens(&ask.demand())
     }
 
     #[must_use]
@@ -181,8 +186,8 @@ impl Fleet {
     }
 
     #[must_use]
-    pub fn fetcher(&self, now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
-        let engine = self.real.discarder(now, &ask.demand(), self.real.id_of(prefill)?)?.engine;
+    pub fn fetcher(&self, _now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
+        let engine = self.real.discarder(&ask.demand(), self.real.id_of(prefill)?)?.engine;
         Some((engine.name.clone(), engine.url.clone()))
     }
 

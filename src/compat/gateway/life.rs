@@ -190,6 +190,7 @@ impl Life {
 
     pub fn leave(&mut self, fleet: &mut Fleet) {
         self.real.end(&mut fleet.real);
+        fleet.real.queue.unblock();
     }
 
     pub fn forget_prompt(&mut self) {
@@ -202,8 +203,8 @@ impl Life {
     }
 
     #[must_use]
-    pub fn demand(&self, now: Mono, fleet: &Fleet, prefill: &NodeName) -> (u64, Vec<NodeName>) {
-        let query = self.real.placement_query(now, &fleet.real, fleet.real.id_of(prefill).unwrap_or_default());
+    pub fn demand(&self, _now: Mono, fleet: &Fleet, prefill: &NodeName) -> (u64, Vec<NodeName>) {
+        let query = self.real.placement_query(&fleet.real, fleet.real.id_of(prefill).unwrap_or_default());
         (query.kv_bytes, query.exclude)
     }
 

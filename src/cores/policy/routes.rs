@@ -180,6 +180,9 @@ impl Policy {
         // A decision is numbered after its input. If one input leads to several decisions, use the next free number.
         self.decided = self.turn.max(self.decided + 1);
         for candidate in &mut candidates {
+            // A gateway's costs already say how slow each engine is, and only the gateway knows whether a slow one
+            // still beats the queues of the others.
+            candidate.token_time_ratio.take_if(|_| !entry.costs.is_empty());
             if let Some(forced_state) = candidate.target.path.as_ref().and_then(|path| self.overrides.of(path)) {
                 candidate.health.state = forced_state;
                 candidate.overridden = true;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::model::{STRICT_FROM, Workload, WorkloadName};
+use crate::base::model::{Workload, WorkloadName};
 
 /// The priority of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -25,11 +25,6 @@ impl Class {
         let urgency = |workload: &Workload| hundredths(workload.effective_criticality());
         let above = all.iter().filter(|other| urgency(other) > urgency(workload));
         Self { urgency: urgency(workload), leaves: above.filter_map(|other| reserve.get(&other.name)).sum() }
-    }
-
-    /// Whether the class is non-interactive: no person waits for the response, so the client can simply retry later.
-    pub(super) fn is_patient(self) -> bool {
-        self.urgency < hundredths(STRICT_FROM)
     }
 }
 

@@ -1,12 +1,10 @@
-//! The cost of serving a request on one endpoint. The router always chooses the endpoint with the lowest cost.
+//! The cost of serving a request on one endpoint. Among those with the best verdict, the lowest cost wins.
 //!
 //! The weights were tuned on the parts of Mooncake's conversation trace that the published comparison does not use.
 //! They are not sensitive: in a queueing model of that comparison, halving or doubling any one changed the mean time to
 //! first token by under 3 %.
 
 use std::fmt;
-
-use crate::engines::NicFault;
 
 /// The extra cost of a computed token, as a multiple of its time: it delays later prompts and evicts cached ones.
 const CACHE_WEIGHT: u64 = 4;
@@ -16,11 +14,13 @@ const RESPONSE_US: f64 = 20_000.0;
 const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of moving a session to another endpoint, in microseconds. Bounds the extra load that affinity accepts.
 const SESSION_US: u64 = 300_000;
-/// The cost of a KV transfer over a faulty NIC, in microseconds. It is a cost rather than a ban, because a slow
-/// transfer still beats a long queue, or computing a long cached prompt again.
-const FAULTY_NIC_US: u64 = 1_000_000;
-/// The same for a NIC that is down: more than any queue.
-pub(super) const DEAD_NIC_US: u64 = 3_600_000_000;
+/// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
+/// because such an endpoint still beats a long queue, or computing a long cached prompt again.
+const DOUBT_US: u64 = 1_000_000;
+/// The wait inside a full engine counts this many times, because the request also delays those that come after it.
+const BACKLOG_WEIGHT: u64 = 2;
+/// A response is expected to have this many tokens, within the client's limit.
+pub(super) const EXPECTED_TOKENS: u64 = 256;
 /// The fixed time of a second call and a KV transfer, in microseconds.
 pub(super) const SPLIT_US: u64 = 20_000;
 
@@ -48,9 +48,11 @@ impl Work {
     }
 }
 
-/// The cost of a KV transfer over a NIC with this fault, in microseconds.
-pub(super) fn nic_us(fault: &NicFault) -> u64 {
-    if fault.is_down { DEAD_NIC_US } else { FAULTY_NIC_US }
+/// The time that a response loses on an endpoint with the first milliseconds per token instead of the second, in
+/// microseconds.
+pub(super) fn slow_us((own_ms, usual_ms): (f64, f64), max_tokens: Option<u64>) -> u64 {
+    ((own_ms - usual_ms) * 1e3 * max_tokens.map_or(EXPECTED_TOKENS, |max| max.min(EXPECTED_TOKENS)) as f64).min(1e15)
+        as u64
 }
 
 /// The inputs of the cost function for one endpoint, apart from the prompt.
@@ -63,19 +65,24 @@ pub(super) struct Quote {
     pub(super) pace_us: u64,
     /// The median time per prompt token of all endpoints with the same model, in microseconds.
     pub(super) usual_pace_us: u64,
+    /// The further time for which a request would wait inside the endpoint, in microseconds.
+    pub(super) backlog_us: u64,
     /// The responses that the endpoint would be generating, this one included.
     pub(super) responses: u64,
     /// The endpoint's time per output token, divided by the median of its peers.
     pub(super) slowdown: f64,
+    /// See [`slow_us`]; 0 unless the endpoint counts as slow.
+    pub(super) slow_us: u64,
     /// The request belongs to a session on another endpoint.
     pub(super) leaves_session: bool,
-    /// See [`nic_us`]; 0 if the endpoint's NICs have no fault.
-    pub(super) nic_us: u64,
+    pub(super) has_faulty_nic: bool,
+    /// The number of these that apply: a slow path, a lost agent, and a sibling rank that has failed the request.
+    pub(super) doubts: u64,
 }
 
 /// The terms of a cost, in microseconds. Those that do not apply to the [`Work`] are 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Cost {
+pub(crate) struct Cost {
     /// Waiting for earlier prompts.
     queue: u64,
     /// Computing the tokens that are not cached.
@@ -90,8 +97,13 @@ pub(super) struct Cost {
     batch: u64,
     /// See [`SESSION_US`].
     session: u64,
-    /// See [`FAULTY_NIC_US`].
+    /// Waiting for a place in the batch.
+    backlog: u64,
+    /// Generating the response on a slow endpoint.
+    slow: u64,
+    /// See [`DOUBT_US`].
     nic: u64,
+    doubt: u64,
 }
 
 impl Quote {
@@ -99,28 +111,29 @@ impl Quote {
     /// token takes at most a second.
     #[inline]
     pub(super) fn cost(&self, uncached_tokens: u64) -> Cost {
-        let session = if self.leaves_session { SESSION_US } else { 0 };
+        let common = Cost {
+            session: if self.leaves_session { SESSION_US } else { 0 },
+            backlog: self.backlog_us * BACKLOG_WEIGHT,
+            doubt: self.doubts * DOUBT_US,
+            ..Cost::default()
+        };
+        let (nic, slow) = (u64::from(self.has_faulty_nic) * DOUBT_US, self.slow_us);
         let batch = || (self.responses as f64 * self.slowdown * RESPONSE_US).min(1e15) as u64;
         let prompt = || Cost {
             queue: self.queue_us,
             compute: uncached_tokens * self.pace_us,
             cache: uncached_tokens * self.usual_pace_us * CACHE_WEIGHT,
-            session,
-            ..Cost::default()
+            ..common
         };
         match self.work {
-            Work::Prefill => Cost { nic: self.nic_us, ..prompt() },
-            Work::Decode { transfer_us } => Cost {
-                transfer: uncached_tokens * transfer_us,
-                batch: batch(),
-                session,
-                nic: self.nic_us,
-                ..Cost::default()
-            },
+            Work::Prefill => Cost { nic, ..prompt() },
+            Work::Decode { transfer_us } => {
+                Cost { transfer: uncached_tokens * transfer_us, batch: batch(), slow, nic, ..common }
+            }
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
                 let stall = stalled_us.saturating_mul(self.responses * self.work.stall_percent()) / 100;
-                Cost { stall, batch: batch(), ..prompt() }
+                Cost { stall, batch: batch(), slow, ..prompt() }
             }
         }
     }
@@ -139,40 +152,41 @@ impl Quote {
 impl Cost {
     #[inline]
     pub(super) fn total_us(&self) -> u64 {
-        self.load_us() + self.compute + self.cache + self.stall + self.transfer + self.session + self.nic
+        self.handicap_us() + self.compute + self.cache + self.stall + self.transfer + self.session
     }
 
-    /// The part that is due to other requests.
-    #[inline]
-    pub(super) fn load_us(&self) -> u64 {
-        self.queue + self.batch
-    }
-
-    /// The part that no cached prefix lowers: other requests, and a faulty NIC.
+    /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
     #[inline]
     pub(super) fn handicap_us(&self) -> u64 {
-        self.load_us() + self.nic
+        self.queue + self.backlog + self.batch + self.slow + self.nic + self.doubt
+    }
+
+    pub(super) fn has_penalty(&self) -> bool {
+        self.slow + self.doubt > 0
     }
 
     /// The part that is the request's own time until its first token.
     pub(super) fn delay_us(&self) -> u64 {
-        self.queue + self.compute + self.transfer
+        self.queue + self.backlog / BACKLOG_WEIGHT + self.compute + self.transfer
     }
 }
 
 /// Formats a cost like `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { queue, compute, cache, stall, transfer, batch, session, nic } = *self;
+        let Self { queue, compute, cache, stall, transfer, batch, session, backlog, slow, nic, doubt } = *self;
         let terms = [
             ("queue ", queue),
+            ("backlog ", backlog),
             ("compute ", compute),
             ("cache ", cache),
             ("stall ", stall),
             ("transfer ", transfer),
             ("batch ", batch),
+            ("slow ", slow),
             ("session ", session),
             ("NIC ", nic),
+            ("doubt ", doubt),
         ];
         let terms = terms.map(|(name, us)| (name, (us + 500) / 1_000));
         write!(f, "{} ms", terms.iter().map(|(_, ms)| ms).sum::<u64>())?;
@@ -199,7 +213,10 @@ mod tests {
         responses: 5,
         slowdown: 1.5,
         leaves_session: false,
-        nic_us: 0,
+        backlog_us: 0,
+        slow_us: 0,
+        has_faulty_nic: false,
+        doubts: 0,
     };
 
     #[test]

@@ -44,6 +44,9 @@ pub struct Demand {
     pub session: Option<u64>,
     /// A hash of the id of the stored response that the request continues.
     pub previous_response: Option<u64>,
+    /// The size of the body, which the request holds while it waits.
+    #[serde(default)]
+    pub body_bytes: u64,
 }
 
 impl Demand {
@@ -66,6 +69,7 @@ impl Demand {
             client: 0,
             session: None,
             previous_response: None,
+            body_bytes: 0,
         }
     }
 

@@ -1,21 +1,22 @@
-//! All engines that a gateway knows, with the load and the cached prefixes of each of their ranks.
+//! All engines that a gateway knows, and the three parts that decide about them.
 //!
-//! The modules below are of two kinds. Those that define a part of [`Fleet`]'s state, such as `engine`, `breaker` and
-//! `queue`, know nothing of the fleet. The others, such as `membership`, `choice` and `outcomes`, add its methods.
+//! ```text
+//! reports, outcomes ──▶ Health ── a verdict for each endpoint ──▶ Placer ── the cheapest, or "all are full" ──▶ Queue
+//! ```
+//!
+//! Estimates rank, and only proof refuses: what the gateway believes about an engine may change where a request goes and
+//! when, but never fails it. The other modules keep the list of engines and their load current.
 
-mod affinity;
-mod avoided;
-mod breaker;
 mod cache_misses;
 mod calibration;
-mod capacity;
 mod catalog;
-mod choice;
 mod demand_meter;
 mod endpoint;
 mod engine;
+mod engine_queue;
 mod exclusions;
-mod losses;
+mod health;
+mod legs;
 mod median;
 mod membership;
 mod models;
@@ -23,25 +24,19 @@ mod move_budget;
 mod moves;
 mod orphans;
 mod outcomes;
-mod outliers;
 mod pace;
 mod pairs;
 mod peers;
-mod pick;
+mod placement;
 mod pods;
-mod poison;
 mod prompts;
 mod queue;
 mod readiness;
-mod recent_prompts;
+mod registry;
 mod reservations;
 mod retry_budget;
 mod scaling;
-mod search;
-mod silence;
-mod slowness;
 mod target;
-mod token_time;
 mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -52,51 +47,41 @@ use serde::{Deserialize, Serialize};
 use super::Demand;
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
-use crate::cores::health::Thresholds;
 use crate::engines::{Load, State};
-use affinity::Affinity;
-use breaker::Breakers;
 use catalog::Catalog;
-pub(super) use choice::{DecodeSearch, Scope};
 use demand_meter::DemandMeter;
 use endpoint::Endpoint;
 use engine::Engine;
 pub use engine::EngineRole;
-pub(crate) use exclusions::Exclusions;
+pub(crate) use exclusions::{Admission, Exclusions};
+pub(super) use health::{ABORT_SETTLES_MS, Charge, Verdict};
+use health::{Health, Problem};
 pub use membership::StatusUpdate;
 pub(super) use move_budget::Claim;
 use move_budget::MoveBudget;
 pub(super) use moves::{Offer, Trouble};
 pub use orphans::Proof;
-pub(super) use outcomes::Charge;
+pub(super) use outcomes::BACKOFF_MS;
 pub use peers::{PeerUpdate, TimedPair};
-use poison::Poison;
-use queue::Queues;
-pub(super) use queue::{Ticket, Waiter};
-use recent_prompts::RecentPrompts;
-pub(super) use reservations::Choice;
+pub(super) use placement::{Choice, DecodeSearch, Pick, Scope};
+use placement::{History, Placer};
+use queue::Queue;
+pub(super) use queue::{LaneId, Ticket};
+use registry::Engines;
 use retry_budget::RetryBudget;
-use slowness::Slowness;
 pub use target::{Contact, EndpointId, EngineId, Target};
 pub use view::{EngineView, RankView};
 
 /// All engines are expected to have reported this long after the first, in milliseconds.
 const STARTUP_MS: u64 = 10_000;
 
-/// The reason why no endpoint was chosen.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoEndpoint {
-    /// No endpoint that is up can serve the request.
-    None,
-    /// All endpoints that could serve the request are temporarily full, backing off or ejected.
-    Busy,
-}
-
 /// The engines of one gateway, and all that it has learned about them.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Fleet {
-    /// The engines, sorted by id. A vector, because every request scans it several times.
-    engines: Vec<Engine>,
+    pub(crate) engines: Engines,
+    pub(super) health: Health,
+    pub(super) placement: History,
+    pub(crate) queue: Queue,
     last_id: u32,
     /// The engines that agents report, by the name that the agent uses.
     by_agent_name: BTreeMap<NodeName, EngineId>,
@@ -106,61 +91,31 @@ pub struct Fleet {
     /// The part of `decode_hosts` that has reported no engine yet.
     unreported_hosts: BTreeSet<NodeName>,
     first_status_at: Option<Mono>,
-    breakers: Breakers,
+    /// Engines that are down are polled at once, unless a poll has begun since this time.
+    pub(crate) polls_wanted_at: Mono,
     /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
     unready_pods: BTreeSet<SocketAddr>,
-    slowness: Slowness,
-    affinity: Affinity,
     /// For each model, the ratio of the engines' token count to the gateway's estimate.
     token_ratios: BTreeMap<String, f64>,
-    recent_prompts: RecentPrompts,
     pub(super) catalog: Catalog,
-    pub(super) poison: Poison,
     pub(super) retry_budget: RetryBudget,
     /// Until this time, server errors are presumed to be the request's fault, and their retries use
     /// `suspect_retry_budget`.
-    faulty_requests_until: Mono,
+    pub(super) faulty_requests_until: Mono,
     pub(super) suspect_retry_budget: RetryBudget,
     pub(super) move_budget: MoveBudget,
-    pub(super) queues: Queues,
     demand: DemandMeter,
-    /// The sequence number of the last routing choice. It orders endpoints by their last use and, with `seed`, drives
-    /// the `random` policy.
-    choices: u64,
-    seed: u64,
     /// The time of the last input, for public methods that take no time argument.
     pub(super) now: Mono,
-    last_upkeep: Mono,
 }
 
 impl Fleet {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { seed, ..Self::default() }
+        Self { placement: History { seed, ..History::default() }, ..Self::default() }
     }
 
-    pub(super) fn set_thresholds(&mut self, thresholds: Thresholds) {
-        self.slowness.thresholds = thresholds;
-    }
-
-    pub(super) fn thresholds(&self) -> &Thresholds {
-        &self.slowness.thresholds
-    }
-
-    fn position(&self, id: EngineId) -> Option<usize> {
-        self.engines.binary_search_by_key(&id, |engine| engine.id).ok()
-    }
-
-    fn engine(&self, id: EngineId) -> Option<&Engine> {
-        self.engines.get(self.position(id)?)
-    }
-
-    fn engine_mut(&mut self, id: EngineId) -> Option<&mut Engine> {
-        self.position(id).and_then(|at| self.engines.get_mut(at))
-    }
-
-    /// The endpoint with this id; `None` if its engine has been removed, or has restarted with fewer ranks.
-    fn endpoint_mut(&mut self, id: EndpointId) -> Option<&mut Endpoint> {
-        self.engine_mut(id.engine)?.endpoints.get_mut(usize::from(id.rank))
+    pub(super) fn placer(&self) -> Placer<'_> {
+        Placer { now: self.now, engines: &self.engines, health: &self.health, history: &self.placement }
     }
 
     /// The engine with this name, whether an agent or the configuration gave it.
@@ -168,18 +123,8 @@ impl Fleet {
         self.by_agent_name.get(name).or_else(|| self.by_direct_name.get(name)).copied()
     }
 
-    /// The other available engines with the same base model and a role in common.
-    fn peers_of<'a>(&'a self, engine: &'a Engine) -> impl Iterator<Item = &'a Engine> {
-        self.engines.iter().filter(move |peer| {
-            peer.id != engine.id
-                && peer.is_available()
-                && peer.base_model() == engine.base_model()
-                && engine.status.roles.iter().any(|role| peer.has_role(*role))
-        })
-    }
-
     fn named(&self, name: &NodeName) -> Option<&Engine> {
-        self.engine(self.id_of(name)?)
+        self.engines.by_id(self.id_of(name)?)
     }
 
     /// An engine that is up, preferably a watched one, for requests that any engine can answer.
@@ -206,7 +151,7 @@ impl Fleet {
     /// Whether this gateway has no request queued or in flight.
     #[must_use]
     pub fn is_idle(&self) -> bool {
-        self.queues.is_empty() && self.move_budget.is_empty() && self.engines.iter().all(Engine::is_idle)
+        self.queue.is_empty() && self.move_budget.is_empty() && self.engines.iter().all(Engine::is_idle)
     }
 
     /// Describes up to five engines that cannot serve, for an error message.
@@ -233,6 +178,11 @@ impl Fleet {
     /// Whether an engine, up or not, has the request's model and route.
     pub(super) fn knows(&self, demand: &Demand) -> bool {
         self.engines.iter().any(|engine| engine.serves(demand))
+    }
+
+    /// The engine that has the response which the request continues, if that is known.
+    pub(super) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
+        self.placement.affinity.storing_engine(demand)
     }
 
     pub(super) fn has_model(&self, model: &str) -> bool {

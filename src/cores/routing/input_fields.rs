@@ -47,6 +47,7 @@ impl Input {
             | Self::Usage(..)
             | Self::Broken(..)
             | Self::Review(..)
+            | Self::Copy { .. }
             | Self::AbandonMove(_)
             | Self::Evacuate(_)
             | Self::End(_)
@@ -59,6 +60,7 @@ impl Input {
         match self {
             Self::Begin { request, .. }
             | Self::Continue { request, .. }
+            | Self::Copy { request, .. }
             | Self::Result(request, _)
             | Self::PrefillDone(request)
             | Self::Invalid(request)

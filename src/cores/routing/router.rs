@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cause, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, RequestState, Rules,
-    StatusUpdate, Step, StepResult, Trace, Usage, Verdict,
+    Cause, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy, RequestState,
+    Rules, StatusUpdate, Step, StepResult, Target, Trace, Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
@@ -112,6 +112,15 @@ pub enum Input {
         /// The number of the request that it continues.
         origin: u64,
     },
+    /// A copy begins of a request that has stalled, after [`Remedy::Copy`].
+    Copy {
+        /// The number of the new request.
+        request: u64,
+        /// As for `Begin`.
+        name: String,
+        /// The number of the request that it copies.
+        origin: u64,
+    },
     /// A request's stream stays where it is, although its move was granted.
     AbandonMove(u64),
     /// An operator wants the streams moved off the drained engine or host with this name.
@@ -168,13 +177,13 @@ impl Router {
     }
 
     pub(crate) fn thresholds(&self) -> &Thresholds {
-        self.fleet.thresholds()
+        &self.fleet.health.thresholds
     }
 
     /// As [`Input::Configure`], without advancing time.
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
         self.rules = rules;
-        self.fleet.set_thresholds(thresholds);
+        self.fleet.health.thresholds = thresholds;
     }
 
     /// Whether some request would be routed, now or after waiting for capacity.
@@ -182,9 +191,21 @@ impl Router {
         self.fleet.can_serve(self.rules.local)
     }
 
-    /// The minimum time between two capacity polls of a queued request, in milliseconds.
-    pub(crate) fn pause_ms(&self, request: u64) -> u64 {
-        self.requests.get(&request).map_or(0, |state| state.pause_ms(&self.fleet))
+    /// The waiting request that is to get [`StepResult::Waited`] now. Ask after every step, until there is none.
+    #[must_use]
+    pub fn next_waiter(&self) -> Option<u64> {
+        self.fleet.queue.next()
+    }
+
+    /// What to do about a request whose leg on `target` has no first byte yet. `sent` is the time at which the leg was
+    /// sent, and whether the engine has to download media first.
+    pub(crate) fn remedy(&self, request: Option<u64>, target: &Target, sent: (Mono, bool)) -> Option<Remedy> {
+        let loss = self.fleet.engines.loss(self.fleet.now, target.endpoint, target.rank.is_some(), sent);
+        match request.and_then(|request| self.requests.get(&request)) {
+            Some(state) => state.remedy(&self.fleet, target, loss),
+            // Nobody waits for a leg that is only being cleaned up.
+            None => loss.map(Remedy::Abandon),
+        }
     }
 
     /// Whether the endpoint of a request's stream gives a reason to move it, after `silent_ms` without a byte.
@@ -196,6 +217,15 @@ impl Router {
     pub(crate) fn tokenizers(&self, request: u64) -> Vec<Arc<Contact>> {
         let stream = self.requests.get(&request).and_then(|state| state.stream());
         stream.map(|(demand, origin)| self.fleet.tokenizers(demand, origin, request)).unwrap_or_default()
+    }
+
+    fn begin(&mut self, request: u64, state: Option<RequestState>) -> Option<Output> {
+        let mut state = Box::new(state?);
+        state.number = request;
+        let step = state.begin(self.fleet.now, &mut self.fleet);
+        let output = Output::Step { request, attempt: state.attempt_name().to_owned(), step };
+        self.requests.insert(request, state);
+        Some(output)
     }
 
     fn end(&mut self, now: Mono, request: u64, is_cancelled: bool) -> Option<Output> {
@@ -222,6 +252,9 @@ impl Core for Router {
             fleet.expire(now);
             self.next_upkeep = now.plus_ms(UPKEEP_MS);
         }
+        if !matches!(input, Input::Begin { .. } | Input::Result(_, StepResult::Waited) | Input::Review(..)) {
+            fleet.queue.unblock();
+        }
         match input {
             Input::Tick => fleet.sample_demand(now),
             Input::Configure(rules, thresholds) => self.configure(rules, *thresholds),
@@ -242,16 +275,10 @@ impl Core for Router {
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { prefill, decode, handover } => {
-                fleet.record_transfer(now, (&prefill, &decode), &handover, None)
+                fleet.record_transfer((&prefill, &decode), &handover, None)
             }
             Input::Begin { request, name, demand, class, deadline } => {
-                let mut state = Box::new(RequestState::new(demand, self.rules, name, class, deadline));
-                let step = state.begin(now, fleet);
-                if matches!(step, Step::Reject(_)) {
-                    fleet.record_rejection(now, state.model());
-                }
-                out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
-                self.requests.insert(request, state);
+                out.extend(self.begin(request, Some(RequestState::new(demand, self.rules, name, class, deadline))));
             }
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {
@@ -280,12 +307,12 @@ impl Core for Router {
                 }
             }
             Input::Continue { request, name, demand, origin } => {
-                if let Some(mut state) = self.requests.get(&origin).and_then(|it| it.continuation(fleet, name, demand))
-                {
-                    let step = state.begin(now, fleet);
-                    out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
-                    self.requests.insert(request, Box::new(state));
-                }
+                let state = self.requests.get(&origin).and_then(|origin| origin.continuation(fleet, name, demand));
+                out.extend(self.begin(request, state));
+            }
+            Input::Copy { request, name, origin } => {
+                let state = self.requests.get_mut(&origin).and_then(|origin| origin.copy(fleet, name));
+                out.extend(self.begin(request, state));
             }
             Input::AbandonMove(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
@@ -306,7 +333,7 @@ impl Core for Router {
             }
             Input::Stored(request, key) => {
                 if let Some(target) = self.requests.get(&request).and_then(|state| state.responder()) {
-                    fleet.record_response(now, key, target);
+                    fleet.placement.record_response(now, key, target);
                 }
             }
             Input::End(request) => out.extend(self.end(now, request, false)),

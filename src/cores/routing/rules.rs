@@ -5,6 +5,11 @@ use serde::{Deserialize, Serialize};
 use super::{Demand, Fleet, Parts};
 use crate::engines::{Feature, Features};
 
+/// The default of `gateway.wait`, as in other routers: half an hour.
+const DEFAULT_WAIT_MS: u64 = 1_800_000;
+/// With that default, a request that has already failed waits only this many milliseconds.
+const RECOVERY_WAIT_MS: u64 = 30_000;
+
 /// The load-balancing policy among the endpoints that can serve a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -63,7 +68,7 @@ impl Default for Rules {
             local: true,
             local_below_tokens: 256,
             splits_by_cost: false,
-            wait_ms: 30_000,
+            wait_ms: DEFAULT_WAIT_MS,
             retries: 2,
             poison_ttl_ms: 300_000,
             policy: Policy::Seam,
@@ -75,20 +80,28 @@ impl Default for Rules {
 }
 
 impl Rules {
+    /// The time that a broken stream waits for capacity, and a retry for the retry budget, in milliseconds.
+    pub(super) fn recovery_wait_ms(&self) -> u64 {
+        if self.wait_ms == DEFAULT_WAIT_MS { RECOVERY_WAIT_MS } else { self.wait_ms }
+    }
+
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
     pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &Demand, parts: &Parts) -> bool {
         // Keep these on one engine: an engine that implements `best_of` or beam search ranks the choices against each
         // other.
-        if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch])) && !fleet.can_split(demand)
+        if demand.features.intersects(Features::of(&[Feature::BestOf, Feature::BeamSearch]))
+            && !fleet.engines.can_split(demand)
         {
             return false;
         }
-        let pays_off = parts.longest >= self.local_below_tokens && !parts.repeats_greedy && fleet.can_split(demand);
+        let pays_off =
+            parts.longest >= self.local_below_tokens && !parts.repeats_greedy && fleet.engines.can_split(demand);
         pays_off || !self.allows_aggregated(fleet, demand)
     }
 
     /// Whether one engine may serve both prefill and decode.
     pub(super) fn allows_aggregated(&self, fleet: &Fleet, demand: &Demand) -> bool {
-        (self.local || demand.route.is_auxiliary() || fleet.is_pool(demand)) && !fleet.needs_pair(demand)
+        (self.local || demand.route.is_auxiliary() || fleet.engines.is_pool(demand))
+            && !fleet.engines.needs_pair(demand)
     }
 }

@@ -18,11 +18,12 @@ mod moves;
 mod rejections;
 mod retry;
 mod split;
+mod stalls;
 mod waiting;
 
 use serde::{Deserialize, Serialize};
 
-use super::fleet::{EngineId, NoEndpoint, Ticket};
+use super::fleet::{Admission, EndpointId, EngineId, Ticket};
 use super::{
     Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, RejectReason, Rejection, Rules,
     ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
@@ -32,6 +33,7 @@ use blame::Suspicion;
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
 use retry::FailedLeg;
+pub(crate) use stalls::Remedy;
 pub(crate) use waiting::QUEUE_FULL;
 
 /// The most attempts kept in a request's record. One that waits for capacity may have many.
@@ -42,6 +44,9 @@ const NO_PARTNER: &str = "no decode engine is up that is compatible with a prefi
 /// The routing state of one request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct RequestState {
+    /// The request's id in the router.
+    pub(super) number: u64,
+    arrived: Mono,
     demand: Demand,
     rules: Rules,
     name: String,
@@ -74,25 +79,43 @@ pub(crate) struct RequestState {
     not_before: Mono,
     /// The number of consecutive attempts that got no decode endpoint although some had capacity.
     unplaced: u32,
-    ticket: Ticket,
+    /// The decode endpoint on which the request counts while an agent places it.
+    expected_on: Option<EndpointId>,
+    /// The endpoint that has aborted the request, and when.
+    aborted: Option<(Target, Mono)>,
+    /// The request's place while it is in the queue.
+    ticket: Option<Ticket>,
     waiting_since: Option<Mono>,
     /// The time since which the next attempt has waited for the retry budget.
     throttled_since: Option<Mono>,
-    has_queued: bool,
-    /// The client has been charged for this request in the fair queue.
-    is_charged: bool,
+    /// The request has had its turn in the queue.
+    was_admitted: bool,
     history: MoveHistory,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Stage {
     New,
-    Waiting(NextAttempt),
-    Placing { prefill: Target },
-    Prefilling { prefill: Target, plan: DecodePlan },
-    Concurrent { prefill: Target, decode: Target },
-    Decoding { prefill: Target, decode: Target },
-    Aggregated { target: Target },
+    /// Holds `None` while no engine is known for the request.
+    Waiting(Option<NextAttempt>),
+    Placing {
+        prefill: Target,
+    },
+    Prefilling {
+        prefill: Target,
+        plan: DecodePlan,
+    },
+    Concurrent {
+        prefill: Target,
+        decode: Target,
+    },
+    Decoding {
+        prefill: Target,
+        decode: Target,
+    },
+    Aggregated {
+        target: Target,
+    },
     Done,
 }
 
@@ -133,7 +156,11 @@ impl NextAttempt {
 
 impl RequestState {
     pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
+        let mut excluded = Exclusions::default();
+        excluded.admission = if class.leaves > 0.0 { Admission::BelowReserve } else { Admission::Normal };
         Self {
+            number: 0,
+            arrived: Mono(0),
             demand,
             rules,
             name,
@@ -146,8 +173,8 @@ impl RequestState {
             not_split: None,
             local_costs: None,
             is_pooled: false,
-            failed_prefill: Exclusions::default(),
-            failed_decode: Exclusions::default(),
+            failed_prefill: excluded.clone(),
+            failed_decode: excluded,
             failed_pairs: Vec::new(),
             failures: 0,
             suspicions: Vec::new(),
@@ -156,32 +183,37 @@ impl RequestState {
             outcome: Outcome::Pending,
             not_before: Mono(0),
             unplaced: 0,
-            ticket: Ticket::default(),
+            expected_on: None,
+            aborted: None,
+            ticket: None,
             waiting_since: None,
             throttled_since: None,
-            has_queued: false,
-            is_charged: false,
+            was_admitted: false,
             history: MoveHistory::default(),
         }
     }
 
     /// Returns the first step.
     pub(crate) fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
-        fleet.now = now;
+        (fleet.now, self.arrived) = (now, now);
         fleet.retry_budget.deposit(now);
         fleet.suspect_retry_budget.deposit(now);
+        let step = self.classify(now, fleet);
+        self.settle(fleet, step)
+    }
+
+    /// Decides whether the request is split, and starts its first attempt.
+    fn classify(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
         if !fleet.knows(&self.demand) {
-            return self.reject_unknown(now, fleet);
+            let is_polling = self.rules.wait_ms > 0 && fleet.request_polls(self.arrived);
+            return if is_polling { self.wait(now, fleet, None) } else { self.reject_unknown(now, fleet) };
         }
         fleet.calibrate(&mut self.demand);
-        if !self.history.is_continuation() {
-            self.ticket = fleet.ticket(&self.demand, self.class.urgency);
-        }
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
-        self.is_pooled = fleet.is_pool(&self.demand);
+        self.is_pooled = fleet.engines.is_pool(&self.demand);
         if self.demand.unsplittable.is_none() {
             let may_aggregate = || self.rules.allows_aggregated(fleet, &self.demand);
-            let feature = fleet.unsplittable_feature(&self.demand, may_aggregate);
+            let feature = fleet.engines.unsplittable_feature(&self.demand, may_aggregate);
             self.demand.unsplittable = feature.map(Unsplittable::Feature);
         }
         self.not_split = match self.demand.unsplittable {
@@ -198,7 +230,10 @@ impl RequestState {
         if matches!(result, StepResult::PrefillFailed(_) | StepResult::Failed(_) | StepResult::LeaseRefused(_)) {
             self.discard_prompt(fleet);
         }
-        match (std::mem::replace(&mut self.stage, Stage::Done), result) {
+        if !matches!(result, StepResult::Placed(Ok(_))) {
+            self.release_expectation(fleet);
+        }
+        let step = match (std::mem::replace(&mut self.stage, Stage::Done), result) {
             (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(now, fleet, prefill, placed),
             (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
                 fleet.finish_prompt(&prefill);
@@ -230,9 +265,9 @@ impl RequestState {
             }
             (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
                 release_aggregated(fleet, &target);
-                fleet.mark_lease_refused(now, &target);
+                fleet.mark_lease_refused(now, target.endpoint.engine);
                 self.update_attempt(|attempt| attempt.failed = Some(message));
-                self.try_elsewhere(now, fleet, NextAttempt::AGGREGATED)
+                self.proceed(now, fleet, NextAttempt::AGGREGATED)
             }
             (Stage::Waiting(next), StepResult::Waited) => self.on_waited(now, fleet, next),
             (stage, result) => {
@@ -240,7 +275,8 @@ impl RequestState {
                 self.end(fleet);
                 self.reject(RejectReason::Internal, format!("internal error: unexpected step result {result:?}"))
             }
-        }
+        };
+        self.settle(fleet, step)
     }
 
     /// Records that the first bytes of the response have arrived.
@@ -297,9 +333,10 @@ impl RequestState {
     pub(crate) fn end(&mut self, fleet: &mut Fleet) {
         self.withdraw_suspicions(fleet);
         self.release_claim(fleet);
+        self.release_expectation(fleet);
+        self.leave_queue(fleet, false);
         match std::mem::replace(&mut self.stage, Stage::Done) {
-            Stage::New | Stage::Done => {}
-            Stage::Waiting(_) => fleet.queues.leave(&self.ticket),
+            Stage::New | Stage::Waiting(_) | Stage::Done => {}
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
             Stage::Concurrent { prefill, decode } => {
                 fleet.release_prompt(&prefill);
@@ -308,10 +345,6 @@ impl RequestState {
             Stage::Decoding { decode, .. } => fleet.release_response(&decode),
             Stage::Aggregated { target } => release_aggregated(fleet, &target),
         }
-    }
-
-    pub(super) fn model(&self) -> Option<&str> {
-        self.demand.model.as_deref()
     }
 
     /// The id of the current attempt in engines and agents.
@@ -362,31 +395,34 @@ impl RequestState {
         if !self.rules.allows_aggregated(fleet, &self.demand) {
             return match reason {
                 NotSplit::Short => self.split(now, fleet),
-                NotSplit::NoPrefill | NotSplit::NoPath if self.may_outwait(now, fleet) => {
-                    self.wait(now, fleet, NextAttempt::SPLIT, None)
+                NotSplit::NoPrefill | NotSplit::NoPath if self.may_outwait(fleet) => {
+                    self.wait(now, fleet, Some(NextAttempt::SPLIT))
                 }
                 _ => self.reject_aggregated(fleet, reason),
             };
         }
-        let (is_long, policy) = (self.is_long(), self.rules.policy);
-        let (target, why) = match fleet.reserve_aggregated(now, &self.demand, is_long, policy, &self.failed_decode) {
-            Ok(chosen) => chosen,
+        let (choice, why) = match fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode)
+        {
+            Some(pick) if !pick.is_held => (pick.choice(&self.demand), pick.explain(&self.demand)),
             // Engines that serve only in pairs may still have capacity.
-            Err(_) if reason == NotSplit::Short && fleet.has_paired_only_decode(&self.demand) => {
-                return self.proceed(now, fleet, NextAttempt::SPLIT);
+            _ if reason == NotSplit::Short && fleet.engines.has_paired_only_decode(&self.demand) => {
+                return self.split(now, fleet);
             }
-            Err(NoEndpoint::Busy) => return self.wait(now, fleet, NextAttempt::AGGREGATED, None),
-            Err(NoEndpoint::None) if self.may_outwait(now, fleet) => {
+            pick => {
                 let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
-                return self.wait(now, fleet, NextAttempt { split, is_retry: false }, None);
+                return match pick.is_some() || self.may_outwait(fleet) {
+                    true => self.wait(now, fleet, Some(NextAttempt { split, is_retry: false })),
+                    false => self.reject_no_engine(fleet),
+                };
             }
-            Err(NoEndpoint::None) => return self.reject_no_engine(fleet),
         };
+        fleet.reserve(&self.demand, &choice, None);
+        let target = choice.target;
         let not_split = match reason {
             _ if self.is_pooled => "",
             NotSplit::Short => "the prompt is short",
             NotSplit::NoPrefill => "no prefill engine is available",
-            NotSplit::NoPath if fleet.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
+            NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
             NotSplit::NoPath => "no decode engine could take the KV cache",
             NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
         };
@@ -405,19 +441,15 @@ impl RequestState {
         Step::Aggregated { target }
     }
 
-    /// Whether the request should wait for an engine to return: no attempt has failed yet, and an engine is down only
-    /// because its status is late.
-    fn may_outwait(&self, now: Mono, fleet: &Fleet) -> bool {
-        self.failures == 0 && !self.is_model_missing && fleet.has_late_engine(now, &self.demand, &self.failed_decode)
+    /// Whether a request that finds no engine should wait: none has failed it, and one is expected back or being polled.
+    fn may_outwait(&self, fleet: &mut Fleet) -> bool {
+        (self.failures == 0 && !self.is_model_missing && self.rules.wait_ms > 0)
+            && (fleet.expects_engine(&self.demand, &self.failed_decode) || fleet.request_polls(self.arrived))
     }
 
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {
         self.stage = Stage::Done;
         Step::Reject(Rejection { reason, message })
-    }
-
-    fn is_long(&self) -> bool {
-        !self.demand.route.is_auxiliary() && self.demand.tokens >= self.rules.local_below_tokens
     }
 
     fn start_attempt(&mut self) {

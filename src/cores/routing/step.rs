@@ -48,7 +48,7 @@ pub enum Step {
         /// The endpoint that serves the request.
         target: Target,
     },
-    /// Wait for a change in the fleet, but not beyond this time.
+    /// Wait until [`Router::next_waiter`](super::Router::next_waiter) names the request, but not beyond this time.
     Wait(Mono),
     /// Respond with an error.
     Reject(Rejection),
@@ -152,8 +152,10 @@ pub enum Cause {
     NoModel,
     /// The engine's context is too short for the request, and another's is longer.
     TooLong,
-    /// The engine accepted the request, and then aborted or lost it.
+    /// The engine accepted the request, and then seems to have lost it.
     Lost,
+    /// The engine ended the response with the finish reason `abort`, as it does on an operator's order.
+    Aborted,
     /// The prefill response has no KV transfer parameters.
     NoKv,
     /// The prefill engine offers its KV cache at an address that the decode engine cannot reach.
@@ -168,7 +170,7 @@ impl Cause {
             Self::ServerError => "unable",
             Self::Overloaded => "busy",
             Self::Unsupported | Self::NoModel | Self::TooLong => "absent",
-            Self::Lost => "lost",
+            Self::Lost | Self::Aborted => "lost",
             Self::NoKv => "no_kv",
             Self::KvUnreachable => "hidden",
         }
@@ -230,7 +232,7 @@ pub enum RejectReason {
     WaitTimeout,
     /// Too many requests are waiting.
     QueueFull,
-    /// The request's deadline cannot be met.
+    /// The request's deadline has passed.
     Deadline,
 }
 

@@ -8,6 +8,8 @@ mod classes;
 mod concurrent;
 mod costs;
 mod fairness;
+mod fullness;
+mod last_resorts;
 mod membership;
 mod models;
 mod moves;
@@ -26,7 +28,9 @@ mod scaling;
 mod silence;
 mod slow_pairs;
 mod splitting;
+mod stalls;
 mod takeover;
+mod wrong_reports;
 
 use std::collections::BTreeMap;
 
@@ -160,6 +164,15 @@ impl Gateway {
         describe(self.step(request))
     }
 
+    /// Offers freed capacity to the waiting requests, as the gateway does. Returns those that have stopped waiting.
+    fn hand_off(&mut self) -> Vec<u64> {
+        let mut woken = Vec::new();
+        while let Some(request) = self.router.next_waiter() {
+            woken.extend((self.next(request, StepResult::Waited) != "wait").then_some(request));
+        }
+        woken
+    }
+
     fn end(&mut self, request: u64) -> Trace {
         self.send(Input::End(request));
         self.traces[&request].clone()
@@ -257,6 +270,7 @@ fn status_input(agent: Option<&str>, engine: &str, host: &str, status: EngineSta
         agent: agent.map(name),
         address: Address { host: host.to_owned(), port: 8000, ..Address::default() },
         status: EngineStatus { url: format!("http://{host}:8000"), ..status },
+        poll_began: None,
         credentials: Credentials::default(),
     }))
 }
@@ -314,8 +328,9 @@ fn sglang(mut status: EngineStatus) -> EngineStatus {
 
 /// Gives an engine ranks with these global ids, each with the engine's load.
 fn ranked(status: EngineStatus, ids: std::ops::Range<u32>) -> EngineStatus {
-    let ranks =
-        ids.map(|id| RankStatus { id, state: status.state, load: status.load.clone(), is_generating: false }).collect();
+    let ranks = ids
+        .map(|id| RankStatus { id, state: status.state, load: status.load.clone(), ..RankStatus::default() })
+        .collect();
     EngineStatus { ranks, ..status }
 }
 

@@ -39,6 +39,7 @@ pub(crate) struct Adapter {
     pub(crate) health_route: &'static str,
     /// Whether older versions lack `health_route`.
     pub(crate) is_health_route_optional: bool,
+    pub(crate) pause_signal: Option<PauseSignal>,
     /// The routes that every poll fetches: `health_route`, and those that `read_load` reads.
     pub(crate) load_routes: &'static [&'static str],
     /// Returns the metrics of each rank by ascending global rank; none if they could not be read.
@@ -75,6 +76,15 @@ pub(crate) struct TokenStreams {
     pub(crate) releases_partial_tokens: bool,
     /// Whether `repetition_penalty` counts the tokens of the prompt like those of the output.
     pub(crate) penalizes_prompt_tokens: bool,
+}
+
+/// How a kind of engine shows that an operator has paused it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum PauseSignal {
+    /// This route, which not every engine has, returns `{"is_paused": true}`.
+    Route(&'static str),
+    /// The health check fails while the load can still be read, as it does during a graceful stop.
+    FailedHealthCheck,
 }
 
 pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
+use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::base::model::Role;
 use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
 
@@ -36,6 +36,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // Not `/health`, which generates a token and takes at least a second.
     health_route: "/ready",
     is_health_route_optional: true,
+    pause_signal: Some(PauseSignal::FailedHealthCheck),
     load_routes: &["/ready", "/v1/loads", "/metrics"],
     read_load,
     // SGLang has no process metrics, but reports the duration of each startup phase to a fraction of a microsecond.
@@ -137,19 +138,23 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
 fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     const TOKEN_SECONDS: &str = "inter_token_latency_seconds_sum";
     const TOKENS: &str = "inter_token_latency_seconds_count";
+    const BUCKETS: &str = "inter_token_latency_seconds_bucket";
     const FIRST_TOKENS: &str = "time_to_first_token_seconds_count";
     let count = ranks.len() as f64;
-    for series in series::select(metrics, "sglang:", |name| [TOKEN_SECONDS, TOKENS, FIRST_TOKENS].contains(&name)) {
+    for series in
+        series::select(metrics, "sglang:", |name| [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS].contains(&name))
+    {
         let only = series.label("dp_rank").and_then(|id| id.parse::<u32>().ok());
         let value = if only.is_some() { series.value } else { series.value / count };
         for (_, rank) in ranks.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
             match series.name {
                 TOKEN_SECONDS => rank.token_seconds += value,
                 TOKENS => rank.token_count += value,
+                BUCKETS => series.bound().into_iter().for_each(|bound| rank.token_buckets.add(bound, value)),
                 _ => {}
             }
             // The progress of other ranks must not hide that one rank is stuck.
-            if series.name != TOKEN_SECONDS && (only.is_some() || count == 1.0) {
+            if [TOKENS, FIRST_TOKENS].contains(&series.name) && (only.is_some() || count == 1.0) {
                 rank.work += value;
             }
         }

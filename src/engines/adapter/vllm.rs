@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
+use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::engines::series::{self, Series};
 use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version};
 
@@ -44,6 +44,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     detect,
     health_route: "/health",
     is_health_route_optional: false,
+    pause_signal: Some(PauseSignal::Route("/is_paused")),
     load_routes: &["/health", "/metrics"],
     read_load,
     // vLLM omits this metric when it runs several API servers, which is the default with data parallelism.
@@ -102,6 +103,10 @@ struct Rank {
     /// had one.
     would_show_connector: bool,
     has_nixl: bool,
+    /// The prompt tokens that were looked up in the prefix cache, which happens as a request starts to run.
+    queried_tokens: Option<f64>,
+    cached_tokens: f64,
+    prompt_tokens: f64,
 }
 
 /// The function that adds a series to its rank; `None` for series that Seam does not read.
@@ -114,6 +119,13 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "num_requests_waiting" => {
             |rank, series| rank.metrics.waiting = rank.metrics.waiting.saturating_add(series.value as u32)
         }
+        "num_requests_waiting_by_reason" => |rank, series| {
+            if series.label("reason") == Some("capacity") {
+                rank.metrics.queued = Some(series.value as u32);
+            }
+        },
+        "prefix_cache_queries_total" => |rank, series| *rank.queried_tokens.get_or_insert(0.0) += series.value,
+        "prefix_cache_hits_total" => |rank, series| rank.cached_tokens += series.value,
         "kv_cache_usage_perc" => |rank, series| {
             // Token counters move only when a whole prompt is done. Until then, growing usage is the only progress.
             rank.metrics.work += series.value;
@@ -127,10 +139,17 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "engine_sleep_state" => {
             |rank, series| rank.metrics.asleep |= series.label("sleep_state") == Some("awake") && series.value == 0.0
         }
-        "prompt_tokens_total" | "generation_tokens_total" | "iteration_tokens_total_sum" | "request_success_total" => {
+        "prompt_tokens_total" => |rank, series| {
+            rank.metrics.work += series.value;
+            rank.prompt_tokens += series.value;
+        },
+        "generation_tokens_total" | "iteration_tokens_total_sum" | "request_success_total" => {
             |rank, series| rank.metrics.work += series.value
         }
         "inter_token_latency_seconds_sum" => |rank, series| rank.metrics.token_seconds += series.value,
+        "inter_token_latency_seconds_bucket" => |rank, series| {
+            series.bound().into_iter().for_each(|bound| rank.metrics.token_buckets.add(bound, series.value));
+        },
         // With speculative decoding the latency is that of a step, which yields the accepted tokens too.
         "inter_token_latency_seconds_count" | "spec_decode_num_accepted_tokens_total" => {
             |rank, series| rank.metrics.token_count += series.value
@@ -141,9 +160,7 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "nixl_xfer_time_seconds_sum" => |rank, series| rank.metrics.fetch_seconds.sum += series.value,
         "nixl_xfer_time_seconds_count" => |rank, series| rank.metrics.fetch_seconds.count += series.value,
         "nixl_xfer_time_seconds_bucket" => |rank, series| {
-            if let Some(bound) = series.label("le").and_then(|bound| bound.parse().ok()) {
-                rank.metrics.fetch_seconds.add(bound, series.value);
-            }
+            series.bound().into_iter().for_each(|bound| rank.metrics.fetch_seconds.add(bound, series.value));
         },
         _ if name.starts_with("nixl_") && !name.ends_with("_bucket") => |_, _| {},
         _ => return None,
@@ -170,9 +187,12 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
         }
     }
     let keeps_kv = ranks.values().any(|rank| rank.would_show_connector) && !ranks.values().any(|rank| rank.has_nixl);
-    let finish = |(id, Rank { metrics, kv_usage, .. })| {
+    let finish = |(id, Rank { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, .. })| {
+        // Without prefix caching nothing is looked up, and a prompt is counted only when it is done.
+        let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
+        let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
         let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
-        (id, EngineMetrics { kv_tokens_free, keeps_kv, ..metrics })
+        (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, ..metrics })
     };
     // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);

@@ -213,6 +213,7 @@ impl Generation {
         let began = Instant::now();
         self.cached_tokens = self.request.prompts.iter().map(|prompt| rank.cached_tokens(prompt, options)).collect();
         let (total, cached) = (self.request.prompt_tokens(), self.cached_tokens.iter().sum::<usize>());
+        lock(&rank.stats).record_lookup(total, cached);
         let _prefilling = rank.prefilling.add(total - cached);
         // Start when the last prefill was due to end, so that late timers do not add up along the queue.
         let time = scaled(options.prefill_time, (total - cached) as f64 / 1_000.0 * shared.faults_of(rank).slow);
@@ -251,6 +252,7 @@ impl Generation {
         self.admit().await;
         let (options, rank) = (&self.connection.shared.options, &self.rank);
         lock(&rank.stats).histograms.queue.observe(self.arrived.elapsed().as_secs_f64(), 1);
+        let fetching = rank.fetching.add(self.request.sequence_count());
         let faults = self.connection.shared.faults_of(rank);
         source.query.slow_fetch_ms = faults.slow_fetch_ms;
         source.query.slow_link = faults.slow_link;
@@ -274,6 +276,7 @@ impl Generation {
             record_fetch(rank, prompt, local, Duration::from_micros(fetched.time_us));
             self.prefilled_by = Some(fetched.from);
         }
+        drop(fetching);
         self.state = rank.running.add(self.sequences.len());
         self.due = Instant::now();
         self.decode_steps(1).await;
@@ -351,6 +354,7 @@ fn record_fetch(rank: &Rank, prompt: &Prompt, cached: usize, time: Duration) {
     let mut stats = lock(&rank.stats);
     stats.counters.prompt_tokens += prompt.tokens.len() as u64;
     stats.counters.cached_tokens += cached as u64;
+    stats.record_lookup(prompt.tokens.len(), cached);
     stats.counters.fetched_tokens += fetched as u64;
     stats.histograms.fetch_seconds.observe(time.as_secs_f64(), 1);
     stats.histograms.fetch_bytes.observe((fetched * KV_BYTES_PER_TOKEN) as f64, 1);

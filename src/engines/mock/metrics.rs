@@ -22,6 +22,8 @@ pub(super) struct Snapshot {
     pub(super) global: usize,
     pub(super) running: u64,
     pub(super) waiting: u64,
+    /// The part of `waiting` that waits for a KV transfer.
+    deferred: u64,
     pub(super) used_tokens: usize,
     /// From 0 to 1.
     pub(super) kv_usage: f64,
@@ -44,6 +46,7 @@ pub(super) fn snapshots(connection: &Connection) -> Vec<Snapshot> {
             global: rank.global,
             running: rank.running.get() as u64 + u64::from(faults.extra_running),
             waiting: rank.waiting.get() as u64 + u64::from(faults.extra_waiting),
+            deferred: rank.fetching.get() as u64,
             used_tokens: used_blocks * shared.options.block_tokens,
             kv_usage: used_blocks as f64 / shared.options.blocks() as f64,
             asleep: faults.sleep,
@@ -87,6 +90,10 @@ fn labels(options: &Options, rank: usize) -> String {
 fn vllm(mut page: Page<'_>, options: &Options) -> String {
     page.gauge("num_requests_running", &|rank| rank.running as f64);
     page.gauge("num_requests_waiting", &|rank| rank.waiting as f64);
+    page.family("num_requests_waiting_by_reason", "gauge");
+    let for_capacity = |rank: &Snapshot| rank.waiting.saturating_sub(rank.deferred) as f64;
+    page.series("num_requests_waiting_by_reason", r#",reason="capacity""#, &for_capacity);
+    page.series("num_requests_waiting_by_reason", r#",reason="deferred""#, &|rank| rank.deferred as f64);
     page.gauge("kv_cache_usage_perc", &|rank| rank.kv_usage);
     page.family("engine_sleep_state", "gauge");
     for (state, while_asleep) in [("awake", Some(false)), ("weights_offloaded", Some(true)), ("discard_all", None)] {
@@ -97,8 +104,8 @@ fn vllm(mut page: Page<'_>, options: &Options) -> String {
     page.counter("generation_tokens", &|stats| stats.counters.output_tokens);
     page.family("request_success_total", "counter");
     page.series("request_success_total", r#",finished_reason="length""#, &|rank| rank.stats.counters.finished as f64);
-    page.counter("prefix_cache_queries", &|stats| if options.prefix_cache { stats.counters.prompt_tokens } else { 0 });
-    page.counter("prefix_cache_hits", &|stats| stats.counters.cached_tokens);
+    page.counter("prefix_cache_queries", &|stats| if options.prefix_cache { stats.lookups.0 } else { 0 });
+    page.counter("prefix_cache_hits", &|stats| stats.lookups.1);
     page.counter("external_prefix_cache_queries", &|stats| stats.counters.fetched_tokens);
     page.counter("external_prefix_cache_hits", &|stats| stats.counters.fetched_tokens);
     page.histogram("request_queue_time_seconds", |all| all.queue);

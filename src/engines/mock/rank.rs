@@ -37,7 +37,15 @@ pub struct Counters {
 #[derive(Clone, Copy, Default)]
 pub(super) struct Stats {
     pub(super) counters: Counters,
+    /// The prompt tokens that were looked up in the prefix cache, and its hits. Both count as a prompt begins.
+    pub(super) lookups: (u64, u64),
     pub(super) histograms: Histograms,
+}
+
+impl Stats {
+    pub(super) fn record_lookup(&mut self, tokens: usize, hits: usize) {
+        self.lookups = (self.lookups.0 + tokens as u64, self.lookups.1 + hits as u64);
+    }
 }
 
 pub(super) struct Rank {
@@ -55,6 +63,8 @@ pub(super) struct Rank {
     pub(super) prefill_queue: tokio::sync::Mutex<Instant>,
     /// Sequences that wait for capacity, for their turn to prefill, or for a KV transfer.
     pub(super) waiting: Gauge,
+    /// The part of `waiting` that waits for a KV transfer.
+    pub(super) fetching: Gauge,
     pub(super) running: Gauge,
     /// Uncached tokens of the prefill in progress.
     pub(super) prefilling: Gauge,
@@ -73,6 +83,7 @@ impl Rank {
             blocks: Arc::new(Semaphore::new(options.blocks())),
             prefill_queue: tokio::sync::Mutex::new(Instant::now()),
             waiting: Gauge::default(),
+            fetching: Gauge::default(),
             running: Gauge::default(),
             prefilling: Gauge::default(),
             stats: Mutex::default(),

@@ -88,6 +88,43 @@ fn earlier_tokens_do_not_hide_a_slowdown() {
     assert_eq!(tracker.status().load.token_time_ms, Some(250.0));
 }
 
+/// Polls an engine with ten running requests, once a second. Each of `polls` is the number of steps since the last,
+/// and the prompt tokens that were begun. Returns the token time after each.
+fn token_times(polls: &[(f64, f64)]) -> Vec<Option<f64>> {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let mut metrics = EngineMetrics { running: 10, ..EngineMetrics::default() };
+    let poll = |(second, (steps, prompt_tokens)): (u64, &(f64, f64))| {
+        metrics.token_seconds += 10.0;
+        metrics.token_count += steps * 10.0;
+        metrics.computed_tokens += prompt_tokens;
+        tracker.update(at(second), LIMITS, healthy(metrics)).load.token_time_ms
+    };
+    (0..).zip(polls).map(poll).collect()
+}
+
+#[test]
+fn steps_that_compute_prompts_do_not_raise_the_token_time() {
+    let (decoding, computing) = ((50.0, 0.0), (5.0, 10_000.0));
+    let busy = token_times(&[decoding, decoding, decoding, computing, computing, computing, computing]);
+    assert_eq!(busy[2..], [Some(20.0); 5]);
+    let slow = token_times(&[decoding, decoding, decoding, (5.0, 0.0), (5.0, 0.0)]);
+    assert_eq!(slow[4], Some(200.0), "the same steps without prompts");
+}
+
+#[test]
+fn the_wait_of_a_preempted_request_does_not_raise_the_token_time() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let mut metrics = EngineMetrics { running: 1, ..EngineMetrics::default() };
+    for (second, longest_gap) in [(0, 0.02), (1, 0.02), (2, 30.0)] {
+        metrics.token_seconds += 49.0 * 0.02 + longest_gap;
+        metrics.token_count += 50.0;
+        metrics.token_buckets.add(0.025, 49.0);
+        metrics.token_buckets.add(40.0, 50.0);
+        tracker.update(at(second), LIMITS, healthy(metrics));
+    }
+    assert_eq!(tracker.status().load.token_time_ms, Some(25.0), "the mean is 320");
+}
+
 #[test]
 fn the_token_size_is_measured_from_transfers() {
     let mut tracker = StatusTracker::new(EngineStatus::default());

@@ -49,6 +49,8 @@ pub struct AgentConfig {
     /// Whether `gateway.local_below_tokens` is set. If it is not, the estimated cost decides whether a request is split
     /// into prefill and decode.
     pub(super) has_split_threshold: bool,
+    /// Whether `stuck_after` of `[engine]` is set.
+    pub(crate) has_stuck_after: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
     pub(crate) has_pool: bool,
     /// The rails whose `bandwidth_gbps` is set. The others have a default that may not match their network.
@@ -78,6 +80,7 @@ impl From<Config> for AgentConfig {
             max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
+            has_stuck_after: true,
             has_pool: true,
             has_listed_rails: true,
             rails_with_bandwidth: base.rails.iter().map(|rail| rail.name.clone()).collect(),
@@ -148,6 +151,7 @@ impl AgentConfig {
             warnings,
             max_sessions: decode.max_sessions,
             has_split_threshold: document.has_key("gateway.local_below_tokens"),
+            has_stuck_after: document.has_key("engine.stuck_after"),
             has_pool: document.has_key("decode.pool"),
             has_listed_rails: document.has_key("rails"),
             rails_with_bandwidth: rails_with_bandwidth(text),
@@ -189,8 +193,8 @@ impl AgentConfig {
         &self.base
     }
 
-    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens` and `decode.pool` are written
-    /// only if they are set.
+    /// The effective configuration. Keys added since 0.2, `gateway.local_below_tokens`, `engine.stuck_after` and
+    /// `decode.pool` are written only if they are set.
     #[must_use]
     pub fn to_toml(&self) -> String {
         let text = self.base.to_toml();
@@ -200,7 +204,9 @@ impl AgentConfig {
             || self.tls_options != TlsOptions::default()
             || self.nics != NicsConfig::default()
             || has_own_limit;
-        let has_unset_keys = self.rules().splits_by_cost || (self.base.decode.is_some() && !self.has_pool);
+        let has_unset_keys = self.rules().splits_by_cost
+            || (self.base.decode.is_some() && !self.has_pool)
+            || (self.base.engine.is_some() && !self.has_stuck_after);
         if !has_added_keys && !has_unset_keys {
             return text;
         }
@@ -208,6 +214,9 @@ impl AgentConfig {
             let mut table: toml::Table = text.parse().ok()?;
             if self.has_implied_engine {
                 table.remove("engine");
+            }
+            if let Some(toml::Value::Table(engine)) = table.get_mut("engine").filter(|_| !self.has_stuck_after) {
+                engine.remove("stuck_after");
             }
             if !self.engines.is_empty() {
                 table.insert("engines".to_owned(), toml::Value::try_from(&self.engines).ok()?);
@@ -264,11 +273,12 @@ impl AgentConfig {
         let (options, defaults) = (&self.gateway_options, Rules::default());
         let Some(gateway) = &self.base.gateway else { return defaults };
         let policy = options.policy.unwrap_or(defaults.policy);
+        let wait_ms = u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX);
         Rules {
             local: gateway.local,
             local_below_tokens: gateway.local_below_tokens,
             splits_by_cost: !self.has_split_threshold,
-            wait_ms: u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX),
+            wait_ms,
             retries: options.retries.unwrap_or(defaults.retries),
             poison_ttl_ms: options.poison_ttl.map_or(defaults.poison_ttl_ms, |Span(ttl)| ttl.as_millis() as u64),
             policy,
@@ -298,8 +308,10 @@ impl AgentConfig {
             entry,
         };
         let node = &self.node.name;
-        let section =
-            section.map(|it| hosted(EngineEntry::from_section(it), node.clone(), self.node.roles.clone(), true));
+        let section = section.map(EngineEntry::from_section).map(|mut entry| {
+            entry.stuck_after.take_if(|_| !self.has_stuck_after);
+            hosted(entry, node.clone(), self.node.roles.clone(), true)
+        });
         let listed = listed().map(|entry| {
             let derived = || if has_one { node.clone() } else { derived_name(Some(node), &entry.url) };
             hosted(entry.clone(), entry.name.clone().unwrap_or_else(derived), vec![entry.mesh_role()], false)
@@ -345,6 +357,7 @@ impl AgentConfig {
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
             self.max_sessions = new.max_sessions;
         }
+        self.has_stuck_after = new.has_stuck_after;
         self.nics.clone_from(&new.nics);
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{connector, default_bytes_per_token, default_stuck_after};
-use super::units::{duration, size};
+use super::units::{Span, size};
 use super::{EngineUrl, LocalEngineConfig};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::EngineRole;
@@ -31,8 +31,9 @@ pub(crate) struct EngineEntry {
     pub(crate) token_file: Option<PathBuf>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<PathBuf>,
-    #[serde(default = "default_stuck_after", with = "duration")]
-    pub(crate) stuck_after: Duration,
+    /// If it is set, it also limits how long requests stay on an engine that shows no progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) stuck_after: Option<Span>,
     #[serde(default = "default_bytes_per_token", with = "size")]
     pub(crate) kv_bytes_per_token: u64,
     #[serde(default)]
@@ -61,6 +62,14 @@ impl EngineEntry {
         }
     }
 
+    pub(crate) fn stuck_after(&self) -> Duration {
+        self.stuck_after.map_or_else(default_stuck_after, |Span(duration)| duration)
+    }
+
+    pub(crate) fn has_default_timeout(&self) -> bool {
+        self.stuck_after.is_none()
+    }
+
     /// The engine's connector: the one that its kind implies, the configured one, or the default.
     pub(crate) fn connector_for(&self, kind: Option<EngineKind>) -> Connector {
         kind.and_then(|kind| kind.adapter().fixed_connector).or(self.connector).unwrap_or_default()
@@ -77,7 +86,7 @@ impl EngineEntry {
             advertise: section.advertise,
             token_file: section.token_file,
             ca: section.ca,
-            stuck_after: section.stuck_after,
+            stuck_after: Some(Span(section.stuck_after)),
             kv_bytes_per_token: section.kv_bytes_per_token,
             priority: section.priority,
             connector: section.connector.map(Into::into),

@@ -12,7 +12,7 @@ use super::discovery::DiscoveryConfig;
 use super::units::{Size, Span, duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
-use crate::cores::routing::{Policy, ResumeMode};
+use crate::cores::routing::{Policy, ResumeMode, Rules};
 
 /// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -64,7 +64,7 @@ impl Default for GatewayConfig {
             local_below_tokens: 256,
             token_file: None,
             otlp: None,
-            wait: Duration::from_secs(30),
+            wait: Duration::from_millis(Rules::default().wait_ms),
             notice: Duration::from_secs(5),
             drain: Duration::from_secs(20),
         }

@@ -38,8 +38,14 @@ pub fn requests(sizes: Sizes) -> Work {
         for (role, name) in [(Role::Prefill, "prefill"), (Role::Decode, "decode")] {
             let name: NodeName = format!("{name}-{number:04}").parse().unwrap();
             let (agent, status) = (sizes.has_agents.then(|| name.clone()), status(role, &sizes));
-            let update =
-                StatusUpdate { name, agent, address: Default::default(), status, credentials: Default::default() };
+            let update = StatusUpdate {
+                name,
+                agent,
+                address: Default::default(),
+                status,
+                poll_began: None,
+                credentials: Default::default(),
+            };
             step(&mut router, Input::Status(Box::new(update)));
         }
     }

@@ -133,6 +133,7 @@ impl Guard {
             status.since_ms = wall_ms();
         }
         (status.state, status.is_finishing, status.detail) = (State::Dead, false, detail);
+        (status.accepts_connections, status.is_paused) = (false, false);
         (status.load.running, status.load.waiting) = (0, 0);
         for rank in &mut status.ranks {
             (rank.state, rank.load.running, rank.load.waiting) = (State::Dead, 0, 0);

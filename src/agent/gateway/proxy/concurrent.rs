@@ -48,6 +48,7 @@ struct Pair {
     gateway: Arc<Gateway>,
     caller: Arc<Caller>,
     request: Arc<Request>,
+    number: u64,
     name: String,
     prefill: Target,
     legs: ConcurrentLegs,
@@ -57,7 +58,7 @@ struct Pair {
 impl Pair {
     fn call<'a>(&'a self, target: &'a Target) -> Call<'a> {
         let mut call = Call::new(&self.gateway, target, &self.request, &self.caller, &self.name);
-        call.needs_new_connection = self.needs_new_connection;
+        (call.needs_new_connection, call.number) = (self.needs_new_connection, Some(self.number));
         call
     }
 
@@ -79,7 +80,7 @@ impl Pair {
     /// Makes any decode engine fetch the KV cache, only so that the prefill engine frees it.
     async fn discard(&self) {
         let (router, prefill) = (&self.gateway.cores.router, self.prefill.endpoint.engine);
-        let Some(target) = router.read(|fleet, now| fleet.discarder(now, &self.request.demand, prefill)) else {
+        let Some(target) = router.read(|fleet, _| fleet.discarder(&self.request.demand, prefill)) else {
             return;
         };
         let (LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = &self.legs.decode;
@@ -142,6 +143,7 @@ impl Proxy {
             gateway: self.gateway.clone(),
             caller: self.caller.clone(),
             request: attempt.request.clone(),
+            number: self.id,
             name: attempt.name.to_owned(),
             prefill: prefill.clone(),
             legs,

@@ -10,7 +10,7 @@ use super::super::caller::Caller;
 use super::super::upstream::Upstream;
 use super::super::{body, error, headers};
 use super::{Proxy, Unserved};
-use crate::cores::routing::{Attempt, Cause, Input, MoveCause, Output, Request};
+use crate::cores::routing::{Attempt, Cause, Demand, Input, MoveCause, Output, Request};
 use crate::engines::EngineKind;
 
 impl Proxy {
@@ -24,13 +24,14 @@ impl Proxy {
     ) -> Result<impl Future<Output = Result<Upstream, String>> + Send + use<>, String> {
         let permit = body::permit(&self.gateway, request.len()).map_err(|error| error.message)?;
         let caller = Arc::new(Caller { deadline: None, calls: None, prefilled: None, ..Caller::clone(&self.caller) });
-        let (origin, demand, accounting) = (self.id, request.demand.clone(), self.accounting.for_continuation());
+        let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
+        let (origin, accounting) = (self.id, self.accounting.for_continuation());
         let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
         (request.needs_token_ids, proxy.awaits_usage) = (true, false);
         Ok(async move {
             let input = Input::Continue { request: proxy.id, name, demand, origin };
             let refused = |status| format!("an engine rejected the continuation with status {status}");
-            let Started { parts, first, rest, .. } = match proxy.route(input, &Arc::new(request)).await {
+            let Started { parts, first, rest, .. } = match proxy.route(input, &Arc::new(request), None).await {
                 Ok(started) => started,
                 Err(Unserved::Invalid(response)) => return Err(refused(response.status())),
                 Err(Unserved::Rejected(rejection)) => return Err(rejection.message),

@@ -9,7 +9,7 @@ impl Proxy {
     /// Records that the request begins this step of the router's.
     pub(super) fn begin_step(&mut self, step: &Step, attempt: Attempt<'_>) {
         let (stage, computes_prompt) = match step {
-            // A queued request takes a step at each poll.
+            // A request may wait and ask an agent several times in turn.
             Step::Wait(_) | Step::Place { .. } if matches!(self.stage, Some((StageKind::Queue, _))) => return,
             Step::Wait(_) | Step::Place { .. } => (Some(StageKind::Queue), None),
             Step::Prefill { prefill, .. } | Step::Concurrent { prefill, .. } => {

@@ -119,7 +119,7 @@ impl ResumableStream {
         let (proxy, cores) = (&self.upstream.proxy, &self.upstream.proxy.gateway.cores);
         tracing::info!(request_id = proxy.attempt(), reason = granted.why, why, "move abandoned; the stream goes on");
         cores.metrics.gateway_moved(granted.cause.label(), "abandoned");
-        cores.router.report(Input::AbandonMove(proxy.id));
+        cores.router.step(Input::AbandonMove(proxy.id));
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::super::accounting::Ending;
 use super::super::upstream::Breakage;
@@ -34,6 +34,13 @@ impl ResumableStream {
         let proxy = &self.upstream.proxy;
         proxy.record_not_resumed(&breakage.detail, &why, result);
         match &breakage.event {
+            // The client gets the rest as the engine sends it, with the finish reason and the usage.
+            Some(aborted) if breakage.ending == Ending::EngineAborted => {
+                let mut events = Vec::new();
+                self.is_closed = self.transcript.relay_abort(aborted, &mut events).is_err();
+                self.send(events);
+                return self.upstream.proxy.end(breakage.ending);
+            }
             Some(event) => self.send([b"data: ", &event[..], b"\n\ndata: [DONE]\n\n"].concat()),
             None => {
                 // The client's connection breaks too, so that it does not take the response for complete.
@@ -88,10 +95,11 @@ impl ResumableStream {
         }
     }
 
-    /// Needs no timeout: the moves ahead end or lose their claims, and a late engine soon counts as up or down.
+    /// Needs no timeout: the moves ahead end or lose their claims, and the router limits the wait for an engine.
     async fn await_budget(&self) -> Result<(), NotResumed> {
+        let began = Instant::now();
         loop {
-            match self.ask_router(0) {
+            match self.ask_router(began.elapsed().as_millis() as u64) {
                 Verdict::Move(_) => return Ok(()),
                 Verdict::Refuse(why @ Verdict::NO_ENGINE) => return Err((why.to_owned(), "failed")),
                 Verdict::Refuse(why) => return Err((why.to_owned(), "refused")),

@@ -5,11 +5,9 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::median::lower_median;
-use super::{Endpoint, Engine, Fleet, Target};
+use super::{Endpoint, Fleet, Target};
 use crate::base::core::Mono;
-use crate::base::model::Role;
 use crate::cores::routing::{Demand, Usage};
-use crate::engines::Priority;
 
 /// The shortest prompt that is used for calibration. In a shorter one, most tokens come from the chat template.
 const MIN_SIZE_TOKENS: u64 = 256;
@@ -32,12 +30,7 @@ impl Fleet {
 
     /// Learns from reported usage. `computed_on` is the reporting endpoint, unless it fetched the KV cache from
     /// another.
-    pub(in crate::cores::routing) fn record_usage(
-        &mut self,
-        demand: &Demand,
-        usage: Usage,
-        computed_on: Option<&Target>,
-    ) {
+    pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
         let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
         if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && RATIOS.contains(&sample) {
             let model = demand.model.as_deref().unwrap_or("");
@@ -52,7 +45,7 @@ impl Fleet {
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
         if expected >= MIN_MISS_TOKENS
             && let Some(last_use) = target.prefix_use
-            && let Some(endpoint) = self.endpoint_mut(target.endpoint)
+            && let Some(endpoint) = self.engines.endpoint_mut(target.endpoint)
             && let Some(evicted) = endpoint.misses.record(last_use, cached >= expected / 2)
         {
             endpoint.prefixes.evict_through(evicted);
@@ -86,19 +79,5 @@ impl Fleet {
                 prompts.expire(now, pace.own_us);
             }
         }
-    }
-
-    /// The milliseconds until the fastest prefill endpoint could have computed a prompt; 0 if unknown.
-    pub(in crate::cores::routing) fn fastest_prefill_ms(&self, now: Mono, demand: &Demand) -> u64 {
-        let min_ms = |engine: &Engine, rank: &Endpoint| {
-            let own = demand.tokens - rank.cached_tokens(demand);
-            // Assume the best case: one queued prompt is almost done, and if the engine supports priorities, this
-            // request overtakes the whole queue.
-            let queued = rank.queued_tokens() - rank.queued_tokens() / u64::from(rank.work().prefills.max(1));
-            rank.pace.min_ms(now, own + if engine.status.priority == Priority::None { queued } else { 0 })
-        };
-        let engines =
-            self.engines.iter().filter(|it| it.has_role(Role::Prefill) && it.is_available() && it.serves(demand));
-        engines.flat_map(|engine| engine.endpoints.iter().map(move |rank| min_ms(engine, rank))).min().unwrap_or(0)
     }
 }

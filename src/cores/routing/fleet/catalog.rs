@@ -13,9 +13,9 @@ const MAX_DEPARTED: usize = 1_024;
 const MAX_ADAPTERS: usize = 16_384;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct Catalog {
-    pub(in crate::cores::routing) configured: BTreeSet<String>,
-    pub(in crate::cores::routing) of_members: BTreeSet<String>,
+pub(crate) struct Catalog {
+    pub(crate) configured: BTreeSet<String>,
+    pub(crate) of_members: BTreeSet<String>,
     /// The time at which an engine with each model was last removed.
     departed: BTreeMap<String, Mono>,
     /// The key of the base model of each adapter that was loaded on demand.
@@ -26,7 +26,7 @@ pub(in crate::cores::routing) struct Catalog {
 
 impl Catalog {
     /// Whether engines with this model are expected to appear.
-    pub(in crate::cores::routing) fn expects(&self, model: &str) -> bool {
+    pub(crate) fn expects(&self, model: &str) -> bool {
         self.configured.contains(model) || self.of_members.contains(model) || self.departed.contains_key(model)
     }
 
@@ -51,7 +51,7 @@ impl Catalog {
     }
 
     /// Forgets the request's adapter, after no engine could load it.
-    pub(in crate::cores::routing) fn forget_adapter(&mut self, demand: &Demand) {
+    pub(crate) fn forget_adapter(&mut self, demand: &Demand) {
         demand.model.as_deref().and_then(|model| self.adapters.remove(model));
     }
 

@@ -4,18 +4,18 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::EngineId;
 use super::cache_misses::Misses;
+use super::engine_queue::EngineQueue;
+use super::health::{Silence, Speed};
 use super::pace::Pace;
 use super::prompts::Prompts;
-use super::silence::Silence;
-use super::token_time::TokenTime;
+use super::{Admission, EngineId};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::cost::{self, Quote};
 use crate::cores::routing::prefix::PrefixIndex;
 use crate::cores::routing::{Blocks, Demand};
-use crate::engines::{Load, State};
+use crate::engines::{Load, RankStatus, State};
 
 /// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
 const MAX_QUEUE_US: u64 = 1 << 50;
@@ -49,37 +49,36 @@ impl Work {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Endpoint {
+pub(crate) struct Endpoint {
     /// The rank in the whole deployment; `None` if the engine reports no ranks.
     pub(super) global_rank: Option<u32>,
     pub(super) state: State,
     pub(super) load: Load,
     /// An agent grants the endpoint's leases, and learns that a response has ended only by polling.
     pub(super) has_agent: bool,
-    pub(super) token_time: TokenTime,
-    /// The token time divided by the median of the endpoint's peers; `None` if either is unknown.
-    pub(super) slowdown: Option<f64>,
-    /// The time at which `slowdown` rose above the threshold.
-    pub(super) slow_since: Option<Mono>,
-    pub(super) is_slow: bool,
-    /// The cost that a fault of the endpoint's NIC adds to a KV transfer, in microseconds.
-    #[serde(default)]
-    pub(super) nic_us: u64,
-    /// The endpoint has just generated tokens, or does not report whether it has.
-    pub(super) is_generating: bool,
+    /// The session limit is no operator's, so the engine's own count of requests does not count against it.
+    pub(super) has_default_limit: bool,
+    pub(super) speed: Speed,
+    /// Set if a NIC that carries the endpoint's KV caches has a fault.
+    pub(super) nic_is_down: Option<bool>,
+    /// The time since which the endpoint has reported no new tokens.
+    pub(super) quiet_since: Option<Mono>,
+    /// The requests of all clients that wait in the endpoint for capacity.
+    queued: u32,
+    pub(super) queue: EngineQueue,
     pub(super) silence: Silence,
     /// The time since which the endpoint has reported no requests.
     pub(super) idle_since: Option<Mono>,
     /// The end of the backoff after an overload response or a refused lease.
-    pub(super) backoff_until: Option<Mono>,
+    pub(super) backoff_until: Mono,
     /// The number of overload backoffs since the last success.
     pub(super) backoffs: u32,
     pub(super) prompts: Prompts,
     /// See [`Work`].
     pub(super) prefills: u32,
     pub(super) responses: u32,
-    /// Responses that began after the last load report.
-    pub(super) unreported_responses: u32,
+    /// The requests that an agent is expected to place here while their prompts are computed.
+    pub(super) expected: u32,
     /// `responses` at the time of the last load report.
     pub(super) reported_responses: u32,
     /// Responses that have ended since the last load report.
@@ -99,8 +98,44 @@ pub(super) struct Endpoint {
 }
 
 impl Endpoint {
-    pub(super) fn is_backing_off(&self, now: Mono) -> bool {
-        self.backoff_until.is_some_and(|until| until > now)
+    /// Takes the watcher's report. `waits_for_kv` says whether the engine's waiting requests may only lack remote KV.
+    pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
+        let RankStatus { state, load, queued, is_generating, .. } = rank;
+        // Engines write their gauges after each step, so an unchanged report is an old one.
+        if is_generating || load != self.load {
+            self.queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
+            let (unanswered, all) = (self.silence.unanswered(), u64::from(load.requests().max(1)));
+            let own_share = (u64::from(self.queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
+            let own = own_share.min(self.queued.min(unanswered).into()) as u32;
+            self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
+        }
+        self.speed.report(now, &load);
+        self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
+        (self.reported_responses, self.ended_responses) = (self.responses, 0);
+        (self.state, self.load) = (state, load);
+    }
+
+    /// Whether no session limit and no backoff keeps a request away.
+    #[inline]
+    pub(super) fn has_slot(&self, now: Mono) -> bool {
+        self.backoff_until <= now && self.free_sessions() > 0
+    }
+
+    /// The further requests that may be sent before the endpoint has enough of them waiting.
+    #[inline]
+    pub(super) fn openings(&self, admission: Admission) -> u32 {
+        let unanswered = self.silence.unanswered();
+        match admission {
+            Admission::Normal => self.queue.openings(unanswered, false),
+            Admission::BelowReserve if self.load.is_read => self.queue.openings(unanswered, true),
+            Admission::Spare if self.queued > 0 || !self.makes_progress() => 0,
+            Admission::BelowReserve | Admission::Granted | Admission::Spare => u32::MAX,
+        }
+    }
+
+    /// Whether the endpoint generates tokens or has nothing to do, as far as it shows.
+    pub(super) fn makes_progress(&self) -> bool {
+        self.quiet_since.is_none() || self.load.requests() == 0 && self.silence.unanswered() == 0
     }
 
     pub(super) fn own_work(&self) -> Work {
@@ -140,8 +175,14 @@ impl Endpoint {
     }
 
     #[inline]
-    pub(super) fn quote(&self, now: Mono, work: cost::Work, leaves_session: bool) -> Quote {
-        let pace_us = self.pace.own_us;
+    pub(super) fn quote(
+        &self,
+        now: Mono,
+        (work, doubts): (cost::Work, u64),
+        demand: &Demand,
+        leaves_session: bool,
+    ) -> Quote {
+        let (pace_us, waiting) = (self.pace.own_us, self.queue.waiting(self.silence.unanswered()));
         let queue_us = self.prompts.remaining_us(now, pace_us).saturating_add(self.peer_tokens() * pace_us);
         Quote {
             work,
@@ -150,10 +191,13 @@ impl Endpoint {
             queue_us: queue_us.min(MAX_QUEUE_US) << u8::from(self.pace.is_warming_up()),
             pace_us,
             usual_pace_us: self.pace.usual_us,
-            responses: u64::from(self.batch_size()) + 1,
-            slowdown: self.slowdown.unwrap_or(1.0),
+            backlog_us: self.queue.delay_us.saturating_mul(waiting.into()).min(MAX_QUEUE_US),
+            responses: u64::from(self.batch_size()) + u64::from(self.expected) + 1,
+            slowdown: self.speed.slowdown(),
+            slow_us: self.speed.if_slow().map_or(0, |times| cost::slow_us(times, demand.max_output_tokens)),
             leaves_session,
-            nic_us: self.nic_us,
+            has_faulty_nic: self.nic_is_down.is_some(),
+            doubts,
         }
     }
 
@@ -174,34 +218,21 @@ impl Endpoint {
         self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
     }
 
+    #[inline]
     pub(super) fn free_sessions(&self) -> u32 {
-        if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(self.requests()) }
+        let Work { responses, cancelled, .. } = self.work();
+        let used = if self.has_default_limit { responses.saturating_add(cancelled) } else { self.requests() };
+        if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(used) }
     }
 
-    /// The number of sessions that both the gateway and the endpoint's agent, if any, count as free.
-    pub(super) fn confirmed_free_sessions(&self, tokens: u64) -> u32 {
-        if self.is_full(tokens) {
-            return 0;
-        }
-        if !self.has_agent {
-            return self.free_sessions();
-        }
-        let agents_count = self.load.requests().saturating_add(self.unreported_responses.min(self.responses));
-        self.free_sessions().saturating_sub(agents_count.saturating_sub(self.requests()))
+    /// Whether the endpoint's agent may refuse a lease for lack of KV memory, until a running request has freed some.
+    pub(super) fn is_short_of_leases(&self, demand: &Demand) -> bool {
+        self.has_agent && self.load.kv_tokens_free < demand.tokens.min(self.load.kv_tokens) && self.requests() > 0
     }
 
-    /// Whether a prompt with this many tokens would have to wait on this endpoint.
-    pub(super) fn is_full(&self, tokens: u64) -> bool {
-        let (load, requests) = (&self.load, self.requests());
-        // Waiting for KV space helps only if the prompt can ever fit, and some request is running that will free space.
-        // Otherwise send the prompt, and let the engine decide.
-        let lacks_kv = load.kv_tokens_free < tokens && tokens <= load.kv_tokens && requests > 0;
-        (load.max_sessions > 0 && requests >= load.max_sessions) || lacks_kv
-    }
-
-    /// Whether the endpoint is full while cancelled requests hold slots, which agents cannot see.
-    pub(super) fn is_blocked_by_cancelled(&self) -> bool {
-        self.work().cancelled > 0 && self.free_sessions() == 0
+    /// Whether the endpoint has no slot for a reason that agents cannot see: a backoff, or cancelled requests.
+    pub(super) fn is_unavailable_to_agents(&self, now: Mono) -> bool {
+        self.backoff_until > now || self.work().cancelled > 0 && self.free_sessions() == 0
     }
 
     /// The size of the KV cache, in tokens of the prefix index.

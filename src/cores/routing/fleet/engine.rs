@@ -54,7 +54,7 @@ pub(super) enum OrphanState {
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Engine {
+pub(crate) struct Engine {
     pub(super) id: EngineId,
     pub(super) agent: Option<AgentWatch>,
     /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
@@ -78,6 +78,8 @@ pub(super) struct Engine {
     pub(super) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
     pub(super) down_since: Option<Mono>,
+    /// See [`StatusUpdate::poll_began`](super::StatusUpdate::poll_began).
+    pub(super) poll_began: Option<Mono>,
     /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
     pub(super) evacuated_at: Option<Mono>,
     /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
@@ -104,15 +106,20 @@ impl Engine {
         self.status.state == State::Up && !self.is_removed()
     }
 
-    /// Whether the engine accepts new requests.
-    pub(super) fn is_available(&self) -> bool {
+    /// Whether the engine is up and takes new requests.
+    pub(super) fn is_serving(&self) -> bool {
         self.is_up() && !self.status.draining
     }
 
-    /// Whether the engine counts as down only because its status polls time out, and for less than its `stuck_after`.
-    pub(super) fn is_only_late(&self, now: Mono) -> bool {
-        let is_recent = |since: Mono| now.ms_since(since) < self.status.patience_ms();
-        self.status.is_late && self.down_since.is_some_and(is_recent) && !self.status.draining && self.is_watched()
+    /// Whether the engine may be sent new requests, if only as a last resort.
+    #[inline]
+    pub(super) fn is_available(&self) -> bool {
+        !self.verdict().is_out()
+    }
+
+    /// Whether an operator has paused the engine or put it to sleep, so that it will serve again.
+    pub(super) fn is_resting(&self) -> bool {
+        (self.status.state == State::Asleep || self.status.is_paused) && !self.status.draining && self.is_watched()
     }
 
     pub(super) fn role(&self) -> EngineRole {

@@ -4,23 +4,44 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointId, EngineId, Target};
 
+/// How full an endpoint may be when a request is sent there.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Admission {
+    /// The request waits in the gateway while all endpoints have enough requests waiting.
+    #[default]
+    Normal,
+    /// Likewise, but its class leaves a reserve to more urgent ones.
+    BelowReserve,
+    /// It continues a stream, which has had its turn.
+    Granted,
+    /// It is a copy, and needs an endpoint that makes progress and has no waiters.
+    Spare,
+}
+
 /// The engines and individual ranks that a request must avoid. There are few: one for each failed attempt.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
     failed: Vec<(EngineId, Option<u16>)>,
     /// An attempt has failed, so the next one also avoids endpoints that have just failed other requests.
     pub(crate) is_retry: bool,
+    pub(crate) admission: Admission,
 }
 
 impl Exclusions {
     pub(crate) fn add_engine(&mut self, engine: EngineId) {
-        self.failed.push((engine, None));
+        if !self.covers_engine(engine) {
+            self.failed.push((engine, None));
+        }
     }
 
     /// Excludes the target's rank if `is_rank_fault` and the request selected it, and otherwise its whole engine.
     pub(crate) fn add(&mut self, target: &Target, is_rank_fault: bool) {
         let EndpointId { engine, rank } = target.endpoint;
         self.failed.push((engine, (is_rank_fault && target.has_siblings()).then_some(rank)));
+    }
+
+    pub(crate) fn endpoints(&self) -> &[(EngineId, Option<u16>)] {
+        &self.failed
     }
 
     pub(crate) fn covers_engine(&self, engine: EngineId) -> bool {

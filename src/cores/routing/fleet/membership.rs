@@ -13,7 +13,7 @@ use super::engine::AgentWatch;
 use super::{Contact, Endpoint, Engine, EngineId, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
-use crate::cores::routing::{Address, cost};
+use crate::cores::routing::Address;
 use crate::engines::{Credentials, EngineKind, EngineStatus, Features, MAX_RANKS, RankStatus, State};
 
 /// The longest time that an engine keeps the slot of a cancelled request, in milliseconds.
@@ -32,6 +32,9 @@ pub struct StatusUpdate {
     pub address: Address,
     /// The engine's status.
     pub status: EngineStatus,
+    /// The start of the poll, if the watcher polls again on request.
+    #[serde(default)]
+    pub poll_began: Option<Mono>,
     /// Passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,
@@ -46,23 +49,23 @@ impl Fleet {
             Some(host) => self.admit_agent(now, host, &update),
             None => self.admit_direct(&update),
         };
-        let Some(engine) = id.and_then(|id| self.position(id)).and_then(|at| self.engines.get_mut(at)) else { return };
-        let StatusUpdate { address, status, credentials, .. } = update;
-        (engine.address, engine.choices_at_status) = (address, self.choices);
+        let Some(engine) = id.and_then(|id| self.engines.by_id_mut(id)) else { return };
+        let StatusUpdate { address, status, poll_began, credentials, .. } = update;
+        (engine.address, engine.choices_at_status, engine.poll_began) = (address, self.placement.choices, poll_began);
         // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
             let has_recovered = engine.status.state != State::Up && status.state == State::Up;
             // An engine that was down, other than by poll timeouts, has restarted or lost its state.
             let has_lost_state = has_recovered && engine.status.state.is_down() && !engine.status.is_late;
-            if has_lost_state || engine.status.incarnation.is_replaced_by(status.incarnation) {
+            if has_lost_state || !status.is_balancer && engine.status.incarnation.is_replaced_by(status.incarnation) {
                 engine.endpoints.iter_mut().for_each(Endpoint::reset);
                 engine.learned_until = None;
             }
             if has_recovered {
-                self.breakers.forget(engine.id);
+                self.health.close_breakers(engine.id);
             }
             if status.is_crashed() && !engine.status.is_crashed() {
-                self.poison.record_engine_crash(engine.id);
+                self.health.poison.record_engine_crash(engine.id);
             }
             engine.set_status(now, status);
             engine.refresh_contact(credentials);
@@ -75,14 +78,14 @@ impl Fleet {
             // The prefill engine has no requests and no KV cache, so it is not writing to any decode slot.
             self.free_cancelled_slots(|at, prefill| prefill == id && now.ms_since(at) >= CANCEL_NOTICED_MS);
         }
-        self.on_token_times_changed();
+        self.health.on_status(&mut self.engines);
     }
 
     /// Prefixes an engine's name with its host if another agent already uses that name, as happens when agents are
     /// configured from one template.
     fn qualify_name(&self, update: &mut StatusUpdate) {
         let Some(host) = update.agent.as_ref().filter(|host| **host != update.name) else { return };
-        let agent_of = |name| self.engine(*self.by_agent_name.get(name)?)?.agent.as_ref();
+        let agent_of = |name| self.engines.by_id(*self.by_agent_name.get(name)?)?.agent.as_ref();
         let qualified = NodeName::sanitized(&format!("{host}-{}", update.name));
         let is_taken = agent_of(&update.name).is_some_and(|agent| agent.host != *host && agent.orphan.is_none());
         if is_taken || agent_of(&qualified).is_some_and(|agent| agent.host == *host) {
@@ -105,7 +108,7 @@ impl Fleet {
 
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
     fn admit_agent(&mut self, now: Mono, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
-        let known = self.by_agent_name.get(&update.name).and_then(|id| self.engine(*id));
+        let known = self.by_agent_name.get(&update.name).and_then(|id| self.engines.by_id(*id));
         // A restarted agent that has not polled yet cannot confirm that the orphan is still the same process.
         if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
             return None;
@@ -131,14 +134,14 @@ impl Fleet {
         self.unreported_hosts.remove(&host);
         self.by_agent_name.insert(update.name.clone(), id);
         let name = update.name.clone();
-        self.engine_mut(id)?.agent =
+        self.engines.by_id_mut(id)?.agent =
             Some(AgentWatch { host, name, confirmed_at: now, orphan: None, silent_until: None });
         Some(id)
     }
 
     /// Finds or adds an engine that the gateway polls itself. Returns `None` while an agent watches it.
     fn admit_direct(&mut self, update: &StatusUpdate) -> Option<EngineId> {
-        let known = self.by_direct_name.get(&update.name).and_then(|id| self.engine(*id));
+        let known = self.by_direct_name.get(&update.name).and_then(|id| self.engines.by_id(*id));
         let may_match = known.is_none_or(|engine| engine.agent.is_none() && engine.address != update.address);
         let known = known.map(|engine| engine.id);
         let is_match =
@@ -153,7 +156,7 @@ impl Fleet {
             (None, None) => self.add_engine(&update.name),
         };
         self.by_direct_name.insert(update.name.clone(), id);
-        let engine = self.engine_mut(id)?;
+        let engine = self.engines.by_id_mut(id)?;
         engine.direct_name = Some(update.name.clone());
         if engine.live_agent().is_some() {
             return None;
@@ -184,6 +187,7 @@ impl Fleet {
             unsplittable: Features::default(),
             learned_until: None,
             down_since: None,
+            poll_began: None,
             evacuated_at: None,
             choices_at_status: 0,
         });
@@ -198,8 +202,8 @@ impl Fleet {
             }
             self.by_agent_name.retain(|_, known| *known != id);
             self.by_direct_name.retain(|_, known| *known != id);
-            self.breakers.forget(id);
-            self.slowness.forget(id);
+            self.health.close_breakers(id);
+            self.health.paths.forget(id);
             self.find_unreported_hosts();
         }
     }
@@ -207,7 +211,7 @@ impl Fleet {
     /// Removes an engine that the gateway polls directly. Unless an agent also reports it, the engine gets no new
     /// requests, and is dropped when those in flight have finished.
     pub(crate) fn remove_direct(&mut self, name: &NodeName) {
-        if let Some(engine) = self.by_direct_name.remove(name).and_then(|id| self.engine_mut(id)) {
+        if let Some(engine) = self.by_direct_name.remove(name).and_then(|id| self.engines.by_id_mut(id)) {
             engine.direct_name = None;
         }
         self.drop_engines(|engine| engine.is_removed() && engine.is_idle());
@@ -225,7 +229,7 @@ impl Fleet {
     }
 
     pub(crate) fn set_blamed(&mut self, hosts: &[NodeName]) {
-        for engine in &mut self.engines {
+        for engine in self.engines.iter_mut() {
             engine.is_blamed = engine.agent.as_ref().is_some_and(|agent| hosts.contains(&agent.host));
         }
     }
@@ -235,22 +239,19 @@ impl Fleet {
         self.now = now;
         self.expire_orphans(now);
         self.free_cancelled_slots(|at, _| now.ms_since(at) >= CANCELLED_SLOT_MS);
-        self.refresh_slowness(now);
+        self.health.refresh(now, &mut self.engines);
         self.refresh_paces(now);
         self.expire_token_ratios();
-        self.queues.expire(now);
+        self.engines.endpoints_mut().for_each(|endpoint| endpoint.queue.expire(now));
         self.catalog.expire(now);
-        self.poison.expire(now);
         self.expire_moves(now);
         for engine in self.engines.iter_mut().filter(|engine| engine.learned_until.is_some()) {
             engine.refresh_limits(now);
         }
-        let since = std::mem::replace(&mut self.last_upkeep, now);
-        self.refresh_silence(now, since);
     }
 
     fn free_cancelled_slots(&mut self, is_free: impl Fn(Mono, EngineId) -> bool) {
-        for endpoint in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
+        for endpoint in self.engines.endpoints_mut() {
             endpoint.cancelled.retain(|(at, prefill)| !is_free(*at, *prefill));
         }
     }
@@ -276,7 +277,7 @@ impl Fleet {
 
     /// The host whose agent has taken over the engine that was configured with this name.
     pub(crate) fn agent_of_direct(&self, name: &NodeName) -> Option<&NodeName> {
-        self.engine(*self.by_direct_name.get(name)?)?.live_agent()
+        self.engines.by_id(*self.by_direct_name.get(name)?)?.live_agent()
     }
 }
 
@@ -295,19 +296,20 @@ impl Engine {
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
         let mut ranks = ranks.into_iter();
         for (rank, endpoint) in (0..).zip(&mut self.endpoints) {
-            endpoint.nic_us = status.nic_fault(rank).map_or(0, cost::nic_us);
-            let (global_rank, state, load, is_generating) = match ranks.next() {
-                Some(RankStatus { id, state, load, is_generating }) => (Some(id), state, load, is_generating),
-                None => (None, status.state, status.load.clone(), false),
+            let reported = ranks.next();
+            endpoint.global_rank = reported.as_ref().map(|rank| rank.id);
+            let whole = || RankStatus {
+                state: status.state,
+                load: status.load.clone(),
+                is_generating: true,
+                ..RankStatus::default()
             };
-            endpoint.is_generating = is_generating || global_rank.is_none() || !load.is_read;
-            let has_no_prefill = counts_prefills || load.kv_tokens_free == load.kv_tokens;
-            let is_idle = load.is_read && load.requests() == 0 && has_no_prefill;
+            endpoint.report(now, reported.unwrap_or_else(whole), !status.aggregated_only);
+            let has_no_prefill = counts_prefills || endpoint.load.kv_tokens_free == endpoint.load.kv_tokens;
+            let is_idle = endpoint.load.is_read && endpoint.load.requests() == 0 && has_no_prefill;
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
-            (endpoint.unreported_responses, endpoint.ended_responses) = (0, 0);
-            (endpoint.reported_responses, endpoint.has_agent) = (endpoint.responses, self.agent.is_some());
-            endpoint.token_time.report(now, load.token_time_ms);
-            (endpoint.global_rank, endpoint.state, endpoint.load) = (global_rank, state, load);
+            endpoint.nic_is_down = status.nic_fault(rank).map(|fault| fault.is_down);
+            (endpoint.has_agent, endpoint.has_default_limit) = (self.agent.is_some(), status.has_default_limit);
         }
         self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));
         self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);

@@ -12,7 +12,7 @@ impl Fleet {
     /// clients take the first.
     pub(crate) fn models(&self) -> Vec<Model> {
         let (mut models, mut positions) = (Vec::<Model>::new(), BTreeMap::new());
-        let engines = self.engines.iter().filter(|it| it.is_watched() || it.is_available() || it.is_awaited(self.now));
+        let engines = self.engines.iter().filter(|it| it.is_watched() || it.is_serving() || it.is_awaited(self.now));
         for model in engines.flat_map(|engine| &engine.status.models) {
             let at = *positions.entry(&model.id).or_insert(models.len());
             match models.get_mut(at) {
@@ -52,19 +52,19 @@ impl Fleet {
     }
 
     /// Records that `target` has loaded an unlisted model on demand, because it has begun to serve the request.
-    pub(in crate::cores::routing) fn record_model(&mut self, demand: &Demand, target: &Target) {
+    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
         if demand.lookup != Lookup::Unknown {
             return;
         }
-        let base = self.engine(target.endpoint.engine).and_then(|engine| engine.base_model());
+        let base = self.engines.by_id(target.endpoint.engine).and_then(|engine| engine.base_model());
         if let Some((model, base)) = demand.model.as_deref().zip(base.map(|base| key_of(base.as_bytes()))) {
             self.catalog.add_adapter(model, base);
         }
     }
 
     /// All engines with the same base model as `target`.
-    pub(in crate::cores::routing) fn engines_like(&self, target: &Target) -> impl Iterator<Item = EngineId> {
-        let base = self.engine(target.endpoint.engine).and_then(|engine| engine.base_model());
+    pub(crate) fn engines_like(&self, target: &Target) -> impl Iterator<Item = EngineId> {
+        let base = self.engines.by_id(target.endpoint.engine).and_then(|engine| engine.base_model());
         self.engines.iter().filter(move |engine| engine.base_model() == base).map(|engine| engine.id)
     }
 }

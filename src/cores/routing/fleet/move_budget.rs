@@ -17,7 +17,7 @@ const GRANTED_EXPIRY_MS: u64 = 30_000;
 
 /// A stream's position among the moves. The order of the fields is their priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct Claim {
+pub(crate) struct Claim {
     /// A hash of the model's name. Each model has its own budget.
     model: u64,
     is_waiting: bool,
@@ -29,7 +29,7 @@ pub(in crate::cores::routing) struct Claim {
 }
 
 impl Claim {
-    pub(in crate::cores::routing) fn new(model: u64, is_optional: bool, urgency: u8, request: u64) -> Self {
+    pub(crate) fn new(model: u64, is_optional: bool, urgency: u8, request: u64) -> Self {
         Self { model, is_waiting: true, is_optional, patience: 100_u8.saturating_sub(urgency), request }
     }
 
@@ -40,21 +40,21 @@ impl Claim {
 
 /// What the other endpoints can take at present.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cores::routing) struct Allowance {
+pub(crate) struct Allowance {
     pub(super) prefill_ms: u64,
     pub(super) sessions: u32,
 }
 
 /// Bounded by the streams in flight.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct MoveBudget {
+pub(crate) struct MoveBudget {
     /// For each claim: the time that its prompt takes in milliseconds, and its expiry.
     claims: BTreeMap<Claim, (u64, Mono)>,
 }
 
 impl MoveBudget {
     /// Grants a claim if those before it leave some of the allowance, and queues it otherwise. The first always fits.
-    pub(in crate::cores::routing) fn claim(&mut self, now: Mono, claim: Claim, ms: u64, allowance: Allowance) -> bool {
+    pub(crate) fn claim(&mut self, now: Mono, claim: Claim, ms: u64, allowance: Allowance) -> bool {
         self.release(claim);
         let first = Claim { model: claim.model, is_waiting: false, is_optional: false, patience: 0, request: 0 };
         let (mut prefill_ms, mut sessions) = (0_u64, 0);
@@ -67,7 +67,7 @@ impl MoveBudget {
         fits
     }
 
-    pub(in crate::cores::routing) fn release(&mut self, claim: Claim) {
+    pub(crate) fn release(&mut self, claim: Claim) {
         self.claims.remove(&claim);
         self.claims.remove(&claim.granted());
     }

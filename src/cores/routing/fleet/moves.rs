@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::move_budget::Allowance;
-use super::{Contact, DecodeSearch, Endpoint, Engine, Exclusions, Fleet, Scope, Target};
+use super::{Admission, Contact, DecodeSearch, Endpoint, Engine, Exclusions, Fleet, Pick, Scope, Target, Verdict};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::cost::SPLIT_US;
@@ -26,7 +26,7 @@ const MAX_TOKENIZERS: usize = 3;
 
 /// A reason to leave an endpoint whose connection is still open.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(in crate::cores::routing) enum Trouble {
+pub(crate) enum Trouble {
     /// The engine or the rank is dead or stuck.
     Down(State),
     /// The stream is silent, and the engine's status is unknown because its agent is gone.
@@ -45,19 +45,20 @@ pub(in crate::cores::routing) enum Trouble {
 
 /// The endpoint that a continuation would get now.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cores::routing) struct Offer {
+pub(crate) struct Offer {
     /// The time until its first token, in milliseconds.
-    pub(in crate::cores::routing) delay_ms: u64,
-    pub(in crate::cores::routing) token_ms: Option<f64>,
-    pub(in crate::cores::routing) is_degraded: bool,
+    pub(crate) delay_ms: u64,
+    pub(crate) token_ms: Option<f64>,
+    /// It is neither slow, nor behind a slow path, nor full.
+    pub(crate) is_fast: bool,
     /// The endpoint that computes the prompt has a prefix cache.
-    pub(in crate::cores::routing) keeps_prompts: bool,
+    pub(crate) keeps_prompts: bool,
 }
 
 impl Fleet {
     /// The reason to leave `target` for a stream that has had no byte for `silent_ms`, if there is one.
-    pub(in crate::cores::routing) fn trouble(&self, target: &Target, silent_ms: u64) -> Option<Trouble> {
-        let Some(engine) = self.watched(target.endpoint) else {
+    pub(crate) fn trouble(&self, target: &Target, silent_ms: u64) -> Option<Trouble> {
+        let Some(engine) = self.engines.watched(target.endpoint) else {
             return (silent_ms >= STALL_MS).then_some(Trouble::Unwatched);
         };
         let rank = engine.endpoints.get(usize::from(target.endpoint.rank))?;
@@ -65,22 +66,23 @@ impl Fleet {
         let own = Some(rank).filter(|_| target.rank.is_some() || engine.endpoints.len() == 1);
         let mut states = engine.down_since.map(|_| engine.status.state).into_iter().chain(own.map(|rank| rank.state));
         let is_stopping = engine.status.is_finishing || engine.status.draining && self.is_unready_pod(&engine.address);
-        let slow = own.filter(|rank| rank.is_slow).and_then(|rank| rank.token_time.ms().zip(rank.slowdown));
+        let slow = own.and_then(|rank| rank.speed.if_slow());
+        // One long step is no stall, although a stream that gets several tokens at once may be silent for longer.
+        let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| self.now.ms_since(since) >= STALL_MS / 2);
+        let is_awake = |it: &&Endpoint| it.state == State::Up || engine.status.is_paused;
         match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
             Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
             _ if engine.status.draining && engine.evacuated_at.is_some() => Some(Trouble::Evacuated),
             _ if is_stopping => Some(Trouble::Stopping),
-            _ if silent_ms >= STALL_MS && own.is_some_and(|it| it.state == State::Up && !it.is_generating) => {
-                Some(Trouble::Stalled)
-            }
-            _ => slow.map(|(own_ms, slowdown)| Trouble::Slow { own_ms, usual_ms: own_ms / slowdown }).or_else(|| {
-                (engine.status.draining || engine.is_removed()).then(|| Trouble::Draining(rank.token_time.ms()))
+            _ if silent_ms >= STALL_MS && own.filter(is_awake).is_some_and(has_stopped) => Some(Trouble::Stalled),
+            _ => slow.map(|(own_ms, usual_ms)| Trouble::Slow { own_ms, usual_ms }).or_else(|| {
+                (engine.status.draining || engine.is_removed()).then(|| Trouble::Draining(rank.load.token_time_ms))
             }),
         }
     }
 
     /// Marks the engine with this name, or those of the host with this name, for evacuation while they are drained.
-    pub(in crate::cores::routing) fn evacuate(&mut self, now: Mono, name: &NodeName) {
+    pub(crate) fn evacuate(&mut self, now: Mono, name: &NodeName) {
         let id = self.id_of(name);
         let is_meant = |engine: &&mut Engine| Some(engine.id) == id || engine.live_agent() == Some(name);
         self.engines.iter_mut().filter(is_meant).for_each(|engine| engine.evacuated_at = Some(now));
@@ -95,76 +97,63 @@ impl Fleet {
 
     /// Whether `engine` would read the token ids of a stream on `origin` as that does.
     fn is_alike(&self, origin: &Target, engine: &Engine) -> bool {
-        let model = self.engine(origin.endpoint.engine).and_then(Engine::base_model);
+        let model = self.engines.by_id(origin.endpoint.engine).and_then(Engine::base_model);
         engine.contact.kind == origin.engine.kind && model.is_none_or(|model| engine.base_model() == Some(model))
     }
 
     /// Excludes the engines that could serve the request, but not continue its stream from `origin`.
-    pub(in crate::cores::routing) fn exclude_unlike(&self, demand: &Demand, origin: &Target, from: &mut Exclusions) {
-        for engine in self.engines.iter().filter(|engine| engine.serves(demand) && !self.is_alike(origin, engine)) {
-            if !from.covers_engine(engine.id) {
-                from.add_engine(engine.id);
-            }
-        }
+    pub(crate) fn exclude_unlike(&self, demand: &Demand, origin: &Target, from: &mut Exclusions) {
+        let unlike = self.engines.iter().filter(|engine| engine.serves(demand) && !self.is_alike(origin, engine));
+        unlike.for_each(|engine| from.add_engine(engine.id));
     }
 
     /// A few engines that can turn the token ids of a stream on `origin` into text. `turn` spreads the calls.
-    pub(in crate::cores::routing) fn tokenizers(
-        &self,
-        demand: &Demand,
-        origin: &Target,
-        turn: u64,
-    ) -> Vec<Arc<Contact>> {
-        let fits = |engine: &&Engine| engine.is_up() && engine.serves(demand) && self.is_alike(origin, engine);
+    pub(crate) fn tokenizers(&self, demand: &Demand, origin: &Target, turn: u64) -> Vec<Arc<Contact>> {
+        let fits = |engine: &&Engine| {
+            (engine.is_up() || engine.is_available()) && engine.serves(demand) && self.is_alike(origin, engine)
+        };
         let mut engines: Vec<&Engine> = self.engines.iter().filter(fits).collect();
         let first = turn.checked_rem(engines.len() as u64).unwrap_or(0);
         engines.rotate_left(first as usize);
-        engines.sort_by_key(|it| (it.id == origin.endpoint.engine, !self.admits(self.now, it, &Exclusions::default())));
+        engines.sort_by_key(|it| (it.id == origin.endpoint.engine, self.health.of_engine(self.now, it)));
         engines.into_iter().take(MAX_TOKENIZERS).map(|engine| engine.contact.clone()).collect()
     }
 
     /// The prefill time of a continuation in milliseconds, and what the endpoints that are not `excluded` allow for all
     /// moves together. `None` if there are no such endpoints.
-    pub(in crate::cores::routing) fn move_allowance(
-        &self,
-        now: Mono,
-        demand: &Demand,
-        excluded: &Exclusions,
-    ) -> Option<(u64, Allowance)> {
+    pub(crate) fn move_allowance(&self, now: Mono, demand: &Demand, excluded: &Exclusions) -> Option<(u64, Allowance)> {
         let ranks = |role: Role| -> Vec<&Endpoint> {
             let is_usable = |it: &&Engine| it.has_role(role) && it.is_available() && it.serves(demand);
             let engines = self.engines.iter().filter(is_usable).filter(|it| !excluded.covers_engine(it.id));
-            let ranks =
-                engines.flat_map(Engine::ranks).filter(|(id, it)| !it.state.is_down() && !excluded.covers_rank(*id));
+            let ranks = engines
+                .flat_map(Engine::ranks)
+                .filter(|(id, it)| it.state != State::Asleep && !excluded.covers_rank(*id));
             ranks.map(|(_, rank)| rank).collect()
         };
         let (prefills, decodes) = (ranks(Role::Prefill), ranks(Role::Decode));
         let computing = if prefills.is_empty() { &decodes } else { &prefills };
         let ms = demand.tokens.saturating_mul(computing.first()?.pace.usual_us) / 1_000;
-        let free = decodes.iter().filter(|rank| !rank.is_backing_off(now)).map(|rank| rank.free_sessions());
+        let free = decodes.iter().filter(|rank| rank.backoff_until <= now).map(|rank| rank.free_sessions());
         let sessions = free.fold(0, u32::saturating_add);
         Some((ms.max(MIN_MOVE_MS), Allowance { prefill_ms: ALLOWANCE_MS * computing.len() as u64, sessions }))
     }
 
-    /// The best place for a continuation; `None` if it would have to wait, or get no decode endpoint.
-    pub(in crate::cores::routing) fn offer(
-        &self,
-        now: Mono,
-        demand: &Demand,
-        may_aggregate: bool,
-        excluded: &Exclusions,
-    ) -> Option<Offer> {
-        let policy = Policy::Seam;
-        let split = self.choose_prefill(now, demand, policy, excluded).ok().and_then(|prefill| {
+    /// The best place for a continuation, a copy or the retry of an aborted request. `None` if the request would have to
+    /// wait, or get no decode endpoint that is healthy.
+    pub(crate) fn offer(&self, demand: &Demand, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
+        let (placer, policy) = (self.placer(), Policy::Seam);
+        let is_good = |pick: &Pick<'_>| !pick.is_held && !pick.verdict.is_failing();
+        let split = placer.choose_prefill(demand, policy, excluded).filter(is_good).and_then(|prefill| {
             let search = DecodeSearch { demand, prefill: prefill.engine.id, policy, excluded, scope: Scope::Any };
-            Some((SPLIT_US + prefill.cost.delay_us(), self.choose_decode(now, &search)?))
+            Some((SPLIT_US + prefill.cost.delay_us(), placer.choose_decode(search)?))
         });
-        let aggregated = || may_aggregate.then(|| self.choose_aggregated(now, demand, true, policy, excluded).ok())?;
+        let aggregated = || may_aggregate.then(|| placer.choose_aggregated(demand, policy, excluded))?;
         let (prefill_us, pick) = split.or_else(|| Some((0, aggregated()?)))?;
-        (pick.engine.has_role(Role::Decode) && !pick.tier.is_full).then(|| Offer {
+        let is_open = pick.endpoint.openings(Admission::Normal) > 0;
+        (pick.engine.has_role(Role::Decode) && is_good(&pick)).then(|| Offer {
             delay_ms: (prefill_us + pick.cost.delay_us()) / 1_000,
-            token_ms: pick.endpoint.token_time.ms(),
-            is_degraded: pick.tier.is_degraded,
+            token_ms: pick.endpoint.load.token_time_ms,
+            is_fast: is_open && pick.verdict == Verdict::Usable && !pick.cost.has_penalty(),
             keeps_prompts: prefill_us > 0 || pick.engine.keeps_prompts(),
         })
     }

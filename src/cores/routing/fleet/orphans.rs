@@ -94,14 +94,15 @@ impl Fleet {
     /// Records which process was found at an engine's address. If it is a different one, the engine counts as dead
     /// until an agent reports it again.
     pub(crate) fn record_process(&mut self, now: Mono, id: EngineId, found: Incarnation) {
-        let Some(engine) = self.engine_mut(id) else { return };
+        let Some(engine) = self.engines.by_id_mut(id) else { return };
         let Some(agent) = engine.agent.as_mut() else { return };
         if engine.status.incarnation.is_continued_by(found) {
             agent.confirmed_at = now;
         } else if agent.orphan.is_some() {
             engine.abandon(now, REPLACED);
         } else {
-            (engine.status.state, engine.status.is_late) = (State::Dead, false);
+            (engine.status.state, engine.status.is_late, engine.status.accepts_connections) =
+                (State::Dead, false, false);
             engine.status.detail = format!("its agent has stopped reporting, and {REPLACED}");
         }
     }
@@ -124,12 +125,12 @@ impl Fleet {
 
     /// An orphan's contact details and expected process identity. `None` if it can no longer be verified.
     pub(crate) fn expected_process(&self, id: EngineId) -> Option<(Arc<Contact>, Incarnation)> {
-        let engine = self.engine(id).filter(|engine| engine.is_provable())?;
+        let engine = self.engines.by_id(id).filter(|engine| engine.is_provable())?;
         Some((engine.contact.clone(), engine.status.incarnation))
     }
 
     pub(crate) fn record_proof(&mut self, now: Mono, id: EngineId, proof: Proof) {
-        let Some(engine) = self.engine_mut(id).filter(|engine| engine.is_provable()) else { return };
+        let Some(engine) = self.engines.by_id_mut(id).filter(|engine| engine.is_provable()) else { return };
         match proof {
             Proof::Shown { incarnation, .. } if !engine.status.incarnation.is_continued_by(incarnation) => {
                 engine.abandon(now, REPLACED);
@@ -154,7 +155,8 @@ impl Fleet {
     /// no checks.
     pub(crate) fn trust_orphan(&mut self, name: &NodeName) {
         let now = self.now;
-        if let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)).filter(|it| it.is_awaited(now)) {
+        if let Some(engine) = self.id_of(name).and_then(|id| self.engines.by_id_mut(id)).filter(|it| it.is_awaited(now))
+        {
             engine.set_orphan_state(OrphanState::Proven { until: Mono(u64::MAX) });
         }
     }
@@ -162,7 +164,7 @@ impl Fleet {
     /// Abandons the engine if it is an orphan. No agent would report its recovery, so its first failure is final.
     pub(super) fn abandon_if_orphan(&mut self, id: EngineId) {
         let now = self.now;
-        if let Some(engine) = self.engine_mut(id).filter(|engine| engine.orphan().is_some()) {
+        if let Some(engine) = self.engines.by_id_mut(id).filter(|engine| engine.orphan().is_some()) {
             engine.abandon(now, "a request to the engine failed");
         }
     }
@@ -171,7 +173,7 @@ impl Fleet {
     /// requests.
     pub(super) fn expire_orphans(&mut self, now: Mono) {
         let mut excess = self.engines.iter().filter_map(Engine::orphan).count().saturating_sub(MAX_ORPHANS);
-        for engine in &mut self.engines {
+        for engine in self.engines.iter_mut() {
             match engine.orphan().map(|orphan| &orphan.standing) {
                 None => continue,
                 Some(&OrphanState::Proven { until }) if until <= now => {
@@ -216,7 +218,7 @@ impl Engine {
     pub(super) fn orphan_detail(&self) -> Option<String> {
         Some(match &self.orphan()?.standing {
             OrphanState::Proven { .. } => {
-                "its agent is gone; it is still the same process, and is used only as a last resort".to_owned()
+                "its agent is gone; it is still the same process, and is used only when the others are busy".to_owned()
             }
             OrphanState::Unproven { .. } => {
                 "its agent is gone, and nothing proves that it is the same process".to_owned()
@@ -231,7 +233,7 @@ impl Engine {
     }
 
     fn become_orphan(&mut self, now: Mono) {
-        let standing = if self.is_available() {
+        let standing = if self.is_serving() {
             OrphanState::Unproven { since: now }
         } else {
             let last = if self.is_up() { "draining" } else { self.status.state.as_str() };

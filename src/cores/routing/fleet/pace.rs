@@ -11,8 +11,6 @@ use crate::base::core::Mono;
 const DEFAULT_US: u64 = 100;
 const MAX_US: f64 = 1e6;
 const MAX_SAMPLES: usize = 16;
-/// The number of samples needed to estimate the best rate. An engine's first prompts are slow.
-const MIN_SAMPLES: usize = 3;
 /// Samples expire after this many milliseconds. A slow endpoint gets no requests, so it could not otherwise recover.
 const SAMPLE_EXPIRY_MS: u64 = 30_000;
 /// The minimum size of a sample, in tokens. The time of a smaller one is mostly the fixed cost of a request.
@@ -93,17 +91,5 @@ impl Pace {
         let mut long = self.fresh(now).filter(|it| it.tokens >= COMPARABLE_TOKENS).map(Sample::us_per_token);
         let (first, second) = (long.next()?, long.next()?);
         Some(long.next().unwrap_or(0.0).clamp(first.min(second), first.max(second)))
-    }
-
-    /// The milliseconds for this many tokens at the best recent rate; 0 with too few samples.
-    pub(super) fn min_ms(&self, now: Mono, tokens: u64) -> u64 {
-        if self.fresh(now).count() < MIN_SAMPLES {
-            return 0;
-        }
-        // Extrapolate to at most twice the largest sample. Every sample includes a fixed cost, so short prompts
-        // overestimate the time of far longer ones.
-        let max_tokens = self.fresh(now).map(|sample| sample.tokens.saturating_mul(2)).max().unwrap_or(0);
-        (tokens.min(max_tokens) as f64 * self.fresh(now).map(Sample::us_per_token).fold(f64::MAX, f64::min) / 1e3)
-            as u64
     }
 }

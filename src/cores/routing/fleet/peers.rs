@@ -7,7 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use super::demand_meter::Backlogs;
 use super::endpoint::Work;
-use super::{Endpoint, EndpointId, Fleet, RecentPrompts};
+use super::placement::RecentPrompts;
+use super::{Endpoint, EndpointId, Fleet};
 use crate::base::model::{NodeName, Role};
 use crate::cores::health::Handover;
 use crate::cores::routing::Blocks;
@@ -57,14 +58,14 @@ impl PeerUpdate {
 impl Fleet {
     /// The next update for a peer, and the number of prompts that it has missed. `cursor` starts as `None`.
     pub(crate) fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {
-        let RecentPrompts { prompts, dropped, .. } = &self.recent_prompts;
+        let RecentPrompts { prompts, dropped, .. } = &self.placement.recent_prompts;
         let total = dropped + prompts.len();
         let known = cursor.replace(total).unwrap_or(total);
         let new = prompts.iter().skip(known.saturating_sub(*dropped));
         let (sent, sent_ranks) = new.map(|(engine, rank, blocks)| ((engine.clone(), blocks.clone()), *rank)).unzip();
         let mut update =
             PeerUpdate { sent, sent_ranks, backlogs: self.demand.backlogs.clone(), ..PeerUpdate::default() };
-        for engine in &self.engines {
+        for engine in self.engines.iter() {
             let ranks = engine.endpoints.iter().map(Endpoint::own_work);
             let total = ranks.clone().fold(Work::default(), |total, work| total.plus(&work));
             if total != Work::default() {
@@ -78,20 +79,19 @@ impl Fleet {
     }
 
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
-        let now = self.now;
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         for (prefill, decode, sample) in update.transfers.iter().filter(|(.., sample)| sample.is_valid()) {
-            self.record_transfer(now, (prefill, decode), sample, Some(gateway));
+            self.record_transfer((prefill, decode), sample, Some(gateway));
         }
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
-            let Some(engine) = self.id_of(name).and_then(|id| self.engine_mut(id)) else { continue };
+            let Some(engine) = self.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.
             let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
             if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
                 endpoint.remember_prompt(blocks);
             }
         }
-        for engine in &mut self.engines {
+        for engine in self.engines.iter_mut() {
             // A peer that does not know the engine's agent yet still uses the configured name.
             let direct_name = engine.direct_name.as_ref().filter(|name| update.work.contains_key(*name));
             let (name, count) = (direct_name.unwrap_or(&engine.contact.name), engine.endpoints.len());
@@ -105,10 +105,7 @@ impl Fleet {
                     responses: share(total.responses),
                     cancelled: share(total.cancelled),
                 });
-                let before = endpoint.peer_tokens();
                 endpoint.set_peer_work(gateway, work);
-                let new_tokens = endpoint.peer_tokens().saturating_sub(before);
-                endpoint.token_time.add_prompt(now, new_tokens * endpoint.pace.own_us / 1_000);
             }
         }
     }
@@ -121,7 +118,9 @@ impl Fleet {
 
     /// Merges another gateway's [`prefixes`](Self::prefixes).
     pub(crate) fn inherit_prefixes(&mut self, engine: &NodeName, rank: u16, blocks: &[(u64, u64)]) {
-        if let Some(endpoint) = self.id_of(engine).and_then(|engine| self.endpoint_mut(EndpointId { engine, rank })) {
+        if let Some(endpoint) =
+            self.id_of(engine).and_then(|engine| self.engines.endpoint_mut(EndpointId { engine, rank }))
+        {
             endpoint.prefixes.merge_older(blocks, endpoint.kv_capacity());
         }
     }
@@ -130,8 +129,6 @@ impl Fleet {
     pub(crate) fn prompt_engines(&self) -> impl Iterator<Item = (&NodeName, u16)> {
         let engines =
             self.engines.iter().filter(|engine| engine.has_role(Role::Prefill) || engine.status.aggregated_only);
-        engines
-            .filter(|engine| engine.is_available())
-            .map(|engine| (&engine.contact.name, engine.endpoints.len() as u16))
+        engines.filter(|engine| engine.is_serving()).map(|engine| (&engine.contact.name, engine.endpoints.len() as u16))
     }
 }

@@ -11,7 +11,7 @@ use crate::engines::EngineStatus;
 impl Fleet {
     /// Drains the engines at these addresses. An engine that leaves the set gets requests again after its next status.
     pub(crate) fn set_unready_pods(&mut self, sockets: BTreeSet<SocketAddr>) {
-        for engine in &mut self.engines {
+        for engine in self.engines.iter_mut() {
             engine.status.draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
         }
         self.unready_pods = sockets;
@@ -23,7 +23,7 @@ impl Fleet {
 
     /// The last status of the engine that the gateway lists under this name, whoever has reported it.
     pub(crate) fn status_of_direct(&self, name: &NodeName) -> Option<&EngineStatus> {
-        Some(&self.engine(*self.by_direct_name.get(name)?)?.status)
+        Some(&self.engines.by_id(*self.by_direct_name.get(name)?)?.status)
     }
 
     /// Lets the engine at `socket` finish its requests, and keeps the next pod at that address from inheriting its

@@ -12,8 +12,6 @@ pub(super) struct Prompt {
     pub(super) id: u64,
     /// The prompt's uncached tokens.
     pub(super) tokens: u64,
-    /// The prompt counts against a decode engine's limit on long prompts.
-    pub(super) is_long: bool,
     /// The gateway will see when the prompt is computed. False for an aggregated request that is not streamed.
     pub(super) is_observed: bool,
     /// The use count of the prefix index before the prompt was added.
@@ -35,7 +33,6 @@ pub(super) struct Prompts {
     /// Each prompt, with the start time and total tokens against which its completion is timed.
     queue: VecDeque<(Prompt, Run)>,
     tokens: u64,
-    long: u32,
     /// The time at which the endpoint began the first prompt.
     since: Mono,
     /// Prompts up to this id are not used to measure prefill speed, because the queue was not served in order.
@@ -49,7 +46,6 @@ impl Prompts {
             self.since = now;
         }
         self.tokens += prompt.tokens;
-        self.long += u32::from(prompt.is_long);
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
     }
 
@@ -87,7 +83,6 @@ impl Prompts {
     fn take(&mut self, at: usize) -> Option<(Prompt, Run)> {
         let (prompt, run) = self.queue.remove(at)?;
         self.tokens -= prompt.tokens;
-        self.long -= u32::from(prompt.is_long);
         Some((prompt, run))
     }
 
@@ -115,10 +110,6 @@ impl Prompts {
 
     pub(super) fn tokens(&self) -> u64 {
         self.tokens
-    }
-
-    pub(super) fn long(&self) -> u32 {
-        self.long
     }
 
     pub(super) fn is_empty(&self) -> bool {

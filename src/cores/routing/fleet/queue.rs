@@ -1,261 +1,186 @@
-//! The requests that wait for capacity: one fair queue for each urgency.
+//! The requests that wait in the gateway, and the order in which freed capacity is offered to them.
 //!
-//! Clients take turns by tokens. Each has a counter of the tokens that it was served while others waited, and the
-//! client with the lowest is next, with its oldest request. A returning client starts level with the others, so it
-//! cannot save up turns. This is the virtual token counter of Sheng et al., "Fairness in Serving Large Language
-//! Models".
+//! Requests of one urgency that need the same engines share a *lane*. After anything that may have freed capacity, the
+//! head of each lane tries to start, the most urgent first. A head that fails blocks its lane until the next such event,
+//! so the work for an event does not grow with the queue.
+//!
+//! Within a lane, clients take turns by tokens: this is self-clocked fair queueing (Golestani, 1994). A request is due
+//! when its client's earlier ones and itself would have been served at a rate equal for all clients.
 
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::EngineId;
-use super::demand_meter::Backlog;
-use crate::base::core::Mono;
-use crate::cores::routing::{Demand, Route};
+use crate::cores::routing::Demand;
 
-/// The limit on waiting requests of one urgency. Each urgency has its own limit, so that batch work cannot crowd out
-/// others.
-const MAX_WAITING: usize = 8_192;
-/// A client with fewer queued requests than this may join a full queue, so that another's backlog cannot block it.
-const GUARANTEED_WAITING: usize = 8;
-/// The maximum number of clients with their own token counter. Further clients share [`SHARED_TURNS`] counters, because
-/// each check iterates over all clients.
-const MAX_CLIENTS: usize = 256;
-const SHARED_TURNS: u64 = 64;
-/// Only this many requests at the head of a queue poll for capacity, because each poll scans all endpoints.
-const MAX_POLLING: usize = 256;
-/// The time for which a queue counts as overloaded after a request timed out in it, in milliseconds.
-const OVERLOADED_MS: u64 = 3_000;
-/// The limit on output tokens charged to a request in advance. Clients set `max_tokens` far above the actual output.
+/// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
+const MAX_WAITING_KIB: u64 = 2 << 20;
+/// Each request counts for at least this many KiB, so that at most 32,768 wait.
+const MIN_REQUEST_KIB: u64 = 64;
+/// The limit on output tokens charged to a request. Clients set `max_tokens` far above the actual output.
 const MAX_CHARGED_OUTPUT: u64 = 1_024;
-/// A queue's rate of service is known after this many milliseconds, and this many requests.
-const MIN_BACKLOG: (u64, u64) = (5_000, 16);
-/// The service-rate window is halved when it reaches this many milliseconds.
-const RATE_WINDOW_MS: u64 = 20_000;
 
-/// The request properties that determine which engines can serve it.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct Kind {
-    pub(super) model: Option<Arc<str>>,
-    /// The route, if only some kinds of engine serve it.
-    pub(super) native_route: Option<Route>,
-    /// The shortest sufficient context length, if some engine with the model has too short a context.
-    pub(super) min_model_len: Option<u64>,
-    /// The only engine that can serve the request, if any.
-    pub(super) engine: Option<EngineId>,
-}
-
-/// A request's position in its queue. The request keeps it each time that it leaves to poll for capacity.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct Ticket {
-    urgency: u8,
-    kind: Kind,
-    client: u64,
-    number: u64,
-}
-
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct Waiter {
-    pub(in crate::cores::routing) tokens: u64,
-    pub(in crate::cores::routing) since: Mono,
-}
-
-/// Orders clients: by the tokens that they were served, and then by how long ago they joined or were last served.
+/// Identifies a lane. More urgent ones sort first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Turn {
+pub(crate) struct LaneId {
+    pub(crate) urgency: Reverse<u8>,
+    /// A hash of what the requests need.
+    pub(crate) needs: u64,
+}
+
+/// The time at which a request is due on its lane's clock, in tokens, and its number in the order of arrival.
+type Position = (u64, u64);
+
+/// A request's place in the queue.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Ticket {
+    pub(crate) lane: LaneId,
+    position: Position,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+struct Waiter {
+    request: u64,
+    client: u64,
+    kib: u64,
+    model: Option<Arc<str>>,
     tokens: u64,
-    since_ticket: u64,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-struct Queue {
-    /// The waiting requests, by kind, client and ticket number. No inner map is empty.
-    waiting: BTreeMap<Kind, BTreeMap<u64, BTreeMap<u64, Waiter>>>,
-    len: usize,
-    /// The counters of the clients that are waiting, or have been served more than `floor`.
-    turns: BTreeMap<u64, Turn>,
-    /// The counter of the most recently served client, before it was charged.
-    floor: u64,
-    /// The requests that were served since `served_since`.
+struct Client {
+    waiting: BTreeSet<Position>,
+    kib: u64,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Lane {
+    waiting: BTreeMap<Position, Waiter>,
+    clients: BTreeMap<u64, Client>,
+    /// The time at which the last served request was due.
+    clock: u64,
+    /// The sequence number of the last service. Lanes of one urgency take turns.
     served: u64,
-    served_since: Mono,
+    /// Its head has failed to start since capacity was last freed.
+    is_blocked: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Queue {
+    /// No lane is empty.
+    lanes: BTreeMap<LaneId, Lane>,
+    /// Each client's backlog in KiB. The last is shed first: the largest one of the least urgent class.
+    backlogs: BTreeSet<(Reverse<u8>, u64, LaneId, u64)>,
+    kib: u64,
+    /// The requests that have been shed, and do not know it yet.
+    shed: BTreeSet<u64>,
+    sequence: u64,
 }
 
 impl Queue {
-    fn turn(&self, client: u64, newest_ticket: u64) -> Turn {
-        let turn = self.turns.get(&client).copied().unwrap_or(Turn { tokens: 0, since_ticket: newest_ticket });
-        Turn { tokens: turn.tokens.max(self.floor), ..turn }
-    }
-
-    fn competing(
-        &self,
-        competes: impl Fn(&Kind) -> bool,
-    ) -> impl Iterator<Item = &BTreeMap<u64, BTreeMap<u64, Waiter>>> {
-        self.waiting.iter().filter(move |(kind, _)| competes(kind)).map(|(_, clients)| clients)
-    }
-
-    /// The requests in this queue that are served before `ticket`, exact up to `limit`. For clients with several
-    /// waiting requests, the order assumes that all requests have the same size.
-    fn ahead<'a>(
-        &'a self,
-        ticket: &'a Ticket,
-        competes: impl Fn(&Kind) -> bool + Copy + 'a,
-        limit: usize,
-    ) -> impl Iterator<Item = &'a Waiter> {
-        let own = self.competing(competes).filter_map(|clients| clients.get(&ticket.client));
-        let rounds = own.flat_map(|own| own.range(..ticket.number)).take(limit).count();
-        let own_turn = (self.turn(ticket.client, ticket.number), ticket.client);
-        self.competing(competes).flatten().flat_map(move |(&client, waiters)| {
-            let (below, count) = match client == ticket.client {
-                true => (ticket.number, usize::MAX),
-                false => (u64::MAX, rounds + usize::from((self.turn(client, 0), client) < own_turn)),
-            };
-            waiters.range(..below).take(count).map(|(_, waiter)| waiter)
-        })
-    }
-}
-
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct Queues {
-    by_urgency: BTreeMap<u8, Queue>,
-    overloaded_until: BTreeMap<(u8, Kind), Mono>,
-    tickets: u64,
-}
-
-impl Queues {
-    pub(super) fn ticket(&mut self, kind: Kind, client: u64, urgency: u8) -> Ticket {
-        self.tickets += 1;
-        let clients = self.by_urgency.get(&urgency).and_then(|queue| queue.waiting.get(&kind));
-        let is_crowded = clients.is_some_and(|clients| clients.len() >= MAX_CLIENTS && !clients.contains_key(&client));
-        Ticket { urgency, kind, client: if is_crowded { client % SHARED_TURNS } else { client }, number: self.tickets }
-    }
-
-    /// Whether the queue is too long to admit a new request.
-    pub(in crate::cores::routing) fn is_full(&self, ticket: &Ticket) -> bool {
-        self.by_urgency.get(&ticket.urgency).is_some_and(|queue| {
-            let own = queue.waiting.values().filter_map(|clients| clients.get(&ticket.client)).map(BTreeMap::len);
-            let spare = if own.sum::<usize>() < GUARANTEED_WAITING { MAX_CLIENTS * GUARANTEED_WAITING } else { 0 };
-            queue.len >= MAX_WAITING + spare
-        })
-    }
-
-    pub(in crate::cores::routing) fn enter(&mut self, now: Mono, ticket: &Ticket, waiter: Waiter) {
-        let queue = self.by_urgency.entry(ticket.urgency).or_insert(Queue { served_since: now, ..Queue::default() });
-        queue.turns.insert(ticket.client, queue.turn(ticket.client, ticket.number));
-        let own = queue.waiting.entry(ticket.kind.clone()).or_default().entry(ticket.client).or_default();
-        queue.len += usize::from(own.insert(ticket.number, waiter).is_none());
-    }
-
-    pub(in crate::cores::routing) fn leave(&mut self, ticket: &Ticket) {
-        let Some(queue) = self.by_urgency.get_mut(&ticket.urgency) else { return };
-        let Some(clients) = queue.waiting.get_mut(&ticket.kind) else { return };
-        let Some(own) = clients.get_mut(&ticket.client) else { return };
-        queue.len -= usize::from(own.remove(&ticket.number).is_some());
-        if own.is_empty() {
-            clients.remove(&ticket.client);
-        }
-        if clients.is_empty() {
-            queue.waiting.remove(&ticket.kind);
-        }
-    }
-
-    /// Charges a served request to its client, but only while others wait for the same model.
-    pub(in crate::cores::routing) fn charge(&mut self, ticket: &Ticket, demand: &Demand) {
-        let Some(queue) = self.by_urgency.get_mut(&ticket.urgency) else { return };
-        let mut kinds = queue.waiting.iter().filter(|(kind, _)| kind.model == ticket.kind.model);
-        let Some((_, clients)) = kinds.next() else { return };
-        let (others, is_leaving) = (clients.len() as u64, !clients.contains_key(&ticket.client));
+    /// Queues a request. One that `was_admitted` before, such as a retry, goes to the front.
+    pub(crate) fn enter(&mut self, id: LaneId, request: u64, demand: &Demand, was_admitted: bool) -> Ticket {
+        let (lane, client) = (self.lanes.entry(id).or_default(), demand.client);
+        let last = lane.clients.get(&client).and_then(|client| client.waiting.last()).map_or(0, |(due, _)| *due);
         let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));
-        queue.floor = queue.turn(ticket.client, ticket.number).tokens;
-        let tokens = queue.floor.saturating_add(demand.tokens + output);
-        queue.turns.insert(ticket.client, Turn { tokens, since_ticket: self.tickets });
-        if is_leaving {
-            // Raise the floor. Otherwise a stream of new clients, which all start at the floor, would starve those
-            // above it.
-            queue.floor = queue.floor.saturating_add((demand.tokens + output) / (others + 1));
+        self.sequence += 1;
+        let position = (if was_admitted { 0 } else { last.max(lane.clock) + demand.tokens + output }, self.sequence);
+        let kib = (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB);
+        lane.waiting
+            .insert(position, Waiter { request, client, kib, model: demand.model.clone(), tokens: demand.tokens });
+        self.change_client(id, client, |own| (own.kib, _) = (own.kib + kib, own.waiting.insert(position)));
+        while self.kib > MAX_WAITING_KIB
+            && let Some(&(.., lane, client)) = self.backlogs.last()
+            && let Some(&position) = self.lanes.get(&lane).and_then(|it| it.clients.get(&client)?.waiting.last())
+            && let Some(request) = self.remove(Ticket { lane, position })
+        {
+            self.shed.insert(request);
         }
-        queue.served += 1;
+        Ticket { lane: id, position }
     }
 
-    /// Drops empty queues, and the counters that no longer matter.
-    pub(super) fn expire(&mut self, now: Mono) {
-        self.overloaded_until.retain(|_, until| *until > now);
-        self.by_urgency.retain(|_, queue| queue.len > 0);
-        for Queue { waiting, turns, floor, served, served_since, .. } in self.by_urgency.values_mut() {
-            let has_space = turns.len() <= 2 * MAX_WAITING;
-            let waits = |client: &u64| waiting.values().any(|clients| clients.contains_key(client));
-            turns.retain(|client, turn| has_space && turn.tokens > *floor || waits(client));
-            if now.ms_since(*served_since) >= RATE_WINDOW_MS {
-                (*served, *served_since) = (*served / 2, served_since.plus_ms(now.ms_since(*served_since) / 2));
-            }
+    /// Removes a request that starts, ends or goes to another lane.
+    pub(crate) fn leave(&mut self, ticket: Ticket, request: u64, is_served: bool) {
+        if let Some(lane) = self.lanes.get_mut(&ticket.lane).filter(|_| is_served) {
+            self.sequence += 1;
+            (lane.clock, lane.served) = (lane.clock.max(ticket.position.0), self.sequence);
+        }
+        if self.remove(ticket).is_none() {
+            self.shed.remove(&request);
         }
     }
 
-    /// Marks the queue as overloaded after a request timed out in it, which shows that this is not a brief burst.
-    pub(in crate::cores::routing) fn record_timeout(&mut self, now: Mono, ticket: &Ticket) {
-        self.overloaded_until.insert((ticket.urgency, ticket.kind.clone()), now.plus_ms(OVERLOADED_MS));
+    fn remove(&mut self, Ticket { lane: id, position }: Ticket) -> Option<u64> {
+        let lane = self.lanes.get_mut(&id)?;
+        let was_head = lane.head() == Some(position);
+        let Waiter { request, client, kib, .. } = lane.waiting.remove(&position)?;
+        lane.is_blocked &= !was_head;
+        self.change_client(id, client, |own| (own.kib, _) = (own.kib - kib, own.waiting.remove(&position)));
+        Some(request)
     }
 
-    pub(in crate::cores::routing) fn is_overloaded(&self, now: Mono, ticket: &Ticket) -> bool {
-        self.overloaded_until.get(&(ticket.urgency, ticket.kind.clone())).is_some_and(|until| *until > now)
+    /// Changes one client's requests in a lane, and keeps the totals right.
+    fn change_client(&mut self, id: LaneId, client: u64, change: impl FnOnce(&mut Client)) {
+        let Some(lane) = self.lanes.get_mut(&id) else { return };
+        let mut own = lane.clients.remove(&client).unwrap_or_default();
+        self.backlogs.remove(&(id.urgency, own.kib, id, client));
+        self.kib -= own.kib;
+        change(&mut own);
+        self.kib += own.kib;
+        if own.kib > 0 {
+            self.backlogs.insert((id.urgency, own.kib, id, client));
+            lane.clients.insert(client, own);
+        } else if lane.waiting.is_empty() {
+            self.lanes.remove(&id);
+        }
     }
 
-    /// The expected wait at the queue's recent rate, in milliseconds; `None` until the backlog has lasted
-    /// `MIN_BACKLOG`.
-    pub(in crate::cores::routing) fn expected_wait_ms(&self, now: Mono, ticket: &Ticket) -> Option<u64> {
-        let queue = self.by_urgency.get(&ticket.urgency)?;
-        let elapsed_ms = now.ms_since(queue.served_since);
-        let is_known = elapsed_ms >= MIN_BACKLOG.0 && queue.served >= MIN_BACKLOG.1;
-        // More urgent requests are not counted: they have already lowered the rate.
-        let ahead = || queue.ahead(ticket, |kind| *kind == ticket.kind, usize::MAX).count() as u64;
-        is_known.then(|| ahead() * elapsed_ms / queue.served)
+    /// Whether the request has lost its place to keep the queue within its limit.
+    pub(crate) fn was_shed(&self, ticket: Ticket) -> bool {
+        self.lanes.get(&ticket.lane).is_none_or(|lane| !lane.waiting.contains_key(&ticket.position))
     }
 
-    /// Whether at least `count` requests of the same kind are ahead of `ticket`.
-    pub(in crate::cores::routing) fn is_behind(&self, ticket: &Ticket, count: usize) -> bool {
-        self.ahead(ticket, |kind| *kind == ticket.kind, count).count() == count
+    /// Records that a request has tried to start, and could not.
+    pub(crate) fn block(&mut self, ticket: Ticket) {
+        if let Some(lane) = self.lanes.get_mut(&ticket.lane) {
+            lane.is_blocked |= lane.head() == Some(ticket.position);
+        }
     }
 
-    /// Whether so many requests are ahead of `ticket` that it need not poll for capacity.
-    pub(in crate::cores::routing) fn is_far_back(&self, ticket: &Ticket) -> bool {
-        self.is_behind(ticket, MAX_POLLING + 1)
+    /// Records that capacity may have been freed.
+    pub(crate) fn unblock(&mut self) {
+        self.lanes.values_mut().for_each(|lane| lane.is_blocked = false);
     }
 
-    /// The waiting requests of each kind, with its model.
-    pub(super) fn backlogs(&self) -> impl Iterator<Item = (Option<&str>, Backlog)> {
-        self.by_urgency.values().flat_map(|queue| &queue.waiting).map(|(kind, clients)| {
-            let waiters = || clients.values().flat_map(BTreeMap::values);
-            let (requests, tokens) = (waiters().count() as u64, waiters().map(|waiter| waiter.tokens).sum());
-            (kind.model.as_deref(), Backlog { requests, tokens })
-        })
+    /// The request that is to try next.
+    pub(crate) fn next(&self) -> Option<u64> {
+        let open = self.lanes.iter().filter(|(_, lane)| !lane.is_blocked);
+        let head = || open.min_by_key(|(id, lane)| (id.urgency, lane.served))?.1.waiting.values().next();
+        self.shed.first().copied().or_else(|| Some(head()?.request))
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.len_from(0) == 0
+    /// Whether a request that needs the same engines is ahead of this one, and has yet to try.
+    pub(crate) fn is_behind(&self, own: LaneId, ticket: Option<Ticket>) -> bool {
+        let ahead = self.lanes.range(..=own).filter(|(id, lane)| id.needs == own.needs && !lane.is_blocked);
+        ahead
+            .into_iter()
+            .any(|(id, lane)| ticket.is_none_or(|it| it.lane == own && (*id, lane.head()) != (own, Some(it.position))))
     }
 
-    /// The waiting requests that are at least as urgent as `ticket`.
-    pub(super) fn contenders(&self, ticket: &Ticket) -> usize {
-        self.len_from(ticket.urgency)
+    /// The model and the prompt tokens of each waiting request.
+    pub(super) fn waiters(&self) -> impl Iterator<Item = (Option<&str>, u64)> {
+        self.lanes.values().flat_map(|lane| lane.waiting.values()).map(|it| (it.model.as_deref(), it.tokens))
     }
 
-    fn len_from(&self, urgency: u8) -> usize {
-        self.by_urgency.range(urgency..).map(|(_, queue)| queue.len).sum()
+    pub(crate) fn is_empty(&self) -> bool {
+        self.lanes.is_empty()
     }
+}
 
-    /// Up to `limit` of the requests that are served before `ticket`, of the kinds that compete for its engines.
-    pub(super) fn ahead<'a>(
-        &'a self,
-        ticket: &'a Ticket,
-        competes: impl Fn(&Kind) -> bool + Copy + 'a,
-        limit: usize,
-    ) -> impl Iterator<Item = &'a Waiter> {
-        let more_urgent = self.by_urgency.range(ticket.urgency..).filter(|(urgency, _)| **urgency > ticket.urgency);
-        let clients = more_urgent.flat_map(move |(_, queue)| queue.competing(competes)).flat_map(BTreeMap::values);
-        let own =
-            self.by_urgency.get(&ticket.urgency).into_iter().flat_map(move |it| it.ahead(ticket, competes, limit));
-        clients.flat_map(BTreeMap::values).chain(own).take(limit)
+impl Lane {
+    fn head(&self) -> Option<Position> {
+        self.waiting.keys().next().copied()
     }
 }

@@ -1,16 +1,22 @@
-//! The gateway's readiness check: whether it can route any request at all.
+//! Whether engines can serve now or soon: the gateway's readiness check, and the wait of a request that finds none.
 
-use super::{Engine, Fleet};
+use super::{Engine, Exclusions, Fleet};
+use crate::base::core::Mono;
 use crate::base::model::Role;
+use crate::cores::routing::Demand;
+use crate::engines::State;
 
 impl Fleet {
-    /// Whether some request would be routed, now or after waiting for capacity. `is_local_allowed` is `gateway.local`.
+    /// Whether some request would be routed, now or after waiting. `is_local_allowed` is `gateway.local`.
     ///
-    /// Engines that are full, ejected or late with their status count as able to serve. Otherwise all gateways would
-    /// fail their readiness checks at once under load, and the requests that end these conditions would stop coming.
+    /// Engines that are full, ejected, paused or asleep count as able to serve. Otherwise all gateways would fail their
+    /// readiness checks at once, and clients would lose what only has to wait. Other last resorts count for their
+    /// `stuck_after`, so that a balancer can fail over after that.
     pub(crate) fn can_serve(&self, is_local_allowed: bool) -> bool {
-        let is_serving = |engine: &&Engine| engine.is_available() || engine.is_only_late(self.now);
-        let serving = || self.engines.iter().filter(is_serving).filter(|engine| !engine.status.models.is_empty());
+        let is_recent =
+            |it: &Engine| it.down_since.is_none_or(|since| self.now.ms_since(since) < it.status.patience_ms());
+        let counts = |it: &&Engine| it.is_resting() || it.is_available() && is_recent(it);
+        let serving = || self.engines.iter().filter(counts).filter(|engine| !engine.status.models.is_empty());
         let can_aggregate = |engine: &Engine| {
             let model = engine.base_model();
             let is_pool = || self.engines.iter().all(|other| other.status.is_pooled || !other.has_model(model));
@@ -25,5 +31,19 @@ impl Fleet {
             })
         };
         serving().any(|engine| can_aggregate(engine) || engine.has_role(Role::Prefill) && has_partner(engine))
+    }
+
+    /// Whether an engine for the request is expected back: it is paused or asleep, or its identity is being checked.
+    pub(crate) fn expects_engine(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+        let mut engines = self.engines.iter().filter(|engine| !excluded.covers_engine(engine.id));
+        engines.any(|it| (it.is_resting() || it.is_awaited(self.now)) && it.serves(demand))
+    }
+
+    /// Asks for a poll of the engines that were down before a request arrived. Returns whether there are any.
+    pub(crate) fn request_polls(&mut self, arrived: Mono) -> bool {
+        let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
+        let has_any = self.engines.iter().filter(is_down).any(|it| it.poll_began.is_some_and(|at| at < arrived));
+        self.polls_wanted_at = if has_any { self.polls_wanted_at.max(arrived) } else { self.polls_wanted_at };
+        has_any
     }
 }

@@ -11,7 +11,7 @@ const MIN_RETRIES: u32 = 3;
 const REQUESTS_PER_RETRY: u32 = 10;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct RetryBudget {
+pub(crate) struct RetryBudget {
     /// A ring buffer with one entry for each second of the window.
     seconds: [Second; WINDOW_S],
 }
@@ -26,14 +26,21 @@ struct Second {
 
 impl RetryBudget {
     /// Counts a new request.
-    pub(in crate::cores::routing) fn deposit(&mut self, now: Mono) {
+    pub(crate) fn deposit(&mut self, now: Mono) {
         if let Some(second) = self.current(now) {
             second.requests = second.requests.saturating_add(1);
         }
     }
 
     /// Takes one retry from the budget, or returns the time at which to try again.
-    pub(in crate::cores::routing) fn withdraw(&mut self, now: Mono) -> Result<(), Mono> {
+    pub(crate) fn withdraw(&mut self, now: Mono) -> Result<(), Mono> {
+        self.check(now)?;
+        self.current(now).into_iter().for_each(|second| second.retries += 1);
+        Ok(())
+    }
+
+    /// Like [`withdraw`](Self::withdraw), without taking the retry.
+    pub(crate) fn check(&self, now: Mono) -> Result<(), Mono> {
         let number = second_number(now);
         let window = || self.seconds.iter().filter(|second| second.number + WINDOW_S as u64 > number);
         let (requests, retries) = window().fold((0_u32, 0_u32), |(requests, retries), second| {
@@ -42,9 +49,6 @@ impl RetryBudget {
         if retries >= (requests / REQUESTS_PER_RETRY).max(MIN_RETRIES) {
             let oldest = window().filter(|second| second.retries > 0).map(|second| second.number).min();
             return Err(Mono((oldest.unwrap_or(number) + WINDOW_S as u64 - 1).saturating_mul(1_000_000_000)));
-        }
-        if let Some(second) = self.current(now) {
-            second.retries += 1;
         }
         Ok(())
     }

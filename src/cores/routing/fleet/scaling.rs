@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::demand_meter::{Backlog, Backlogs};
-use super::{Endpoint, EndpointId, Engine, EngineRole, Fleet};
+use super::{Admission, Endpoint, EndpointId, Engine, EngineRole, Fleet};
 use crate::base::core::Mono;
 use crate::engines::State;
 
@@ -28,7 +28,7 @@ impl Fleet {
 
     /// Counts a request that was rejected on arrival as demand, unless its model is unknown.
     #[cold]
-    pub(in crate::cores::routing) fn record_rejection(&mut self, now: Mono, model: Option<&str>) {
+    pub(crate) fn record_rejection(&mut self, now: Mono, model: Option<&str>) {
         let expected = model.filter(|model| self.catalog.expects(model));
         if let Some(model) = self.base_model_of(model).or(expected).map(str::to_owned) {
             self.demand.rejected.insert(model, now);
@@ -36,9 +36,9 @@ impl Fleet {
     }
 
     /// Samples the demand. Call this a few times a second, at times that do not depend on requests.
-    pub(in crate::cores::routing) fn sample_demand(&mut self, now: Mono) {
+    pub(crate) fn sample_demand(&mut self, now: Mono) {
         // Expire prompts again here: the last upkeep may be 250 ms old, and a short prompt takes far less than that.
-        for Endpoint { prompts, pace, .. } in self.engines.iter_mut().flat_map(|engine| &mut engine.endpoints) {
+        for Endpoint { prompts, pace, .. } in self.engines.endpoints_mut() {
             prompts.expire(now, pace.own_us);
         }
         self.demand.rejected.retain(|_, at| now.ms_since(*at) < REJECTED_MS);
@@ -69,9 +69,19 @@ impl Fleet {
         self.engines.iter().filter(|engine| engine.has_model(model)).find_map(Engine::base_model)
     }
 
+    /// The requests in the queue for each model. Names that no engine lists are left out, as clients can send any number.
+    pub(super) fn backlogs(&self) -> BTreeMap<Option<&str>, Backlog> {
+        let mut backlogs = BTreeMap::<_, Backlog>::new();
+        self.queue
+            .waiters()
+            .for_each(|(model, tokens)| backlogs.entry(model).or_default().add(Backlog { requests: 1, tokens }));
+        backlogs.retain(|model, _| model.is_none_or(|model| self.has_model(model) || self.catalog.expects(model)));
+        backlogs
+    }
+
     fn own_backlogs(&self) -> Backlogs {
         let mut backlogs: Backlogs = self.demand.rejected.keys().map(|it| (it.clone(), Backlog::default())).collect();
-        for (model, backlog) in self.queues.backlogs() {
+        for (model, backlog) in self.backlogs() {
             if let Some(model) = self.base_model_of(model).or(model) {
                 backlogs.entry(model.to_owned()).or_default().add(backlog);
             }
@@ -173,7 +183,7 @@ impl Deployment<'_> {
     fn lacks(&self, role: EngineRole) -> bool {
         let is_split = role != EngineRole::Both;
         let is_needed = self.engines.iter().any(|engine| (engine.role() != EngineRole::Both) == is_split);
-        (is_needed || self.engines.is_empty()) && !self.with_role(role).any(Engine::is_available)
+        (is_needed || self.engines.is_empty()) && !self.with_role(role).any(Engine::is_serving)
     }
 
     /// The share of the decode engines' requests that are only waiting for their prefill to finish. This happens with
@@ -190,9 +200,10 @@ impl Deployment<'_> {
 
     /// The role whose capacity the gateways' queues wait for.
     fn awaited_role(&self, now: Mono, held: f64) -> EngineRole {
-        let available = |role| self.with_role(role).filter(|engine| engine.is_available());
+        let available = |role| self.with_role(role).filter(|engine| engine.is_serving());
         let mut prefills = available(EngineRole::Prefill).flat_map(|engine| &engine.endpoints).peekable();
-        if prefills.peek().is_some() && (held > 0.5 || prefills.all(|rank| rank.is_backing_off(now))) {
+        let is_full = |rank: &Endpoint| !rank.has_slot(now) || rank.openings(Admission::Normal) == 0;
+        if prefills.peek().is_some() && (held > 0.5 || prefills.all(is_full)) {
             EngineRole::Prefill
         } else if available(EngineRole::Decode).next().is_some() || self.with_role(EngineRole::Both).next().is_none() {
             EngineRole::Decode
@@ -216,9 +227,8 @@ impl Endpoint {
         if requests == 0.0 {
             return 0.0;
         }
-        let kv_used = ratio(load.kv_tokens.saturating_sub(load.kv_tokens_free) as f64, load.kv_tokens as f64);
         let with_waiting = ratio(f64::from(load.requests()) * (1.0 - held), f64::from(load.running)).max(1.0);
-        ratio(requests * (1.0 - held), sessions).max(kv_used * with_waiting)
+        ratio(requests * (1.0 - held), sessions).max(load.kv_use() * with_waiting)
     }
 }
 

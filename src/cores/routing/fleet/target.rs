@@ -10,7 +10,7 @@ use crate::engines::connector::Rank;
 use crate::engines::{Credentials, EngineKind, Pairing, Priority};
 
 /// Identifies an engine within one router. Unlike its name, it stays the same when its watcher changes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EngineId(pub(super) u32);
 
 /// One rank of one engine: the unit of routing.
@@ -44,10 +44,16 @@ pub struct Contact {
 
 /// The leg that an endpoint is chosen for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(crate) enum Purpose {
     Prefill,
     Decode { prefill: EngineId },
     Aggregated,
+}
+
+impl Purpose {
+    pub(super) fn source(self) -> Option<EngineId> {
+        if let Self::Decode { prefill } = self { Some(prefill) } else { None }
+    }
 }
 
 /// An endpoint that was chosen for a leg.
@@ -59,6 +65,8 @@ pub struct Target {
     pub rank: Option<Rank>,
     /// The engine's contact details at the time of the choice.
     pub engine: Arc<Contact>,
+    /// The engine is down or ejected, and was chosen because no other is left.
+    pub(crate) is_failing: bool,
     /// The prompt tokens that the endpoint has to compute or fetch.
     pub(crate) uncached_tokens: u64,
     /// The sequence number of the routing choice that selected this endpoint.

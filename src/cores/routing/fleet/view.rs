@@ -1,11 +1,11 @@
 //! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::breaker::Key;
-use super::{Engine, EngineRole, Fleet};
+use super::{Contact, EndpointId, Engine, EngineId, EngineRole, Fleet, Problem, Verdict};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::State;
@@ -99,7 +99,7 @@ impl Fleet {
     pub(crate) fn waiting_by_model(&self) -> BTreeMap<String, u64> {
         let listed = self.engines.iter().filter(|engine| engine.is_listed()).filter_map(Engine::base_model);
         let mut counts = BTreeMap::from_iter(listed.map(|model| (model.to_owned(), 0)));
-        for (model, backlog) in self.queues.backlogs().filter_map(|(model, backlog)| Some((model?, backlog))) {
+        for (model, backlog) in self.backlogs().into_iter().filter_map(|(model, backlog)| Some((model?, backlog))) {
             *counts.entry(model.to_owned()).or_default() += backlog.requests;
         }
         counts
@@ -107,8 +107,32 @@ impl Fleet {
 
     /// The names of the prefill and the decode engine of each pair whose circuit breaker is open.
     pub(crate) fn ejected_pairs(&self, now: Mono) -> impl Iterator<Item = (&NodeName, &NodeName)> {
-        let name = |id| Some(&self.engine(id)?.contact.name);
-        self.breakers.open_pairs(now).filter_map(move |(prefill, decode)| name(prefill).zip(name(decode)))
+        self.health.ejected_pairs(now).filter_map(|pair| self.names(pair))
+    }
+
+    /// The names of the prefill and the decode engine of each slow pair.
+    pub(crate) fn slow_pairs(&self) -> impl Iterator<Item = (&NodeName, &NodeName)> {
+        self.health.paths.slow_pairs().filter_map(|pair| self.names(*pair))
+    }
+
+    fn names(&self, (prefill, decode): (EngineId, EngineId)) -> Option<(&NodeName, &NodeName)> {
+        Some((&self.engines.by_id(prefill)?.contact.name, &self.engines.by_id(decode)?.contact.name))
+    }
+
+    /// The ranks that need a trial request, each with a model to ask for: those that accept aggregated requests and are
+    /// either silent, or slow and idle.
+    pub(crate) fn ranks_to_try(&self) -> Vec<(EndpointId, Arc<Contact>, Option<u32>, String)> {
+        let mut found = Vec::new();
+        for engine in self.engines.iter().filter(|engine| engine.is_serving() && engine.status.serves_aggregated()) {
+            let Some(model) = engine.status.models.first() else { continue };
+            for (id, rank) in engine.ranks() {
+                if rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0 {
+                    let rank = (engine.endpoints.len() > 1).then_some(id.rank.into());
+                    found.push((id, engine.contact.clone(), rank, model.id.clone()));
+                }
+            }
+        }
+        found
     }
 
     /// The decode members of the mesh that have reported no engine.
@@ -118,7 +142,7 @@ impl Fleet {
 
     /// The number of sessions and responses evicted for lack of space since startup.
     pub(crate) fn forgotten_sessions(&self) -> u64 {
-        self.affinity.dropped()
+        self.placement.affinity.dropped()
     }
 
     /// The number of models evicted for lack of space since startup.
@@ -128,19 +152,20 @@ impl Fleet {
 
     /// The number of failures that poison request detection dropped for lack of space since startup.
     pub(crate) fn forgotten_crashes(&self) -> u64 {
-        self.poison.dropped()
+        self.health.poison.dropped()
     }
 
     fn view(&self, now: Mono, engine: &Engine) -> EngineView {
         let status = &engine.status;
         let state = if engine.is_watched() || engine.is_up() { status.state } else { State::Unknown };
         let detail = engine.orphan_detail().unwrap_or_else(|| status.detail.clone());
+        let ejected = Verdict::LastResort(Problem::Ejected);
         let ranks = engine.ranks().map(|(id, rank)| RankView {
             rank: rank.global_rank.unwrap_or(0),
             state: if state == State::Up { rank.state } else { state },
             ejected: rank.silence.is_silent()
-                || [Key::Engine(engine.id), Key::Rank(id)].into_iter().any(|key| self.breakers.is_open(now, key)),
-            slow: rank.slowdown.filter(|_| rank.is_slow),
+                || [self.health.of_engine(now, engine), self.health.of_rank(now, (id, rank))].contains(&ejected),
+            slow: rank.speed.if_slow().map(|_| rank.speed.slowdown()),
             nic_fault: status.nic_fault(id.rank).map(|fault| fault.text.clone()),
             requests: rank.requests().max(rank.prefills),
             waiting: rank.load.waiting,

@@ -23,16 +23,16 @@ const NO_IDS: &str = "the engine returned no token ids";
 
 /// What a client has asked to see in its stream.
 #[derive(Clone, Debug)]
-pub(in crate::cores::routing) struct StreamOptions {
-    pub(in crate::cores::routing) route: Route,
-    pub(in crate::cores::routing) wants_token_ids: bool,
-    pub(in crate::cores::routing) wants_logprobs: bool,
-    pub(in crate::cores::routing) wants_usage: bool,
-    pub(in crate::cores::routing) has_tools: bool,
-    pub(in crate::cores::routing) stops: Vec<String>,
+pub(crate) struct StreamOptions {
+    pub(crate) route: Route,
+    pub(crate) wants_token_ids: bool,
+    pub(crate) wants_logprobs: bool,
+    pub(crate) wants_usage: bool,
+    pub(crate) has_tools: bool,
+    pub(crate) stops: Vec<String>,
     /// The characters that the engine holds back in case they begin a stop string.
-    pub(in crate::cores::routing) lag_chars: usize,
-    pub(in crate::cores::routing) releases_partial_tokens: bool,
+    pub(crate) lag_chars: usize,
+    pub(crate) releases_partial_tokens: bool,
 }
 
 impl StreamOptions {
@@ -44,8 +44,8 @@ impl StreamOptions {
 /// The reason why the rest of a stream is not passed on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// The engine has aborted the request.
-    Aborted,
+    /// The engine has aborted the request. Holds the events from the one that says so.
+    Aborted(Bytes),
     /// The engine has sent an error event, with this JSON.
     Error(Bytes),
     /// An event is too large to be held until it is complete.
@@ -81,7 +81,7 @@ pub struct Transcript {
 
 impl Transcript {
     /// The transcript of a stream that has not begun.
-    pub(in crate::cores::routing) fn new(options: StreamOptions) -> Self {
+    pub(crate) fn new(options: StreamOptions) -> Self {
         Self {
             options,
             partial: Vec::new(),
@@ -122,8 +122,9 @@ impl Transcript {
         let (mut start, mut is_dropped) = (0, false);
         for end in memchr::memchr_iter(b'\n', events) {
             let line = events.get(std::mem::replace(&mut start, end + 1)..=end).unwrap_or_default();
+            let rest = events.get(start - line.len()..).unwrap_or_default();
             match line.strip_prefix(b"data:") {
-                Some(data) => is_dropped = !self.relay_data(line, data.trim_ascii(), out)?,
+                Some(data) => is_dropped = !self.relay_data((line, rest), data.trim_ascii(), out)?,
                 // The blank line that ends a dropped event.
                 None if std::mem::take(&mut is_dropped) => {}
                 None => out.extend_from_slice(line),
@@ -132,8 +133,19 @@ impl Transcript {
         Ok(())
     }
 
-    /// Returns whether the event is passed on.
-    fn relay_data(&mut self, line: &[u8], data: &[u8], out: &mut Vec<u8>) -> Result<bool, Interruption> {
+    /// Passes on the events of [`Interruption::Aborted`], after the stream was not resumed.
+    pub(crate) fn relay_abort(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
+        self.give_up("the engine has aborted it");
+        self.relay_events(events, out)
+    }
+
+    /// Returns whether the event is passed on. `rest` has its line and the events after it.
+    fn relay_data(
+        &mut self,
+        (line, rest): (&[u8], &[u8]),
+        data: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Result<bool, Interruption> {
         let Ok(event) = serde_json::from_slice::<Event<'_>>(data) else {
             if self.splice.is_some() {
                 return Err(Interruption::Mismatch(Mismatch::Prompt));
@@ -146,8 +158,8 @@ impl Transcript {
         if event.error.is_some() {
             return Err(Interruption::Error(Bytes::copy_from_slice(data)));
         }
-        if event.finish_reason() == Some("\"abort\"") {
-            return Err(Interruption::Aborted);
+        if event.finish_reason() == Some("\"abort\"") && self.obstacle.is_none() {
+            return Err(Interruption::Aborted(Bytes::copy_from_slice(rest)));
         }
         let mut edits = Edits::new(line);
         self.record(&event, &mut edits).map_err(Interruption::Mismatch)?;

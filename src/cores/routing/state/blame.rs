@@ -37,8 +37,8 @@ impl RequestState {
     pub(super) fn suspect(&mut self, now: Mono, fleet: &mut Fleet, leg: FailedLeg<'_>, failure: &Failure) {
         let (target, source) = (leg.target(), leg.source());
         self.suspicions.push(Suspicion {
-            signature: failure.signature.filter(|_| !fleet.is_known_broken(target, source)),
-            charges: fleet.charge(now, target, source, failure.cause),
+            signature: failure.signature.filter(|_| !fleet.health.is_known_broken(target, source)),
+            charges: fleet.health.charge(now, target, source, failure.cause),
             engine: target.endpoint.engine,
             source: source.map(|prefill| prefill.endpoint.engine),
         });
@@ -46,7 +46,7 @@ impl RequestState {
 
     /// An earlier failure with the same signature on another engine, if any.
     pub(super) fn repeats_error(&self, fleet: &Fleet, leg: FailedLeg<'_>, failure: &Failure) -> Option<Suspicion> {
-        let signature = failure.signature.filter(|_| !fleet.is_known_broken(leg.target(), leg.source()))?;
+        let signature = failure.signature.filter(|_| !fleet.health.is_known_broken(leg.target(), leg.source()))?;
         let is_alike = |it: &&Suspicion| it.signature == Some(signature) && it.engine != leg.target().endpoint.engine;
         self.suspicions.iter().find(is_alike).cloned()
     }
@@ -58,12 +58,15 @@ impl RequestState {
 
     pub(super) fn confirm_suspicions(&mut self, fleet: &mut Fleet) {
         for suspicion in std::mem::take(&mut self.suspicions) {
-            fleet.confirm(&suspicion.charges, suspicion.engine, suspicion.signature.is_some());
+            fleet.confirm(&suspicion.charges, suspicion.engine);
+            if suspicion.signature.is_some() {
+                fleet.faulty_requests_until = Mono(0);
+            }
         }
     }
 
     pub(super) fn withdraw_suspicions(&mut self, fleet: &mut Fleet) {
-        self.suspicions.drain(..).for_each(|suspicion| fleet.withdraw(&suspicion.charges));
+        self.suspicions.drain(..).for_each(|suspicion| fleet.health.withdraw(fleet.now, &suspicion.charges));
     }
 
     /// Records that the request was running on an engine that may have crashed, for poison request detection.
@@ -73,11 +76,11 @@ impl RequestState {
         }
         let (fingerprint, until) = (self.demand.fingerprint, now.plus_ms(self.rules.poison_ttl_ms));
         let is_certain = match cause {
-            Cause::Lost => fleet.has_hung(now, leg.target()),
+            Cause::Lost => fleet.engines.has_hung(now, leg.target()),
             _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
         };
-        fleet.record_crash(now, (fingerprint, until), (leg.target(), is_certain), leg.partner());
-        if leg.partner().is_some() && cause != Cause::ServerError {
+        fleet.record_crash((fingerprint, until), (leg.target(), is_certain), leg.partner());
+        if leg.partner().is_some() && cause != Cause::ServerError && fleet.engines.can_split(&self.demand) {
             self.not_before = now.plus_ms(NEXT_POLL_MS);
         }
     }
@@ -88,7 +91,7 @@ impl RequestState {
         if self.history.is_continuation() && self.failures == 0 {
             return None;
         }
-        let seconds = fleet.poison.refused_until(self.demand.fingerprint)?.ms_since(now).div_ceil(1_000);
+        let seconds = fleet.health.poison.refused_until(self.demand.fingerprint)?.ms_since(now).div_ceil(1_000);
         let message = format!(
             "two engines failed while serving this request, so it may have crashed them; identical requests are \
              rejected for {seconds} s (gateway.poison_ttl)"
@@ -102,17 +105,19 @@ impl RequestState {
     }
 
     /// Records that the response has failed after it began.
-    pub(in crate::cores::routing) fn mark_broken(&mut self, now: Mono, fleet: &mut Fleet, cause: Cause) {
+    pub(crate) fn mark_broken(&mut self, now: Mono, fleet: &mut Fleet, cause: Cause) {
         (self.outcome, self.history.broken_by) = (Outcome::Broken, Some(cause));
-        if let Some(target) = self.responder().cloned() {
-            self.suspect_crash(now, fleet, FailedLeg::Aggregated(&target), cause);
+        match self.responder().cloned() {
+            Some(target) if cause == Cause::Aborted => self.mark_aborted(fleet, &target),
+            Some(target) => self.suspect_crash(now, fleet, FailedLeg::Aggregated(&target), cause),
+            None => {}
         }
     }
 
     /// Finishes a request whose client is still connected. A served request is cleared of suspected crashes.
-    pub(in crate::cores::routing) fn complete(&self, fleet: &mut Fleet) {
+    pub(crate) fn complete(&self, fleet: &mut Fleet) {
         if self.outcome == Outcome::Responding {
-            fleet.poison.clear(self.demand.fingerprint);
+            fleet.health.poison.clear(self.demand.fingerprint);
         } else if self.is_model_missing && self.outcome == Outcome::Pending {
             fleet.catalog.forget_adapter(&self.demand);
         }

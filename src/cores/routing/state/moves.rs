@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Outcome, RequestState};
 use crate::base::core::Mono;
+use crate::cores::routing::cost::EXPECTED_TOKENS;
 use crate::cores::routing::demand::hash_of;
-use crate::cores::routing::fleet::{Claim, Offer, Trouble};
+use crate::cores::routing::fleet::{Admission, Claim, Offer, Trouble};
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, ResumeMode, Target};
 
 /// A request that was on this many engines as they failed may be the cause.
@@ -16,8 +17,6 @@ const MAX_ENGINE_FAILURES: u8 = 2;
 const MAX_MOVES: u8 = 8;
 /// A request that is slow on this many endpoints is slow by itself.
 const MAX_MOVES_FOR_SPEED: u8 = 2;
-/// A stream is expected to have as many tokens ahead as behind it, and at least this many, within the client's limit.
-const MIN_EXPECTED_TOKENS: u64 = 256;
 /// A move for speed must save this many times its delay, and at least `MIN_GAIN_MS`.
 const GAIN_FACTOR: f64 = 2.0;
 const MIN_GAIN_MS: f64 = 300.0;
@@ -81,7 +80,7 @@ pub struct Move {
 pub enum Verdict {
     /// The stream stays where it is.
     Stay,
-    /// It is to move, but other moves come first, or the engine for it is late with its status. Ask again soon.
+    /// It is to move, but other moves come first, or an engine for it is expected back. Ask again soon.
     Wait,
     /// Continue it now. End the request afterwards, or report that the move was abandoned.
     Move(Move),
@@ -99,7 +98,7 @@ impl Verdict {
 pub(super) struct MoveHistory {
     moves: u8,
     engine_failures: u8,
-    /// This request continues a stream that still flows, so it does not wait for capacity.
+    /// This request is a copy, or continues a stream that still flows, so it does not wait for capacity.
     pub(super) is_optional: bool,
     /// The cause with which this request's stream broke.
     pub(super) broken_by: Option<Cause>,
@@ -111,6 +110,10 @@ pub(super) struct MoveHistory {
 }
 
 impl MoveHistory {
+    pub(super) fn of_copy() -> Self {
+        Self { is_optional: true, ..Self::default() }
+    }
+
     pub(super) fn is_continuation(&self) -> bool {
         self.moves > 0
     }
@@ -118,14 +121,14 @@ impl MoveHistory {
     /// The engines that have failed this stream, if it leaves its present one for `cause`. An engine that aborts a
     /// request, or cannot continue it, has not failed.
     fn engine_failures(&self, cause: MoveCause) -> u8 {
-        let is_harmless = matches!(self.broken_by, Some(Cause::Lost | Cause::Unsupported));
+        let is_harmless = matches!(self.broken_by, Some(Cause::Lost | Cause::Aborted | Cause::Unsupported));
         self.engine_failures + u8::from(cause == MoveCause::Failure && !is_harmless)
     }
 }
 
 impl RequestState {
     /// Whether a review could have another result than [`Verdict::Stay`]. Cheap enough to ask often.
-    pub(in crate::cores::routing) fn needs_review(&self, fleet: &Fleet, silent_ms: u64) -> bool {
+    pub(crate) fn needs_review(&self, fleet: &Fleet, silent_ms: u64) -> bool {
         let is_allowed = |trouble| match self.rules.resume {
             ResumeMode::Off => false,
             ResumeMode::Failures => matches!(trouble, Trouble::Down(_) | Trouble::Unwatched | Trouble::Evacuated),
@@ -136,26 +139,27 @@ impl RequestState {
     }
 
     /// Decides whether the stream of the request with this number moves now.
-    pub(in crate::cores::routing) fn review(
-        &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
-        number: u64,
-        progress: Progress,
-    ) -> Verdict {
+    pub(crate) fn review(&mut self, now: Mono, fleet: &mut Fleet, number: u64, progress: Progress) -> Verdict {
         self.release_claim(fleet);
         let is_broken = self.outcome == Outcome::Broken;
         let refuse = |why| if is_broken { Verdict::Refuse(why) } else { Verdict::Stay };
         let demand =
             Demand { tokens: progress.tokens, max_output_tokens: progress.remaining_tokens, ..self.demand.clone() };
         let excluded = self.excluded_for_move(fleet);
+        match self.may_retry_abort(fleet, &demand, &excluded) {
+            Some(true) => {}
+            Some(false) => return refuse("no other engine is running"),
+            None => return Verdict::Wait,
+        }
         let Some((prefill_ms, allowance)) = fleet.move_allowance(now, &demand, &excluded) else {
-            let may_recover = is_broken && fleet.has_late_engine(now, &demand, &excluded);
+            let may_recover = is_broken
+                && progress.silent_ms < self.rules.recovery_wait_ms()
+                && fleet.expects_engine(&demand, &excluded);
             return if may_recover { Verdict::Wait } else { refuse(Verdict::NO_ENGINE) };
         };
         let granted = match is_broken {
             true => Move { cause: MoveCause::Failure, why: String::new(), delay_ms: prefill_ms, needs_warm_up: false },
-            false => match self.weigh(now, fleet, (&demand, &excluded), progress) {
+            false => match self.weigh(fleet, (&demand, &excluded), progress) {
                 Some(granted) => granted,
                 None => return Verdict::Stay,
             },
@@ -177,20 +181,14 @@ impl RequestState {
     }
 
     /// The move of a stream that has not broken, if it is worthwhile.
-    fn weigh(
-        &self,
-        now: Mono,
-        fleet: &Fleet,
-        (demand, excluded): (&Demand, &Exclusions),
-        progress: Progress,
-    ) -> Option<Move> {
+    fn weigh(&self, fleet: &Fleet, (demand, excluded): (&Demand, &Exclusions), progress: Progress) -> Option<Move> {
         let origin = self.responder().filter(|_| self.needs_review(fleet, progress.silent_ms))?;
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
-        let Offer { delay_ms, token_ms, is_degraded, keeps_prompts } =
-            fleet.offer(now, demand, may_aggregate, excluded)?;
-        let expected = progress.output_tokens.max(MIN_EXPECTED_TOKENS);
+        let Offer { delay_ms, token_ms, is_fast, keeps_prompts } = fleet.offer(demand, may_aggregate, excluded)?;
+        // A stream is expected to have as many tokens ahead as behind it.
+        let expected = progress.output_tokens.max(EXPECTED_TOKENS);
         let ahead = progress.remaining_tokens.map_or(expected, |remaining| remaining.min(expected)) as f64;
-        let pays = |gain_ms: f64, least_ms: f64| !is_degraded && gain_ms >= least_ms.max(GAIN_FACTOR * delay_ms as f64);
+        let pays = |gain_ms: f64, least_ms: f64| is_fast && gain_ms >= least_ms.max(GAIN_FACTOR * delay_ms as f64);
         let (cause, why) = match fleet.trouble(origin, progress.silent_ms)? {
             Trouble::Down(state) => (MoveCause::Failure, format!("{origin} is {}", state.as_str())),
             Trouble::Unwatched => (MoveCause::Failure, format!("{origin} is silent, and has lost its agent")),
@@ -223,12 +221,12 @@ impl RequestState {
             excluded.add(origin, !matches!(self.history.broken_by, Some(Cause::Disconnected | Cause::Unsupported)));
             fleet.exclude_unlike(&self.demand, origin, &mut excluded);
         }
-        excluded.is_retry = true;
+        (excluded.is_retry, excluded.admission) = (true, Admission::Granted);
         excluded
     }
 
     /// The state of a request that continues this one's stream. `None` unless a move was granted.
-    pub(in crate::cores::routing) fn continuation(&self, fleet: &Fleet, name: String, demand: Demand) -> Option<Self> {
+    pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: Demand) -> Option<Self> {
         let (cause, excluded) = (self.history.granted?, self.excluded_for_move(fleet));
         let history = MoveHistory {
             moves: self.history.moves + 1,
@@ -236,20 +234,17 @@ impl RequestState {
             is_optional: self.outcome != Outcome::Broken,
             ..MoveHistory::default()
         };
-        // The stream was admitted and charged once. It keeps its place in the queue, and is not shed.
         Some(Self {
             failed_prefill: excluded.clone(),
             failed_decode: excluded,
-            ticket: self.ticket.clone(),
-            has_queued: true,
-            is_charged: true,
+            was_admitted: true,
             history,
             ..Self::new(demand, self.rules, name, self.class, None)
         })
     }
 
     /// Records that the stream stays after a granted move.
-    pub(in crate::cores::routing) fn abandon_move(&mut self, now: Mono, fleet: &mut Fleet) {
+    pub(crate) fn abandon_move(&mut self, now: Mono, fleet: &mut Fleet) {
         self.release_claim(fleet);
         let history = &mut self.history;
         history.not_before = now.plus_ms(BACKOFF_MS << history.abandoned);
@@ -263,7 +258,7 @@ impl RequestState {
     }
 
     /// The request's demand, and the endpoint that generates its stream.
-    pub(in crate::cores::routing) fn stream(&self) -> Option<(&Demand, &Target)> {
+    pub(crate) fn stream(&self) -> Option<(&Demand, &Target)> {
         Some((&self.demand, self.responder()?))
     }
 }

@@ -51,12 +51,12 @@ impl RequestState {
             let message = format!("the request failed, and no other pair of engines is left to retry on: {last}");
             return self.reject(RejectReason::EnginesFailed, message);
         }
-        let obstacle = match fleet.needs_pair(&self.demand) {
+        let obstacle = match fleet.engines.needs_pair(&self.demand) {
             true => "no engine that serves aggregated requests is up",
             false => "gateway.local is false",
         };
         let problem = match reason {
-            NotSplit::CannotSplit if self.rules.local && fleet.knows_aggregated(&self.demand) => {
+            NotSplit::CannotSplit if self.rules.local && fleet.engines.knows_aggregated(&self.demand) => {
                 return self.reject_no_engine(fleet);
             }
             NotSplit::CannotSplit => {
@@ -65,7 +65,7 @@ impl RequestState {
                 return self.reject(RejectReason::CannotSplit, message);
             }
             NotSplit::NoPrefill => "no prefill engine is available",
-            NotSplit::NoPath if fleet.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
+            NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
             NotSplit::NoPath | NotSplit::Short => "no decode engine with free capacity is reachable",
         };
         self.reject(RejectReason::NoPair, format!("{problem}, and {obstacle}"))

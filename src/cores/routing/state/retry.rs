@@ -4,7 +4,11 @@
 use super::{NextAttempt, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{EngineId, Scope};
-use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, RejectReason, Step, Target};
+use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, Policy, RejectReason, Step, Target};
+
+/// After a request has caused server errors itself, further server errors are suspected to have the same cause for this
+/// many milliseconds. Exceeds the retry budget's window.
+const FAULTY_REQUESTS_MS: u64 = 30_000;
 
 /// The leg that failed, with its endpoints.
 #[derive(Clone, Copy)]
@@ -62,7 +66,7 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
-        let was_trial = fleet.is_on_trial(target, source);
+        let was_trial = fleet.health.is_on_trial(target, source);
         // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
         let (is_retry, is_rank_fault) = match failure.cause {
             Cause::Overloaded => {
@@ -72,7 +76,7 @@ impl RequestState {
                     let message = format!("engines were overloaded on {} attempts; retry later", self.overloads);
                     return self.reject(RejectReason::EnginesFailed, message);
                 }
-                return self.try_elsewhere(now, fleet, NextAttempt { split, is_retry: false });
+                return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
             }
             Cause::StaleConnection => {
                 self.suspect_crash(now, fleet, leg, failure.cause);
@@ -96,7 +100,7 @@ impl RequestState {
                 (false, false)
             }
             Cause::TooLong => {
-                let longer = fleet.longer_context(&self.demand, target, is_prefill);
+                let longer = fleet.engines.longer_context(&self.demand, target, is_prefill);
                 self.demand.min_context = self.demand.min_context.max(longer.unwrap_or(0));
                 (false, false)
             }
@@ -109,6 +113,10 @@ impl RequestState {
                 fleet.eject_engine(now, target);
                 (source.is_some(), false)
             }
+            Cause::Aborted => {
+                self.mark_aborted(fleet, target);
+                (true, false)
+            }
             Cause::ServerError | Cause::Lost | Cause::Disconnected => {
                 self.suspect_crash(now, fleet, leg, failure.cause);
                 let repeated = self.repeats_error(fleet, leg, failure);
@@ -119,7 +127,7 @@ impl RequestState {
                         split = false;
                     }
                     Some(_) => {
-                        fleet.record_faulty_request(now);
+                        fleet.faulty_requests_until = now.plus_ms(FAULTY_REQUESTS_MS);
                         let message = format!(
                             "the request failed with the same error on two engines, last on {target}: {failure}"
                         );
@@ -130,10 +138,11 @@ impl RequestState {
                 (true, failure.cause != Cause::Disconnected)
             }
         };
-        self.exclude(now, fleet, leg, failure.cause, is_rank_fault);
+        self.exclude(fleet, leg, failure.cause, is_rank_fault);
         self.failures += u32::from(is_retry || failure.cause == Cause::Connect);
         let is_last_decode = || {
-            !self.rules.allows_aggregated(fleet, &self.demand) && !fleet.has_decode(&self.demand, &self.failed_decode)
+            !self.rules.allows_aggregated(fleet, &self.demand)
+                && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
         };
         if self.failures > self.rules.retries || source.is_some() && is_retry && is_last_decode() {
             let message = match self.failures {
@@ -147,14 +156,15 @@ impl RequestState {
     }
 
     /// Excludes the failed endpoints or pair from later attempts.
-    fn exclude(&mut self, now: Mono, fleet: &Fleet, leg: FailedLeg<'_>, cause: Cause, is_rank_fault: bool) {
+    fn exclude(&mut self, fleet: &Fleet, leg: FailedLeg<'_>, cause: Cause, is_rank_fault: bool) {
         match leg {
             FailedLeg::Prefill { prefill, .. } => self.failed_prefill.add(prefill, is_rank_fault),
             // A decode engine returns the same error when it cannot reach its prefill engine.
             FailedLeg::Decode { prefill, decode } if cause == Cause::ServerError && !decode.has_siblings() => {
                 let mut others = self.failed_prefill.clone();
                 others.add_engine(prefill.endpoint.engine);
-                if fleet.has_prefill(now, &self.demand, &others) {
+                let other = fleet.placer().choose_prefill(&self.demand, Policy::RoundRobin, &others);
+                if other.is_some_and(|pick| !pick.verdict.is_failing()) {
                     self.failed_prefill = others;
                 }
                 match prefill.engine.pairing.connector.is_concurrent() {
@@ -189,7 +199,7 @@ impl RequestState {
             return None;
         }
         self.failed_decode.add_engine(decode.endpoint.engine);
-        let choice = self.choose_decode(now, fleet, prefill, (Scope::Any, "")).ok()?;
+        let choice = self.choose_decode(fleet, prefill, (Scope::Any, "")).ok()?;
         fleet.eject_engine(now, decode);
         self.failures += 1;
         self.update_attempt(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
@@ -198,6 +208,6 @@ impl RequestState {
             attempt.prefill = Some(prefill.engine.name.clone());
             attempt.prefill_why = "it has already computed the prompt".to_owned();
         });
-        Some(self.decode(now, fleet, prefill.clone(), choice))
+        Some(self.decode(fleet, prefill.clone(), choice))
     }
 }

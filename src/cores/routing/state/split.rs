@@ -2,16 +2,14 @@
 
 use super::{DecodePlan, NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{Choice, DecodeSearch, EngineId, NoEndpoint, Scope};
+use crate::cores::routing::fleet::{BACKOFF_MS, Choice, DecodeSearch, EngineId, Scope, Verdict};
 use crate::cores::routing::{
     Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
 };
 
 /// How often placement is retried for a request that may not be aggregated, while decode capacity appears to be free.
 /// One late response, or a load report from half a second ago, is no reason to reject the request.
-pub(in crate::cores::routing) const MAX_UNPLACED: u32 = 30;
-/// The longest pause between those placements, in milliseconds.
-const UNPLACED_PAUSE_MS: u64 = 50;
+const MAX_UNPLACED: u32 = 30;
 
 const NO_DECODE: &str = "no compatible decode engine has capacity";
 
@@ -26,42 +24,79 @@ pub(super) struct DecodeChoice {
 impl RequestState {
     /// Starts an attempt on two endpoints.
     pub(super) fn split(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
-        if fleet.has_only_unpaired_prefill(&self.demand) {
+        if fleet.engines.has_only_unpaired_prefill(&self.demand) {
             return self.aggregate(now, fleet, NotSplit::NoPath);
         }
-        self.local_costs =
-            self.may_stay_local(fleet).then(|| fleet.try_locally(now, &self.demand, &self.failed_decode)).flatten();
-        if self.local_costs.is_some() {
+        let local = self.may_stay_local(fleet).then(|| fleet.placer().prefers_local(&self.demand, &self.failed_decode));
+        if let Some((costs, prefix_use)) = local.flatten() {
+            self.local_costs = Some(costs);
+            fleet.placement.record_prefix_use(now, prefix_use);
             return self.aggregate(now, fleet, NotSplit::Short);
         }
-        let is_full = fleet.is_decode_full(now, &self.demand);
         let mut excluded = self.failed_prefill.clone();
-        if self.failures + self.unplaced > 0 {
+        if self.failures > 0 {
             let has_failed = |prefill, decode| self.excluded_decodes(prefill).covers_engine(decode);
-            fleet.cut_off_prefills(now, &self.demand, has_failed).for_each(|engine| excluded.add_engine(engine));
+            fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
         }
-        let (prefill, why) = match fleet.reserve_prefill(now, &self.demand, self.rules.prefill_policy, &excluded) {
-            Ok(chosen) => chosen,
-            Err(NoEndpoint::Busy) => return self.wait(now, fleet, NextAttempt::SPLIT, None),
-            Err(NoEndpoint::None) => return self.aggregate(now, fleet, NotSplit::NoPrefill),
+        let (choice, why) = match fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded) {
+            Some(pick) if self.prefers_aggregated(fleet, pick.verdict, pick.is_held) => {
+                return self.aggregate(
+                    now,
+                    fleet,
+                    if pick.is_own_fault() { NotSplit::NoPrefill } else { NotSplit::NoPath },
+                );
+            }
+            Some(pick) if pick.is_held => return self.wait(now, fleet, Some(NextAttempt::SPLIT)),
+            Some(pick) => (pick.choice(&self.demand), pick.explain(&self.demand)),
+            None => return self.aggregate(now, fleet, NotSplit::NoPrefill),
         };
+        fleet.reserve(&self.demand, &choice, None);
+        let prefill = choice.target;
         self.not_split = None;
         self.start_attempt();
         self.update_attempt(|attempt| {
             (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why)
         });
-        let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let search = self.decode_search(&prefill, &excluded, Scope::Any);
-        if self.rules.decode_policy != Policy::Seam || !fleet.defers_to_agent(now, &search) {
-            return self.split_without_agent(now, fleet, prefill, is_full, (Scope::Any, ""));
-        }
-        let query = self.placement_query(now, fleet, prefill.endpoint.engine);
+        let Some(query) = self.ask_agent(fleet, &prefill) else {
+            return self.split_without_agent(now, fleet, prefill, (Scope::Any, ""));
+        };
         // Do not compute a prompt that no decode host may take.
-        if is_full || self.unplaced > 0 || prefill.engine.pairing.connector.is_concurrent() {
+        let is_concurrent = prefill.engine.pairing.connector.is_concurrent();
+        if is_concurrent || self.unplaced > 0 || fleet.engines.is_short_of_leases(&self.demand) {
             self.stage = Stage::Placing { prefill: prefill.clone() };
             return Step::Place { prefill, query };
         }
         self.prefill(prefill, DecodePlan::Agent, Some(query))
+    }
+
+    /// Whether one engine should serve the request because the best pair has this verdict, or is full while an
+    /// aggregated engine is not.
+    fn prefers_aggregated(&self, fleet: &Fleet, verdict: Verdict, is_full: bool) -> bool {
+        let best = || fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
+        (verdict.is_failing() || is_full)
+            && self.rules.allows_aggregated(fleet, &self.demand)
+            && best().is_some_and(|pick| match verdict.is_failing() {
+                true => pick.verdict < verdict,
+                false => pick.is_aggregated_only() && !pick.is_held && pick.verdict <= verdict,
+            })
+    }
+
+    /// The query for the agent of `prefill`, if that chooses the decode host. The request then counts where it is
+    /// cheapest until the agent's choice is used.
+    fn ask_agent(&mut self, fleet: &mut Fleet, prefill: &Target) -> Option<PlacementQuery> {
+        prefill.engine.agent.as_ref().filter(|_| self.rules.decode_policy == Policy::Seam)?;
+        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Any);
+        let best = fleet.placer().choose_decode(search);
+        let (id, verdict) = best.as_ref().map_or((None, Verdict::Usable), |pick| (Some(pick.id), pick.verdict));
+        let query =
+            fleet.defers_to_agent(search.prefill, best.as_ref()).then(|| fleet.placement_query(search, verdict))?;
+        self.expected_on = id.inspect(|id| fleet.expect_decode(*id, 1));
+        Some(query)
+    }
+
+    pub(super) fn release_expectation(&mut self, fleet: &mut Fleet) {
+        self.expected_on.take().into_iter().for_each(|id| fleet.expect_decode(id, -1));
     }
 
     /// Whether cost decides between splitting and serving aggregated on a decode engine. That applies only to a
@@ -74,12 +109,9 @@ impl RequestState {
             && self.rules.allows_aggregated(fleet, &self.demand)
     }
 
-    /// The placement query for the agent of `prefill`.
-    pub(crate) fn placement_query(&self, now: Mono, fleet: &Fleet, prefill: EngineId) -> PlacementQuery {
-        let (demand, excluded) = (&self.demand, &self.excluded_decodes(prefill));
-        let search = DecodeSearch { demand, prefill, policy: Policy::Seam, excluded, scope: Scope::Any };
-        let (exclude, costs) = (fleet.unsuitable_hosts(now, demand, prefill, excluded), fleet.host_costs(now, &search));
-        PlacementQuery { kv_bytes: fleet.kv_bytes(demand), exclude, costs }
+    /// The placement query for the agent of `prefill`, among the healthy hosts.
+    pub(crate) fn placement_query(&self, fleet: &Fleet, prefill: EngineId) -> PlacementQuery {
+        fleet.placement_query(self.decode_search(prefill, &self.excluded_decodes(prefill), Scope::Any), Verdict::Usable)
     }
 
     pub(super) fn on_placed(
@@ -91,13 +123,14 @@ impl RequestState {
     ) -> Step {
         match placed {
             Ok(placement) if prefill.engine.pairing.connector.is_concurrent() => {
-                let choice = self.choose_on_host(now, fleet, &prefill, placement);
+                self.release_expectation(fleet);
+                let choice = self.choose_on_host(fleet, &prefill, placement);
                 self.start_concurrent(now, fleet, prefill, choice)
             }
             Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
             Err(refusal) => {
                 let (scope, message) = fallback(now, fleet, &prefill, refusal);
-                self.split_without_agent(now, fleet, prefill, false, (scope, &message))
+                self.split_without_agent(now, fleet, prefill, (scope, &message))
             }
         }
     }
@@ -110,22 +143,22 @@ impl RequestState {
         plan: DecodePlan,
         placed: Option<Result<Placement, NoPlacement>>,
     ) -> Step {
-        if let Some(rejection) = self.reject_if_late(now, 0) {
+        if let Some(rejection) = self.reject_if_late(now) {
             return rejection;
         }
         let choice = match (plan, placed.unwrap_or(Err(NoPlacement::Silent))) {
             (DecodePlan::Placed(placement), _) | (DecodePlan::Agent, Ok(placement)) => {
-                self.choose_on_host(now, fleet, &prefill, placement)
+                self.choose_on_host(fleet, &prefill, placement)
             }
             (DecodePlan::Agent, Err(refusal)) => {
                 let (scope, message) = fallback(now, fleet, &prefill, refusal);
-                self.choose_decode(now, fleet, &prefill, (scope, &message))
+                self.choose_decode(fleet, &prefill, (scope, &message))
             }
-            (DecodePlan::Router, _) => self.choose_decode(now, fleet, &prefill, (Scope::Any, "")),
+            (DecodePlan::Router, _) => self.choose_decode(fleet, &prefill, (Scope::Any, "")),
         };
         match choice {
-            Ok(choice) => self.decode(now, fleet, prefill, choice),
-            Err(message) => self.on_no_decode(now, fleet, message),
+            Ok(choice) => self.decode(fleet, prefill, choice),
+            Err(message) => self.on_no_decode(now, fleet, &prefill, message),
         }
     }
 
@@ -159,21 +192,24 @@ impl RequestState {
         now: Mono,
         fleet: &mut Fleet,
         prefill: Target,
-        is_full: bool,
         (scope, context): (Scope<'_>, &str),
     ) -> Step {
-        if !is_full && !prefill.engine.pairing.connector.is_concurrent() {
+        if !prefill.engine.pairing.connector.is_concurrent() {
             let excluded = self.excluded_decodes(prefill.endpoint.engine);
             // Only existence matters here, and round robin computes no costs.
-            let any = DecodeSearch { policy: Policy::RoundRobin, ..self.decode_search(&prefill, &excluded, scope) };
-            if fleet.choose_decode(now, &any).is_some() {
+            let any = DecodeSearch {
+                policy: Policy::RoundRobin,
+                ..self.decode_search(prefill.endpoint.engine, &excluded, scope)
+            };
+            if fleet
+                .placer()
+                .choose_decode(any)
+                .is_some_and(|pick| !self.prefers_aggregated(fleet, pick.verdict, false))
+            {
                 return self.prefill(prefill, DecodePlan::Router, None);
             }
         }
-        let choice = match is_full {
-            true => Err(NO_DECODE.to_owned()),
-            false => self.choose_decode(now, fleet, &prefill, (scope, context)),
-        };
+        let choice = self.choose_decode(fleet, &prefill, (scope, context));
         self.start_concurrent(now, fleet, prefill, choice)
     }
 
@@ -192,7 +228,7 @@ impl RequestState {
     ) -> Step {
         match choice {
             Ok(choice) => {
-                let (decode, is_placed) = self.reserve_decode(now, fleet, &prefill, choice);
+                let (decode, is_placed) = self.reserve_decode(fleet, &prefill, choice);
                 fleet.release_decode_claim(&prefill);
                 self.stage = Stage::Concurrent { prefill: prefill.clone(), decode: decode.clone() };
                 Step::Concurrent { prefill, decode, is_placed }
@@ -200,26 +236,20 @@ impl RequestState {
             Err(message) => {
                 fleet.discard_prompt(&prefill);
                 fleet.release_decode_claim(&prefill);
-                self.on_no_decode(now, fleet, message)
+                self.on_no_decode(now, fleet, &prefill, message)
             }
         }
     }
 
-    pub(super) fn decode(&mut self, now: Mono, fleet: &mut Fleet, prefill: Target, choice: DecodeChoice) -> Step {
-        let (decode, is_placed) = self.reserve_decode(now, fleet, &prefill, choice);
+    pub(super) fn decode(&mut self, fleet: &mut Fleet, prefill: Target, choice: DecodeChoice) -> Step {
+        let (decode, is_placed) = self.reserve_decode(fleet, &prefill, choice);
         self.stage = Stage::Decoding { prefill: prefill.clone(), decode: decode.clone() };
         Step::Decode { prefill, decode, is_placed }
     }
 
-    fn reserve_decode(
-        &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
-        prefill: &Target,
-        choice: DecodeChoice,
-    ) -> (Target, bool) {
+    fn reserve_decode(&mut self, fleet: &mut Fleet, prefill: &Target, choice: DecodeChoice) -> (Target, bool) {
         let DecodeChoice { choice, why, placement } = choice;
-        fleet.reserve_decode(now, &self.demand, prefill, &choice);
+        fleet.reserve(&self.demand, &choice, Some(prefill));
         let (target, is_placed) = (choice.target, placement.is_some());
         self.update_attempt(|attempt| {
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
@@ -231,16 +261,15 @@ impl RequestState {
     /// The best endpoint on the host that an agent chose, or on another if that host has none up any more.
     fn choose_on_host(
         &self,
-        now: Mono,
         fleet: &Fleet,
         prefill: &Target,
         mut placement: Placement,
     ) -> Result<DecodeChoice, String> {
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let search = self.decode_search(prefill, &excluded, Scope::Host(&placement.node));
-        let Some(pick) = fleet.choose_decode(now, &search) else {
+        let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Host(&placement.node));
+        let Some(pick) = fleet.placer().choose_decode(search) else {
             let context = format!("the agent chose {}, where no engine is up any more", placement.node);
-            return self.choose_decode(now, fleet, prefill, (Scope::Any, &context));
+            return self.choose_decode(fleet, prefill, (Scope::Any, &context));
         };
         let outcome = std::mem::take(&mut placement.why);
         let why = if pick.has_alternatives() { format!("{outcome}; {}", pick.explain(&self.demand)) } else { outcome };
@@ -251,13 +280,13 @@ impl RequestState {
     /// endpoint is found.
     pub(super) fn choose_decode(
         &self,
-        now: Mono,
         fleet: &Fleet,
         prefill: &Target,
         (scope, context): (Scope<'_>, &str),
     ) -> Result<DecodeChoice, String> {
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let pick = fleet.choose_decode(now, &self.decode_search(prefill, &excluded, scope));
+        let pick = fleet.placer().choose_decode(self.decode_search(prefill.endpoint.engine, &excluded, scope));
+        let pick = pick.filter(|pick| !self.prefers_aggregated(fleet, pick.verdict, false));
         let pick = pick.ok_or_else(|| if context.is_empty() { NO_DECODE } else { context }.to_owned())?;
         let why = if context.is_empty() {
             pick.explain(&self.demand)
@@ -267,20 +296,26 @@ impl RequestState {
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: None })
     }
 
-    fn decode_search<'a>(&'a self, prefill: &Target, excluded: &'a Exclusions, scope: Scope<'a>) -> DecodeSearch<'a> {
-        let (prefill, policy) = (prefill.endpoint.engine, self.rules.decode_policy);
-        DecodeSearch { demand: &self.demand, prefill, policy, excluded, scope }
+    fn decode_search<'a>(&'a self, prefill: EngineId, excluded: &'a Exclusions, scope: Scope<'a>) -> DecodeSearch<'a> {
+        DecodeSearch { demand: &self.demand, prefill, policy: self.rules.decode_policy, excluded, scope }
     }
 
     /// Waits or falls back to aggregated serving when the decode endpoints are all full, or none can be reached.
-    fn on_no_decode(&mut self, now: Mono, fleet: &mut Fleet, message: String) -> Step {
+    fn on_no_decode(&mut self, now: Mono, fleet: &mut Fleet, prefill: &Target, message: String) -> Step {
         self.update_attempt(|attempt| attempt.failed = Some(message));
-        self.unplaced = if fleet.is_decode_full(now, &self.demand) { 0 } else { self.unplaced + 1 };
-        if self.unplaced > if self.rules.allows_aggregated(fleet, &self.demand) { 0 } else { MAX_UNPLACED } {
-            return self.aggregate(now, fleet, NotSplit::NoPath);
+        let is_short_of_leases = fleet.engines.is_short_of_leases(&self.demand);
+        if is_short_of_leases {
+            fleet.mark_lease_refused(now, prefill.endpoint.engine);
         }
-        let wake_at = (self.unplaced > 0).then(|| now.plus_ms(UNPLACED_PAUSE_MS));
-        self.wait(now, fleet, NextAttempt::SPLIT, wake_at)
+        if is_short_of_leases || fleet.placer().is_decode_full(&self.demand, self.failed_decode.admission) {
+            self.unplaced = 0;
+            return self.wait(now, fleet, Some(NextAttempt::SPLIT));
+        }
+        self.unplaced += 1;
+        match self.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
+            true => self.aggregate(now, fleet, NotSplit::NoPath),
+            false => self.pause(now, fleet, NextAttempt::SPLIT, now.plus_ms(BACKOFF_MS)),
+        }
     }
 }
 

@@ -46,9 +46,9 @@ fn a_request_that_an_engine_finds_too_long_goes_to_a_longer_one() {
     let mut gateway = short_and_long().with_rules(Rules { retries: 0, ..Rules::default() });
     gateway.poll("also-short", with_context(worker(), 2_000));
     let request = gateway.begin(&long('a'), "aggregated short");
-    assert_eq!(gateway.fleet().longer_context(&long('a'), &gateway.target(request), false), Some(2_001));
+    assert_eq!(gateway.fleet().engines.longer_context(&long('a'), &gateway.target(request), false), Some(2_001));
     assert_eq!(gateway.next(request, failed(Cause::TooLong)), "aggregated long");
-    assert_eq!(gateway.fleet().longer_context(&long('a'), &gateway.target(request), false), None);
+    assert_eq!(gateway.fleet().engines.longer_context(&long('a'), &gateway.target(request), false), None);
 }
 
 #[test]

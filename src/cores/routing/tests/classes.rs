@@ -46,44 +46,38 @@ fn a_free_session_goes_to_the_most_urgent_request_and_then_to_the_oldest() {
 }
 
 #[test]
-fn a_full_batch_queue_does_not_reject_other_classes() {
-    let (mut gateway, demand) = (mesh(), short());
+fn a_full_queue_sheds_the_least_urgent_class_first() {
+    let (mut gateway, demand) = (mesh(), Demand { body_bytes: 32 << 20, ..short() });
     fill(&mut gateway, INTERACTIVE, 8);
-    assert_eq!((0..9_000).filter(|_| gateway.begin_as(&demand, BATCH, None).1 == "wait").count(), 8_192);
-    enqueue(&mut gateway, INTERACTIVE);
+    let batch = [(); 2].map(|()| gateway.begin_as(&demand, BATCH, None).0);
+    let shed = (0..65).flat_map(|_| {
+        gateway.begin_as(&demand, INTERACTIVE, None);
+        gateway.hand_off()
+    });
+    assert_eq!(Vec::from_iter(shed), [batch[1], batch[0], batch[1] + 65], "2 GiB may wait");
+    assert_eq!(gateway.message(batch[0]), QUEUE_FULL);
 }
 
 #[test]
-fn after_a_batch_request_timed_out_the_others_are_shed_until_the_overload_ends() {
-    for (class, expected) in [(BATCH, "503 engines_full"), (INTERACTIVE, "wait")] {
-        let mut gateway = mesh();
-        fill(&mut gateway, INTERACTIVE, 8);
-        let [first, second] = [0, 20_000].map(|ms| enqueue(gateway.at(ms), class));
-        assert_eq!(gateway.at(29_000).next(second, StepResult::Waited), "wait");
-        assert_eq!(gateway.at(30_000).next(first, StepResult::Waited), "503 engines_full");
-        assert_eq!(gateway.next(second, StepResult::Waited), expected);
-        let later = enqueue(gateway.at(35_000), class);
-        assert_eq!(gateway.at(45_000).next(later, StepResult::Waited), "wait");
-    }
+fn each_request_waits_for_as_long_as_the_operator_allows() {
+    let mut gateway = mesh().with_rules(Rules { wait_ms: 30_000, ..Rules::default() });
+    fill(&mut gateway, INTERACTIVE, 8);
+    let [first, second] = [0, 20_000].map(|ms| enqueue(gateway.at(ms), BATCH));
+    assert_eq!(gateway.at(30_000).hand_off(), [first]);
+    assert_eq!(describe(gateway.step(first)), "503 engines_full");
+    assert_eq!(gateway.at(49_999).hand_off(), []);
+    assert_eq!(gateway.at(50_000).hand_off(), [second]);
 }
 
 #[test]
-fn a_prefill_that_cannot_meet_its_deadline_is_not_started() {
+fn a_request_fails_when_its_deadline_has_passed_and_not_when_it_is_expected_to() {
     let mut gateway = mesh();
     for (round, letter) in (1..).zip('a'..='f') {
         let (request, step) = gateway.begin_as(&long(letter), INTERACTIVE, Some(gateway.now.plus_ms(400)));
-        assert!(step.starts_with("prefill"), "too few samples for a rate: {step}");
+        assert!(step.starts_with("prefill"), "{step}");
         assert_eq!(gateway.at(round * 500).next(request, prefilled_for("d0")), "504 deadline_exceeded");
     }
     assert!(gateway.fleet().is_idle());
-    let starts = |gateway: &Gateway, letter, ms| {
-        gateway.clone().begin_as(&long(letter), INTERACTIVE, Some(gateway.now.plus_ms(ms))).1.starts_with("prefill")
-    };
-    assert_eq!([starts(&gateway, 'z', 400), starts(&gateway, 'z', 600)], [false, true]);
-    assert!(starts(&gateway, 'a', 400), "it is cached");
-    let huge = prompt(&"z".repeat(400_000));
-    assert_eq!(gateway.fleet().fastest_prefill_ms(gateway.now, &huge), 1_000, "short samples are not extrapolated");
-    assert!(starts(gateway.at(33_000), 'z', 400), "the samples have expired");
 }
 
 #[test]

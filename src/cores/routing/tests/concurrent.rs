@@ -18,7 +18,8 @@ fn in_flight() -> (Gateway, u64) {
 }
 
 fn is_slot_held(gateway: &Gateway) -> bool {
-    gateway.fleet().cancelled_slots(&short()) > 0
+    let update = serde_json::to_value(gateway.fleet().peer_update(&mut None).0).unwrap();
+    update["work"]["d0"]["cancelled"] == 1
 }
 
 #[test]

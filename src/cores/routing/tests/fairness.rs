@@ -1,4 +1,4 @@
-//! The order of the queue within a class, and early shedding.
+//! The order of the queue within a class.
 
 use super::*;
 
@@ -15,11 +15,10 @@ fn of_client(client: char, tokens: usize) -> Demand {
     Demand { client: client.into(), max_output_tokens: Some(100), ..runs(&[(client, tokens - 100)]) }
 }
 
-/// Frees the session and lets all waiting requests look for it, newest first. Returns the one that got it.
+/// Frees the session, and returns the request that got it.
 fn next_served(gateway: &mut Gateway, running: u64, waiting: &mut Vec<u64>) -> u64 {
     gateway.end(running);
-    let served =
-        Vec::from_iter(waiting.iter().rev().copied().filter(|it| gateway.next(*it, StepResult::Waited) != "wait"));
+    let served = gateway.hand_off();
     assert_eq!(served.len(), 1);
     waiting.retain(|request| *request != served[0]);
     served[0]
@@ -35,7 +34,7 @@ fn clients_take_turns_by_tokens_and_each_is_served_in_order_of_arrival() {
         running = next_served(&mut gateway, running, &mut waiting);
         running
     });
-    assert_eq!(order, [1, 4, 5, 6, 2, 7, 8, 9, 3, 10]);
+    assert_eq!(order, [4, 5, 1, 6, 7, 8, 2, 9, 10, 3]);
 }
 
 #[test]
@@ -59,19 +58,7 @@ fn a_client_cannot_save_up_turns() {
         running = next_served(&mut gateway, running, &mut waiting);
         running
     });
-    assert_eq!(order, [9, 5, 10, 6, 11]);
-}
-
-#[test]
-fn small_requests_overtake_a_large_one_only_for_a_while() {
-    let mut status = unlimited(worker());
-    (status.load.running, status.load.kv_tokens_free) = (1, 900);
-    let mut gateway = Gateway::direct([("w0", status)]);
-    let large = gateway.begin(&long('a'), "wait");
-    assert_eq!(gateway.at(999).route(&short()), "aggregated w0");
-    let small = gateway.at(1_000).begin(&short(), "wait");
-    gateway.change("w0", |status| status.load.kv_tokens_free = 1_100);
-    assert_eq!([large, small].map(|request| gateway.next(request, StepResult::Waited)), ["aggregated w0"; 2]);
+    assert_eq!(order, [5, 9, 6, 10, 7]);
 }
 
 #[test]
@@ -80,22 +67,6 @@ fn a_queue_for_one_model_does_not_hold_up_another() {
     gateway.poll("w1", EngineStatus { models: vec![model("other")], ..worker() });
     (0..10).for_each(|_| _ = gateway.begin(&short(), "wait"));
     assert_eq!(gateway.route(&Demand { model: Some("other".into()), ..short() }), "aggregated w1");
-}
-
-#[test]
-fn under_sustained_overload_a_request_that_would_time_out_is_shed_at_once() {
-    let (mut gateway, mut running) = full();
-    let heavy = of_client('H', 300);
-    let mut waiting = Vec::from_iter((0..110).map(|_| gateway.begin(&heavy, "wait")));
-    for _ in 0..16 {
-        running = next_served(gateway.after(500), running, &mut waiting);
-    }
-    let shed = gateway.begin(&heavy, "503 engines_full");
-    assert!(gateway.message(shed).contains("the queue would take about 47 s"), "{}", gateway.message(shed));
-    assert_eq!(gateway.route(&of_client('L', 300)), "wait", "another client is next");
-    waiting.drain(20..).for_each(|request| _ = gateway.end(request));
-    assert_eq!(gateway.route(&heavy), "wait");
-    assert_eq!(gateway.begin_as(&heavy, Class::FIRST, Some(gateway.now.plus_ms(5_000))).1, "504 deadline_exceeded");
 }
 
 #[test]
@@ -119,11 +90,13 @@ fn requests_that_wait_for_the_longer_context_do_not_hold_up_the_shorter() {
 }
 
 #[test]
-fn one_clients_backlog_does_not_fill_the_queue_for_others() {
+fn a_full_queue_sheds_from_the_largest_backlog() {
     let (mut gateway, _) = full();
     let heavy = of_client('H', 101);
-    assert_eq!((0..8_200).filter(|_| gateway.start(&heavy) == "wait").count(), 8_192);
-    assert_eq!(gateway.start(&of_client('L', 101)), "wait");
+    let newest = (0..32_768).map(|_| gateway.begin(&heavy, "wait")).last().unwrap();
+    assert_eq!(gateway.hand_off(), []);
+    gateway.begin(&of_client('L', 101), "wait");
+    assert_eq!(gateway.hand_off(), [newest]);
 }
 
 #[test]

@@ -95,7 +95,7 @@ fn a_removed_engine_finishes_its_requests_and_gets_no_new_ones() {
     assert_eq!(gateway.engine_names(), ["w1"]);
     assert_eq!(gateway.at(1_000).route(&long('a')), "aggregated w1");
     assert_eq!(
-        (gateway.fleet().loss(gateway.now, endpoint, true, (NOW, false)), gateway.fleet().is_idle()),
+        (gateway.fleet().engines.loss(gateway.now, endpoint, true, (NOW, false)), gateway.fleet().is_idle()),
         (None, false)
     );
     gateway.end(request);
@@ -216,7 +216,7 @@ fn requests_on_a_removed_engine_end_if_it_hangs() {
     let mut gateway = Gateway::direct([("a", worker())]);
     let request = gateway.begin(&short(), "aggregated a");
     gateway.send(Input::EngineRemoved(name("a")));
-    let death = |gateway: &Gateway| gateway.fleet().death(gateway.target(request).endpoint, false, u64::MAX);
+    let death = |gateway: &Gateway| gateway.fleet().engines.death(gateway.target(request).endpoint, false, u64::MAX);
     assert!(gateway.fleet().is_finishing(&name("a")) && death(&gateway).is_none());
     gateway.send(Input::StatusOfRemoved(name("a"), Box::new(EngineStatus { state: State::Stuck, ..worker() })));
     assert!(death(&gateway).is_some() && gateway.views().is_empty());

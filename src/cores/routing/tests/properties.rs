@@ -12,13 +12,14 @@ use crate::cores::health::Handover;
 const SEEDS: u64 = 18;
 const INPUTS: usize = 500;
 const ENGINES: [&str; 5] = ["p0", "p1", "d0", "d1", "w0"];
-const CAUSES: [Cause; 8] = [
+const CAUSES: [Cause; 9] = [
     Cause::Connect,
     Cause::Disconnected,
     Cause::ServerError,
     Cause::Overloaded,
     Cause::Unsupported,
     Cause::Lost,
+    Cause::Aborted,
     Cause::NoKv,
     Cause::KvUnreachable,
 ];
@@ -224,9 +225,9 @@ fn each_request_counts_once_and_nothing_stays_reserved() {
         let gateway = &mut simulation.gateway;
         assert!(gateway.fleet().is_idle(), "seed {seed}");
         assert_eq!(gateway.traces.len(), gateway.steps.len(), "seed {seed}: every request has one trace");
-        gateway.now = gateway.now.plus_ms(30_000);
-        gateway.send(Input::Peer(name("g1"), PeerUpdate::default()));
-        assert_eq!(gateway.fleet().cancelled_slots(&short()), 0, "seed {seed}");
+        gateway.after(30_000);
+        let work = &serde_json::to_value(gateway.fleet().peer_update(&mut None).0).unwrap()["work"];
+        assert_eq!(*work, json!({}), "seed {seed}: cancelled requests hold no slots any more");
     }
     for kind in ["place", "prefill", "decode", "concurrent", "aggregated", "wait", "502", "503", "504"] {
         assert!(kinds.contains(kind), "no sequence reached the step {kind}");

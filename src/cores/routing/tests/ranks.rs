@@ -75,7 +75,7 @@ fn an_unhealthy_rank_is_avoided_while_its_siblings_serve() {
         let requests = ["aggregated w0 rank 0", "aggregated w0 rank 1"].map(|step| gateway.begin(&short(), step));
         gateway.change("w0", |status| status.ranks[0].state = state);
         assert_eq!(gateway.conditions(), ["down", "up"]);
-        let loss = |request| gateway.fleet().loss(NOW, gateway.target(request).endpoint, true, (NOW, false));
+        let loss = |request| gateway.fleet().engines.loss(NOW, gateway.target(request).endpoint, true, (NOW, false));
         assert_eq!(requests.map(|request| loss(request).is_some()), [true, false]);
         assert_eq!([(); 3].map(|()| gateway.start(&short())), ["aggregated w0 rank 1"; 3]);
         assert_eq!(gateway.route(&short()), "wait");

@@ -133,7 +133,7 @@ fn a_request_waits_for_a_dead_engine_longer_if_no_other_could_take_it() {
     let endpoint = gateway.target(request).endpoint;
     for (engine, grace_ms) in [("d0", 10_000), ("d1", 30_000)] {
         gateway.change(engine, |status| status.state = State::Dead);
-        let is_lost = |ms| gateway.fleet().loss(NOW.plus_ms(ms), endpoint, true, (NOW, false)).is_some();
+        let is_lost = |ms| gateway.fleet().engines.loss(NOW.plus_ms(ms), endpoint, true, (NOW, false)).is_some();
         assert_eq!([grace_ms - 1, grace_ms].map(is_lost), [false, true]);
     }
 }

@@ -65,7 +65,7 @@ fn a_late_engine_keeps_its_streams_and_its_cache_and_new_requests_wait_for_it() 
     let (stream, _) = gateway.stream(&long('a'), 10);
     let endpoint = gateway.target(stream).endpoint;
     gateway.change("w0", |status| (status.state, status.is_late) = (State::Dead, true));
-    assert_eq!([599_999, 600_000].map(|ms| gateway.fleet().death(endpoint, true, ms).is_some()), [false, true]);
+    assert_eq!([599_999, 600_000].map(|ms| gateway.fleet().engines.death(endpoint, true, ms).is_some()), [false, true]);
     let request = gateway.after(7_000).begin(&long('a'), "wait");
     gateway.after(5_000).change("w0", |status| (status.state, status.is_late) = (State::Up, false));
     assert_eq!(gateway.next(request, StepResult::Waited), "aggregated w0");
@@ -81,5 +81,5 @@ fn an_engine_that_stops_gracefully_finishes_its_requests() {
         (status.state, status.is_finishing, status.ranks[0].load.running) = (State::Dead, true, 1);
     });
     assert_eq!(gateway.at(100_000).route(&short()), "aggregated w1");
-    assert_eq!(gateway.fleet().loss(gateway.now, endpoint, true, (NOW, false)), None);
+    assert_eq!(gateway.fleet().engines.loss(gateway.now, endpoint, true, (NOW, false)), None);
 }

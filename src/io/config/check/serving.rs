@@ -48,7 +48,7 @@ pub(super) fn entry(checks: &mut Checks, section: &str, engine: &EngineEntry) {
     checks.require(engine.ca.is_none() || is_tls, &key("ca"), || {
         format!("applies only to an https:// engine, but the URL is {}", engine.url)
     });
-    checks.duration_between(&key("stuck_after"), engine.stuck_after, SECOND, HOUR);
+    checks.duration_between(&key("stuck_after"), engine.stuck_after(), SECOND, HOUR);
     checks.size_between(&key("kv_bytes_per_token"), engine.kv_bytes_per_token, 1, 1 << 30);
 }
 

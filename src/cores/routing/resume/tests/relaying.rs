@@ -72,7 +72,8 @@ fn an_abort_or_an_error_interrupts_the_stream_after_the_events_before_it() {
     const ERROR: &str = r#"{"error":{"message":"EngineCore died","code":500}}"#;
     const ABORT: &str = r#"{"choices":[{"delta":{"content":" six"},"finish_reason":"abort","token_ids":[7]}]}"#;
     let options = json!({});
-    for (event, interruption) in [(ERROR, Interruption::Error(ERROR.into())), (ABORT, Interruption::Aborted)] {
+    let aborted = Interruption::Aborted(format!("data: {ABORT}\n\n{DONE}").into());
+    for (event, interruption) in [(ERROR, Interruption::Error(ERROR.into())), (ABORT, aborted)] {
         let mut stream = Stream::start(Route::Chat, &options, &engine());
         let before: String = text(&stream.unread).split_inclusive("\n\n").take(2).collect();
         let frame = format!("{before}data: {event}\n\n{DONE}");

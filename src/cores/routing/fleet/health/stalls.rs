@@ -1,14 +1,14 @@
-//! Decides when to give up on a request that an engine has accepted. Timeouts scale with the engine's `stuck_after`.
+//! The signs that an engine will not answer a request that it has accepted. Timeouts scale with its `stuck_after`.
 //!
-//! An engine that dies closes its connections, which needs no check here. While a connection is open, a failed or late
-//! health check does not prove a crash: the engine may be stopping gracefully, or its server may be busy.
+//! An engine that dies closes its connections, which needs no check here. While a connection is open, polls prove
+//! nothing: the engine may be paused or busy, or another process may have answered them. So these signs only make the
+//! request try elsewhere (`state/stalls.rs`), unless the operator has set `stuck_after` as a limit.
 
-use super::{Endpoint, EndpointId, Engine, Exclusions, Fleet, Target};
 use crate::base::core::Mono;
-use crate::cores::routing::Demand;
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Engines, Target};
 use crate::engines::State;
 
-/// A request on a dead engine is given up after `stuck_after` divided by this, if another engine could take it.
+/// A request on a dead engine has stalled after `stuck_after` divided by this, if another engine could take it.
 const FAILOVER_DIVISOR: u64 = 3;
 /// An engine may download media for this many times its `stuck_after`. vLLM allows 30 s for each item.
 const MEDIA_TIMEOUT_FACTOR: u64 = 4;
@@ -16,12 +16,17 @@ const MEDIA_TIMEOUT_FACTOR: u64 = 4;
 /// sooner than this.
 const MIN_LOST_AFTER_MS: u64 = 5_000;
 
-impl Fleet {
-    pub(super) fn watched(&self, endpoint: EndpointId) -> Option<&Engine> {
-        self.engine(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())
+impl Engines {
+    pub(crate) fn watched(&self, endpoint: EndpointId) -> Option<&Engine> {
+        self.by_id(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())
     }
 
-    /// The reason why a request sent to `endpoint` at `since` will get no response, if known. `is_pinned` says whether
+    /// Whether the operator has limited the time that requests stay on this endpoint without progress.
+    pub(crate) fn gives_up_requests(&self, endpoint: EndpointId) -> bool {
+        self.by_id(endpoint.engine).is_some_and(|engine| engine.status.gives_up_requests())
+    }
+
+    /// The reason to think that a request sent to `endpoint` at `since` will get no response. `is_pinned` says whether
     /// the request selected its rank, and `fetches_media` whether the engine has to download media first.
     pub(crate) fn loss(
         &self,
@@ -38,8 +43,8 @@ impl Fleet {
                 State::Dead => stuck_after_ms,
                 State::Up | State::Asleep | State::Stuck | State::Unknown => 0,
             };
-            let is_certain = now.ms_since(down_since) >= grace_ms;
-            return is_certain.then(|| format!("the engine is {}: {}", status.state.as_str(), status.detail));
+            let has_lasted = now.ms_since(down_since) >= grace_ms;
+            return has_lasted.then(|| format!("the engine is {}: {}", status.state.as_str(), status.detail));
         }
         let idle_since = match engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned) {
             Some(rank) if rank.state.is_down() => return Some(format!("the rank is {}", rank.state.as_str())),
@@ -52,10 +57,16 @@ impl Fleet {
             .then(|| format!("the engine lost the request: it has reported being idle for {} s", idle_ms / 1_000))
     }
 
-    /// The reason why a response that has begun, and has had no byte for `silent_ms`, will not continue, if known. A
-    /// sleeping engine continues when it wakes.
+    /// Whether a leg is overdue on an endpoint that answers nothing while its peers do.
+    pub(crate) fn is_ignored(&self, now: Mono, target: &Target) -> bool {
+        let rank = self.watched(target.endpoint).and_then(|it| it.endpoints.get(usize::from(target.endpoint.rank)));
+        rank.is_some_and(|rank| rank.silence.is_silent() && rank.silence.is_overdue(now, target.choice))
+    }
+
+    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
     pub(crate) fn death(&self, endpoint: EndpointId, is_pinned: bool, silent_ms: u64) -> Option<String> {
-        let engine = self.watched(endpoint).filter(|engine| silent_ms >= engine.status.patience_ms())?;
+        let is_over_limit = |it: &&Engine| it.status.gives_up_requests() && silent_ms >= it.status.patience_ms();
+        let engine = self.watched(endpoint).filter(is_over_limit)?;
         let rank = engine.endpoints.get(usize::from(endpoint.rank)).filter(|_| is_pinned);
         let states = engine.down_since.map(|_| engine.status.state).into_iter().chain(rank.map(|rank| rank.state));
         let state = states.into_iter().find(|state| matches!(state, State::Dead | State::Stuck))?;
@@ -63,18 +74,17 @@ impl Fleet {
     }
 
     /// Whether an endpoint has lost a request by hanging, as opposed to aborting it or going to sleep.
-    pub(in crate::cores::routing) fn has_hung(&self, now: Mono, target: &Target) -> bool {
-        let Some(engine) = self.engine(target.endpoint.engine) else { return false };
+    pub(crate) fn has_hung(&self, now: Mono, target: &Target) -> bool {
+        let Some(engine) = self.by_id(target.endpoint.engine) else { return false };
         let has_stopped = |rank: &Endpoint| {
             rank.state == State::Stuck || rank.idle_since.is_some_and(|since| now.ms_since(since) >= MIN_LOST_AFTER_MS)
         };
         engine.status.is_late || engine.endpoints.get(usize::from(target.endpoint.rank)).is_some_and(has_stopped)
     }
 
-    /// Whether an engine for the request may serve again at any moment: it is down only because its status poll or its
-    /// identity check has not completed.
-    pub(in crate::cores::routing) fn has_late_engine(&self, now: Mono, demand: &Demand, excluded: &Exclusions) -> bool {
-        let mut engines = self.engines.iter().filter(|engine| !excluded.covers_engine(engine.id));
-        engines.any(|it| (it.is_only_late(now) || it.is_awaited(now)) && it.serves(demand))
+    /// Whether the engine has failed or is stopping, as opposed to being paused or up.
+    pub(crate) fn is_going_away(&self, target: &Target) -> bool {
+        self.by_id(target.endpoint.engine)
+            .is_none_or(|it| it.status.is_crashed() && !it.status.is_paused || it.status.draining)
     }
 }

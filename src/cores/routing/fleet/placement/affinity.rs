@@ -3,10 +3,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::target::Purpose;
-use super::{EndpointId, EngineId};
 use crate::base::core::Mono;
 use crate::cores::routing::Demand;
+use crate::cores::routing::fleet::target::Purpose;
+use crate::cores::routing::fleet::{EndpointId, EngineId};
 use crate::cores::routing::recent::Recent;
 
 /// The endpoints that last served a session.
@@ -17,7 +17,7 @@ struct Session {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Affinity {
+pub(crate) struct Affinity {
     sessions: Recent<Session>,
     /// The engine that has stored each response.
     responses: Recent<EngineId>,
@@ -44,12 +44,12 @@ impl Affinity {
     }
 
     /// The number of sessions and responses evicted for lack of space since startup.
-    pub(super) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.sessions.dropped_early() + self.responses.dropped_early()
     }
 
     /// The engine that has the response which the request continues, if that is known.
-    pub(super) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
+    pub(crate) fn storing_engine(&self, demand: &Demand) -> Option<EngineId> {
         self.responses.get(demand.previous_response?)
     }
 
@@ -72,7 +72,7 @@ impl Affinity {
 
 /// The effect of a routing choice on the hot-prefix counter of the request's cached prefix.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum PrefixUse {
+pub(crate) enum PrefixUse {
     /// The request accepted a more loaded endpoint to reuse the prefix.
     Waited { last_block: u64, us: u64 },
     /// The prefix was hot, so another endpoint computes it too.

@@ -1,15 +1,14 @@
-//! The state of slowness detection: the thresholds of `[policy]`, and the KV transfer times of each pair of engines.
-//!
-//! Pairs use the same tracker as an agent's paths. `outliers.rs` compares the token times of ranks.
+//! The KV transfer times of each pair of engines, and which pairs are slow. Pairs use the same tracker as an agent's
+//! paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::EngineId;
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::health::{Handover, MeshTrack, Thresholds};
+use crate::cores::routing::EngineId;
 
 /// The maximum number of tracked pairs. Transfers of further pairs are not evaluated.
 const MAX_PAIRS: usize = 16_384;
@@ -24,42 +23,34 @@ const TRANSFER_EXPIRY_MS: u64 = 30_000;
 const DEDUP_WINDOW_MS: u64 = 500;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Slowness {
-    pub(super) thresholds: Thresholds,
-    /// A token time has changed since the slowdowns were computed.
-    pub(super) is_stale: bool,
+pub(crate) struct Paths {
     /// The path tracker of each prefill/decode pair. All ranks of two engines share one path.
     pairs: BTreeMap<(EngineId, EngineId), MeshTrack>,
     slow_pairs: BTreeSet<(EngineId, EngineId)>,
     /// For each pair: the time of its last transfer, and the EWMA of its microseconds per token.
     transfer_us: BTreeMap<(EngineId, EngineId), (Mono, f64)>,
     /// For each pair: when its last sample counted, and the gateway that timed it if that was another.
-    #[serde(default)]
     last_samples: BTreeMap<(EngineId, EngineId), (Mono, Option<NodeName>)>,
 }
 
-impl Slowness {
-    pub(super) fn has_slow_pairs(&self) -> bool {
-        !self.slow_pairs.is_empty()
-    }
-
-    pub(super) fn slow_pairs(&self) -> impl Iterator<Item = &(EngineId, EngineId)> {
+impl Paths {
+    pub(crate) fn slow_pairs(&self) -> impl Iterator<Item = &(EngineId, EngineId)> {
         self.slow_pairs.iter()
     }
 
-    pub(super) fn is_slow_pair(&self, prefill: EngineId, decode: EngineId) -> bool {
+    pub(crate) fn is_slow(&self, prefill: EngineId, decode: EngineId) -> bool {
         self.slow_pairs.contains(&(prefill, decode))
     }
 
     /// The time to transfer the KV cache of one token, in microseconds.
-    pub(super) fn transfer_us(&self, now: Mono, prefill: EngineId, decode: EngineId) -> u64 {
+    pub(crate) fn transfer_us(&self, now: Mono, prefill: EngineId, decode: EngineId) -> u64 {
         let measured =
             self.transfer_us.get(&(prefill, decode)).filter(|(at, _)| now.ms_since(*at) < TRANSFER_EXPIRY_MS);
         measured.map_or(0, |(_, us)| us.min(1e6) as u64).max(MIN_TRANSFER_US)
     }
 
     /// Notes a pair's transfer that this gateway has timed, or `peer` has. Returns whether it counts.
-    pub(super) fn admit(&mut self, now: Mono, pair: (EngineId, EngineId), peer: Option<&NodeName>) -> bool {
+    pub(crate) fn admit(&mut self, now: Mono, pair: (EngineId, EngineId), peer: Option<&NodeName>) -> bool {
         let counts = match self.last_samples.get(&pair) {
             Some((at, from)) => from.as_ref() == peer || now.ms_since(*at) >= DEDUP_WINDOW_MS,
             None => self.last_samples.len() < MAX_PAIRS,
@@ -71,7 +62,7 @@ impl Slowness {
     }
 
     /// Updates a pair's cost with the transfer of a prompt that has this many tokens.
-    pub(super) fn record_cost(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, tokens: u64) {
+    pub(crate) fn record_cost(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, tokens: u64) {
         let transfer_us = &mut self.transfer_us;
         if tokens >= MIN_TRANSFER_TOKENS {
             // A lower bound: the path's minimum time, divided by all tokens, whether transferred or already cached.
@@ -82,8 +73,8 @@ impl Slowness {
     }
 
     /// Checks a pair's path for slowness with a transfer.
-    pub(super) fn assess(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover) {
-        let Self { thresholds, pairs, slow_pairs, .. } = self;
+    pub(crate) fn assess(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, thresholds: &Thresholds) {
+        let Self { pairs, slow_pairs, .. } = self;
         let track = pairs.entry(pair).or_default();
         track.hand_over(thresholds, now, sample);
         if track.settle_handovers(thresholds, now).is_degraded() {
@@ -92,14 +83,14 @@ impl Slowness {
     }
 
     /// Re-evaluates the slow pairs. A slow pair gets no new samples, so it recovers when its old ones expire.
-    pub(super) fn refresh_pairs(&mut self, now: Mono) {
-        let Self { thresholds, pairs, slow_pairs, .. } = self;
+    pub(crate) fn refresh(&mut self, now: Mono, thresholds: &Thresholds) {
+        let Self { pairs, slow_pairs, .. } = self;
         slow_pairs.retain(|pair| {
             pairs.get_mut(pair).is_some_and(|track| track.settle_handovers(thresholds, now).is_degraded())
         });
     }
 
-    pub(super) fn forget(&mut self, id: EngineId) {
+    pub(crate) fn forget(&mut self, id: EngineId) {
         let is_kept = |(prefill, decode): &(EngineId, EngineId)| *prefill != id && *decode != id;
         self.pairs.retain(|pair, _| is_kept(pair));
         self.slow_pairs.retain(is_kept);

@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::Target;
 use crate::base::model::NodeName;
-use crate::cores::routing::Blocks;
+use crate::cores::routing::{Blocks, Target};
 
 /// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
 const MAX_BLOCKS: usize = 65_536;
@@ -14,12 +13,12 @@ const MAX_PROMPTS: usize = 4_096;
 
 /// This gateway's newest prompts.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct RecentPrompts {
+pub(crate) struct RecentPrompts {
     /// Each with its engine and rank, oldest first.
-    pub(super) prompts: VecDeque<(NodeName, u16, Blocks)>,
+    pub(crate) prompts: VecDeque<(NodeName, u16, Blocks)>,
     blocks: usize,
     /// The number of prompts before the first one here.
-    pub(super) dropped: usize,
+    pub(crate) dropped: usize,
 }
 
 impl RecentPrompts {

@@ -6,15 +6,14 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::median::lower_median;
 use crate::base::core::Mono;
+use crate::cores::routing::fleet::Engines;
+use crate::cores::routing::fleet::median::lower_median;
 
 /// An endpoint is silent once requests have been overdue there for a total of `MIN_SILENCE_MS` milliseconds, and also
 /// for `PEER_FACTOR` times as long as its peers take to respond.
 const MIN_SILENCE_MS: u64 = 2_000;
 const PEER_FACTOR: f64 = 4.0;
-/// A request is overdue after this many times the expected time to compute its prompt and those queued before it.
-pub(super) const PROMPT_FACTOR: u64 = 3;
 /// After this many clients in a row gave up, the endpoint can count as silent even while it generates tokens.
 const MAX_ABANDONED: u8 = 2;
 /// Unless a trial request decides first, a silent endpoint gets client requests again after this many milliseconds.
@@ -30,7 +29,7 @@ struct Awaited {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Silence {
+pub(crate) struct Silence {
     /// The requests that have no first byte yet, in the order in which they were routed.
     awaited: VecDeque<Awaited>,
     /// The total time with an overdue request, in milliseconds. This and the next two fields count from the last
@@ -48,20 +47,35 @@ pub(super) struct Silence {
 
 impl Silence {
     #[inline]
-    pub(super) fn is_silent(&self) -> bool {
+    pub(crate) fn is_silent(&self) -> bool {
         self.until.is_some()
     }
 
-    pub(super) fn expect(&mut self, now: Mono, choice: u64, within_ms: u64) {
+    pub(crate) fn expect(&mut self, now: Mono, choice: u64, within_ms: u64) {
         self.awaited.push_back(Awaited { choice, sent: now, due: now.plus_ms(within_ms) });
     }
 
+    /// The number of requests that have no first byte yet.
+    #[inline]
+    pub(crate) fn unanswered(&self) -> u32 {
+        self.awaited.len() as u32
+    }
+
+    /// For how long the first of the newest `count` unanswered requests has been overdue, in milliseconds.
+    pub(crate) fn overdue_ms_of_newest(&self, now: Mono, count: u32) -> u64 {
+        self.awaited.get(self.awaited.len().saturating_sub(count as usize)).map_or(0, |it| now.ms_since(it.due))
+    }
+
+    pub(super) fn is_overdue(&self, now: Mono, choice: u64) -> bool {
+        self.position(choice).and_then(|at| self.awaited.get(at)).is_some_and(|it| it.due < now)
+    }
+
     /// Stops waiting for the request with this sequence number.
-    pub(super) fn release(&mut self, choice: u64) {
+    pub(crate) fn release(&mut self, choice: u64) {
         self.position(choice).and_then(|at| self.awaited.remove(at));
     }
 
-    pub(super) fn record_response(&mut self, now: Mono, choice: u64) {
+    pub(crate) fn record_response(&mut self, now: Mono, choice: u64) {
         if let Some(awaited) = self.position(choice).and_then(|at| self.awaited.remove(at)) {
             let ms = now.ms_since(awaited.sent).max(1) as f64;
             self.answer_ms = Some(self.answer_ms.map_or(ms, |mean| mean + WEIGHT * (ms - mean)));
@@ -70,7 +84,7 @@ impl Silence {
         self.clear();
     }
 
-    pub(super) fn clear(&mut self) {
+    pub(crate) fn clear(&mut self) {
         (self.overdue_ms, self.first_overdue, self.abandoned, self.until) = (0, None, 0, None);
     }
 
@@ -79,7 +93,7 @@ impl Silence {
     }
 
     /// Adds the overdue time between `since` and `now`.
-    pub(super) fn advance(&mut self, now: Mono, since: Mono, is_generating: bool) {
+    fn advance(&mut self, now: Mono, since: Mono, is_generating: bool) {
         if is_generating && self.abandoned < MAX_ABANDONED {
             (self.overdue_ms, self.first_overdue, self.until) = (0, None, None);
         } else if let Some(oldest) = self.awaited.front().filter(|oldest| oldest.due < now) {
@@ -92,35 +106,46 @@ impl Silence {
     }
 
     /// Whether requests have been overdue for long enough to compare the endpoint with its peers.
-    pub(super) fn is_suspect(&self) -> bool {
+    fn is_suspect(&self) -> bool {
         self.overdue_ms >= MIN_SILENCE_MS
     }
 
     /// Compares the endpoint with the peers that have responded to a request newer than its first overdue one.
-    pub(super) fn is_silent_among<'a>(&self, peers: impl Iterator<Item = &'a Self>) -> bool {
+    fn is_silent_among<'a>(&self, peers: impl Iterator<Item = &'a Self>) -> bool {
         let is_ahead =
             |peer: &&Self| !peer.is_suspect() && self.first_overdue.is_some_and(|first| peer.last_answered > first);
         let usual_ms = lower_median(peers.filter(is_ahead).filter_map(|peer| peer.answer_ms).collect());
         usual_ms.is_some_and(|usual_ms| self.is_silent() || self.overdue_ms as f64 >= PEER_FACTOR * usual_ms)
     }
 
-    pub(super) fn set_silent(&mut self, now: Mono, is_silent: bool) {
-        self.until = is_silent.then(|| self.until.unwrap_or(now.plus_ms(RETEST_MS)));
-    }
-
     /// Counts a client disconnect, if the request with this sequence number was overdue.
-    pub(super) fn record_abandoned(&mut self, now: Mono, choice: u64) {
-        if self.position(choice).and_then(|at| self.awaited.get(at)).is_some_and(|it| it.due < now) {
-            self.abandoned = self.abandoned.saturating_add(1);
-        }
+    pub(crate) fn record_abandoned(&mut self, now: Mono, choice: u64) {
+        self.abandoned = self.abandoned.saturating_add(self.is_overdue(now, choice).into());
     }
 
     /// A successful trial request ends the silence, and a failed one extends it.
-    pub(super) fn record_trial(&mut self, now: Mono, has_succeeded: bool) {
+    pub(crate) fn record_trial(&mut self, now: Mono, has_succeeded: bool) {
         if has_succeeded {
             self.clear();
         } else if let Some(until) = &mut self.until {
             *until = now.plus_ms(RETEST_MS);
+        }
+    }
+}
+
+/// Updates which endpoints are silent. `since` is the time of the last call.
+pub(super) fn compare(engines: &mut Engines, now: Mono, since: Mono) {
+    engines.endpoints_mut().for_each(|rank| rank.silence.advance(now, since, rank.quiet_since.is_none()));
+    let mut verdicts = Vec::new();
+    for engine in engines.iter() {
+        for (id, rank) in engine.ranks().filter(|(_, rank)| rank.silence.is_suspect()) {
+            let peers = engines.peers_of(engine).chain([engine]).flat_map(|peer| &peer.endpoints);
+            verdicts.push((id, rank.silence.is_silent_among(peers.map(|peer| &peer.silence))));
+        }
+    }
+    for (id, is_silent) in verdicts {
+        if let Some(rank) = engines.endpoint_mut(id) {
+            rank.silence.until = is_silent.then(|| rank.silence.until.unwrap_or(now.plus_ms(RETEST_MS)));
         }
     }
 }

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::EngineId;
 use crate::base::core::Mono;
+use crate::cores::routing::EngineId;
 
 const MAX_CRASHES: usize = 2;
 /// The maximum number of tracked fingerprints: more than the requests that several engines run at once.
@@ -30,7 +30,7 @@ pub(super) struct Failure {
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(in crate::cores::routing) struct Poison {
+pub(crate) struct Poison {
     by_fingerprint: BTreeMap<u64, Vec<Failure>>,
     /// The number of failures dropped since startup because the table was full.
     dropped: u64,
@@ -38,14 +38,14 @@ pub(in crate::cores::routing) struct Poison {
 
 impl Poison {
     #[inline]
-    pub(in crate::cores::routing) fn refused_until(&self, fingerprint: u64) -> Option<Mono> {
+    pub(crate) fn refused_until(&self, fingerprint: u64) -> Option<Mono> {
         let crashes = self.by_fingerprint.get(&fingerprint)?.iter().filter(|failure| failure.is_crash);
         crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
     }
 
     /// Whether to record a failure of the request that was routed as choice number `choice`. Counts it as dropped if
     /// the table is full.
-    pub(super) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {
+    pub(crate) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {
         match self.by_fingerprint.get(&fingerprint) {
             // Identical requests that were in flight together count as one outage, however many engines failed.
             Some(known) => !known.iter().any(|it| it.is_crash && it.choices >= choice),
@@ -70,11 +70,11 @@ impl Poison {
     }
 
     /// Clears a fingerprint after an engine has served the request to completion.
-    pub(in crate::cores::routing) fn clear(&mut self, fingerprint: u64) {
+    pub(crate) fn clear(&mut self, fingerprint: u64) {
         self.by_fingerprint.remove(&fingerprint);
     }
 
-    pub(super) fn record_engine_crash(&mut self, engine: EngineId) {
+    pub(crate) fn record_engine_crash(&mut self, engine: EngineId) {
         let failures = self.by_fingerprint.values_mut().flatten();
         failures.filter(|failure| failure.engine == engine).for_each(|failure| failure.is_crash = true);
     }
@@ -86,7 +86,7 @@ impl Poison {
         });
     }
 
-    pub(super) fn dropped(&self) -> u64 {
+    pub(crate) fn dropped(&self) -> u64 {
         self.dropped
     }
 }

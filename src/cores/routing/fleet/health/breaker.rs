@@ -4,14 +4,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EndpointId, EngineId, Target};
 use crate::base::core::Mono;
+use crate::cores::routing::{Cause, EndpointId, EngineId, Target};
 
 /// The first open period of a breaker, in milliseconds. Doubles with each failed trial.
 const OPEN_MS: u64 = 1_000;
 const MAX_OPEN_MS: u64 = 30_000;
 /// This many error responses in a row open a breaker.
-pub(super) const MAX_ERRORS: u32 = 3;
+const MAX_ERRORS: u32 = 3;
 /// Beyond this many breakers, the one whose open period ends first is evicted.
 const MAX_BREAKERS: usize = 4_096;
 
@@ -29,21 +29,20 @@ pub(super) enum Key {
 }
 
 impl Key {
-    pub(super) fn pair(prefill: &Target, decode: &Target) -> Self {
-        Self::Pair { prefill: prefill.endpoint.engine, decode: decode.endpoint.engine }
+    /// The keys of all breakers that apply to a leg on this endpoint; `source` is the prefill engine of a decode leg.
+    pub(super) fn all(id: EndpointId, source: Option<EngineId>) -> impl Iterator<Item = Self> {
+        let pair = source.map(|prefill| Self::Pair { prefill, decode: id.engine });
+        [Self::Engine(id.engine), Self::Rank(id)].into_iter().chain(pair)
     }
 
-    /// The keys of all breakers that apply to a leg on `target`; `source` is the prefill endpoint of a decode leg.
-    pub(super) fn all(target: &Target, source: Option<&Target>) -> impl Iterator<Item = Self> {
-        let own = [Self::Engine(target.endpoint.engine), Self::Rank(target.endpoint)];
-        own.into_iter().chain(source.map(|prefill| Self::pair(prefill, target)))
-    }
-
-    /// The target's rank if the request selected one of several, and otherwise its engine.
-    pub(super) fn narrowest(target: &Target) -> Self {
-        if target.has_siblings() { Self::Rank(target.endpoint) } else { Self::Engine(target.endpoint.engine) }
+    pub(super) fn of_leg(target: &Target, source: Option<&Target>) -> impl Iterator<Item = Self> {
+        Self::all(target.endpoint, source.map(|prefill| prefill.endpoint.engine))
     }
 }
+
+/// A breaker, and the errors that one failure has added to it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct Charge(Key, u32);
 
 /// One breaker for each key that has failed and not succeeded since.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -89,10 +88,9 @@ impl Breakers {
         })
     }
 
-    /// Starts a trial if the breaker has opened before: other requests are blocked until the outcome, for up to
-    /// `OPEN_MS`.
+    /// Starts a trial if the breaker's open period has ended: it stays open until the outcome, for up to `OPEN_MS`.
     pub(super) fn start_request(&mut self, now: Mono, key: Key) {
-        if let Some(breaker) = self.0.get_mut(&key).filter(|breaker| breaker.times_opened > 0) {
+        if let Some(breaker) = self.0.get_mut(&key).filter(|it| it.times_opened > 0 && it.open_until <= now) {
             (breaker.open_until, breaker.has_trial) = (now.plus_ms(OPEN_MS), true);
         }
     }
@@ -121,18 +119,33 @@ impl Breakers {
         }
     }
 
-    /// Counts errors that may be a request's fault. They open the breaker only if `may_open`, or if earlier errors were
-    /// confirmed.
-    pub(super) fn count_errors(&mut self, now: Mono, key: Key, count: u32, may_open: bool) {
+    /// Counts a failure that may be the request's fault against the smallest thing that explains it.
+    pub(super) fn charge(&mut self, now: Mono, target: &Target, source: Option<&Target>, cause: Cause) -> Vec<Charge> {
+        let decode = target.endpoint.engine;
+        let own = if target.has_siblings() { Key::Rank(target.endpoint) } else { Key::Engine(decode) };
+        let charges = match (cause, source.map(|it| Key::Pair { prefill: it.endpoint.engine, decode })) {
+            (Cause::Disconnected, _) => vec![Charge(Key::Engine(decode), MAX_ERRORS)],
+            (Cause::Lost, _) => vec![Charge(own, MAX_ERRORS)],
+            (_, Some(pair)) if !target.has_siblings() => vec![Charge(pair, 1)],
+            // Only a rank's first error also counts against the pair, because the pair is at fault only if several
+            // ranks fail.
+            (_, Some(pair)) if !self.has_errors(own) => vec![Charge(pair, 1), Charge(own, 1)],
+            _ => vec![Charge(own, 1)],
+        };
+        charges.iter().for_each(|charge| self.count_errors(now, *charge));
+        charges
+    }
+
+    fn count_errors(&mut self, now: Mono, Charge(key, count): Charge) {
         let breaker = self.entry(now, key);
         breaker.errors = breaker.errors.saturating_add(count);
-        if breaker.errors >= MAX_ERRORS && (may_open || breaker.is_confirmed) {
+        if breaker.errors >= MAX_ERRORS {
             self.open_one(now, key);
         }
     }
 
     /// Confirms that the counted errors were not the request's fault.
-    pub(super) fn confirm(&mut self, now: Mono, key: Key) {
+    pub(super) fn confirm(&mut self, now: Mono, Charge(key, _): Charge) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.is_confirmed = true;
         match (breaker.errors >= MAX_ERRORS, breaker.times_opened) {
@@ -144,7 +157,7 @@ impl Breakers {
 
     /// Withdraws errors that may have been the request's fault. The entry stays until a success, so that retries prefer
     /// other endpoints.
-    pub(super) fn withdraw(&mut self, now: Mono, key: Key, count: u32) {
+    pub(super) fn withdraw(&mut self, now: Mono, Charge(key, count): Charge) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.errors = breaker.errors.saturating_sub(count);
         if breaker.errors < MAX_ERRORS {
@@ -180,6 +193,7 @@ impl Breakers {
         breaker.times_opened = breaker.times_opened.saturating_add(1);
     }
 
+    #[inline]
     pub(super) fn close(&mut self, key: Key) {
         self.0.remove(&key);
     }
@@ -232,13 +246,13 @@ mod tests {
     fn only_three_errors_in_a_row_open_a_breaker() {
         let mut breakers = Breakers::default();
         for _ in 0..2 {
-            breakers.count_errors(at(0), ENGINE, 1, true);
+            breakers.count_errors(at(0), Charge(ENGINE, 1));
             breakers.start_request(at(0), ENGINE);
             assert!(!breakers.is_open(at(0), ENGINE));
         }
         breakers.close(ENGINE);
         for is_open in [false, false, true] {
-            breakers.count_errors(at(0), ENGINE, 1, true);
+            breakers.count_errors(at(0), Charge(ENGINE, 1));
             assert_eq!(breakers.is_open(at(0), ENGINE), is_open);
         }
     }

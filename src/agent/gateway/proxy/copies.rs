@@ -1,0 +1,91 @@
+//! Races a request that shows no progress against a copy on another endpoint. The first response is served.
+
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::Notify;
+
+use super::super::accounting::Accounting;
+use super::super::body;
+use super::super::call::Started;
+use super::super::caller::Caller;
+use super::super::state::Gateway;
+use super::{Proxy, Unserved};
+use crate::cores::routing::{Cause, Input, Request};
+
+/// The signal from a request's leg that the router wants a copy.
+#[derive(Default)]
+pub(in crate::agent::gateway) struct Stall {
+    raised: Notify,
+    why: Mutex<String>,
+}
+
+impl Stall {
+    /// Has no effect while a copy is running.
+    pub(in crate::agent::gateway) fn raise(&self, why: String) {
+        *self.why.lock().unwrap_or_else(PoisonError::into_inner) = why;
+        self.raised.notify_waiters();
+    }
+
+    fn why(&self) -> String {
+        self.why.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
+
+/// What a copy needs of its original, which is borrowed while it is routed.
+struct Origin {
+    id: u64,
+    gateway: Arc<Gateway>,
+    caller: Arc<Caller>,
+    accounting: Accounting,
+}
+
+impl Origin {
+    /// Routes a copy until its response begins; `None` if it fails.
+    async fn copy(&self, request: &Arc<Request>, why: String) -> Option<(Box<Proxy>, Started)> {
+        let (permit, accounting) = (body::permit(&self.gateway, 0).ok()?, self.accounting.for_continuation());
+        let (mut copy, name) =
+            Proxy::new(self.gateway.clone(), self.caller.clone(), &request.demand, accounting, permit);
+        tracing::warn!(request_id = name, why, "a request shows no progress; sending a copy to another endpoint");
+        self.gateway.cores.metrics.gateway_retried(Cause::Lost.label());
+        let started = copy.route(Input::Copy { request: copy.id, name, origin: self.id }, request, None).await.ok()?;
+        started.parts.status.is_success().then_some((copy, started))
+    }
+}
+
+impl Proxy {
+    /// As [`route`](Self::route), with copies. If one wins, it takes the place of `self`.
+    pub(super) async fn route_with_copies(
+        self: &mut Box<Self>,
+        input: Input,
+        request: &Arc<Request>,
+    ) -> Result<Started, Unserved> {
+        let (gateway, caller, accounting) =
+            (self.gateway.clone(), self.caller.clone(), self.accounting.for_continuation());
+        let (origin, stall) = (Origin { id: self.id, gateway, caller, accounting }, Stall::default());
+        let (mut copy, started) = {
+            let mut original = pin!(self.route(input, request, Some(&stall)));
+            loop {
+                tokio::select! {
+                    biased;
+                    result = &mut original => return result,
+                    () = stall.raised.notified() => {}
+                }
+                let mut copy = Box::pin(origin.copy(request, stall.why()));
+                tokio::select! {
+                    biased;
+                    result = &mut original => match result {
+                        Err(Unserved::Rejected(rejection)) => break copy.await.ok_or(Unserved::Rejected(rejection))?,
+                        result => return result,
+                    },
+                    won = &mut copy => if let Some(won) = won { break won },
+                }
+            }
+        };
+        self.release(Input::End(self.id));
+        self.end_attempt(format!("{}; a copy was served instead", stall.why()));
+        std::mem::swap(&mut self.accounting, &mut copy.accounting);
+        std::mem::swap(self, &mut copy);
+        Ok(started)
+    }
+}

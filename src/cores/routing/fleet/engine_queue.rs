@@ -1,0 +1,88 @@
+//! This gateway's requests that wait inside one endpoint, which is how the endpoint shows that it is full.
+//!
+//! A full endpoint is kept as many waiting requests as it starts between two polls, so that its batch stays full, while
+//! the rest wait in the gateway, where classes and fairness apply. The gateway's own counts bridge the polls.
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::core::Mono;
+
+/// The fewest requests that may wait inside an endpoint.
+const MIN_WAITING: u32 = 2;
+/// An endpoint that has started all that it was given is given this many times as many until the next poll.
+const GROWTH: u32 = 4;
+/// A class that leaves a reserve may send this many requests to an endpoint before a poll has shown them running.
+const FIRST_BURST: u32 = 8;
+/// A report is forgotten after this many milliseconds.
+const EXPIRY_MS: u64 = 5_000;
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct EngineQueue {
+    reported_at: Mono,
+    /// The requests that waited at the last report, and those sent since.
+    given: u32,
+    /// The part of `given` that no ended request has made way for.
+    waiting: u32,
+    /// The requests that may wait, beyond `MIN_WAITING`.
+    allowance: u32,
+    /// The endpoint has shown a queue, and has been kept supplied ever since.
+    is_full: bool,
+    has_reached_limit: bool,
+    /// The time by which each waiting request delays the next, beyond its prompt's, in microseconds.
+    pub(super) delay_us: u64,
+}
+
+impl EngineQueue {
+    /// Takes a report in which `queued` of this gateway's requests wait, the first of them for `overdue_ms` too long.
+    pub(super) fn report(&mut self, now: Mono, queued: u32, overdue_ms: u64) {
+        let started = self.given.saturating_sub(queued);
+        *self = Self {
+            reported_at: now,
+            given: queued,
+            waiting: queued,
+            allowance: if queued > 0 { started } else { started.saturating_mul(GROWTH) },
+            is_full: queued > 0 || self.is_full && self.has_reached_limit,
+            has_reached_limit: false,
+            delay_us: (overdue_ms * 1_000).checked_div(queued.into()).unwrap_or(0),
+        };
+    }
+
+    pub(super) fn expire(&mut self, now: Mono) {
+        if now.ms_since(self.reported_at) >= EXPIRY_MS {
+            *self = Self { reported_at: now, ..Self::default() };
+        }
+    }
+
+    pub(super) fn record_sent(&mut self) {
+        (self.given, self.waiting) = (self.given.saturating_add(1), self.waiting.saturating_add(1));
+        self.has_reached_limit |= self.waiting >= self.limit();
+    }
+
+    pub(super) fn record_ended(&mut self) {
+        self.waiting = self.waiting.saturating_sub(1);
+    }
+
+    /// The requests that wait now. `unanswered` is the number of those in flight that have no first byte.
+    #[inline]
+    pub(super) fn waiting(&self, unanswered: u32) -> u32 {
+        self.waiting.min(unanswered)
+    }
+
+    #[inline]
+    fn limit(&self) -> u32 {
+        self.allowance.saturating_add(MIN_WAITING)
+    }
+
+    /// The further requests that may be sent. A class that leaves a reserve gets half the limit, so that more urgent
+    /// ones find the endpoint open, and has a limit before the endpoint is full.
+    #[inline]
+    pub(super) fn openings(&self, unanswered: u32, leaves_reserve: bool) -> u32 {
+        let limit = match (self.is_full, leaves_reserve) {
+            (true, false) => self.limit(),
+            (true, true) => self.limit() / 2,
+            (false, true) => FIRST_BURST.max(self.limit() / 2),
+            (false, false) => return u32::MAX,
+        };
+        limit.saturating_sub(self.waiting(unanswered))
+    }
+}

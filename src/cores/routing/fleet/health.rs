@@ -1,0 +1,172 @@
+//! Health: takes the evidence about engines, and gives one [`Verdict`] for each endpoint and pair.
+//!
+//! The evidence is the watchers' reports, the outcomes of legs (breaker.rs), the time that requests go unanswered
+//! (silence.rs), and the times of tokens (speed.rs) and of KV transfers (paths.rs). Slowness is no verdict: placement
+//! reads it as a cost.
+
+mod breaker;
+mod paths;
+mod poison;
+mod silence;
+mod speed;
+mod stalls;
+mod verdict;
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Endpoint, EndpointId, Engine, EngineId, Engines, Exclusions, Target};
+use crate::base::core::Mono;
+use crate::cores::health::Thresholds;
+use crate::cores::routing::Cause;
+use crate::engines::State;
+pub(crate) use breaker::Charge;
+use breaker::{Breakers, Key};
+use paths::Paths;
+use poison::{Failure, Poison};
+pub(super) use silence::Silence;
+pub(super) use speed::Speed;
+pub(crate) use verdict::{Problem, Verdict};
+
+/// An operator's abort or pause shows on all engines within this many milliseconds: two polls, and some slack.
+pub(crate) const ABORT_SETTLES_MS: u64 = 1_500;
+
+/// What the gateway has learned about its engines from their failures and their speed. Each endpoint also has its own
+/// [`Silence`] and [`Speed`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Health {
+    pub(crate) thresholds: Thresholds,
+    breakers: Breakers,
+    pub(super) paths: Paths,
+    pub(crate) poison: Poison,
+    /// The time at which each engine has last aborted a request, if that was recently.
+    aborts: BTreeMap<EngineId, Mono>,
+    refreshed_at: Mono,
+}
+
+impl Health {
+    /// The verdict on all ranks of an engine.
+    #[inline]
+    pub(super) fn of_engine(&self, now: Mono, engine: &Engine) -> Verdict {
+        engine.verdict().max(self.of_breaker(now, Key::Engine(engine.id)))
+    }
+
+    /// The verdict on one rank. That on its engine applies too.
+    #[inline]
+    pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
+        match rank.state {
+            State::Asleep => Verdict::Out(Problem::Asleep),
+            State::Dead => Verdict::LastResort(Problem::Dead),
+            State::Stuck => Verdict::LastResort(Problem::Stuck),
+            _ if rank.silence.is_silent() => Verdict::LastResort(Problem::Silent),
+            State::Up | State::Unknown => self.of_breaker(now, Key::Rank(id)),
+        }
+    }
+
+    /// The verdict on KV transfers between two engines.
+    #[inline]
+    pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> Verdict {
+        self.of_breaker(now, Key::Pair { prefill, decode })
+    }
+
+    #[inline]
+    fn of_breaker(&self, now: Mono, key: Key) -> Verdict {
+        Problem::Ejected.last_resort_if(self.breakers.is_open(now, key))
+    }
+
+    /// Whether some pair is ejected or slow.
+    pub(super) fn has_bad_pairs(&self) -> bool {
+        self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs()
+    }
+
+    /// The prefill and the decode engine of each pair whose circuit breaker is open.
+    pub(super) fn ejected_pairs(&self, now: Mono) -> impl Iterator<Item = (EngineId, EngineId)> {
+        self.breakers.open_pairs(now)
+    }
+
+    /// Whether an endpoint, or its pair with `source`, has failed a request and served none since.
+    pub(super) fn has_failed(&self, id: EndpointId, source: Option<EngineId>) -> bool {
+        Key::all(id, source).any(|key| self.breakers.has_errors(key))
+    }
+
+    /// Whether the target or its pair has failed a request that was served elsewhere, and has served none since.
+    pub(crate) fn is_known_broken(&self, target: &Target, source: Option<&Target>) -> bool {
+        Key::of_leg(target, source).any(|key| self.breakers.is_confirmed(key))
+    }
+
+    /// Whether the target or its pair is ejected, and a trial request has been admitted.
+    pub(crate) fn is_on_trial(&self, target: &Target, source: Option<&Target>) -> bool {
+        Key::of_leg(target, source).any(|key| self.breakers.has_trial(key))
+    }
+
+    /// Records that a leg is sent. `source` is the prefill endpoint of a decode leg, here and below.
+    pub(super) fn record_start(&mut self, now: Mono, target: &Target, source: Option<&Target>) {
+        Key::of_leg(target, source).for_each(|key| self.breakers.start_request(now, key));
+    }
+
+    pub(super) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
+        Key::of_leg(target, source).for_each(|key| self.breakers.close(key));
+    }
+
+    /// Counts a failure that the request may have caused. Settle it with [`confirm`](Self::confirm) or
+    /// [`withdraw`](Self::withdraw).
+    pub(crate) fn charge(&mut self, now: Mono, target: &Target, source: Option<&Target>, cause: Cause) -> Vec<Charge> {
+        self.breakers.charge(now, target, source, cause)
+    }
+
+    pub(super) fn confirm(&mut self, now: Mono, charges: &[Charge]) {
+        charges.iter().for_each(|charge| self.breakers.confirm(now, *charge));
+    }
+
+    pub(crate) fn withdraw(&mut self, now: Mono, charges: &[Charge]) {
+        charges.iter().for_each(|charge| self.breakers.withdraw(now, *charge));
+    }
+
+    /// Opens the breaker of an engine that could not be reached.
+    pub(super) fn eject(&mut self, now: Mono, engine: EngineId) {
+        self.breakers.open(now, Key::Engine(engine));
+    }
+
+    /// Records that the request with this fingerprint has failed on `engine`, for the detection of poison requests.
+    /// `choices` is the sequence number of the latest routing choice. The record expires at `until`.
+    pub(super) fn record_crash(
+        &mut self,
+        now: Mono,
+        (fingerprint, until, choices): (u64, Mono, u64),
+        (engine, is_crash): (EngineId, bool),
+    ) {
+        let has_recovered = !self.breakers.has_errors(Key::Engine(engine));
+        self.poison.record(fingerprint, Failure { engine, at: now, choices, is_crash, until }, has_recovered);
+    }
+
+    pub(crate) fn record_abort(&mut self, now: Mono, engine: EngineId) {
+        self.aborts.insert(engine, now);
+    }
+
+    /// Excludes the engines that have just aborted requests, probably on the same order.
+    pub(crate) fn exclude_aborting(&self, from: &mut Exclusions) {
+        self.aborts.keys().for_each(|engine| from.add_engine(*engine));
+    }
+
+    /// Closes the breakers of an engine that has recovered or is gone.
+    pub(super) fn close_breakers(&mut self, engine: EngineId) {
+        self.breakers.forget(engine);
+    }
+
+    /// Drops expired evidence, and compares the endpoints with their peers again.
+    pub(super) fn refresh(&mut self, now: Mono, engines: &mut Engines) {
+        self.aborts.retain(|_, at| now.ms_since(*at) < 2 * ABORT_SETTLES_MS);
+        self.poison.expire(now);
+        self.paths.refresh(now, &self.thresholds);
+        speed::compare(engines, &self.thresholds);
+        silence::compare(engines, now, std::mem::replace(&mut self.refreshed_at, now));
+    }
+
+    /// Takes a new report into account.
+    pub(super) fn on_status(&self, engines: &mut Engines) {
+        if engines.len() <= speed::MAX_ENGINES_FOR_EAGER_REFRESH {
+            speed::compare(engines, &self.thresholds);
+        }
+    }
+}

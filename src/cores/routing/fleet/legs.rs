@@ -1,0 +1,53 @@
+//! What the gateway needs to know in order to send the legs of a split request.
+
+use super::{DecodeSearch, EngineId, Exclusions, Fleet, Pick, Scope, Target, Verdict};
+use crate::base::model::{NodeName, Role};
+use crate::cores::routing::{Demand, PlacementQuery, Policy, Transfer};
+
+/// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
+const MAX_QUERY_HOSTS: usize = 1_000;
+
+impl Fleet {
+    /// Whether the agent of `prefill` chooses the decode host. An agent knows only hosts with agents, and leases only
+    /// on those that are up, so the router chooses if its own `best` endpoint is none of these.
+    pub(crate) fn defers_to_agent(&self, prefill: EngineId, best: Option<&Pick<'_>>) -> bool {
+        let agent = self.engines.by_id(prefill).and_then(|engine| engine.agent.as_ref());
+        let is_responsive =
+            agent.is_some_and(|it| it.orphan.is_none() && it.silent_until.is_none_or(|at| at <= self.now));
+        is_responsive && best.is_none_or(|pick| pick.engine.agent.is_some() && !pick.verdict.is_failing())
+    }
+
+    /// The query for the agent of the prefill engine. An agent decides by paths and leases alone, so the query excludes
+    /// the hosts that have no suitable endpoint with a verdict as good as `best`.
+    pub(crate) fn placement_query(&self, search: DecodeSearch<'_>, best: Verdict) -> PlacementQuery {
+        let mut costs = self.placer().host_costs(search, best);
+        let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
+        let hosts = decodes.filter_map(|engine| Some(&engine.agent.as_ref()?.host)).chain(&self.unreported_hosts);
+        let has_no_cost = |host: &&NodeName| costs.binary_search_by(|(known, _)| known.cmp(host)).is_err();
+        let mut exclude: Vec<NodeName> = hosts.filter(has_no_cost).cloned().collect();
+        exclude.sort();
+        exclude.dedup();
+        exclude.truncate(MAX_QUERY_HOSTS);
+        costs.truncate(MAX_QUERY_HOSTS);
+        PlacementQuery { kv_bytes: self.engines.kv_bytes(search.demand), exclude, costs }
+    }
+
+    /// The KV transfer of a request from `prefill` to the engine named `decode`.
+    pub(crate) fn transfer(&self, demand: &Demand, prefill: &Target, decode: &NodeName) -> Transfer {
+        let per_token = self.load(decode).map_or(0, |load| load.bytes_per_token);
+        Transfer {
+            prefill: prefill.engine.name.clone(),
+            decode: decode.clone(),
+            bytes: per_token.saturating_mul(demand.tokens),
+            new_bytes: per_token.saturating_mul(prefill.uncached_tokens),
+        }
+    }
+
+    /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
+    pub(crate) fn discarder(&self, demand: &Demand, prefill: EngineId) -> Option<Target> {
+        let (policy, excluded) = (Policy::Seam, &Exclusions::default());
+        let pick =
+            self.placer().choose_decode(DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;
+        Some(pick.choice(demand).target)
+    }
+}

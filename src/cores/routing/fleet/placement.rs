@@ -1,0 +1,58 @@
+//! Placement: chooses the endpoint with the lowest cost among those with the best verdict, and says whether the request
+//! should wait because all of them are full.
+
+mod affinity;
+mod choice;
+mod pick;
+mod recent_prompts;
+mod search;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Engines, Health, Target};
+use crate::base::core::Mono;
+use crate::cores::routing::Demand;
+use affinity::{Affinity, PrefixUse};
+pub(crate) use choice::{DecodeSearch, Scope};
+pub(crate) use pick::{Choice, Pick};
+pub(super) use recent_prompts::RecentPrompts;
+
+/// What placement remembers of its earlier choices. Each endpoint also has its own prefix index.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct History {
+    pub(super) affinity: Affinity,
+    pub(super) recent_prompts: RecentPrompts,
+    /// The sequence number of the last choice. It orders endpoints by their last use and, with `seed`, drives the
+    /// `random` policy.
+    pub(super) choices: u64,
+    pub(super) seed: u64,
+}
+
+impl History {
+    pub(super) fn record(&mut self, now: Mono, demand: &Demand, choice: &Choice) {
+        self.affinity.move_session(now, demand, choice.purpose, choice.target.endpoint);
+        self.record_prefix_use(now, choice.prefix_use);
+        if choice.remembers_prompt {
+            self.recent_prompts.push(&choice.target, &demand.blocks);
+        }
+        self.choices = choice.target.choice;
+    }
+
+    pub(crate) fn record_prefix_use(&mut self, now: Mono, prefix_use: Option<PrefixUse>) {
+        prefix_use.into_iter().for_each(|prefix_use| self.affinity.record(now, prefix_use));
+    }
+
+    /// Records that `target` has generated, and perhaps stored, the response with this key.
+    pub(crate) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
+        self.affinity.record_response(now, key, target.endpoint.engine);
+    }
+}
+
+/// All that one choice reads.
+#[derive(Clone, Copy)]
+pub(crate) struct Placer<'a> {
+    pub(super) now: Mono,
+    pub(super) engines: &'a Engines,
+    pub(super) health: &'a Health,
+    pub(super) history: &'a History,
+}

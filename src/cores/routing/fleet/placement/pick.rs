@@ -1,0 +1,166 @@
+//! The result of a search, and its explanation.
+
+use std::fmt::Write as _;
+
+use super::{Placer, PrefixUse};
+use crate::base::model::Role;
+use crate::cores::routing::cost::Cost;
+use crate::cores::routing::fleet::target::Purpose;
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Target, Verdict};
+use crate::cores::routing::{Demand, Policy};
+use crate::engines::connector::Rank;
+
+/// The maximum number of avoided endpoints that one explanation names.
+const MAX_NAMED: usize = 3;
+
+/// A pick, detached from the fleet so that the fleet can be changed.
+pub(crate) struct Choice {
+    pub(crate) target: Target,
+    pub(crate) purpose: Purpose,
+    pub(super) prefix_use: Option<PrefixUse>,
+    pub(crate) remembers_prompt: bool,
+}
+
+/// The best candidate, with the numbers that decided.
+pub(crate) struct Pick<'a> {
+    pub(super) placer: Placer<'a>,
+    pub(crate) engine: &'a Engine,
+    pub(crate) endpoint: &'a Endpoint,
+    pub(crate) id: EndpointId,
+    pub(super) purpose: Purpose,
+    pub(super) policy: Policy,
+    pub(crate) verdict: Verdict,
+    /// All endpoints with this verdict are full, so the request should wait.
+    pub(crate) is_held: bool,
+    pub(crate) cost: Cost,
+    pub(super) cached_tokens: u64,
+    pub(super) last_cached_block: Option<u64>,
+    pub(super) prefix_use: Option<PrefixUse>,
+    pub(super) is_in_session: bool,
+    pub(super) candidates: u32,
+}
+
+impl Pick<'_> {
+    pub(crate) fn choice(&self, demand: &Demand) -> Choice {
+        let (index, count) = (self.id.rank.into(), self.engine.endpoints.len() as u32);
+        let rank = self.endpoint.global_rank.filter(|_| self.engine.obeys_rank(demand));
+        let prefix_use = self.last_cached_block.and_then(|block| self.endpoint.prefixes.last_use(block));
+        let target = Target {
+            endpoint: self.id,
+            rank: rank.map(|id| Rank { index, id, count }),
+            engine: self.engine.contact.clone(),
+            is_failing: self.verdict.is_failing(),
+            uncached_tokens: demand.tokens - self.cached_tokens,
+            choice: self.placer.history.choices + 1,
+            prefix_use: prefix_use.filter(|number| !self.endpoint.prompts.is_pending(*number)),
+        };
+        let is_cached_there =
+            self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && demand.tokens <= self.engine.max_model_len;
+        let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
+        Choice { target, purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
+    }
+
+    /// Whether the endpoint itself is failing, as opposed to its partners.
+    pub(crate) fn is_own_fault(&self) -> bool {
+        let Placer { now, health, .. } = self.placer;
+        health.of_engine(now, self.engine).max(health.of_rank(now, (self.id, self.endpoint))).is_failing()
+    }
+
+    /// Whether the endpoint belongs to an aggregated engine.
+    pub(crate) fn is_aggregated_only(&self) -> bool {
+        self.engine.status.aggregated_only
+    }
+
+    /// Whether the router had more than one endpoint to choose from.
+    pub(crate) fn has_alternatives(&self) -> bool {
+        self.candidates > 1 || self.engine.endpoints.len() > 1
+    }
+
+    /// The reason for choosing this endpoint, for `explain`.
+    pub(crate) fn explain(&self, demand: &Demand) -> String {
+        let (endpoint, count, mut text) = (self.endpoint, self.candidates, String::with_capacity(160));
+        // Writing to a string cannot fail.
+        let _ = match endpoint.global_rank.filter(|_| self.engine.endpoints.len() > 1) {
+            Some(rank) if self.engine.obeys_rank(demand) => write!(text, "rank {rank}, "),
+            Some(_) => write!(text, "the engine picks the rank on this route; "),
+            None => Ok(()),
+        };
+        let _ = match self.policy {
+            Policy::RoundRobin => write!(text, "round robin among {count}"),
+            Policy::Random => write!(text, "random among {count}"),
+            Policy::Seam => self.write_cost(demand, &mut text),
+        };
+        if let Some(ms) = endpoint.load.token_time_ms.filter(|_| self.purpose != Purpose::Prefill) {
+            let _ = write!(text, ", {ms} ms per token");
+        }
+        let is_stored_here = self.placer.history.affinity.storing_engine(demand) == Some(self.engine.id);
+        for (applies, remark) in [
+            (is_stored_here, "; it has the previous response"),
+            (self.is_in_session, "; it has the session"),
+            (
+                matches!(self.prefix_use, Some(PrefixUse::Spread { .. })),
+                "; chosen to spread a hot prefix, which is computed here too",
+            ),
+            (self.verdict != Verdict::Usable, "; it is a last resort, as no better one could take the request"),
+        ] {
+            text.push_str(if applies { remark } else { "" });
+        }
+        if self.policy == Policy::Seam {
+            if self.purpose != Purpose::Aggregated
+                && let Some(fault) = self.engine.status.nic_fault(self.id.rank)
+            {
+                let _ = write!(text, "; its NIC {}", fault.text);
+            }
+            self.write_avoided(demand, &mut text);
+        }
+        text
+    }
+
+    /// Lists the other endpoints for this leg that are unhealthy or slow.
+    fn write_avoided(&self, demand: &Demand, text: &mut String) {
+        let Placer { now, engines, health, .. } = self.placer;
+        let role = if self.purpose == Purpose::Prefill { Role::Prefill } else { Role::Decode };
+        let mut count = 0;
+        let mut add = |name, rank: Option<u32>, problem: &str| {
+            count += 1;
+            if count <= MAX_NAMED {
+                let rank = rank.map_or_else(String::new, |rank| format!(" rank {rank}"));
+                let _ = write!(text, "{}{name}{rank} ({problem})", if count == 1 { "; avoided " } else { ", " });
+            }
+        };
+        for engine in engines.iter().filter(|it| it.has_role(role) && it.serves(demand)) {
+            if let Some(fault) = health.of_engine(now, engine).fault().filter(|_| engine.id != self.id.engine) {
+                add(&engine.contact.name, None, fault);
+                continue;
+            }
+            for (id, rank) in engine.ranks().filter(|(id, _)| *id != self.id && !engine.is_removed()) {
+                let slow = rank.speed.if_slow().filter(|_| role == Role::Decode).map(|_| "slow");
+                let nic = rank.nic_is_down.filter(|_| self.purpose != Purpose::Aggregated);
+                let nic = nic.and_then(|_| Some(engine.status.nic_fault(id.rank)?.text.as_str()));
+                if let Some(problem) = health.of_rank(now, (id, rank)).fault().or(slow).or(nic) {
+                    add(&engine.contact.name, rank.global_rank.filter(|_| engine.endpoints.len() > 1), problem);
+                }
+            }
+        }
+        if count > MAX_NAMED {
+            let _ = write!(text, " and {} more", count - MAX_NAMED);
+        }
+    }
+
+    fn write_cost(&self, demand: &Demand, text: &mut String) -> std::fmt::Result {
+        let endpoint = self.endpoint;
+        write!(text, "lowest cost of {}: {}, with ", self.candidates, self.cost)?;
+        if self.purpose != Purpose::Prefill {
+            write!(text, "{} requests, ", endpoint.batch_size())?;
+        }
+        if !matches!(self.purpose, Purpose::Decode { .. }) {
+            write!(
+                text,
+                "{} tokens queued at {} a second, ",
+                endpoint.queued_tokens(),
+                1_000_000 / endpoint.pace.own_us
+            )?;
+        }
+        write!(text, "{} of {} cached", self.cached_tokens, demand.tokens)
+    }
+}

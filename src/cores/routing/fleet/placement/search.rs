@@ -1,0 +1,234 @@
+//! Finds the best endpoint among candidates: by [`Verdict`], then by [`Cost`], then by how long ago it was last chosen.
+
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+
+use super::{History, Pick, Placer, PrefixUse};
+use crate::base::model::Role;
+use crate::cores::routing::cost::{Cost, Quote, Work};
+use crate::cores::routing::fleet::target::Purpose;
+use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
+use crate::cores::routing::{Demand, Policy};
+
+/// The parameters of one search.
+#[derive(Clone, Copy)]
+pub(super) struct Search<'a> {
+    pub(super) purpose: Purpose,
+    pub(super) policy: Policy,
+    pub(super) demand: &'a Demand,
+    pub(super) excluded: &'a Exclusions,
+}
+
+/// An engine that could serve a leg, with what is known about the engines that it would be paired with.
+#[derive(Clone, Copy)]
+pub(super) struct Candidate<'a> {
+    pub(super) engine: &'a Engine,
+    pub(super) verdict: Verdict,
+    /// The KV transfer would be slow.
+    pub(super) has_slow_path: bool,
+    /// All decode endpoints that can pair with this prefill engine are full.
+    pub(super) is_stranded: bool,
+}
+
+impl<'a> From<&'a Engine> for Candidate<'a> {
+    fn from(engine: &'a Engine) -> Self {
+        Self { engine, verdict: Verdict::Usable, has_slow_path: false, is_stranded: false }
+    }
+}
+
+/// The best endpoint so far.
+#[derive(Clone, Copy)]
+struct Leader<'a> {
+    candidate: Candidate<'a>,
+    rank: (EndpointId, &'a Endpoint),
+    /// The verdict, and whether the endpoint may not be sent the request now.
+    grade: (Verdict, bool),
+    /// The endpoint's cost, or the score that another policy gives it. Lowest wins.
+    score: u64,
+    /// The lowest load of any endpoint with the same grade.
+    least_load_us: u64,
+}
+
+impl<'a> Placer<'a> {
+    /// The best endpoint of these engines; `None` if all are out.
+    pub(super) fn best(
+        self,
+        search: Search<'_>,
+        engines: impl Iterator<Item = Candidate<'a>> + Clone,
+    ) -> Option<Pick<'a>> {
+        let (mut pick, least_load_us) = self.scan(search, 0, engines.clone())?;
+        let spreads = search.policy == Policy::Seam && !matches!(search.purpose, Purpose::Decode { .. });
+        let Some(last_block) = pick.last_cached_block.filter(|_| spreads) else { return Some(pick) };
+        let us = pick.cost.handicap_us().saturating_sub(least_load_us);
+        if us > 0 && self.history.affinity.is_hot(last_block, pick.cached_tokens * pick.endpoint.pace.usual_us) {
+            let (other, _) = self.scan(search, pick.cached_tokens, engines)?;
+            if other.cached_tokens < pick.cached_tokens {
+                return Some(Pick { prefix_use: Some(PrefixUse::Spread { last_block }), ..other });
+            }
+        }
+        pick.prefix_use = (us > 0).then_some(PrefixUse::Waited { last_block, us });
+        Some(pick)
+    }
+
+    /// The verdict on an engine for one request.
+    #[inline]
+    pub(super) fn judge_engine(self, search: Search<'_>, Candidate { engine, verdict, .. }: Candidate<'_>) -> Verdict {
+        if search.excluded.covers_engine(engine.id) {
+            return Verdict::Out(Problem::Withdrawn);
+        }
+        let has_sick_rank = || engine.endpoints.iter().any(|rank| rank.state.is_down());
+        let own = match search.purpose {
+            Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill, engine.id),
+            Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
+            Purpose::Prefill => Verdict::Usable,
+        };
+        (verdict.max(own).max(self.health.of_engine(self.now, engine)))
+            .max(Problem::SickRank.last_resort_if(!engine.obeys_rank(search.demand) && has_sick_rank()))
+            .max(Problem::FailedSiblings.last_resort_if(search.excluded.count(engine.id) > 1))
+    }
+
+    /// The verdict on a rank for one request, apart from that on its engine.
+    #[inline]
+    pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
+        let Search { purpose, excluded, .. } = search;
+        match self.health.of_rank(self.now, (id, rank)) {
+            _ if excluded.covers_rank(id) => Verdict::Out(Problem::Withdrawn),
+            Verdict::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
+                Verdict::LastResort(Problem::DeadNic)
+            }
+            Verdict::Usable if excluded.is_retry => {
+                Problem::FailedOthers.last_resort_if(rank.backoffs > 0 || self.health.has_failed(id, purpose.source()))
+            }
+            verdict => verdict,
+        }
+    }
+
+    /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere, and the lowest load among those
+    /// with its grade.
+    fn scan(
+        self,
+        search: Search<'_>,
+        free_tokens: u64,
+        engines: impl Iterator<Item = Candidate<'a>>,
+    ) -> Option<(Pick<'a>, u64)> {
+        let Search { purpose, policy, demand, excluded } = search;
+        let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
+        // A full endpoint stays a candidate while another is open, because its cache may be worth the wait.
+        let may_join_queue = is_adaptive && excluded.admission == Admission::Normal;
+        let (mut leader, mut candidates, mut best_open) = (None::<Leader<'a>>, 0, Verdict::Out(Problem::Withdrawn));
+        for candidate in engines {
+            let (engine, of_engine) = (candidate.engine, self.judge_engine(search, candidate));
+            let (obeys_rank, terms) = (engine.obeys_rank(demand), self.terms(search, candidate));
+            for (id, endpoint) in engine.ranks() {
+                let verdict = of_engine.max(self.judge_rank(search, (id, endpoint)));
+                if verdict.is_out() {
+                    continue;
+                }
+                let has_slot = !candidate.is_stranded && endpoint.has_slot(self.now);
+                let is_open = has_slot && endpoint.openings(excluded.admission) > 0;
+                best_open = if is_open { best_open.min(verdict) } else { best_open };
+                let grade = (verdict, !(is_open || has_slot && may_join_queue));
+                let (mut least_load_us, mut to_beat) = (u64::MAX, u64::MAX);
+                match &leader {
+                    Some(leader) if grade > leader.grade => continue,
+                    Some(leader) if grade == leader.grade => {
+                        least_load_us = leader.least_load_us;
+                        to_beat = leader.score + u64::from(endpoint.last_chosen < leader.rank.1.last_chosen);
+                        candidates += 1;
+                    }
+                    _ => candidates = 1,
+                }
+                let score = match policy {
+                    Policy::Seam => {
+                        let quote = endpoint.quote(self.now, terms, demand, session.is_some_and(|it| it != id));
+                        let cold = quote.cost(demand.tokens - free_tokens);
+                        least_load_us = least_load_us.min(cold.handicap_us());
+                        match obeys_rank {
+                            true => cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens)),
+                            false => cold.total_us(),
+                        }
+                    }
+                    Policy::RoundRobin => 0,
+                    Policy::Random => {
+                        let History { seed, choices, .. } = self.history;
+                        FixedState::with_seed(*seed).hash_one((choices, id.engine.0, id.rank)) >> 1
+                    }
+                };
+                if score < to_beat {
+                    leader = Some(Leader { candidate, rank: (id, endpoint), grade, score, least_load_us });
+                } else if let Some(leader) = &mut leader {
+                    leader.least_load_us = least_load_us;
+                }
+            }
+        }
+        let Leader { candidate, rank: (id, endpoint), grade: (verdict, _), least_load_us, .. } = leader?;
+        let uses_cache = is_adaptive && candidate.engine.obeys_rank(demand);
+        let blocks = if uses_cache { endpoint.prefixes.matching(&demand.blocks) } else { 0 };
+        let cached_tokens = demand.tokens_of_blocks(blocks);
+        let quote = endpoint.quote(self.now, self.terms(search, candidate), demand, session.is_some_and(|it| it != id));
+        let pick = Pick {
+            placer: self,
+            engine: candidate.engine,
+            endpoint,
+            id,
+            purpose,
+            policy,
+            verdict,
+            is_held: best_open != verdict,
+            cost: quote.cost(demand.tokens - cached_tokens),
+            cached_tokens,
+            last_cached_block: blocks.checked_sub(1).and_then(|last| demand.blocks.get(last)).copied(),
+            prefix_use: None,
+            is_in_session: is_adaptive && session == Some(id),
+            candidates,
+        };
+        Some((pick, least_load_us))
+    }
+
+    /// The endpoint of the request's session, while it exists.
+    pub(super) fn session_endpoint(self, demand: &Demand, purpose: Purpose) -> Option<EndpointId> {
+        self.history.affinity.session_endpoint(demand, purpose).filter(|id| self.engines.by_id(id.engine).is_some())
+    }
+
+    /// The work that an engine would do, and the number of reasons for doubt about it.
+    #[inline]
+    pub(super) fn terms(
+        self,
+        search: Search<'_>,
+        Candidate { engine, has_slow_path, .. }: Candidate<'_>,
+    ) -> (Work, u64) {
+        let work = match search.purpose {
+            Purpose::Prefill => Work::Prefill,
+            Purpose::Decode { prefill } => {
+                Work::Decode { transfer_us: self.health.paths.transfer_us(self.now, prefill, engine.id) }
+            }
+            Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
+            Purpose::Aggregated => Work::Local,
+        };
+        (work, u64::from(has_slow_path) + u64::from(!engine.is_watched()) + search.excluded.count(engine.id) as u64)
+    }
+}
+
+/// The request's cost on `endpoint` if it is below `to_beat`, and otherwise some value of at least `to_beat`. `cold` is
+/// the cost with only `free_tokens` cached.
+///
+/// This is branch and bound: one lookup rules out an endpoint that cannot win, where finding its longest prefix takes
+/// several.
+#[inline]
+fn cost_if_below(
+    to_beat: u64,
+    demand: &Demand,
+    endpoint: &Endpoint,
+    quote: &Quote,
+    (cold, free_tokens): (&Cost, u64),
+) -> u64 {
+    let cold_us = cold.total_us();
+    if let Some(excess_us) = cold_us.checked_sub(to_beat) {
+        let needed = free_tokens + excess_us / quote.max_saving_us();
+        if needed > demand.tokens || !endpoint.prefixes.has_at_least(&demand.blocks, demand.block_tokens_of(needed)) {
+            return cold_us;
+        }
+    }
+    quote.cost(demand.tokens - endpoint.cached_tokens(demand).max(free_tokens)).total_us()
+}

@@ -1,0 +1,94 @@
+//! Requests that an engine has accepted but does not finish: they show no progress, or it has aborted them.
+//!
+//! Neither is proof that the engine has failed, because an operator may have paused all engines. So such a request is
+//! tried elsewhere only if a healthy endpoint can take it. Otherwise it stays, or its client gets the aborted response.
+
+use super::retry::FailedLeg;
+use super::{MoveHistory, RequestState, Stage};
+use crate::cores::routing::fleet::{ABORT_SETTLES_MS, Admission};
+use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, Route, Rules, Target};
+
+/// What to do about a leg that shows no progress. Holds the sign of that.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Remedy {
+    /// Begin a copy, unless one is running. Whichever responds first is served, and the other is cancelled.
+    Copy(String),
+    /// Close the leg, and report it as lost.
+    Abandon(String),
+}
+
+impl RequestState {
+    /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
+    pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
+        // Nothing is lost with a copy or an optional move, because the original is still running.
+        if loss.is_some() && (self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint)) {
+            return loss.map(Remedy::Abandon);
+        }
+        let can_go_elsewhere = || {
+            let may_aggregate = self.rules.allows_aggregated(fleet, &self.demand);
+            self.failures < self.rules.retries
+                && self.demand.previous_response.is_none()
+                && fleet.retry_budget.check(fleet.now).is_ok()
+                && fleet.offer(&self.demand, may_aggregate, &self.without(target)).is_some()
+        };
+        if self.stalled_leg().is_none() {
+            return loss.filter(|_| can_go_elsewhere()).map(Remedy::Abandon);
+        }
+        let is_ignored = || fleet.engines.is_ignored(fleet.now, target).then_some("the engine answers no requests");
+        loss.as_deref()
+            .or_else(is_ignored)
+            .filter(|_| can_go_elsewhere())
+            .map(|why| Remedy::Copy(format!("{target}: {why}")))
+    }
+
+    /// The leg in flight, if the request can be copied. Legs that run together hold slots for minutes after they are
+    /// cancelled, and an engine may store a response.
+    fn stalled_leg(&self) -> Option<FailedLeg<'_>> {
+        let leg = match &self.stage {
+            Stage::Aggregated { target } => FailedLeg::Aggregated(target),
+            Stage::Prefilling { prefill, .. } => FailedLeg::Prefill { prefill, decode: None },
+            Stage::Decoding { prefill, decode } => FailedLeg::Decode { prefill, decode },
+            _ => return None,
+        };
+        let is_original = !self.history.is_continuation() && !self.history.is_optional;
+        (is_original && leg.partner().is_none() && self.demand.route != Route::Responses).then_some(leg)
+    }
+
+    fn without(&self, target: &Target) -> Exclusions {
+        let mut excluded = self.failed_decode.clone();
+        excluded.add(target, true);
+        (excluded.is_retry, excluded.admission) = (true, Admission::Spare);
+        excluded
+    }
+
+    /// The state of a copy of this request. It counts as one of its retries, and is never retried or queued itself.
+    pub(crate) fn copy(&mut self, fleet: &mut Fleet, name: String) -> Option<Self> {
+        let target = self.stalled_leg()?.target().clone();
+        fleet.retry_budget.withdraw(fleet.now).ok()?;
+        self.failures += 1;
+        self.suspect_crash(fleet.now, fleet, FailedLeg::Aggregated(&target), Cause::Lost);
+        let (excluded, rules) = (self.without(&target), Rules { retries: 0, ..self.rules });
+        let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        (copy.failed_prefill, copy.failed_decode, copy.history) = (excluded.clone(), excluded, MoveHistory::of_copy());
+        Some(copy)
+    }
+
+    pub(super) fn mark_aborted(&mut self, fleet: &mut Fleet, target: &Target) {
+        fleet.health.record_abort(fleet.now, target.endpoint.engine);
+        self.aborted = Some((target.clone(), fleet.now));
+    }
+
+    /// Whether an aborted request may go to another engine; `None` while it is too early to tell whether the same order
+    /// has reached that one too. True for a request that was not aborted.
+    pub(super) fn may_retry_abort(&self, fleet: &Fleet, demand: &Demand, excluded: &Exclusions) -> Option<bool> {
+        let Some((origin, at)) = self.aborted.as_ref().filter(|(origin, _)| !fleet.engines.is_going_away(origin))
+        else {
+            return Some(true);
+        };
+        let mut others = excluded.clone();
+        others.add_engine(origin.endpoint.engine);
+        fleet.health.exclude_aborting(&mut others);
+        let has_other = fleet.engines.has_healthy_decode(demand, &others);
+        (!has_other || fleet.now.ms_since(*at) >= ABORT_SETTLES_MS).then_some(has_other)
+    }
+}

@@ -1,0 +1,163 @@
+//! An endpoint is full when the engine shows it, and estimates of its memory only rank it.
+
+use super::*;
+
+const BATCH: Class = Class { urgency: 20, leaves: 0.2 };
+
+fn reporting<const N: usize>(engines: [&str; N]) -> Gateway {
+    let mut status = EngineStatus { has_default_limit: true, ..worker() };
+    (status.load.is_read, status.load.max_sessions) = (true, 1_024);
+    Gateway::direct(engines.map(|engine| (engine, ranked(status.clone(), 0..1))))
+}
+
+impl Gateway {
+    fn report_load(&mut self, engine: &str, running: u32, waiting: u32) {
+        self.change(engine, |status| {
+            let rank = &mut status.ranks[0];
+            (rank.load.running, rank.load.waiting, rank.is_generating) = (running, waiting, true);
+        });
+    }
+
+    /// Begins requests until one waits, which then leaves. Returns the others.
+    fn fill(&mut self, class: Class) -> Vec<u64> {
+        let mut sent = Vec::new();
+        loop {
+            let (request, step) = self.begin_as(&short(), class, None);
+            if step == "wait" {
+                self.end(request);
+                return sent;
+            }
+            sent.push(request);
+            assert!(sent.len() < 500, "no request waits");
+        }
+    }
+}
+
+/// One engine that runs four of six requests, and has reported that twice.
+fn full() -> Gateway {
+    let mut gateway = reporting(["w0"]);
+    (0..6).for_each(|_| _ = gateway.begin(&short(), "aggregated w0"));
+    gateway.after(500).report_load("w0", 4, 2);
+    gateway.after(500).report_load("w0", 4, 2);
+    gateway
+}
+
+#[test]
+fn a_prompt_that_seems_not_to_fit_is_sent() {
+    let mut gateway = reporting(["w0"]);
+    gateway.change("w0", |status| (status.ranks[0].load.running, status.ranks[0].load.kv_tokens_free) = (5_000, 0));
+    (0..12).for_each(|_| _ = gateway.begin(&runs(&[('a', 60_000)]), "aggregated w0"));
+}
+
+#[test]
+fn each_request_that_ends_makes_way_for_the_head_of_the_queue() {
+    let mut gateway = full();
+    let [first, second] = [(); 2].map(|()| gateway.begin(&short(), "wait"));
+    assert_eq!(gateway.hand_off(), []);
+    gateway.end(0);
+    assert_eq!(gateway.hand_off(), [first]);
+    gateway.end(1);
+    assert_eq!(gateway.hand_off(), [second]);
+}
+
+#[test]
+fn an_event_wakes_one_waiter_however_long_the_queue_is() {
+    let mut gateway = full();
+    let waiting = Vec::from_iter((0..1_000).map(|_| gateway.begin(&short(), "wait")));
+    gateway.after(250);
+    assert_eq!(gateway.router.next_waiter(), Some(waiting[0]));
+    assert_eq!(gateway.next(waiting[0], StepResult::Waited), "wait");
+    assert_eq!(gateway.router.next_waiter(), None);
+}
+
+#[test]
+fn an_engine_that_empties_its_queue_gets_more_at_each_poll_but_not_all_at_once() {
+    let mut gateway = full();
+    (0..1_000).for_each(|_| _ = gateway.begin(&short(), "wait"));
+    let released = [(); 3].map(|()| {
+        let running = gateway.requests()[0];
+        gateway.after(500).report_load("w0", running, 0);
+        gateway.hand_off().len()
+    });
+    assert_eq!(released, [10, 42, 170]);
+}
+
+#[test]
+fn a_report_of_waiting_requests_expires() {
+    let mut gateway = full();
+    let request = gateway.begin(&short(), "wait");
+    assert_eq!(gateway.after(4_500).hand_off(), []);
+    assert_eq!(gateway.after(500).hand_off(), [request]);
+}
+
+#[test]
+fn an_endpoint_takes_our_requests_however_many_of_others_wait_there() {
+    let mut gateway = reporting(["w0"]);
+    gateway.report_load("w0", 8, 900);
+    gateway.begin(&short(), "aggregated w0");
+}
+
+#[test]
+fn waiting_for_remote_kv_is_not_fullness() {
+    for (queued, expected) in [(Some(0), "aggregated w0"), (Some(2), "wait")] {
+        let mut gateway = full();
+        gateway.change("w0", |status| status.ranks[0].queued = queued);
+        assert_eq!(gateway.start(&short()), expected);
+    }
+}
+
+#[test]
+fn a_burst_is_spread_although_only_one_engine_is_open() {
+    let mut gateway = reporting(["w0", "w1"]);
+    (0..12).for_each(|_| _ = gateway.start(&short()));
+    (0..2).for_each(|_| gateway.report_load("w0", 4, 2));
+    (0..40).for_each(|_| _ = gateway.start(&short()));
+    assert_eq!(gateway.requests(), [26, 26]);
+}
+
+#[test]
+fn batch_work_leaves_the_queue_inside_an_engine_to_interactive_work() {
+    let mut gateway = reporting(["w0"]);
+    let first = gateway.fill(BATCH);
+    assert_eq!(first.len(), 8, "no poll has shown what the engine can run");
+    gateway.after(500).report_load("w0", 7, 1);
+    gateway.after(500).report_load("w0", 7, 1);
+    assert_eq!([gateway.fill(BATCH).len(), gateway.fill(Class::FIRST).len()], [0, 1]);
+}
+
+#[test]
+fn a_slow_engine_works_once_the_wait_on_the_other_is_worse() {
+    let mut gateway = reporting(["fast", "weak"]);
+    for (engine, ms) in [("fast", 20.0), ("weak", 70.0)] {
+        gateway.change(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
+    }
+    let demand = Demand { max_output_tokens: Some(100), is_streamed: false, ..short() };
+    (0..12).for_each(|_| _ = gateway.begin(&demand, "aggregated fast"));
+    for (ms, expected) in [(1_000, "aggregated fast"), (3_000, "aggregated weak")] {
+        gateway.at(ms).report_load("fast", 8, 4);
+        assert_eq!(gateway.clone().route(&demand), expected, "after {ms} ms");
+    }
+}
+
+#[test]
+fn a_larger_batch_does_not_make_an_engine_slow() {
+    for (running, expected) in [(100, "up"), (4, "slow")] {
+        let mut gateway = reporting(["w0", "w1"]);
+        for (engine, running, ms) in [("w1", 4, 10.0), ("w0", running, 35.0)] {
+            gateway
+                .change(engine, |it| (it.ranks[0].load.running, it.ranks[0].load.token_time_ms) = (running, Some(ms)));
+        }
+        assert_eq!(gateway.conditions(), [expected, "up"]);
+    }
+}
+
+#[test]
+fn a_burst_through_an_agent_sees_the_requests_that_are_being_placed() {
+    let mut gateway =
+        Gateway::with_agents([("p0", prefill()), ("d0", unlimited(decode())), ("d1", unlimited(decode()))]);
+    let cheapest = ('a'..='f').map(|letter| {
+        let request = gateway.begin(&long(letter), "prefill p0");
+        gateway.query(request).unwrap().costs.iter().min_by_key(|(_, ms)| *ms).unwrap().0.to_string()
+    });
+    assert_eq!(Vec::from_iter(cheapest), ["d0", "d1", "d0", "d1", "d0", "d1"]);
+}

@@ -1,0 +1,64 @@
+//! Notices that a URL is a balancer, from the identities of the processes that answer there.
+
+use super::Incarnation;
+use crate::base::core::Mono;
+
+/// Two changes of process within this many milliseconds, with no failed poll between them, are not restarts. The URL
+/// counts as one process again after as long without a change.
+const WINDOW_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Processes {
+    last: Incarnation,
+    changed_at: Option<Mono>,
+    is_balancer: bool,
+}
+
+impl Processes {
+    pub(crate) fn observe(&mut self, now: Mono, found: Incarnation) {
+        let last = std::mem::replace(&mut self.last, found);
+        let is_recent = self.changed_at.is_some_and(|at| now.ms_since(at) < WINDOW_MS);
+        let has_changed = !last.is_unknown() && !last.is_continued_by(found);
+        self.is_balancer = is_recent && (self.is_balancer || has_changed);
+        if has_changed {
+            self.changed_at = Some(now);
+        }
+    }
+
+    /// Records a failed poll, after which another process is expected.
+    pub(crate) fn interrupt(&mut self) {
+        self.last = Incarnation::default();
+    }
+
+    pub(crate) fn is_balancer(&self) -> bool {
+        self.is_balancer
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// One poll every 20 s, each answered by the process with this letter, or failed.
+    fn verdicts(polls: &str) -> String {
+        let mut processes = Processes::default();
+        let verdict = |(at, poll)| {
+            match poll {
+                '-' => processes.interrupt(),
+                _ => processes.observe(Mono(0).plus_ms(at * 20_000), Incarnation { start: poll.into(), tokens: 0 }),
+            }
+            if processes.is_balancer() { 'B' } else { '.' }
+        };
+        (0..).zip(polls.chars()).map(verdict).collect()
+    }
+
+    #[test]
+    fn processes_that_take_turns_are_a_balancer_until_one_is_left() {
+        assert_eq!(verdicts("abaaaa"), "..BBB.");
+    }
+
+    #[test]
+    fn restarts_are_no_balancer() {
+        assert_eq!([verdicts("a-b-c-d"), verdicts("abbbccc")], [".......", "......."]);
+    }
+}
