@@ -3,9 +3,9 @@
 import hashlib
 import os
 import subprocess
-import sys
 from pathlib import Path
 
+from lib.venvs import pinned_program
 from settings import VERSIONS
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -32,12 +32,4 @@ def seam_version(programs: Path) -> str:
 
 
 def router_program(router: str) -> Path:
-    """Installs the router if necessary. Each has its own venv, because sglang-router also installs an `smg`."""
-    venv = Path.home() / ".cache/seam/race" / f"{router}-{VERSIONS[router]}"
-    program = venv / "bin" / router
-    if not program.exists():
-        print(f"installing {router} {VERSIONS[router]} into {venv}", file=sys.stderr)
-        subprocess.run([sys.executable, "-m", "venv", "--clear", venv], check=True)
-        pip = [str(venv / "bin/pip"), "install", "--quiet", "--disable-pip-version-check"]
-        subprocess.run([*pip, f"{router}=={VERSIONS[router]}"], check=True)
-    return program
+    return pinned_program(router, VERSIONS[router])
