@@ -1,0 +1,48 @@
+"""A fork server for vLLM: `launcher.py SOCKET` imports vLLM once, and forks an engine for each connection.
+
+Forking saves most of an engine's start time and memory. The client sends one line of JSON with `flags`, `log` and
+`environment`. The engine is killed when the client closes the connection, so it cannot outlive a test that crashes.
+"""
+
+import json
+import os
+import signal
+import socketserver
+import sys
+import threading
+
+from vllm.entrypoints.launchers.api_server.entry import main as serve
+from vllm.platforms.cpu import CpuPlatform
+
+
+class Launcher(socketserver.ForkingMixIn, socketserver.UnixStreamServer):
+    pass
+
+
+class EngineProcess(socketserver.StreamRequestHandler):
+    def handle(self) -> None:
+        # The API server and the engine core that it forks are killed as one group.
+        os.setsid()
+        launch = json.loads(self.rfile.readline())
+        threading.Thread(target=self.kill_on_disconnect, daemon=True).start()
+        log = os.open(launch["log"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
+        os.dup2(log, sys.stdout.fileno())
+        os.dup2(log, sys.stderr.fileno())
+        os.environ.update(launch["environment"])
+        sys.argv[1:] = launch["flags"]
+        serve()
+
+    def kill_on_disconnect(self) -> None:
+        try:
+            self.connection.recv(1)
+        finally:
+            os.killpg(os.getpid(), signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    # vLLM's changes for CPUs would turn off asynchronous scheduling, which is the default on GPUs.
+    CpuPlatform.check_and_update_config = classmethod(lambda *_: None)
+    launcher = Launcher(f"{sys.argv[1]}.new", EngineProcess)
+    # Clients connect as soon as the path exists, so it must be listening by then.
+    os.rename(f"{sys.argv[1]}.new", sys.argv[1])
+    launcher.serve_forever()

@@ -1,0 +1,102 @@
+"""A vLLM executor that runs no model. Each step takes as long as it would with Llama 3.1 8B on one H100.
+
+The file named by TIMED_GPU_FACTOR holds a number by which all times are multiplied. It is read at every step.
+"""
+
+import json
+import os
+import re
+import time
+from concurrent.futures import Future
+from pathlib import Path
+from typing import Any
+
+from vllm.v1.core.sched.output import SchedulerOutput
+from vllm.v1.executor.abstract import Executor
+from vllm.v1.kv_cache_interface import FullAttentionSpec
+from vllm.v1.outputs import ModelRunnerOutput
+
+# In seconds. README.md says where they come from.
+STEP = 7e-3
+PER_TOKEN = 38e-6
+PER_CONTEXT_TOKEN = 49e-9
+PER_ATTENTION_PAIR = 1.2e-9
+
+
+class Step(Future[Any]):
+    """The output of a step, which is ready at a given time."""
+
+    def __init__(self, output: ModelRunnerOutput, ready_at: float) -> None:
+        super().__init__()
+        self.output, self.ready_at = output, ready_at
+
+    def result(self, timeout: float | None = None) -> ModelRunnerOutput:
+        time.sleep(max(0.0, self.ready_at - time.monotonic()))
+        return self.output
+
+
+class TimedGpu(Executor):  # type: ignore[misc]
+    def _init_executor(self) -> None:
+        vocabulary = json.loads((Path(self.model_config.tokenizer) / "vocab.json").read_text())
+        # Whole words become the same tokens again when a client sends an answer back, so answers can be cache hits.
+        self.words = sorted(id for text, id in vocabulary.items() if re.fullmatch("Ġ[a-z]{2,5}", text))
+        # For each request: its prompt's length, and the seed of its answer.
+        self.prompts: dict[str, tuple[int, int]] = {}
+        self.busy_until = 0.0
+        self.factor = Path(os.environ["TIMED_GPU_FACTOR"])
+
+    def execute_model(self, scheduled: SchedulerOutput, non_block: bool = False) -> Any:
+        for id in scheduled.finished_req_ids:
+            self.prompts.pop(id, None)
+        # For each request: its computed tokens, and its output tokens.
+        progress = {}
+        for new in scheduled.scheduled_new_reqs:
+            self.prompts[new.req_id] = (new.prompt_len, hash(tuple(new.prompt_token_ids[-64:])))
+            progress[new.req_id] = (new.num_computed_tokens, 0)
+        known = scheduled.scheduled_cached_reqs
+        for id, computed, generated in zip(known.req_ids, known.num_computed_tokens, known.num_output_tokens):
+            progress[id] = (computed, generated)
+
+        seconds, sampled = STEP if progress else 0.0, []
+        for id, count in scheduled.num_scheduled_tokens.items():
+            (computed, generated), (prompt_length, seed) = progress[id], self.prompts[id]
+            seconds += count * PER_TOKEN + computed * PER_CONTEXT_TOKEN
+            seconds += (count - 1) * (computed + count / 2) * PER_ATTENTION_PAIR
+            is_caught_up = computed + count >= prompt_length + generated
+            sampled.append([self.words[hash((seed, generated)) % len(self.words)]] if is_caught_up else [])
+
+        ids = list(scheduled.num_scheduled_tokens)
+        output = ModelRunnerOutput(ids, {id: at for at, id in enumerate(ids)}, sampled)
+        self.busy_until = max(self.busy_until, time.monotonic()) + seconds * float(self.factor.read_text())
+        self.step = Step(output, self.busy_until)
+        return self.sample_tokens(None, non_block)
+
+    def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:
+        return self.step if non_block else self.step.result()
+
+    def get_kv_cache_specs(self) -> list[dict[str, FullAttentionSpec]]:
+        shape = self.model_config.hf_config
+        layer = FullAttentionSpec(
+            block_size=self.cache_config.block_size,
+            num_kv_heads=shape.num_key_value_heads,
+            head_size=shape.head_dim,
+            dtype=self.model_config.dtype,
+        )
+        return [{f"model.layers.{number}.self_attn.attn": layer for number in range(shape.num_hidden_layers)}]
+
+    def collective_rpc(self, method: Any, *_: Any, **__: Any) -> list[Any]:
+        """Responds to the RPCs that the engine sends to its workers. The others need no action."""
+        responses: dict[str, list[Any]] = {
+            "determine_available_memory": [self.cache_config.kv_cache_memory_bytes],
+            "get_supported_kv_cache_layouts": [["LBHNC"]],
+            "get_supported_tasks": [("generate",)],
+            "compile_or_warm_up_model": [],
+        }
+        return responses.get(method, [None])
+
+    def check_health(self) -> None:
+        pass
+
+    @classmethod
+    def supports_async_scheduling(cls) -> bool:
+        return True
