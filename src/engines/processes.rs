@@ -42,14 +42,14 @@ mod tests {
     /// One poll every 20 s, each answered by the process with this letter, or failed.
     fn verdicts(polls: &str) -> String {
         let mut processes = Processes::default();
-        let verdict = |(at, poll)| {
+        let verdict = |(at, poll): (u64, char)| {
             match poll {
                 '-' => processes.interrupt(),
                 _ => processes.observe(Mono(0).plus_ms(at * 20_000), Incarnation { start: poll.into(), tokens: 0 }),
             }
             if processes.is_balancer() { 'B' } else { '.' }
         };
-        (0..).zip(polls.chars()).map(verdict).collect()
+        (0_u64..).zip(polls.chars()).map(verdict).collect()
     }
 
     #[test]

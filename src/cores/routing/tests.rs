@@ -43,6 +43,8 @@ use crate::engines::{Connector, Credentials, EngineStatus, Load, Model, RankStat
 
 pub(super) const NOW: Mono = Mono(1_000_000_000);
 
+const NOBODY: [u64; 0] = [];
+
 pub(super) fn name(text: &str) -> NodeName {
     text.parse().unwrap()
 }
@@ -224,6 +226,10 @@ impl Gateway {
         copy.query(request).unwrap().exclude.clone()
     }
 
+    fn is_decode_full(&self, demand: &Demand) -> bool {
+        self.fleet().placer().is_decode_full(demand, fleet::Admission::Normal)
+    }
+
     fn message(&self, request: u64) -> &str {
         let Step::Reject(rejection) = self.step(request) else { panic!("{:?} is no rejection", self.step(request)) };
         &rejection.message
@@ -304,6 +310,11 @@ fn prefill() -> EngineStatus {
 /// An engine without a connector.
 fn worker() -> EngineStatus {
     EngineStatus { aggregated_only: true, ..decode() }
+}
+
+/// The engine's polls time out, although it accepts their connections.
+fn be_late(status: &mut EngineStatus) {
+    (status.state, status.is_late, status.accepts_connections) = (State::Dead, true, true);
 }
 
 fn unlimited(mut status: EngineStatus) -> EngineStatus {

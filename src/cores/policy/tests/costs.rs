@@ -50,20 +50,24 @@ fn explain_shows_the_costs_that_were_compared() {
 }
 
 #[test]
+fn the_gateways_costs_replace_the_agents_own_view_of_a_slow_engine() {
+    let mut harness = harness(&["d0", "d1"]);
+    for (host, ms) in [("d0", 90.0), ("d1", 20.0)] {
+        let record = LoadRecord { token_time_ms: Some(ms), ..load_record(5, 0) };
+        harness.step(Input::Load { node: name(host), generation: 1, record });
+    }
+    assert_eq!(asked(&serve(&mut harness, "a", "interactive", &[("d0", 1), ("d1", 900)])), ["d0"]);
+}
+
+#[test]
 fn a_lower_cost_does_not_outweigh_health() {
-    let faults: [fn(&mut Harness); 5] = [
+    let faults: [fn(&mut Harness); 4] = [
         |harness| harness.report("d0", PathState::DegradedUsable, 0.2, 0.1),
         |harness| harness.report("d0", PathState::Healthy, 0.1, 0.1),
         |harness| harness.load("d0", 1, 2, 8),
         |harness| {
             let record = HostRecord { engine_silent: true, ..HostRecord::default() };
             harness.step(Input::Host { node: name("d0"), generation: 1, record });
-        },
-        |harness| {
-            for (host, ms) in [("d0", 90.0), ("d1", 20.0)] {
-                let record = LoadRecord { token_time_ms: Some(ms), ..load_record(5, 0) };
-                harness.step(Input::Load { node: name(host), generation: 1, record });
-            }
         },
     ];
     for (index, fault) in faults.into_iter().enumerate() {

@@ -45,6 +45,7 @@ impl EngineQueue {
             has_reached_limit: false,
             delay_us: (overdue_ms * 1_000).checked_div(queued.into()).unwrap_or(0),
         };
+        self.has_reached_limit = queued >= self.limit();
     }
 
     pub(super) fn expire(&mut self, now: Mono) {

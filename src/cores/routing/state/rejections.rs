@@ -64,6 +64,9 @@ impl RequestState {
                 let message = format!("this request needs a single engine because {why}, but {obstacle}");
                 return self.reject(RejectReason::CannotSplit, message);
             }
+            NotSplit::NoPrefill if self.rules.local && self.demand.min_context > 0 => {
+                return self.reject_no_engine(fleet);
+            }
             NotSplit::NoPrefill => "no prefill engine is available",
             NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
             NotSplit::NoPath | NotSplit::Short => "no decode engine with free capacity is reachable",

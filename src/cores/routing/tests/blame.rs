@@ -45,11 +45,12 @@ fn engines_that_fail_what_others_serve_are_ejected() {
 }
 
 #[test]
-fn unconfirmed_errors_never_eject_the_last_engine_and_are_withdrawn() {
+fn unconfirmed_errors_refuse_no_request_and_are_withdrawn() {
     let mut gateway = pool();
     let requests = [(); 8].map(|()| gateway.begin_as(&short(), Class::FIRST, None).0);
     requests.iter().for_each(|request| _ = gateway.next(*request, server_error(1)));
-    assert_eq!(gateway.conditions(), ["ejected", "up"]);
+    assert_eq!(gateway.conditions(), ["ejected", "ejected"]);
+    assert!(gateway.route(&long('a')).starts_with("aggregated"));
     requests.iter().for_each(|request| _ = gateway.end(*request));
     assert_eq!(gateway.conditions(), ["up", "up"]);
 }

@@ -37,24 +37,21 @@ fn a_query_excludes_hosts_that_lack_the_model_or_are_ejected() {
     let mut gateway = mesh();
     assert_eq!(gateway.excluded_hosts(), []);
     gateway.change("d0", |status| status.models.clear());
+    gateway.report("d2", decode());
     let request = gateway.begin(&short(), "aggregated d1");
     gateway.next(request, failed(Cause::Connect));
     assert_eq!(gateway.excluded_hosts(), [name("d0"), name("d1")]);
 }
 
 #[test]
-fn decode_is_full_when_no_engine_has_a_session_and_enough_kv_cache() {
+fn decode_is_full_when_no_engine_has_a_session_whatever_its_kv_cache() {
     let mut gateway = mesh();
-    let is_full = |gateway: &Gateway, demand: &Demand| gateway.fleet().is_decode_full(NOW, demand);
     gateway.change("d0", |status| status.load.running = 4);
-    assert!(!is_full(&gateway, &long('a')));
-    gateway.change("d1", |status| status.load.kv_tokens_free = 999);
-    assert!(!is_full(&gateway, &long('a')), "an idle engine will not free anything");
-    gateway.change("d1", |status| status.load.running = 1);
-    assert!(is_full(&gateway, &long('a')));
-    assert!(!is_full(&gateway, &prompt(&"a".repeat(500_000))), "the engine rejects what can never fit");
-    let request = gateway.begin(&long('a'), "place p0");
-    assert_eq!(gateway.query(request).unwrap().kv_bytes, 10_000);
+    gateway.change("d1", |status| (status.load.running, status.load.kv_tokens_free) = (1, 999));
+    assert!(!gateway.is_decode_full(&long('a')), "the prompt may be cached there");
+    gateway.change("d1", |status| status.load.running = 4);
+    assert!(gateway.is_decode_full(&long('a')));
+    assert_eq!(gateway.route(&long('a')), "wait");
 }
 
 #[test]
@@ -64,7 +61,7 @@ fn running_prefills_claim_the_free_decode_sessions() {
     gateway.change("d1", |status| status.load.running = 2);
     let first = gateway.begin(&long('a'), "prefill p0");
     gateway.begin(&long('b'), "prefill p1");
-    assert_eq!(gateway.route(&long('a')), "place p0");
+    assert_eq!(gateway.route(&long('a')), "wait");
     gateway.end(first);
     assert_eq!(gateway.route(&long('a')), "prefill p0");
 }
@@ -85,22 +82,10 @@ fn without_prefill() -> Gateway {
 }
 
 #[test]
-fn a_decode_engine_computes_two_long_prompts_at_once() {
+fn decode_engines_share_the_long_prompts_while_no_prefill_engine_is_up() {
     let mut gateway = without_prefill();
-    let first = gateway.begin(&long('a'), "aggregated d0");
-    let steps = ['b', 'c', 'd'].map(|letter| gateway.start(&long(letter)));
-    assert_eq!(steps, ["aggregated d1", "aggregated d0", "aggregated d1"]);
-    let fifth = gateway.begin(&long('e'), "wait");
-    gateway.send(Input::FirstByte(first));
-    assert_eq!(gateway.next(fifth, StepResult::Waited), "aggregated d0");
-}
-
-#[test]
-fn a_prompt_whose_response_is_not_streamed_counts_only_for_its_expected_time() {
-    let (mut gateway, whole) = (without_prefill(), |letter| Demand { is_streamed: false, ..long(letter) });
-    ['a', 'b', 'c', 'd'].into_iter().for_each(|letter| _ = gateway.start(&whole(letter)));
-    let fifth = gateway.begin(&whole('e'), "wait");
-    assert_eq!(gateway.at(250).next(fifth, StepResult::Waited), "aggregated d0");
+    let steps = ['a', 'b', 'c', 'd', 'e', 'f'].map(|letter| gateway.start(&long(letter)));
+    assert_eq!(steps[..], ["aggregated d0", "aggregated d1"].repeat(3));
 }
 
 #[test]

@@ -65,7 +65,7 @@ fn each_request_waits_for_as_long_as_the_operator_allows() {
     let [first, second] = [0, 20_000].map(|ms| enqueue(gateway.at(ms), BATCH));
     assert_eq!(gateway.at(30_000).hand_off(), [first]);
     assert_eq!(describe(gateway.step(first)), "503 engines_full");
-    assert_eq!(gateway.at(49_999).hand_off(), []);
+    assert_eq!(gateway.at(49_999).hand_off(), NOBODY);
     assert_eq!(gateway.at(50_000).hand_off(), [second]);
 }
 

@@ -30,8 +30,8 @@ fn a_request_cancelled_during_its_transfer_holds_its_slot_for_thirty_seconds() {
             gateway.send(Input::PrefillDone(request));
         }
         gateway.send(Input::Cancel(request));
-        let is_excluded = [29_750, 30_000].map(|ms| gateway.at(ms).excluded_hosts() == [name("d0")]);
-        assert_eq!(is_excluded, [!is_transferred, false]);
+        let is_held = [29_750, 30_000].map(|ms| gateway.at(ms).route(&long('x')) == "wait");
+        assert_eq!(is_held, [!is_transferred, false]);
         assert!(gateway.fleet().is_idle());
     }
 }
@@ -40,7 +40,10 @@ fn a_request_cancelled_during_its_transfer_holds_its_slot_for_thirty_seconds() {
 fn a_disconnected_prefill_leg_holds_its_decode_slot_but_a_failed_connect_does_not() {
     for (cause, may_write) in [(Cause::Disconnected, true), (Cause::Connect, false)] {
         let (mut gateway, request) = in_flight();
-        assert_eq!(gateway.next(request, prefill_failed(cause)), "502 engines_failed");
+        if gateway.next(request, prefill_failed(cause)) == "wait" {
+            gateway.after(1_000).next(request, StepResult::Waited);
+        }
+        assert_eq!(describe(gateway.step(request)), "502 engines_failed");
         assert_eq!((is_slot_held(&gateway), gateway.fleet().is_idle()), (may_write, true));
     }
 }
@@ -69,7 +72,7 @@ fn a_failing_decode_engine_is_tried_once_with_each_prefill_engine() {
 fn sessions_of_an_incompatible_decode_engine_do_not_count_as_capacity() {
     let (mut gateway, _) = in_flight();
     gateway.report("d1", decode());
-    assert!(gateway.fleet().is_decode_full(NOW, &long('a')));
+    assert!(gateway.is_decode_full(&long('a')));
     assert_eq!(gateway.begin_as(&long('a'), BATCH, None).1, "wait");
 }
 

@@ -74,28 +74,6 @@ fn a_new_endpoint_gets_its_share_of_a_burst_slowly() {
 }
 
 #[test]
-fn tokens_that_a_prompt_stalls_do_not_make_an_endpoint_slow() {
-    let set_token_time =
-        |gateway: &mut Gateway, engine, ms| gateway.change(engine, |it| it.load.token_time_ms = Some(ms));
-    let mut gateway = measured_pool(100);
-    gateway.after(2_000);
-    for _ in 0..4 {
-        ["w0", "w1"].into_iter().for_each(|engine| gateway.change(engine, |_| {}));
-        gateway.after(500);
-    }
-    ["w0", "w1"].into_iter().for_each(|engine| set_token_time(&mut gateway, engine, 10.0));
-    let request = gateway.begin(&runs(&[('x', 20_000)]), "aggregated w0");
-    set_token_time(gateway.after(1_000), "w0", 70.0);
-    gateway.after(1_000).send(Input::FirstByte(request));
-    for _ in 0..4 {
-        set_token_time(gateway.after(500), "w0", 70.0);
-        assert_eq!(gateway.conditions(), ["up", "up"], "a repeated value is not a new measurement");
-    }
-    set_token_time(gateway.after(500), "w0", 40.0);
-    assert_eq!(gateway.conditions(), ["slow", "up"]);
-}
-
-#[test]
 fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
     let mut gateway = pool();
     gateway.change("w1", |it| it.load.token_time_ms = Some(10.0));

@@ -4,7 +4,7 @@ use super::*;
 
 /// One engine with one session, which is in use. Returns the request that has it.
 fn full() -> (Gateway, u64) {
-    let mut status = worker();
+    let mut status = EngineStatus { is_pooled: true, ..worker() };
     status.load.max_sessions = 1;
     let mut gateway = Gateway::direct([("w0", status)]);
     let running = gateway.begin(&short(), "aggregated w0");
@@ -94,7 +94,7 @@ fn a_full_queue_sheds_from_the_largest_backlog() {
     let (mut gateway, _) = full();
     let heavy = of_client('H', 101);
     let newest = (0..32_768).map(|_| gateway.begin(&heavy, "wait")).last().unwrap();
-    assert_eq!(gateway.hand_off(), []);
+    assert_eq!(gateway.hand_off(), NOBODY);
     gateway.begin(&of_client('L', 101), "wait");
     assert_eq!(gateway.hand_off(), [newest]);
 }

@@ -53,7 +53,7 @@ fn a_prompt_that_seems_not_to_fit_is_sent() {
 fn each_request_that_ends_makes_way_for_the_head_of_the_queue() {
     let mut gateway = full();
     let [first, second] = [(); 2].map(|()| gateway.begin(&short(), "wait"));
-    assert_eq!(gateway.hand_off(), []);
+    assert_eq!(gateway.hand_off(), NOBODY);
     gateway.end(0);
     assert_eq!(gateway.hand_off(), [first]);
     gateway.end(1);
@@ -86,7 +86,7 @@ fn an_engine_that_empties_its_queue_gets_more_at_each_poll_but_not_all_at_once()
 fn a_report_of_waiting_requests_expires() {
     let mut gateway = full();
     let request = gateway.begin(&short(), "wait");
-    assert_eq!(gateway.after(4_500).hand_off(), []);
+    assert_eq!(gateway.after(4_500).hand_off(), NOBODY);
     assert_eq!(gateway.after(500).hand_off(), [request]);
 }
 

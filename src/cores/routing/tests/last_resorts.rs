@@ -47,7 +47,7 @@ fn a_request_is_refused_only_after_a_poll_that_began_later() {
             let request = gateway.at(100).begin(&short(), "wait");
             assert_eq!(gateway.fleet().polls_wanted_at, gateway.now);
             gateway.at(110).poll_at(90, "w0", before.clone());
-            assert_eq!(gateway.hand_off(), []);
+            assert_eq!(gateway.hand_off(), NOBODY);
             gateway.poll_at(105, "w0", after);
             assert_eq!(gateway.hand_off(), [request]);
             assert_eq!(describe(gateway.step(request)), expected);
@@ -59,7 +59,7 @@ fn a_request_is_refused_only_after_a_poll_that_began_later() {
 fn requests_wait_for_a_sleeping_engine_for_half_an_hour_and_the_gateway_stays_ready() {
     let mut gateway = Gateway::direct([("w0", down(State::Asleep, false))]);
     let request = gateway.begin(&short(), "wait");
-    assert_eq!(gateway.at(1_799_000).hand_off(), []);
+    assert_eq!(gateway.at(1_799_000).hand_off(), NOBODY);
     assert!(gateway.router.is_ready());
     assert_eq!(gateway.clone().at(1_800_000).next(request, StepResult::Waited), "503 engines_full");
     gateway.change("w0", |status| status.state = State::Up);

@@ -165,12 +165,9 @@ fn a_stream_continues_only_on_the_same_kind_of_engine_with_the_same_model() {
 }
 
 #[test]
-fn a_broken_stream_waits_for_an_engine_that_is_only_late_with_its_status() {
+fn a_broken_stream_continues_on_an_engine_that_is_only_late_with_its_status() {
     let (mut gateway, [request]) = broken_streams([100], worker());
-    gateway.change("w1", |status| (status.state, status.is_late) = (State::Dead, true));
-    assert_eq!(gateway.review(request, PROGRESS), Verdict::Wait);
-    assert_eq!(gateway.clone().at(600_000).review(request, PROGRESS), NO_ENGINE);
-    gateway.poll("w1", worker());
+    gateway.change("w1", be_late);
     gateway.move_stream(request, "w1");
     gateway.assert_idle_after_all_end();
 }
@@ -398,6 +395,7 @@ fn each_mode_moves_a_flowing_stream_for_its_own_reasons() {
         let mut status = unlimited(worker());
         status.load.is_read = true;
         gateway.poll("w0", ranked(status, 0..1));
+        gateway.after(2_500);
     };
     assert_eq!(causes(4_999, stalls), [None; 3]);
     assert_eq!(causes(5_000, stalls), [None, None, failure]);

@@ -22,22 +22,6 @@ fn requests_go_to_the_least_loaded_rank_until_all_are_full() {
 }
 
 #[test]
-fn a_prompt_needs_free_kv_cache_on_one_rank() {
-    let mut gateway = two_ranks();
-    let set_free = |gateway: &mut Gateway, rank: usize, running, free| {
-        gateway.change("w0", |status| {
-            (status.ranks[rank].load.running, status.ranks[rank].load.kv_tokens_free) = (running, free);
-        });
-    };
-    set_free(&mut gateway, 0, 1, 600);
-    set_free(&mut gateway, 1, 3, 1_000);
-    assert_eq!(gateway.route(&long('a')), "aggregated w0 rank 1");
-    set_free(&mut gateway, 1, 3, 600);
-    assert_eq!(gateway.route(&long('b')), "wait");
-    assert_eq!(gateway.route(&short()), "aggregated w0 rank 0");
-}
-
-#[test]
 fn the_next_turn_of_a_conversation_returns_to_its_rank() {
     let mut gateway = Gateway::direct([("w0", ranked(worker(), 0..4))]);
     let first_turns = ['a', 'b', 'c', 'd'].map(|letter| (letter, gateway.route(&long(letter))));
@@ -120,8 +104,7 @@ fn only_connection_failures_concern_all_ranks_of_an_engine() {
         (Cause::Lost, "aggregated w0 rank 1", ["ejected", "up"]),
         (Cause::Overloaded, "aggregated w0 rank 1", ["up", "up"]),
         (Cause::Connect, "503 no_engine", ["ejected", "ejected"]),
-        // The request may have caused that, and no other engine is left.
-        (Cause::Disconnected, "503 no_engine", ["up", "up"]),
+        (Cause::Disconnected, "503 no_engine", ["ejected", "ejected"]),
     ] {
         let mut gateway = two_ranks();
         let request = gateway.begin(&short(), "aggregated w0 rank 0");

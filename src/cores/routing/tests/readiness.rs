@@ -54,7 +54,8 @@ fn a_gateway_stays_ready_while_engines_are_full_overloaded_or_late() {
     assert_ready(&mut gateway, true);
     gateway.change("a", |status| (status.load.running, status.load.kv_tokens_free) = (4, 0));
     assert_ready(&mut gateway, true);
-    gateway.change("a", |status| (status.state, status.is_late) = (State::Dead, true));
-    assert_ready(gateway.at(29_999), true);
-    assert_ready(gateway.at(30_000), false);
+    gateway.change("a", be_late);
+    assert_ready(gateway.at(600_000), true);
+    gateway.change("a", |status| status.accepts_connections = false);
+    assert_ready(&mut gateway, false);
 }

@@ -32,10 +32,10 @@ fn without_agents_the_router_chooses_by_the_load_when_the_prompt_is_done() {
 }
 
 #[test]
-fn when_decode_is_full_the_placement_comes_before_the_prefill() {
+fn when_leases_may_be_refused_the_placement_comes_before_the_prefill() {
     let mut gateway = mesh();
     for engine in ["d0", "d1"] {
-        gateway.change(engine, |status| status.load.running = 4);
+        gateway.change(engine, |status| (status.load.running, status.load.kv_tokens_free) = (1, 999));
     }
     let request = gateway.begin(&long('a'), "place p0");
     assert_eq!(gateway.next(request, placed("d0")), "prefill p0");
@@ -96,9 +96,9 @@ fn a_request_without_a_lease_waits_and_is_eventually_rejected() {
     let request = gateway.begin(&short(), "aggregated d0");
     assert_eq!(gateway.next(request, refused()), "aggregated d1");
     gateway.next(request, refused());
-    assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(30_000)));
+    assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(1_800_000)));
     assert_eq!(gateway.at(250).next(request, StepResult::Waited), "aggregated d0");
-    gateway.at(31_000).next(request, refused());
+    gateway.at(1_800_000).next(request, refused());
     let Step::Reject(rejection) = gateway.step(request) else { panic!("{:?}", gateway.step(request)) };
     assert_eq!(rejection.reason.response(), (503, "engines_full", Some(5)));
 }

@@ -60,15 +60,13 @@ fn the_only_engine_is_never_silent() {
 }
 
 #[test]
-fn a_late_engine_keeps_its_streams_and_its_cache_and_new_requests_wait_for_it() {
+fn a_late_engine_keeps_its_streams_and_its_cache_and_is_the_last_resort() {
     let mut gateway = Gateway::direct([("w0", EngineStatus { stuck_after_ms: Some(600_000), ..worker() })]);
     let (stream, _) = gateway.stream(&long('a'), 10);
     let endpoint = gateway.target(stream).endpoint;
-    gateway.change("w0", |status| (status.state, status.is_late) = (State::Dead, true));
+    gateway.change("w0", be_late);
     assert_eq!([599_999, 600_000].map(|ms| gateway.fleet().engines.death(endpoint, true, ms).is_some()), [false, true]);
-    let request = gateway.after(7_000).begin(&long('a'), "wait");
-    gateway.after(5_000).change("w0", |status| (status.state, status.is_late) = (State::Up, false));
-    assert_eq!(gateway.next(request, StepResult::Waited), "aggregated w0");
+    let request = gateway.after(7_000).begin(&long('a'), "aggregated w0");
     assert!(gateway.target(request).uncached_tokens < 100);
 }
 

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
-use crate::cores::routing::{Cause, EndpointId, EngineId, Target};
+use crate::cores::routing::Cause;
+use crate::cores::routing::fleet::{EndpointId, EngineId, Target};
 
 /// The first open period of a breaker, in milliseconds. Doubles with each failed trial.
 const OPEN_MS: u64 = 1_000;

@@ -53,7 +53,7 @@ impl<'a> Placer<'a> {
             let is_ejected = |partner| self.health.of_pair(self.now, engine.id, partner).is_failing();
             let has_slow_path = engine.is_blamed || all_partners(&|it| paths.is_slow(engine.id, it) || is_ejected(it));
             let verdict = verdict.max(Problem::Ejected.last_resort_if(all_partners(&is_ejected)));
-            Some(Candidate { engine, verdict, has_slow_path, is_stranded })
+            Some(Candidate { engine, verdict, has_slow_path, is_stranded, is_leased: false })
         });
         self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
     }
@@ -124,8 +124,11 @@ impl<'a> Placer<'a> {
             };
             is_in_scope && engine.can_decode(demand) && source.pairs_with(engine, demand, context)
         };
-        let is_slow = move |engine: &Engine| self.health.paths.is_slow(prefill, engine.id);
-        Some(self.engines.iter().filter(fits).map(move |it| Candidate { has_slow_path: is_slow(it), ..it.into() }))
+        Some(self.engines.iter().filter(fits).map(move |engine| Candidate {
+            has_slow_path: self.health.paths.is_slow(prefill, engine.id),
+            is_leased: matches!(scope, Scope::Host(_)),
+            ..engine.into()
+        }))
     }
 
     /// For the agent of the prefill engine: the cost in milliseconds of each endpoint that has an agent, a free slot,

@@ -29,11 +29,13 @@ pub(super) struct Candidate<'a> {
     pub(super) has_slow_path: bool,
     /// All decode endpoints that can pair with this prefill engine are full.
     pub(super) is_stranded: bool,
+    /// The request holds a lease on the engine's host, so a drain waits for it.
+    pub(super) is_leased: bool,
 }
 
 impl<'a> From<&'a Engine> for Candidate<'a> {
     fn from(engine: &'a Engine) -> Self {
-        Self { engine, verdict: Verdict::Usable, has_slow_path: false, is_stranded: false }
+        Self { engine, verdict: Verdict::Usable, has_slow_path: false, is_stranded: false, is_leased: false }
     }
 }
 
@@ -73,7 +75,8 @@ impl<'a> Placer<'a> {
 
     /// The verdict on an engine for one request.
     #[inline]
-    pub(super) fn judge_engine(self, search: Search<'_>, Candidate { engine, verdict, .. }: Candidate<'_>) -> Verdict {
+    pub(super) fn judge_engine(self, search: Search<'_>, candidate: Candidate<'_>) -> Verdict {
+        let Candidate { engine, verdict, is_leased, .. } = candidate;
         if search.excluded.covers_engine(engine.id) {
             return Verdict::Out(Problem::Withdrawn);
         }
@@ -83,7 +86,11 @@ impl<'a> Placer<'a> {
             Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
             Purpose::Prefill => Verdict::Usable,
         };
-        (verdict.max(own).max(self.health.of_engine(self.now, engine)))
+        let of_engine = match self.health.of_engine(self.now, engine) {
+            Verdict::Out(problem) if is_leased && engine.is_up() => Verdict::LastResort(problem),
+            verdict => verdict,
+        };
+        (verdict.max(own).max(of_engine))
             .max(Problem::SickRank.last_resort_if(!engine.obeys_rank(search.demand) && has_sick_rank()))
             .max(Problem::FailedSiblings.last_resort_if(search.excluded.count(engine.id) > 1))
     }
