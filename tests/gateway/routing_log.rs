@@ -182,6 +182,12 @@ fn the_first_routing_log_still_opens_whole() {
     assert!(files.as_array().unwrap().iter().all(|file| file["state"] == "sound"), "{files}");
     assert_eq!(lines(log, "journal export").len(), 12);
     assert_eq!(seamctl(log, "replay --verify").0, 0);
+    assert_eq!(lines(log, "replay --json --policy round_robin")[0]["routing"]["requests"], 12);
+
+    let entries = lines(log, "journal cat --snapshots");
+    let last = entries.iter().rfind(|line| line["entry"]["kind"] == "snapshot").unwrap();
+    let engines = last["entry"]["snapshot"]["fleet"]["engines"].as_array().unwrap();
+    assert!(engines[0]["status"]["url"].is_string(), "a snapshot is shown as its build wrote it");
 }
 
 #[test]

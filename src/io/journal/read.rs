@@ -2,6 +2,8 @@
 
 use std::io::Read;
 
+use serde::de::DeserializeOwned;
+
 use super::format1::{self, Format1};
 use super::frame::{FORMAT_1, Frames, read_prologue};
 use super::pack::Unpacker;
@@ -93,7 +95,7 @@ impl<R: Read> Reader<R> {
     }
 
     /// As [`next_entry`](Self::next_entry), for a routing log. Do not call it again after an error.
-    pub(crate) fn next_routing(&mut self) -> Result<Option<RoutingEntry>, Damage> {
+    pub(crate) fn next_routing<S: DeserializeOwned>(&mut self) -> Result<Option<RoutingEntry<S>>, Damage> {
         let at = self.at();
         let bytes = match &mut self.entries {
             Entries::Format1(entries) => entries.next()?,

@@ -2,6 +2,9 @@
 //!
 //! They have the header and the framing of a journal segment, but entries of their own, because the released
 //! [`Entry`](super::Entry) cannot gain variants. Each file begins with a snapshot and has no gap, so it replays alone.
+//!
+//! Steps and responses are a stable format. The router's state in a snapshot is not: only the build that wrote it may
+//! decode it as a [`Router`].
 
 use std::path::PathBuf;
 
@@ -9,20 +12,24 @@ use serde::{Deserialize, Serialize};
 
 use super::{Header, Segment, files};
 use crate::base::core::Now;
-use crate::cores::routing::{Decision, Input, Router};
+use crate::cores::health::Thresholds;
+use crate::cores::routing::{Decision, Input, Router, Rules};
 
 /// The file extension of a routing log.
 pub const ROUTING_EXTENSION: &str = "routing";
 
-/// One entry of a routing log.
+/// One entry of a routing log. `R` is the form of the router's state.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[allow(clippy::large_enum_variant, reason = "nearly every entry is a step")]
-pub enum RoutingEntry {
+pub enum RoutingEntry<R = Box<Router>> {
     /// The first entry of a file.
     Snapshot {
         /// The state before the file's first step.
-        router: Box<Router>,
+        router: R,
+        /// The router's configuration, for builds that cannot decode its state. Seam 0.3 did not write it.
+        #[serde(default)]
+        config: Option<Box<(Rules, Thresholds)>>,
         /// The entries that were dropped since the end of the previous file.
         lost: u64,
     },
@@ -42,6 +49,13 @@ pub enum RoutingEntry {
         /// The tokens of the response, including those before a move.
         output_tokens: u64,
     },
+}
+
+impl RoutingEntry {
+    pub(crate) fn snapshot(router: &Router, lost: u64) -> Self {
+        let config = Some(Box::new((*router.rules(), router.thresholds().clone())));
+        Self::Snapshot { router: Box::new(router.clone()), config, lost }
+    }
 }
 
 pub(crate) fn file_name(header: &Header) -> String {

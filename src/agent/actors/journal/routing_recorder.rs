@@ -38,7 +38,7 @@ impl RoutingRecorder {
         };
         if let Some(reservation) = is_due.then(|| self.sender.reserve(0)).flatten() {
             self.wants_snapshot.store(false, Ordering::Relaxed);
-            let snapshot = RoutingEntry::Snapshot { router: Box::new(router.clone()), lost: self.lost };
+            let snapshot = RoutingEntry::snapshot(router, self.lost);
             match self.sender.send(reservation, Message::Routing(Box::new(snapshot))) {
                 true => (self.paused_until, self.lost) = (None, 0),
                 false => self.paused_until = Some(now.plus_ms(PAUSE_MS)),

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use clap::Args;
 use seam::journal::{Entry, Part, Turn, Unknown};
 use seam::replay::journal::{Item, Life, What, missing, not_understood, to_json};
-use seam::unstable::routing_log::{FileReport, RoutingEntry, RoutingLogs};
+use seam::unstable::routing_log::{FileReport, RoutingEntry, RoutingLogs, Snapshot};
 use serde::Serialize;
 use serde_json::{Error, Value, json};
 
@@ -110,10 +110,10 @@ impl Cat {
         result.map(|()| files)
     }
 
-    fn routing_entry(&self, entry: &RoutingEntry) -> Result<Value, Error> {
+    fn routing_entry(&self, entry: &RoutingEntry<Snapshot>) -> Result<Value, Error> {
         Ok(match entry {
-            RoutingEntry::Snapshot { router, lost } if self.snapshots => {
-                json!({ "kind": "snapshot", "part": "routing", "lost": lost, "snapshot": to_json(router)? })
+            RoutingEntry::Snapshot { router, lost, .. } if self.snapshots => {
+                json!({ "kind": "snapshot", "part": "routing", "lost": lost, "snapshot": router.to_json()? })
             }
             RoutingEntry::Snapshot { lost, .. } => json!({ "kind": "snapshot", "part": "routing", "lost": lost }),
             RoutingEntry::Step { now, input, decision } => {

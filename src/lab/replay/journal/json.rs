@@ -24,7 +24,8 @@ pub(super) fn from_named(bytes: &[u8]) -> Result<Value, CodecError> {
     codec::decode_named("value", bytes).map(|Json(value)| value)
 }
 
-struct Json(Value);
+/// Any value of a journal, decoded without knowing its type.
+pub(crate) struct Json(Value);
 
 impl From<Json> for Value {
     fn from(Json(value): Json) -> Self {

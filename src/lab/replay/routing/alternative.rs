@@ -139,7 +139,8 @@ pub fn alternatives(logs: &RoutingLogs, rules: &[(String, RuleChanges)]) -> Alte
     let files = logs.read(|file, entry| match entry {
         // The shadows keep their own state for as long as no step is missing.
         RoutingEntry::Snapshot { lost: 0, .. } if file.follows_previous => {}
-        RoutingEntry::Snapshot { router, .. } => {
+        RoutingEntry::Snapshot { router, config, .. } => {
+            let router = router.into_router(config);
             shadows = rules.iter().map(|(_, changes)| Shadow::new(router.clone(), changes)).collect();
             in_flight.clear();
         }

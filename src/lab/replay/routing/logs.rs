@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 
+use super::snapshot::{self, Snapshot};
 use crate::base::model::{Generation, NodeName};
 use crate::io::journal::routing::{self, ROUTING_EXTENSION, RoutingEntry};
 use crate::io::journal::{Damage, Header, JournalError, Reader};
@@ -89,7 +90,7 @@ impl RoutingLogs {
     }
 
     /// Passes every readable entry to `visit`, and reports on each file.
-    pub fn read(&self, mut visit: impl FnMut(LogFile<'_>, RoutingEntry)) -> Vec<FileReport> {
+    pub fn read(&self, mut visit: impl FnMut(LogFile<'_>, RoutingEntry<Snapshot>)) -> Vec<FileReport> {
         let mut reports: Vec<FileReport> = Vec::new();
         for (index, (identity, path)) in self.0.iter().enumerate() {
             let number_at = |index: Option<usize>| {
@@ -156,7 +157,7 @@ fn identity(path: &Path) -> Option<Identity> {
 fn read_file(
     path: &Path,
     is_newest: bool,
-    mut visit: impl FnMut(&Header, u64, RoutingEntry),
+    mut visit: impl FnMut(&Header, u64, RoutingEntry<Snapshot>),
 ) -> Result<(), (FileState, String)> {
     let mut reader = open(path).map_err(|error| match &error {
         JournalError::Format { .. } => (FileState::OtherFormat, error.to_string()),
@@ -165,7 +166,7 @@ fn read_file(
     })?;
     loop {
         let at = reader.at();
-        match reader.next_routing() {
+        match snapshot::next_entry(&mut reader) {
             Ok(Some(entry)) => visit(reader.header(), at, entry),
             Ok(None) => return Ok(()),
             Err(damage) => {

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use super::logs::{FileReport, LogFile, RoutingLogs};
+use super::snapshot::Snapshot;
 use crate::base::core::Core as _;
 use crate::base::model::{Generation, NodeName};
 use crate::cores::routing::{Decision, Input, Router};
@@ -91,8 +92,11 @@ pub fn verify(logs: &RoutingLogs) -> Verification {
         }
         let Some(report) = gateways.last_mut() else { return };
         match entry {
-            RoutingEntry::Snapshot { router: snapshot, lost } => {
-                router = Some(snapshot);
+            // The replay's own state is closer to the recorded one than an empty router is.
+            RoutingEntry::Snapshot { router: Snapshot::Foreign(_), lost: 0, .. }
+                if file.follows_previous && router.is_some() => {}
+            RoutingEntry::Snapshot { router: snapshot, config, lost } => {
+                router = Some(snapshot.into_router(config));
                 report.lost = report.lost.saturating_add(lost);
             }
             RoutingEntry::Step { now, input, decision: recorded } => {

@@ -50,10 +50,10 @@ impl Recording {
     fn files(&self) -> Vec<(u64, usize)> {
         let read = |path| {
             let mut reader = Reader::open(BufReader::new(File::open(path).unwrap())).unwrap();
-            let Some(RoutingEntry::Snapshot { lost, .. }) = reader.next_routing().unwrap() else {
+            let Some(RoutingEntry::Snapshot { lost, .. }) = reader.next_routing::<Box<Router>>().unwrap() else {
                 panic!("no snapshot")
             };
-            (lost, std::iter::from_fn(|| reader.next_routing().unwrap()).count())
+            (lost, std::iter::from_fn(|| reader.next_routing::<Box<Router>>().unwrap()).count())
         };
         self.paths().iter().map(read).collect()
     }
