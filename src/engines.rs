@@ -15,6 +15,7 @@ mod feature;
 mod health;
 mod histogram;
 mod incarnation;
+pub(crate) mod info_routes;
 mod metrics;
 #[cfg(feature = "agent")]
 pub mod mock;
@@ -22,6 +23,7 @@ mod models;
 mod pairing;
 mod priority;
 mod rates;
+pub(crate) mod reserved;
 mod series;
 mod status;
 mod tracker;

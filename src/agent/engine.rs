@@ -18,6 +18,7 @@ mod fetcher;
 pub(crate) mod hosted;
 mod poller;
 mod pool;
+mod served_names;
 pub(crate) mod trial;
 
 use std::time::Duration;

@@ -15,7 +15,9 @@ mod caller;
 mod choices;
 mod dispatch;
 mod dropped_secrets;
+mod engine_info;
 mod error;
+mod flush;
 mod handles;
 mod headers;
 mod identity;
@@ -26,8 +28,10 @@ mod kv;
 mod leases;
 mod log;
 mod members;
+mod models;
 mod orphans;
 mod output_tokens;
+mod pass_through;
 mod peers;
 mod proxy;
 mod relay;
@@ -37,6 +41,7 @@ mod state;
 mod stream_start;
 mod traces;
 mod transfers;
+mod uploads;
 mod upstream;
 mod workers;
 
@@ -100,6 +105,8 @@ pub(crate) async fn start(
         pool: EngineClient::new(current.gateway_options.connect_timeout()),
         handle,
         body_permits: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
+        uploads: uploads::Uploads::new(MAX_BODIES_KIB),
+        known_fields: call::KnownFields::default(),
         transcript_permits: Arc::new(Semaphore::new(resume::MAX_TRANSCRIPTS_KIB)),
         requests: AtomicU64::new(0),
         spans,

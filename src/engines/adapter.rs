@@ -4,6 +4,7 @@
 //! entries below: the variant, [`EngineKind::ALL`] and [`EngineKind::adapter`].
 
 mod interface;
+mod openai;
 pub(crate) mod sglang;
 pub(crate) mod vllm;
 
@@ -11,6 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use interface::TokenStreams;
 pub(crate) use interface::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings};
+
+/// The route on which every kind lists its models, in OpenAI's form.
+pub(crate) const MODELS_ROUTE: &str = "/v1/models";
 
 /// An inference server that Seam can route to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -20,16 +24,21 @@ pub enum EngineKind {
     Vllm,
     /// SGLang.
     Sglang,
+    /// Any other server with OpenAI's routes.
+    Openai,
 }
 
 impl EngineKind {
     /// All kinds, in the order of detection: those with the most distinctive routes come first.
-    pub(crate) const ALL: &[Self] = &[Self::Sglang, Self::Vllm];
+    pub(crate) const ALL: &[Self] = &[Self::Sglang, Self::Vllm, Self::FALLBACK];
+    /// The kind of a server that no other kind recognizes.
+    pub(crate) const FALLBACK: Self = Self::Openai;
 
     pub(crate) fn adapter(self) -> &'static Adapter {
         match self {
             Self::Vllm => &vllm::ADAPTER,
             Self::Sglang => &sglang::ADAPTER,
+            Self::Openai => &openai::ADAPTER,
         }
     }
 

@@ -64,6 +64,12 @@ pub(crate) fn is_schema_error(body: &[u8]) -> bool {
         .is_some_and(|(count, rest)| count.parse::<u32>().is_ok() && rest.starts_with("validation error"))
 }
 
+/// Whether an error has the name of this field as a word, in any case.
+pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
+    let mut words = body.split(|byte| !byte.is_ascii_alphanumeric() && *byte != b'_');
+    words.any(|word| word.eq_ignore_ascii_case(field.as_bytes()))
+}
+
 /// A hash that is equal for similar errors. Words with digits are skipped, because they are ids, addresses and times.
 pub(crate) fn signature(status: u16, body: &[u8]) -> u64 {
     let mut hasher = FixedState::with_seed(status.into()).build_hasher();

@@ -1,6 +1,7 @@
 //! The models and adapters that an engine lists on `/v1/models`.
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 /// The maximum number of models and adapters kept for one engine.
 const MAX_MODELS: usize = 1_000;
@@ -30,10 +31,25 @@ pub struct Model {
 pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
     #[derive(Deserialize)]
     struct List {
-        data: Vec<Model>,
+        /// Required, but Ollama sends null while it has no model.
+        #[serde(deserialize_with = "Option::deserialize")]
+        data: Option<Vec<Value>>,
     }
     let list: List = serde_json::from_slice(body).map_err(|error| format!("not a list of models: {error}"))?;
-    Ok(list.data.into_iter().take(MAX_MODELS).map(|model| Model { created: now_s, ..model }).collect())
+    // Servers agree only on `id`, so another field of an unexpected type counts as missing.
+    let model = |entry: &Value| {
+        let text = |name| entry.get(name).and_then(Value::as_str).map(str::to_owned);
+        Some(Model {
+            id: text("id")?,
+            created: now_s,
+            owned_by: text("owned_by").unwrap_or_default(),
+            root: text("root"),
+            parent: text("parent"),
+            max_model_len: entry.get("max_model_len").and_then(Value::as_u64),
+        })
+    };
+    let entries = list.data.iter().flatten().take(MAX_MODELS);
+    entries.map(|entry| model(entry).ok_or_else(|| "not a list of models: an entry has no `id`".to_owned())).collect()
 }
 
 #[cfg(test)]
@@ -50,6 +66,15 @@ mod tests {
         let names: Vec<_> = found.iter().map(|model| (model.id.as_str(), model.created)).collect();
         assert_eq!(names, [("m", 5), ("m-lora", 5)]);
         assert_eq!((found[0].max_model_len, found[1].parent.as_deref()), (Some(1024), Some("m")));
-        assert!(parse_models(b"[]", 5).unwrap_err().starts_with("not a list of models"));
+        for other in ["[]", "{}", r#"{"data": [1]}"#, "<html>"] {
+            assert!(parse_models(other.as_bytes(), 5).unwrap_err().starts_with("not a list of models"), "{other}");
+        }
+    }
+
+    #[test]
+    fn only_the_id_of_a_model_is_required() {
+        let loose = br#"{"data": [{"id": "m", "created": "today", "owned_by": null, "max_model_len": -1}]}"#;
+        assert_eq!(parse_models(loose, 0).unwrap(), [Model { id: "m".to_owned(), ..Model::default() }]);
+        assert_eq!(parse_models(br#"{"data": null}"#, 0).unwrap(), []);
     }
 }

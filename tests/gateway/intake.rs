@@ -91,3 +91,25 @@ async fn only_known_models_are_in_metrics_and_errors_have_the_form_of_their_rout
     }
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn uploads_that_only_announce_their_size_take_no_memory_from_others() {
+    let engine = Engines::default().start(aggregated());
+    let gateway = Host::pool(&[&engine.url()]).await;
+    let head =
+        format!("POST {PLAIN} HTTP/1.1\r\nhost: a\r\nexpect: 100-continue\r\ncontent-length: {}\r\n\r\n", 32 << 20);
+    let mut stalled = Vec::new();
+    // Together they announce more than the memory for all bodies.
+    for _ in 0..130 {
+        let (mut stream, mut status) =
+            (TcpStream::connect(gateway.agent.gateway_addr().unwrap()).await.unwrap(), [0; 12]);
+        stream.write_all(head.as_bytes()).await.unwrap();
+        stream.read_exact(&mut status).await.unwrap();
+        assert_eq!(&status, b"HTTP/1.1 100", "the gateway has begun to read the body");
+        stream.write_all(b"{").await.unwrap();
+        stalled.push(stream);
+    }
+    assert_eq!(gateway.ask(PLAIN, &plain(0)).await.status, 200);
+    drop(stalled);
+    gateway.ends().await;
+}

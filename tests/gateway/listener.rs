@@ -24,6 +24,7 @@ use crate::engines::{Engines, expected_text};
 use crate::mesh::{Host, PLAIN, plain, with};
 use crate::support::common::until;
 use crate::support::http::{Reply, get, json_request};
+use crate::support::tls_proxy::start_tls_proxy_with;
 
 /// Writes `tls.crt` and `tls.key` into `dir`, from a new CA in `dir/ca`.
 fn issue(dir: &Path, ca: &str) {
@@ -38,10 +39,19 @@ fn issue(dir: &Path, ca: &str) {
 }
 
 async fn connect_tls(address: SocketAddr, ca: &Path, protocol: &str) -> std::io::Result<TlsStream<TcpStream>> {
+    connect_tls_with(address, ca, protocol, rustls::DEFAULT_VERSIONS).await
+}
+
+async fn connect_tls_with(
+    address: SocketAddr,
+    ca: &Path,
+    protocol: &str,
+    versions: &[&'static rustls::SupportedProtocolVersion],
+) -> std::io::Result<TlsStream<TcpStream>> {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(ca.join(certs::CA_CERT)).unwrap()).unwrap();
     let mut config = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
@@ -122,6 +132,28 @@ async fn tls_serves_both_protocols_and_reloads_a_renewed_certificate() {
     connect_tls(address, &dir.join("second"), "h2").await.unwrap();
     for mut connection in open {
         connection.completes(&plain(2)).await;
+    }
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tls_1_2_works_from_clients_and_to_engines() {
+    let (dir, engine) = (tempfile::tempdir().unwrap(), Engines::default().start(aggregated()));
+    let (dir, only_1_2) = (dir.path(), [&rustls::version::TLS12]);
+    issue(dir, "gateway");
+    let front = start_tls_proxy_with(&dir.join("engine"), engine.address(), &only_1_2).await;
+    let files = [
+        ("gateway.tls.cert", "tls.crt"),
+        ("gateway.tls.key", "tls.key"),
+        ("engine.ca", &format!("engine/{}", certs::CA_CERT)),
+    ]
+    .map(|(key, file)| format!("{key}={}", dir.join(file).display()));
+    let gateway =
+        Host::pool_with(&[&format!("https://{}", front.address)], &files.each_ref().map(String::as_str)).await;
+    let address = gateway.agent.gateway_addr().unwrap();
+    for protocol in ["http/1.1", "h2"] {
+        let stream = connect_tls_with(address, &dir.join("gateway"), protocol, &only_1_2).await.unwrap();
+        Connection::open(stream, protocol == "h2").await.0.serves_plain_and_streamed().await;
     }
     gateway.ends().await;
 }

@@ -112,7 +112,7 @@ impl Host {
         Self::from_flags(source, settings).await
     }
 
-    async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {
+    pub(crate) async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {
         source.port = Some(0);
         settings.iter().chain(&["api.bind=127.0.0.1:0"]).for_each(|setting| source.set(setting).unwrap());
         let agent = start(source.load().unwrap()).await.unwrap();

@@ -71,9 +71,8 @@ async fn misconfigurations_appear_in_status_notes() {
         paths.iter().any(|line| line.health.state == PathState::Healthy && line.health.sample_count > 3)
     })
     .await;
-    until("the gateway names the engine that cannot serve", async || {
-        let reply = gateway.ask(PLAIN, &json!({"model": "other", "prompt": "a"})).await;
-        reply.text().contains("d0 lists no models") || reply.status == 404
+    until("an unlisted model is left to the engine that hides its models, which asks for its key", async || {
+        gateway.ask(PLAIN, &json!({"model": "other", "prompt": "a"})).await.status == 401
     })
     .await;
     for host in [gateway, p0, d0] {

@@ -1,5 +1,6 @@
 //! A server in front of a mock engine that lets a test delay or replace any of its responses.
 
+use std::future::ready;
 use std::sync::{Arc, Mutex};
 
 use axum::Router;
@@ -50,6 +51,12 @@ impl Scripted {
         };
         let (address, server) = listen(Router::new().fallback(handler)).await;
         Self { url: format!("http://{address}"), engine, posts, _server: server }
+    }
+
+    /// An engine behind an ingress that forwards only `/v1`, and responds to all else with `status`.
+    pub(crate) async fn behind_ingress(options: Options, status: u16) -> Self {
+        let script = move |path: String, _| ready((!path.starts_with("/v1/")).then(|| json(status, &Value::Null)));
+        Self::start(options, script).await
     }
 
     /// The requests received so far that had a body.

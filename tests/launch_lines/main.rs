@@ -253,9 +253,9 @@ async fn flags_of_other_routers_are_honoured_or_logged() {
 
 #[tokio::test]
 async fn an_unsupported_flag_is_a_usage_error() {
-    let mut gateway = Gateway::spawn(&format!("{FREE_PORTS} --api-key hunter2"));
+    let mut gateway = Gateway::spawn(&format!("{FREE_PORTS} --tenant-api-key hunter2"));
     assert_eq!(gateway.exit_code().await, Some(2));
-    assert!(!only_line(&gateway.log(), "engine.token_file").contains("hunter2"));
+    assert!(!only_line(&gateway.log(), "gateway.token_file").contains("hunter2"));
     assert_eq!(gateway.banner(), "");
 }
 

@@ -112,3 +112,10 @@ pub(crate) async fn post(url: &str, route: &str, body: &Value) -> io::Result<Rep
 pub(crate) async fn get(url: &str, route: &str) -> io::Result<Reply> {
     open(url, Request::get(route).body(Full::default()).unwrap()).await?.read_to_end().await
 }
+
+/// A request without a body, with `key` as its bearer token unless that is empty.
+pub(crate) async fn call_with_key(url: &str, method: Method, route: &str, key: &str) -> io::Result<Reply> {
+    let request = Request::builder().method(method).uri(route);
+    let request = if key.is_empty() { request } else { request.header("authorization", format!("Bearer {key}")) };
+    open(url, request.body(Full::default()).unwrap()).await?.read_to_end().await
+}

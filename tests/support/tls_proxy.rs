@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
 
-use rustls::ServerConfig;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::{ServerConfig, SupportedProtocolVersion};
 use seam::model::NodeName;
 use seam::net::certs;
 use tokio::net::{TcpListener, TcpStream};
@@ -22,10 +22,19 @@ pub(crate) struct TlsProxy {
 
 /// Starts the proxy with a certificate for 127.0.0.1 from a new CA, which is written to `dir`.
 pub(crate) async fn start_tls_proxy(dir: &Path, server: SocketAddr) -> TlsProxy {
+    start_tls_proxy_with(dir, server, rustls::DEFAULT_VERSIONS).await
+}
+
+/// As [`start_tls_proxy`], with only these versions of TLS.
+pub(crate) async fn start_tls_proxy_with(
+    dir: &Path,
+    server: SocketAddr,
+    versions: &[&'static SupportedProtocolVersion],
+) -> TlsProxy {
     certs::init_ca(dir, "servers").unwrap();
     let issued = certs::issue(dir, dir, &NodeName::new("server").unwrap(), &["127.0.0.1".to_owned()]).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
-        .with_safe_default_protocol_versions()
+        .with_protocol_versions(versions)
         .unwrap()
         .with_no_client_auth()
         .with_single_cert(

@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use super::MAX_RESPONSE_BYTES;
 use crate::agent::http::{self, EngineClient, NoResponse};
 use crate::engines::adapter::Responses;
-use crate::engines::{Credentials, Health};
+use crate::engines::{Credentials, Health, info_routes};
 
 /// One engine's address and credentials, and the connections to use.
 pub(crate) struct StatusClient<'a> {
@@ -34,6 +34,8 @@ pub(crate) enum StatusError {
     Status(String, StatusCode),
     #[error("GET {0}: {1}")]
     NoResponse(String, NoResponse),
+    #[error("GET {0}: {1}")]
+    Malformed(String, String),
 }
 
 impl StatusClient<'_> {
@@ -53,7 +55,18 @@ impl StatusClient<'_> {
     }
 
     pub(super) async fn get_all(&self, routes: &[&'static str]) -> Vec<Result<Bytes, StatusError>> {
-        join_all(routes.iter().map(|route| self.get(route))).await
+        join_all(routes.iter().map(|route| self.get_by_any_name(route))).await
+    }
+
+    /// As [`get`](Self::get), but tries the route's earlier name if the engine does not know this one.
+    async fn get_by_any_name(&self, route: &str) -> Result<Bytes, StatusError> {
+        let result = self.get(route).await;
+        match (&result, info_routes::names(route)) {
+            (Err(StatusError::Status(_, StatusCode::NOT_FOUND)), Some([_, earlier])) => {
+                self.get(earlier).await.or(result)
+            }
+            _ => result,
+        }
     }
 
     /// Converts the results of [`get_all`](Self::get_all) to the form that an engine adapter reads.
@@ -70,8 +83,13 @@ impl StatusClient<'_> {
 }
 
 impl StatusError {
-    pub(crate) fn is_not_found(&self) -> bool {
-        matches!(self, Self::Status(_, StatusCode::NOT_FOUND))
+    /// Whether the server lacks the route or does not let Seam use it, which says nothing about its health.
+    pub(crate) fn is_route_closed(&self) -> bool {
+        match self {
+            Self::Unauthorized(_) => true,
+            Self::Status(_, status) => matches!(status.as_u16(), 403 | 404 | 405 | 501),
+            Self::IsGateway | Self::WrongKey(_) | Self::NoResponse(..) | Self::Malformed(..) => false,
+        }
     }
 
     /// The engine health that this failure implies. `note` is appended to the message.

@@ -15,8 +15,9 @@ const BEGIN: &str = "-----BEGIN CERTIFICATE-----";
 const END: &str = "-----END CERTIFICATE-----";
 
 pub(crate) fn load(entry: &EngineEntry) -> Result<Credentials, ApiError> {
+    let from_file = entry.token_file.as_deref().map(|path| read_key("engine.token_file", path, MAX_KEY)).transpose()?;
     Ok(Credentials {
-        key: entry.token_file.as_deref().map(|path| read_key("engine.token_file", path, MAX_KEY)).transpose()?,
+        key: from_file.or_else(|| entry.key.clone()),
         ca: entry.ca.as_deref().map(|path| read_ca("engine.ca", path)).transpose()?,
         is_untrusted: false,
     })

@@ -5,18 +5,31 @@ use hyper::StatusCode;
 use super::client::{StatusClient, StatusError};
 use crate::agent::clock::wall_ms;
 use crate::agent::http::NoResponse;
-use crate::engines::adapter::Mode;
+use crate::engines::adapter::{MODELS_ROUTE, Mode};
 use crate::engines::{EngineKind, Health, Model, parse_models};
 
 /// Finds out which kind of engine a server is, and its mode.
 pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mode), Health> {
-    let routes: Vec<_> = EngineKind::ALL.iter().flat_map(|kind| kind.adapter().detect_routes).copied().collect();
+    let mut routes: Vec<_> = EngineKind::ALL.iter().flat_map(|kind| kind.adapter().detect_routes).copied().collect();
+    routes.sort_unstable();
+    routes.dedup();
     let results = client.get_all(&routes).await;
     let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
     let problem = why_undetected(&errors);
+    // A gateway passes on some of these routes, and would be taken for one of its engines.
+    if errors.iter().any(|error| matches!(error, StatusError::IsGateway)) {
+        return Err(problem);
+    }
+    let is_late = errors.iter().any(|error| matches!(error, StatusError::NoResponse(_, NoResponse::Late(_))));
+    let needs_key = routes
+        .iter()
+        .zip(&results)
+        .any(|(route, result)| *route == MODELS_ROUTE && matches!(result, Err(StatusError::Unauthorized(_))));
     let responses = client.responses(&routes, results);
     let detected = EngineKind::ALL.iter().find_map(|kind| Some((*kind, (kind.adapter().detect)(&responses)?)));
-    detected.ok_or(problem)
+    let detected = detected.or(needs_key.then_some((EngineKind::FALLBACK, Mode::Aggregated)));
+    // The route that timed out may be the one that would have shown a busy engine's real kind.
+    detected.filter(|(kind, _)| *kind != EngineKind::FALLBACK || !is_late).ok_or(problem)
 }
 
 /// Explains why detection failed, using the most informative of the errors.
@@ -38,13 +51,24 @@ fn why_undetected(errors: &[&StatusError]) -> Health {
         let message = format!("{cause}; {hint}");
         if matches!(cause, NoResponse::Late(_)) { Health::Late(message) } else { Health::Broken(message) }
     } else {
-        let kinds: Vec<_> = EngineKind::ALL.iter().map(|kind| kind.as_str()).collect();
-        Health::Broken(format!("wrong URL: the server there is not an engine of a known kind ({})", kinds.join(", ")))
+        Health::Broken(format!("wrong URL: the server there is no known engine, and lists no models on {MODELS_ROUTE}"))
     }
 }
 
 /// Lists the models. All kinds serve this route in OpenAI's form.
-pub(crate) async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>, String> {
-    let body = client.get("/v1/models").await.map_err(|error| error.to_string())?;
-    parse_models(&body, wall_ms() / 1_000).map_err(|why| format!("GET {}/v1/models: {why}", client.base_url))
+pub(crate) async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>, StatusError> {
+    let body = client.get(MODELS_ROUTE).await?;
+    let malformed = |why| StatusError::Malformed(format!("{}{MODELS_ROUTE}", client.base_url), why);
+    parse_models(&body, wall_ms() / 1_000).map_err(malformed)
+}
+
+/// The health of an engine that has no other health check than its model list.
+pub(super) fn health_by_models(models: &Result<Vec<Model>, StatusError>) -> Health {
+    match models {
+        // A server that asks for a key or limits the rate of polls is running.
+        Ok(_) | Err(StatusError::Unauthorized(_) | StatusError::Status(_, StatusCode::TOO_MANY_REQUESTS)) => {
+            Health::Well
+        }
+        Err(error) => error.health(""),
+    }
 }

@@ -3,15 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use hyper::StatusCode;
-
 use super::client::{StatusClient, StatusError};
-use super::detect::{detect, list_models};
-use crate::agent::http::EngineClient;
+use super::detect::{detect, health_by_models, list_models};
+use super::served_names::ServedNames;
+use crate::agent::http::{EngineClient, NoResponse};
 use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
 use crate::engines::adapter::{Mode, Settings};
-use crate::engines::{Credentials, EngineKind, Health, Incarnation, Poll};
+use crate::engines::{Credentials, EngineKind, Health, Incarnation, Model, Poll};
 use crate::io::config::EngineSpec;
 use crate::io::net::http_origin;
 
@@ -31,6 +30,9 @@ pub(super) struct Fetcher {
     pub(super) listed_ranks: Vec<(u32, String)>,
     /// Why the last fetch could not list the models.
     pub(super) models_error: Option<String>,
+    /// The engine lists its models only for a key, and none is configured.
+    pub(super) hides_models: bool,
+    served_names: ServedNames,
     /// Why the last fetch could not read the load, if a route failed.
     pub(super) load_error: Option<String>,
 }
@@ -68,6 +70,7 @@ impl Fetcher {
             (None, None) => detect(&client).await?.0,
             // If detection fails for a known engine, keep its last kind: that kind's routes give a clearer error.
             (None, Some(last)) => match detect(&client).await {
+                Ok((EngineKind::FALLBACK, _)) => last,
                 Ok((kind, _)) => kind,
                 Err(timeout @ Health::Late(_)) => return Err(timeout),
                 Err(_) => last,
@@ -77,30 +80,45 @@ impl Fetcher {
             self.settings = Settings::default();
         }
         let adapter = kind.adapter();
-        let (mut results, models) = tokio::join!(client.get_all(adapter.load_routes), list_models(&client));
-        for (route, result) in adapter.load_routes.iter().zip(&mut results) {
-            match result {
-                // A Seam gateway would pass the health check, so reject it here.
-                Err(error @ StatusError::IsGateway) => return Err(error.health("")),
-                Err(StatusError::Status(_, StatusCode::NOT_FOUND))
-                    if *route == adapter.health_route && adapter.is_health_route_optional =>
-                {
-                    *result = Ok(bytes::Bytes::new());
-                }
-                _ => {}
-            }
+        let (results, models) = tokio::join!(client.get_all(adapter.load_routes), list_models(&client));
+        // A Seam gateway would pass the health check, so reject it here.
+        if results.iter().any(|result| matches!(result, Err(StatusError::IsGateway))) {
+            return Err(StatusError::IsGateway.health(""));
+        }
+        if matches!(models, Err(StatusError::NoResponse(_, NoResponse::Broken(_)))) {
+            // Whatever listens next may be another process.
+            self.served_names = ServedNames::default();
         }
         let has_answered = models.is_ok() || results.iter().any(Result::is_ok);
+        let has_health_route = adapter
+            .load_routes
+            .iter()
+            .zip(&results)
+            .any(|(route, it)| *route == adapter.health_route && !is_closed(it));
         self.load_error = results.iter().find_map(|result| Some(result.as_ref().err()?.to_string()));
         let responses = client.responses(adapter.load_routes, results);
         let health = match responses.body(adapter.health_route) {
+            _ if !has_health_route => health_by_models(&models),
             // The health check timed out, but another route responded, so the server is running.
             Err(Health::Late(_)) if has_answered => Health::Well,
             checked => checked.err().unwrap_or(Health::Well),
         };
+        // The legs of a split request depend on the engine's kind and settings. An aggregated request does not.
+        let is_pooled = spec.entry.role == EngineRole::Both;
+        if let Err(error @ StatusError::Unauthorized(_)) = &models
+            && kind == EngineKind::FALLBACK
+            && !is_pooled
+        {
+            return Err(error.health(""));
+        }
         if effort.reads_settings && health == Health::Well {
             let results = client.get_all(adapter.settings_routes).await;
-            (adapter.read_settings)(&client.responses(adapter.settings_routes, results), &mut self.settings)?;
+            let may_lack_settings = is_pooled && results.iter().any(is_closed);
+            let responses = client.responses(adapter.settings_routes, results);
+            let read = (adapter.read_settings)(&responses, &mut self.settings);
+            if !may_lack_settings {
+                read?;
+            }
         }
         if responses.body("/metrics").is_ok() {
             self.incarnation = Incarnation::read(kind, &responses.text("/metrics"));
@@ -129,10 +147,28 @@ impl Fetcher {
                 )));
             }
         }
-        self.models_error = models.as_ref().err().cloned();
-        let mut models = models.ok();
-        models.iter_mut().flatten().for_each(adapter.normalize_model);
-        Ok(Poll { health, ranks, models })
+        Ok(Poll { health, ranks, models: self.read_models(kind, credentials, models) })
+    }
+
+    /// The models under the names that requests use; `None` if they could not be listed.
+    fn read_models(
+        &mut self,
+        kind: EngineKind,
+        credentials: &Credentials,
+        listed: Result<Vec<Model>, StatusError>,
+    ) -> Option<Vec<Model>> {
+        self.models_error = listed.as_ref().err().map(ToString::to_string);
+        // An untrusted engine does not get clients' keys either.
+        self.hides_models = matches!(listed, Err(StatusError::Unauthorized(_))) && !credentials.is_untrusted;
+        let mut models = listed.ok()?;
+        models.iter_mut().for_each(kind.adapter().normalize_model);
+        self.served_names.extend(&mut models, kind.adapter(), self.incarnation);
+        Some(models)
+    }
+
+    /// Whether the kind is only what detection fell back to, so that a later attempt may find a better one.
+    pub(super) fn has_fallback_kind(&self) -> bool {
+        self.kind == Some(EngineKind::FALLBACK)
     }
 
     /// Where decode engines reach a prefill engine: as configured, or at its bootstrap port on its advertised host.
@@ -142,6 +178,10 @@ impl Fetcher {
             None => (spec.address.host().to_owned(), self.settings.bootstrap_port.unwrap_or(BOOTSTRAP_PORT)),
         }
     }
+}
+
+fn is_closed<T>(result: &Result<T, StatusError>) -> bool {
+    result.as_ref().is_err_and(StatusError::is_route_closed)
 }
 
 fn check_role(spec: &EngineSpec, mode: Mode) -> Result<(), Health> {

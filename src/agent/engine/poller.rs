@@ -136,7 +136,7 @@ impl Poller {
         let mut fetcher = self.fetcher.clone();
         let effort = Effort {
             timeout: spec.entry.stuck_after * PATIENT_TIMEOUT_FACTOR,
-            detects: !self.has_settings,
+            detects: !self.has_settings || self.fetcher.has_fallback_kind(),
             reads_settings: true,
         };
         let task = tokio::spawn(async move {
@@ -183,7 +183,12 @@ impl Poller {
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
+        status.hides_models = self.fetcher.hides_models && status.models.is_empty();
         let is_up = status.state == State::Up;
+        if is_up && kind.is_some_and(|kind| kind.adapter().load_routes.is_empty()) {
+            // Missing metrics are no problem for a kind that has none.
+            status.detail.clear();
+        }
         match settings.mode {
             _ if entry.role == EngineRole::Both => status.aggregated_only = true,
             Mode::Unreported => {}
@@ -217,7 +222,12 @@ impl Poller {
         });
         let no_load =
             || Some(format!("its load is unknown: {}", load_error.as_ref().filter(|_| !status.load.is_read)?));
-        models_error.clone().filter(|_| status.models.is_empty()).or(too_old).or_else(no_load)
+        let no_models =
+            models_error.as_ref().filter(|_| status.models.is_empty()).map(|error| match status.hides_models {
+                true => format!("its models are unknown, so it serves only clients that send its key ({error})"),
+                false => error.clone(),
+            });
+        no_models.or(too_old).or_else(no_load)
     }
 }
 

@@ -19,6 +19,7 @@ use tokio::time::timeout;
 
 use super::error::GatewayError;
 use super::state::Gateway;
+use super::uploads::{Upload, Uploads};
 use crate::io::config::{GatewayOptions, format_size};
 
 /// How long the gateway keeps reading and discarding the body of a rejected request. It stops sooner if the client
@@ -27,6 +28,8 @@ const LINGER: Duration = Duration::from_secs(30);
 const LINGER_PAUSE: Duration = Duration::from_secs(2);
 /// A body is decompressed in steps of this many bytes.
 const UNPACK_STEP: u64 = 256 << 10;
+/// The most bytes that are allocated for a body on the word of its `Content-Length`.
+const MAX_PREALLOCATED: usize = 1 << 20;
 
 /// Why a body was not read.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ enum BodyError {
     TooLarge,
     /// The memory limit for all bodies together is reached.
     NoMemory,
+    /// The upload was among the slowest when memory ran short.
+    Shed,
     Broken(String),
 }
 
@@ -80,8 +85,11 @@ pub(super) async fn read(
     let encoding = take_encoding(headers)?;
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     let read = async {
-        let mut allowance = Allowance::new(&gateway.body_permits, max_bytes, declared.unwrap_or(0))?;
-        let body = collect(body, declared, &mut allowance).await?;
+        if declared.is_some_and(|bytes| bytes > max_bytes) {
+            return Err(BodyError::TooLarge);
+        }
+        let mut allowance = Allowance::new(&gateway.body_permits, max_bytes, 0)?;
+        let body = collect(body, declared, &mut allowance, &gateway.uploads).await?;
         let Some(encoding) = encoding.filter(|_| !body.is_empty()) else { return Ok((body, allowance.permit)) };
         let unpacked =
             tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.permit)));
@@ -114,6 +122,11 @@ fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
             let message = "the request bodies in flight exceed the memory limit; retry later, or add a gateway";
             GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
         }
+        BodyError::Shed => {
+            gateway.cores.metrics.dropped("gateway_uploads");
+            let message = "the request body arrived too slowly while the gateway was short of memory; retry later";
+            GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
+        }
         BodyError::Broken(why) => GatewayError::new(StatusCode::BAD_REQUEST, "broken_body", why),
     }
 }
@@ -138,18 +151,30 @@ fn take_encoding(headers: &mut HeaderMap) -> Result<Option<Encoding>, GatewayErr
 }
 
 /// Collects a body into one buffer. Each frame is dropped once it is copied, so that no data is stored twice and the
-/// connection can reuse its buffer.
-async fn collect(mut body: Body, declared: Option<usize>, allowance: &mut Allowance) -> Result<Bytes, BodyError> {
-    let mut all = Vec::new();
-    while let Some(frame) = body.frame().await {
+/// connection can reuse its buffer. Memory is charged as it arrives, because a declared length costs a client nothing.
+async fn collect(
+    mut body: Body,
+    declared: Option<usize>,
+    allowance: &mut Allowance,
+    uploads: &Uploads,
+) -> Result<Bytes, BodyError> {
+    let (mut all, mut upload) = (Vec::new(), None::<Upload<'_>>);
+    loop {
+        let frame = match &upload {
+            Some(upload) => upload.unless_shed(body.frame()).await.ok_or(BodyError::Shed)?,
+            None => body.frame().await,
+        };
+        let Some(frame) = frame else { break };
         let frame = frame.map_err(|error| BodyError::Broken(format!("reading the body failed: {error}")))?;
         let Ok(piece) = frame.into_data() else { continue };
+        uploads.shed_if_short(allowance.permit.semaphore().available_permits());
         allowance.grow_to(all.len() + piece.len())?;
         if all.is_empty() && body.is_end_stream() {
             return Ok(piece);
         }
+        upload.get_or_insert_with(|| uploads.begin()).record_size(allowance.permit.num_permits());
         // If preallocation fails, the buffer grows as data arrives.
-        let _ = all.try_reserve_exact(declared.unwrap_or(0).saturating_sub(all.len()));
+        let _ = all.try_reserve_exact(declared.unwrap_or(0).min(MAX_PREALLOCATED).saturating_sub(all.len()));
         all.extend_from_slice(&piece);
     }
     all.shrink_to_fit();
@@ -217,16 +242,18 @@ impl Drop for Lingering {
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
+    use std::pin::pin;
 
     use flate2::Compression;
     use flate2::read::{GzEncoder, ZlibEncoder};
+    use futures_util::{FutureExt as _, StreamExt as _, stream};
 
     use super::*;
 
     const MAX: usize = 1 << 20;
 
     fn in_pieces(pieces: Vec<Bytes>) -> Body {
-        Body::from_stream(futures_util::stream::iter(pieces.into_iter().map(Ok::<_, Infallible>)))
+        Body::from_stream(stream::iter(pieces.into_iter().map(Ok::<_, Infallible>)))
     }
 
     fn allowance(kib: usize) -> Allowance {
@@ -234,17 +261,30 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_stalled_upload_is_charged_what_it_sent_and_is_shed_for_a_new_request() {
+        let (permits, uploads) = (Arc::new(Semaphore::new(1_024)), Uploads::new(1_024));
+        let [mut first, mut second] = [(); 2].map(|()| Allowance::new(&permits, MAX, 0).unwrap());
+        let sent = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 1_000 << 10]))]);
+        let mut stalled =
+            pin!(collect(Body::from_stream(sent.chain(stream::pending())), Some(MAX), &mut first, &uploads));
+        assert_eq!((stalled.as_mut().now_or_never(), permits.available_permits()), (None, 24));
+        assert_eq!(collect("new".into(), Some(3), &mut second, &uploads).await.unwrap(), "new");
+        assert_eq!(stalled.await, Err(BodyError::Shed));
+    }
+
+    #[tokio::test]
     async fn a_body_is_collected_whatever_length_was_declared() {
+        let uploads = Uploads::new(0);
         for declared in [None, Some(2), Some(5), Some(100)] {
             let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
-            assert_eq!(collect(body, declared, &mut allowance(1)).await.unwrap(), "abcde", "{declared:?}");
+            assert_eq!(collect(body, declared, &mut allowance(1), &uploads).await.unwrap(), "abcde", "{declared:?}");
         }
         let one = Bytes::from(vec![7; 100]);
-        let collected = collect(one.clone().into(), Some(100), &mut allowance(1)).await.unwrap();
+        let collected = collect(one.clone().into(), Some(100), &mut allowance(1), &uploads).await.unwrap();
         assert_eq!(collected.as_ptr(), one.as_ptr(), "a single frame must not be copied");
         for (kib, error) in [(2_048, BodyError::TooLarge), (1_023, BodyError::NoMemory)] {
             let long = in_pieces(vec![vec![0; MAX].into(), "x".into()]);
-            assert_eq!(collect(long, None, &mut allowance(kib)).await, Err(error));
+            assert_eq!(collect(long, None, &mut allowance(kib), &uploads).await, Err(error));
         }
     }
 

@@ -1,6 +1,8 @@
 //! One HTTP request to one engine. A response counts as begun once its first bytes have arrived; until then another
 //! engine can still take over.
 
+mod optional_fields;
+
 use std::pin::pin;
 use std::time::Duration;
 
@@ -24,8 +26,8 @@ use super::{headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
 use crate::cores::routing::{Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Request, Route, Target};
 use crate::engines::adapter::RankSelector;
-use crate::engines::connector::LegFields;
 use crate::engines::{EngineKind, Features, error_responses};
+pub(super) use optional_fields::KnownFields;
 
 /// The size limit of a buffered response. It is large because a prefill response may include the prompt's logprobs.
 const MAX_BUFFERED: usize = 64 << 20;
@@ -45,6 +47,8 @@ pub(super) struct Call<'a> {
     pub(super) rank: Option<u32>,
     /// Set if an earlier attempt found a pooled connection closed.
     pub(super) needs_new_connection: bool,
+    /// False for the second request to an engine that may have rejected such a field.
+    adds_optional_fields: bool,
 }
 
 /// Why a call failed, with the engine's error response if there was one.
@@ -91,11 +95,20 @@ impl<'a> Call<'a> {
         attempt: &'a str,
     ) -> Self {
         let rank = target.rank.filter(|rank| rank.count > 1).map(|rank| rank.index);
-        Self { gateway, target, request, caller, attempt, rank, needs_new_connection: false }
+        Self {
+            gateway,
+            target,
+            request,
+            caller,
+            attempt,
+            rank,
+            needs_new_connection: false,
+            adds_optional_fields: true,
+        }
     }
 
-    /// Sends a prefill leg, and returns its whole response.
-    pub(super) async fn prefill(&self, leg: Leg<'_>) -> Result<Outcome<Bytes>, CallError> {
+    /// One request of [`prefill`](Self::prefill).
+    async fn prefill_once(&self, leg: Leg<'_>) -> Result<Outcome<Bytes>, CallError> {
         let response = self.unless_lost(pin!(self.read_whole(leg))).await?;
         if response.status().is_success() {
             Ok(Outcome::Served(response.into_body()))
@@ -104,8 +117,8 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Sends a leg, and waits for the first bytes of its response. A 4xx response may be returned as `Served` too.
-    pub(super) async fn start(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
+    /// One request of [`start`](Self::start).
+    async fn start_once(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let response = self.send(leg, false).await?;
             if self.may_be_engines_fault(&response) {
@@ -229,25 +242,18 @@ impl<'a> Call<'a> {
         let (engine, route) = (&self.target.engine, self.request.demand.route);
         let mut headers = headers::to_engine(&self.caller.headers, self.attempt, &self.gateway.node, is_read_here);
         headers::authorize(&mut headers, &engine.credentials, self.caller.name.is_some());
-        let priority = engine.priority.of(self.caller.class.urgency).filter(|_| !route.only_tokenizes());
-        let in_body = priority.filter(|_| self.request.is_json());
-        let mut additions = Additions { priority: in_body, ignores_stops: true, ..Additions::default() };
+        let optional = self.optional_fields(leg);
+        let in_body = optional.priority.filter(|_| self.request.is_json());
+        let mut additions = Additions { priority: in_body, ignores_stops: true, ..optional };
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
-            let generates =
-                matches!(leg, Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)));
-            additions.returns_token_ids =
-                generates && self.request.needs_token_ids && adapter.token_streams.routes.contains(&route.path());
             match (adapter.rank_selector, self.rank) {
                 (RankSelector::Header(name), Some(rank)) => _ = headers.insert(name, HeaderValue::from(rank)),
                 (RankSelector::BodyField(name), Some(rank)) => additions.rank = Some((name, rank)),
                 (_, None) => {}
             }
-            if let Some((name, priority)) = adapter.priority_header.zip(priority) {
+            if let Some((name, priority)) = adapter.priority_header.zip(optional.priority) {
                 headers.insert(name, HeaderValue::from(u16::from(priority)));
             }
-            // The field also becomes the id of the response, so it is left to the engine unless the client has an id.
-            let id_field = adapter.request_id_field.filter(|(_, paths)| paths.contains(&route.path()));
-            additions.request_id = id_field.filter(|_| self.caller.id.is_some()).map(|(name, _)| (name, self.attempt));
         }
         let mut request = hyper::Request::post([&engine.url, route.path()].concat())
             .body(Full::new(self.request.body(leg, additions)))

@@ -4,7 +4,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::body::Body;
 use axum::extract::Request;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
@@ -12,19 +11,18 @@ use axum::http::header::{
 };
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
-use http_body_util::Full;
-use serde::Serialize;
 
 use super::error::{self, GatewayError, json};
+use super::pass_through::{PassThrough, no_engine};
 use super::state::{FromEngine, Gateway};
-use super::{accounting, headers, intake, keys, workers};
+use super::{accounting, engine_info, flush, headers, intake, keys, models, workers};
 use crate::cores::routing::{Route, Router};
-use crate::engines::Model;
+use crate::engines::{Secret, info_routes};
 
 /// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
 const CORS_TIMEOUT: Duration = Duration::from_secs(1);
-/// The timeout of a bodiless request that the gateway forwards to an arbitrary engine.
-const PASS_THROUGH_TIMEOUT: Duration = Duration::from_secs(5);
+/// The timeout of a CORS preflight request to an engine.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The resource that a URL path names.
 #[derive(Clone, Copy)]
@@ -36,23 +34,34 @@ enum Resource<'a> {
     Model(&'a str),
     Workers,
     Worker(&'a str),
+    WorkerUrls,
+    WorkerLoads,
+    /// A route on which engines describe themselves, by all its names.
+    EngineInfo(&'static [&'static str]),
+    FlushCache,
 }
 
 impl<'a> Resource<'a> {
     fn of(path: &'a str) -> Option<Self> {
-        Route::of(path).map(Self::Forwarded).or_else(|| match path {
-            "/health" | "/readiness" => Some(Self::Readiness),
+        let of_engines =
+            Route::of(path).map(Self::Forwarded).or_else(|| info_routes::names(path).map(Self::EngineInfo));
+        of_engines.or_else(|| match path {
+            "/health" | "/health_generate" | "/readiness" => Some(Self::Readiness),
             "/liveness" => Some(Self::Liveness),
             "/v1/models" => Some(Self::Models),
             "/workers" => Some(Self::Workers),
+            "/list_workers" => Some(Self::WorkerUrls),
+            "/get_loads" => Some(Self::WorkerLoads),
+            "/flush_cache" => Some(Self::FlushCache),
             _ => path.strip_prefix("/v1/models/").map(Self::Model).or(path.strip_prefix("/workers/").map(Self::Worker)),
         })
     }
 
     fn methods(self) -> &'static str {
         match self {
-            Self::Forwarded(_) => "POST",
+            Self::Forwarded(_) | Self::FlushCache => "POST",
             Self::Readiness | Self::Liveness | Self::Models | Self::Model(_) => "GET",
+            Self::WorkerUrls | Self::WorkerLoads | Self::EngineInfo(_) => "GET",
             Self::Workers => "GET, POST",
             Self::Worker(_) => "GET, DELETE",
         }
@@ -60,7 +69,12 @@ impl<'a> Resource<'a> {
 
     /// Whether browsers may access this resource cross-origin, subject to the engines' CORS policy.
     fn is_for_browsers(self) -> bool {
-        !matches!(self, Self::Workers | Self::Worker(_))
+        !self.is_for_operators()
+    }
+
+    /// Whether the API's token gives access to this resource.
+    fn is_for_operators(self) -> bool {
+        matches!(self, Self::Workers | Self::Worker(_) | Self::WorkerUrls | Self::WorkerLoads | Self::FlushCache)
     }
 }
 
@@ -74,8 +88,8 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     let resource = Resource::of(path);
     let is_cors = method != Method::OPTIONS && resource.is_some_and(Resource::is_for_browsers);
     let origin = request.headers().get(ORIGIN).filter(|_| is_cors).cloned();
-    let is_operator = matches!(resource, Some(Resource::Workers | Resource::Worker(_)))
-        && gateway.handle.access().api.has_token_in(request.headers());
+    let is_operator =
+        resource.is_some_and(Resource::is_for_operators) && gateway.handle.access().api.has_token_in(request.headers());
     let client =
         authenticate(&gateway, request.headers_mut()).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
     let response = match (&method, resource, client) {
@@ -87,14 +101,26 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (&Method::GET | &Method::HEAD, Some(Resource::Liveness), _) => ok(),
         // A browser's preflight request has no key.
         (&Method::OPTIONS, Some(Resource::Forwarded(_) | Resource::Models | Resource::Model(_)), _) => {
-            Box::pin(pass_to_any_engine(&gateway, Method::OPTIONS, path, request.headers())).await
+            Box::pin(preflight(&gateway, path, request.headers())).await
         }
         (.., Err(error)) => accounting::refuse(&gateway, &id, (path, None), error),
         (&Method::POST, Some(Resource::Forwarded(route)), Ok(client)) => {
             intake::serve(gateway.clone(), route, &id, client, request).await
         }
-        (&Method::GET, Some(Resource::Models), _) => Box::pin(models(&gateway, None, request.headers())).await,
-        (&Method::GET, Some(Resource::Model(id)), _) => Box::pin(models(&gateway, Some(id), request.headers())).await,
+        (&Method::GET, Some(Resource::Models), _) => {
+            Box::pin(models::get(&gateway, None, request.headers())).await.into_response()
+        }
+        (&Method::GET, Some(Resource::Model(id)), _) => {
+            Box::pin(models::get(&gateway, Some(&decode(id)), request.headers())).await.into_response()
+        }
+        (&Method::GET, Some(Resource::EngineInfo(names)), Ok(client)) => {
+            Box::pin(engine_info::get(&gateway, names, request.headers(), client.is_some())).await.into_response()
+        }
+        (&Method::POST, Some(Resource::FlushCache), _) => {
+            Box::pin(flush::flush_all(&gateway, is_operator, request.headers())).await.into_response()
+        }
+        (&Method::GET, Some(Resource::WorkerUrls), _) => workers::urls(&gateway),
+        (&Method::GET, Some(Resource::WorkerLoads), _) => workers::loads(&gateway),
         (&Method::GET, Some(Resource::Workers), _) => workers::list(&gateway),
         (&Method::GET, Some(Resource::Worker(id)), _) => workers::get(&gateway, &decode(id)).into_response(),
         (&Method::POST, Some(Resource::Workers), _) => {
@@ -140,7 +166,15 @@ fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
 /// `headers`, so that it never reaches an engine.
 fn authenticate(gateway: &Gateway, headers: &mut HeaderMap) -> Result<Option<String>, GatewayError> {
     let access = gateway.handle.access();
-    let Some(keys) = &access.keys else { return Ok(None) };
+    let Some(keys) = &access.keys else {
+        // As with other routers, `--api-key` is sent on behalf of every client.
+        if let Some(Secret(key)) = gateway.config.borrow().source.engine_key()
+            && let Ok(value) = HeaderValue::try_from(format!("Bearer {key}"))
+        {
+            headers.insert(AUTHORIZATION, value);
+        }
+        return Ok(None);
+    };
     let owner = keys.owner(headers).map(str::to_owned);
     let had_key = headers.remove(AUTHORIZATION).is_some() | headers.remove(keys::API_KEY).is_some();
     owner.map(Some).ok_or_else(|| {
@@ -162,45 +196,14 @@ fn readiness(gateway: &Gateway) -> Response {
     if gateway.cores.router.read_router(Router::is_ready) {
         return ok();
     }
-    let message = "no aggregated engine or prefill/decode pair is up; `seamctl engines` shows why";
-    GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "no_engine", message).retry_later().into_response()
-}
-
-/// OpenAI's list of models, or the one model `id`.
-async fn models(gateway: &Gateway, id: Option<&str>, client: &HeaderMap) -> Response {
-    #[derive(Serialize)]
-    struct Entry {
-        object: &'static str,
-        #[serde(flatten)]
-        model: Model,
-    }
-    // Without keys of its own, the gateway lets an engine check the client's key.
-    let has_keys = gateway.handle.access().keys.is_some();
-    if !has_keys && !gateway.cores.router.read(|fleet, _| fleet.are_models_public()) {
-        let checked = pass_to_any_engine(gateway, Method::GET, "/v1/models", client).await;
-        if !checked.status().is_success() {
-            return checked;
-        }
-    }
-    let mut all =
-        gateway.cores.router.read(|fleet, _| fleet.models()).into_iter().map(|model| Entry { object: "model", model });
-    let Some(id) = id.map(decode) else {
-        return json(StatusCode::OK, &serde_json::json!({"object": "list", "data": all.collect::<Vec<_>>()}));
-    };
-    match all.find(|entry| entry.model.id == id) {
-        Some(entry) => json(StatusCode::OK, &entry),
-        None => {
-            let message = format!("the model `{id}` does not exist here; GET /v1/models lists them");
-            GatewayError::new(StatusCode::NOT_FOUND, "model_not_found", message).into_response()
-        }
-    }
+    no_engine().into_response()
 }
 
 /// Copies an engine's CORS headers for `origin` onto a response that the gateway generated itself.
 async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, response: &mut HeaderMap) {
-    let preflight =
+    let request =
         HeaderMap::from_iter([(ORIGIN, origin), (ACCESS_CONTROL_REQUEST_METHOD, HeaderValue::from_static("GET"))]);
-    let allowed = pass_to_any_engine(gateway, Method::OPTIONS, path, &preflight).await;
+    let allowed = preflight(gateway, path, &request).await;
     for name in [ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_ALLOW_CREDENTIALS, VARY] {
         if let Some(value) = allowed.headers().get(&name) {
             response.insert(name, value.clone());
@@ -208,26 +211,12 @@ async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, r
     }
 }
 
-/// Forwards a request without a body to any engine that is up, and returns its response.
-async fn pass_to_any_engine(gateway: &Gateway, method: Method, path: &str, client: &HeaderMap) -> Response {
+/// Forwards a CORS preflight request to any engine that is up, and returns its response.
+async fn preflight(gateway: &Gateway, path: &str, headers: &HeaderMap) -> Response {
     let Some(engine) = gateway.cores.router.read(|fleet, _| fleet.any_engine().cloned()) else {
         return readiness(gateway);
     };
-    let response = async {
-        super::identity::confirm(gateway, &engine).await.map_err(|failure| failure.to_string())?;
-        let request = hyper::Request::builder().method(method).uri(format!("{}{path}", engine.url));
-        let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
-        *request.headers_mut() = headers::to_engine(client, "any", &gateway.node, true);
-        headers::authorize(request.headers_mut(), &engine.credentials, false);
-        let response = gateway.pool.send(request, engine.credentials.ca.as_ref()).await.map_err(|error| error.how)?;
-        let (mut parts, body) = response.into_parts();
-        headers::to_client(&mut parts.headers);
-        parts.extensions.insert(FromEngine);
-        Ok::<_, String>(Response::from_parts(parts, Body::new(body)))
-    };
-    let response = tokio::time::timeout(PASS_THROUGH_TIMEOUT, response).await;
-    response.unwrap_or_else(|_| Err("timeout".to_owned())).unwrap_or_else(|error| {
-        let message = format!("the request to the engine at {} failed: {error}", engine.url);
-        GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", message).into_response()
-    })
+    let request =
+        PassThrough { gateway, method: Method::OPTIONS, headers, is_authenticated: false, timeout: PREFLIGHT_TIMEOUT };
+    request.relay(&engine, path).await.into_response()
 }

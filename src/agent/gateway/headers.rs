@@ -9,10 +9,10 @@ use axum::http::{HeaderMap, HeaderName, HeaderValue};
 use super::keys::API_KEY;
 use crate::agent::server::bearer;
 use crate::base::model::NodeName;
+use crate::engines::reserved::is_reserved_header;
 use crate::engines::{Credentials, Secret};
 
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-const RANK: HeaderName = HeaderName::from_static("x-data-parallel-rank");
 /// Headers of one connection, not of the request.
 static HOP_BY_HOP: [HeaderName; 9] = [
     CONNECTION,
@@ -25,9 +25,8 @@ static HOP_BY_HOP: [HeaderName; 9] = [
     UPGRADE,
     HeaderName::from_static("proxy-connection"),
 ];
-/// Headers that the gateway sets itself, or with which a client could bypass its routing.
-static RESERVED: [HeaderName; 6] =
-    [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID, RANK, HeaderName::from_static("x-vllm-priority")];
+/// Headers that the gateway sets itself.
+static REPLACED: [HeaderName; 4] = [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID];
 /// Lists the gateways that a request has passed, to detect loops.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
 /// The headers that carry a session key, for session affinity. The second is the one that sglang-router uses.
@@ -80,7 +79,7 @@ pub(super) fn set_request_id(headers: &mut HeaderMap, id: &str) {
 /// Builds the headers to send to an engine from the client's headers, with `name` as the request id.
 pub(super) fn to_engine(client: &HeaderMap, name: &str, node: &NodeName, is_read_here: bool) -> HeaderMap {
     let passes = |name: &HeaderName| {
-        let is_reserved = RESERVED.contains(name) || name.as_str().starts_with("x-override-");
+        let is_reserved = REPLACED.contains(name) || is_reserved_header(name.as_str());
         !(is_reserved || is_hop(client, name) || is_read_here && name == ACCEPT_ENCODING)
     };
     // No larger than needed, because the connection to the engine keeps this allocation.

@@ -6,6 +6,7 @@ use axum::extract::Request as HttpRequest;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
+use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::accounting::{self, Accounting};
@@ -16,6 +17,7 @@ use super::state::Gateway;
 use super::{body, choices, headers, respond, traces};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::routing::{Class, Demand, Request, Route};
+use crate::engines::reserved::reserved_form_field;
 use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
@@ -36,6 +38,7 @@ pub(super) async fn serve(
         Err(error) => return accounting::refuse(&gateway, id, (route.path(), client), error),
     };
     let span = traces::begin(&gateway, &mut caller.headers);
+    request.demand.is_key_removed = caller.name.is_some();
     let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
     let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
     let parts = request.parts().filter(|parts| {
@@ -77,7 +80,7 @@ async fn accept(
     let (body, permit) = body::read(gateway, &mut headers, body).await?;
     let request = match Request::parse(route, body.clone()) {
         // Audio uploads are multipart, not JSON.
-        Err(_) if route.is_auxiliary() && is_multipart(&headers) => Request::opaque(route, body),
+        Err(_) if route.is_auxiliary() && is_multipart(&headers) => form(route, body)?,
         parsed => parsed?,
     };
     let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
@@ -88,6 +91,19 @@ async fn accept(
         request,
         permit,
     ))
+}
+
+/// A multipart form is forwarded unchanged, so one with a reserved field is rejected.
+fn form(route: Route, body: Bytes) -> Result<Request, GatewayError> {
+    let invalid = |message| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
+    // Some servers parse JSON whatever the content type says.
+    if body.trim_ascii_start().starts_with(b"{") {
+        return Err(invalid("the content type is multipart, but the body is malformed JSON".to_owned()));
+    }
+    match reserved_form_field(&body) {
+        Some(name) => Err(invalid(format!("{name}: this form field would override the routing; remove it"))),
+        None => Ok(Request::opaque(route, body)),
+    }
 }
 
 fn is_multipart(headers: &HeaderMap) -> bool {

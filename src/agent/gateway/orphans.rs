@@ -68,7 +68,7 @@ async fn check(pool: &EngineClient, contact: &Contact, expected: Incarnation) ->
     let client =
         StatusClient { pool, credentials: &contact.credentials, base_url: contact.url.clone(), timeout: TIMEOUT };
     let (health, models) = tokio::join!(client.get(adapter.health_route), list_models(&client));
-    let is_healthy = health.as_ref().err().is_none_or(|error| adapter.is_health_route_optional && error.is_not_found());
+    let is_healthy = health.as_ref().err().is_none_or(|error| error.is_route_closed());
     match models {
         Ok(mut models) if is_healthy => {
             models.iter_mut().for_each(adapter.normalize_model);

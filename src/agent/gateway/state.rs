@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::{Semaphore, mpsc, watch};
 
+use super::call::KnownFields;
 use super::handles::GatewayHandle;
 use super::leases::Leases;
 use super::log::Log;
+use super::uploads::Uploads;
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
@@ -32,6 +34,8 @@ pub(super) struct Gateway {
     pub(super) handle: Arc<GatewayHandle>,
     /// One permit for each KiB of request bodies.
     pub(super) body_permits: Arc<Semaphore>,
+    pub(super) uploads: Uploads,
+    pub(super) known_fields: KnownFields,
     /// One permit for each KiB that is kept in order to resume streams.
     pub(super) transcript_permits: Arc<Semaphore>,
     pub(super) requests: AtomicU64,

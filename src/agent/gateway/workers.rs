@@ -69,6 +69,19 @@ pub(super) fn list(gateway: &Gateway) -> Response {
     json(StatusCode::OK, &json!({"total": workers.len(), "workers": workers, "stats": stats}))
 }
 
+/// Handles `GET /list_workers`, the form of vllm-router.
+pub(super) fn urls(gateway: &Gateway) -> Response {
+    let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
+    json(StatusCode::OK, &json!({"urls": Vec::from_iter(engines.iter().map(|engine| &engine.url))}))
+}
+
+/// Handles `GET /get_loads`: the running and waiting requests of each engine.
+pub(super) fn loads(gateway: &Gateway) -> Response {
+    let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
+    let load = |it: &EngineView| json!({"worker": it.url, "worker_type": worker_type(it.role), "load": it.requests()});
+    json(StatusCode::OK, &json!({"workers": Vec::from_iter(engines.iter().map(load))}))
+}
+
 pub(super) fn get(gateway: &Gateway, id: &str) -> Result<Response, GatewayError> {
     let engine = gateway.engines.find(id).map_err(error)?;
     Ok(json(StatusCode::OK, &worker(&engine)))
@@ -108,8 +121,8 @@ pub(super) fn remove(
     Ok(json(StatusCode::ACCEPTED, &json!({"status": "accepted", "worker_id": name})))
 }
 
-/// Checks that the caller may add or remove workers. `is_operator` means that the request has the API's token.
-fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
+/// Checks that the caller may change workers. `is_operator` means that the request has the API's token.
+pub(super) fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMap) -> Result<(), GatewayError> {
     let forbidden = |message: &str| GatewayError::new(StatusCode::FORBIDDEN, "forbidden", message);
     refuse_foreign_pages(headers, is_operator).map_err(forbidden)?;
     if is_operator || gateway.config.borrow().gateway_options.allow_worker_changes {

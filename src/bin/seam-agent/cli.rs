@@ -136,6 +136,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
         warnings.push("only prefill engines are listed; requests need a decode engine too (--decode URL)".to_owned());
     }
     warnings.extend(cli.router.policy_warning());
+    warnings.extend(cli.router.wait_warning());
     warnings.extend(cli.discovery.warning());
     warnings.extend(router_flags::table_warnings(&matches));
     Ok(Launch {
@@ -167,7 +168,11 @@ impl Cli {
             source.add_engine(&engine.url, engine.role, None, engine.bootstrap_port);
         }
         self.mesh.apply(matches, &mut source).map_err(usage_error)?;
+        if let Some(key) = self.router.engine_key().map_err(usage_error)? {
+            source.set_engine_key(key);
+        }
         let mut settings = self.router.settings(self.host);
+        settings.extend(self.router.wait_setting().filter(|_| !self.mesh.is_agent()));
         settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
         // Quoted, so that a name such as 2026 or true stays a path.

@@ -44,6 +44,9 @@ pub struct Demand {
     pub session: Option<u64>,
     /// A hash of the id of the stored response that the request continues.
     pub previous_response: Option<u64>,
+    /// The gateway has checked the client's key, so engines do not get it.
+    #[serde(default)]
+    pub is_key_removed: bool,
 }
 
 impl Demand {
@@ -66,6 +69,7 @@ impl Demand {
             client: 0,
             session: None,
             previous_response: None,
+            is_key_removed: false,
         }
     }
 
@@ -120,6 +124,8 @@ pub enum Lookup {
     Unknown,
     /// An engine has loaded the model on demand, so every engine whose base model has this key can load it too.
     OnDemand(u64),
+    /// No engine lists the model, but all have the base model with this key, so the name cannot reach a wrong one.
+    Alias(u64),
 }
 
 /// The reason why one transferred KV cache cannot serve a request.

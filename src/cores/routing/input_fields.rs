@@ -36,6 +36,7 @@ impl Input {
             | Self::DecodeHosts(_)
             | Self::UnreadyPods(_)
             | Self::PodGone(_)
+            | Self::CacheFlushed(_)
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
             | Self::Trial { .. }
@@ -82,6 +83,7 @@ impl Input {
             | Self::DecodeHosts(_)
             | Self::UnreadyPods(_)
             | Self::PodGone(_)
+            | Self::CacheFlushed(_)
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
             | Self::Trial { .. }

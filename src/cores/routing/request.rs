@@ -21,6 +21,7 @@ use super::demand::{hash_of, key_of};
 use super::outline::Outline;
 use super::prefix::{blocks, tokens_of};
 use super::{BYTES_PER_TOKEN, Demand, Route, Unsplittable};
+use crate::engines::reserved::without_reserved_members;
 pub use legs::{Additions, Leg};
 use options::Options;
 pub(crate) use parts::Parts;
@@ -133,9 +134,14 @@ impl Request {
         if found.len() > MAX_FIELDS {
             return Err(BadBody::Many(found.len()));
         }
-        let shared = |value: &RawValue| body.slice_ref(outline.original(value).as_bytes());
-        let fields: Vec<Field> =
-            found.iter().map(|(name, value)| Field { name: name.as_ref().into(), value: shared(value) }).collect();
+        let (mut fields, mut is_modified) = (Vec::with_capacity(found.len()), false);
+        for (name, value) in &found {
+            let value = outline.original(value);
+            let filtered = without_reserved_members(name, value);
+            is_modified |= filtered.is_some();
+            let value = filtered.map_or_else(|| body.slice_ref(value.as_bytes()), Bytes::from);
+            fields.push(Field { name: name.as_ref().into(), value });
+        }
         // Engines take the last of repeated fields.
         let value = |name: &str| found.iter().rev().find(|(key, _)| key == name).map(|(_, it)| outline.original(it));
         let non_null = |name: &str| value(name).filter(|text| *text != "null");
@@ -198,7 +204,7 @@ impl Request {
         let is_only_tokens = text.has_only_text() && non_null("return_prompt_text").is_none();
         Ok(Self {
             fields,
-            is_modified: false,
+            is_modified,
             demand,
             fetches_media,
             needs_prompt_logprobs,

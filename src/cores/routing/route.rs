@@ -25,7 +25,7 @@ pub enum Route {
 const SPLITTABLE: [Route; 6] =
     [Route::Chat, Route::Completions, Route::Responses, Route::Messages, Route::Generate, Route::GenerateTokens];
 
-const AUXILIARY: [&str; 14] = [
+const AUXILIARY: [&str; 21] = [
     "/v1/embeddings",
     "/v1/rerank",
     "/v2/rerank",
@@ -40,6 +40,13 @@ const AUXILIARY: [&str; 14] = [
     "/v1/audio/translations",
     "/v1/messages/count_tokens",
     "/v1/chat/completions/batch",
+    "/v1/chat/completions/render",
+    "/v1/completions/render",
+    "/v1/tokenize",
+    "/v1/detokenize",
+    "/v1/classify",
+    "/v1/audio/speech",
+    "/v1/images/generations",
 ];
 
 impl Route {
@@ -68,7 +75,7 @@ impl Route {
 
     /// Whether the route only tokenizes, which an engine does in any mode.
     pub(crate) fn only_tokenizes(self) -> bool {
-        matches!(self, Self::Auxiliary("/tokenize" | "/detokenize" | "/v1/messages/count_tokens"))
+        matches!(self, Self::Auxiliary(path) if ["tokenize", "/count_tokens", "/render"].iter().any(|end| path.ends_with(end)))
     }
 
     /// Whether only one kind of engine serves the route. Such a route has its options in `sampling_params`.
@@ -142,7 +149,7 @@ mod tests {
     #[test]
     fn every_adapters_native_route_is_forwarded() {
         for kind in crate::engines::EngineKind::ALL {
-            assert!(kind.adapter().native_route.is_none_or(|path| Route::of(path).is_some_and(Route::is_native)));
+            assert!(kind.adapter().native_routes.iter().all(|path| Route::of(path).is_some_and(Route::is_native)));
         }
     }
 }

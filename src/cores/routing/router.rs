@@ -116,6 +116,8 @@ pub enum Input {
     AbandonMove(u64),
     /// An operator wants the streams moved off the drained engine or host with this name.
     Evacuate(NodeName),
+    /// An engine has emptied its prefix cache.
+    CacheFlushed(EngineId),
     /// A request is over. Every request that began must end, also after a rejection.
     End(u64),
     /// A request ends because its client has disconnected.
@@ -293,6 +295,7 @@ impl Core for Router {
                 }
             }
             Input::Evacuate(name) => fleet.evacuate(now, &name),
+            Input::CacheFlushed(engine) => fleet.clear_prefixes(engine),
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.start_response(fleet);

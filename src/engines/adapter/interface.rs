@@ -15,9 +15,9 @@ pub(crate) struct Adapter {
     /// The features that a pair would serve wrongly or not at all, each with the first version that can split it, if
     /// any.
     pub(super) split_limits: &'static [(Feature, Option<Version>)],
-    /// Whether the engine may be sent a request for a model that it does not list. If so, the engine either loads that
+    /// Whether an engine that lists these models may be sent a request for another. If so, the engine either loads that
     /// model or responds with 404, and never serves another in its place.
-    pub(crate) may_have_model: fn(&str) -> bool,
+    pub(crate) may_have_model: fn(&str, &[Model]) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
     pub(crate) crash_message: Option<&'static str>,
     /// The header with a request's priority, for routes whose bodies have no such field.
@@ -26,8 +26,10 @@ pub(crate) struct Adapter {
     pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
     /// The connector of a kind that has only one. Such a kind also reports its own priority order.
     pub(crate) fixed_connector: Option<Connector>,
-    /// The engine's own generation route, if the gateway forwards one that other kinds lack.
-    pub(crate) native_route: Option<&'static str>,
+    /// The generation routes that the gateway forwards, and that not all kinds have.
+    pub(crate) native_routes: &'static [&'static str],
+    /// The route that empties the prefix cache.
+    pub(crate) flush_route: &'static str,
     pub(crate) token_streams: TokenStreams,
     pub(crate) rank_selector: RankSelector,
     /// The routes on which the engine obeys `rank_selector`.
@@ -36,10 +38,9 @@ pub(crate) struct Adapter {
     pub(crate) detect_routes: &'static [&'static str],
     /// Returns `None` unless the server is of this kind.
     pub(crate) detect: fn(&Responses) -> Option<Mode>,
+    /// Where an old version lacks this route or a proxy hides it, the model list is the health check.
     pub(crate) health_route: &'static str,
-    /// Whether older versions lack `health_route`.
-    pub(crate) is_health_route_optional: bool,
-    /// The routes that every poll fetches: `health_route`, and those that `read_load` reads.
+    /// The routes that every poll fetches beside the model list: `health_route`, and those that `read_load` reads.
     pub(crate) load_routes: &'static [&'static str],
     /// Returns the metrics of each rank by ascending global rank; none if they could not be read.
     pub(crate) read_load: fn(&Responses, &mut Settings) -> RankMetrics,

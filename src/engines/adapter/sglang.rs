@@ -14,13 +14,14 @@ pub(super) const ADAPTER: Adapter = Adapter {
     oldest_version: Version(0, 5, 20),
     // Prompt logprobs can be split, because the connector merges them from the prefill leg.
     split_limits: &[(Feature::ManyLogprobs, None), (Feature::PromptOutputs, None)],
-    // SGLang serves its model under any name, so only the placeholder from its documentation is forwarded.
-    may_have_model: |name| name == "default",
+    // SGLang serves its model under any name, so only the placeholder from its documentation is sure to mean it.
+    may_have_model: |name, _| name == "default",
     crash_message: None,
     priority_header: None,
     request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
     fixed_connector: Some(Connector::Sglang),
-    native_route: Some("/generate"),
+    native_routes: &["/generate"],
+    flush_route: "/flush_cache",
     rank_selector: RankSelector::BodyField("routed_dp_rank"),
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/generate"],
     token_streams: TokenStreams {
@@ -35,7 +36,6 @@ pub(super) const ADAPTER: Adapter = Adapter {
     detect: |responses| Some(parse_server_info(responses.body("/server_info").ok()?)?.mode),
     // Not `/health`, which generates a token and takes at least a second.
     health_route: "/ready",
-    is_health_route_optional: true,
     load_routes: &["/ready", "/v1/loads", "/metrics"],
     read_load,
     // SGLang has no process metrics, but reports the duration of each startup phase to a fraction of a microsecond.

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Adapter, Mode, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
+use super::{Adapter, MODELS_ROUTE, Mode, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::engines::series::{self, Series};
-use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version};
+use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "vllm",
@@ -25,12 +25,14 @@ pub(super) const ADAPTER: Adapter = Adapter {
         (Feature::ResponsesRoute, Some(Version(0, 19, 1))),
     ],
     // With a LoRA resolver, the first request for an adapter loads it.
-    may_have_model: |_| true,
+    may_have_model: |_, _| true,
     crash_message: Some("EngineCore encountered an issue"),
     priority_header: Some("x-vllm-priority"),
     request_id_field: None,
     fixed_connector: None,
-    native_route: Some("/inference/v1/generate"),
+    native_routes: &["/inference/v1/generate"],
+    // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.
+    flush_route: "/reset_prefix_cache",
     // The header takes the position among the ranks behind this port, while metrics have the global rank.
     rank_selector: RankSelector::Header("x-data-parallel-rank"),
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
@@ -40,10 +42,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
         releases_partial_tokens: false,
         penalizes_prompt_tokens: true,
     },
-    detect_routes: &["/metrics", "/version"],
+    detect_routes: &["/metrics", "/version", MODELS_ROUTE],
     detect,
     health_route: "/health",
-    is_health_route_optional: false,
     load_routes: &["/health", "/metrics"],
     read_load,
     // vLLM omits this metric when it runs several API servers, which is the default with data parallelism.
@@ -59,7 +60,11 @@ const BLOCKS_BY_RANK_SINCE: Version = Version(0, 26, 0);
 
 fn detect(responses: &Responses) -> Option<Mode> {
     let has_version = responses.body("/version").is_ok_and(|body| parse_version(body).is_some());
-    (has_version || !parse_metrics(&responses.text("/metrics")).0.is_empty()).then_some(Mode::Unreported)
+    // TensorRT-LLM has `/version` too, but names itself as the owner of its models.
+    let models = parse_models(responses.body(MODELS_ROUTE).unwrap_or_default(), 0).unwrap_or_default();
+    let has_other_owner = models.iter().any(|model| !["", "vllm"].contains(&model.owned_by.as_str()));
+    (has_version && !has_other_owner || !parse_metrics(&responses.text("/metrics")).0.is_empty())
+        .then_some(Mode::Unreported)
 }
 
 fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {

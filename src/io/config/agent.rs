@@ -12,9 +12,12 @@ use super::nics::NicsConfig;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
 use super::units::Span;
-use super::{Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, check, reader};
+use super::{
+    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, check, reader,
+};
 use crate::base::model::{RailName, Role};
 use crate::cores::routing::Rules;
+use crate::engines::EngineKind;
 use crate::io::net::{Secrets, TlsError};
 
 /// The first parsing pass, which reads only [`ADDED_KEYS`] and `decode.max_sessions`, and skips all other keys.
@@ -39,6 +42,8 @@ struct SessionLimit {
 pub struct AgentConfig {
     pub(crate) base: Config,
     pub(crate) engines: Vec<EngineEntry>,
+    /// The kind of `[engine]`, if the released type of that section cannot hold it.
+    pub(super) added_kind: Option<EngineKind>,
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
     pub(crate) nics: NicsConfig,
@@ -83,6 +88,7 @@ impl From<Config> for AgentConfig {
             rails_with_bandwidth: base.rails.iter().map(|rail| rail.name.clone()).collect(),
             base,
             engines: Vec::new(),
+            added_kind: None,
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
             nics: NicsConfig::default(),
@@ -93,6 +99,12 @@ impl From<Config> for AgentConfig {
             fallbacks: Fallbacks::default(),
         }
     }
+}
+
+fn added_kind(text: &str) -> Option<EngineKind> {
+    let table: toml::Table = text.parse().ok()?;
+    let kind = EngineKind::from_name(table.get("engine")?.get("kind")?.as_str()?)?;
+    LocalEngineKind::of(kind).is_none().then_some(kind)
 }
 
 fn rails_with_bandwidth(text: &str) -> Vec<RailName> {
@@ -124,6 +136,8 @@ impl AgentConfig {
     pub(super) fn parse(text: &str, origin: &str, env_secrets: Option<&Secrets>) -> Result<Self, ConfigError> {
         let added = reader::read::<Added>(text, origin);
         let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
+        let added_kind = added_kind(text);
+        let skipped = skipped.chain(added_kind.map(|_| "engine.kind"));
         let (Added { engines, gateway, decode, tls, nics }, mut document) =
             match (added, reader::read_without(text, origin, skipped)) {
                 (Ok(added), Ok(base)) => (added.value, base),
@@ -141,6 +155,7 @@ impl AgentConfig {
             Config::apply_defaults(&document, tls.secret_file.is_some() || env_secrets.is_some());
         let mut config = Self {
             engines,
+            added_kind,
             gateway_options: gateway,
             tls_options: tls,
             nics,
@@ -199,6 +214,7 @@ impl AgentConfig {
             || self.gateway_options != GatewayOptions::default()
             || self.tls_options != TlsOptions::default()
             || self.nics != NicsConfig::default()
+            || self.added_kind.is_some()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost || (self.base.decode.is_some() && !self.has_pool);
         if !has_added_keys && !has_unset_keys {
@@ -208,6 +224,9 @@ impl AgentConfig {
             let mut table: toml::Table = text.parse().ok()?;
             if self.has_implied_engine {
                 table.remove("engine");
+            }
+            if let (Some(toml::Value::Table(engine)), Some(kind)) = (table.get_mut("engine"), self.added_kind) {
+                engine.insert("kind".to_owned(), kind.as_str().into());
             }
             if !self.engines.is_empty() {
                 table.insert("engines".to_owned(), toml::Value::try_from(&self.engines).ok()?);
@@ -298,13 +317,17 @@ impl AgentConfig {
             entry,
         };
         let node = &self.node.name;
-        let section =
-            section.map(|it| hosted(EngineEntry::from_section(it), node.clone(), self.node.roles.clone(), true));
+        let section = section.map(|it| hosted(self.section_entry(it), node.clone(), self.node.roles.clone(), true));
         let listed = listed().map(|entry| {
             let derived = || if has_one { node.clone() } else { derived_name(Some(node), &entry.url) };
             hosted(entry.clone(), entry.name.clone().unwrap_or_else(derived), vec![entry.mesh_role()], false)
         });
         section.into_iter().chain(listed).collect()
+    }
+
+    fn section_entry(&self, section: &LocalEngineConfig) -> EngineEntry {
+        let entry = EngineEntry::from_section(section);
+        EngineEntry { kind: self.added_kind.or(entry.kind), key: self.source.engine_key().cloned(), ..entry }
     }
 
     /// The engines that this agent's gateway watches itself.

@@ -10,7 +10,7 @@ use super::units::{duration, size};
 use super::{EngineUrl, LocalEngineConfig};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::EngineRole;
-use crate::engines::{Connector, EngineKind, Facts};
+use crate::engines::{Connector, EngineKind, Facts, Secret};
 
 /// One entry of `[[engines]]`. Apart from `name`, `role`, `nics` and the default of `kind`, its keys are those of
 /// `[engine]`.
@@ -29,6 +29,9 @@ pub(crate) struct EngineEntry {
     pub(crate) advertise: Option<EngineUrl>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) token_file: Option<PathBuf>,
+    /// The key of `--api-key`, which applies unless there is a `token_file`.
+    #[serde(skip)]
+    pub(crate) key: Option<Secret>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<PathBuf>,
     #[serde(default = "default_stuck_after", with = "duration")]
@@ -76,6 +79,7 @@ impl EngineEntry {
             kind: Some(section.kind.into()),
             advertise: section.advertise,
             token_file: section.token_file,
+            key: None,
             ca: section.ca,
             stuck_after: section.stuck_after,
             kv_bytes_per_token: section.kv_bytes_per_token,

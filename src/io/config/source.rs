@@ -11,10 +11,13 @@ use super::reader::read_file;
 use super::secret::SECRET_VARIABLE;
 use super::{AgentConfig, ConfigError, EngineEntry, EngineUrl, GatewayConfig, Problem, check};
 use crate::cores::routing::EngineRole;
+use crate::engines::Secret;
 use crate::io::net::Secrets;
 pub(crate) use defaults::Fallbacks;
 
 const COMMAND_LINE: &str = "command line";
+const OPEN_GATEWAY: &str = "clients need no key: the gateway sends --api-key to the engines for anyone who can reach it; \
+    use --set gateway.token_file=FILE to require keys";
 
 /// A file, and the flags that override it.
 #[derive(Clone, Debug, Default)]
@@ -29,6 +32,8 @@ pub struct ConfigSource {
     /// Engines that the agent reports to the mesh. Unlike `engines`, they do not make it a gateway.
     hosted: Vec<Table>,
     env_secrets: Option<Secrets>,
+    /// Not among `settings`, so that it is never printed or recorded with the configuration.
+    engine_key: Option<Secret>,
     /// Dotted keys with their values, in order.
     settings: Vec<(String, Value)>,
 }
@@ -50,6 +55,15 @@ impl ConfigSource {
     /// Adds an entry to `[[engines]]` for an engine beside this agent. `node.roles` must cover its role.
     pub fn add_hosted_engine(&mut self, url: &EngineUrl, role: EngineRole, bootstrap_port: Option<u16>) {
         self.hosted.push(engine_table(url, role, bootstrap_port));
+    }
+
+    /// Sets the API key of the listed and discovered engines that have no `token_file`.
+    pub fn set_engine_key(&mut self, key: Secret) {
+        self.engine_key = Some(key);
+    }
+
+    pub(crate) fn engine_key(&self) -> Option<&Secret> {
+        self.engine_key.as_ref()
     }
 
     /// Takes the cluster secret from `SEAM_SECRET`, unless that is unset or empty.
@@ -88,6 +102,15 @@ impl ConfigSource {
     /// # Errors
     /// Every problem found.
     pub fn load(&self) -> Result<AgentConfig, ConfigError> {
+        let mut config = self.merge()?;
+        config.engines.iter_mut().for_each(|entry| entry.key.clone_from(&self.engine_key));
+        if self.engine_key.is_some() && config.gateway.as_ref().is_some_and(|gateway| gateway.token_file.is_none()) {
+            config.warnings.push(OPEN_GATEWAY.to_owned());
+        }
+        Ok(config)
+    }
+
+    fn merge(&self) -> Result<AgentConfig, ConfigError> {
         let (text, origin) = match &self.file {
             Some(path) => read_file(path)?,
             None => (String::new(), COMMAND_LINE.to_owned()),

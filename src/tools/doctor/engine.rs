@@ -16,7 +16,8 @@ use crate::agent::http::{self, EngineClient};
 use crate::base::core::Now;
 use crate::base::model::Role;
 use crate::cores::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
-use crate::engines::{Credentials, EngineStatus, Health, Secret, State};
+use crate::engines::adapter::MODELS_ROUTE;
+use crate::engines::{Credentials, EngineKind, EngineStatus, Health, Secret, State};
 use crate::io::config::{AgentConfig, Config, EngineSpec, EngineUrl};
 use crate::io::net::http_origin;
 
@@ -55,6 +56,9 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     }
     findings.push(checker.models(url).await);
     let detected = detect(&checker.client(url)).await.ok().map(|(kind, _)| kind);
+    let is_plain = spec.entry.kind.or(detected) == Some(EngineKind::FALLBACK);
+    // Every engine may be served as a plain one, and a proxy may hide the routes that show an engine's kind.
+    let detected = detected.filter(|kind| !is_plain && *kind != EngineKind::FALLBACK);
     if let Some((found, configured)) = detected.zip(spec.entry.kind).filter(|(found, configured)| found != configured) {
         let (found, configured) = (found.as_str(), configured.as_str());
         let (problem, remedy) = (
@@ -73,6 +77,7 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
     };
     let is_closed = bootstrap.as_ref().is_some_and(|finding| finding.remedy.is_some());
     match polled.health {
+        Health::Well if is_plain => findings.extend(problem(&polled.status)),
         Health::Well => {
             findings.extend(problem(&polled.status));
             findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]);
@@ -204,12 +209,17 @@ impl Checker {
         }
     }
 
-    async fn fetch(&self, url: &EngineUrl, path: &str) -> Result<Bytes, String> {
-        self.client(url).get(path).await.map_err(|error| error.to_string())
+    /// Fetches `/health`, or the model list of a server that lacks that route.
+    async fn check_health(&self, url: &EngineUrl) -> Result<Bytes, String> {
+        let client = self.client(url);
+        let result = client.get("/health").await;
+        let is_closed = result.as_ref().is_err_and(|error| error.is_route_closed());
+        let result = if is_closed { client.get(MODELS_ROUTE).await.or(result) } else { result };
+        result.map_err(|error| error.to_string())
     }
 
     async fn health(&self, url: &EngineUrl) -> Finding {
-        match self.fetch(url, "/health").await {
+        match self.check_health(url).await {
             Ok(_) => Finding::ok("engine", format!("{url} is healthy")),
             Err(found) if found.contains("certificate") => Finding::warn("engine", found, CERTIFICATE),
             Err(found) => Finding::warn(
@@ -230,7 +240,7 @@ impl Checker {
             Ok(_) => Finding::warn(WHAT, "the engine lists no models", "see the engine's log"),
             Err(found) => Finding::warn(
                 WHAT,
-                found,
+                found.to_string(),
                 "let this agent read /v1/models; an engine with --api-key needs engine.token_file",
             ),
         }
@@ -238,7 +248,7 @@ impl Checker {
 
     async fn outside(&self, address: &EngineUrl) -> Finding {
         const WHAT: &str = "engine address";
-        match self.fetch(address, "/health").await {
+        match self.check_health(address).await {
             Ok(_) => Finding::ok(WHAT, format!("gateways reach it at {address}")),
             Err(found) if found.contains("certificate") => Finding::warn(WHAT, found, CERTIFICATE),
             Err(found) => Finding::warn(

@@ -25,9 +25,15 @@ impl Process {
         Self { started, models: base_models.map(|model| model.id.clone()).collect() }
     }
 
-    fn contradicts(&self, other: &Self) -> bool {
-        self.started.zip(other.started).is_some_and(|(one, other)| one != other)
-            || !self.models.is_empty() && !other.models.is_empty() && self.models != other.models
+    /// Whether `later` is another process. `is_uninterrupted` means that no connection has failed in between.
+    ///
+    /// A process may change its models, so they count only where something else is amiss too.
+    fn contradicts(&self, later: &Self, is_uninterrupted: bool) -> bool {
+        match (self.started, later.started) {
+            (Some(known), Some(found)) => known != found,
+            (None, _) if is_uninterrupted => false,
+            _ => !self.models.is_empty() && !later.models.is_empty() && self.models.is_disjoint(&later.models),
+        }
     }
 }
 
@@ -69,7 +75,7 @@ impl Identity {
 
     /// Records that `process` responded at the address, which may raise or clear a doubt.
     pub(super) fn observe(&mut self, now: Mono, process: Process) {
-        if self.known.contradicts(&process) {
+        if self.known.contradicts(&process, self.doubt.is_none()) {
             self.doubt = Some(Doubt::Replaced);
         } else if self.doubt == Some(Doubt::Unwatched) {
             self.doubt = None;
@@ -117,6 +123,7 @@ mod tests {
     fn only_a_contradiction_shows_another_process() {
         for (seen, doubt) in [
             (process(Some(7), &["m"]), None),
+            (process(Some(7), &["renamed"]), None),
             (process(None, &[]), None),
             (process(Some(8), &["m"]), Some(Doubt::Replaced)),
             (process(None, &["other"]), Some(Doubt::Replaced)),
@@ -129,6 +136,17 @@ mod tests {
                 assert_eq!(identity.doubt(), doubt, "{seen:?}");
             }
         }
+    }
+
+    #[test]
+    fn without_metrics_other_models_count_only_after_a_failed_connection() {
+        let mut identity = Identity::default();
+        identity.observe(at(1_000), process(None, &["m"]));
+        identity.observe(at(2_000), process(None, &["renamed"]));
+        assert_eq!(identity.doubt(), None);
+        identity.note_unreachable();
+        identity.observe(at(3_000), process(None, &["other"]));
+        assert_eq!(identity.doubt(), Some(Doubt::Replaced));
     }
 
     #[test]

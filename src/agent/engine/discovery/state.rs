@@ -29,7 +29,8 @@ impl Settings {
     pub(in crate::agent::engine) fn load(agent: &AgentConfig) -> Result<Option<Self>, ApiError> {
         let Some(config) = &agent.gateway_options.discovery else { return Ok(None) };
         // Config validation has already rejected an invalid template.
-        let Ok(template) = config.engine_template() else { return Ok(None) };
+        let Ok(mut template) = config.engine_template() else { return Ok(None) };
+        template.key = agent.source.engine_key().cloned();
         let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template)?);
         Ok(Some(Self { config: config.clone(), api, template: agent.direct_engine(template), credentials }))
     }

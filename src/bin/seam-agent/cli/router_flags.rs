@@ -6,17 +6,19 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Args};
-use seam::unstable::engines::Connector;
+use seam::unstable::engines::{Connector, Secret};
 
 use super::parse_host;
 use super::router_table::{Action, Arity, TOPICS};
 
 /// The default metrics port of both routers.
 const PROMETHEUS_PORT: u16 = 29_000;
+/// The upper limit of `gateway.wait`, in seconds.
+const MAX_WAIT_SECS: f64 = 86_400.0;
 /// The values of `gateway.policy`.
 const OWN_POLICIES: [&str; 3] = ["seam", "round_robin", "random"];
 /// The other routers' policies. They are accepted, and the policy `seam` is used instead.
-const OTHER_POLICIES: [&str; 8] = [
+const OTHER_POLICIES: [&str; 12] = [
     "cache_aware",
     "kv_aware",
     "power_of_two",
@@ -25,6 +27,10 @@ const OTHER_POLICIES: [&str; 8] = [
     "prefix_hash",
     "manual",
     "bucket",
+    "consistent_hashing",
+    "rendezvous_hash",
+    "least_load",
+    "passthrough",
 ];
 
 // As with Python's argparse, the last occurrence of a flag wins.
@@ -48,6 +54,11 @@ pub(super) struct RouterFlags {
     tls_cert_path: Option<String>,
     #[arg(long, hide = true, overrides_with = "tls_key_path", requires = "tls_cert_path")]
     tls_key_path: Option<String>,
+    #[arg(long, hide = true, allow_negative_numbers = true, overrides_with = "queue_timeout_secs")]
+    queue_timeout_secs: Option<String>,
+    // No `value_parser`, because clap's errors quote the value.
+    #[arg(long, hide = true, allow_hyphen_values = true, overrides_with = "api_key")]
+    api_key: Option<String>,
 }
 
 impl RouterFlags {
@@ -69,6 +80,29 @@ impl RouterFlags {
             settings.extend(path.as_deref().map(|path| format!("gateway.tls.{key}={}", toml::Value::from(path))));
         }
         settings
+    }
+
+    /// The setting that `--queue-timeout-secs` stands for. Other routers take a huge value to mean no limit.
+    pub(super) fn wait_setting(&self) -> Option<String> {
+        let seconds = self.queue_timeout_secs.as_ref()?.parse::<f64>().ok().filter(|seconds| *seconds > 0.0)?;
+        Some(format!("gateway.wait={}s", seconds.min(MAX_WAIT_SECS).ceil()))
+    }
+
+    /// A timeout of zero turns off another router's own queue. In Seam it would refuse what the engines would queue.
+    pub(super) fn wait_warning(&self) -> Option<String> {
+        let found = self.queue_timeout_secs.as_ref().filter(|_| self.wait_setting().is_none())?;
+        Some(format!("ignoring --queue-timeout-secs: found {found}, allowed more than 0; gateway.wait limits the wait"))
+    }
+
+    /// The key of `--api-key`. An empty one, as from an unset variable, means none.
+    pub(super) fn engine_key(&self) -> Result<Option<Secret>, String> {
+        match self.api_key.as_deref().map(str::trim).filter(|key| !key.is_empty()) {
+            Some(key) if !key.bytes().all(|byte| byte.is_ascii_graphic()) => Err(format!(
+                "--api-key: found {} bytes, allowed one key of printable ASCII characters without spaces",
+                key.len()
+            )),
+            key => Ok(key.map(|key| Secret(key.to_owned()))),
+        }
     }
 
     /// Returns one warning that names every given policy that Seam replaces with its own.
@@ -119,7 +153,10 @@ pub(super) fn reject_unsupported(args: &[OsString]) -> Result<(), String> {
         let names = topic.names_where(|name| flags.iter().any(|&(flag, value)| flag == name && !is_harmless(value)))?;
         Some(format!("unsupported {names}: {advice}"))
     });
-    let problems: Vec<_> = problems.collect();
+    let mut problems: Vec<_> = problems.collect();
+    if args.windows(3).any(|words| matches!(words, [flag, _, next] if flag == "--api-key" && !next.starts_with('-'))) {
+        problems.push("--api-key: found several values, allowed one key".to_owned());
+    }
     if problems.is_empty() { Ok(()) } else { Err(problems.join("\n")) }
 }
 

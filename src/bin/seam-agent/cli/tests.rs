@@ -192,7 +192,7 @@ fn bad_usage_names_the_cause() {
         ("--set gateway.wait", "KEY=VALUE"),
         ("--cache-threshold", "--cache-threshold"),
         ("--dp-aware stray", "stray"),
-        ("--backend openai", "unsupported --backend"),
+        ("--backend anthropic", "unsupported --backend"),
         ("--history-backend memory", "unsupported --history-backend"),
     ] {
         let message = error(&format!("--port 1 {flags}"));
@@ -225,10 +225,34 @@ fn every_flag_in_the_table_is_handled_as_its_topic_says() {
 
 #[test]
 fn all_unsupported_flags_are_reported_at_once_without_their_values() {
-    for key in ["--api-key=hunter2", "--api_key hunter2", "--api-key --hunter2", "--api-key a hunter2"] {
+    for key in ["--tenant-api-key=hunter2", "--tenant_api_key hunter2", "--api-key a hunter2"] {
         let message = error(&format!("--port 1 {key} --chat-template t"));
         assert_eq!(message.lines().count(), 2, "{message}");
-        assert!(message.contains("engine.token_file") && !message.contains("hunter2"), "{message}");
+        assert!(!message.contains("hunter2"), "{message}");
+    }
+}
+
+#[test]
+fn the_api_key_is_never_shown_and_warns_unless_clients_need_keys() {
+    for key in ["--api-key=hunter2", "--api_key hunter2", "--api-key --hunter2"] {
+        let config = launch(&format!("--worker-urls a:1 {key}")).source.load().unwrap();
+        assert!(config.warnings[0].starts_with("clients need no key"), "{:?}", config.warnings);
+        assert!(!format!("{config:?}{}", config.to_toml()).contains("hunter2"));
+    }
+    for flags in ["--api-key hunter2 --set gateway.token_file=/keys", "--api-key="] {
+        assert!(launch(&format!("--worker-urls a:1 {flags}")).source.load().unwrap().warnings.is_empty(), "{flags}");
+    }
+    assert!(!error("--port 1 --api-key hunter2ä").contains("hunter2"));
+}
+
+#[test]
+fn any_queue_timeout_starts_and_a_positive_one_sets_the_wait() {
+    let wait = |flags: &str| launch(&format!("--port 1 {flags}")).source.load().unwrap().gateway.as_ref().unwrap().wait;
+    for (value, seconds) in [("60", 60), ("7200", 7_200), ("0.5", 1), ("18446744073709551615", 86_400)] {
+        assert_eq!(wait(&format!("--queue-timeout-secs {value}")).as_secs(), seconds);
+    }
+    for flag in ["--queue-timeout-secs 0", "--queue-timeout-secs -1", "--request-timeout-secs 1"] {
+        assert_eq!((wait(flag), launch(&format!("--port 1 {flag}")).warnings.len()), (wait(""), 1), "{flag}");
     }
 }
 

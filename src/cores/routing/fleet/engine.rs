@@ -137,7 +137,7 @@ impl Engine {
     }
 
     pub(super) fn has_route(&self, route: Route) -> bool {
-        !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_route == Some(route.path()))
+        !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_routes.contains(&route.path()))
     }
 
     /// Whether the engine has the request's model and route.
@@ -148,16 +148,25 @@ impl Engine {
     /// Whether the engine may be able to serve the request's model without listing it.
     #[inline]
     fn may_load(&self, demand: &Demand) -> bool {
-        let fits = match demand.lookup {
-            Lookup::Listed => return false,
-            Lookup::Unknown => self.base_model().is_some(),
-            Lookup::OnDemand(base) => self.base_model().is_some_and(|own| key_of(own.as_bytes()) == base),
-        };
-        fits && self
-            .contact
-            .kind
-            .zip(demand.model.as_deref())
-            .is_some_and(|(it, name)| (it.adapter().may_have_model)(name))
+        let has_base = |key| self.base_model().is_some_and(|own| key_of(own.as_bytes()) == key);
+        let checks_name = || demand.model.as_deref().is_some_and(|name| self.checks_name(name));
+        match demand.lookup {
+            Lookup::Listed => false,
+            Lookup::Unknown if self.status.hides_models => !demand.is_key_removed,
+            Lookup::Unknown => self.base_model().is_some() && checks_name(),
+            Lookup::OnDemand(base) => has_base(base) && checks_name(),
+            Lookup::Alias(base) => has_base(base),
+        }
+    }
+
+    /// Whether the engine would reject this unlisted name rather than serve another model under it.
+    pub(super) fn checks_name(&self, name: &str) -> bool {
+        self.contact.kind.is_some_and(|kind| (kind.adapter().may_have_model)(name, &self.status.models))
+    }
+
+    /// Whether a request that names a model can be routed to the engine.
+    pub(super) fn has_any_model(&self) -> bool {
+        !self.status.models.is_empty() || self.status.hides_models
     }
 
     /// Whether a prompt stays cached on the engine after it is served. A prefill or aggregated engine may have a cache

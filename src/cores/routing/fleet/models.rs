@@ -1,8 +1,9 @@
 //! The models that the fleet serves: lists them for clients, and looks up the model of each request.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
-use super::{EngineId, Fleet, Target};
+use super::{Contact, EngineId, Fleet, Target};
 use crate::cores::routing::demand::key_of;
 use crate::cores::routing::{Demand, Lookup};
 use crate::engines::Model;
@@ -43,12 +44,38 @@ impl Fleet {
         let Some(model) = demand.model.as_deref() else { return false };
         demand.lookup = match self.catalog.base_of_adapter(model) {
             Some(base) => Lookup::OnDemand(base),
-            None if self.has_model(model) || self.catalog.expects(model) => Lookup::Listed,
+            None if self.has_model(model) => Lookup::Listed,
+            None if self.engines_with_hidden_models().next().is_some() => Lookup::Unknown,
+            None if self.catalog.expects(model) => Lookup::Listed,
             // The engine with this model may not have reported yet.
             None if self.is_starting(self.now) => return false,
-            None => Lookup::Unknown,
+            None => self.only_base_model(model).map_or(Lookup::Unknown, Lookup::Alias),
         };
-        demand.lookup != Lookup::Unknown
+        matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
+    }
+
+    /// The key of the base model that all engines have, if some of them would serve it under the unlisted `name`. An
+    /// engine whose models are not known yet may have another.
+    fn only_base_model(&self, name: &str) -> Option<u64> {
+        let engines = || self.engines.iter().filter(|engine| !engine.is_removed());
+        let base = engines().find(|engine| !engine.checks_name(name))?.base_model()?;
+        let is_only = engines().all(|engine| engine.base_model() == Some(base)) && self.unreported_hosts.is_empty();
+        is_only.then(|| key_of(base.as_bytes()))
+    }
+
+    /// The engines that are up, and list their models only for a client's key.
+    pub(crate) fn engines_with_hidden_models(&self) -> impl Iterator<Item = &Arc<Contact>> {
+        self.engines.iter().filter(|it| it.status.hides_models && it.is_up()).map(|engine| &engine.contact)
+    }
+
+    /// The engines that are up, drained ones included.
+    pub(crate) fn engines_up(&self) -> impl Iterator<Item = (EngineId, &Arc<Contact>)> {
+        self.engines.iter().filter(|engine| engine.is_up()).map(|engine| (engine.id, &engine.contact))
+    }
+
+    /// Forgets the prompts of an engine that has emptied its prefix cache.
+    pub(crate) fn clear_prefixes(&mut self, id: EngineId) {
+        self.engine_mut(id).into_iter().flat_map(|engine| &mut engine.endpoints).for_each(|it| it.prefixes.clear());
     }
 
     /// Records that `target` has loaded an unlisted model on demand, because it has begun to serve the request.
@@ -62,9 +89,10 @@ impl Fleet {
         }
     }
 
-    /// All engines with the same base model as `target`.
+    /// The engine of `target`, and all that are known to have the same base model.
     pub(in crate::cores::routing) fn engines_like(&self, target: &Target) -> impl Iterator<Item = EngineId> {
         let base = self.engine(target.endpoint.engine).and_then(|engine| engine.base_model());
-        self.engines.iter().filter(move |engine| engine.base_model() == base).map(|engine| engine.id)
+        let own = target.endpoint.engine;
+        self.engines.iter().filter(move |it| it.id == own || base.is_some() && it.base_model() == base).map(|it| it.id)
     }
 }

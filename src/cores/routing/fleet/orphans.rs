@@ -135,8 +135,9 @@ impl Fleet {
                 engine.abandon(now, REPLACED);
             }
             Proof::Shown { incarnation, models } => {
-                if engine.status.models.iter().all(|model| model.parent.is_some() || models.contains(&model.id)) {
-                    engine.status.models.retain(|model| models.contains(&model.id));
+                // A process may rename its model. A token counter alone is too weak a proof that this has happened.
+                if incarnation.start != 0 || engine.base_model().is_none_or(|base| models.iter().any(|it| it == base)) {
+                    engine.status.models.retain(|model| model.parent.is_none() || models.contains(&model.id));
                     engine.status.incarnation = incarnation;
                     engine.set_orphan_state(OrphanState::Proven { until: now.plus_ms(PROOF_VALID_MS) });
                 } else {

@@ -10,7 +10,7 @@ impl Fleet {
     /// fail their readiness checks at once under load, and the requests that end these conditions would stop coming.
     pub(crate) fn can_serve(&self, is_local_allowed: bool) -> bool {
         let is_serving = |engine: &&Engine| engine.is_available() || engine.is_only_late(self.now);
-        let serving = || self.engines.iter().filter(is_serving).filter(|engine| !engine.status.models.is_empty());
+        let serving = || self.engines.iter().filter(is_serving).filter(|engine| engine.has_any_model());
         let can_aggregate = |engine: &Engine| {
             let model = engine.base_model();
             let is_pool = || self.engines.iter().all(|other| other.status.is_pooled || !other.has_model(model));

@@ -1,16 +1,14 @@
 //! Builds the bodies that engines receive: the client's body without reserved fields, plus the fields of each leg.
 
-use std::borrow::Cow;
 use std::io::Write as _;
 
 use bytes::Bytes;
 
 use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
 use crate::cores::routing::{Pieces, Route};
-use crate::engines::connector::{LegFields, is_reserved_field};
+use crate::engines::connector::LegFields;
+use crate::engines::reserved::is_reserved_field;
 
-/// The request field whose members vLLM may treat as top-level fields.
-const EXTRA_ARGS: &str = "vllm_xargs";
 /// Fields that a leg for one output token sets itself, or must not have.
 const OUTPUT_FIELDS: [&str; 7] = [
     "stream",
@@ -115,7 +113,7 @@ impl Request {
                 if let Some(ids) = own_ids {
                     return self.rewrite(all, additions, &[&[PARAMETERS, TOKEN_IDS, ids, "}"]]);
                 }
-                let is_filtered = |field: &Field| is_reserved_field(&field.name) || &*field.name == EXTRA_ARGS;
+                let is_filtered = |field: &Field| is_reserved_field(&field.name);
                 let has_additions = Additions { ignores_stops: false, ..additions } != Additions::default();
                 if self.is_modified || has_additions || self.fields.iter().any(is_filtered) {
                     return self.rewrite(all, additions, &[]);
@@ -166,9 +164,7 @@ impl Request {
                 continue;
             }
             body.push(b':');
-            if &**name == EXTRA_ARGS {
-                body.extend_from_slice(&without_reserved_fields(value));
-            } else if shared.is_none() && longest == Some(value.len()) {
+            if shared.is_none() && longest == Some(value.len()) {
                 shared = Some((body.len(), value.clone()));
             } else {
                 body.extend_from_slice(value);
@@ -204,11 +200,6 @@ fn members_without(object: &[u8], drop: impl Fn(&str) -> bool) -> Option<String>
     let kept = fields.iter().filter(|(name, _)| !drop(name));
     let kept = kept.filter_map(|(name, value)| Some(format!("{}:{}", serde_json::to_string(name).ok()?, value.get())));
     Some(kept.collect::<Vec<_>>().join(","))
-}
-
-fn without_reserved_fields(value: &[u8]) -> Cow<'_, [u8]> {
-    members_without(value, is_reserved_field)
-        .map_or(value.into(), |members| format!("{{{members}}}").into_bytes().into())
 }
 
 /// The transfer parameters with the prompt's token ids as their first member, in pieces.

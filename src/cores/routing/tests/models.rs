@@ -45,8 +45,10 @@ fn an_adapter_that_one_engine_has_loaded_is_served_by_all_with_its_base_model() 
 }
 
 #[test]
-fn an_engine_that_serves_any_name_gets_only_its_placeholder() {
+fn an_engine_that_serves_any_name_gets_unknown_names_only_in_a_pool_of_one_model() {
     let mut gateway = Gateway::direct([("p0", sglang(prefill())), ("d0", sglang(decode()))]);
-    assert_eq!(gateway.route(&named(&gateway, "typo")), "404 model_not_found");
+    assert_eq!(gateway.route(&named(&gateway, "alias")), "concurrent p0 and d0");
+    gateway.poll("p1", sglang(EngineStatus { models: vec![model("other")], ..prefill() }));
+    assert_eq!(gateway.route(&named(&gateway, "alias")), "404 model_not_found");
     assert_eq!(gateway.route(&named(&gateway, "default")), "concurrent p0 and d0");
 }

@@ -85,11 +85,10 @@ fn a_proof_lasts_for_three_seconds_or_until_a_check_fails() {
 }
 
 #[test]
-fn another_process_or_model_gets_nothing_even_if_no_engine_is_left() {
+fn another_process_gets_nothing_even_if_no_engine_is_left() {
     for (proof, why) in [
         (shown(Incarnation { start: 8, tokens: 0 }, &["m"]), "another process"),
         (shown(Incarnation::default(), &["m"]), "another process"),
-        (shown(PROCESS, &["other"]), "other models"),
         (Proof::Refuted("it refuses".to_owned()), "it refuses"),
     ] {
         let mut gateway = orphaned(Input::AgentGone);

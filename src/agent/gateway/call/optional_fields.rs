@@ -1,0 +1,180 @@
+//! The fields that the gateway adds to a request for its own benefit. An engine that rejects them gets the request
+//! again without them, so that a client is never blamed for a field that it did not send.
+
+use std::collections::BTreeMap;
+use std::sync::{PoisonError, RwLock};
+use std::time::Duration;
+
+use axum::http::StatusCode;
+use bytes::Bytes;
+use hyper::body::Frame;
+use tokio::time::Instant;
+
+use super::{Call, CallError, Outcome, Started};
+use crate::cores::routing::{Additions, EngineId, Leg};
+use crate::engines::connector::LegFields;
+use crate::engines::{EngineKind, error_responses};
+
+/// How long an engine's reaction to a field is remembered. It may be upgraded or reconfigured at the same address.
+const REMEMBERED_FOR: Duration = Duration::from_secs(600);
+/// The limit on remembered reactions: three fields for each of 4,096 engines.
+const MAX_REMEMBERED: usize = 12_288;
+
+const PRIORITY: &str = "priority";
+const TOKEN_IDS: &str = "return_token_ids";
+
+/// What engines have shown about optional fields.
+#[derive(Default)]
+pub(in crate::agent::gateway) struct KnownFields(RwLock<BTreeMap<(EngineId, &'static str), (Reaction, Instant)>>);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Reaction {
+    Accepted,
+    Rejected,
+}
+
+impl KnownFields {
+    fn reaction(&self, engine: EngineId, field: &'static str) -> Option<Reaction> {
+        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        known.get(&(engine, field)).filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(reaction, _)| *reaction)
+    }
+
+    /// Returns whether another entry had to be dropped. That is one of the oldest engine, which is probably gone.
+    fn record(&self, engine: EngineId, field: &'static str, reaction: Reaction) -> bool {
+        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        known.insert((engine, field), (reaction, Instant::now()));
+        known.len() > MAX_REMEMBERED && known.pop_first().is_some()
+    }
+}
+
+/// A response that may reject the request's fields.
+trait MayReject {
+    /// The status, and the start of the body.
+    fn head(&self) -> (StatusCode, &[u8]);
+}
+
+impl MayReject for Started {
+    fn head(&self) -> (StatusCode, &[u8]) {
+        (self.parts.status, self.first.as_ref().and_then(Frame::data_ref).map_or(&[], |data| data))
+    }
+}
+
+/// The body of a successful prefill leg.
+impl MayReject for Bytes {
+    fn head(&self) -> (StatusCode, &[u8]) {
+        (StatusCode::OK, self)
+    }
+}
+
+impl<T: MayReject> MayReject for Outcome<T> {
+    fn head(&self) -> (StatusCode, &[u8]) {
+        match self {
+            Self::Served(served) => served.head(),
+            Self::ClientError(response) => (response.status(), response.body()),
+        }
+    }
+}
+
+impl Call<'_> {
+    /// Sends a prefill leg, and returns its whole response.
+    pub(in crate::agent::gateway) async fn prefill(&self, leg: Leg<'_>) -> Result<Outcome<Bytes>, CallError> {
+        let added = names(self.optional_fields(leg));
+        let first = self.prefill_once(leg).await?;
+        let Some(suspects) = self.suspects(leg, added, &first) else { return Ok(first) };
+        let second = Box::pin(self.without_optional_fields().prefill_once(leg)).await?;
+        self.record_resend(&suspects, &second);
+        Ok(second)
+    }
+
+    /// Sends a leg, and waits for the first bytes of its response. A 4xx response may be returned as `Served` too.
+    pub(in crate::agent::gateway) async fn start(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
+        let added = names(self.optional_fields(leg));
+        let first = self.start_once(leg).await?;
+        let Some(suspects) = self.suspects(leg, added, &first) else { return Ok(first) };
+        drop(first);
+        let second = Box::pin(self.without_optional_fields().start_once(leg)).await?;
+        self.record_resend(&suspects, &second);
+        Ok(second)
+    }
+
+    /// The optional fields of this leg: those that the engine's kind has, unless this engine has rejected them.
+    pub(super) fn optional_fields(&self, leg: Leg<'_>) -> Additions<'_> {
+        let (engine, route) = (&self.target.engine, self.request.demand.route);
+        let may_add = |field| self.adds_optional_fields && self.reaction(field) != Some(Reaction::Rejected);
+        let priority = engine.priority.of(self.caller.class.urgency);
+        let priority = priority.filter(|_| !route.only_tokenizes() && may_add(PRIORITY));
+        let mut fields = Additions { priority, ..Additions::default() };
+        if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
+            let generates =
+                matches!(leg, Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)));
+            fields.returns_token_ids = generates
+                && self.request.needs_token_ids
+                && adapter.token_streams.routes.contains(&route.path())
+                && may_add(TOKEN_IDS);
+            // The field also becomes the id of the response, so it is left to the engine unless the client has an id.
+            let id_field = adapter
+                .request_id_field
+                .filter(|(name, paths)| self.caller.id.is_some() && paths.contains(&route.path()) && may_add(name));
+            fields.request_id = id_field.map(|(name, _)| (name, self.attempt));
+        }
+        fields
+    }
+
+    fn without_optional_fields(&self) -> Self {
+        Self { adds_optional_fields: false, ..*self }
+    }
+
+    /// The added fields that may have caused this response; `None` if the request is not to be sent again.
+    fn suspects(&self, leg: Leg<'_>, added: Names, response: &impl MayReject) -> Option<Vec<&'static str>> {
+        let (status, body) = response.head();
+        let added = added.into_iter().flatten();
+        let untested = added.clone().filter(|field| self.reaction(field).is_none());
+        if status.is_success() {
+            untested.for_each(|field| self.record(field, Reaction::Accepted));
+            return None;
+        }
+        // A decode engine that has read its transfer parameters has also freed the KV cache, so a second fetch hangs.
+        let can_resend = matches!(leg, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache)
+            || status == StatusCode::UNPROCESSABLE_ENTITY
+            || error_responses::is_schema_error(body);
+        if !is_rejection(status) || !can_resend {
+            return None;
+        }
+        let named: Vec<_> = added.filter(|field| error_responses::names_field(body, field)).collect();
+        // Not every server says which field it dislikes.
+        Some(if named.is_empty() { untested.collect() } else { named }).filter(|suspects| !suspects.is_empty())
+    }
+
+    /// Only a success convicts the suspects, because an error about the client's own fields may quote the whole body.
+    fn record_resend(&self, suspects: &[&'static str], response: &impl MayReject) {
+        if response.head().0.is_success() {
+            suspects.iter().for_each(|field| self.record(field, Reaction::Rejected));
+            self.gateway.cores.metrics.gateway_retried("field_rejected");
+            tracing::warn!(
+                engine = %self.target.engine.name, fields = ?suspects,
+                "the engine rejects fields that the gateway adds; sending its requests without them"
+            );
+        }
+    }
+
+    fn reaction(&self, field: &'static str) -> Option<Reaction> {
+        self.gateway.known_fields.reaction(self.target.endpoint.engine, field)
+    }
+
+    fn record(&self, field: &'static str, reaction: Reaction) {
+        if self.gateway.known_fields.record(self.target.endpoint.engine, field, reaction) {
+            self.gateway.cores.metrics.dropped("gateway_known_fields");
+        }
+    }
+}
+
+/// The name of each optional field that a leg has.
+type Names = [Option<&'static str>; 3];
+
+fn names(Additions { priority, returns_token_ids, request_id, .. }: Additions<'_>) -> Names {
+    [priority.map(|_| PRIORITY), returns_token_ids.then_some(TOKEN_IDS), request_id.map(|(name, _)| name)]
+}
+
+fn is_rejection(status: StatusCode) -> bool {
+    matches!(status, StatusCode::BAD_REQUEST | StatusCode::UNPROCESSABLE_ENTITY)
+}

@@ -1,0 +1,62 @@
+//! Sends a request without a body to an engine, outside of routing.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{HeaderMap, Method, StatusCode};
+use axum::response::Response;
+use bytes::Bytes;
+use http_body_util::{BodyExt, Full, Limited};
+
+use super::error::GatewayError;
+use super::state::Gateway;
+use super::{call, headers, identity};
+use crate::cores::routing::Contact;
+
+/// The limit on the body of a response.
+const MAX_RESPONSE_BYTES: usize = 16 << 20;
+
+/// A client's request, to be repeated to engines.
+pub(super) struct PassThrough<'a> {
+    pub(super) gateway: &'a Gateway,
+    pub(super) method: Method,
+    pub(super) headers: &'a HeaderMap,
+    /// The gateway has checked and removed the client's key, so the engine gets its own.
+    pub(super) is_authenticated: bool,
+    pub(super) timeout: Duration,
+}
+
+impl PassThrough<'_> {
+    /// Returns the engine's whole response, whatever its status.
+    pub(super) async fn send(&self, engine: &Contact, path: &str) -> Result<Response<Bytes>, GatewayError> {
+        let response = tokio::time::timeout(self.timeout, self.exchange(engine, path)).await;
+        response.unwrap_or_else(|_| Err("timeout".to_owned())).map_err(|error| {
+            let message = format!("the request to the engine at {} failed: {error}", engine.url);
+            GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", message)
+        })
+    }
+
+    /// As [`send`](Self::send), as a response for the client.
+    pub(super) async fn relay(&self, engine: &Contact, path: &str) -> Result<Response<Body>, GatewayError> {
+        self.send(engine, path).await.map(call::to_client)
+    }
+
+    async fn exchange(&self, engine: &Contact, path: &str) -> Result<Response<Bytes>, String> {
+        let Self { gateway, method, .. } = self;
+        identity::confirm(gateway, engine).await.map_err(|failure| failure.to_string())?;
+        let request = hyper::Request::builder().method(method.clone()).uri(format!("{}{path}", engine.url));
+        let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
+        *request.headers_mut() = headers::to_engine(self.headers, "any", &gateway.node, true);
+        headers::authorize(request.headers_mut(), &engine.credentials, self.is_authenticated);
+        let response = gateway.pool.send(request, engine.credentials.ca.as_ref()).await.map_err(|error| error.how)?;
+        let (parts, body) = response.into_parts();
+        let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|error| error.to_string())?;
+        Ok(Response::from_parts(parts, body.to_bytes()))
+    }
+}
+
+/// The error for a request that needs an engine while none is up.
+pub(super) fn no_engine() -> GatewayError {
+    let message = "no aggregated engine or prefill/decode pair is up; `seamctl engines` shows why";
+    GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "no_engine", message).retry_later()
+}

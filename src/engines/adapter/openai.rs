@@ -1,0 +1,52 @@
+//! The adapter for any other server with OpenAI's routes, such as llama.cpp, Ollama or an engine behind an ingress.
+//!
+//! It reads only the model list. Not `/health`: many servers lack it, and LiteLLM's calls every model. The load of such
+//! an engine is the gateway's own count, and its requests get no added fields.
+
+use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams};
+use crate::engines::{Model, Version, parse_models};
+
+pub(super) const ADAPTER: Adapter = Adapter {
+    name: "openai",
+    oldest_version: Version(0, 0, 0),
+    split_limits: &[],
+    may_have_model: |_, listed| validates_names(listed),
+    crash_message: None,
+    priority_header: None,
+    request_id_field: None,
+    fixed_connector: None,
+    // The server may be an engine whose other routes are hidden. Any other responds with 404.
+    native_routes: &["/generate", "/inference/v1/generate"],
+    flush_route: "/flush_cache",
+    // Never used, because the engine reports no ranks.
+    rank_selector: RankSelector::Header("x-data-parallel-rank"),
+    rank_aware_routes: &[],
+    token_streams: TokenStreams {
+        routes: &[],
+        lags_by_stop_length: false,
+        releases_partial_tokens: false,
+        penalizes_prompt_tokens: false,
+    },
+    detect_routes: &[MODELS_ROUTE],
+    detect: |responses| parse_models(responses.body(MODELS_ROUTE).ok()?, 0).ok().map(|_| Mode::Aggregated),
+    health_route: MODELS_ROUTE,
+    load_routes: &[],
+    read_load: |_, _| Vec::new(),
+    start_metric: "",
+    token_counter: "",
+    settings_routes: &[],
+    read_settings: |_, settings| {
+        settings.mode = Mode::Aggregated;
+        Ok(())
+    },
+    normalize_model: |_| {},
+};
+
+/// The owners in the model lists of vLLM and Ollama, which reject a name that they do not have.
+const VALIDATING_OWNERS: [&str; 2] = ["vllm", "library"];
+
+/// A server with several base models has to select one by its name. One with a single model may ignore the name.
+fn validates_names(listed: &[Model]) -> bool {
+    listed.iter().filter(|model| model.parent.is_none()).count() > 1
+        || listed.iter().any(|model| VALIDATING_OWNERS.contains(&model.owned_by.as_str()))
+}

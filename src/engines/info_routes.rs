@@ -1,0 +1,66 @@
+//! The routes on which engines describe themselves, and the fields of their responses that clients may see.
+
+use serde_json::Value;
+
+/// Each route, followed by its name in earlier versions of SGLang.
+const ROUTES: [&[&str]; 3] =
+    [&["/server_info", "/get_server_info"], &["/model_info", "/get_model_info"], &["/version"]];
+
+/// An allowlist, because SGLang's server info has all of its launch flags, its API keys among them.
+const PUBLIC_FIELDS: [&str; 38] = [
+    "architectures",
+    "attention_backend",
+    "avg_spec_accept_length",
+    "chunked_prefill_size",
+    "context_length",
+    "disable_radix_cache",
+    "disaggregation_mode",
+    "dp_size",
+    "dtype",
+    "effective_max_running_requests_per_dp",
+    "enable_dp_attention",
+    "ep_size",
+    "has_audio_understanding",
+    "has_image_understanding",
+    "internal_states",
+    "is_embedding",
+    "is_generation",
+    "kv_cache_dtype",
+    "last_gen_throughput",
+    "max_prefill_tokens",
+    "max_req_input_len",
+    "max_running_requests",
+    "max_total_num_tokens",
+    "memory_usage",
+    "model_path",
+    "model_type",
+    "page_size",
+    "pp_size",
+    "quantization",
+    "served_model_name",
+    "skip_tokenizer_init",
+    "speculative_algorithm",
+    "status",
+    "token_capacity",
+    "tokenizer_path",
+    "tp_size",
+    "version",
+    "weight_version",
+];
+
+/// All names of the route at `path`, newest first; `None` if it is not one of these routes.
+pub(crate) fn names(path: &str) -> Option<&'static [&'static str]> {
+    ROUTES.into_iter().find(|names| names.contains(&path))
+}
+
+/// Removes every field that is not on the allowlist, at any depth.
+pub(crate) fn retain_public_fields(value: &mut Value) {
+    match value {
+        Value::Object(fields) => {
+            fields.retain(|name, _| PUBLIC_FIELDS.contains(&name.as_str()));
+            fields.values_mut().for_each(retain_public_fields);
+        }
+        Value::Array(items) => items.iter_mut().for_each(retain_public_fields),
+        _ => {}
+    }
+}

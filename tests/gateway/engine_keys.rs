@@ -1,0 +1,76 @@
+//! Engines that need a key: from clients, or from `--api-key`.
+
+use hyper::Method;
+use seam::unstable::ConfigSource;
+use seam::unstable::engines::Secret;
+use seam::unstable::routing::EngineRole;
+use serde_json::json;
+
+use crate::direct::{aggregated, serves};
+use crate::engines::{Engine, Kind, Options};
+use crate::mesh::{Host, plain, with};
+use crate::support::http::{call_with_key, get};
+
+const KEY: &str = "engine-key-0123456789";
+
+fn locked(kind: Kind, model: &str) -> Engine {
+    Engine::start(Options { kind, api_key: Some(KEY.to_owned()), models: vec![model.to_owned()], ..aggregated() })
+        .unwrap()
+}
+
+async fn status(gateway: &Host, key: &str, model: &str) -> u16 {
+    gateway
+        .ask_with(&[("authorization", &format!("Bearer {key}"))], &with(plain(0), &json!({"model": model})))
+        .await
+        .status
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_without_keys_passes_on_those_of_its_clients() {
+    for kind in [Kind::Vllm, Kind::Sglang] {
+        let engine = locked(kind, "tiny");
+        let gateway = Host::pool(&[&engine.url()]).await;
+        assert_eq!([status(&gateway, KEY, "tiny").await, status(&gateway, "wrong", "tiny").await], [200, 401]);
+        assert_eq!(get(&gateway.url(), "/readiness").await.unwrap().status, 200);
+        assert_eq!(get(&gateway.url(), "/v1/models").await.unwrap().status, 401);
+        let listed = call_with_key(&gateway.url(), Method::GET, "/v1/models", KEY).await.unwrap();
+        assert_eq!(listed.json()["data"][0]["id"], "tiny");
+        gateway.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_model_is_found_among_engines_that_hide_theirs() {
+    let (a, b) = (locked(Kind::Vllm, "a"), locked(Kind::Vllm, "b"));
+    let gateway = Host::pool(&[&a.url(), &b.url()]).await;
+    for (model, expected) in [("a", 200), ("b", 200), ("b", 200), ("a", 200), ("c", 404)] {
+        assert_eq!(status(&gateway, KEY, model).await, expected, "{model}");
+    }
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_api_key_flag_is_sent_for_every_client_that_the_gateway_admits() {
+    let (engine, keys) = (locked(Kind::Vllm, "tiny"), tempfile::NamedTempFile::new().unwrap());
+    let mut source = ConfigSource::default();
+    source.add_engine(&engine.url().parse().unwrap(), EngineRole::Both, None, None);
+    std::fs::write(&keys, "ann client-key-0123456789").unwrap();
+    let requires_keys = format!("gateway.token_file={}", keys.path().display());
+
+    let without_flag = Host::from_flags(source.clone(), &[&requires_keys]).await;
+    assert_eq!(status(&without_flag, "client-key-0123456789", "tiny").await, 503, "the client's key is not at fault");
+    without_flag.ends().await;
+
+    source.set_engine_key(Secret(KEY.to_owned()));
+    let open = Host::from_flags(source.clone(), &[]).await;
+    serves(&open, &plain(0)).await;
+    assert_eq!(status(&open, "EMPTY", "tiny").await, 200);
+    open.ends().await;
+
+    let closed = Host::from_flags(source, &[&requires_keys]).await;
+    assert_eq!(
+        [status(&closed, "client-key-0123456789", "tiny").await, status(&closed, KEY, "tiny").await],
+        [200, 401]
+    );
+    closed.ends().await;
+}
