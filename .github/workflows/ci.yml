@@ -52,7 +52,7 @@ jobs:
         with:
           tool: cargo-deny@0.19.0
       # These run their engines in a network namespace.
-      - if: matrix.stage == 'sglang' || matrix.stage == 'mooncake'
+      - if: matrix.stage == 'sglang' || matrix.stage == 'mooncake' || matrix.stage == 'llama'
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
 
