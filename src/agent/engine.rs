@@ -19,6 +19,7 @@ pub(crate) mod hosted;
 mod pause;
 mod poller;
 mod pool;
+mod served_names;
 pub(crate) mod trial;
 
 use std::time::Duration;

@@ -47,6 +47,9 @@ pub struct Demand {
     /// The size of the body, which the request holds while it waits.
     #[serde(default)]
     pub body_bytes: u64,
+    /// The gateway has checked the client's key, so engines do not get it.
+    #[serde(default)]
+    pub is_key_removed: bool,
 }
 
 impl Demand {
@@ -70,6 +73,7 @@ impl Demand {
             session: None,
             previous_response: None,
             body_bytes: 0,
+            is_key_removed: false,
         }
     }
 
@@ -124,6 +128,8 @@ pub enum Lookup {
     Unknown,
     /// An engine has loaded the model on demand, so every engine whose base model has this key can load it too.
     OnDemand(u64),
+    /// No engine lists the model, but all have the base model with this key, so the name cannot reach a wrong one.
+    Alias(u64),
 }
 
 /// The reason why one transferred KV cache cannot serve a request.

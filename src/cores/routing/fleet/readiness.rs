@@ -16,7 +16,7 @@ impl Fleet {
         let is_recent =
             |it: &Engine| it.down_since.is_none_or(|since| self.now.ms_since(since) < it.status.patience_ms());
         let counts = |it: &&Engine| it.is_resting() || it.is_available() && is_recent(it);
-        let serving = || self.engines.iter().filter(counts).filter(|engine| !engine.status.models.is_empty());
+        let serving = || self.engines.iter().filter(counts).filter(|engine| engine.has_any_model());
         let can_aggregate = |engine: &Engine| {
             let model = engine.base_model();
             let is_pool = || self.engines.iter().all(|other| other.status.is_pooled || !other.has_model(model));
