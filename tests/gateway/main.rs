@@ -24,6 +24,7 @@ mod evacuation;
 mod faults;
 mod gray;
 mod intake;
+mod interruptions;
 mod listener;
 mod manual;
 mod mesh;

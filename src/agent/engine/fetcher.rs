@@ -33,7 +33,7 @@ pub(super) struct Fetcher {
     pub(super) models_error: Option<String>,
     /// The engine lists its models only for a key, and none is configured.
     pub(super) hides_models: bool,
-    served_names: ServedNames,
+    pub(super) served_names: ServedNames,
     /// Why the last fetch could not read the load, if a route failed.
     pub(super) load_error: Option<String>,
     /// The last fetch reached a server, and found nothing that rules it out as this engine.
