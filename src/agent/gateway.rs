@@ -70,6 +70,7 @@ use state::Gateway;
 
 /// The memory limit for all request bodies together, in KiB: enough for ten thousand conversations of 400 KB.
 const MAX_BODIES_KIB: usize = 4 << 20;
+const MAX_CONNECTIONS: usize = 16_384;
 
 /// What a gateway shares with the rest of its agent.
 pub(crate) struct Dependencies {
@@ -105,7 +106,7 @@ pub(crate) async fn start(
         pool: EngineClient::new(current.gateway_options.connect_timeout()),
         handle,
         body_permits: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
-        uploads: uploads::Uploads::new(MAX_BODIES_KIB),
+        uploads: uploads::Uploads::new(MAX_BODIES_KIB, MAX_CONNECTIONS),
         known_fields: call::KnownFields::default(),
         transcript_permits: Arc::new(Semaphore::new(resume::MAX_TRANSCRIPTS_KIB)),
         requests: AtomicU64::new(0),
@@ -118,7 +119,7 @@ pub(crate) async fn start(
         Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
     });
     let head_timeout = current.gateway_options.idle_timeout();
-    let limits = Limits { connections: 16_384, head_timeout, grace: gateway.drain, ..Limits::default() };
+    let limits = Limits { connections: MAX_CONNECTIONS, head_timeout, grace: gateway.drain, ..Limits::default() };
     let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
     let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
     let server = sockets.serve(service, state, protocols, "gateway_connections");

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::error::GatewayError;
 use super::state::Gateway;
-use super::uploads::{Upload, Uploads};
+use super::uploads::Uploads;
 use crate::io::config::{GatewayOptions, format_size};
 
 /// How long the gateway keeps reading and discarding the body of a rejected request. It stops sooner if the client
@@ -37,7 +37,7 @@ enum BodyError {
     TooLarge,
     /// The memory limit for all bodies together is reached.
     NoMemory,
-    /// The upload was among the slowest when memory ran short.
+    /// The upload was among the slowest when memory or connections ran short.
     Shed,
     Broken(String),
 }
@@ -124,7 +124,7 @@ fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
         }
         BodyError::Shed => {
             gateway.cores.metrics.dropped("gateway_uploads");
-            let message = "the request body arrived too slowly while the gateway was short of memory; retry later";
+            let message = "the request body arrived too slowly while the gateway was overloaded; retry later";
             GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "bodies_full", message).retry_later()
         }
         BodyError::Broken(why) => GatewayError::new(StatusCode::BAD_REQUEST, "broken_body", why),
@@ -158,13 +158,8 @@ async fn collect(
     allowance: &mut Allowance,
     uploads: &Uploads,
 ) -> Result<Bytes, BodyError> {
-    let (mut all, mut upload) = (Vec::new(), None::<Upload<'_>>);
-    loop {
-        let frame = match &upload {
-            Some(upload) => upload.unless_shed(body.frame()).await.ok_or(BodyError::Shed)?,
-            None => body.frame().await,
-        };
-        let Some(frame) = frame else { break };
+    let (mut all, upload) = (Vec::new(), uploads.begin());
+    while let Some(frame) = upload.unless_shed(body.frame()).await.ok_or(BodyError::Shed)? {
         let frame = frame.map_err(|error| BodyError::Broken(format!("reading the body failed: {error}")))?;
         let Ok(piece) = frame.into_data() else { continue };
         uploads.shed_if_short(allowance.permit.semaphore().available_permits());
@@ -172,7 +167,7 @@ async fn collect(
         if all.is_empty() && body.is_end_stream() {
             return Ok(piece);
         }
-        upload.get_or_insert_with(|| uploads.begin()).record_size(allowance.permit.num_permits());
+        upload.record_size(allowance.permit.num_permits());
         // If preallocation fails, the buffer grows as data arrives.
         let _ = all.try_reserve_exact(declared.unwrap_or(0).min(MAX_PREALLOCATED).saturating_sub(all.len()));
         all.extend_from_slice(&piece);
@@ -262,7 +257,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_stalled_upload_is_charged_what_it_sent_and_is_shed_for_a_new_request() {
-        let (permits, uploads) = (Arc::new(Semaphore::new(1_024)), Uploads::new(1_024));
+        let (permits, uploads) = (Arc::new(Semaphore::new(1_024)), Uploads::new(1_024, 100));
         let [mut first, mut second] = [(); 2].map(|()| Allowance::new(&permits, MAX, 0).unwrap());
         let sent = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 1_000 << 10]))]);
         let mut stalled =
@@ -274,7 +269,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_body_is_collected_whatever_length_was_declared() {
-        let uploads = Uploads::new(0);
+        let uploads = Uploads::new(0, 100);
         for declared in [None, Some(2), Some(5), Some(100)] {
             let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
             assert_eq!(collect(body, declared, &mut allowance(1), &uploads).await.unwrap(), "abcde", "{declared:?}");

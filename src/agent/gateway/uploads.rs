@@ -1,6 +1,6 @@
-//! Keeps slow and stalled uploads from taking all the memory for request bodies.
+//! Keeps slow and stalled uploads from taking all the memory for request bodies, or all connections.
 //!
-//! When that memory runs short, the uploads that have been arriving for longest are shed. A prompt upload is always
+//! When either runs short, the uploads that have been arriving for longest are shed. A prompt upload is always
 //! among the newest, so this needs no notion of a client, which a gateway without keys behind a balancer does not have.
 
 use std::collections::BTreeMap;
@@ -8,12 +8,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio_util::sync::CancellationToken;
 
-/// The request bodies that have partly arrived. Their number is bounded by the limit on connections.
+/// The request bodies that are arriving.
 pub(super) struct Uploads {
     /// Uploads are shed while less memory than this is free, in KiB.
     min_free_kib: usize,
     /// None is shed while together they hold no more than this, in KiB: they are then not why memory is short.
     share_kib: usize,
+    max_count: usize,
     state: Mutex<State>,
 }
 
@@ -33,13 +34,17 @@ pub(super) struct Upload<'a> {
 }
 
 impl Uploads {
-    /// `limit_kib` is the memory for all request bodies.
-    pub(super) fn new(limit_kib: usize) -> Self {
-        Self { min_free_kib: limit_kib / 8, share_kib: limit_kib / 4, state: Mutex::default() }
+    /// `limit_kib` is the memory for all request bodies, and `connections` the limit on clients' connections.
+    pub(super) fn new(limit_kib: usize, connections: usize) -> Self {
+        let state = Mutex::default();
+        Self { min_free_kib: limit_kib / 8, share_kib: limit_kib / 4, max_count: connections / 2, state }
     }
 
     pub(super) fn begin(&self) -> Upload<'_> {
         let (mut state, shed) = (self.state(), CancellationToken::new());
+        if state.by_age.len() >= self.max_count {
+            state.shed_oldest();
+        }
         let id = state.next_id;
         state.next_id += 1;
         state.by_age.insert(id, (0, shed.clone()));
@@ -54,15 +59,23 @@ impl Uploads {
             if state.total_kib <= self.share_kib {
                 return;
             }
-            let Some((_, (kib, shed))) = state.by_age.pop_first() else { return };
-            state.total_kib -= kib;
+            let Some(kib) = state.shed_oldest() else { return };
             free_kib += kib;
-            shed.cancel();
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    /// Returns the KiB that the upload held.
+    fn shed_oldest(&mut self) -> Option<usize> {
+        let (_, (kib, shed)) = self.by_age.pop_first()?;
+        self.total_kib -= kib;
+        shed.cancel();
+        Some(kib)
     }
 }
 
@@ -95,8 +108,14 @@ mod tests {
     use super::*;
 
     #[test]
+    fn uploads_get_at_most_half_of_the_connections() {
+        let uploads = Uploads::new(800, 4);
+        assert_eq!([(); 3].map(|()| uploads.begin()).map(|upload| upload.shed.is_cancelled()), [true, false, false]);
+    }
+
+    #[test]
     fn the_oldest_uploads_are_shed_only_if_they_make_memory_short() {
-        let uploads = Uploads::new(800);
+        let uploads = Uploads::new(800, 100);
         let all = [(); 3].map(|()| uploads.begin());
         all.iter().for_each(|upload| upload.record_size(150));
         let shed_at = |free_kib| {
@@ -108,6 +127,7 @@ mod tests {
         assert_eq!(shed_at(0), [true, true, false]);
         assert_eq!(shed_at(0), [true, true, false], "the rest is within the uploads' share");
         drop(all);
-        assert_eq!((uploads.state().total_kib, uploads.state().by_age.len()), (0, 0));
+        let state = uploads.state();
+        assert_eq!((state.total_kib, state.by_age.len()), (0, 0));
     }
 }
