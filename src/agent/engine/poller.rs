@@ -106,7 +106,8 @@ impl Poller {
             let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
             let rank = selector.zip((status.ranks.len() > 1).then_some(rank as u32));
             let (url, credentials, model) = (spec.entry.url.to_string(), credentials.clone(), model.id.clone());
-            let trial = Trial { url, credentials, model, rank }.until_response(self.fetcher.pool.clone());
+            let trial = Trial { url, credentials, kind: self.fetcher.kind, model, rank }
+                .until_response(self.fetcher.pool.clone());
             self.trial = Some(AbortOnDropHandle::new(tokio::spawn(trial)));
         }
     }

@@ -14,8 +14,8 @@ use super::MAX_RESPONSE_BYTES;
 use crate::agent::clock::wall_ms;
 use crate::agent::http::{self, EngineClient, NoResponse};
 use crate::cores::routing::Route;
-use crate::engines::Credentials;
 use crate::engines::adapter::RankSelector;
+use crate::engines::{Credentials, EngineKind};
 
 /// The interval between trials, well below the time for which a measured time per token stays valid.
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -26,6 +26,7 @@ const TOKENS: u32 = 8;
 pub(super) struct Trial {
     pub(super) url: String,
     pub(super) credentials: Credentials,
+    pub(super) kind: Option<EngineKind>,
     pub(super) model: String,
     pub(super) rank: Option<(RankSelector, u32)>,
 }
@@ -53,8 +54,10 @@ impl Trial {
         let mut request = http::request(Method::POST, &url, self.credentials.key.as_ref())
             .header(CONTENT_TYPE, "application/json")
             .header("x-request-id", format!("seam-trial-{}-{}", wall_ms(), self.rank.map_or(0, |(_, rank)| rank)));
-        let mut body =
-            serde_json::json!({"model": self.model, "prompt": "1 2 3", "max_tokens": TOKENS, "ignore_eos": true});
+        let mut body = serde_json::json!({"model": self.model, "prompt": "1 2 3", "max_tokens": TOKENS});
+        if let Some(body) = body.as_object_mut().filter(|_| self.kind.is_some_and(|it| it.adapter().takes_ignore_eos)) {
+            body.insert("ignore_eos".to_owned(), true.into());
+        }
         match (self.rank, body.as_object_mut()) {
             (Some((RankSelector::Header(name), rank)), _) => request = request.header(name, rank),
             (Some((RankSelector::BodyField(name), rank)), Some(body)) => _ = body.insert(name.to_owned(), rank.into()),

@@ -24,6 +24,8 @@ pub(crate) struct Adapter {
     pub(crate) priority_header: Option<&'static str>,
     /// The field with the id that the engine logs, and the routes that have it; `None` if it reads `x-request-id`.
     pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
+    /// Whether requests may have `ignore_eos`, which is not part of OpenAI's API.
+    pub(crate) takes_ignore_eos: bool,
     /// The connector of a kind that has only one. Such a kind also reports its own priority order.
     pub(crate) fixed_connector: Option<Connector>,
     /// The generation routes that the gateway forwards, and that not all kinds have.

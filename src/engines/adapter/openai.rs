@@ -14,6 +14,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     crash_message: None,
     priority_header: None,
     request_id_field: None,
+    takes_ignore_eos: false,
     fixed_connector: None,
     // The server may be an engine whose other routes are hidden. Any other responds with 404.
     native_routes: &["/generate", "/inference/v1/generate"],

@@ -19,6 +19,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     crash_message: None,
     priority_header: None,
     request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
+    takes_ignore_eos: true,
     fixed_connector: Some(Connector::Sglang),
     native_routes: &["/generate"],
     flush_route: "/flush_cache",

@@ -29,6 +29,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     crash_message: Some("EngineCore encountered an issue"),
     priority_header: Some("x-vllm-priority"),
     request_id_field: None,
+    takes_ignore_eos: true,
     fixed_connector: None,
     native_routes: &["/inference/v1/generate"],
     // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.

@@ -32,7 +32,13 @@ pub(crate) async fn run(
                     let rank = engine.kind.map(|kind: EngineKind| kind.adapter().rank_selector).zip(rank);
                     (
                         Some(endpoint),
-                        Trial { url: engine.url.clone(), credentials: engine.credentials.clone(), model, rank },
+                        Trial {
+                            kind: engine.kind,
+                            url: engine.url.clone(),
+                            credentials: engine.credentials.clone(),
+                            model,
+                            rank,
+                        },
                     )
                 },
             ));
@@ -60,6 +66,7 @@ async fn of_hosted(cores: &Cores, hosted: Option<&HostedEngines>, config: &Agent
         Some(Trial {
             url: spec.entry.url.to_string(),
             credentials: engine.credentials.clone(),
+            kind: EngineKind::from_name(&status.kind),
             model: model.id.clone(),
             rank: None,
         })
