@@ -32,6 +32,7 @@ async fn a_gateway_without_keys_passes_on_those_of_its_clients() {
         let gateway = Host::pool(&[&engine.url()]).await;
         assert_eq!([status(&gateway, KEY, "tiny").await, status(&gateway, "wrong", "tiny").await], [200, 401]);
         assert_eq!(get(&gateway.url(), "/readiness").await.unwrap().status, 200);
+        assert_eq!(get(&gateway.url(), "/workers").await.unwrap().json()["stats"]["regular_count"], 1);
         assert_eq!(get(&gateway.url(), "/v1/models").await.unwrap().status, 401);
         let listed = call_with_key(&gateway.url(), Method::GET, "/v1/models", KEY).await.unwrap();
         assert_eq!(listed.json()["data"][0]["id"], "tiny");

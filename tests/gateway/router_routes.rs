@@ -8,7 +8,7 @@ use hyper::Method;
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
-use crate::engines::{Engines, Kind, Options};
+use crate::engines::{Kind, Options};
 use crate::mesh::{Host, PLAIN, chat, plain};
 use crate::scripted::{self, Scripted};
 use crate::support::http::{call_with_key, get};
@@ -94,13 +94,13 @@ async fn an_operator_flushes_all_engines_and_the_prefix_index() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_flush_names_the_engines_that_failed_or_lack_the_route() {
-    let ((good, _), (busy, _), vllm) =
-        (flushable(200).await, flushable(400).await, Engines::default().start(aggregated()));
-    let gateway = Host::pool_with(&[&good.url, &busy.url, &vllm.url()], &["gateway.allow_worker_changes=true"]).await;
+    let ((good, _), (busy, _)) = (flushable(200).await, flushable(400).await);
+    let other = Scripted::behind_ingress(aggregated(), 404).await;
+    let gateway = Host::pool_with(&[&good.url, &busy.url, &other.url], &["gateway.allow_worker_changes=true"]).await;
     let reply = gateway.ask("/flush_cache", &json!({})).await;
     let body = reply.json();
     assert_eq!((reply.status, &body["failed"][0]["worker"]), (502, &json!(busy.url)));
-    assert_eq!((&body["successful"], &body["unsupported"]), (&json!([good.url]), &json!([vllm.url()])));
+    assert_eq!((&body["successful"], &body["unsupported"]), (&json!([good.url]), &json!([other.url])));
     assert_eq!(gateway.ask(PLAIN, &plain(0)).await.status, 200);
     gateway.ends().await;
 }

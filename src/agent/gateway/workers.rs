@@ -39,17 +39,19 @@ fn worker_type(role: EngineRole) -> &'static str {
     }
 }
 
-fn is_healthy(engine: &EngineView) -> bool {
-    engine.state == State::Up && !engine.draining && !engine.models.is_empty()
+fn is_healthy(gateway: &Gateway, engine: &EngineView) -> bool {
+    let hides_models =
+        || gateway.cores.router.read(|fleet, _| fleet.engines_with_hidden_models().any(|it| it.name == engine.name));
+    engine.state == State::Up && !engine.draining && (!engine.models.is_empty() || hides_models())
 }
 
-fn worker(engine: &EngineView) -> Value {
+fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
     json!({
         "id": engine.name,
         "url": engine.url,
         "model_id": engine.models.first().map_or("unknown", String::as_str),
         "worker_type": worker_type(engine.role),
-        "is_healthy": is_healthy(engine),
+        "is_healthy": is_healthy(gateway, engine),
         "load": engine.requests(),
         "dp_size": engine.ranks.len(),
     })
@@ -59,13 +61,13 @@ fn worker(engine: &EngineView) -> Value {
 /// counts reach the size of their fleet.
 pub(super) fn list(gateway: &Gateway) -> Response {
     let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
-    let count = |role| engines.iter().filter(|engine| engine.role == role && is_healthy(engine)).count();
+    let count = |role| engines.iter().filter(|engine| engine.role == role && is_healthy(gateway, engine)).count();
     let stats = json!({
         "prefill_count": count(EngineRole::Prefill),
         "decode_count": count(EngineRole::Decode),
         "regular_count": count(EngineRole::Both),
     });
-    let workers: Vec<_> = engines.iter().map(worker).collect();
+    let workers: Vec<_> = engines.iter().map(|engine| worker(gateway, engine)).collect();
     json(StatusCode::OK, &json!({"total": workers.len(), "workers": workers, "stats": stats}))
 }
 
@@ -84,7 +86,7 @@ pub(super) fn loads(gateway: &Gateway) -> Response {
 
 pub(super) fn get(gateway: &Gateway, id: &str) -> Result<Response, GatewayError> {
     let engine = gateway.engines.find(id).map_err(error)?;
-    Ok(json(StatusCode::OK, &worker(&engine)))
+    Ok(json(StatusCode::OK, &worker(gateway, &engine)))
 }
 
 pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) -> Result<Response, GatewayError> {

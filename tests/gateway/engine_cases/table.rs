@@ -25,8 +25,6 @@ pub(crate) struct Deviation {
 
 /// The request needs an engine in mode `null`.
 const CANNOT_SPLIT: Deviation = Deviation { status: 400, text: "cannot_split" };
-/// SGLang accepts any model name. The gateway accepts those that an engine lists, and `default`.
-const UNKNOWN_MODEL: Deviation = Deviation { status: 404, text: "else" };
 /// More than 128 logprobs for a token crash a prefill engine of SGLang 0.5.23.
 const TOO_MANY_LOGPROBS: Deviation = Deviation { status: 400, text: "128" };
 /// SGLang reports its limit, so the gateway refuses a prompt that cannot fit.
@@ -277,9 +275,9 @@ fn odd() -> impl Iterator<Item = Case> {
     ];
     // The gateway can respond to these without an engine.
     let known = [
-        plain("an unknown model", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
+        plain("an unknown model", json!({"model": "else"}), 404).sglang(200),
         plain("the model name default", json!({"model": "default"}), 404).sglang(200),
-        chat("a chat with an unknown model", json!({"model": "else"}), 404).sglang(200).sglang_deviation(UNKNOWN_MODEL),
+        chat("a chat with an unknown model", json!({"model": "else"}), 404).sglang(200),
         plain("model as a number", json!({"model": 7}), 400),
         Case::new("no prompt", PLAIN, &json!({"model": "MODEL"}), 400),
         Case::new("no messages", CHAT, &json!({"model": "MODEL"}), 400),

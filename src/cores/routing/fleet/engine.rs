@@ -136,6 +136,11 @@ impl Engine {
         self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
     }
 
+    /// Whether the engine's base model has this key.
+    pub(super) fn has_base(&self, key: u64) -> bool {
+        self.base_model().is_some_and(|own| key_of(own.as_bytes()) == key)
+    }
+
     pub(super) fn has_route(&self, route: Route) -> bool {
         !route.is_native() || self.contact.kind.is_some_and(|kind| kind.adapter().native_routes.contains(&route.path()))
     }
@@ -148,14 +153,13 @@ impl Engine {
     /// Whether the engine may be able to serve the request's model without listing it.
     #[inline]
     fn may_load(&self, demand: &Demand) -> bool {
-        let has_base = |key| self.base_model().is_some_and(|own| key_of(own.as_bytes()) == key);
         let checks_name = || demand.model.as_deref().is_some_and(|name| self.checks_name(name));
         match demand.lookup {
             Lookup::Listed => false,
             Lookup::Unknown if self.status.hides_models => !demand.is_key_removed,
             Lookup::Unknown => self.base_model().is_some() && checks_name(),
-            Lookup::OnDemand(base) => has_base(base) && checks_name(),
-            Lookup::Alias(base) => has_base(base),
+            Lookup::OnDemand(base) => self.has_base(base) && checks_name(),
+            Lookup::Alias(base) => self.has_base(base),
         }
     }
 

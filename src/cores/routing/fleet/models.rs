@@ -42,7 +42,8 @@ impl Fleet {
     pub(crate) fn prepare(&self, demand: &mut Demand) -> bool {
         self.calibrate(demand);
         let Some(model) = demand.model.as_deref() else { return false };
-        demand.lookup = match self.catalog.base_of_adapter(model) {
+        let is_served = |base: &u64| self.engines.iter().any(|engine| engine.has_base(*base));
+        demand.lookup = match self.catalog.base_of_adapter(model).filter(is_served) {
             Some(base) => Lookup::OnDemand(base),
             None if self.has_model(model) => Lookup::Listed,
             None if self.engines_with_hidden_models().next().is_some() => Lookup::Unknown,
