@@ -79,6 +79,19 @@ async fn plain_servers_get_prefix_affinity_and_retries() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_gateway_times_the_streams_of_a_plain_server() {
+    let engine = Engines::default().start(aggregated());
+    let gateway = Host::pool_with(&[&engine.url()], &["engine.kind=openai"]).await;
+    let body = with(plain(0), &json!({"stream": true, "max_tokens": 20}));
+    until("the engine has a token time", async || {
+        serves(&gateway, &body).await;
+        gateway.engines().await[0].ranks[0].token_time_ms.is_some()
+    })
+    .await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn detection_keeps_trying_and_never_demotes() {
     let is_hidden = Arc::new(AtomicBool::new(true));
     let hides = is_hidden.clone();

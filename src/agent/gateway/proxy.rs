@@ -388,6 +388,8 @@ impl Proxy {
     pub(super) fn end(&mut self, ending: Ending<'_>) {
         if ending != Ending::Complete {
             self.mark_broken(ending.cause());
+        } else if let Some(input) = self.token_time() {
+            self.gateway.cores.router.step(input);
         }
         self.release(Input::End(self.id));
         self.accounting.close(ending);

@@ -40,6 +40,7 @@ impl Input {
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
             | Self::Trial { .. }
+            | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Transfer { .. }
             | Self::PrefillDone(_)
@@ -89,6 +90,7 @@ impl Input {
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
             | Self::Trial { .. }
+            | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Peer(..)
             | Self::PeerPrefixes(..)

@@ -56,6 +56,8 @@ pub enum Input {
         /// Whether the endpoint responded before the timeout.
         is_answered: bool,
     },
+    /// The mean milliseconds between the tokens of a stream that has ended, on an endpoint that does not report them.
+    TokenTime(EndpointId, f64),
     /// The hosts that are blamed for their degraded outgoing network paths.
     Blamed(Vec<NodeName>),
     /// Another gateway's newest prompts and current load. An empty update means that it is gone.
@@ -273,6 +275,7 @@ impl Core for Router {
             Input::ConfiguredModels(models) => fleet.catalog.configured = models,
             Input::MemberModels(models) => fleet.catalog.of_members = models,
             Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
+            Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
             Input::Blamed(hosts) => fleet.set_blamed(&hosts),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),

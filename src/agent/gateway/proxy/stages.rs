@@ -3,7 +3,11 @@
 use tokio::time::Instant;
 
 use super::{Attempt, Proxy};
-use crate::cores::routing::{StageKind, Step, Usage};
+use crate::cores::routing::{Input, StageKind, Step, Usage};
+use crate::engines::EngineKind;
+
+/// A shorter stream says too little about its engine's speed.
+const MIN_TIMED_TOKENS: u64 = 8;
 
 impl Proxy {
     /// Records that the request begins this step of the router's.
@@ -47,5 +51,14 @@ impl Proxy {
         if let Some((kind, began)) = std::mem::replace(&mut self.stage, next.map(|kind| (kind, Instant::now()))) {
             self.accounting.add_stage(kind, &self.attempt, began);
         }
+    }
+
+    /// The token time of a complete stream, if its engine is of a kind that reports none.
+    pub(super) fn token_time(&self) -> Option<Input> {
+        let target = self.responder.as_ref().filter(|target| target.engine.kind == Some(EngineKind::FALLBACK))?;
+        let (StageKind::Decode, since) = self.stage? else { return None };
+        let ms = since.elapsed().as_secs_f64() * 1e3 / self.output_tokens.saturating_sub(1) as f64;
+        (self.output_tokens >= MIN_TIMED_TOKENS)
+            .then(|| Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0))
     }
 }

@@ -100,7 +100,8 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Takes the watcher's report. `waits_for_kv` says whether the engine's waiting requests may only lack remote KV.
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
-        let RankStatus { state, load, queued, is_generating, .. } = rank;
+        let RankStatus { state, mut load, queued, is_generating, .. } = rank;
+        load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
         // Engines write their gauges after each step, so an unchanged report is an old one.
         if is_generating || load != self.load {
             self.queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
@@ -109,7 +110,7 @@ impl Endpoint {
             let own = own_share.min(self.queued.min(unanswered).into()) as u32;
             self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
         }
-        self.speed.report(now, &load);
+        self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses) = (self.responses, 0);
         (self.state, self.load) = (state, load);

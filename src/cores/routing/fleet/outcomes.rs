@@ -44,6 +44,10 @@ impl Fleet {
         }
     }
 
+    pub(crate) fn record_token_time(&mut self, id: EndpointId, ms: f64) {
+        self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
+    }
+
     /// Confirms that `engine` was at fault, because another engine has served the request.
     pub(crate) fn confirm(&mut self, charges: &[Charge], engine: EngineId) {
         self.health.confirm(self.now, charges);

@@ -206,3 +206,18 @@ fn a_shared_prefix_spreads_to_an_idle_prefill_engine_despite_decode_cache_hits()
     let steps = ['b', 'c', 'd', 'e'].map(|letter| gateway.route(&runs(&[('a', 10_000), (letter, 1_000)])));
     assert_eq!(steps, ["aggregated d0", "aggregated d0", "aggregated d0", "prefill p1"]);
 }
+
+#[test]
+fn an_engine_that_reports_no_token_time_is_slow_if_all_its_recent_streams_were() {
+    let mut gateway = pool();
+    let [w0, w1] =
+        ["w0", "w1"].map(|engine| EndpointId { engine: gateway.fleet().id_of(&name(engine)).unwrap(), rank: 0 });
+    let mut time_streams = |wait_ms, times: &[(EndpointId, f64)]| {
+        times.iter().for_each(|(endpoint, ms)| _ = gateway.send(Input::TokenTime(*endpoint, *ms)));
+        ["w0", "w1"].into_iter().for_each(|engine| gateway.after(wait_ms).change(engine, |_| {}));
+        gateway.conditions()
+    };
+    assert_eq!(time_streams(0, &[(w0, 10.0), (w0, 90.0), (w0, 90.0), (w1, 10.0), (w1, 10.0)]), ["up", "up"]);
+    assert_eq!(time_streams(0, &[(w0, 90.0)]), ["slow", "up"]);
+    assert_eq!(time_streams(30_000, &[]), ["up", "up"]);
+}

@@ -98,7 +98,8 @@ fn a_request_without_a_lease_waits_and_is_eventually_rejected() {
     gateway.next(request, refused());
     assert_eq!(gateway.step(request), &Step::Wait(NOW.plus_ms(1_800_000)));
     assert_eq!(gateway.at(250).next(request, StepResult::Waited), "aggregated d0");
-    gateway.at(1_800_000).next(request, refused());
+    assert_eq!(gateway.at(1_800_000).next(request, refused()), "aggregated d1");
+    gateway.next(request, refused());
     let Step::Reject(rejection) = gateway.step(request) else { panic!("{:?}", gateway.step(request)) };
     assert_eq!(rejection.reason.response(), (503, "engines_full", Some(5)));
 }

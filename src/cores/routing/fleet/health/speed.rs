@@ -12,7 +12,7 @@ use crate::base::model::Role;
 use crate::cores::health::Thresholds;
 use crate::cores::routing::fleet::median::lower_median;
 use crate::cores::routing::fleet::{Engine, Engines};
-use crate::engines::Load;
+use crate::engines::{Load, TOKEN_TIME_HOLDS_MS};
 
 /// A token time must differ from the median by at least this, in milliseconds. Less is timer noise.
 const MIN_EXCESS_MS: f64 = 5.0;
@@ -35,15 +35,30 @@ pub(crate) struct Speed {
     /// The time at which `slowdown` rose above the threshold.
     slow_since: Option<Mono>,
     is_slow: bool,
+    /// The end and the token time of the newest streams, if the gateway has to time them itself.
+    streams: [Option<(Mono, f64)>; 3],
 }
 
 impl Speed {
-    pub(crate) fn report(&mut self, now: Mono, load: &Load) {
+    pub(crate) fn record_stream(&mut self, now: Mono, ms: f64) {
+        self.streams = [Some((now, ms)), self.streams[0], self.streams[1]];
+    }
+
+    /// The token time of the fastest recent stream. One that is slow alone may have had a slow client.
+    pub(crate) fn of_streams(&self, now: Mono) -> Option<f64> {
+        let [Some((at, _)), Some(_), _] = self.streams else { return None };
+        let fastest = self.streams.iter().flatten().map(|(_, ms)| *ms).reduce(f64::min);
+        fastest.filter(|_| now.ms_since(at) < TOKEN_TIME_HOLDS_MS)
+    }
+
+    /// `responses` is the gateway's own count, for an engine that reports no load.
+    pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32) {
+        let running = if load.is_read { load.running } else { load.running.max(responses) };
         // An idle engine repeats its last value, which belongs to the load that it had then.
         if std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms {
-            let strain = (f64::from(load.running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
+            let strain = (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
             // The requests that the time was measured with may have just ended.
-            self.strain = if load.running == 0 { self.strain.max(1.0) } else { 1.0 + strain };
+            self.strain = if running == 0 { self.strain.max(1.0) } else { 1.0 + strain };
             self.measured_at = now;
         }
     }

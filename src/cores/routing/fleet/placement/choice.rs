@@ -122,7 +122,10 @@ impl<'a> Placer<'a> {
                 Scope::WithoutAgent => engine.id != prefill && engine.live_agent().is_none(),
                 Scope::Host(host) => engine.agent.as_ref().is_some_and(|agent| agent.host == *host),
             };
-            is_in_scope && engine.can_decode(demand) && source.pairs_with(engine, demand, context)
+            is_in_scope
+                && engine.has_role(Role::Decode)
+                && engine.serves(demand)
+                && source.pairs_with(engine, demand, context)
         };
         Some(self.engines.iter().filter(fits).map(move |engine| Candidate {
             has_slow_path: self.health.paths.is_slow(prefill, engine.id),
