@@ -103,7 +103,7 @@ fn status(role: Role, sizes: &Sizes) -> EngineStatus {
         state: State::Up,
         models: vec![Model { id: "m".to_owned(), ..Model::default() }],
         ranks: (0..sizes.ranks)
-            .map(|id| RankStatus { id, state: State::Up, load: load.clone(), is_generating: false })
+            .map(|id| RankStatus { id, state: State::Up, load: load.clone(), ..RankStatus::default() })
             .collect(),
         load,
         ..EngineStatus::default()
