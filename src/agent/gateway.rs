@@ -37,6 +37,7 @@ mod proxy;
 mod relay;
 mod respond;
 mod resume;
+mod stall;
 mod state;
 mod stream_start;
 mod traces;

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use super::caller::Caller;
 use super::error::MAX_ERROR;
-use super::proxy::Stall;
+use super::stall::Stall;
 use super::state::{FromEngine, Gateway};
 use super::stream_start::{
     ABORTED, StreamStart, failed_response, is_error_event, output_tokens, stream_start, was_aborted,

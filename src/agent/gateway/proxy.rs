@@ -21,6 +21,7 @@ use super::caller::Caller;
 use super::error::GatewayError;
 use super::kv::HeldKv;
 use super::leases::{ActiveLease, HeldPlacement};
+use super::stall::Stall;
 use super::state::Gateway;
 use crate::agent::rpc::RouteRpc;
 use crate::base::model::RequestId;
@@ -28,7 +29,6 @@ use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
     Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
 };
-pub(super) use copies::Stall;
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {

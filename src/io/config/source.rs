@@ -117,24 +117,37 @@ impl ConfigSource {
         };
         let has_overrides =
             self.host.is_some() || self.port.is_some() || self.has_engines() || !self.settings.is_empty();
-        let Some(mut table) = text.parse::<Table>().ok().filter(|_| has_overrides || self.file.is_none()) else {
+        let table = text.parse::<Table>().ok();
+        // A gateway's file without `[node]` needs no more keys than its flags do.
+        let is_bare = |table: &Table| table.contains_key("gateway") && !table.contains_key("node");
+        let needs_defaults = self.file.is_none() || table.as_ref().is_some_and(is_bare);
+        let Some(mut table) = table.filter(|_| has_overrides || needs_defaults) else {
             // Parse the original text, so that errors keep their line numbers.
             return Ok(AgentConfig {
                 source: self.clone(),
                 ..AgentConfig::parse(&text, &origin, self.env_secrets.as_ref())?
             });
         };
-        let origin = if self.file.is_some() { format!("{origin} and the {COMMAND_LINE}") } else { origin };
+        let origin =
+            if self.file.is_some() && has_overrides { format!("{origin} and the {COMMAND_LINE}") } else { origin };
         let refuse = |key: &str, detail| ConfigError::single(&origin, key, detail);
         self.apply(&mut table).map_err(|(key, detail)| refuse(&key, detail))?;
-        let fallbacks = match self.file {
-            Some(_) => Fallbacks::default(),
-            None => self.fill_in(&mut table, &defaults::ThisHost).map_err(|detail| refuse("", detail))?,
+        let fallbacks = match needs_defaults {
+            false => Fallbacks::default(),
+            true => self.fill_in(&mut table, &defaults::ThisHost).map_err(|detail| refuse("", detail))?,
         };
         let merged = toml::to_string(&table).map_err(|error| refuse("", error.to_string()))?;
         match AgentConfig::parse(&merged, &origin, self.env_secrets.as_ref()) {
             Ok(config) => Ok(AgentConfig { source: self.clone(), fallbacks, ..config }),
-            Err(error) => Err(self.in_terms_of_flags(error)),
+            Err(error) if has_overrides || self.file.is_none() => Err(self.in_terms_of_flags(error)),
+            Err(mut error) => {
+                // The merged text has other lines than the file.
+                let own = AgentConfig::parse(&text, &origin, None).err().map(|it| it.problems).unwrap_or_default();
+                for problem in &mut error.problems {
+                    problem.line = own.iter().find(|own| own.key == problem.key).and_then(|own| own.line);
+                }
+                Err(error)
+            }
         }
     }
 

@@ -1,36 +1,16 @@
 //! Races a request that shows no progress against a copy on another endpoint. The first response is served.
 
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
-
-use tokio::sync::Notify;
+use std::sync::Arc;
 
 use super::super::accounting::Accounting;
 use super::super::body;
 use super::super::call::Started;
 use super::super::caller::Caller;
+use super::super::stall::Stall;
 use super::super::state::Gateway;
 use super::{Proxy, Unserved};
 use crate::cores::routing::{Cause, Input, Request};
-
-/// The signal from a request's leg that the router wants a copy.
-#[derive(Default)]
-pub(in crate::agent::gateway) struct Stall {
-    raised: Notify,
-    why: Mutex<String>,
-}
-
-impl Stall {
-    /// Has no effect while a copy is running.
-    pub(in crate::agent::gateway) fn raise(&self, why: String) {
-        *self.why.lock().unwrap_or_else(PoisonError::into_inner) = why;
-        self.raised.notify_waiters();
-    }
-
-    fn why(&self) -> String {
-        self.why.lock().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
 
 /// What a copy needs of its original, which is borrowed while it is routed.
 struct Origin {
@@ -69,7 +49,7 @@ impl Proxy {
                 tokio::select! {
                     biased;
                     result = &mut original => return result,
-                    () = stall.raised.notified() => {}
+                    () = stall.raised() => {}
                 }
                 let mut copy = Box::pin(origin.copy(request, stall.why()));
                 tokio::select! {

@@ -149,7 +149,7 @@ impl RequestState {
                 false => "",
             };
             let message = format!(
-                "all engines have been at capacity or failing for {seconds} s{reserved}; retry later, or add engines"
+                "all engines have been full, paused or failing for {seconds} s{reserved}; retry later, or add engines"
             );
             return self.reject(RejectReason::WaitTimeout, message);
         }

@@ -96,6 +96,21 @@ fn flags_alone_make_a_gateway_that_needs_no_files() {
 }
 
 #[test]
+fn a_gateways_file_needs_no_more_than_its_flags_and_its_errors_keep_their_lines() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let load = |gateway: &str| {
+        std::fs::write(file.path(), format!("# Two engines.\n[gateway]\n{gateway}\n{}", entry("http://a:1", "")))
+            .unwrap();
+        ConfigSource::file(file.path()).load()
+    };
+    let config = load("bind = '127.0.0.1:9999'").unwrap();
+    assert!(config.fallbacks.private_ca && config.node.name.as_str().ends_with("-9999"));
+    assert_eq!(names(&config.direct_engines()), ["a-1"]);
+    let problems = load("wait = 'soon'").unwrap_err().problems;
+    assert_eq!(Vec::from_iter(problems.iter().map(|it| (it.key.as_str(), it.line))), [("gateway.wait", Some(3))]);
+}
+
+#[test]
 fn an_error_in_a_flag_is_reported_once_and_without_a_line() {
     let error = flags(&["engine.connector=tcp"]).load().unwrap_err().to_string();
     assert_eq!(
