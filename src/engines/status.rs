@@ -125,9 +125,9 @@ impl EngineStatus {
     }
 
     /// Whether requests are given up after `patience_ms` although no other engine takes them. Only an operator's limit
-    /// does that, and never during a pause.
+    /// does that, and never while the engine says that it is paused or asleep.
     pub(crate) fn gives_up_requests(&self) -> bool {
-        !self.has_default_timeout && !self.is_paused && self.state != State::Asleep
+        !self.has_default_timeout && self.state != State::Asleep
     }
 
     /// The features that the engine's kind and version cannot split.

@@ -66,6 +66,11 @@ async fn the_api_key_flag_is_sent_for_every_client_that_the_gateway_admits() {
     let open = Host::from_flags(source.clone(), &[]).await;
     serves(&open, &plain(0)).await;
     assert_eq!(status(&open, "EMPTY", "tiny").await, 200);
+    for (key, has_session) in [("Bearer ann", false), ("Bearer ann", true), ("Bearer bob", false)] {
+        let reply = open.ask_with(&[("authorization", key), ("x-session-id", "1")], &plain(0)).await;
+        let record = serde_json::to_string(&open.record(&reply).await).unwrap();
+        assert_eq!(record.contains("it has the session"), has_session, "clients stay apart: {record}");
+    }
     open.ends().await;
 
     let closed = Host::from_flags(source, &[&requires_keys]).await;

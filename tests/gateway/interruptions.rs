@@ -27,13 +27,16 @@ async fn until_all_are(gateway: &Host, state: State) {
 async fn requests_outlast_the_sleep_of_all_engines() {
     let engines = Engines::default();
     let engines = [(); 2].map(|()| engines.start(aggregated()));
-    let gateway = Host::direct(&[(&engines[0], Both), (&engines[1], Both)], &[]).await;
+    let settings = ["gateway.allow_worker_changes=true"];
+    let gateway = Host::direct(&[(&engines[0], Both), (&engines[1], Both)], &settings).await;
     let set_sleep = |sleep| engines.iter().for_each(|engine| engine.set_faults(|faults| faults.sleep = sleep));
     set_sleep(true);
     until_all_are(&gateway, State::Asleep).await;
     let body = plain(0);
     tokio::join!(serves(&gateway, &body), async {
         gateway.shows(ONE_WAITS).await;
+        let flushed = gateway.ask("/flush_cache", &json!({})).await;
+        assert_eq!(flushed.json()["successful"].as_array().map(Vec::len), Some(2), "{}", flushed.text());
         set_sleep(false);
     });
     gateway.ends().await;

@@ -10,12 +10,18 @@ use crate::base::core::{Mono, Now};
 use crate::base::model::WorkloadName;
 use crate::cores::routing::Class;
 
+/// The hash of the key that a client sent, where the gateway has put the engines' key in its place.
+#[derive(Clone, Copy)]
+pub(super) struct ReplacedKey(pub(super) u64);
+
 /// The client of a request, and its priority.
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
+    /// Tells clients apart, for fairness and sessions.
+    pub(super) client: u64,
     /// The client's own request id, shortened and sanitized for use in the ids that engines log.
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,

@@ -12,6 +12,7 @@ use axum::http::header::{
 use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 
+use super::caller::ReplacedKey;
 use super::error::{self, GatewayError, json};
 use super::pass_through::{PassThrough, no_engine};
 use super::state::{FromEngine, Gateway};
@@ -90,8 +91,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     let origin = request.headers().get(ORIGIN).filter(|_| is_cors).cloned();
     let is_operator =
         resource.is_some_and(Resource::is_for_operators) && gateway.handle.access().api.has_token_in(request.headers());
-    let client =
-        authenticate(&gateway, request.headers_mut()).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
+    let client = authenticate(&gateway, &mut request).or_else(|error| if is_operator { Ok(None) } else { Err(error) });
     let response = match (&method, resource, client) {
         _ if headers::has_passed(request.headers(), &gateway.node) => {
             let message = "routing loop detected; check that no engine's URL points to a gateway";
@@ -163,18 +163,21 @@ fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
 }
 
 /// Checks the client's API key, and returns its name; `None` if the gateway has no keys. The key is removed from
-/// `headers`, so that it never reaches an engine.
-fn authenticate(gateway: &Gateway, headers: &mut HeaderMap) -> Result<Option<String>, GatewayError> {
+/// the request, so that it never reaches an engine.
+fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<String>, GatewayError> {
     let access = gateway.handle.access();
     let Some(keys) = &access.keys else {
         // As with other routers, `--api-key` is sent on behalf of every client.
         if let Some(Secret(key)) = gateway.config.borrow().source.engine_key()
             && let Ok(value) = HeaderValue::try_from(format!("Bearer {key}"))
         {
-            headers.insert(AUTHORIZATION, value);
+            let own = ReplacedKey(headers::client(request.headers(), None));
+            request.extensions_mut().insert(own);
+            request.headers_mut().insert(AUTHORIZATION, value);
         }
         return Ok(None);
     };
+    let headers = request.headers_mut();
     let owner = keys.owner(headers).map(str::to_owned);
     let had_key = headers.remove(AUTHORIZATION).is_some() | headers.remove(keys::API_KEY).is_some();
     owner.map(Some).ok_or_else(|| {

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::accounting::{self, Accounting};
-use super::caller::Caller;
+use super::caller::{Caller, ReplacedKey};
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
 use super::state::Gateway;
@@ -86,8 +86,10 @@ async fn accept(
     let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
+    let replaced = head.extensions.get::<ReplacedKey>();
+    let client = replaced.map_or_else(|| headers::client(&headers, name.as_deref()), |key| key.0);
     Ok((
-        Caller { headers, name, id, workload, class, arrived, deadline, calls: None, prefilled: None },
+        Caller { headers, name, client, id, workload, class, arrived, deadline, calls: None, prefilled: None },
         request,
         permit,
     ))

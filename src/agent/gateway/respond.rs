@@ -26,8 +26,7 @@ pub(super) async fn serve(
     accounting: Accounting,
     body_permit: OwnedSemaphorePermit,
 ) -> Response {
-    let client = headers::client(&caller.headers, caller.name.as_deref());
-    request.demand.identify(client, headers::session(&caller.headers));
+    request.demand.identify(caller.client, headers::session(&caller.headers));
     let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
     request.needs_token_ids = matches!(plan, Some(Ok(_)));
     let (mut proxy, Started { mut parts, first, rest, .. }) =

@@ -127,10 +127,11 @@ impl Fleet {
         self.engines.by_id(self.id_of(name)?)
     }
 
-    /// An engine that is up, preferably a watched one, for requests that any engine can answer.
+    /// An engine that is up or resting, preferably a watched one, for requests that any engine can answer.
     pub(crate) fn any_engine(&self) -> Option<&Contact> {
-        let up = self.engines.iter().filter(|engine| engine.is_up());
-        up.min_by_key(|engine| (engine.contact.credentials.is_untrusted, !engine.is_watched())).map(|it| &*it.contact)
+        let up = self.engines.iter().filter(|engine| engine.is_up() || engine.is_resting());
+        up.min_by_key(|engine| (engine.contact.credentials.is_untrusted, !engine.is_up(), !engine.is_watched()))
+            .map(|it| &*it.contact)
     }
 
     /// The health of the engine with this name.

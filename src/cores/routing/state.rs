@@ -196,8 +196,6 @@ impl RequestState {
     /// Returns the first step.
     pub(crate) fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
         (fleet.now, self.arrived) = (now, now);
-        fleet.retry_budget.deposit(now);
-        fleet.suspect_retry_budget.deposit(now);
         let step = self.classify(now, fleet);
         self.settle(fleet, step)
     }
@@ -265,7 +263,7 @@ impl RequestState {
             }
             (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
                 release_aggregated(fleet, &target);
-                fleet.mark_lease_refused(now, target.endpoint.engine);
+                fleet.back_off_for_leases(now, target.endpoint.engine);
                 self.update_attempt(|attempt| attempt.failed = Some(message));
                 self.proceed(now, fleet, NextAttempt::AGGREGATED)
             }
@@ -441,10 +439,11 @@ impl RequestState {
         Step::Aggregated { target }
     }
 
-    /// Whether a request that finds no engine should wait: none has failed it, and one is expected back or being polled.
+    /// Whether a request that finds no engine should wait: one that has not failed it is expected back or being polled.
     fn may_outwait(&self, fleet: &mut Fleet) -> bool {
-        (self.failures == 0 && !self.is_model_missing && self.rules.wait_ms > 0)
-            && (fleet.expects_engine(&self.demand, &self.failed_decode) || fleet.request_polls(self.arrived))
+        (!self.is_model_missing && self.rules.wait_ms > 0)
+            && (fleet.expects_engine(&self.demand, &self.failed_decode)
+                || self.failures == 0 && fleet.request_polls(self.arrived))
     }
 
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {

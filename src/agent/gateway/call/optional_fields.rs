@@ -25,7 +25,9 @@ const TOKEN_IDS: &str = "return_token_ids";
 
 /// What engines have shown about optional fields.
 #[derive(Default)]
-pub(in crate::agent::gateway) struct KnownFields(RwLock<BTreeMap<(EngineId, &'static str), (Reaction, Instant)>>);
+pub(in crate::agent::gateway) struct KnownFields(RwLock<BTreeMap<EngineField, (Reaction, Instant)>>);
+
+type EngineField = (EngineId, &'static str);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reaction {

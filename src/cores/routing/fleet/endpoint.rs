@@ -127,8 +127,8 @@ impl Endpoint {
     pub(super) fn openings(&self, admission: Admission) -> u32 {
         let unanswered = self.silence.unanswered();
         match admission {
-            Admission::Normal => self.queue.openings(unanswered, false),
-            Admission::BelowReserve if self.load.is_read => self.queue.openings(unanswered, true),
+            Admission::Normal | Admission::Backlog => self.queue.openings(unanswered, admission),
+            Admission::BelowReserve if self.load.is_read => self.queue.openings(unanswered, admission),
             Admission::Spare if self.queued > 0 || !self.makes_progress() => 0,
             Admission::BelowReserve | Admission::Granted | Admission::Spare => u32::MAX,
         }

@@ -5,13 +5,15 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Admission;
 use crate::base::core::Mono;
 
 /// The fewest requests that may wait inside an endpoint.
 const MIN_WAITING: u32 = 2;
 /// An endpoint that has started all that it was given is given this many times as many until the next poll.
 const GROWTH: u32 = 4;
-/// A class that leaves a reserve may send this many requests to an endpoint before a poll has shown them running.
+/// An endpoint gets this many requests from a backlog, or of a class that leaves a reserve, before a poll has shown them
+/// running.
 const FIRST_BURST: u32 = 8;
 /// A report is forgotten after this many milliseconds.
 const EXPIRY_MS: u64 = 5_000;
@@ -50,7 +52,7 @@ impl EngineQueue {
 
     pub(super) fn expire(&mut self, now: Mono) {
         if now.ms_since(self.reported_at) >= EXPIRY_MS {
-            *self = Self { reported_at: now, ..Self::default() };
+            *self = Self { reported_at: now, delay_us: self.delay_us, ..Self::default() };
         }
     }
 
@@ -77,12 +79,13 @@ impl EngineQueue {
     /// The further requests that may be sent. A class that leaves a reserve gets half the limit, so that more urgent
     /// ones find the endpoint open, and has a limit before the endpoint is full.
     #[inline]
-    pub(super) fn openings(&self, unanswered: u32, leaves_reserve: bool) -> u32 {
-        let limit = match (self.is_full, leaves_reserve) {
-            (true, false) => self.limit(),
-            (true, true) => self.limit() / 2,
-            (false, true) => FIRST_BURST.max(self.limit() / 2),
-            (false, false) => return u32::MAX,
+    pub(super) fn openings(&self, unanswered: u32, admission: Admission) -> u32 {
+        let limit = match (self.is_full, admission) {
+            (true, Admission::BelowReserve) => self.limit() / 2,
+            (true, _) => self.limit(),
+            (false, Admission::BelowReserve) => FIRST_BURST.max(self.limit() / 2),
+            (false, Admission::Backlog) => FIRST_BURST.max(self.limit()),
+            (false, _) => return u32::MAX,
         };
         limit.saturating_sub(self.waiting(unanswered))
     }

@@ -10,6 +10,8 @@ pub(crate) enum Admission {
     /// The request waits in the gateway while all endpoints have enough requests waiting.
     #[default]
     Normal,
+    /// Likewise, but there is a backlog, which must not all go to one endpoint that has yet to show that it is full.
+    Backlog,
     /// Likewise, but its class leaves a reserve to more urgent ones.
     BelowReserve,
     /// It continues a stream, which has had its turn.

@@ -66,12 +66,15 @@ impl Fleet {
 
     /// The engines that are up, and list their models only for a client's key.
     pub(crate) fn engines_with_hidden_models(&self) -> impl Iterator<Item = &Arc<Contact>> {
-        self.engines.iter().filter(|it| it.status.hides_models && it.is_up()).map(|engine| &engine.contact)
+        self.engines
+            .iter()
+            .filter(|it| it.status.hides_models && (it.is_up() || it.is_resting()))
+            .map(|engine| &engine.contact)
     }
 
-    /// The engines that are up, drained ones included.
+    /// The engines that are up, paused or asleep, drained ones included.
     pub(crate) fn engines_up(&self) -> impl Iterator<Item = (EngineId, &Arc<Contact>)> {
-        self.engines.iter().filter(|engine| engine.is_up()).map(|engine| (engine.id, &engine.contact))
+        self.engines.iter().filter(|it| it.is_up() || it.is_resting()).map(|engine| (engine.id, &engine.contact))
     }
 
     /// Forgets the prompts of an engine that has emptied its prefix cache.

@@ -76,7 +76,7 @@ impl Fleet {
             _ if is_stopping => Some(Trouble::Stopping),
             _ if silent_ms >= STALL_MS && own.filter(is_awake).is_some_and(has_stopped) => Some(Trouble::Stalled),
             _ => slow.map(|(own_ms, usual_ms)| Trouble::Slow { own_ms, usual_ms }).or_else(|| {
-                (engine.status.draining || engine.is_removed()).then(|| Trouble::Draining(rank.load.token_time_ms))
+                (engine.status.draining || engine.is_removed()).then_some(Trouble::Draining(rank.load.token_time_ms))
             }),
         }
     }
@@ -138,7 +138,7 @@ impl Fleet {
         Some((ms.max(MIN_MOVE_MS), Allowance { prefill_ms: ALLOWANCE_MS * computing.len() as u64, sessions }))
     }
 
-    /// The best place for a continuation, a copy or the retry of an aborted request. `None` if the request would have to
+    /// The best place for a continuation or a copy. `None` if the request would have to
     /// wait, or get no decode endpoint that is healthy.
     pub(crate) fn offer(&self, demand: &Demand, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
         let (placer, policy) = (self.placer(), Policy::Seam);

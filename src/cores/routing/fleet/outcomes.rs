@@ -98,8 +98,8 @@ impl Fleet {
         self.abandon_if_orphan(target.endpoint.engine);
     }
 
-    /// Backs off briefly from an engine whose agent has no lease left.
-    pub(crate) fn mark_lease_refused(&mut self, now: Mono, engine: EngineId) {
+    /// Backs off briefly from an engine whose request got no lease.
+    pub(crate) fn back_off_for_leases(&mut self, now: Mono, engine: EngineId) {
         let endpoints = self.engines.by_id_mut(engine).into_iter().flat_map(|engine| &mut engine.endpoints);
         endpoints.for_each(|endpoint| endpoint.backoff_until = endpoint.backoff_until.max(now.plus_ms(BACKOFF_MS)));
     }

@@ -13,12 +13,13 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::demand_meter::Backlog;
 use crate::cores::routing::Demand;
 
 /// The limit on the bodies of all waiting requests, in KiB: half of the gateway's memory for bodies.
 const MAX_WAITING_KIB: u64 = 2 << 20;
-/// Each request counts for at least this many KiB, so that at most 32,768 wait.
-const MIN_REQUEST_KIB: u64 = 64;
+/// Each request counts for at least this many KiB, so that at most 13,107 wait, which leaves connections for others.
+const MIN_REQUEST_KIB: u64 = 160;
 /// The limit on output tokens charged to a request. Clients set `max_tokens` far above the actual output.
 const MAX_CHARGED_OUTPUT: u64 = 1_024;
 
@@ -45,7 +46,7 @@ struct Waiter {
     request: u64,
     client: u64,
     kib: u64,
-    model: Option<Arc<str>>,
+    model: Arc<str>,
     tokens: u64,
 }
 
@@ -77,6 +78,8 @@ pub(crate) struct Queue {
     /// The requests that have been shed, and do not know it yet.
     shed: BTreeSet<u64>,
     sequence: u64,
+    /// The totals for each model; the empty name stands for none.
+    pub(super) by_model: BTreeMap<Arc<str>, Backlog>,
 }
 
 impl Queue {
@@ -88,8 +91,9 @@ impl Queue {
         self.sequence += 1;
         let position = (if was_admitted { 0 } else { last.max(lane.clock) + demand.tokens + output }, self.sequence);
         let kib = (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB);
-        lane.waiting
-            .insert(position, Waiter { request, client, kib, model: demand.model.clone(), tokens: demand.tokens });
+        let (model, tokens) = (demand.model.clone().unwrap_or_default(), demand.tokens);
+        self.by_model.entry(model.clone()).or_default().add(Backlog { requests: 1, tokens });
+        lane.waiting.insert(position, Waiter { request, client, kib, model, tokens });
         self.change_client(id, client, |own| (own.kib, _) = (own.kib + kib, own.waiting.insert(position)));
         while self.kib > MAX_WAITING_KIB
             && let Some(&(.., lane, client)) = self.backlogs.last()
@@ -115,7 +119,10 @@ impl Queue {
     fn remove(&mut self, Ticket { lane: id, position }: Ticket) -> Option<u64> {
         let lane = self.lanes.get_mut(&id)?;
         let was_head = lane.head() == Some(position);
-        let Waiter { request, client, kib, .. } = lane.waiting.remove(&position)?;
+        let Waiter { request, client, kib, model, tokens } = lane.waiting.remove(&position)?;
+        if let Some(all) = self.by_model.remove(&model).filter(|all| all.requests > 1) {
+            self.by_model.insert(model, Backlog { requests: all.requests - 1, tokens: all.tokens - tokens });
+        }
         lane.is_blocked &= !was_head;
         self.change_client(id, client, |own| (own.kib, _) = (own.kib - kib, own.waiting.remove(&position)));
         Some(request)
@@ -169,9 +176,8 @@ impl Queue {
             .any(|(id, lane)| ticket.is_none_or(|it| it.lane == own && (*id, lane.head()) != (own, Some(it.position))))
     }
 
-    /// The model and the prompt tokens of each waiting request.
-    pub(super) fn waiters(&self) -> impl Iterator<Item = (Option<&str>, u64)> {
-        self.lanes.values().flat_map(|lane| lane.waiting.values()).map(|it| (it.model.as_deref(), it.tokens))
+    pub(crate) fn has(&self, lane: LaneId) -> bool {
+        self.lanes.contains_key(&lane)
     }
 
     pub(crate) fn is_empty(&self) -> bool {

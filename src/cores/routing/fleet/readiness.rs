@@ -39,11 +39,15 @@ impl Fleet {
         engines.any(|it| (it.is_resting() || it.is_awaited(self.now)) && it.serves(demand))
     }
 
-    /// Asks for a poll of the engines that were down before a request arrived. Returns whether there are any.
+    /// Asks for a poll of the engines that are down, unless one has begun since then and since a request arrived.
+    /// Returns whether there are any.
     pub(crate) fn request_polls(&mut self, arrived: Mono) -> bool {
         let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
-        let has_any = self.engines.iter().filter(is_down).any(|it| it.poll_began.is_some_and(|at| at < arrived));
-        self.polls_wanted_at = if has_any { self.polls_wanted_at.max(arrived) } else { self.polls_wanted_at };
-        has_any
+        let due = |it: &Engine| {
+            Some(arrived.max(it.down_since.unwrap_or(arrived))).filter(|due| it.poll_began.is_some_and(|at| at < *due))
+        };
+        let wanted_at = self.engines.iter().filter(is_down).filter_map(due).max();
+        self.polls_wanted_at = self.polls_wanted_at.max(wanted_at.unwrap_or(Mono(0)));
+        wanted_at.is_some()
     }
 }

@@ -70,13 +70,10 @@ impl Fleet {
     }
 
     /// The requests in the queue for each model. Names that no engine lists are left out, as clients can send any number.
-    pub(super) fn backlogs(&self) -> BTreeMap<Option<&str>, Backlog> {
-        let mut backlogs = BTreeMap::<_, Backlog>::new();
-        self.queue
-            .waiters()
-            .for_each(|(model, tokens)| backlogs.entry(model).or_default().add(Backlog { requests: 1, tokens }));
-        backlogs.retain(|model, _| model.is_none_or(|model| self.has_model(model) || self.catalog.expects(model)));
-        backlogs
+    pub(super) fn backlogs(&self) -> impl Iterator<Item = (Option<&str>, Backlog)> {
+        let all =
+            self.queue.by_model.iter().map(|(model, backlog)| (Some(&**model).filter(|it| !it.is_empty()), *backlog));
+        all.filter(|(model, _)| model.is_none_or(|model| self.has_model(model) || self.catalog.expects(model)))
     }
 
     fn own_backlogs(&self) -> Backlogs {

@@ -99,7 +99,7 @@ impl Fleet {
     pub(crate) fn waiting_by_model(&self) -> BTreeMap<String, u64> {
         let listed = self.engines.iter().filter(|engine| engine.is_listed()).filter_map(Engine::base_model);
         let mut counts = BTreeMap::from_iter(listed.map(|model| (model.to_owned(), 0)));
-        for (model, backlog) in self.backlogs().into_iter().filter_map(|(model, backlog)| Some((model?, backlog))) {
+        for (model, backlog) in self.backlogs().filter_map(|(model, backlog)| Some((model?, backlog))) {
             *counts.entry(model.to_owned()).or_default() += backlog.requests;
         }
         counts

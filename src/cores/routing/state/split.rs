@@ -305,7 +305,7 @@ impl RequestState {
         self.update_attempt(|attempt| attempt.failed = Some(message));
         let is_short_of_leases = fleet.engines.is_short_of_leases(&self.demand);
         if is_short_of_leases {
-            fleet.mark_lease_refused(now, prefill.endpoint.engine);
+            fleet.back_off_for_leases(now, prefill.endpoint.engine);
         }
         if is_short_of_leases || fleet.placer().is_decode_full(&self.demand, self.failed_decode.admission) {
             self.unplaced = 0;

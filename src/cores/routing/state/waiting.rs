@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 
 use super::{NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{BACKOFF_MS, LaneId};
+use crate::cores::routing::fleet::{Admission, BACKOFF_MS, LaneId};
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
@@ -31,9 +31,14 @@ impl RequestState {
         if now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now) {
             return self.pause(now, fleet, next, self.not_before);
         }
-        let is_in_line = !fleet.queue.is_empty() && !self.history.is_optional;
-        if is_in_line && fleet.queue.is_behind(self.lane(fleet, Some(next)), self.ticket) {
+        let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, Some(next)));
+        if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket)) {
             return self.enqueue(now, fleet, Some(next));
+        }
+        if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
+            let admission =
+                if lane.is_some_and(|it| fleet.queue.has(it)) { Admission::Backlog } else { Admission::Normal };
+            (self.failed_prefill.admission, self.failed_decode.admission) = (admission, admission);
         }
         if self.class.leaves > 0.0 && fleet.placer().is_reserved(&self.demand, self.class.leaves, next.split) {
             return self.wait(now, fleet, Some(next));
@@ -71,6 +76,9 @@ impl RequestState {
             Step::Reject(_) => {}
             _ if std::mem::replace(&mut self.was_admitted, true) => {}
             _ => {
+                // Not on arrival, or a backlog would be served with the budget of an idle gateway.
+                fleet.retry_budget.deposit(fleet.now);
+                fleet.suspect_retry_budget.deposit(fleet.now);
                 let waited_ms = self.waiting_since.map_or(0, |since| fleet.now.ms_since(since));
                 if let Some(attempt) = self.attempts.last_mut().filter(|_| waited_ms > 0) {
                     let why =

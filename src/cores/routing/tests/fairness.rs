@@ -93,7 +93,7 @@ fn requests_that_wait_for_the_longer_context_do_not_hold_up_the_shorter() {
 fn a_full_queue_sheds_from_the_largest_backlog() {
     let (mut gateway, _) = full();
     let heavy = of_client('H', 101);
-    let newest = (0..32_768).map(|_| gateway.begin(&heavy, "wait")).last().unwrap();
+    let newest = (0..13_107).map(|_| gateway.begin(&heavy, "wait")).last().unwrap();
     assert_eq!(gateway.hand_off(), NOBODY);
     gateway.begin(&of_client('L', 101), "wait");
     assert_eq!(gateway.hand_off(), [newest]);

@@ -83,6 +83,18 @@ fn an_engine_that_empties_its_queue_gets_more_at_each_poll_but_not_all_at_once()
 }
 
 #[test]
+fn a_backlog_goes_neither_all_to_a_new_engine_nor_to_one_that_has_stopped_reporting() {
+    let mut gateway = full();
+    (0..1_000).for_each(|_| _ = gateway.begin(&short(), "wait"));
+    assert_eq!(gateway.after(5_000).hand_off().len(), 8);
+    let status = reporting(["w1"]).reports[&name("w1")].status.clone();
+    gateway.poll("w1", status);
+    assert_eq!(gateway.hand_off().len(), 8);
+    gateway.after(500).report_load("w1", 8, 0);
+    assert_eq!(gateway.hand_off().len(), 34);
+}
+
+#[test]
 fn a_report_of_waiting_requests_expires() {
     let mut gateway = full();
     let request = gateway.begin(&short(), "wait");

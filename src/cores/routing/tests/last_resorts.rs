@@ -76,3 +76,15 @@ fn a_prompt_that_seems_too_long_is_tried_while_the_longer_context_is_down() {
     let request = gateway.begin(&long('a'), "aggregated short");
     assert_eq!(gateway.next(request, failed(Cause::TooLong)), "503 no_engine");
 }
+
+#[test]
+fn a_retry_waits_for_an_engine_that_is_asleep_and_the_tokenizer_does_not() {
+    let mut gateway = Gateway::direct([("w0", worker()), ("w1", EngineStatus { state: State::Asleep, ..worker() })]);
+    let request = gateway.begin(&short(), "aggregated w0");
+    assert_eq!(gateway.next(request, failed(Cause::Connect)), "wait");
+    gateway.change("w0", |status| status.state = State::Dead);
+    let tokenize = demand(Route::of("/tokenize").unwrap(), &json!({"model": "m", "prompt": "a"}));
+    assert_eq!(gateway.route(&tokenize), "aggregated w1");
+    gateway.change("w1", |status| status.state = State::Up);
+    assert_eq!(gateway.hand_off(), [request]);
+}

@@ -1,6 +1,7 @@
 //! Detects silent endpoints, which accept requests but do not respond while their peers do.
 //!
 //! Their status may look healthy, so the evidence is the time that this gateway's requests have waited there.
+//! The count of those requests also tells placement how many can still be waiting in the engine.
 
 use std::collections::VecDeque;
 

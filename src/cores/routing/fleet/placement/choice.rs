@@ -65,6 +65,8 @@ impl<'a> Placer<'a> {
         demand: &Demand,
         admission: Admission,
     ) -> (Verdict, bool) {
+        // The prefill endpoints already pace a backlog.
+        let admission = if admission == Admission::Backlog { Admission::Normal } else { admission };
         let (claimed, mut best, mut free) =
             (self.engines.claimed_sessions(demand), Verdict::Out(Problem::Withdrawn), 0);
         for (engine, (id, rank)) in decodes.flat_map(|engine| engine.ranks().map(move |rank| (engine, rank))) {

@@ -122,16 +122,18 @@ impl<'a> Placer<'a> {
         let Search { purpose, policy, demand, excluded } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
         // A full endpoint stays a candidate while another is open, because its cache may be worth the wait.
-        let may_join_queue = is_adaptive && excluded.admission == Admission::Normal;
+        let may_join_queue = is_adaptive && matches!(excluded.admission, Admission::Normal | Admission::Backlog);
         let (mut leader, mut candidates, mut best_open) = (None::<Leader<'a>>, 0, Verdict::Out(Problem::Withdrawn));
         for candidate in engines {
             let (engine, of_engine) = (candidate.engine, self.judge_engine(search, candidate));
             let (obeys_rank, terms) = (engine.obeys_rank(demand), self.terms(search, candidate));
             for (id, endpoint) in engine.ranks() {
-                let verdict = of_engine.max(self.judge_rank(search, (id, endpoint)));
-                if verdict.is_out() {
-                    continue;
-                }
+                let verdict = match of_engine.max(self.judge_rank(search, (id, endpoint))) {
+                    // The tokenizer does not sleep.
+                    Verdict::Out(Problem::Asleep) if demand.route.only_tokenizes() => Verdict::Usable,
+                    Verdict::Out(_) => continue,
+                    verdict => verdict,
+                };
                 let has_slot = !candidate.is_stranded && endpoint.has_slot(self.now);
                 let is_open = has_slot && endpoint.openings(excluded.admission) > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
