@@ -36,8 +36,8 @@ impl RequestState {
             return self.enqueue(now, fleet, Some(next));
         }
         if matches!(self.failed_decode.admission, Admission::Normal | Admission::Backlog) {
-            let admission =
-                if lane.is_some_and(|it| fleet.queue.has(it)) { Admission::Backlog } else { Admission::Normal };
+            let has_backlog = self.ticket.is_some() || lane.is_some_and(|lane| fleet.queue.has(lane));
+            let admission = if has_backlog { Admission::Backlog } else { Admission::Normal };
             (self.failed_prefill.admission, self.failed_decode.admission) = (admission, admission);
         }
         if self.class.leaves > 0.0 && fleet.placer().is_reserved(&self.demand, self.class.leaves, next.split) {

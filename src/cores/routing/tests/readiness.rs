@@ -54,6 +54,7 @@ fn a_gateway_stays_ready_while_engines_are_full_overloaded_or_late() {
     assert_ready(&mut gateway, true);
     gateway.change("a", |status| (status.load.running, status.load.kv_tokens_free) = (4, 0));
     assert_ready(&mut gateway, true);
+    gateway.end(request);
     gateway.poll("a", worker());
     gateway.change("a", be_late);
     assert_ready(gateway.at(29_999), true);
