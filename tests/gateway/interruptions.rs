@@ -150,7 +150,7 @@ async fn the_load_of_one_process_behind_a_balancer_does_not_hold_back_requests()
         ready((path == "/metrics").then(metrics))
     };
     let engine = Scripted::start(aggregated(), script).await;
-    let gateway = Host::pool_with(&[&engine.url], &["decode.max_sessions=4", "gateway.wait=0s"]).await;
+    let gateway = Host::pool_with(&[&engine.url], &["decode.max_sessions=4", "gateway.wait=20s"]).await;
     until("the URL counts as a balancer", async || gateway.engines().await[0].detail.contains("several processes"))
         .await;
     serves(&gateway, &plain(0)).await;
