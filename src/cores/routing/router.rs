@@ -114,7 +114,7 @@ pub enum Input {
         /// The number of the request that it continues.
         origin: u64,
     },
-    /// A copy begins of a request that has stalled, after [`Remedy::Copy`].
+    /// A copy begins of a request that has stalled, after `Router::remedy` has asked for one.
     Copy {
         /// The number of the new request.
         request: u64,
