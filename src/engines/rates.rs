@@ -16,9 +16,11 @@ const MAX_SAMPLES: usize = 10;
 const MIN_TOKENS: f64 = 6.0;
 const MIN_STEPS: f64 = 3.0;
 const MIN_SAMPLES: usize = 2;
-/// This many prompt tokens double the time of a step: about the ratio of a GPU's compute to its memory bandwidth. With
-/// more of them in the mean step, the engine's time per token cannot be told.
+/// This many prompt tokens usually double the time of a step: about the ratio of a GPU's compute to its memory
+/// bandwidth. With more of them in the mean step, the engine's time per token cannot be told.
 const DOUBLING_TOKENS: f64 = 256.0;
+/// On no engine do fewer prompt tokens double it.
+const MIN_DOUBLING_TOKENS: f64 = 64.0;
 /// A prompt is counted when it begins, and is assumed to be computed in chunks of this many tokens. Engines use larger
 /// ones, so it is certainly done when it is taken to be.
 const CHUNK_TOKENS: f64 = 512.0;
@@ -33,9 +35,10 @@ pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
 #[derive(Clone, Debug)]
 struct Sample {
     metrics: EngineMetrics,
-    /// Running totals: the decode steps, and the prompt tokens that they were stalled by.
+    /// The running total of decode steps.
     steps: f64,
-    stalling_tokens: f64,
+    /// The prompt tokens that the engine has begun, and may still be computing.
+    unfinished_tokens: f64,
 }
 
 /// A sliding window over the metrics of one process.
@@ -43,8 +46,6 @@ struct Sample {
 pub(super) struct RecentRates {
     /// Newest first.
     samples: VecDeque<Sample>,
-    /// The prompt tokens that the engine has begun, and may still be computing.
-    unfinished_tokens: f64,
     /// The time of the last measurement, and the token time in milliseconds.
     token_time: Option<(Mono, f64)>,
 }
@@ -56,16 +57,14 @@ impl RecentRates {
             // The counter was reset, so the engine restarted.
             *self = Self::default();
         }
-        let mut sample = Sample { metrics: *metrics, steps: 0.0, stalling_tokens: 0.0 };
+        let mut sample = Sample { metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0 };
         if let Some(last) = self.samples.front() {
-            let running = f64::from(metrics.running.max(last.metrics.running).max(1));
-            let begun = self.unfinished_tokens + (metrics.computed_tokens - last.metrics.computed_tokens).max(0.0);
-            // A request that runs alone stalls no other.
-            let begun = if running > 1.0 { begun.min(MAX_UNFINISHED_TOKENS) } else { 0.0 };
-            let steps = new_tokens / running;
-            let computed = begun.min(steps * CHUNK_TOKENS);
-            (sample.steps, sample.stalling_tokens) = (last.steps + steps, last.stalling_tokens + computed);
-            self.unfinished_tokens = begun - computed;
+            let steps = new_tokens / f64::from(metrics.running.max(last.metrics.running).max(1));
+            // These steps may all have come before the new prompts, so they count only against the earlier ones.
+            let earlier = (last.unfinished_tokens - steps * CHUNK_TOKENS).max(0.0);
+            let begun = (metrics.computed_tokens - last.metrics.computed_tokens).max(0.0);
+            sample.steps = last.steps + steps;
+            sample.unfinished_tokens = (earlier + begun).min(MAX_UNFINISHED_TOKENS);
         }
         self.samples.push_front(sample);
         self.samples.truncate(MAX_SAMPLES);
@@ -80,13 +79,19 @@ impl RecentRates {
         let is_enough = |start: &&Sample| tokens_since(start) >= MIN_TOKENS && end.steps - start.steps >= MIN_STEPS;
         let start = self.samples.iter().skip(MIN_SAMPLES).find(is_enough).or(self.samples.back())?;
         let mean = (end.metrics.token_seconds - start.metrics.token_seconds) / tokens_since(start);
-        let stall = (end.stalling_tokens - start.stalling_tokens) / (end.steps - start.steps) / DOUBLING_TOKENS;
+        let prompt_tokens = start.unfinished_tokens + end.metrics.computed_tokens - start.metrics.computed_tokens;
+        // A request that runs alone stalls no other.
+        let is_alone = self.samples.iter().all(|sample| sample.metrics.running <= 1);
+        let per_step = if is_alone { 0.0 } else { prompt_tokens.max(0.0) / (end.steps - start.steps) };
         let bound = end.metrics.token_buckets.bound_of(&start.metrics.token_buckets, tokens_since(start) * CLEAN_SHARE);
         let ms = |seconds: f64| (seconds.min(bound.unwrap_or(f64::MAX)) * 1e5).round() / 1e2;
-        match stall <= 1.0 {
-            true => (mean >= 0.0).then(|| (now, ms(mean / (1.0 + stall)))),
-            // A stalled window can show that the engine is faster than it was, but not that it is slower.
-            false => self.token_time.map(|(at, last_ms)| (at, last_ms.min(ms(mean.abs())))),
+        let without_prompts = |doubling: f64| ms(mean / (1.0 + per_step / doubling));
+        // The effect of prompts is uncertain, so the last figure stands for as long as the window does not rule it out.
+        match (self.token_time, per_step <= DOUBLING_TOKENS) {
+            _ if mean < 0.0 => None,
+            (None, true) => Some((now, without_prompts(DOUBLING_TOKENS))),
+            (Some((_, last)), true) => Some((now, last.max(without_prompts(MIN_DOUBLING_TOKENS)).min(ms(mean)))),
+            (last, false) => last.map(|(at, last)| (at, last.min(ms(mean)))),
         }
     }
 

@@ -103,10 +103,14 @@ fn token_times(polls: &[(f64, f64)]) -> Vec<Option<f64>> {
 }
 
 #[test]
-fn steps_that_compute_prompts_do_not_make_an_engine_slow() {
+fn steps_that_compute_prompts_do_not_change_the_token_time() {
     let (decoding, computing) = ((50.0, 0.0), (5.0, 10_000.0));
     let busy = token_times(&[decoding, decoding, decoding, computing, computing, computing, computing]);
-    assert!(busy[2..].iter().all(|ms| ms.is_some_and(|ms| ms < 2.0 * 20.0)), "{busy:?}");
+    assert_eq!(busy[2..], [Some(20.0); 5]);
+    let mixed = token_times(&[decoding, decoding, decoding, (25.0, 2_500.0), (50.0, 9_000.0), (50.0, 9_000.0)]);
+    assert_eq!(mixed[2..], [Some(20.0); 4], "whether prompts cost this engine more or less than usual");
+    let late = token_times(&[decoding, decoding, decoding, (50.0, 25_000.0), (5.0, 0.0), (5.0, 0.0)]);
+    assert_eq!(late[2..], [Some(20.0); 4], "a long prompt began just before a poll");
     let slow = token_times(&[decoding, decoding, decoding, (5.0, 0.0), (5.0, 0.0)]);
     assert_eq!(slow[4], Some(200.0), "the same steps without prompts");
 }
