@@ -156,9 +156,11 @@ impl RequestState {
                 true => ", not counting the capacity that gateway.reserve keeps for other classes",
                 false => "",
             };
-            let message = format!(
-                "all engines have been full, paused or failing for {seconds} s{reserved}; retry later, or add engines"
-            );
+            let problem = match self.throttled_since {
+                Some(_) => "an engine failed this request, and the retry budget has been used up",
+                None => "all engines have been full, paused or failing",
+            };
+            let message = format!("{problem} for {seconds} s{reserved}; retry later");
             return self.reject(RejectReason::WaitTimeout, message);
         }
         self.stage = Stage::Waiting(next);
