@@ -43,7 +43,7 @@ def check_responses(gateway: str, server: str) -> None:
     check(found.get("choices") == expected, "a response equals the server's own", found)
     text = streamed_text(gateway, body)
     check(text != "" and text == expected[0]["message"]["content"], "so does a stream", text)
-    status, found = post(gateway + CHAT, chat(0, model="gpt-4"))
+    status, found = post(gateway + CHAT, chat(0, model="unlisted"))
     check(status == 200, "the only model is served under any name", found)
     status, found = post(gateway + CHAT, chat(0, messages="not a list"))
     check(status == 400, "a bad request gets the server's 400", found)

@@ -41,8 +41,8 @@ async fn an_unknown_name_is_passed_on_only_where_it_cannot_reach_the_wrong_model
         (server(listing(&["a"])).await, server(listing(&["b"])).await, server(listing(&["c", "d"])).await);
     for (other, expected) in [(None, "a"), (Some(&b), "model_not_found"), (Some(&several), "c")] {
         let gateway = Host::pool(&Vec::from_iter([&a].into_iter().chain(other).map(|it| it.url.as_str()))).await;
-        assert_eq!(served_by(&gateway, "gpt-4").await, expected);
-        assert!(!gateway.client.text("/metrics").await.unwrap().contains("gpt-4"));
+        assert_eq!(served_by(&gateway, "unlisted").await, expected);
+        assert!(!gateway.client.text("/metrics").await.unwrap().contains("unlisted"));
         gateway.ends().await;
     }
 }
