@@ -1,7 +1,6 @@
 """Starts and controls vLLM engines that have timed_gpu.py in place of a GPU.
 
-They have fixed ports and vLLM's development routes, and publish KV events on every address. Run them only in a network
-namespace.
+They have fixed ports and vLLM's development routes, so run them only in a network namespace.
 """
 
 import json
@@ -40,31 +39,38 @@ ENVIRONMENT = {
 }
 FLAGS = [
     "--host", HOST, "--served-model-name", MODEL, "--enforce-eager",
-    "--distributed-executor-backend", "timed_gpu.TimedGpu",
     # vLLM's defaults on an H100.
     "--block-size", "16", "--max-num-batched-tokens", "8192", "--max-num-seqs", "1024",
     # These save CPU time. The first token is still sent at once.
     "--stream-interval", "8", "--disable-uvicorn-access-log",
     # Without it, vllm-router sees no prefix in a chat.
     "--enable-scale-out",
+    "--enable-prompt-tokens-details",
 ]  # fmt: skip
+NIXL = json.dumps({"kv_connector": "NixlConnector", "kv_role": "kv_both"})
+# For each connector: the executor, and more flags.
+CONNECTORS = {
+    "": ["timed_gpu.TimedGpu"],
+    "nixl": ["timed_links.TimedNixl", "--kv-transfer-config", NIXL],
+    "offload": ["timed_links.TimedOffload", "--kv-offloading-size", "32"],
+}
 
 
 class Engine:
     def __init__(self, port: int, state: Path, flags: Sequence[str]) -> None:
         self.url = f"http://{HOST}:{port}"
-        self.events_port = port + 1000
+        self._nixl_port = port + 1000
         self.log = state / f"engine-{port}.log"
         self._state = state
         self._factor = state / f"engine-{port}.factor"
-        events = {"enable_kv_cache_events": True, "publisher": "zmq", "endpoint": f"tcp://*:{self.events_port}"}
-        self._flags = [*FLAGS, "--port", str(port), "--kv-events-config", json.dumps(events), *flags]
+        self._flags = [*FLAGS, "--port", str(port), *flags]
         self._launcher: socket.socket | None = None
         self.set_factor(DILATION)
 
     def start(self) -> None:
         # A killed engine leaves its ZeroMQ sockets behind, so they go into the state directory.
         environment = {"TIMED_GPU_FACTOR": str(self._factor), "VLLM_RPC_BASE_PATH": str(self._state)}
+        environment |= {"VLLM_NIXL_SIDE_CHANNEL_HOST": HOST, "VLLM_NIXL_SIDE_CHANNEL_PORT": str(self._nixl_port)}
         launch = {"flags": self._flags, "log": str(self.log), "environment": environment}
         self._launcher = socket.socket(socket.AF_UNIX)
         self._launcher.connect(str(self._state / "launcher"))
@@ -116,13 +122,16 @@ class Engine:
 
 
 @contextmanager
-def running(installed: Path, kv_tokens: int, flags: Sequence[str] = ()) -> Iterator[tuple[Path, list[Engine]]]:
+def running(
+    installed: Path, kv_tokens: int, flags: Sequence[str] = (), connector: str = ""
+) -> Iterator[tuple[Path, list[Engine]]]:
     """Yields a temporary directory that has the model's folder, and healthy engines. A failure exits the program."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="seam-emulated-") as folder:
         state = Path(folder)
         write_model(state / MODEL, installed)
         flags = ["--model", str(state / MODEL), "--kv-cache-memory-bytes", str(kv_tokens * KV_BYTES_PER_TOKEN), *flags]
+        flags += ["--distributed-executor-backend", *CONNECTORS[connector]]
         engines = [Engine(port, state, flags) for port in PORTS]
         command = [installed / "bin/python", Path(__file__).with_name("launcher.py"), state / "launcher"]
         launcher = Process("the launcher", command, state / "launcher.log", os.environ | ENVIRONMENT, own_session=False)

@@ -1,77 +1,84 @@
-"""One heat of the race: one load through one new router, on engines with empty caches."""
+"""One heat of the race: one shape's requests through one new router, on engines with empty caches."""
 
 import re
 import shutil
 import threading
+import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
+import conversations
 import gateway
 import loads
 import routers
-from chat import Request, send
-from fleet import DILATION, Engine
-from lib.loopback import HOST, get, metric
-from lib.processes import Process, wait_until
+from fleet import Engine
+from lib.loopback import get, metric
 from model import MODEL
+from shapes import DILATION, SHAPES
 
-URL = f"http://{HOST}:{routers.PORT}"
-# In the load `slow`, the second engine becomes this many times slower after a third of the time.
-SLOW_FACTOR = 4
-POLL_S = 0.25
+SAMPLE_S = 0.5
+# The machine's load is that of its busiest period of this many samples.
+BUSIEST_SAMPLES = 20
 COUNTERS = ("prompt_tokens", "prompt_tokens_cached", "num_preemptions", "request_success")
 
 
 @dataclass(frozen=True)
 class Heat:
-    load: str
+    shape: str
     router: str
     seed: int
-    seconds: int
+
+
+@dataclass(frozen=True)
+class CpuSample:
+    at_s: float
+    idle_ticks: int
+    all_ticks: int
 
 
 def run(heat: Heat, engines: Sequence[Engine], state: Path, programs: Path, out: Path) -> dict[str, Any]:
     """Returns the heat's figures. Logs and aiperf's records go into a folder in `out`, which is emptied first."""
-    folder = out / re.sub(r"[^\w.=-]+", "_", f"{heat.load}-{heat.router}-{heat.seed}-{heat.seconds}s")
+    shape, folder = SHAPES[heat.shape], out / re.sub(r"[^\w.=-]+", "_", f"{heat.shape}-{heat.router}-{heat.seed}")
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir()
+
+    def set_slowness(factors: Sequence[float] | None) -> None:
+        for engine, factor in zip(engines, factors or ()):
+            engine.set_factor(DILATION * factor)
+
     for engine in engines:
         engine.reset()
-    is_seam = routers.kind(heat.router) == "seam"
-    slow_down = threading.Timer(heat.seconds / 3, engines[1].set_factor, [DILATION * SLOW_FACTOR])
-    on_start = slow_down.start if heat.load == "slow" else lambda: None
-    # In `state` the model's name is a folder, which keeps a router from trying to download a tokenizer.
-    command = routers.command(heat.router, programs, engines)
-    router = Process(heat.router, command, folder / "router.log", cwd=state, own_session=False)
-    try:
-        hello = Request("Hello", max_tokens=1, stream=False)
-        wait_until(lambda: not send(URL, hello, "hello").error, gateway.START_TIMEOUT_S, "the router serves", [router])
-        before = _counters(engines)
-        with _watching_slowness() if is_seam else nullcontext(set[str]()) as called_slow:
-            busy = loads.send(URL, heat.load, heat.seed, heat.seconds, state / MODEL, folder, on_start)
+    set_slowness(shape.slowness)
+    fault = threading.Timer(conversations.CHAT.seconds * DILATION / 3, set_slowness, [shape.later_slowness])
+    dataset = state / "dataset.jsonl"
+    requests = loads.write_dataset(shape, heat.seed, state / MODEL, dataset)
+    with routers.serving(heat.router, shape, engines, programs, state, folder) as (url, processes):
+        before, cpu_before_s = _counters(engines), sum(process.cpu_s() for process in processes)
+        try:
+            with _sampling_cpu() as samples:
+                loads.send(url, shape, dataset, state / MODEL, folder, fault.start)
+        finally:
+            fault.cancel()
+        if not (served := loads.read_served(folder)):
+            raise RuntimeError(f"{heat.router} served no request: see {folder}")
         gained = {name: [new - old for new, old in zip(now, before[name])] for name, now in _counters(engines).items()}
-        figures = asdict(heat) | {name: round(value, 1) for name, value in loads.summarize(folder).items()}
-        figures |= {
+        figures = asdict(heat) | {
+            "failed": requests - len(served),
             "hit_percent": round(100 * sum(gained["prompt_tokens_cached"]) / max(1, sum(gained["prompt_tokens"])), 1),
             "preempted": sum(gained["num_preemptions"]),
-            "cpu_percent": round(100 * busy, 1),
             "by_engine": gained["request_success"],
+            "cpu_percent": _busiest_percent(samples, loads.span_s(served)),
+            "router_cpu_s": round(sum(process.cpu_s() for process in processes) - cpu_before_s, 2),
         }
-        metrics = gateway.API if is_seam else f"http://{HOST}:{routers.METRICS_PORT}"
-        (folder / "metrics.txt").write_text(get(f"{metrics}/metrics") or "")
-        if is_seam:
-            if not gateway.engines():
-                raise RuntimeError(f"Seam's API does not respond at {gateway.API}: see {router.log}")
-            _save_explanations(folder)
-            figures["called_slow"] = sorted(called_slow)
+        if routers.kind(heat.router) == "seam":
+            (folder / "metrics.txt").write_text(get(f"{gateway.API}/metrics") or "")
+            texts = (gateway.explanation(record["metadata"]["x_request_id"]) for record in served)
+            (folder / "explained.jsonl").write_text("".join(f"{text}\n" for text in texts if text))
             figures["moved"] = metric(gateway.API, "seam_gateway_moves_total", 'result="moved"')
-        return figures
-    finally:
-        slow_down.cancel()
-        router.kill()
+        return figures | loads.summarize(served)
 
 
 def _counters(engines: Sequence[Engine]) -> dict[str, list[float]]:
@@ -79,24 +86,25 @@ def _counters(engines: Sequence[Engine]) -> dict[str, list[float]]:
 
 
 @contextmanager
-def _watching_slowness() -> Iterator[set[str]]:
-    """Yields a set that collects the URL of each engine that Seam calls slow."""
-    urls: set[str] = set()
+def _sampling_cpu() -> Iterator[list[CpuSample]]:
+    samples: list[CpuSample] = []
     done = threading.Event()
 
-    def poll() -> None:
-        while not done.wait(POLL_S):
-            urls.update(view["url"] for view in gateway.engines() if any(rank.get("slow") for rank in view["ranks"]))
+    def sample() -> None:
+        while not done.wait(SAMPLE_S):
+            ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
+            samples.append(CpuSample(time.time(), ticks[3] + ticks[4], sum(ticks)))
 
-    watcher = threading.Thread(target=poll)
-    watcher.start()
+    sampler = threading.Thread(target=sample)
+    sampler.start()
     try:
-        yield urls
+        yield samples
     finally:
         done.set()
-        watcher.join()
+        sampler.join()
 
 
-def _save_explanations(folder: Path) -> None:
-    texts = (gateway.explanation(record["metadata"]["x_request_id"]) for record in loads.read_records(folder))
-    (folder / "explained.jsonl").write_text("".join(f"{text}\n" for text in texts if text))
+def _busiest_percent(samples: list[CpuSample], span_s: tuple[float, float]) -> int:
+    during = [sample for sample in samples if span_s[0] <= sample.at_s <= span_s[1]]
+    periods = zip(during, during[min(BUSIEST_SAMPLES, len(during) - 1) :])
+    return round(100 - 100 * min((b.idle_ticks - a.idle_ticks) / max(1, b.all_ticks - a.all_ticks) for a, b in periods))

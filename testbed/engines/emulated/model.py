@@ -1,6 +1,7 @@
 """The model that the engines serve: the shape of Llama 3.1 8B with GPT-2's tokenizer, and no weights."""
 
 import json
+import re
 import shutil
 from pathlib import Path
 
@@ -33,3 +34,9 @@ def write_model(folder: Path, installed: Path) -> None:
     tokenizer = {"tokenizer_class": "GPT2Tokenizer", "model_max_length": CONTEXT, "chat_template": TEMPLATE}
     (folder / "tokenizer_config.json").write_text(json.dumps(tokenizer))
     (folder / "config.json").write_text(json.dumps(CONFIG))
+
+
+def words(folder: Path) -> dict[str, int]:
+    """Short words with their leading space, and their token ids. Text made of them has one token for each word."""
+    vocabulary = json.loads((folder / "vocab.json").read_text())
+    return {f" {text[1:]}": id for text, id in vocabulary.items() if re.fullmatch("Ġ[a-z]{2,5}", text)}

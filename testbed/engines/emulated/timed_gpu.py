@@ -3,9 +3,7 @@
 The file named by TIMED_GPU_FACTOR holds a number by which all times are multiplied. It is read at every step.
 """
 
-import json
 import os
-import re
 import time
 from concurrent.futures import Future
 from pathlib import Path
@@ -15,6 +13,8 @@ from vllm.v1.core.sched.output import SchedulerOutput
 from vllm.v1.executor.abstract import Executor
 from vllm.v1.kv_cache_interface import FullAttentionSpec
 from vllm.v1.outputs import ModelRunnerOutput
+
+from model import words
 
 # In seconds. README.md says where they come from.
 STEP = 7e-3
@@ -37,9 +37,8 @@ class Step(Future[Any]):
 
 class TimedGpu(Executor):  # type: ignore[misc]
     def _init_executor(self) -> None:
-        vocabulary = json.loads((Path(self.model_config.tokenizer) / "vocab.json").read_text())
         # Whole words become the same tokens again when a client sends an answer back, so answers can be cache hits.
-        self.words = sorted(id for text, id in vocabulary.items() if re.fullmatch("Ġ[a-z]{2,5}", text))
+        self.words = sorted(words(Path(self.model_config.tokenizer)).values())
         # For each request: its prompt's length, and the seed of its answer.
         self.prompts: dict[str, tuple[int, int]] = {}
         self.busy_until = 0.0

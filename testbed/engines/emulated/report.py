@@ -1,0 +1,131 @@
+"""The race's tables and chart. Seam is compared with each rival on the seeds that both have run."""
+
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
+from pathlib import Path
+from statistics import fmean, stdev
+from typing import Any
+
+from lib import bar_chart
+from lib.stats import quantile
+from routers import RULES, kind
+from shapes import MAIN, SHAPES
+
+MAX_CPU_PERCENT = 75
+# Student's t for a two-sided 95 % interval, by degrees of freedom from 1. Further ones use the last, which is wider.
+T_95 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262)
+
+
+def _p95(values: Iterable[float]) -> float:
+    return quantile(values, 0.95)
+
+
+@dataclass(frozen=True)
+class Figure:
+    title: str
+    key: str
+    summary: Callable[[list[float]], float] = fmean
+    is_cost: bool = True
+
+    def of(self, heats: list[Any]) -> float:
+        """Pools the requests of all heats. NaN if they have no such figure."""
+        lists = (heat[self.key] if isinstance(heat[self.key], list) else [heat[self.key]] for heat in heats)
+        values = [value for each in lists for value in each]
+        return self.summary(values) if values else math.nan
+
+
+FIRST_MEAN = Figure("first token, mean", "first_ms")
+FIGURES = (
+    FIRST_MEAN,
+    Figure("first token, p95", "first_ms", _p95),
+    Figure("whole answer, mean", "whole_ms"),
+    Figure("whole answer, p95", "whole_ms", _p95),
+    Figure("tokens/s", "tokens_per_s", is_cost=False),
+    Figure("new conversations' first token, mean", "new_first_ms"),
+)
+DETAILS = (*FIGURES, Figure("cache hits, %", "hit_percent"), Figure("failed", "failed", sum))
+DETAILS += (Figure("CPU, %", "cpu_percent", max),)
+
+
+@dataclass(frozen=True)
+class Comparison:
+    """One figure of Seam and of a rival."""
+
+    rival: str
+    ours: float
+    theirs: float
+    interval: tuple[float, float] | None
+    """The 95 % interval of the ratio, from the logarithms of each seed's ratio."""
+
+    def __str__(self) -> str:
+        interval = f" ({self.interval[0]:.2f} to {self.interval[1]:.2f})" if self.interval else ""
+        return f"{self.ours:,.0f} / {self.theirs:,.0f} {_label(self.rival)}: **{self.ours / self.theirs:.2f}**{interval}"
+
+
+def _label(router: str) -> str:
+    return f"{router}'s rule" if router in RULES else router
+
+
+def _compare(figure: Figure, routers: dict[str, dict[int, Any]]) -> Comparison | None:
+    """Compares Seam with the rival that is best at this figure, among those that share the most seeds with it."""
+    ours, found = routers.get("seam", {}), []
+    for rival, theirs in routers.items():
+        seeds = [seed for seed in ours if seed in theirs]
+        own, other = [ours[seed] for seed in seeds], [theirs[seed] for seed in seeds]
+        if kind(rival) == "seam" or math.isnan(figure.of(own)):
+            continue
+        logs = [math.log(figure.of([a]) / figure.of([b])) for a, b in zip(own, other)]
+        interval = None
+        if len(logs) > 1:
+            error = T_95[min(len(logs) - 1, len(T_95)) - 1] * stdev(logs) / math.sqrt(len(logs))
+            interval = math.exp(fmean(logs) - error), math.exp(fmean(logs) + error)
+        mark = " †" * any(heat["cpu_percent"] > MAX_CPU_PERCENT for heat in other)
+        comparison = Comparison(rival + mark, figure.of(own), figure.of(other), interval)
+        found.append((len(seeds), (comparison.ours / comparison.theirs) ** (1 if figure.is_cost else -1), comparison))
+    return max(found, key=lambda it: it[:2])[2] if found else None
+
+
+def _table(header: list[str], rows: list[list[str]]) -> str:
+    return "".join(f"| {' | '.join(row)} |\n" for row in [header, ["---"] * len(header), *rows])
+
+
+def _cells(heats: list[Any]) -> list[str]:
+    return ["" if math.isnan(value := figure.of(heats)) else f"{value:,.0f}" for figure in DETAILS]
+
+
+def line(heat: Any) -> str:
+    figures = "; ".join(f"{figure.title} {cell}" for figure, cell in zip(DETAILS, _cells([heat])) if cell)
+    return f"{heat['shape']}, seed {heat['seed']}, {heat['router']}: {figures}"
+
+
+def write(heats: list[Any], out: Path) -> None:
+    """A later heat replaces an earlier one with the same shape, router and seed."""
+    shapes: dict[str, dict[str, dict[int, Any]]] = {name: {} for name in SHAPES}
+    for heat in heats:
+        shapes[heat["shape"]].setdefault(heat["router"], {})[heat["seed"]] = heat
+    shapes = {name: routers for name, routers in shapes.items() if routers}
+    best = [[name, *(str(_compare(figure, routers) or "") for figure in FIGURES)] for name, routers in shapes.items()]
+    parts = [
+        "# The race on real vLLM\n",
+        "Times are in milliseconds, over the requests of all seeds. The GPU is emulated.\n",
+        "## Against the best rival\n",
+        "Each cell has Seam's figure, that of the rival which is best at it, their ratio, and with several seeds its"
+        f" 95 % interval. A rival with † kept the CPUs over {MAX_CPU_PERCENT} % busy, and does not count as beaten.\n",
+        _table(["shape", *(figure.title for figure in FIGURES)], best),
+    ]
+    for name, routers in shapes.items():
+        groups = [(router, seeds) for router, seeds in routers.items()]
+        # Routers that were only screened are comparable with the others on the first seed.
+        first = min(seed for seeds in routers.values() for seed in seeds)
+        groups += [(router, {first: seeds[first]}) for router, seeds in groups if len(seeds) > 1 and first in seeds]
+        groups.sort(key=lambda group: (-len(group[1]), sorted(group[1]), kind(group[0]) != "seam", group[0]))
+        rows = [[_label(it), " ".join(map(str, sorted(seeds))), *_cells([*seeds.values()])] for it, seeds in groups]
+        parts += [f"## {name}: {SHAPES[name].title}\n", _table(["router", "seeds", *(it.title for it in DETAILS)], rows)]
+    (out / "tables.md").write_text("\n".join(parts), encoding="utf-8")
+
+    firsts = [(name, it) for name in MAIN if (it := _compare(FIRST_MEAN, shapes.get(name, {})))]
+    if bars := [bar_chart.Row(MAIN[name].title, it.ours, it.theirs, _label(it.rival)) for name, it in firsts]:
+        subtitle = "Real vLLM with an emulated GPU, and load from aiperf. Shorter is better."
+        note = "A rule is our implementation of a published one." * any(it.rival in RULES for _, it in firsts)
+        (out / "race.svg").write_text(bar_chart.svg(bars, subtitle, note), encoding="utf-8")

@@ -1,0 +1,40 @@
+"""The shapes of the race: each is a kind of traffic and a fleet of four engines."""
+
+from dataclasses import dataclass
+
+# Engines and clients are this many times slower than with an H100, so that two CPUs can keep up.
+DILATION = 2
+# An H100 would have about 420,000.
+KV_TOKENS = 65536
+
+
+@dataclass(frozen=True)
+class Shape:
+    title: str
+    traffic: str = "chat"
+    """A key of `conversations.TRAFFIC`, or "trace"."""
+    is_streamed: bool = True
+    connector: str = ""
+    """With "nixl", two engines prefill and two decode. With "offload", each has four times its cache in CPU memory."""
+    slowness: tuple[float, ...] = (1, 1, 1, 1)
+    later_slowness: tuple[float, ...] | None = None
+    """It applies after a third of the time in which conversations start."""
+    gateways: int = 1
+
+
+MAIN = {
+    "chat": Shape("Multi-turn chat"),
+    "tight": Shape("Chat with tight caches", "tight"),
+    "full": Shape("Overload", "full"),
+    "slow": Shape("One engine turns slow", later_slowness=(1, 4, 1, 1)),
+    "pd": Shape("2 prefill + 2 decode", connector="nixl"),
+}
+SHAPES = MAIN | {
+    "unstreamed": Shape("Chat, not streamed", is_streamed=False),
+    "agents": Shape("Coding agents", "agents"),
+    "trace": Shape("Mooncake trace", "trace"),
+    "unlike": Shape("Unlike GPUs", slowness=(0.75, 0.75, 1.5, 1.5)),
+    "gateways": Shape("Two gateways", gateways=2),
+    "flood": Shape("Heavier overload", "flood"),
+    "offload": Shape("Overload, with offloading", "full", connector="offload"),
+}
