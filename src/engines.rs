@@ -44,7 +44,7 @@ pub use pairing::{Facts, Pairing};
 pub use priority::Priority;
 pub(crate) use processes::Processes;
 pub use rates::TOKEN_TIME_HOLDS_MS;
-pub use status::{Credentials, EngineStatus, Load, NicFault, RankStatus, Secret, State};
+pub use status::{Credentials, EngineStatus, Load, NicFault, Prefills, RankStatus, Secret, State};
 pub use tracker::Limits;
 pub(crate) use tracker::{Poll, StatusTracker};
 pub(crate) use version::Version;

@@ -37,6 +37,7 @@ mod step;
 mod timing;
 mod transfers;
 mod usage;
+mod weights;
 
 pub use address::Address;
 pub use class::Class;
@@ -70,6 +71,7 @@ pub use timing::{Stage, StageKind, TimedRequest};
 pub use transfers::{PendingTransfer, Transfer, TransferTimer};
 pub use usage::Usage;
 pub(crate) use usage::response_key;
+pub use weights::Weights;
 
 /// Bytes of text that count as one token, until engines have reported their own counts.
 pub const BYTES_PER_TOKEN: u64 = 4;

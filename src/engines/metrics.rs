@@ -1,6 +1,6 @@
 //! The common counters and gauges into which every adapter converts an engine's own metrics.
 
-use super::Histogram;
+use super::{Histogram, Prefills};
 
 /// One sample of the metrics of a data-parallel rank, or of a whole engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
@@ -27,6 +27,10 @@ pub struct EngineMetrics {
     pub token_buckets: Histogram,
     /// The prompt tokens that the engine has begun to compute itself; 0 if it does not say.
     pub computed_tokens: f64,
+    /// See [`RankStatus::prefills`](super::RankStatus::prefills). Only for a rank, like the next field.
+    pub prefills: Prefills,
+    /// See [`RankStatus::offload_tokens`](super::RankStatus::offload_tokens).
+    pub offload_tokens: Option<u64>,
     /// Bytes of KV cache received from other engines.
     pub fetched_bytes: f64,
     /// The tokens that `fetched_bytes` held.

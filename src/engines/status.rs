@@ -166,6 +166,24 @@ pub struct RankStatus {
     /// The rank has generated tokens since the previous poll.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_generating: bool,
+    /// The size of the cache that the rank offloads KV to, in tokens. 0 if it has one of unknown size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub offload_tokens: Option<u64>,
+    /// The prompts that the rank has timed; `None` if it times none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefills: Option<Prefills>,
+}
+
+/// Totals over the requests that a rank has finished since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Prefills {
+    /// Their number.
+    pub prompts: u64,
+    /// The prompt tokens that were computed for them.
+    pub tokens: u64,
+    /// The time from their first step to their first token, in milliseconds.
+    pub ms: u64,
 }
 
 /// The API key and CAs for connecting to an engine. Never logged or recorded.

@@ -209,7 +209,17 @@ impl StatusTracker {
             let state = problem.as_ref().map_or(State::Up, |(state, _)| *state);
             let load = load(now, metrics, &tracker.rates, self.status.load.bytes_per_token);
             let (queued, is_generating) = (metrics.queued, tracker.rates.is_generating());
-            self.status.ranks.push(RankStatus { id: *id, state, load, queued, is_generating });
+            let (offload_tokens, prefills) =
+                (metrics.offload_tokens, Some(metrics.prefills).filter(|it| it.prompts > 0));
+            self.status.ranks.push(RankStatus {
+                id: *id,
+                state,
+                load,
+                queued,
+                is_generating,
+                offload_tokens,
+                prefills,
+            });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));
         }
         match first_problem {

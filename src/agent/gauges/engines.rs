@@ -20,7 +20,8 @@ type Avoided = BTreeMap<(NodeName, u32), &'static str>;
 #[derive(Default)]
 pub(super) struct Previous {
     avoided: Avoided,
-    forgotten: [u64; 3],
+    forgotten: [u64; 4],
+    deferred: u64,
 }
 
 /// Updates the engine gauges and the drain timers. `interval` is the time between two calls.
@@ -42,9 +43,12 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
         cores.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
     update_models(parts, interval);
-    let forgotten =
-        cores.router.read(|fleet, _| [fleet.forgotten_sessions(), fleet.forgotten_crashes(), fleet.forgotten_models()]);
-    let queues = ["gateway_sessions", "gateway_fingerprints", "gateway_models"];
+    let (forgotten, deferred) = cores.router.read(|fleet, _| {
+        let (sessions, conversations) = (fleet.forgotten_sessions(), fleet.forgotten_conversations());
+        ([sessions, conversations, fleet.forgotten_crashes(), fleet.forgotten_models()], fleet.deferred_requests())
+    });
+    cores.metrics.gateway_deferred(deferred - std::mem::replace(&mut previous.deferred, deferred));
+    let queues = ["gateway_sessions", "gateway_conversations", "gateway_fingerprints", "gateway_models"];
     for ((queue, count), before) in
         queues.into_iter().zip(forgotten).zip(std::mem::replace(&mut previous.forgotten, forgotten))
     {

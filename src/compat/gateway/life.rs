@@ -25,7 +25,15 @@ impl Rules {
 
     fn real(self) -> routing::Rules {
         let Self { local, local_below_tokens, wait_ms } = self;
-        routing::Rules { local, local_below_tokens, wait_ms, poison_ttl_ms: 0, ..routing::Rules::default() }
+        let (poison_ttl_ms, new_conversation_wait_ms) = (0, 0);
+        routing::Rules {
+            local,
+            local_below_tokens,
+            wait_ms,
+            poison_ttl_ms,
+            new_conversation_wait_ms,
+            ..routing::Rules::default()
+        }
     }
 }
 

@@ -1,19 +1,11 @@
 //! The cost of serving a request on one endpoint. Among those with the best verdict, the lowest cost wins.
-//!
-//! The weights were tuned on the parts of Mooncake's conversation trace that the published comparison does not use.
-//! They are not sensitive: in a queueing model of that comparison, halving or doubling any one changed the mean time to
-//! first token by under 3 %.
 
 use std::fmt;
 
-/// The extra cost of a computed token, as a multiple of its time: it delays later prompts and evicts cached ones.
-const CACHE_WEIGHT: u64 = 4;
-/// The cost of each response in the batch, in microseconds.
-const RESPONSE_US: f64 = 20_000.0;
+use super::Weights;
+
 /// An engine computes this many prompt tokens beside a decode step without making the step much longer.
 const UNNOTICED_TOKENS: u64 = 256;
-/// The cost of moving a session to another endpoint, in microseconds. Bounds the extra load that affinity accepts.
-const SESSION_US: u64 = 300_000;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
 const DOUBT_US: u64 = 1_000_000;
@@ -55,9 +47,18 @@ pub(super) fn slow_us((own_ms, usual_ms): (f64, f64), max_tokens: Option<u64>) -
         as u64
 }
 
+/// The part of a prompt that an endpoint has cached.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Hits {
+    pub(super) tokens: u64,
+    /// The part of `tokens` that is not in the GPU.
+    pub(super) offloaded: u64,
+}
+
 /// The inputs of the cost function for one endpoint, apart from the prompt.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Quote {
+pub(super) struct Quote<'a> {
+    pub(super) weights: &'a Weights,
     pub(super) work: Work,
     /// The time until the endpoint has computed its queued prompts, in microseconds.
     pub(super) queue_us: u64,
@@ -69,6 +70,10 @@ pub(super) struct Quote {
     pub(super) backlog_us: u64,
     /// The responses that the endpoint would be generating, this one included.
     pub(super) responses: u64,
+    /// The KV memory that its requests use, in tokens.
+    pub(super) context_tokens: u64,
+    /// The tokens that its cache can take before it evicts a conversation in progress.
+    pub(super) spare_tokens: u64,
     /// The endpoint's time per output token, divided by the median of its peers.
     pub(super) slowdown: f64,
     /// See [`slow_us`]; 0 unless the endpoint counts as slow.
@@ -87,15 +92,21 @@ pub(crate) struct Cost {
     queue: u64,
     /// Computing the tokens that are not cached.
     compute: u64,
-    /// See [`CACHE_WEIGHT`].
+    /// See [`Weights::cache_percent`].
     cache: u64,
+    /// Evicting conversations in progress.
+    evict: u64,
+    /// Loading the cached tokens that are not in the GPU.
+    offload: u64,
     /// Stalling the running responses while the prompt is computed.
     stall: u64,
     /// Fetching the KV cache of the tokens that are not cached.
     transfer: u64,
     /// Sharing the batch.
     batch: u64,
-    /// See [`SESSION_US`].
+    /// Reading the batch's KV memory in each decode step.
+    context: u64,
+    /// See [`Weights::session_us`].
     session: u64,
     /// Waiting for a place in the batch.
     backlog: u64,
@@ -106,34 +117,49 @@ pub(crate) struct Cost {
     doubt: u64,
 }
 
-impl Quote {
-    /// The cost of a prompt with this many uncached tokens. No product overflows: a body has at most 2^35 tokens, and a
-    /// token takes at most a second.
+/// `percent` of a time, capped so that sums of costs cannot overflow.
+#[inline]
+fn weighted(us: u64, percent: u32) -> u64 {
+    us.saturating_mul(percent.into()) / 100
+}
+
+impl Quote<'_> {
+    /// The cost of a prompt of this many tokens. No product of tokens and a pace overflows: a body has at most 2^35
+    /// tokens, and a token takes at most a second.
     #[inline]
-    pub(super) fn cost(&self, uncached_tokens: u64) -> Cost {
+    pub(super) fn cost(&self, tokens: u64, hits: Hits) -> Cost {
+        let (weights, uncached_tokens) = (self.weights, tokens - hits.tokens);
         let common = Cost {
-            session: if self.leaves_session { SESSION_US } else { 0 },
+            session: if self.leaves_session { weights.session_us.into() } else { 0 },
             backlog: self.backlog_us * BACKLOG_WEIGHT,
             doubt: self.doubts * DOUBT_US,
             ..Cost::default()
         };
-        let (nic, slow) = (u64::from(self.has_faulty_nic) * DOUBT_US, self.slow_us);
-        let batch = || (self.responses as f64 * self.slowdown * RESPONSE_US).min(1e15) as u64;
-        let prompt = || Cost {
+        let prompt = |cost| Cost {
             queue: self.queue_us,
             compute: uncached_tokens * self.pace_us,
-            cache: uncached_tokens * self.usual_pace_us * CACHE_WEIGHT,
-            ..common
+            cache: weighted(uncached_tokens * self.usual_pace_us, weights.cache_percent),
+            evict: weighted(
+                uncached_tokens.saturating_sub(self.spare_tokens) * self.usual_pace_us,
+                weights.evict_percent,
+            ),
+            offload: weighted(hits.offloaded * self.pace_us, weights.offload_percent),
+            ..cost
         };
+        let response = |cost| Cost {
+            batch: (self.responses as f64 * self.slowdown * f64::from(weights.batch_us)).min(1e15) as u64,
+            context: weighted(self.context_tokens.saturating_mul(self.usual_pace_us), weights.context_percent),
+            slow: self.slow_us,
+            ..cost
+        };
+        let nic = u64::from(self.has_faulty_nic) * DOUBT_US;
         match self.work {
-            Work::Prefill => Cost { nic, ..prompt() },
-            Work::Decode { transfer_us } => {
-                Cost { transfer: uncached_tokens * transfer_us, batch: batch(), slow, nic, ..common }
-            }
+            Work::Prefill => prompt(Cost { nic, ..common }),
+            Work::Decode { transfer_us } => response(Cost { transfer: uncached_tokens * transfer_us, nic, ..common }),
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
                 let stall = stalled_us.saturating_mul(self.responses * self.work.stall_percent()) / 100;
-                Cost { stall, batch: batch(), slow, ..prompt() }
+                prompt(response(Cost { stall, ..common }))
             }
         }
     }
@@ -141,24 +167,27 @@ impl Quote {
     /// The most that one cached token saves, in microseconds. At least 1.
     #[inline]
     pub(super) fn max_saving_us(&self) -> u64 {
-        let stall = (self.pace_us * self.responses * self.work.stall_percent()).div_ceil(100);
-        match self.work {
-            Work::Decode { transfer_us } => transfer_us.max(1),
-            Work::Prefill | Work::Aggregated | Work::Local => self.pace_us + self.usual_pace_us * CACHE_WEIGHT + stall,
+        if let Work::Decode { transfer_us } = self.work {
+            return transfer_us.max(1);
         }
+        let stall = (self.pace_us * self.responses * self.work.stall_percent()).div_ceil(100);
+        let share = |percent: u32| (self.usual_pace_us * u64::from(percent)).div_ceil(100);
+        let evict = if self.spare_tokens == u64::MAX { 0 } else { share(self.weights.evict_percent) };
+        self.pace_us + share(self.weights.cache_percent) + evict + stall
     }
 }
 
 impl Cost {
     #[inline]
     pub(super) fn total_us(&self) -> u64 {
-        self.handicap_us() + self.compute + self.cache + self.stall + self.transfer + self.session
+        let prompt = self.compute + self.cache + self.evict + self.offload + self.stall + self.transfer;
+        self.handicap_us() + prompt + self.session
     }
 
     /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
     #[inline]
     pub(super) fn handicap_us(&self) -> u64 {
-        self.queue + self.backlog + self.batch + self.slow + self.nic + self.doubt
+        self.queue + self.backlog + self.batch + self.context + self.slow + self.nic + self.doubt
     }
 
     pub(super) fn has_penalty(&self) -> bool {
@@ -167,26 +196,28 @@ impl Cost {
 
     /// The part that is the request's own time until its first token.
     pub(super) fn delay_us(&self) -> u64 {
-        self.queue + self.backlog / BACKLOG_WEIGHT + self.compute + self.transfer
+        self.queue + self.backlog / BACKLOG_WEIGHT + self.compute + self.offload + self.transfer
     }
 }
 
 /// Formats a cost like `520 ms = compute 100 + cache 400 + batch 20`. Terms below half a millisecond are left out.
 impl fmt::Display for Cost {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { queue, compute, cache, stall, transfer, batch, session, backlog, slow, nic, doubt } = *self;
         let terms = [
-            ("queue ", queue),
-            ("backlog ", backlog),
-            ("compute ", compute),
-            ("cache ", cache),
-            ("stall ", stall),
-            ("transfer ", transfer),
-            ("batch ", batch),
-            ("slow ", slow),
-            ("session ", session),
-            ("NIC ", nic),
-            ("doubt ", doubt),
+            ("queue ", self.queue),
+            ("backlog ", self.backlog),
+            ("compute ", self.compute),
+            ("cache ", self.cache),
+            ("evict ", self.evict),
+            ("offload ", self.offload),
+            ("stall ", self.stall),
+            ("transfer ", self.transfer),
+            ("batch ", self.batch),
+            ("context ", self.context),
+            ("slow ", self.slow),
+            ("session ", self.session),
+            ("NIC ", self.nic),
+            ("doubt ", self.doubt),
         ];
         let terms = terms.map(|(name, us)| (name, (us + 500) / 1_000));
         write!(f, "{} ms", terms.iter().map(|(_, ms)| ms).sum::<u64>())?;
@@ -205,7 +236,10 @@ mod tests {
 
     use super::*;
 
-    const BUSY: Quote = Quote {
+    const BUSY: Quote<'_> = Quote {
+        weights: &Weights::DEFAULT,
+        context_tokens: 0,
+        spare_tokens: u64::MAX,
         work: Work::Prefill,
         queue_us: 70_000,
         pace_us: 200,
@@ -221,13 +255,25 @@ mod tests {
 
     #[test]
     fn each_kind_of_work_has_its_own_terms() {
-        let text = |work| Quote { work, ..BUSY }.cost(1_256).to_string();
+        let text = |work| Quote { work, ..BUSY }.cost(1_256, Hits::default()).to_string();
         assert_eq!(text(Work::Prefill), "823 ms = queue 70 + compute 251 + cache 502");
         assert_eq!(text(Work::Decode { transfer_us: 4 }), "155 ms = transfer 5 + batch 150");
         assert_eq!(text(Work::Aggregated), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
         assert_eq!(text(Work::Local), "1973 ms = queue 70 + compute 251 + cache 502 + stall 1000 + batch 150");
-        assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0).to_string(), "0 ms");
-        assert_eq!(Quote { queue_us: 0, leaves_session: true, ..BUSY }.cost(0).to_string(), "300 ms = session 300");
+        assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0, Hits::default()).to_string(), "0 ms");
+        assert_eq!(
+            Quote { queue_us: 0, leaves_session: true, ..BUSY }.cost(0, Hits::default()).to_string(),
+            "300 ms = session 300"
+        );
+    }
+
+    #[test]
+    fn memory_has_three_terms() {
+        let quote = Quote { work: Work::Aggregated, queue_us: 0, context_tokens: 20_000, spare_tokens: 56, ..BUSY };
+        assert_eq!(
+            quote.cost(3_256, Hits { tokens: 3_000, offloaded: 1_000 }).to_string(),
+            "493 ms = compute 51 + cache 102 + evict 40 + offload 50 + batch 150 + context 100"
+        );
     }
 
     proptest! {
@@ -239,9 +285,13 @@ mod tests {
             ]),
             (pace_us, usual_pace_us, responses) in (1..5_000_u64, 1..5_000_u64, 1..600_u64),
             (uncached, cached) in (0..100_000_u64, 0..100_000_u64),
+            spare_tokens in prop_oneof![Just(u64::MAX), 0..200_000_u64],
+            (cache_percent, evict_percent) in (0..10_000_u32, 0..10_000_u32),
         ) {
-            let quote = Quote { work, pace_us, usual_pace_us, responses, ..BUSY };
-            let saved = quote.cost(uncached + cached).total_us() - quote.cost(uncached).total_us();
+            let weights = &Weights { cache_percent, evict_percent, ..Weights::DEFAULT };
+            let quote = Quote { weights, work, pace_us, usual_pace_us, responses, spare_tokens, ..BUSY };
+            let cost = |tokens| quote.cost(uncached + cached, Hits { tokens, offloaded: 0 }).total_us();
+            let saved = cost(0) - cost(cached);
             prop_assert!(saved <= cached * quote.max_saving_us());
         }
     }

@@ -7,9 +7,10 @@
 //! Estimates rank, and only proof refuses: what the gateway believes about an engine may change where a request goes and
 //! when, but never fails it. The other modules keep the list of engines and their load current.
 
-mod cache_misses;
+mod cache;
 mod calibration;
 mod catalog;
+mod conversations;
 mod demand_meter;
 mod endpoint;
 mod engine;
@@ -44,11 +45,13 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use super::Demand;
+use super::{Demand, Weights};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::{Load, State};
 use catalog::Catalog;
+use conversations::Conversations;
+pub(super) use conversations::Residence;
 use demand_meter::DemandMeter;
 use endpoint::Endpoint;
 use engine::Engine;
@@ -82,6 +85,8 @@ pub struct Fleet {
     pub(super) health: Health,
     pub(super) placement: History,
     pub(crate) queue: Queue,
+    pub(super) weights: Weights,
+    conversations: Conversations,
     last_id: u32,
     /// The engines that agents report, by the name that the agent uses.
     by_agent_name: BTreeMap<NodeName, EngineId>,
@@ -115,7 +120,8 @@ impl Fleet {
     }
 
     pub(super) fn placer(&self) -> Placer<'_> {
-        Placer { now: self.now, engines: &self.engines, health: &self.health, history: &self.placement }
+        let Self { now, engines, health, placement: history, weights, .. } = self;
+        Placer { now: *now, engines, health, history, weights }
     }
 
     /// The engine with this name, whether an agent or the configuration gave it.

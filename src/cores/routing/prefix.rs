@@ -115,6 +115,10 @@ impl PrefixIndex {
         self.use_count
     }
 
+    pub(super) fn tokens(&self) -> u64 {
+        self.tokens
+    }
+
     /// Whether the longest cached prefix has at least `tokens`, which is positive. Takes one lookup.
     pub(super) fn has_at_least(&self, blocks: &Blocks, mut tokens: u64) -> bool {
         let mut first = 0;

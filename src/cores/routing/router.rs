@@ -23,7 +23,7 @@ const UPKEEP_MS: u64 = 250;
 pub enum Input {
     /// A timer tick. Send it a few times a second: it samples the autoscaling demand.
     Tick,
-    /// The configuration, at the start and after a reload. Requests in flight keep the rules that they began with.
+    /// The configuration, at the start and after a reload. Requests in flight keep their rules, except weights.
     Configure(Rules, Box<Thresholds>),
     /// A watcher reported an engine's status.
     Status(Box<StatusUpdate>),
@@ -186,7 +186,7 @@ impl Router {
 
     /// As [`Input::Configure`], without advancing time.
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
-        self.rules = rules;
+        (self.rules, self.fleet.weights) = (rules, rules.weights);
         self.fleet.health.thresholds = thresholds;
     }
 

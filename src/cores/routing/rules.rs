@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Demand, Fleet, Parts};
+use super::{Demand, Fleet, Parts, Weights};
 use crate::engines::{Feature, Features};
 
 /// The default of `gateway.wait`, as in other routers: half an hour.
@@ -60,6 +60,12 @@ pub struct Rules {
     pub decode_policy: Policy,
     /// When streams move.
     pub resume: ResumeMode,
+    /// The longest time that a new conversation waits so that those in progress stay cached, in milliseconds.
+    #[serde(default)]
+    pub new_conversation_wait_ms: u64,
+    /// The weights of the cost function.
+    #[serde(default)]
+    pub weights: Weights,
 }
 
 impl Default for Rules {
@@ -75,6 +81,8 @@ impl Default for Rules {
             prefill_policy: Policy::Seam,
             decode_policy: Policy::Seam,
             resume: ResumeMode::default(),
+            new_conversation_wait_ms: 30_000,
+            weights: Weights::DEFAULT,
         }
     }
 }

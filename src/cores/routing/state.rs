@@ -14,6 +14,7 @@
 //! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
 
 mod blame;
+mod deferral;
 mod moves;
 mod rejections;
 mod retry;
@@ -30,6 +31,7 @@ use super::{
 };
 use crate::base::core::Mono;
 use blame::Suspicion;
+use deferral::Turn;
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
 use retry::FailedLeg;
@@ -91,6 +93,7 @@ pub(crate) struct RequestState {
     /// The request has had its turn in the queue.
     was_admitted: bool,
     history: MoveHistory,
+    turn: Turn,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -190,6 +193,7 @@ impl RequestState {
             throttled_since: None,
             was_admitted: false,
             history: MoveHistory::default(),
+            turn: Turn::default(),
         }
     }
 
@@ -207,6 +211,7 @@ impl RequestState {
             return if is_polling { self.wait(now, fleet, None) } else { self.reject_unknown(now, fleet) };
         }
         fleet.calibrate(&mut self.demand);
+        self.turn.shared_tokens = fleet.resume_conversation(&self.demand.blocks);
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.engines.is_pool(&self.demand);
         if self.demand.unsplittable.is_none() {
@@ -333,6 +338,7 @@ impl RequestState {
         self.release_claim(fleet);
         self.release_expectation(fleet);
         self.leave_queue(fleet, false);
+        self.end_turn(fleet);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
@@ -401,7 +407,10 @@ impl RequestState {
         }
         let (choice, why) = match fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode)
         {
-            Some(pick) if !pick.is_held => (pick.choice(&self.demand), pick.explain(&self.demand)),
+            Some(pick) if !pick.is_held => match self.admit_conversation(fleet, pick) {
+                Some(pick) => (pick.choice(&self.demand), pick.explain(&self.demand)),
+                None => return self.defer(now, fleet),
+            },
             // Engines that serve only in pairs may still have capacity.
             _ if reason == NotSplit::Short && fleet.engines.has_paired_only_decode(&self.demand) => {
                 return self.split(now, fleet);
@@ -415,6 +424,7 @@ impl RequestState {
             }
         };
         fleet.reserve(&self.demand, &choice, None);
+        self.begin_turn(fleet, &choice);
         let target = choice.target;
         let not_split = match reason {
             _ if self.is_pooled => "",

@@ -134,17 +134,16 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
     (!ranks.is_empty()).then_some((ranks, max_sessions))
 }
 
-/// Adds the latency counters to the ranks. SGLang measures them in the tokenizer process, which may not label them by
-/// rank; all ranks then get an equal share.
+/// Adds HiCache's size and the latency counters to the ranks. SGLang measures latencies in the tokenizer process, which
+/// may not label them by rank; all ranks then get an equal share.
 fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     const TOKEN_SECONDS: &str = "inter_token_latency_seconds_sum";
     const TOKENS: &str = "inter_token_latency_seconds_count";
     const BUCKETS: &str = "inter_token_latency_seconds_bucket";
     const FIRST_TOKENS: &str = "time_to_first_token_seconds_count";
-    let count = ranks.len() as f64;
-    for series in
-        series::select(metrics, "sglang:", |name| [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS].contains(&name))
-    {
+    const HOST_CACHE: &str = "hicache_host_total_tokens";
+    let (count, names) = (ranks.len() as f64, [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS, HOST_CACHE]);
+    for series in series::select(metrics, "sglang:", |name| names.contains(&name)) {
         let only = series.label("dp_rank").and_then(|id| id.parse::<u32>().ok());
         let value = if only.is_some() { series.value } else { series.value / count };
         for (_, rank) in ranks.iter_mut().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
@@ -152,6 +151,8 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
                 TOKEN_SECONDS => rank.token_seconds += value,
                 TOKENS => rank.token_count += value,
                 BUCKETS => series.bound().into_iter().for_each(|bound| rank.token_buckets.add(bound, value)),
+                // Each tensor-parallel worker of a rank reports the same tokens.
+                HOST_CACHE if series.value > 0.0 => rank.offload_tokens = Some(series.value as u64),
                 _ => {}
             }
             // The progress of other ranks must not hide that one rank is stuck.
@@ -210,5 +211,13 @@ mod tests {
             Settings { facts, mode: Mode::Aggregated, priority: Some(Priority::None), ..Settings::default() };
         assert_eq!(parse_server_info(body), Some(expected));
         assert_eq!(parse_server_info(b"{}"), None);
+    }
+
+    #[test]
+    fn the_host_cache_is_not_summed_over_tensor_parallel_workers() {
+        let line = |dp, tp| format!("sglang:hicache_host_total_tokens{{dp_rank=\"{dp}\",tp_rank=\"{tp}\"}} 900.0\n");
+        let loads = format!(r#"{{"loads": [{}, {}]}}"#, load(0, 0), load(1, 0));
+        let (ranks, _) = parse_loads(loads.as_bytes(), &[line(1, 0), line(1, 1)].concat()).unwrap();
+        assert_eq!(Vec::from_iter(ranks.iter().map(|(_, rank)| rank.offload_tokens)), [None, Some(900)]);
     }
 }

@@ -142,6 +142,16 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             let from_blocks = || Some(number("num_gpu_blocks")? * number("block_size")?);
             rank.metrics.kv_tokens = number("kv_cache_size_tokens").or_else(from_blocks).unwrap_or(0.0) as u64;
         },
+        // With several tiers, a prefix is a hit while the largest has it.
+        "kv_offload_config_info" => |rank, series| {
+            let tokens = series.label("cpu_kv_cache_size_tokens").and_then(|text| text.parse().ok());
+            rank.metrics.offload_tokens = rank.metrics.offload_tokens.max(tokens.or(Some(0)));
+        },
+        "request_prefill_kv_computed_tokens_count" => {
+            |rank, series| rank.metrics.prefills.prompts = series.value as u64
+        }
+        "request_prefill_kv_computed_tokens_sum" => |rank, series| rank.metrics.prefills.tokens = series.value as u64,
+        "request_prefill_time_seconds_sum" => |rank, series| rank.metrics.prefills.ms = (series.value * 1e3) as u64,
         "engine_sleep_state" => {
             |rank, series| rank.metrics.asleep |= series.label("sleep_state") == Some("awake") && series.value == 0.0
         }
@@ -198,7 +208,9 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
         let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
         let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
         let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
-        (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, ..metrics })
+        // Without a connector for transfers, an external hit comes from a cache.
+        let offload_tokens = metrics.offload_tokens.or((keeps_kv && metrics.fetched_tokens > 0.0).then_some(0));
+        (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, offload_tokens, ..metrics })
     };
     // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);
@@ -285,5 +297,19 @@ process_start_time_seconds 1.7e9
         assert!(old.asleep && !old.keeps_kv);
         assert!(only("vllm:external_prefix_cache_queries_total 0").keeps_kv);
         assert!(!only("vllm:external_prefix_cache_queries_total 0\nvllm:nixl_num_failed_transfers_total 0").keeps_kv);
+    }
+
+    #[test]
+    fn an_offloaded_cache_is_known_by_its_size_or_by_hits_without_transfers() {
+        let offload = |lines: &str| {
+            let text = format!("vllm:num_requests_running 0\nvllm:external_prefix_cache_queries_total 9\n{lines}");
+            parse_metrics(&text).0[0].1.offload_tokens
+        };
+        let tier = |tokens| format!("vllm:kv_offload_config_info{{cpu_kv_cache_size_tokens=\"{tokens}\"}} 1.0\n");
+        let hits = "vllm:external_prefix_cache_hits_total 5\n";
+        assert_eq!(offload(""), None);
+        assert_eq!(offload(&[tier("4096"), tier("None")].concat()), Some(4_096));
+        assert_eq!([offload(&tier("None")), offload(hits)], [Some(0); 2]);
+        assert_eq!(offload(&format!("{hits}vllm:nixl_bytes_transferred_sum 1")), None);
     }
 }

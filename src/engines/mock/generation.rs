@@ -229,6 +229,7 @@ impl Generation {
         stats.counters.cached_tokens += cached as u64;
         stats.histograms.queue.observe((began - self.arrived).as_secs_f64(), 1);
         stats.histograms.prefill.observe(began.elapsed().as_secs_f64(), 1);
+        stats.histograms.computed_tokens.observe((total - cached) as f64, 1);
     }
 
     async fn prefill_for_room(&mut self, room: u64) -> Result<(), TransferError> {

@@ -7,6 +7,7 @@ const TOKEN_SECONDS: &[f64] = &[
 ];
 const FETCH_SECONDS: &[f64] = &[0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 5.0];
 const FETCH_BYTES: &[f64] = &[2_048.0, 131_072.0, 2_097_152.0, 33_554_432.0, 536_870_912.0, 8_589_934_592.0];
+const PROMPT_TOKENS: &[f64] = &[1.0, 10.0, 100.0, 1_000.0, 10_000.0, 100_000.0];
 const MAX_BUCKETS: usize = 20;
 
 #[derive(Clone, Copy)]
@@ -36,6 +37,7 @@ impl Histogram {
 pub(super) struct Histograms {
     pub(super) queue: Histogram,
     pub(super) prefill: Histogram,
+    pub(super) computed_tokens: Histogram,
     pub(super) first_token: Histogram,
     pub(super) inter_token: Histogram,
     pub(super) end_to_end: Histogram,
@@ -48,6 +50,7 @@ impl Default for Histograms {
         Self {
             queue: Histogram::new(REQUEST_SECONDS),
             prefill: Histogram::new(REQUEST_SECONDS),
+            computed_tokens: Histogram::new(PROMPT_TOKENS),
             first_token: Histogram::new(TOKEN_SECONDS),
             inter_token: Histogram::new(TOKEN_SECONDS),
             end_to_end: Histogram::new(REQUEST_SECONDS),

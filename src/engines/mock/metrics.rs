@@ -14,8 +14,7 @@ const IDLE_COUNTERS: &str = "num_preemptions corrupted_requests mm_cache_queries
     estimated_flops_per_gpu estimated_read_bytes_per_gpu estimated_write_bytes_per_gpu";
 const IDLE_HISTOGRAMS: &str = "iteration_tokens_total request_prompt_tokens request_generation_tokens \
     request_max_num_generation_tokens request_params_n request_params_max_tokens request_num_preemptions \
-    request_time_per_output_token_seconds request_inference_time_seconds request_decode_time_seconds \
-    request_prefill_kv_computed_tokens";
+    request_time_per_output_token_seconds request_inference_time_seconds request_decode_time_seconds";
 
 /// A rank's state at one moment, with the load that faults add.
 pub(super) struct Snapshot {
@@ -110,6 +109,7 @@ fn vllm(mut page: Page<'_>, options: &Options) -> String {
     page.counter("external_prefix_cache_hits", &|stats| stats.counters.fetched_tokens);
     page.histogram("request_queue_time_seconds", |all| all.queue);
     page.histogram("request_prefill_time_seconds", |all| all.prefill);
+    page.histogram("request_prefill_kv_computed_tokens", |all| all.computed_tokens);
     page.latencies();
     if options.vllm_connector() == Some(Connector::Nixl) {
         page.counter("nixl_num_failed_transfers", &|stats| stats.counters.failed_fetches);

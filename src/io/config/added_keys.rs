@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 19] = [
+pub(super) const ADDED_KEYS: [&str; 21] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -16,6 +16,8 @@ pub(super) const ADDED_KEYS: [&str; 19] = [
     "gateway.connect_timeout",
     "gateway.read_timeout",
     "gateway.idle_timeout",
+    "gateway.new_conversation_wait",
+    "gateway.cost",
     "gateway.tls",
     "gateway.discovery",
     "nics",

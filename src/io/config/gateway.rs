@@ -12,7 +12,7 @@ use super::discovery::DiscoveryConfig;
 use super::units::{Size, Span, duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
-use crate::cores::routing::{Policy, ResumeMode, Rules};
+use crate::cores::routing::{Policy, ResumeMode, Rules, Weights};
 
 /// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,6 +93,8 @@ pub(crate) struct GatewayOptions {
     pub(super) connect_timeout: Option<Span>,
     pub(super) read_timeout: Option<Span>,
     pub(super) idle_timeout: Option<Span>,
+    pub(super) new_conversation_wait: Option<Span>,
+    pub(super) cost: Option<CostConfig>,
     /// The gateway's server certificate. Without it the gateway serves plain HTTP.
     pub(crate) tls: Option<ApiTls>,
     pub(crate) discovery: Option<DiscoveryConfig>,
@@ -127,6 +129,34 @@ impl GatewayOptions {
     /// lost if the gateway closes first.
     pub(crate) fn idle_timeout(&self) -> Duration {
         seconds_or(self.idle_timeout, 620)
+    }
+}
+
+/// `[gateway.cost]`: see [`Weights`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct CostConfig {
+    pub(super) cache: Option<f64>,
+    pub(super) evict: Option<f64>,
+    pub(super) offload: Option<f64>,
+    pub(super) context: Option<f64>,
+    pub(super) batch: Option<Span>,
+    pub(super) session: Option<Span>,
+}
+
+impl CostConfig {
+    pub(super) fn weights(self) -> Weights {
+        let percent = |set: Option<f64>, default| set.map_or(default, |factor| (factor * 100.0).round() as u32);
+        let us = |set: Option<Span>, default| set.map_or(default, |Span(duration)| duration.as_micros() as u32);
+        let defaults = Weights::default();
+        Weights {
+            cache_percent: percent(self.cache, defaults.cache_percent),
+            evict_percent: percent(self.evict, defaults.evict_percent),
+            offload_percent: percent(self.offload, defaults.offload_percent),
+            context_percent: percent(self.context, defaults.context_percent),
+            batch_us: us(self.batch, defaults.batch_us),
+            session_us: us(self.session, defaults.session_us),
+        }
     }
 }
 

@@ -249,6 +249,12 @@ pub const DEFINITIONS: &[Definition] = &[
         "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach), field_rejected (the engine rejected a field that the gateway added).",
     ),
     counter(
+        "seam_gateway_deferred_total",
+        None,
+        &[],
+        "Requests that began a conversation and had to wait, because the conversations in progress filled the caches.",
+    ),
+    counter(
         "seam_gateway_moves_total",
         None,
         &["cause", "result"],

@@ -77,6 +77,11 @@ impl Metrics {
         self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
     }
 
+    /// Counts new conversations that have waited for spare cache.
+    pub(crate) fn gateway_deferred(&self, count: u64) {
+        self.registry.counter("seam_gateway_deferred_total", Vec::new()).increment(count);
+    }
+
     /// Counts the outcome of a stream's move to another endpoint.
     pub(crate) fn gateway_moved(&self, cause: &'static str, result: &'static str) {
         let labels = vec![Label::new("cause", cause), Label::new("result", result)];

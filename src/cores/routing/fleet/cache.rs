@@ -1,15 +1,23 @@
-//! Detects that an engine has evicted prefixes which the gateway's index still lists.
+//! What an endpoint has cached, in its GPU and in the memory that it offloads to, and corrections from the engine's own
+//! count of cached tokens.
 
 use serde::{Deserialize, Serialize};
 
-/// The number of misses that trigger an eviction. A single miss may be caused by the request itself, for example by
+use super::Endpoint;
+use crate::cores::routing::cost::Hits;
+use crate::cores::routing::prefix::PrefixIndex;
+use crate::cores::routing::{Blocks, Demand};
+
+/// The number of surprises that change the index. A single one may be caused by the request itself, for example by
 /// asking for prompt logprobs.
-const MIN_MISSES: u8 = 3;
+const MIN_SURPRISES: u8 = 3;
+/// An unreported cache is assumed to be at most this many times the GPU's.
+const MAX_GROWTH: u64 = 64;
 
 /// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
 /// so it has evicted all older prefixes too.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Misses {
+struct Misses {
     count: u8,
     /// The sequence number of the oldest missed prefix's last use in the index.
     oldest: u64,
@@ -18,7 +26,7 @@ pub(super) struct Misses {
 impl Misses {
     /// Records a cache hit or miss. After enough misses, returns the sequence number up to which the index must be
     /// evicted.
-    pub(super) fn record(&mut self, last_use: u64, is_hit: bool) -> Option<u64> {
+    fn record(&mut self, last_use: u64, is_hit: bool) -> Option<u64> {
         if !is_hit {
             *self = Self {
                 count: self.count + 1,
@@ -27,6 +35,92 @@ impl Misses {
         } else if last_use <= self.oldest {
             *self = Self::default();
         }
-        (self.count >= MIN_MISSES).then(|| std::mem::take(self).oldest)
+        (self.count >= MIN_SURPRISES).then(|| std::mem::take(self).oldest)
+    }
+}
+
+/// The cache beyond an endpoint's GPU: CPU offloading, LMCache or HiCache. It also holds what the GPU holds.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Offload {
+    /// See [`RankStatus::offload_tokens`](crate::engines::RankStatus::offload_tokens).
+    reported_tokens: Option<u64>,
+    /// Its size as far as hits have shown it, if the engine reports none.
+    learned_tokens: u64,
+    /// The prefixes in the GPU, while the endpoint's index is larger than that.
+    in_gpu: Option<PrefixIndex>,
+    unexpected_hits: u8,
+    misses: Misses,
+}
+
+impl Offload {
+    pub(super) fn report(&mut self, tokens: Option<u64>) {
+        self.reported_tokens = tokens;
+        if tokens != Some(0) {
+            self.learned_tokens = 0;
+        }
+    }
+}
+
+impl Endpoint {
+    /// The tokens that the endpoint can keep cached; 0 if unknown.
+    #[inline]
+    pub(super) fn cache_tokens(&self) -> u64 {
+        self.load.kv_tokens.max(self.offload.reported_tokens.unwrap_or(0)).max(self.offload.learned_tokens)
+    }
+
+    /// Converts a size in the engine's tokens to that of a prefix index.
+    fn index_capacity(&self, tokens: u64) -> u64 {
+        if self.load.kv_tokens == 0 { u64::MAX } else { (tokens as f64 / self.token_ratio.unwrap_or(1.0)) as u64 }
+    }
+
+    pub(super) fn remember_prompt(&mut self, blocks: &Blocks) {
+        let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));
+        if all > gpu {
+            self.offload.in_gpu.get_or_insert_with(|| self.prefixes.clone()).insert(blocks, gpu);
+        } else {
+            self.offload.in_gpu = None;
+        }
+        self.prefixes.insert(blocks, all);
+    }
+
+    /// Adds the entries of another gateway's index.
+    pub(super) fn inherit_prefixes(&mut self, blocks: &[(u64, u64)]) {
+        let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));
+        self.prefixes.merge_older(blocks, all);
+        self.offload.in_gpu.iter_mut().for_each(|in_gpu| in_gpu.merge_older(blocks, gpu));
+    }
+
+    /// The part of a prompt that is cached here.
+    #[inline]
+    pub(super) fn hits(&self, demand: &Demand) -> Hits {
+        self.hits_of_blocks(demand, self.prefixes.matching(&demand.blocks))
+    }
+
+    /// Like [`hits`](Self::hits), given the number of blocks that match the index.
+    #[inline]
+    pub(super) fn hits_of_blocks(&self, demand: &Demand, blocks: usize) -> Hits {
+        let tokens = demand.tokens_of_blocks(blocks);
+        let in_gpu = |index: &PrefixIndex| demand.tokens_of_blocks(index.matching(&demand.blocks));
+        Hits { tokens, offloaded: self.offload.in_gpu.as_ref().map_or(0, |it| tokens.saturating_sub(in_gpu(it))) }
+    }
+
+    /// Records whether the engine had a prefix that the index last used with this sequence number.
+    pub(super) fn record_expected_hit(&mut self, last_use: u64, is_hit: bool) {
+        if let Some(evicted) = self.offload.misses.record(last_use, is_hit) {
+            self.prefixes.evict_through(evicted);
+            let kept = (self.prefixes.tokens() as f64 * self.token_ratio.unwrap_or(1.0)) as u64;
+            self.offload.learned_tokens = self.offload.learned_tokens.min(kept);
+        }
+    }
+
+    /// Records that the engine had a prefix that the index does not list. If the index had to evict for lack of space,
+    /// a cache of unknown size is larger than assumed.
+    pub(super) fn record_unexpected_hit(&mut self) {
+        let is_full = self.prefixes.tokens() >= self.index_capacity(self.cache_tokens()) / 10 * 9;
+        self.offload.unexpected_hits += u8::from(is_full && self.offload.reported_tokens == Some(0));
+        if self.offload.unexpected_hits >= MIN_SURPRISES {
+            let doubled = self.cache_tokens().saturating_mul(2).min(self.load.kv_tokens.saturating_mul(MAX_GROWTH));
+            (self.offload.learned_tokens, self.offload.unexpected_hits) = (doubled, 0);
+        }
     }
 }

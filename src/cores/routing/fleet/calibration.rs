@@ -43,12 +43,12 @@ impl Fleet {
         // Scale to the engine's count, so that an error in the size estimate does not count as a miss.
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
-        if expected >= MIN_MISS_TOKENS
-            && let Some(last_use) = target.prefix_use
-            && let Some(endpoint) = self.engines.endpoint_mut(target.endpoint)
-            && let Some(evicted) = endpoint.misses.record(last_use, cached >= expected / 2)
-        {
-            endpoint.prefixes.evict_through(evicted);
+        let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) else { return };
+        if let Some(last_use) = target.prefix_use.filter(|_| expected >= MIN_MISS_TOKENS) {
+            endpoint.record_expected_hit(last_use, cached >= expected / 2);
+        }
+        if cached >= expected + MIN_MISS_TOKENS.max(usage.prompt_tokens / 4) {
+            endpoint.record_unexpected_hit();
         }
     }
 

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::cache_misses::Misses;
+use super::cache::Offload;
+use super::conversations::WorkingSet;
 use super::engine_queue::EngineQueue;
 use super::health::{Silence, Speed};
 use super::pace::Pace;
@@ -14,7 +15,7 @@ use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::cost::{self, Quote};
 use crate::cores::routing::prefix::PrefixIndex;
-use crate::cores::routing::{Blocks, Demand};
+use crate::cores::routing::{Demand, Weights};
 use crate::engines::{Load, RankStatus, State};
 
 /// The cap on an endpoint's queue time, which keeps sums of costs far from overflowing.
@@ -35,6 +36,8 @@ pub(super) struct Work {
     pub(super) responses: u32,
     /// Slots that cancelled requests still hold.
     pub(super) cancelled: u32,
+    /// The tokens of the conversations in progress.
+    pub(super) working_set_tokens: u32,
 }
 
 impl Work {
@@ -44,6 +47,7 @@ impl Work {
             prefills: self.prefills.saturating_add(other.prefills),
             responses: self.responses.saturating_add(other.responses),
             cancelled: self.cancelled.saturating_add(other.cancelled),
+            working_set_tokens: self.working_set_tokens.saturating_add(other.working_set_tokens),
         }
     }
 }
@@ -83,13 +87,16 @@ pub(crate) struct Endpoint {
     pub(super) reported_responses: u32,
     /// Responses that have ended since the last load report.
     pub(super) ended_responses: u32,
+    /// The tokens that decode legs have brought since the last load report.
+    pub(super) unreported_tokens: u64,
     /// For each cancelled request: the time of cancellation, and the prefill engine that may still write to its slot.
     pub(super) cancelled: Vec<(Mono, EngineId)>,
     peers: BTreeMap<NodeName, Work>,
     /// The sum of `peers`.
     peer_work: Work,
     pub(super) prefixes: PrefixIndex,
-    pub(super) misses: Misses,
+    pub(super) offload: Offload,
+    pub(super) working_set: WorkingSet,
     /// Model tokens per token of the prefix index; `None` until measured.
     pub(super) token_ratio: Option<f64>,
     pub(super) pace: Pace,
@@ -100,7 +107,9 @@ pub(crate) struct Endpoint {
 impl Endpoint {
     /// Takes the watcher's report. `waits_for_kv` says whether the engine's waiting requests may only lack remote KV.
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
-        let RankStatus { state, mut load, queued, is_generating, .. } = rank;
+        let RankStatus { state, mut load, queued, is_generating, offload_tokens, prefills, .. } = rank;
+        self.offload.report(offload_tokens);
+        self.pace.report(now, prefills);
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
         // Engines write their gauges after each step, so an unchanged report is an old one.
         if is_generating || load != self.load {
@@ -112,7 +121,7 @@ impl Endpoint {
         }
         self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
-        (self.reported_responses, self.ended_responses) = (self.responses, 0);
+        (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
         (self.state, self.load) = (state, load);
     }
 
@@ -145,6 +154,7 @@ impl Endpoint {
             prefills: self.prefills,
             responses: self.responses,
             cancelled: self.cancelled.len() as u32,
+            working_set_tokens: u32::try_from(self.working_set.tokens).unwrap_or(u32::MAX),
         }
     }
 
@@ -171,21 +181,18 @@ impl Endpoint {
         self.peer_work.prefill_tokens.into()
     }
 
-    pub(super) fn cached_tokens(&self, demand: &Demand) -> u64 {
-        demand.tokens_of_blocks(self.prefixes.matching(&demand.blocks))
-    }
-
     #[inline]
-    pub(super) fn quote(
+    pub(super) fn quote<'a>(
         &self,
-        now: Mono,
+        (now, weights): (Mono, &'a Weights),
         (work, doubts): (cost::Work, u64),
         demand: &Demand,
         leaves_session: bool,
-    ) -> Quote {
+    ) -> Quote<'a> {
         let (pace_us, waiting) = (self.pace.own_us, self.queue.waiting(self.silence.unanswered()));
-        let queue_us = self.prompts.remaining_us(now, pace_us).saturating_add(self.peer_tokens() * pace_us);
+        let queue_us = self.prompts.remaining_us(now, &self.pace).saturating_add(self.peer_tokens() * pace_us);
         Quote {
+            weights,
             work,
             // Slow start: double the queue time of a new endpoint. It has no load, and would otherwise get every
             // request of a burst.
@@ -194,12 +201,22 @@ impl Endpoint {
             usual_pace_us: self.pace.usual_us,
             backlog_us: self.queue.delay_us.saturating_mul(waiting.into()).min(MAX_QUEUE_US),
             responses: u64::from(self.batch_size()) + u64::from(self.expected) + 1,
+            context_tokens: self.context_tokens(),
+            spare_tokens: self.spare_tokens(),
             slowdown: self.speed.slowdown(),
             slow_us: self.speed.if_slow().map_or(0, |times| cost::slow_us(times, demand.max_output_tokens)),
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
         }
+    }
+
+    /// The KV memory in use, in tokens. The last report may count responses that have ended since.
+    #[inline]
+    fn context_tokens(&self) -> u64 {
+        let Load { kv_tokens, kv_tokens_free, .. } = self.load;
+        let used = kv_tokens.saturating_sub(kv_tokens_free).saturating_add(self.unreported_tokens).min(kv_tokens);
+        if self.batch_size() == 0 { 0 } else { used }
     }
 
     /// The sessions in use. The engine's count may be half a second old, so the gateways' count applies if it is
@@ -236,23 +253,10 @@ impl Endpoint {
         self.backoff_until > now || self.work().cancelled > 0 && self.free_sessions() == 0
     }
 
-    /// The size of the KV cache, in tokens of the prefix index.
-    pub(super) fn kv_capacity(&self) -> u64 {
-        if self.load.kv_tokens == 0 {
-            u64::MAX
-        } else {
-            (self.load.kv_tokens as f64 / self.token_ratio.unwrap_or(1.0)) as u64
-        }
-    }
-
-    pub(super) fn remember_prompt(&mut self, blocks: &Blocks) {
-        self.prefixes.insert(blocks, self.kv_capacity());
-    }
-
     /// Clears what was learned about the endpoint, after its engine has restarted or lost its state.
     pub(super) fn reset(&mut self) {
         self.prefixes.clear();
-        self.pace = Pace::default();
+        (self.pace, self.offload) = Default::default();
         self.silence.clear();
     }
 

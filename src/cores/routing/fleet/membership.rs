@@ -242,6 +242,7 @@ impl Fleet {
         self.health.refresh(now, &mut self.engines);
         self.refresh_paces(now);
         self.expire_token_ratios();
+        self.expire_conversations(now);
         self.engines.endpoints_mut().for_each(|endpoint| endpoint.queue.expire(now));
         self.catalog.expire(now);
         self.expire_moves(now);

@@ -84,6 +84,7 @@ impl Fleet {
             self.record_transfer((prefill, decode), sample, Some(gateway));
         }
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
+            self.resume_conversation(blocks);
             let Some(engine) = self.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.
             let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
@@ -104,6 +105,7 @@ impl Fleet {
                     prefills: share(total.prefills),
                     responses: share(total.responses),
                     cancelled: share(total.cancelled),
+                    working_set_tokens: share(total.working_set_tokens),
                 });
                 endpoint.set_peer_work(gateway, work);
             }
@@ -121,7 +123,7 @@ impl Fleet {
         if let Some(endpoint) =
             self.id_of(engine).and_then(|engine| self.engines.endpoint_mut(EndpointId { engine, rank }))
         {
-            endpoint.prefixes.merge_older(blocks, endpoint.kv_capacity());
+            endpoint.inherit_prefixes(blocks);
         }
     }
 

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Engines, Health, Target};
 use crate::base::core::Mono;
-use crate::cores::routing::Demand;
+use crate::cores::routing::{Demand, Weights};
 use affinity::{Affinity, PrefixUse};
 pub(crate) use choice::{DecodeSearch, Scope};
 pub(crate) use pick::{Choice, Pick};
@@ -55,4 +55,5 @@ pub(crate) struct Placer<'a> {
     pub(super) engines: &'a Engines,
     pub(super) health: &'a Health,
     pub(super) history: &'a History,
+    pub(super) weights: &'a Weights,
 }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use super::pace::Pace;
 use crate::base::core::Mono;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -102,10 +103,11 @@ impl Prompts {
     /// The expected time until all prompts are computed, in microseconds. The estimate grows while they are overdue,
     /// which reveals a slow endpoint before it has finished anything.
     #[inline]
-    pub(super) fn remaining_us(&self, now: Mono, pace_us: u64) -> u64 {
+    pub(super) fn remaining_us(&self, now: Mono, pace: &Pace) -> u64 {
         let Some((first, _)) = self.queue.front() else { return 0 };
-        let (all, elapsed) = (self.tokens.saturating_mul(pace_us), now.ms_since(self.since) * 1_000);
-        if first.is_observed { all.abs_diff(elapsed) } else { all.saturating_sub(elapsed) }
+        let (all, elapsed) = (self.tokens.saturating_mul(pace.own_us), now.ms_since(self.since) * 1_000);
+        let overdue = if first.is_observed { elapsed.saturating_sub(all).saturating_sub(pace.fixed_us) } else { 0 };
+        all.saturating_sub(elapsed) + overdue
     }
 
     pub(super) fn tokens(&self) -> u64 {

@@ -31,7 +31,9 @@ impl Fleet {
         }
         let tokens_ahead = endpoint.queued_tokens() + demand.tokens;
         endpoint.silence.expect(now, target.choice, PROMPT_FACTOR * tokens_ahead * endpoint.pace.usual_us / 1_000);
-        if !matches!(purpose, Purpose::Decode { .. }) {
+        if matches!(purpose, Purpose::Decode { .. }) {
+            endpoint.unreported_tokens += target.uncached_tokens;
+        } else {
             let (id, tokens) = (target.choice, target.uncached_tokens);
             let is_observed = *purpose == Purpose::Prefill || demand.is_streamed;
             let prompt = Prompt { id, tokens, is_observed, index_uses, new_blocks };

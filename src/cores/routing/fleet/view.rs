@@ -145,6 +145,16 @@ impl Fleet {
         self.placement.affinity.dropped()
     }
 
+    /// The number of conversations that were not remembered for lack of space since startup.
+    pub(crate) fn forgotten_conversations(&self) -> u64 {
+        self.conversations.dropped
+    }
+
+    /// The number of requests that have waited since startup so that the conversations in progress stay cached.
+    pub(crate) fn deferred_requests(&self) -> u64 {
+        self.conversations.deferred
+    }
+
     /// The number of models evicted for lack of space since startup.
     pub(crate) fn forgotten_models(&self) -> u64 {
         self.catalog.dropped()

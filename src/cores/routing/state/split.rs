@@ -51,6 +51,7 @@ impl RequestState {
             None => return self.aggregate(now, fleet, NotSplit::NoPrefill),
         };
         fleet.reserve(&self.demand, &choice, None);
+        self.begin_turn(fleet, &choice);
         let prefill = choice.target;
         self.not_split = None;
         self.start_attempt();

@@ -31,6 +31,7 @@ impl RequestState {
         if now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now) {
             return self.pause(now, fleet, next, self.not_before);
         }
+        self.turn.is_deferred &= now < self.deferral_limit();
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, Some(next)));
         if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket)) {
             return self.enqueue(now, fleet, Some(next));
@@ -84,6 +85,9 @@ impl RequestState {
                     let why =
                         if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
                     why.push_str(&format!("; after {waited_ms} ms in the gateway's queue"));
+                    if self.turn.was_deferred {
+                        why.push_str(", so that the conversations in progress stay cached");
+                    }
                 }
             }
         }
@@ -111,9 +115,13 @@ impl RequestState {
     }
 
     fn lane(&self, fleet: &Fleet, next: Option<NextAttempt>) -> LaneId {
+        self.lane_of(fleet, next, self.turn.is_deferred)
+    }
+
+    pub(super) fn lane_of(&self, fleet: &Fleet, next: Option<NextAttempt>, is_deferred: bool) -> LaneId {
         let failed = (self.failed_prefill.endpoints(), self.failed_decode.endpoints(), &self.failed_pairs);
-        let needs =
-            (next.map(|next| next.split), self.history.is_continuation(), fleet.storing_engine(&self.demand), failed);
+        let mode = (next.map(|next| next.split), self.history.is_continuation(), is_deferred);
+        let needs = (mode, fleet.storing_engine(&self.demand), failed);
         LaneId { urgency: Reverse(self.class.urgency), needs: fleet.engines.fingerprint(&self.demand, needs) }
     }
 
@@ -125,7 +133,8 @@ impl RequestState {
     }
 
     fn enqueue(&mut self, now: Mono, fleet: &mut Fleet, next: Option<NextAttempt>) -> Step {
-        let (step, lane) = (self.wait_within_limits(now, next, Mono(u64::MAX)), self.lane(fleet, next));
+        let wake_at = if self.turn.is_deferred { self.deferral_limit() } else { Mono(u64::MAX) };
+        let (step, lane) = (self.wait_within_limits(now, next, wake_at), self.lane(fleet, next));
         if matches!(step, Step::Wait(_)) && self.ticket.is_none_or(|ticket| ticket.lane != lane) {
             self.leave_queue(fleet, false);
             self.ticket = Some(fleet.queue.enter(lane, self.number, &self.demand, self.was_admitted));

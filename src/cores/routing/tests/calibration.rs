@@ -117,3 +117,35 @@ fn a_prefix_that_is_still_being_computed_is_no_miss() {
     (0..3).for_each(|_| _ = report_usage(&mut gateway, &long('b'), 1_000, Some(0)));
     assert_eq!(expected_cached(&gateway, ['a', 'b', 'c']), [960, 960, 0]);
 }
+
+/// The prefill rate in the explanation of a new request.
+fn rate(gateway: &mut Gateway) -> String {
+    let (request, _) = gateway.after(250).begin_as(&short(), Class::FIRST, None);
+    let why = gateway.end(request).attempts.remove(0).decode_why;
+    why.split(" queued at ").nth(1).unwrap().split(' ').next().unwrap().to_owned()
+}
+
+#[test]
+fn the_fixed_time_of_a_request_is_no_part_of_the_prefill_rate() {
+    let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
+    gateway.serve(&long('a'), 80);
+    assert_eq!(rate(&mut gateway), "12500");
+    gateway.serve(&short(), 30);
+    assert_eq!(rate(&mut gateway), "20000");
+    gateway.serve(&short(), 5_000);
+    assert_eq!(rate(&mut gateway), "20000", "one late response does not count");
+}
+
+#[test]
+fn the_engines_totals_give_the_prefill_rate_until_the_gateway_times_prompts_itself() {
+    let mut gateway = Gateway::direct([("w0", ranked(unlimited(worker()), 0..1))]);
+    let report = |gateway: &mut Gateway, prompts, tokens, ms| {
+        gateway.change("w0", |it| it.ranks[0].prefills = Some(crate::engines::Prefills { prompts, tokens, ms }));
+        rate(gateway)
+    };
+    assert_eq!(report(&mut gateway, 100, 1_000, 900_000), "10000", "earlier requests do not count");
+    assert_eq!(report(&mut gateway, 102, 5_000, 900_100), "40000");
+    assert_eq!(report(&mut gateway, 1, 1_000, 1_000), "40000", "the counters were reset");
+    gateway.serve(&long('a'), 25);
+    assert_eq!(report(&mut gateway, 2, 2_000, 9_000), "40000");
+}

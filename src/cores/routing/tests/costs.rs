@@ -172,7 +172,7 @@ fn a_placement_query_has_the_cost_of_each_decode_host() {
     assert_eq!(gateway.query(first).unwrap().costs, [(name("d0"), 60), (name("d1"), 60)]);
     gateway.next(first, prefilled_for("d1"));
     let second = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
-    assert_eq!(gateway.query(second).unwrap().costs, [(name("d0"), 60), (name("d1"), 40)]);
+    assert_eq!(gateway.query(second).unwrap().costs, [(name("d0"), 60), (name("d1"), 90)], "its context counts");
 }
 
 #[test]

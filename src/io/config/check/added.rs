@@ -55,7 +55,19 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     if let Some(Size(bytes)) = options.max_body {
         checks.size_between("gateway.max_body", bytes, 1 << 10, 1 << 30);
     }
+    let cost = options.cost.unwrap_or_default();
+    for (key, set, max) in [
+        ("gateway.cost.cache", cost.cache, 100.0),
+        ("gateway.cost.evict", cost.evict, 100.0),
+        ("gateway.cost.offload", cost.offload, 1.0),
+        ("gateway.cost.context", cost.context, 100.0),
+    ] {
+        set.into_iter().for_each(|factor| checks.between(key, factor, 0.0, max));
+    }
     for (key, set, min, max) in [
+        ("gateway.cost.batch", cost.batch, Duration::ZERO, HOUR),
+        ("gateway.cost.session", cost.session, Duration::ZERO, HOUR),
+        ("gateway.new_conversation_wait", options.new_conversation_wait, Duration::ZERO, HOUR),
         ("gateway.keep_alive", options.keep_alive, Duration::ZERO, HOUR),
         ("gateway.poison_ttl", options.poison_ttl, Duration::ZERO, 24 * HOUR),
         ("gateway.connect_timeout", options.connect_timeout, SECOND / 10, HOUR),

@@ -10,7 +10,7 @@ use crate::io::config::{AgentConfig, ConfigSource};
 type CopyKey = fn(&mut Rules, &Rules);
 
 /// The keys that a router reads.
-const KEYS: [(&str, CopyKey); 8] = [
+const KEYS: [(&str, CopyKey); 15] = [
     ("gateway.policy", |to, from| {
         (to.policy, to.prefill_policy, to.decode_policy) = (from.policy, from.prefill_policy, from.decode_policy);
     }),
@@ -23,6 +23,13 @@ const KEYS: [(&str, CopyKey); 8] = [
     ("gateway.wait", |to, from| to.wait_ms = from.wait_ms),
     ("gateway.retries", |to, from| to.retries = from.retries),
     ("gateway.poison_ttl", |to, from| to.poison_ttl_ms = from.poison_ttl_ms),
+    ("gateway.new_conversation_wait", |to, from| to.new_conversation_wait_ms = from.new_conversation_wait_ms),
+    ("gateway.cost.cache", |to, from| to.weights.cache_percent = from.weights.cache_percent),
+    ("gateway.cost.evict", |to, from| to.weights.evict_percent = from.weights.evict_percent),
+    ("gateway.cost.offload", |to, from| to.weights.offload_percent = from.weights.offload_percent),
+    ("gateway.cost.context", |to, from| to.weights.context_percent = from.weights.context_percent),
+    ("gateway.cost.batch", |to, from| to.weights.batch_us = from.weights.batch_us),
+    ("gateway.cost.session", |to, from| to.weights.session_us = from.weights.session_us),
 ];
 
 /// Other settings for a router.

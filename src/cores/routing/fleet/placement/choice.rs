@@ -55,7 +55,7 @@ impl<'a> Placer<'a> {
             let verdict = verdict.max(Problem::Ejected.last_resort_if(all_partners(&is_ejected)));
             Some(Candidate { engine, verdict, has_slow_path, is_stranded, is_leased: false })
         });
-        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
+        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded, conversation_tokens: 0 }, candidates)
     }
 
     /// The best verdict among these decode engines, and whether the running prefills will fill all with that verdict.
@@ -150,8 +150,9 @@ impl<'a> Placer<'a> {
             });
             let costs = ranks.map(|(id, rank)| {
                 let terms = self.terms(search.into(), candidate);
-                let quote = rank.quote(self.now, terms, demand, session.is_some_and(|session| session != id));
-                quote.cost(demand.tokens - rank.cached_tokens(demand)).total_us()
+                let quote =
+                    rank.quote((self.now, self.weights), terms, demand, session.is_some_and(|session| session != id));
+                quote.cost(demand.tokens, rank.hits(demand)).total_us()
             });
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
         };
@@ -164,9 +165,30 @@ impl<'a> Placer<'a> {
     /// Chooses an endpoint for an aggregated request. The engine with the request's previous response, unless it is out,
     /// is the only candidate.
     pub(crate) fn choose_aggregated(self, demand: &Demand, policy: Policy, excluded: &Exclusions) -> Option<Pick<'a>> {
+        self.search_aggregated(Search {
+            purpose: Purpose::Aggregated,
+            policy,
+            demand,
+            excluded,
+            conversation_tokens: 0,
+        })
+    }
+
+    /// Like [`choose_aggregated`](Self::choose_aggregated), but the pick is held unless an endpoint admits a new
+    /// conversation of this many tokens.
+    pub(crate) fn choose_with_spare_cache(
+        self,
+        demand: &Demand,
+        excluded: &Exclusions,
+        tokens: u64,
+    ) -> Option<Pick<'a>> {
+        let (purpose, policy) = (Purpose::Aggregated, Policy::Seam);
+        self.search_aggregated(Search { purpose, policy, demand, excluded, conversation_tokens: tokens })
+    }
+
+    fn search_aggregated(self, search @ Search { demand, .. }: Search<'_>) -> Option<Pick<'a>> {
         let context = self.engines.needed_context(demand);
         let fits = move |engine: &&Engine| engine.serves(demand) && engine.can_aggregate(demand, context);
-        let search = Search { purpose: Purpose::Aggregated, policy, demand, excluded };
         let storing = self.history.affinity.storing_engine(demand).and_then(|id| self.engines.by_id(id)).filter(fits);
         let stored = storing.and_then(|engine| self.best(search, [engine.into()].into_iter()));
         stored.or_else(|| self.best(search, self.engines.iter().filter(fits).map(Candidate::from)))
@@ -204,6 +226,6 @@ impl<'a> Placer<'a> {
 
 impl<'a> From<DecodeSearch<'a>> for Search<'a> {
     fn from(DecodeSearch { demand, prefill, policy, excluded, .. }: DecodeSearch<'a>) -> Self {
-        Self { purpose: Purpose::Decode { prefill }, policy, demand, excluded }
+        Self { purpose: Purpose::Decode { prefill }, policy, demand, excluded, conversation_tokens: 0 }
     }
 }

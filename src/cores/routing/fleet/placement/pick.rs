@@ -50,7 +50,7 @@ impl Pick<'_> {
             rank: rank.map(|id| Rank { index, id, count }),
             engine: self.engine.contact.clone(),
             is_failing: self.verdict.is_failing(),
-            uncached_tokens: demand.tokens - self.cached_tokens,
+            uncached_tokens: self.uncached_tokens(demand),
             choice: self.placer.history.choices + 1,
             prefix_use: prefix_use.filter(|number| !self.endpoint.prompts.is_pending(*number)),
         };
@@ -58,6 +58,15 @@ impl Pick<'_> {
             self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && demand.tokens <= self.engine.max_model_len;
         let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
         Choice { target, purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
+    }
+
+    pub(crate) fn uncached_tokens(&self, demand: &Demand) -> u64 {
+        demand.tokens - self.cached_tokens
+    }
+
+    /// Whether a new conversation with this many uncached tokens may start on the endpoint.
+    pub(crate) fn admits_conversation(&self, tokens: u64) -> bool {
+        self.endpoint.admits_conversation(tokens)
     }
 
     /// Whether the endpoint itself is failing, as opposed to its partners.

@@ -6,7 +6,7 @@ use foldhash::quality::FixedState;
 
 use super::{History, Pick, Placer, PrefixUse};
 use crate::base::model::Role;
-use crate::cores::routing::cost::{Cost, Quote, Work};
+use crate::cores::routing::cost::{Cost, Hits, Quote, Work};
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 use crate::cores::routing::{Demand, Policy};
@@ -18,6 +18,8 @@ pub(super) struct Search<'a> {
     pub(super) policy: Policy,
     pub(super) demand: &'a Demand,
     pub(super) excluded: &'a Exclusions,
+    /// An endpoint counts as full unless it admits a new conversation of this many tokens.
+    pub(super) conversation_tokens: u64,
 }
 
 /// An engine that could serve a leg, with what is known about the engines that it would be paired with.
@@ -119,7 +121,7 @@ impl<'a> Placer<'a> {
         free_tokens: u64,
         engines: impl Iterator<Item = Candidate<'a>>,
     ) -> Option<(Pick<'a>, u64)> {
-        let Search { purpose, policy, demand, excluded } = search;
+        let Search { purpose, policy, demand, excluded, conversation_tokens } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
         // A full endpoint stays a candidate while another is open, because its cache may be worth the wait.
         let may_join_queue = is_adaptive && matches!(excluded.admission, Admission::Normal | Admission::Backlog);
@@ -134,7 +136,9 @@ impl<'a> Placer<'a> {
                     Verdict::Out(_) => continue,
                     verdict => verdict,
                 };
-                let has_slot = !candidate.is_stranded && endpoint.has_slot(self.now);
+                let has_slot = !candidate.is_stranded
+                    && endpoint.has_slot(self.now)
+                    && (conversation_tokens == 0 || endpoint.admits_conversation(conversation_tokens));
                 let is_open = has_slot && endpoint.openings(excluded.admission) > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
                 let grade = (verdict, !(is_open || has_slot && may_join_queue));
@@ -150,8 +154,9 @@ impl<'a> Placer<'a> {
                 }
                 let score = match policy {
                     Policy::Seam => {
-                        let quote = endpoint.quote(self.now, terms, demand, session.is_some_and(|it| it != id));
-                        let cold = quote.cost(demand.tokens - free_tokens);
+                        let quote =
+                            endpoint.quote((self.now, self.weights), terms, demand, session.is_some_and(|it| it != id));
+                        let cold = quote.cost(demand.tokens, Hits { tokens: free_tokens, offloaded: 0 });
                         least_load_us = least_load_us.min(cold.handicap_us());
                         match obeys_rank {
                             true => cost_if_below(to_beat, demand, endpoint, &quote, (&cold, free_tokens)),
@@ -174,8 +179,13 @@ impl<'a> Placer<'a> {
         let Leader { candidate, rank: (id, endpoint), grade: (verdict, _), least_load_us, .. } = leader?;
         let uses_cache = is_adaptive && candidate.engine.obeys_rank(demand);
         let blocks = if uses_cache { endpoint.prefixes.matching(&demand.blocks) } else { 0 };
-        let cached_tokens = demand.tokens_of_blocks(blocks);
-        let quote = endpoint.quote(self.now, self.terms(search, candidate), demand, session.is_some_and(|it| it != id));
+        let hits = endpoint.hits_of_blocks(demand, blocks);
+        let quote = endpoint.quote(
+            (self.now, self.weights),
+            self.terms(search, candidate),
+            demand,
+            session.is_some_and(|it| it != id),
+        );
         let pick = Pick {
             placer: self,
             engine: candidate.engine,
@@ -185,8 +195,8 @@ impl<'a> Placer<'a> {
             policy,
             verdict,
             is_held: best_open != verdict,
-            cost: quote.cost(demand.tokens - cached_tokens),
-            cached_tokens,
+            cost: quote.cost(demand.tokens, hits),
+            cached_tokens: hits.tokens,
             last_cached_block: blocks.checked_sub(1).and_then(|last| demand.blocks.get(last)).copied(),
             prefix_use: None,
             is_in_session: is_adaptive && session == Some(id),
@@ -229,7 +239,7 @@ fn cost_if_below(
     to_beat: u64,
     demand: &Demand,
     endpoint: &Endpoint,
-    quote: &Quote,
+    quote: &Quote<'_>,
     (cold, free_tokens): (&Cost, u64),
 ) -> u64 {
     let cold_us = cold.total_us();
@@ -239,5 +249,6 @@ fn cost_if_below(
             return cold_us;
         }
     }
-    quote.cost(demand.tokens - endpoint.cached_tokens(demand).max(free_tokens)).total_us()
+    let hits = endpoint.hits(demand);
+    quote.cost(demand.tokens, Hits { tokens: hits.tokens.max(free_tokens), ..hits }).total_us()
 }
