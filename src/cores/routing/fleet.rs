@@ -51,7 +51,7 @@ use crate::base::model::NodeName;
 use crate::engines::{Load, State};
 use catalog::Catalog;
 use conversations::Conversations;
-pub(super) use conversations::Residence;
+pub(super) use conversations::Turn;
 use demand_meter::DemandMeter;
 use endpoint::Endpoint;
 use engine::Engine;

@@ -24,14 +24,14 @@ mod waiting;
 
 use serde::{Deserialize, Serialize};
 
-use super::fleet::{Admission, EndpointId, EngineId, Ticket};
+use super::fleet::{Admission, EndpointId, EngineId, Ticket, Turn};
 use super::{
     Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, RejectReason, Rejection, Rules,
     ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
 };
 use crate::base::core::Mono;
 use blame::Suspicion;
-use deferral::Turn;
+use deferral::Deferral;
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
 use retry::FailedLeg;
@@ -94,6 +94,7 @@ pub(crate) struct RequestState {
     was_admitted: bool,
     history: MoveHistory,
     turn: Turn,
+    deferral: Deferral,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -194,6 +195,7 @@ impl RequestState {
             was_admitted: false,
             history: MoveHistory::default(),
             turn: Turn::default(),
+            deferral: Deferral::None,
         }
     }
 
@@ -211,7 +213,7 @@ impl RequestState {
             return if is_polling { self.wait(now, fleet, None) } else { self.reject_unknown(now, fleet) };
         }
         fleet.calibrate(&mut self.demand);
-        self.turn.shared_tokens = fleet.resume_conversation(&self.demand.blocks);
+        self.turn = fleet.arrive(&self.demand.blocks);
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.engines.is_pool(&self.demand);
         if self.demand.unsplittable.is_none() {
@@ -338,7 +340,7 @@ impl RequestState {
         self.release_claim(fleet);
         self.release_expectation(fleet);
         self.leave_queue(fleet, false);
-        self.end_turn(fleet);
+        fleet.end_turn(&mut self.turn, self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
@@ -424,7 +426,7 @@ impl RequestState {
             }
         };
         fleet.reserve(&self.demand, &choice, None);
-        self.begin_turn(fleet, &choice);
+        fleet.begin_turn(&mut self.turn, (&self.demand, self.class), &choice);
         let target = choice.target;
         let not_split = match reason {
             _ if self.is_pooled => "",

@@ -1,6 +1,7 @@
 //! The weights of the cost function that an operator may set, as `[gateway.cost]`.
 //!
-//! `testbed/bench/tune` chooses the defaults, and shows how little they matter.
+//! `testbed/bench/tune` varies the defaults on modelled engines. That of `offload` is a ratio of times instead: PCIe
+//! loads a token of Llama 3.1 8B in about a seventh of the time in which an H100 computes it, and a load waits a step.
 
 use serde::{Deserialize, Serialize};
 

@@ -108,6 +108,8 @@ struct Rank {
     /// This vLLM version exports the external prefix cache metrics, so it would also export a connector's metrics if it
     /// had one.
     would_show_connector: bool,
+    /// Prompts have been looked up in a connector.
+    asks_connector: bool,
     has_nixl: bool,
     /// The prompt tokens that were looked up in the prefix cache, which happens as a request starts to run.
     queried_tokens: Option<f64>,
@@ -170,7 +172,9 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "inter_token_latency_seconds_count" | "spec_decode_num_accepted_tokens_total" => {
             |rank, series| rank.metrics.token_count += series.value
         }
-        "external_prefix_cache_queries_total" => |rank, _| rank.would_show_connector = true,
+        "external_prefix_cache_queries_total" => |rank, series| {
+            (rank.would_show_connector, rank.asks_connector) = (true, series.value > 0.0);
+        },
         "external_prefix_cache_hits_total" => |rank, series| rank.metrics.fetched_tokens += series.value,
         "nixl_bytes_transferred_sum" => |rank, series| rank.metrics.fetched_bytes += series.value,
         "nixl_xfer_time_seconds_sum" => |rank, series| rank.metrics.fetch_seconds.sum += series.value,
@@ -203,15 +207,16 @@ pub(crate) fn parse_metrics(text: &str) -> (RankMetrics, Facts, bool) {
         }
     }
     let keeps_kv = ranks.values().any(|rank| rank.would_show_connector) && !ranks.values().any(|rank| rank.has_nixl);
-    let finish = |(id, Rank { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, .. })| {
-        // Without prefix caching nothing is looked up, and a prompt is counted only when it is done.
-        let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
-        let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
-        let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
-        // Without a connector for transfers, an external hit comes from a cache.
-        let offload_tokens = metrics.offload_tokens.or((keeps_kv && metrics.fetched_tokens > 0.0).then_some(0));
-        (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, offload_tokens, ..metrics })
-    };
+    let finish =
+        |(id, Rank { metrics, kv_usage, queried_tokens, cached_tokens, prompt_tokens, asks_connector, .. })| {
+            // Without prefix caching nothing is looked up, and a prompt is counted only when it is done.
+            let begun = queried_tokens.map_or(0.0, |queried| if queried > 0.0 { queried } else { prompt_tokens });
+            let computed_tokens = (begun - cached_tokens - metrics.fetched_tokens).max(0.0);
+            let kv_tokens_free = (metrics.kv_tokens as f64 * (1.0 - kv_usage)) as u64;
+            // A connector that is not for transfers is a cache.
+            let offload_tokens = metrics.offload_tokens.or((keeps_kv && asks_connector).then_some(0));
+            (id, EngineMetrics { kv_tokens_free, keeps_kv, computed_tokens, offload_tokens, ..metrics })
+        };
     // A rank is selected by its position, so one that has some series but no request count yet must keep its place.
     let has_counts = ranks.values().any(|rank| rank.has_request_count);
     (ranks.into_iter().filter(|_| has_counts).map(finish).collect(), facts, lacks_prefix_cache)
@@ -300,16 +305,16 @@ process_start_time_seconds 1.7e9
     }
 
     #[test]
-    fn an_offloaded_cache_is_known_by_its_size_or_by_hits_without_transfers() {
+    fn an_offloaded_cache_is_known_by_its_size_or_by_lookups_without_transfers() {
         let offload = |lines: &str| {
-            let text = format!("vllm:num_requests_running 0\nvllm:external_prefix_cache_queries_total 9\n{lines}");
+            let text = format!("vllm:num_requests_running 0\nvllm:external_prefix_cache_queries_total 0\n{lines}");
             parse_metrics(&text).0[0].1.offload_tokens
         };
         let tier = |tokens| format!("vllm:kv_offload_config_info{{cpu_kv_cache_size_tokens=\"{tokens}\"}} 1.0\n");
-        let hits = "vllm:external_prefix_cache_hits_total 5\n";
+        let lookups = "vllm:external_prefix_cache_queries_total 5\n";
         assert_eq!(offload(""), None);
         assert_eq!(offload(&[tier("4096"), tier("None")].concat()), Some(4_096));
-        assert_eq!([offload(&tier("None")), offload(hits)], [Some(0); 2]);
-        assert_eq!(offload(&format!("{hits}vllm:nixl_bytes_transferred_sum 1")), None);
+        assert_eq!([offload(&tier("None")), offload(lookups)], [Some(0); 2]);
+        assert_eq!(offload(&format!("{lookups}vllm:nixl_bytes_transferred_sum 1")), None);
     }
 }

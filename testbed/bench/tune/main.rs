@@ -20,7 +20,7 @@ const SHAPES: [(&str, &str, bool); 6] = [
     ("chat", "chat", false),
     ("tight", "tight", false),
     ("full", "full", false),
-    ("flood", "flood", false),
+    ("sustained", "sustained", false),
     ("slow", "chat", true),
     ("agents", "agents", false),
 ];

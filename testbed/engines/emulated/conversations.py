@@ -60,7 +60,7 @@ TRAFFIC = {
     # Together, the conversations in progress fill the KV caches of the race, or outgrow them.
     "tight": replace(CHAT, document_tokens=2250, seconds=14),
     "full": replace(CHAT, document_tokens=3000, seconds=16),
-    "flood": replace(CHAT, document_tokens=3000, seconds=16, requests_per_s=40),
+    "sustained": replace(CHAT, document_tokens=3000, seconds=60),
     # Few, long conversations with a long system prompt, whose turns are the results of tools.
     "agents": Traffic(
         requests_per_s=12,

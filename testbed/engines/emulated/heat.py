@@ -65,13 +65,15 @@ def run(heat: Heat, engines: Sequence[Engine], state: Path, programs: Path, out:
         if not (served := loads.read_served(folder)):
             raise RuntimeError(f"{heat.router} served no request: see {folder}")
         gained = {name: [new - old for new, old in zip(now, before[name])] for name, now in _counters(engines).items()}
+        start_s, end_s = loads.span_s(served)
+        router_cpu_s = sum(process.cpu_s() for process in processes) - cpu_before_s
         figures = asdict(heat) | {
             "failed": requests - len(served),
             "hit_percent": round(100 * sum(gained["prompt_tokens_cached"]) / max(1, sum(gained["prompt_tokens"])), 1),
             "preempted": sum(gained["num_preemptions"]),
             "by_engine": gained["request_success"],
-            "cpu_percent": _busiest_percent(samples, loads.span_s(served)),
-            "router_cpu_s": round(sum(process.cpu_s() for process in processes) - cpu_before_s, 2),
+            "cpu_percent": _busiest_percent([it for it in samples if start_s <= it.at_s <= end_s]),
+            "router_cpu_percent": round(100 * router_cpu_s / (end_s - start_s), 1),
         }
         if routers.kind(heat.router) == "seam":
             (folder / "metrics.txt").write_text(get(f"{gateway.API}/metrics") or "")
@@ -104,7 +106,6 @@ def _sampling_cpu() -> Iterator[list[CpuSample]]:
         sampler.join()
 
 
-def _busiest_percent(samples: list[CpuSample], span_s: tuple[float, float]) -> int:
-    during = [sample for sample in samples if span_s[0] <= sample.at_s <= span_s[1]]
-    periods = zip(during, during[min(BUSIEST_SAMPLES, len(during) - 1) :])
+def _busiest_percent(samples: list[CpuSample]) -> int:
+    periods = zip(samples, samples[min(BUSIEST_SAMPLES, len(samples) - 1) :])
     return round(100 - 100 * min((b.idle_ticks - a.idle_ticks) / max(1, b.all_ticks - a.all_ticks) for a, b in periods))

@@ -45,7 +45,7 @@ FIGURES = (
     Figure("new conversations' first token, mean", "new_first_ms"),
 )
 DETAILS = (*FIGURES, Figure("cache hits, %", "hit_percent"), Figure("failed", "failed", sum))
-DETAILS += (Figure("CPU, %", "cpu_percent", max),)
+DETAILS += (Figure("CPU, %", "cpu_percent", max), Figure("router's CPU, % of one", "router_cpu_percent", max))
 
 
 @dataclass(frozen=True)
@@ -55,12 +55,20 @@ class Comparison:
     rival: str
     ours: float
     theirs: float
-    interval: tuple[float, float] | None
-    """The 95 % interval of the ratio, from the logarithms of each seed's ratio."""
+    log_ratios: list[float]
+    """One for each seed."""
+    remarks: str
+
+    @property
+    def ratio(self) -> float:
+        return math.exp(fmean(self.log_ratios))
 
     def __str__(self) -> str:
-        interval = f" ({self.interval[0]:.2f} to {self.interval[1]:.2f})" if self.interval else ""
-        return f"{self.ours:,.0f} / {self.theirs:,.0f} {_label(self.rival)}: **{self.ours / self.theirs:.2f}**{interval}"
+        count, interval = len(self.log_ratios), ""
+        if count > 1:
+            error = math.exp(T_95[min(count - 1, len(T_95)) - 1] * stdev(self.log_ratios) / math.sqrt(count))
+            interval = f" ({self.ratio / error:.2f} to {self.ratio * error:.2f})"
+        return f"{self.ours:,.0f} / {self.theirs:,.0f} {_label(self.rival)}: **{self.ratio:.2f}**{interval}{self.remarks}"
 
 
 def _label(router: str) -> str:
@@ -76,14 +84,13 @@ def _compare(figure: Figure, routers: dict[str, dict[int, Any]]) -> Comparison |
         if kind(rival) == "seam" or math.isnan(figure.of(own)):
             continue
         logs = [math.log(figure.of([a]) / figure.of([b])) for a, b in zip(own, other)]
-        interval = None
-        if len(logs) > 1:
-            error = T_95[min(len(logs) - 1, len(T_95)) - 1] * stdev(logs) / math.sqrt(len(logs))
-            interval = math.exp(fmean(logs) - error), math.exp(fmean(logs) + error)
-        mark = " †" * any(heat["cpu_percent"] > MAX_CPU_PERCENT for heat in other)
-        comparison = Comparison(rival + mark, figure.of(own), figure.of(other), interval)
-        found.append((len(seeds), (comparison.ours / comparison.theirs) ** (1 if figure.is_cost else -1), comparison))
-    return max(found, key=lambda it: it[:2])[2] if found else None
+        remarks = " †" * any(map(_is_short_of_cpu, own + other)) + " ‡" * any(heat["failed"] for heat in own + other)
+        found.append(Comparison(rival, figure.of(own), figure.of(other), logs, remarks))
+    return max(found, key=lambda it: (len(it.log_ratios), it.ratio ** (1 if figure.is_cost else -1)), default=None)
+
+
+def _is_short_of_cpu(heat: Any) -> bool:
+    return bool(max(heat["cpu_percent"], heat["router_cpu_percent"]) > MAX_CPU_PERCENT)
 
 
 def _table(header: list[str], rows: list[list[str]]) -> str:
@@ -110,8 +117,9 @@ def write(heats: list[Any], out: Path) -> None:
         "# The race on real vLLM\n",
         "Times are in milliseconds, over the requests of all seeds. The GPU is emulated.\n",
         "## Against the best rival\n",
-        "Each cell has Seam's figure, that of the rival which is best at it, their ratio, and with several seeds its"
-        f" 95 % interval. A rival with † kept the CPUs over {MAX_CPU_PERCENT} % busy, and does not count as beaten.\n",
+        "Each cell has Seam's figure, that of the rival which is best at it, and the geometric mean of the seeds' ratios"
+        f" with its 95 % interval. With †, a heat kept the CPUs or its router over {MAX_CPU_PERCENT} % busy, so the rival"
+        " does not count as beaten. With ‡, requests failed, and their times are missing.\n",
         _table(["shape", *(figure.title for figure in FIGURES)], best),
     ]
     for name, routers in shapes.items():
@@ -125,7 +133,7 @@ def write(heats: list[Any], out: Path) -> None:
     (out / "tables.md").write_text("\n".join(parts), encoding="utf-8")
 
     firsts = [(name, it) for name in MAIN if (it := _compare(FIRST_MEAN, shapes.get(name, {})))]
-    if bars := [bar_chart.Row(MAIN[name].title, it.ours, it.theirs, _label(it.rival)) for name, it in firsts]:
+    if bars := [bar_chart.Row(MAIN[name].title, it.ours, it.theirs, _label(it.rival) + it.remarks) for name, it in firsts]:
         subtitle = "Real vLLM with an emulated GPU, and load from aiperf. Shorter is better."
         note = "A rule is our implementation of a published one." * any(it.rival in RULES for _, it in firsts)
         (out / "race.svg").write_text(bar_chart.svg(bars, subtitle, note), encoding="utf-8")

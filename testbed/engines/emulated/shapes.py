@@ -34,7 +34,7 @@ SHAPES = MAIN | {
     "agents": Shape("Coding agents", "agents"),
     "trace": Shape("Mooncake trace", "trace"),
     "unlike": Shape("Unlike GPUs", slowness=(0.75, 0.75, 1.5, 1.5)),
-    "gateways": Shape("Two gateways", gateways=2),
-    "flood": Shape("Heavier overload", "flood"),
+    "gateways": Shape("Two gateways, in overload", "full", gateways=2),
+    "sustained": Shape("Overload for two minutes", "sustained"),
     "offload": Shape("Overload, with offloading", "full", connector="offload"),
 }

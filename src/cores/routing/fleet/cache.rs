@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Endpoint;
 use crate::cores::routing::cost::Hits;
-use crate::cores::routing::prefix::PrefixIndex;
+use crate::cores::routing::prefix::{self, PrefixIndex};
 use crate::cores::routing::{Blocks, Demand};
 
 /// The number of surprises that change the index. A single one may be caused by the request itself, for example by
@@ -17,7 +17,7 @@ const MAX_GROWTH: u64 = 64;
 /// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
 /// so it has evicted all older prefixes too.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-struct Misses {
+pub(super) struct Misses {
     count: u8,
     /// The sequence number of the oldest missed prefix's last use in the index.
     oldest: u64,
@@ -49,15 +49,12 @@ pub(super) struct Offload {
     /// The prefixes in the GPU, while the endpoint's index is larger than that.
     in_gpu: Option<PrefixIndex>,
     unexpected_hits: u8,
-    misses: Misses,
 }
 
 impl Offload {
     pub(super) fn report(&mut self, tokens: Option<u64>) {
-        self.reported_tokens = tokens;
-        if tokens != Some(0) {
-            self.learned_tokens = 0;
-        }
+        // A poll may lack some metrics, while the cache lasts as long as its process.
+        self.reported_tokens = tokens.or(self.reported_tokens);
     }
 }
 
@@ -66,6 +63,12 @@ impl Endpoint {
     #[inline]
     pub(super) fn cache_tokens(&self) -> u64 {
         self.load.kv_tokens.max(self.offload.reported_tokens.unwrap_or(0)).max(self.offload.learned_tokens)
+    }
+
+    /// Whether the engine has reported the size of all its caches.
+    #[inline]
+    pub(super) fn knows_cache_size(&self) -> bool {
+        self.load.kv_tokens > 0 && self.offload.reported_tokens != Some(0)
     }
 
     /// Converts a size in the engine's tokens to that of a prefix index.
@@ -90,6 +93,11 @@ impl Endpoint {
         self.offload.in_gpu.iter_mut().for_each(|in_gpu| in_gpu.merge_older(blocks, gpu));
     }
 
+    /// The cached tokens of a prompt of which only the blocks are known.
+    pub(super) fn estimated_hits(&self, blocks: &Blocks) -> u64 {
+        (prefix::tokens_of(self.prefixes.matching(blocks)) as f64 * self.token_ratio.unwrap_or(1.0)) as u64
+    }
+
     /// The part of a prompt that is cached here.
     #[inline]
     pub(super) fn hits(&self, demand: &Demand) -> Hits {
@@ -106,7 +114,7 @@ impl Endpoint {
 
     /// Records whether the engine had a prefix that the index last used with this sequence number.
     pub(super) fn record_expected_hit(&mut self, last_use: u64, is_hit: bool) {
-        if let Some(evicted) = self.offload.misses.record(last_use, is_hit) {
+        if let Some(evicted) = self.misses.record(last_use, is_hit) {
             self.prefixes.evict_through(evicted);
             let kept = (self.prefixes.tokens() as f64 * self.token_ratio.unwrap_or(1.0)) as u64;
             self.offload.learned_tokens = self.offload.learned_tokens.min(kept);

@@ -12,20 +12,23 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
-use super::{Choice, Endpoint, EndpointId, Fleet};
+use super::{Choice, Endpoint, EndpointId, Engine, Fleet, Pick};
 use crate::base::core::Mono;
 use crate::cores::routing::demand::hash_of;
+use crate::cores::routing::recent::Recent;
 use crate::cores::routing::{Blocks, Class, Demand};
 
 /// The share of a cache that conversations may fill, in percent. Shared prefixes and answers need the rest.
 const USABLE_PERCENT: u64 = 95;
 /// The longest pause, as a percentage of the time to compute the whole cache, and in milliseconds.
-const PAUSE_PERCENT: u64 = 40;
+const PAUSE_PERCENT: u64 = 33;
 const MAX_PAUSE_MS: u64 = 30_000;
-/// A working set is protected while at least this share of its turns is followed by another within the pause.
+/// A working set is protected while at least this share of its tokens is used again within the pause.
 const MIN_RETURN_SHARE: f64 = 0.4;
-/// The weight of a new sample in the moving average of that share.
+/// The weight of a new sample in the moving averages of that share.
 const WEIGHT: f64 = 0.0625;
+/// Conversations of fewer tokens are not worth protecting.
+const MIN_SAMPLE_TOKENS: f64 = 1_024.0;
 /// The most conversations that pause at once.
 const MAX_PAUSED: usize = 65_536;
 
@@ -33,43 +36,71 @@ const MAX_PAUSED: usize = 65_536;
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct WorkingSet {
     pub(super) tokens: u64,
-    return_share: f64,
+    /// The moving averages of the tokens whose pause ends, and of those whose next turn ends it.
+    paused_tokens: f64,
+    returned_tokens: f64,
+    is_protected: bool,
 }
 
-/// One client's conversations of one class with one model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-struct Owner {
-    model: u64,
-    urgency: u8,
-    client: u64,
+/// A hash of a base model, and the urgency of a class.
+type Group = (u64, u8);
+
+/// The tokens of one group's conversations in progress.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Shares {
+    total: u64,
+    by_client: BTreeMap<u64, u64>,
 }
 
 /// One conversation's part of a working set.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Residence {
+struct Residence {
     endpoint: EndpointId,
-    owner: Owner,
+    group: Group,
+    client: u64,
     last_block: u64,
-    /// The prefix that was cached before the conversation began, such as a system prompt.
-    shared_tokens: u64,
-    own_tokens: u64,
+    tokens: u64,
+}
+
+/// A request's place in its conversation.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Turn {
+    /// The prefix that was cached before the conversation began, such as a system prompt, in tokens. `None` for a new
+    /// conversation.
+    shared_tokens: Option<u64>,
+    /// Where the conversation counts now.
+    residence: Option<Residence>,
+}
+
+impl Turn {
+    pub(crate) fn is_first(&self) -> bool {
+        self.shared_tokens.is_none()
+    }
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Conversations {
+    /// The shared tokens of each conversation that may continue, by the last block of its last prompt.
+    pub(super) known: Recent<u64>,
     /// Each with the end of its pause, by the last block of its last prompt.
     paused: HashMap<u64, (Mono, Residence), FixedState>,
     pause_ends: BTreeSet<(Mono, u64)>,
-    tokens_by_owner: BTreeMap<Owner, u64>,
+    shares: BTreeMap<Group, Shares>,
     /// The conversations that were not remembered for lack of space.
     pub(super) dropped: u64,
     /// The requests that have waited so that the working sets stay cached.
     pub(super) deferred: u64,
 }
 
-impl Owner {
-    fn of(demand: &Demand, class: Class) -> Self {
-        Self { model: hash_of(&demand.model), urgency: class.urgency, client: demand.client }
+fn group_of(engine: &Engine, class: Class) -> Group {
+    (hash_of(engine.base_model()), class.urgency)
+}
+
+impl WorkingSet {
+    fn record_pause(&mut self, tokens: u64, has_returned: bool) {
+        self.paused_tokens += WEIGHT * (tokens as f64 - self.paused_tokens);
+        self.returned_tokens += WEIGHT * (tokens as f64 * f64::from(has_returned) - self.returned_tokens);
+        self.is_protected = self.returned_tokens >= MIN_RETURN_SHARE * self.paused_tokens.max(MIN_SAMPLE_TOKENS);
     }
 }
 
@@ -78,16 +109,18 @@ impl Endpoint {
     /// matter, or is not known.
     #[inline]
     pub(super) fn spare_tokens(&self) -> u64 {
-        if self.working_set.return_share < MIN_RETURN_SHARE || self.load.kv_tokens == 0 {
+        if !self.working_set.is_protected || !self.knows_cache_size() {
             return u64::MAX;
         }
         (self.cache_tokens() / 100 * USABLE_PERCENT).saturating_sub(self.work().working_set_tokens.into())
     }
 
-    /// Whether a new conversation with this many uncached tokens may start here. An idle endpoint takes any.
+    /// Whether a new conversation may start here. An idle endpoint takes any.
     #[inline]
-    pub(super) fn admits_conversation(&self, tokens: u64) -> bool {
-        tokens <= self.spare_tokens() || self.is_idle()
+    pub(super) fn admits_conversation(&self, demand: &Demand) -> bool {
+        self.is_idle()
+            || self.spare_tokens() == u64::MAX
+            || demand.tokens - self.hits(demand).tokens <= self.spare_tokens()
     }
 
     fn pause_ms(&self) -> u64 {
@@ -96,83 +129,103 @@ impl Endpoint {
 }
 
 impl Fleet {
-    /// Ends the pause of the conversation that this prompt continues, if there is one, and returns its shared tokens.
-    pub(crate) fn resume_conversation(&mut self, blocks: &Blocks) -> Option<u64> {
-        let paused = &self.conversations.paused;
-        let block = blocks.iter().rev().find(|block| paused.contains_key(block))?;
-        self.end_pause(*block, true).map(|residence| residence.shared_tokens)
+    /// Finds the conversation that a prompt extends, and ends its pause. A prompt that adds no block to an earlier one
+    /// extends none: it may be one of several samples, or a short question after a system prompt.
+    pub(crate) fn arrive(&mut self, blocks: &Blocks) -> Turn {
+        let known = &mut self.conversations.known;
+        let found = blocks.iter().rev().find_map(|block| Some((*block, known.get(*block)?)));
+        let Some((block, shared_tokens)) = found.filter(|(block, _)| blocks.last() != Some(block)) else {
+            return Turn::default();
+        };
+        known.remove(block);
+        Turn { shared_tokens: Some(shared_tokens), residence: self.end_pause(block, true) }
     }
 
     /// Counts a turn in the working set of the endpoint that computes its prompt, if that endpoint will cache it.
-    /// `shared_tokens` is from [`resume_conversation`](Self::resume_conversation).
-    pub(crate) fn begin_turn(
-        &mut self,
-        (demand, class): (&Demand, Class),
-        choice: &Choice,
-        shared_tokens: Option<u64>,
-    ) -> Option<Residence> {
-        let last_block = *demand.blocks.last().filter(|_| choice.remembers_prompt)?;
-        let shared_tokens = shared_tokens.unwrap_or(demand.tokens - choice.target.uncached_tokens);
-        let (endpoint, owner) = (choice.target.endpoint, Owner::of(demand, class));
-        let own_tokens = demand.tokens.saturating_sub(shared_tokens).max(1);
-        self.engines.endpoint_mut(endpoint)?.working_set.tokens += own_tokens;
-        *self.conversations.tokens_by_owner.entry(owner).or_default() += own_tokens;
-        Some(Residence { endpoint, owner, last_block, shared_tokens, own_tokens })
+    pub(crate) fn begin_turn(&mut self, turn: &mut Turn, (demand, class): (&Demand, Class), choice: &Choice) {
+        self.end_turn(turn, false);
+        let endpoint = choice.target.endpoint;
+        let engine = self.engines.by_id(endpoint.engine).filter(|engine| !engine.status.lacks_prefix_cache);
+        let Some((engine, &last_block)) = engine.zip(demand.blocks.last()).filter(|_| choice.remembers_prompt) else {
+            return;
+        };
+        let shared_tokens = turn.shared_tokens.unwrap_or(demand.tokens - choice.target.uncached_tokens);
+        let (group, tokens) = (group_of(engine, class), demand.tokens.saturating_sub(shared_tokens).max(1));
+        self.remember_conversation(last_block, shared_tokens);
+        self.engines.endpoint_mut(endpoint).into_iter().for_each(|it| it.working_set.tokens += tokens);
+        let shares = self.conversations.shares.entry(group).or_default();
+        shares.total += tokens;
+        *shares.by_client.entry(demand.client).or_default() += tokens;
+        turn.residence = Some(Residence { endpoint, group, client: demand.client, last_block, tokens });
+    }
+
+    /// Follows a turn that another gateway has routed, and now counts. `cached_tokens` were cached where it went.
+    pub(super) fn follow_turn(&mut self, blocks: &Blocks, cached_tokens: u64) {
+        let mut turn = self.arrive(blocks);
+        self.end_turn(&mut turn, false);
+        let shared_tokens = turn.shared_tokens.unwrap_or(cached_tokens);
+        blocks.last().into_iter().for_each(|block| self.remember_conversation(*block, shared_tokens));
+    }
+
+    fn remember_conversation(&mut self, last_block: u64, shared_tokens: u64) {
+        if self.conversations.known.get(last_block).is_none() {
+            self.conversations.known.insert(self.now, last_block, shared_tokens);
+        }
     }
 
     /// Begins a conversation's pause after a turn that was served, and otherwise stops counting it.
-    pub(crate) fn end_turn(&mut self, residence: Residence, is_served: bool) {
-        let is_full = self.conversations.paused.len() >= MAX_PAUSED;
-        self.conversations.dropped += u64::from(is_served && is_full);
-        match self.engines.endpoint_mut(residence.endpoint).filter(|_| is_served && !is_full) {
-            Some(endpoint) => {
-                let until = self.now.plus_ms(endpoint.pause_ms());
-                self.end_pause(residence.last_block, true);
-                self.conversations.paused.insert(residence.last_block, (until, residence));
-                self.conversations.pause_ends.insert((until, residence.last_block));
-            }
-            None => self.release_residence(residence),
-        }
+    pub(crate) fn end_turn(&mut self, turn: &mut Turn, is_served: bool) {
+        let Some(residence) = turn.residence.take() else { return };
+        let Conversations { paused, dropped, .. } = &mut self.conversations;
+        // Of several requests with the same blocks, the one that has computed them stands for all.
+        let is_kept = is_served && paused.get(&residence.last_block).is_none_or(|(_, it)| it.tokens < residence.tokens);
+        let is_full = paused.len() >= MAX_PAUSED;
+        *dropped += u64::from(is_kept && is_full);
+        let Some(endpoint) = self.engines.endpoint_mut(residence.endpoint).filter(|_| is_kept && !is_full) else {
+            return self.release_residence(residence);
+        };
+        let until = self.now.plus_ms(endpoint.pause_ms());
+        self.end_pause(residence.last_block, false).into_iter().for_each(|smaller| self.release_residence(smaller));
+        self.conversations.paused.insert(residence.last_block, (until, residence));
+        self.conversations.pause_ends.insert((until, residence.last_block));
     }
 
     pub(super) fn expire_conversations(&mut self, now: Mono) {
         while let Some(&(_, block)) = self.conversations.pause_ends.first().filter(|(until, _)| *until <= now) {
-            self.end_pause(block, false);
+            self.end_pause(block, false).into_iter().for_each(|ended| self.release_residence(ended));
         }
     }
 
     fn end_pause(&mut self, last_block: u64, has_returned: bool) -> Option<Residence> {
         let (until, residence) = self.conversations.paused.remove(&last_block)?;
         self.conversations.pause_ends.remove(&(until, last_block));
-        if let Some(Endpoint { working_set, .. }) = self.engines.endpoint_mut(residence.endpoint) {
-            working_set.return_share += WEIGHT * (f64::from(has_returned) - working_set.return_share);
+        if let Some(endpoint) = self.engines.endpoint_mut(residence.endpoint) {
+            endpoint.working_set.record_pause(residence.tokens, has_returned);
         }
-        self.release_residence(residence);
         Some(residence)
     }
 
-    fn release_residence(&mut self, Residence { endpoint, owner, own_tokens, .. }: Residence) {
+    fn release_residence(&mut self, Residence { endpoint, group, client, tokens, .. }: Residence) {
         if let Some(Endpoint { working_set, .. }) = self.engines.endpoint_mut(endpoint) {
-            working_set.tokens = working_set.tokens.saturating_sub(own_tokens);
+            working_set.tokens = working_set.tokens.saturating_sub(tokens);
         }
-        let by_owner = &mut self.conversations.tokens_by_owner;
-        if let Some(tokens) = by_owner.remove(&owner).filter(|tokens| *tokens > own_tokens) {
-            by_owner.insert(owner, tokens - own_tokens);
+        if let Some(mut shares) = self.conversations.shares.remove(&group).filter(|shares| shares.total > tokens) {
+            shares.total -= tokens;
+            let rest = shares.by_client.remove(&client).filter(|own| *own > tokens);
+            shares.by_client.extend(rest.map(|own| (client, own - tokens)));
+            self.conversations.shares.insert(group, shares);
         }
     }
 
-    /// Whether a new conversation would wait only for its own client's turn: no less urgent class has conversations in
-    /// progress, and the client has at least half of an equal share among those of its class.
-    pub(crate) fn has_share_of_caches(&self, demand: &Demand, class: Class) -> bool {
-        let (owner, by_owner) = (Owner::of(demand, class), &self.conversations.tokens_by_owner);
-        let first = Owner { client: 0, ..owner };
-        let Some(own) = by_owner.get(&owner) else { return false };
-        if by_owner.range(Owner { urgency: 0, ..first }..first).next().is_some() {
-            return false;
-        }
-        let peers = by_owner.range(first..=Owner { client: u64::MAX, ..owner });
-        let (count, total) = peers.fold((0, 0), |(count, total), (_, tokens)| (count + 1, total + tokens));
-        2 * own * count >= total
+    /// Whether a wait for spare cache on engines like that of `pick` would be fair: no less urgent class has
+    /// conversations in progress, and the client's own have at least half of an equal share among its class.
+    pub(crate) fn may_defer(&self, demand: &Demand, class: Class, pick: &Pick<'_>) -> bool {
+        let group @ (model, _) = group_of(pick.engine, class);
+        let least_urgent = self.conversations.shares.range((model, 0)..=group).next();
+        least_urgent.is_some_and(|(found, Shares { total, by_client })| {
+            *found == group
+                && by_client.get(&demand.client).is_some_and(|own| 2 * own * by_client.len() as u64 >= *total)
+        })
     }
 
     pub(crate) fn count_deferral(&mut self) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::cache::Offload;
+use super::cache::{Misses, Offload};
 use super::conversations::WorkingSet;
 use super::engine_queue::EngineQueue;
 use super::health::{Silence, Speed};
@@ -95,6 +95,7 @@ pub(crate) struct Endpoint {
     /// The sum of `peers`.
     peer_work: Work,
     pub(super) prefixes: PrefixIndex,
+    pub(super) misses: Misses,
     pub(super) offload: Offload,
     pub(super) working_set: WorkingSet,
     /// Model tokens per token of the prefix index; `None` until measured.

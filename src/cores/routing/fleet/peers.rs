@@ -84,12 +84,13 @@ impl Fleet {
             self.record_transfer((prefill, decode), sample, Some(gateway));
         }
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
-            self.resume_conversation(blocks);
             let Some(engine) = self.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.
             let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
             if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
+                let cached_tokens = endpoint.estimated_hits(blocks);
                 endpoint.remember_prompt(blocks);
+                self.follow_turn(blocks, cached_tokens);
             }
         }
         for engine in self.engines.iter_mut() {

@@ -83,13 +83,13 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Queues a request. One that `was_admitted` before, such as a retry, goes to the front.
-    pub(crate) fn enter(&mut self, id: LaneId, request: u64, demand: &Demand, was_admitted: bool) -> Ticket {
+    /// Queues a request. One that `has_had_turn`, such as a retry, goes to the front.
+    pub(crate) fn enter(&mut self, id: LaneId, request: u64, demand: &Demand, has_had_turn: bool) -> Ticket {
         let (lane, client) = (self.lanes.entry(id).or_default(), demand.client);
         let last = lane.clients.get(&client).and_then(|client| client.waiting.last()).map_or(0, |(due, _)| *due);
         let output = demand.max_output_tokens.map_or(MAX_CHARGED_OUTPUT, |limit| limit.clamp(1, MAX_CHARGED_OUTPUT));
         self.sequence += 1;
-        let position = (if was_admitted { 0 } else { last.max(lane.clock) + demand.tokens + output }, self.sequence);
+        let position = (if has_had_turn { 0 } else { last.max(lane.clock) + demand.tokens + output }, self.sequence);
         let kib = (demand.body_bytes / 1_024).max(MIN_REQUEST_KIB);
         let (model, tokens) = (demand.model.clone().unwrap_or_default(), demand.tokens);
         self.by_model.entry(model.clone()).or_default().add(Backlog { requests: 1, tokens });

@@ -147,7 +147,7 @@ impl Fleet {
 
     /// The number of conversations that were not remembered for lack of space since startup.
     pub(crate) fn forgotten_conversations(&self) -> u64 {
-        self.conversations.dropped
+        self.conversations.dropped + self.conversations.known.dropped_early()
     }
 
     /// The number of requests that have waited since startup so that the conversations in progress stay cached.

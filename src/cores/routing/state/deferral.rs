@@ -3,23 +3,22 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{NextAttempt, Outcome, RequestState};
+use super::{NextAttempt, RequestState};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{Admission, Choice, Pick, Residence};
+use crate::cores::routing::fleet::{Admission, Pick};
 use crate::cores::routing::{Fleet, Policy, Step};
 
 /// A prompt with fewer uncached tokens evicts too little to be worth a wait.
 const MIN_TOKENS: u64 = 512;
 
-/// A request's part in its conversation.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Turn {
-    /// Set if the request continues a conversation in progress: the tokens that this shares with others.
-    pub(super) shared_tokens: Option<u64>,
-    residence: Option<Residence>,
-    /// The request waits among the new conversations, where requests with a cached prefix pass it.
-    pub(super) is_deferred: bool,
-    pub(super) was_deferred: bool,
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Deferral {
+    #[default]
+    None,
+    /// The request waits in a lane of new conversations of about its size, where other requests pass it.
+    Waiting,
+    /// Its wait has reached the limit, so it goes ahead of all that have arrived since.
+    Over,
 }
 
 impl RequestState {
@@ -32,46 +31,39 @@ impl RequestState {
     /// The endpoint for a request whose cheapest is `best`: that one, another with spare cache, or `None` if the
     /// request is deferred.
     pub(super) fn admit_conversation<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
-        let (tokens, left_ms) = (best.uncached_tokens(&self.demand), self.deferral_limit().ms_since(fleet.now));
-        let is_new = tokens >= MIN_TOKENS && (self.turn.shared_tokens.is_none() || tokens > self.demand.tokens / 2);
-        let is_first_attempt = !self.was_admitted && self.failed_decode.admission != Admission::Spare;
-        if !(is_new && is_first_attempt && self.is_pooled && self.rules.policy == Policy::Seam && left_ms > 0) {
+        let left_ms = self.deferral_limit().ms_since(fleet.now);
+        if left_ms == 0 || !self.is_new_conversation(&best) {
             return Some(best);
         }
-        // Small prompts must not keep passing a large one.
-        let is_behind = !self.turn.is_deferred && !fleet.queue.is_empty() && {
-            fleet.queue.has(self.lane_of(fleet, Some(NextAttempt::AGGREGATED), true))
-        };
-        if !is_behind && best.admits_conversation(tokens) || !fleet.has_share_of_caches(&self.demand, self.class) {
+        let has_elders = self.deferral == Deferral::None
+            && !fleet.queue.is_empty()
+            && fleet.queue.has(self.lane_of(fleet, Some(NextAttempt::AGGREGATED), true));
+        if !has_elders && best.admits_conversation(&self.demand) || !fleet.may_defer(&self.demand, self.class, &best) {
             return Some(best);
         }
-        if is_behind {
+        if has_elders {
             return None;
         }
-        let other = fleet.placer().choose_with_spare_cache(&self.demand, &self.failed_decode, tokens);
+        let other = fleet.placer().choose_with_spare_cache(&self.demand, &self.failed_decode);
         let other = other.filter(|other| !other.is_held)?;
         // An endpoint may have spare cache only because it is very slow. No request waits while one is idle, though.
         Some(if other.cost.total_us() <= best.cost.total_us().saturating_add(left_ms * 1_000) { other } else { best })
     }
 
+    /// Whether this is the first attempt, in a pool, at a conversation that is new or has been evicted.
+    fn is_new_conversation(&self, best: &Pick<'_>) -> bool {
+        let tokens = best.uncached_tokens(&self.demand);
+        (tokens >= MIN_TOKENS && (self.turn.is_first() || tokens > self.demand.tokens / 2))
+            && (self.is_pooled && self.rules.policy == Policy::Seam && self.demand.previous_response.is_none())
+            && (!self.was_admitted && self.failed_decode.admission != Admission::Spare)
+    }
+
     pub(super) fn defer(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
-        if !std::mem::replace(&mut self.turn.was_deferred, true) {
+        if std::mem::replace(&mut self.deferral, Deferral::Waiting) == Deferral::None {
             fleet.count_deferral();
         }
-        self.turn.is_deferred = true;
+        // What was evicted is no longer part of a working set.
+        fleet.end_turn(&mut self.turn, false);
         self.wait(now, fleet, Some(NextAttempt::AGGREGATED))
-    }
-
-    /// Counts the request in the working set of the endpoint that computes its prompt.
-    pub(super) fn begin_turn(&mut self, fleet: &mut Fleet, choice: &Choice) {
-        self.turn.residence.take().into_iter().for_each(|failed| fleet.end_turn(failed, false));
-        self.turn.residence = fleet.begin_turn((&self.demand, self.class), choice, self.turn.shared_tokens);
-        self.turn.is_deferred = false;
-    }
-
-    pub(super) fn end_turn(&mut self, fleet: &mut Fleet) {
-        if let Some(residence) = self.turn.residence.take() {
-            fleet.end_turn(residence, self.outcome == Outcome::Responding);
-        }
     }
 }

@@ -51,7 +51,7 @@ impl RequestState {
             None => return self.aggregate(now, fleet, NotSplit::NoPrefill),
         };
         fleet.reserve(&self.demand, &choice, None);
-        self.begin_turn(fleet, &choice);
+        fleet.begin_turn(&mut self.turn, (&self.demand, self.class), &choice);
         let prefill = choice.target;
         self.not_split = None;
         self.start_attempt();

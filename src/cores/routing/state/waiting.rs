@@ -5,7 +5,7 @@
 
 use std::cmp::Reverse;
 
-use super::{NextAttempt, RequestState, Stage};
+use super::{Deferral, NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Admission, BACKOFF_MS, LaneId};
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
@@ -31,7 +31,9 @@ impl RequestState {
         if now < self.not_before && self.rules.wait_ms > self.not_before.ms_since(now) {
             return self.pause(now, fleet, next, self.not_before);
         }
-        self.turn.is_deferred &= now < self.deferral_limit();
+        if self.deferral == Deferral::Waiting && (self.was_admitted || now >= self.deferral_limit()) {
+            self.deferral = Deferral::Over;
+        }
         let lane = (!fleet.queue.is_empty() && !self.history.is_optional).then(|| self.lane(fleet, Some(next)));
         if lane.is_some_and(|lane| fleet.queue.is_behind(lane, self.ticket)) {
             return self.enqueue(now, fleet, Some(next));
@@ -85,7 +87,7 @@ impl RequestState {
                     let why =
                         if attempt.prefill.is_some() { &mut attempt.prefill_why } else { &mut attempt.decode_why };
                     why.push_str(&format!("; after {waited_ms} ms in the gateway's queue"));
-                    if self.turn.was_deferred {
+                    if self.deferral != Deferral::None {
                         why.push_str(", so that the conversations in progress stay cached");
                     }
                 }
@@ -115,12 +117,14 @@ impl RequestState {
     }
 
     fn lane(&self, fleet: &Fleet, next: Option<NextAttempt>) -> LaneId {
-        self.lane_of(fleet, next, self.turn.is_deferred)
+        self.lane_of(fleet, next, self.deferral == Deferral::Waiting)
     }
 
     pub(super) fn lane_of(&self, fleet: &Fleet, next: Option<NextAttempt>, is_deferred: bool) -> LaneId {
         let failed = (self.failed_prefill.endpoints(), self.failed_decode.endpoints(), &self.failed_pairs);
-        let mode = (next.map(|next| next.split), self.history.is_continuation(), is_deferred);
+        // A large prompt, which has to wait for much spare cache, must not block small ones.
+        let size = is_deferred.then(|| self.demand.tokens.max(1).ilog(4));
+        let mode = (next.map(|next| next.split), self.history.is_continuation(), size);
         let needs = (mode, fleet.storing_engine(&self.demand), failed);
         LaneId { urgency: Reverse(self.class.urgency), needs: fleet.engines.fingerprint(&self.demand, needs) }
     }
@@ -133,11 +137,12 @@ impl RequestState {
     }
 
     fn enqueue(&mut self, now: Mono, fleet: &mut Fleet, next: Option<NextAttempt>) -> Step {
-        let wake_at = if self.turn.is_deferred { self.deferral_limit() } else { Mono(u64::MAX) };
+        let wake_at = if self.deferral == Deferral::Waiting { self.deferral_limit() } else { Mono(u64::MAX) };
         let (step, lane) = (self.wait_within_limits(now, next, wake_at), self.lane(fleet, next));
         if matches!(step, Step::Wait(_)) && self.ticket.is_none_or(|ticket| ticket.lane != lane) {
             self.leave_queue(fleet, false);
-            self.ticket = Some(fleet.queue.enter(lane, self.number, &self.demand, self.was_admitted));
+            let has_had_turn = self.was_admitted || self.deferral == Deferral::Over;
+            self.ticket = Some(fleet.queue.enter(lane, self.number, &self.demand, has_had_turn));
         }
         step
     }

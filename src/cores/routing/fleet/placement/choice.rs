@@ -55,7 +55,7 @@ impl<'a> Placer<'a> {
             let verdict = verdict.max(Problem::Ejected.last_resort_if(all_partners(&is_ejected)));
             Some(Candidate { engine, verdict, has_slow_path, is_stranded, is_leased: false })
         });
-        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded, conversation_tokens: 0 }, candidates)
+        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded, needs_spare_cache: false }, candidates)
     }
 
     /// The best verdict among these decode engines, and whether the running prefills will fill all with that verdict.
@@ -170,20 +170,15 @@ impl<'a> Placer<'a> {
             policy,
             demand,
             excluded,
-            conversation_tokens: 0,
+            needs_spare_cache: false,
         })
     }
 
-    /// Like [`choose_aggregated`](Self::choose_aggregated), but the pick is held unless an endpoint admits a new
-    /// conversation of this many tokens.
-    pub(crate) fn choose_with_spare_cache(
-        self,
-        demand: &Demand,
-        excluded: &Exclusions,
-        tokens: u64,
-    ) -> Option<Pick<'a>> {
+    /// Like [`choose_aggregated`](Self::choose_aggregated), but the pick is held unless an endpoint admits the
+    /// request as a new conversation.
+    pub(crate) fn choose_with_spare_cache(self, demand: &Demand, excluded: &Exclusions) -> Option<Pick<'a>> {
         let (purpose, policy) = (Purpose::Aggregated, Policy::Seam);
-        self.search_aggregated(Search { purpose, policy, demand, excluded, conversation_tokens: tokens })
+        self.search_aggregated(Search { purpose, policy, demand, excluded, needs_spare_cache: true })
     }
 
     fn search_aggregated(self, search @ Search { demand, .. }: Search<'_>) -> Option<Pick<'a>> {
@@ -226,6 +221,6 @@ impl<'a> Placer<'a> {
 
 impl<'a> From<DecodeSearch<'a>> for Search<'a> {
     fn from(DecodeSearch { demand, prefill, policy, excluded, .. }: DecodeSearch<'a>) -> Self {
-        Self { purpose: Purpose::Decode { prefill }, policy, demand, excluded, conversation_tokens: 0 }
+        Self { purpose: Purpose::Decode { prefill }, policy, demand, excluded, needs_spare_cache: false }
     }
 }

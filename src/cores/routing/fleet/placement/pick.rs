@@ -64,9 +64,9 @@ impl Pick<'_> {
         demand.tokens - self.cached_tokens
     }
 
-    /// Whether a new conversation with this many uncached tokens may start on the endpoint.
-    pub(crate) fn admits_conversation(&self, tokens: u64) -> bool {
-        self.endpoint.admits_conversation(tokens)
+    /// Whether a new conversation may start on the endpoint.
+    pub(crate) fn admits_conversation(&self, demand: &Demand) -> bool {
+        self.endpoint.admits_conversation(demand)
     }
 
     /// Whether the endpoint itself is failing, as opposed to its partners.

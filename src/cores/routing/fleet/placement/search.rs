@@ -18,8 +18,8 @@ pub(super) struct Search<'a> {
     pub(super) policy: Policy,
     pub(super) demand: &'a Demand,
     pub(super) excluded: &'a Exclusions,
-    /// An endpoint counts as full unless it admits a new conversation of this many tokens.
-    pub(super) conversation_tokens: u64,
+    /// An endpoint counts as full unless it admits the request as a new conversation.
+    pub(super) needs_spare_cache: bool,
 }
 
 /// An engine that could serve a leg, with what is known about the engines that it would be paired with.
@@ -121,7 +121,7 @@ impl<'a> Placer<'a> {
         free_tokens: u64,
         engines: impl Iterator<Item = Candidate<'a>>,
     ) -> Option<(Pick<'a>, u64)> {
-        let Search { purpose, policy, demand, excluded, conversation_tokens } = search;
+        let Search { purpose, policy, demand, excluded, needs_spare_cache } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
         // A full endpoint stays a candidate while another is open, because its cache may be worth the wait.
         let may_join_queue = is_adaptive && matches!(excluded.admission, Admission::Normal | Admission::Backlog);
@@ -138,7 +138,7 @@ impl<'a> Placer<'a> {
                 };
                 let has_slot = !candidate.is_stranded
                     && endpoint.has_slot(self.now)
-                    && (conversation_tokens == 0 || endpoint.admits_conversation(conversation_tokens));
+                    && (!needs_spare_cache || endpoint.admits_conversation(demand));
                 let is_open = has_slot && endpoint.openings(excluded.admission) > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
                 let grade = (verdict, !(is_open || has_slot && may_join_queue));
