@@ -24,8 +24,8 @@ const SHORT_SENDERS: u64 = 5;
 const TRANSFERS_PER_SENDER: u64 = 100;
 const AT_ONCE: u64 = 4;
 const LARGEST_BYTES: u64 = 256 * 1024;
-/// The memory that the allocator may keep: buffers for the largest transfer at both ends for each concurrent write,
-/// plus 1 MiB of noise. A leak of 315 bytes per transfer exceeds it.
+/// The heap that may stay in use: buffers for the largest transfer at both ends for each concurrent write, plus 1 MiB of
+/// noise. A leak of 315 bytes per transfer exceeds it.
 const SLACK_BYTES: u64 = 2 * AT_ONCE * LARGEST_BYTES + MIB;
 
 /// Runs the tests one at a time, because each measures the whole process.
@@ -36,7 +36,21 @@ static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 struct Held {
     descriptors: usize,
     threads: usize,
+    heap_bytes: u64,
     rss_bytes: u64,
+}
+
+/// The bytes that Rust code and C libraries have allocated and not freed.
+#[cfg(target_env = "gnu")]
+fn heap_bytes() -> u64 {
+    // SAFETY: it takes no arguments, and locks each arena that it reads.
+    let info = unsafe { libc::mallinfo() };
+    u64::from(info.uordblks.cast_unsigned()) + u64::from(info.hblkhd.cast_unsigned())
+}
+
+#[cfg(not(target_env = "gnu"))]
+fn heap_bytes() -> u64 {
+    0
 }
 
 fn held() -> Held {
@@ -44,7 +58,7 @@ fn held() -> Held {
     let status = fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).unwrap();
     let rss_bytes = line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() * 1_024;
-    Held { descriptors: count("/proc/self/fd"), threads: count("/proc/self/task"), rss_bytes }
+    Held { descriptors: count("/proc/self/fd"), threads: count("/proc/self/task"), heap_bytes: heap_bytes(), rss_bytes }
 }
 
 impl Held {
@@ -83,7 +97,9 @@ pub(crate) async fn run(world: World) {
     let warm = held();
     transfers(&p, &d, some(TRANSFERS), &mut rng).await;
     let after = warm.wait_for_baseline(&format!("{TRANSFERS} transfers")).await;
-    assert!(after.rss_bytes <= warm.rss_bytes + SLACK_BYTES, "memory: {warm:?}, {after:?}");
+    assert!(after.heap_bytes <= warm.heap_bytes + SLACK_BYTES, "heap: {warm:?}, {after:?}");
+    // This covers mappings too. Each thread's arena may keep freed buffers, depending on where the tasks ran.
+    assert!(after.rss_bytes <= warm.rss_bytes + SLACK_BYTES * after.threads as u64, "memory: {warm:?}, {after:?}");
     p.backend.close().await;
     drop(p);
 
