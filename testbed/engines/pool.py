@@ -25,7 +25,9 @@ from load import Load
 from prompts import MAX_TOKENS, WORDS
 from ranks import HITS, QUERIES
 
-GATEWAYS = ["seam", "cache_aware", "round_robin"]
+# The second never gives up a cached prefix for a shorter queue, which shows what that trade is worth here.
+SEAM_FLAGS = {"seam": [], "seam-sticky": ["--set", "gateway.cost.cache=100"]}
+GATEWAYS = [*SEAM_FLAGS, "cache_aware", "round_robin"]
 CONVERSATIONS, AT_ONCE, TURNS = 12, 3, 4
 # In tokens. The model's context has 1,024.
 SYSTEM, OPENING, FOLLOW_UP = 192, (64, 384), (16, 64)
@@ -104,8 +106,9 @@ def main() -> None:
             converse(connect(engine.url), Tally(), "warm-up", 0, 0)
         for round_ in range(args.rounds):
             for name, tally in tallies.items():
-                if name == "seam":
-                    seam = cluster.start_one_command(list(cluster.engines.values()))
+                if name in SEAM_FLAGS:
+                    pool = list(cluster.engines.values())
+                    seam = cluster.start_one_command(pool, *SEAM_FLAGS[name])
                     play(cluster, seam.url, tally, name, round_)
                     stop_all([seam.agent.process])
                 else:

@@ -57,6 +57,8 @@ ANSWER_S = 0.75
 CHAT = Traffic()
 TRAFFIC = {
     "chat": CHAT,
+    # Split requests take more CPU time, because two engines tokenize each.
+    "light": replace(CHAT, requests_per_s=22),
     # Together, the conversations in progress fill the KV caches of the race, or outgrow them.
     "tight": replace(CHAT, document_tokens=2250, seconds=14),
     "full": replace(CHAT, document_tokens=3000, seconds=16),

@@ -27,7 +27,7 @@ MAIN = {
     "tight": Shape("Chat with tight caches", "tight"),
     "full": Shape("Overload", "full"),
     "slow": Shape("One engine turns slow", later_slowness=(1, 4, 1, 1)),
-    "pd": Shape("2 prefill + 2 decode", connector="nixl"),
+    "pd": Shape("2 prefill + 2 decode", "light", connector="nixl"),
 }
 SHAPES = MAIN | {
     "unstreamed": Shape("Chat, not streamed", is_streamed=False),
