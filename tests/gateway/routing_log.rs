@@ -102,6 +102,26 @@ async fn retries_moves_and_rejections_replay_as_recorded_across_files() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replay_tries_other_weights_from_a_file_or_a_flag() {
+    let (journal, folder) = (TempDir::new().unwrap(), TempDir::new().unwrap());
+    let [first, second] = [(); 2].map(|()| Engine::start(aggregated()).unwrap());
+    let settings = [&setting(&journal), "gateway.cost.session=1h"];
+    let gateway = Host::direct(&[(&first, Both), (&second, Both)], &settings).await;
+    for _ in 0..4 {
+        let body = json!({"model": "tiny", "messages": [{"role": "user", "content": "a"}], "max_tokens": 2});
+        assert_eq!(gateway.ask_with(&[("x-session-id", "s")], &body).await.status, 200);
+    }
+    gateway.ends().await;
+    let file = folder.path().join("cost.toml");
+    std::fs::write(&file, "[gateway.cost]\nsession = '0s'").unwrap();
+    for flags in [format!("--config {}", file.display()), "--set gateway.cost.session=0s".to_owned()] {
+        let outcomes = &lines(journal.path(), &format!("replay --json {flags}"))[0]["routing"]["outcomes"];
+        let engines = |outcome: usize| outcomes[outcome]["responses"].as_object().unwrap().len();
+        assert_eq!((engines(0), engines(1)), (1, 2), "{outcomes}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_with_agents_replays_and_is_routed_again_by_other_rules() {
     let (mut mesh, journal) = (Mesh::new(), TempDir::new().unwrap());
     let hosts = [mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await, mesh.host("d1", "decode").await];

@@ -93,6 +93,12 @@ impl PolicyConfig {
     /// The file cannot be read, or as [`PolicyConfig::from_toml`].
     pub fn load(path: &Path) -> Result<PolicyText, ConfigError> {
         let (text, origin) = reader::read_file(path)?;
-        Self::from_toml(&text, &origin)
+        if !reader::tables(&text).is_some_and(|tables| tables.iter().any(|table| table == "gateway")) {
+            return Self::from_toml(&text, &origin);
+        }
+        // A gateway's file may leave out the keys that its flags do not need either.
+        let policy = super::ConfigSource::file(path).load()?.base.policy;
+        let has_prs_limit = reader::read::<toml::Table>(&text, &origin)?.has_key(PRS_LIMIT);
+        Ok(PolicyText { policy, said: None, has_prs_limit })
     }
 }

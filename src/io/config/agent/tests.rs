@@ -66,6 +66,8 @@ fn errors_name_the_line_the_key_and_what_is_allowed() {
         (GATEWAY.to_owned() + "resume = 'never'", "gateway.resume: found \"never\", allowed one of off, failures, all"),
         (GATEWAY.to_owned() + "resume = false", "gateway.resume: found false, allowed one of this key's names"),
         (GATEWAY.to_owned() + "retries = 99", "gateway.retries: found 99, allowed 0 to 7"),
+        (GATEWAY.to_owned() + "cost.offload = 2", "gateway.cost.offload: found 2, allowed 0 to 1"),
+        (GATEWAY.to_owned() + "cost.cache = nan", "gateway.cost.cache: found NaN, allowed 0 to 100"),
         (GATEWAY.to_owned() + "[decode]\nmax_sessions = 0", "decode.max_sessions: found 0, allowed 1 to"),
         (
             DECODE_HOST.to_owned() + &entry("http://a:1", "") + &entry("http://b:1", "role = 'prefill'"),
@@ -160,6 +162,20 @@ fn cost_decides_whether_to_split_unless_a_threshold_is_set() {
     }
     assert!(flags(&[]).load().unwrap().rules().splits_by_cost);
     assert!(!flags(&["gateway.local_below_tokens=256"]).load().unwrap().rules().splits_by_cost);
+}
+
+#[test]
+fn the_weights_of_the_cost_can_be_set_one_by_one() {
+    let config =
+        flags(&["gateway.cost.cache=8", "gateway.cost.context=0.07", "gateway.cost.batch=5ms"]).load().unwrap();
+    let weights = crate::cores::routing::Weights {
+        cache_percent: 800,
+        context_percent: 7,
+        batch_us: 5_000,
+        ..Default::default()
+    };
+    assert_eq!(config.rules().weights, weights);
+    assert_eq!(AgentConfig::from_toml(&config.to_toml(), "again").unwrap().rules(), config.rules());
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use crate::cores::health::Thresholds;
 use crate::cores::routing::Rules;
-use crate::io::config::{AgentConfig, ConfigSource};
+use crate::io::config::ConfigSource;
 
 /// Copies one key's value from the second rules to the first.
 type CopyKey = fn(&mut Rules, &Rules);
@@ -62,7 +62,7 @@ impl RuleChanges {
         }
         let values = source.load().map_err(|error| error.to_string())?.rules();
         // A file with only a `[policy]` table is no whole configuration. The caller has reported any other fault.
-        let config = file.and_then(|file| AgentConfig::from_toml(&std::fs::read_to_string(file).ok()?, "").ok());
+        let config = file.and_then(|file| ConfigSource::file(file).load().ok());
         let config = config.filter(|config| config.gateway.is_some());
         let file = config.map(|config| (config.rules(), config.policy.thresholds.clone()));
         Ok((file.is_some() || !keys.is_empty()).then_some(Self { file, values, keys }))
