@@ -14,7 +14,7 @@ use serde::Deserialize;
 use crate::engine::{Engine, Job, KV_TOKENS, Pass};
 
 /// As in the race.
-const DILATION: f64 = 2.0;
+const DILATION: f64 = 2.5;
 const ENGINES: usize = 4;
 const POLL_S: f64 = 0.5;
 /// The time from the gateway to the scheduler, which includes tokenizing, and the time back.

@@ -62,7 +62,7 @@ TRAFFIC = {
     # Together, the conversations in progress fill the KV caches of the race, or outgrow them.
     "tight": replace(CHAT, document_tokens=2250, seconds=14),
     "full": replace(CHAT, document_tokens=3000, seconds=16),
-    "sustained": replace(CHAT, document_tokens=3000, seconds=60),
+    "sustained": replace(CHAT, document_tokens=3000, seconds=40),
     # Few, long conversations with a long system prompt, whose turns are the results of tools.
     "agents": Traffic(
         requests_per_s=12,

@@ -55,7 +55,10 @@ def _generated(name: str, seed: int, text: Callable[[object, int], str]) -> Iter
     system = text("system", traffic.system_tokens)
     for number, conversation in enumerate(conversations.generate(traffic, seed)):
         yield [
-            {"text_input": system * (at == 0) + text((number, at), turn.new_tokens), "output_length": turn.output_tokens}
+            {
+                "text_input": system * (at == 0) + text((number, at), turn.new_tokens),
+                "output_length": turn.output_tokens,
+            }
             | ({"delay": _ms(turn.pause_s)} if at else {"timestamp": _ms(conversation.start_s)})
             for at, turn in enumerate(conversation.turns)
         ]
@@ -86,7 +89,9 @@ def send(url: str, shape: Shape, dataset: Path, tokenizer: Path, folder: Path, o
     # The balancer in front of several gateways balances connections.
     command += ["--connection-reuse-strategy", "never"] * (shape.gateways > 1)
     environment = os.environ | {"AIPERF_DATASET_MMAP_CACHE_DIR": str(dataset.with_name("aiperf-cache"))}
-    with subprocess.Popen(command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True
+    ) as process:
         try:
             for line in process.stdout or ():
                 if "System is PROFILING" in line:

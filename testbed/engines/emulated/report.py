@@ -44,8 +44,18 @@ FIGURES = (
     Figure("tokens/s", "tokens_per_s", is_cost=False),
     Figure("new conversations' first token, mean", "new_first_ms"),
 )
-DETAILS = (*FIGURES, Figure("cache hits, %", "hit_percent"), Figure("failed", "failed", sum))
-DETAILS += (Figure("CPU, %", "cpu_percent", max), Figure("router's CPU, % of one", "router_cpu_percent", max))
+DETAILS = (
+    *FIGURES,
+    Figure("cache hits, %", "hit_percent"),
+    Figure("failed", "failed", sum),
+    Figure("CPU, %", "cpu_percent", max),
+    Figure("router's CPU, % of one", "router_cpu_percent", max),
+)
+LEGEND = (
+    "Each cell has Seam's figure, that of the rival which is best at it, and the geometric mean of the seeds' ratios"
+    f" with its 95 % interval. With †, a heat kept the CPUs or its router over {MAX_CPU_PERCENT} % busy, so the rival"
+    " does not count as beaten. With ‡, requests failed, and their times are missing.\n"
+)
 
 
 @dataclass(frozen=True)
@@ -68,7 +78,9 @@ class Comparison:
         if count > 1:
             error = math.exp(T_95[min(count - 1, len(T_95)) - 1] * stdev(self.log_ratios) / math.sqrt(count))
             interval = f" ({self.ratio / error:.2f} to {self.ratio * error:.2f})"
-        return f"{self.ours:,.0f} / {self.theirs:,.0f} {_label(self.rival)}: **{self.ratio:.2f}**{interval}{self.remarks}"
+        return (
+            f"{self.ours:,.0f} / {self.theirs:,.0f} {_label(self.rival)}: **{self.ratio:.2f}**{interval}{self.remarks}"
+        )
 
 
 def _label(router: str) -> str:
@@ -117,23 +129,26 @@ def write(heats: list[Any], out: Path) -> None:
         "# The race on real vLLM\n",
         "Times are in milliseconds, over the requests of all seeds. The GPU is emulated.\n",
         "## Against the best rival\n",
-        "Each cell has Seam's figure, that of the rival which is best at it, and the geometric mean of the seeds' ratios"
-        f" with its 95 % interval. With †, a heat kept the CPUs or its router over {MAX_CPU_PERCENT} % busy, so the rival"
-        " does not count as beaten. With ‡, requests failed, and their times are missing.\n",
+        LEGEND,
         _table(["shape", *(figure.title for figure in FIGURES)], best),
     ]
     for name, routers in shapes.items():
-        groups = [(router, seeds) for router, seeds in routers.items()]
+        groups = list(routers.items())
         # Routers that were only screened are comparable with the others on the first seed.
         first = min(seed for seeds in routers.values() for seed in seeds)
         groups += [(router, {first: seeds[first]}) for router, seeds in groups if len(seeds) > 1 and first in seeds]
         groups.sort(key=lambda group: (-len(group[1]), sorted(group[1]), kind(group[0]) != "seam", group[0]))
         rows = [[_label(it), " ".join(map(str, sorted(seeds))), *_cells([*seeds.values()])] for it, seeds in groups]
-        parts += [f"## {name}: {SHAPES[name].title}\n", _table(["router", "seeds", *(it.title for it in DETAILS)], rows)]
+        parts += [
+            f"## {name}: {SHAPES[name].title}\n",
+            _table(["router", "seeds", *(it.title for it in DETAILS)], rows),
+        ]
     (out / "tables.md").write_text("\n".join(parts), encoding="utf-8")
 
     firsts = [(name, it) for name in MAIN if (it := _compare(FIRST_MEAN, shapes.get(name, {})))]
-    if bars := [bar_chart.Row(MAIN[name].title, it.ours, it.theirs, _label(it.rival) + it.remarks) for name, it in firsts]:
+    if bars := [
+        bar_chart.Row(MAIN[name].title, it.ours, it.theirs, _label(it.rival) + it.remarks) for name, it in firsts
+    ]:
         subtitle = "Real vLLM with an emulated GPU, and load from aiperf. Shorter is better."
         note = "A rule is our implementation of a published one." * any(it.rival in RULES for _, it in firsts)
         (out / "race.svg").write_text(bar_chart.svg(bars, subtitle, note), encoding="utf-8")

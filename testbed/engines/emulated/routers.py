@@ -74,7 +74,15 @@ def _command(router: str, number: int, roles: list[str], engines: Sequence[Engin
         "smg": ["launch", *SMG.split(), *(["--pd-disaggregation", "--enable-igw"] if roles else workers)],
         "sglang-router": ["launch", *workers],
     }
-    return [str(install(router)), *flags[name], *COMMON.split(), "--port", port, "--prometheus-port", f"{29000 + number}"]
+    return [
+        str(install(router)),
+        *flags[name],
+        *COMMON.split(),
+        "--port",
+        port,
+        "--prometheus-port",
+        f"{29000 + number}",
+    ]
 
 
 def _mesh_flags(number: int, programs: Path, state: Path) -> list[str]:

@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 
 # Engines and clients are this many times slower than with an H100, so that two CPUs can keep up.
-DILATION = 2
+DILATION = 2.5
 # An H100 would have about 420,000.
 KV_TOKENS = 65536
 
@@ -35,6 +35,6 @@ SHAPES = MAIN | {
     "trace": Shape("Mooncake trace", "trace"),
     "unlike": Shape("Unlike GPUs", slowness=(0.75, 0.75, 1.5, 1.5)),
     "gateways": Shape("Two gateways, in overload", "full", gateways=2),
-    "sustained": Shape("Overload for two minutes", "sustained"),
+    "sustained": Shape("Overload for 100 s", "sustained"),
     "offload": Shape("Overload, with offloading", "full", connector="offload"),
 }
