@@ -1,6 +1,20 @@
 //! The common counters and gauges into which every adapter converts an engine's own metrics.
 
-use super::{Histogram, Prefills};
+use serde::{Deserialize, Serialize};
+
+use super::Histogram;
+
+/// Totals over the requests that a rank has finished since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Prefills {
+    /// Their number.
+    pub prompts: u64,
+    /// The prompt tokens that were computed for them.
+    pub tokens: u64,
+    /// The time from their first step to their first token, in milliseconds.
+    pub ms: u64,
+}
 
 /// One sample of the metrics of a data-parallel rank, or of a whole engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

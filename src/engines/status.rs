@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EngineKind, Features, Incarnation, Model, Pairing, Priority, Version};
+use super::{EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, Version};
 use crate::base::api::EngineLine;
 use crate::base::model::Role;
 
@@ -172,18 +172,6 @@ pub struct RankStatus {
     /// The prompts that the rank has timed; `None` if it times none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefills: Option<Prefills>,
-}
-
-/// Totals over the requests that a rank has finished since its start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Prefills {
-    /// Their number.
-    pub prompts: u64,
-    /// The prompt tokens that were computed for them.
-    pub tokens: u64,
-    /// The time from their first step to their first token, in milliseconds.
-    pub ms: u64,
 }
 
 /// The API key and CAs for connecting to an engine. Never logged or recorded.

@@ -39,7 +39,7 @@ async fn requests_are_split_explained_and_counted_without_agents() {
     }
     assert_eq!((p0.legs(Leg::Prefill), d0.legs(Leg::Decode) + d1.legs(Leg::Decode), engines.kv().held), (8, 8, 0));
     let reply = gateway.ask(PLAIN, &plain(9)).await;
-    let explained = seam::gateway::explain(&gateway.record(&reply).await);
+    let explained = crate::resume::explained(&gateway.record(&reply).await);
     assert!(explained.contains(&format!("127.0.0.1-{}", p0.address().port())), "{explained}");
     assert!(explained.contains("lowest cost of 2"), "{explained}");
     gateway.shows("seam_gateway_endpoints{state=\"up\"} 3").await;
@@ -93,7 +93,7 @@ async fn a_slow_engine_is_avoided_and_used_again_when_it_recovers() {
     for number in 1_000..1_010 {
         let reply = gateway.ask(PLAIN, &plain(number)).await;
         assert_ne!(reply.json()["system_fingerprint"], pool[0].name());
-        let explained = seam::gateway::explain(&gateway.record(&reply).await);
+        let explained = crate::resume::explained(&gateway.record(&reply).await);
         let avoided = format!("avoided 127.0.0.1-{} (slow)", pool[0].address().port());
         assert!(explained.contains(": whole, status 200") && explained.contains(&avoided), "{explained}");
     }

@@ -44,7 +44,7 @@ async fn generates(engine: &Engine, tokens: u64) {
 }
 
 /// The output of `explain`, without its line breaks.
-fn explained(record: &RequestRecord) -> String {
+pub(crate) fn explained(record: &RequestRecord) -> String {
     explain(record).split_whitespace().collect::<Vec<_>>().join(" ")
 }
 

@@ -8,6 +8,7 @@
 //! when, but never fails it. The other modules keep the list of engines and their load current.
 
 mod cache;
+mod cache_misses;
 mod calibration;
 mod catalog;
 mod conversations;
@@ -23,6 +24,7 @@ mod membership;
 mod models;
 mod move_budget;
 mod moves;
+mod offload;
 mod orphans;
 mod outcomes;
 mod pace;
@@ -39,6 +41,7 @@ mod retry_budget;
 mod scaling;
 mod target;
 mod view;
+mod working_set;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;

@@ -31,7 +31,6 @@ use super::{
 };
 use crate::base::core::Mono;
 use blame::Suspicion;
-use deferral::Deferral;
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
 use retry::FailedLeg;
@@ -132,6 +131,16 @@ enum Outcome {
     Responding,
     /// The response has failed after it began.
     Broken,
+}
+
+/// A new conversation's wait for spare cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum Deferral {
+    None,
+    /// The request waits in a lane of new conversations of about its size, where other requests pass it.
+    Waiting,
+    /// Its wait has reached the limit, so it goes ahead of all that have arrived since.
+    Over,
 }
 
 /// The source of the decode endpoint for a request that is being prefilled.

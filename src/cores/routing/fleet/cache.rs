@@ -1,62 +1,15 @@
 //! What an endpoint has cached, in its GPU and in the memory that it offloads to, and corrections from the engine's own
 //! count of cached tokens.
 
-use serde::{Deserialize, Serialize};
-
 use super::Endpoint;
 use crate::cores::routing::cost::Hits;
 use crate::cores::routing::prefix::{self, PrefixIndex};
 use crate::cores::routing::{Blocks, Demand};
 
-/// The number of surprises that change the index. A single one may be caused by the request itself, for example by
-/// asking for prompt logprobs.
-const MIN_SURPRISES: u8 = 3;
+/// The number of unexpected hits that make the index grow.
+const MIN_UNEXPECTED_HITS: u8 = 3;
 /// An unreported cache is assumed to be at most this many times the GPU's.
 const MAX_GROWTH: u64 = 64;
-
-/// Prefixes that an engine was expected to have cached but did not. The engine evicts in the same order as the index,
-/// so it has evicted all older prefixes too.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Misses {
-    count: u8,
-    /// The sequence number of the oldest missed prefix's last use in the index.
-    oldest: u64,
-}
-
-impl Misses {
-    /// Records a cache hit or miss. After enough misses, returns the sequence number up to which the index must be
-    /// evicted.
-    fn record(&mut self, last_use: u64, is_hit: bool) -> Option<u64> {
-        if !is_hit {
-            *self = Self {
-                count: self.count + 1,
-                oldest: if self.count == 0 { last_use } else { self.oldest.min(last_use) },
-            };
-        } else if last_use <= self.oldest {
-            *self = Self::default();
-        }
-        (self.count >= MIN_SURPRISES).then(|| std::mem::take(self).oldest)
-    }
-}
-
-/// The cache beyond an endpoint's GPU: CPU offloading, LMCache or HiCache. It also holds what the GPU holds.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Offload {
-    /// See [`RankStatus::offload_tokens`](crate::engines::RankStatus::offload_tokens).
-    reported_tokens: Option<u64>,
-    /// Its size as far as hits have shown it, if the engine reports none.
-    learned_tokens: u64,
-    /// The prefixes in the GPU, while the endpoint's index is larger than that.
-    in_gpu: Option<PrefixIndex>,
-    unexpected_hits: u8,
-}
-
-impl Offload {
-    pub(super) fn report(&mut self, tokens: Option<u64>) {
-        // A poll may lack some metrics, while the cache lasts as long as its process.
-        self.reported_tokens = tokens.or(self.reported_tokens);
-    }
-}
 
 impl Endpoint {
     /// The tokens that the endpoint can keep cached; 0 if unknown.
@@ -126,7 +79,7 @@ impl Endpoint {
     pub(super) fn record_unexpected_hit(&mut self) {
         let is_full = self.prefixes.tokens() >= self.index_capacity(self.cache_tokens()) / 10 * 9;
         self.offload.unexpected_hits += u8::from(is_full && self.offload.reported_tokens == Some(0));
-        if self.offload.unexpected_hits >= MIN_SURPRISES {
+        if self.offload.unexpected_hits >= MIN_UNEXPECTED_HITS {
             let doubled = self.cache_tokens().saturating_mul(2).min(self.load.kv_tokens.saturating_mul(MAX_GROWTH));
             (self.offload.learned_tokens, self.offload.unexpected_hits) = (doubled, 0);
         }

@@ -1,46 +1,22 @@
-//! The conversations in progress, and the KV memory that each endpoint needs to keep them cached: its *working set*.
+//! The conversations in progress, which make up the working sets of the endpoints (`working_set.rs`).
 //!
 //! A conversation is in progress while one of its turns runs, and for a pause afterwards. Its next turn is known by
 //! the last block of the previous prompt, so clients need not name their sessions.
-//!
-//! The pause is limited to a part of the time that the endpoint would take to compute its whole cache. A working set
-//! that outgrows the cache therefore proves more than a small cache: if each turn evicted the next, computing them
-//! again would overload the endpoint. That is thrashing (Denning, 1968), and its cure is to admit fewer conversations.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
 
+use super::working_set::pause_ms;
 use super::{Choice, Endpoint, EndpointId, Engine, Fleet, Pick};
 use crate::base::core::Mono;
 use crate::cores::routing::demand::hash_of;
 use crate::cores::routing::recent::Recent;
 use crate::cores::routing::{Blocks, Class, Demand};
 
-/// The share of a cache that conversations may fill, in percent. Shared prefixes and answers need the rest.
-const USABLE_PERCENT: u64 = 95;
-/// The longest pause, as a percentage of the time to compute the whole cache, and in milliseconds.
-const PAUSE_PERCENT: u64 = 33;
-const MAX_PAUSE_MS: u64 = 30_000;
-/// A working set is protected while at least this share of its tokens is used again within the pause.
-const MIN_RETURN_SHARE: f64 = 0.4;
-/// The weight of a new sample in the moving averages of that share.
-const WEIGHT: f64 = 0.0625;
-/// Conversations of fewer tokens are not worth protecting.
-const MIN_SAMPLE_TOKENS: f64 = 1_024.0;
 /// The most conversations that pause at once.
 const MAX_PAUSED: usize = 65_536;
-
-/// This gateway's part of one endpoint's working set.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-pub(super) struct WorkingSet {
-    pub(super) tokens: u64,
-    /// The moving averages of the tokens whose pause ends, and of those whose next turn ends it.
-    paused_tokens: f64,
-    returned_tokens: f64,
-    is_protected: bool,
-}
 
 /// A hash of a base model, and the urgency of a class.
 type Group = (u64, u8);
@@ -96,35 +72,20 @@ fn group_of(engine: &Engine, class: Class) -> Group {
     (hash_of(engine.base_model()), class.urgency)
 }
 
-impl WorkingSet {
-    fn record_pause(&mut self, tokens: u64, has_returned: bool) {
-        self.paused_tokens += WEIGHT * (tokens as f64 - self.paused_tokens);
-        self.returned_tokens += WEIGHT * (tokens as f64 * f64::from(has_returned) - self.returned_tokens);
-        self.is_protected = self.returned_tokens >= MIN_RETURN_SHARE * self.paused_tokens.max(MIN_SAMPLE_TOKENS);
-    }
-}
-
 impl Endpoint {
     /// The tokens that the cache can take before it evicts a conversation in progress; `u64::MAX` if that does not
     /// matter, or is not known.
     #[inline]
     pub(super) fn spare_tokens(&self) -> u64 {
-        if !self.working_set.is_protected || !self.knows_cache_size() {
-            return u64::MAX;
-        }
-        (self.cache_tokens() / 100 * USABLE_PERCENT).saturating_sub(self.work().working_set_tokens.into())
+        let limit = self.working_set.limit(self.cache_tokens()).filter(|_| self.knows_cache_size());
+        limit.map_or(u64::MAX, |limit| limit.saturating_sub(self.work().working_set_tokens.into()))
     }
 
     /// Whether a new conversation may start here. An idle endpoint takes any.
     #[inline]
     pub(super) fn admits_conversation(&self, demand: &Demand) -> bool {
-        self.is_idle()
-            || self.spare_tokens() == u64::MAX
-            || demand.tokens - self.hits(demand).tokens <= self.spare_tokens()
-    }
-
-    fn pause_ms(&self) -> u64 {
-        (self.cache_tokens().saturating_mul(self.pace.usual_us) / 100_000 * PAUSE_PERCENT).min(MAX_PAUSE_MS)
+        let spare_tokens = self.spare_tokens();
+        self.is_idle() || spare_tokens == u64::MAX || demand.tokens - self.hits(demand).tokens <= spare_tokens
     }
 }
 
@@ -184,7 +145,7 @@ impl Fleet {
         let Some(endpoint) = self.engines.endpoint_mut(residence.endpoint).filter(|_| is_kept && !is_full) else {
             return self.release_residence(residence);
         };
-        let until = self.now.plus_ms(endpoint.pause_ms());
+        let until = self.now.plus_ms(pause_ms(endpoint.cache_tokens(), endpoint.pace.usual_us));
         self.end_pause(residence.last_block, false).into_iter().for_each(|smaller| self.release_residence(smaller));
         self.conversations.paused.insert(residence.last_block, (until, residence));
         self.conversations.pause_ends.insert((until, residence.last_block));

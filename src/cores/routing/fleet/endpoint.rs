@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::cache::{Misses, Offload};
-use super::conversations::WorkingSet;
+use super::cache_misses::Misses;
 use super::engine_queue::EngineQueue;
 use super::health::{Silence, Speed};
+use super::offload::Offload;
 use super::pace::Pace;
 use super::prompts::Prompts;
+use super::working_set::WorkingSet;
 use super::{Admission, EngineId};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;

@@ -1,25 +1,13 @@
 //! Keeps the caches from thrashing: while the conversations in progress fill them, a new one waits for a bounded time.
-//! `fleet/conversations.rs` measures that.
+//! `fleet/working_set.rs` measures that.
 
-use serde::{Deserialize, Serialize};
-
-use super::{NextAttempt, RequestState};
+use super::{Deferral, NextAttempt, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Admission, Pick};
 use crate::cores::routing::{Fleet, Policy, Step};
 
 /// A prompt with fewer uncached tokens evicts too little to be worth a wait.
 const MIN_TOKENS: u64 = 512;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Deferral {
-    #[default]
-    None,
-    /// The request waits in a lane of new conversations of about its size, where other requests pass it.
-    Waiting,
-    /// Its wait has reached the limit, so it goes ahead of all that have arrived since.
-    Over,
-}
 
 impl RequestState {
     /// The time until which the request may be deferred. That must not make it miss a limit, so it leaves half of each.
