@@ -25,8 +25,13 @@ from load import Load
 from prompts import MAX_TOKENS, WORDS
 from ranks import HITS, QUERIES
 
-# The second never gives up a cached prefix for a shorter queue, which shows what that trade is worth here.
-SEAM_FLAGS = {"seam": [], "seam-sticky": ["--set", "gateway.cost.cache=100"]}
+# Two experiments: "seam-sticky" never gives up a cached prefix for a shorter queue,
+# and "seam-one" is given only one of the engines.
+SEAM_FLAGS = {
+    "seam": [],
+    "seam-sticky": ["--set", "gateway.cost.cache=100"],
+    "seam-one": [],
+}
 GATEWAYS = [*SEAM_FLAGS, "cache_aware", "round_robin"]
 CONVERSATIONS, AT_ONCE, TURNS = 12, 3, 4
 # In tokens. The model's context has 1,024.
@@ -38,6 +43,7 @@ ROUND_LIMIT_S = 600
 class Tally:
     queried: float = 0
     hit: float = 0
+    queried_on_busiest: float = 0
     first_s: list[float] = field(default_factory=list)
     whole_s: list[float] = field(default_factory=list)
 
@@ -80,11 +86,14 @@ def play(cluster: Cluster, url: str, tally: Tally, salt: str, round_: int) -> No
         return sum(engine.metric(name) for engine in pool)
 
     queried, hit = count(QUERIES), count(HITS)
+    before = [engine.metric(QUERIES) for engine in pool]
     talk = partial(converse, connect(url), tally, salt, round_)
     Load(talk, range(CONVERSATIONS), AT_ONCE).wait(ROUND_LIMIT_S)
     wait_until(lambda: all(it.is_idle() for it in pool), 10, "the engines are idle")
     tally.queried += count(QUERIES) - queried
     tally.hit += count(HITS) - hit
+    gained = [engine.metric(QUERIES) - old for engine, old in zip(pool, before)]
+    tally.queried_on_busiest += max(gained)
 
 
 def main() -> None:
@@ -107,18 +116,19 @@ def main() -> None:
         for round_ in range(args.rounds):
             for name, tally in tallies.items():
                 if name in SEAM_FLAGS:
-                    pool = list(cluster.engines.values())
+                    pool = list(cluster.engines.values())[: 1 if name == "seam-one" else 2]
                     seam = cluster.start_one_command(pool, *SEAM_FLAGS[name])
                     play(cluster, seam.url, tally, name, round_)
                     stop_all([seam.agent.process])
                 else:
                     with gateways.router(cluster, name) as url:
                         play(cluster, url, tally, name, round_)
-    print("| gateway | cache hits | mean first token | mean whole answer |")
-    print("| --- | --- | --- | --- |")
+    print("| gateway | on the busier engine | cache hits | mean first token | mean whole answer |")
+    print("| --- | --- | --- | --- | --- |")
     for name, it in tallies.items():
         times = " | ".join(f"{fmean(s) * 1000:.0f} ms" for s in (it.first_s, it.whole_s))
-        print(f"| {name} | {it.hit / it.queried:.1%} | {times} |")
+        share = it.queried_on_busiest / it.queried
+        print(f"| {name} | {share:.0%} | {it.hit / it.queried:.1%} | {times} |")
 
 
 if __name__ == "__main__":
