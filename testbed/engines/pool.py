@@ -25,11 +25,12 @@ from load import Load
 from prompts import MAX_TOKENS, WORDS
 from ranks import HITS, QUERIES
 
-# Two experiments: "seam-sticky" never gives up a cached prefix for a shorter queue,
-# and "seam-one" is given only one of the engines.
+# Three experiments: "seam-sticky" values cached prefixes more, "seam-spread" values
+# small batches more, and "seam-one" is given only one of the engines.
 SEAM_FLAGS = {
     "seam": [],
     "seam-sticky": ["--set", "gateway.cost.cache=100"],
+    "seam-spread": ["--set", "gateway.cost.batch=500ms"],
     "seam-one": [],
 }
 GATEWAYS = [*SEAM_FLAGS, "cache_aware", "round_robin"]
