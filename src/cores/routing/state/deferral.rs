@@ -23,13 +23,14 @@ impl RequestState {
         if left_ms == 0 || !self.is_new_conversation(&best) {
             return Some(best);
         }
-        let has_elders = self.deferral == Deferral::None
+        // Earlier new conversations of about this size go first.
+        let must_queue = self.deferral == Deferral::None
             && !fleet.queue.is_empty()
             && fleet.queue.has(self.lane_of(fleet, Some(NextAttempt::AGGREGATED), true));
-        if !has_elders && best.admits_conversation(&self.demand) || !fleet.may_defer(&self.demand, self.class, &best) {
+        if !must_queue && best.admits_conversation(&self.demand) || !fleet.may_defer(&self.demand, self.class, &best) {
             return Some(best);
         }
-        if has_elders {
+        if must_queue {
             return None;
         }
         let other = fleet.placer().choose_with_spare_cache(&self.demand, &self.failed_decode);
