@@ -277,8 +277,8 @@ impl Agent {
             tasks.spawn(supervisor::vital("direct engines", engine::direct::watch(parts.direct.clone())));
             tasks.spawn(supervisor::vital("discovery", engine::discovery::run(parts.direct.clone())));
         }
-        if hosted.is_some() || has_gateway {
-            let trials = engine::trial::schedule::run(cores.clone(), hosted.clone(), current.clone());
+        if let Some(hosted) = &hosted {
+            let trials = engine::trial::slow_hosts::run(cores.clone(), hosted.clone(), current.clone());
             tasks.spawn(supervisor::vital("trials", trials));
         }
         if has_gateway || config.has_role(Role::Router) {

@@ -10,6 +10,7 @@
 
 pub(crate) mod adapter;
 pub(crate) mod connector;
+pub mod copy_prompt;
 pub(crate) mod error_responses;
 mod feature;
 mod health;

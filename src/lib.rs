@@ -51,6 +51,8 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::agent::reload::files::FileWatcher;
     #[cfg(feature = "agent")]
+    pub use crate::agent::service::checks::CheckOrder;
+    #[cfg(feature = "agent")]
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
     pub use crate::agent::service::evacuation::Evacuation;

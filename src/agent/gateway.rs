@@ -12,7 +12,9 @@ mod accounting;
 mod body;
 mod call;
 mod caller;
+mod checks;
 mod choices;
+mod concurrent_legs;
 mod dispatch;
 mod dropped_secrets;
 mod engine_info;
@@ -114,6 +116,7 @@ pub(crate) async fn start(
         spans,
     });
     tokio::spawn(transfers::report(Arc::downgrade(&shared)));
+    tokio::spawn(checks::run(Arc::downgrade(&shared)));
     tokio::spawn(traces::export(Arc::downgrade(&shared), unsent));
     // Boxed, so that a connection does not keep the future's memory while it streams or is idle.
     let service = service_fn(move |request: Request<Incoming>| {

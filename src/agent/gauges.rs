@@ -1,5 +1,6 @@
 //! Samples the agent's state once a second and publishes it as gauges, off the request path.
 
+mod checks;
 mod counters;
 mod engines;
 mod mesh;

@@ -2,6 +2,7 @@
 //! here, on their way to the policy and ledger cores.
 
 mod capacity;
+pub(crate) mod checks;
 pub(crate) mod engines;
 pub(crate) mod evacuation;
 mod forward;

@@ -13,6 +13,8 @@
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent runs a gateway"))]
 
 mod address;
+mod check;
+mod check_report;
 mod class;
 mod cost;
 mod decision;
@@ -31,6 +33,7 @@ mod resume;
 mod route;
 mod router;
 mod rules;
+mod signs;
 mod span;
 mod state;
 mod step;
@@ -40,6 +43,8 @@ mod usage;
 mod weights;
 
 pub use address::Address;
+pub use check::{Check, CheckMode, CheckResult, Grade, NamedSubject, Sample, SharedCheck, Subject};
+pub use check_report::{CheckReport, Finding, LastResult, ModelResults, NotExcluded, Part};
 pub use class::Class;
 pub use decision::{Decision, EndpointName};
 pub use demand::{Demand, Lookup, Unsplittable};
@@ -47,8 +52,8 @@ pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(crate) use fleet::Exclusions;
 pub use fleet::{
-    Contact, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, Proof, RankView, StatusUpdate, Target,
-    TimedPair,
+    Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, Proof, RankView,
+    StatusUpdate, Target, TimedPair,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;
@@ -61,6 +66,7 @@ pub use resume::{Cut, CutSearch, Interruption, Mismatch, Transcript, glance};
 pub use route::Route;
 pub use router::{Input, Output, Router};
 pub use rules::{Policy, ResumeMode, Rules};
+pub(crate) use signs::Signs;
 pub use span::Span;
 pub use state::{Move, MoveCause, Progress, Verdict};
 pub(crate) use state::{QUEUE_FULL, Remedy, RequestState};

@@ -46,6 +46,9 @@ pub struct EngineStatus {
     /// The engine counts as dead, but its server accepts connections and nothing casts doubt on its identity.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub accepts_connections: bool,
+    /// The engine counts as dead, and its health check has returned 503 ever since its server started.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_loading: bool,
     /// An operator has paused the engine. It counts as asleep, or as dead if its kind shows a pause like a stop.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_paused: bool,

@@ -1,8 +1,10 @@
 //! The handle through which the gateway and the engine pollers step and read the routing core.
 
 mod hash_key;
+mod samples;
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::{broadcast, watch};
@@ -11,13 +13,16 @@ use super::journal::RoutingRecorder;
 use crate::agent::clock::Clock;
 use crate::base::core::{Core as _, Mono};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Decision, Fleet, Input, Output, PeerUpdate, Router, Step, StepResult, TimedPair};
+use crate::cores::routing::{
+    CheckReport, Decision, Finding, Fleet, Input, Output, PeerUpdate, Router, SharedCheck, Step, StepResult, TimedPair,
+};
 use crate::io::config::AgentConfig;
 use crate::io::journal::routing::RoutingEntry;
 use hash_key::HashKey;
+use samples::Samples;
 
-/// The most transfer times that wait for the next update of a peer gateway.
-const MAX_SHARED_TRANSFERS: usize = 1_024;
+/// The most transfer times, and the most results of checks, that wait for the next update of a peer gateway.
+const MAX_SHARED: usize = 1_024;
 
 /// The owner of the [`Router`].
 ///
@@ -33,6 +38,11 @@ pub(crate) struct RouterHandle {
     polls_wanted_at: watch::Sender<Mono>,
     /// The transfers that this gateway has timed, for its peers.
     pub(crate) transfers: broadcast::Sender<TimedPair>,
+    /// The output checks that this gateway has made, for its peers.
+    pub(crate) checks: broadcast::Sender<SharedCheck>,
+    samples: Samples,
+    /// A copy of the router's count of exclusions, which each frame of each response reads.
+    exclusions: AtomicU64,
 }
 
 struct State {
@@ -54,7 +64,10 @@ impl RouterHandle {
             key: OnceLock::new(),
             changed: watch::Sender::default(),
             polls_wanted_at: watch::Sender::default(),
-            transfers: broadcast::Sender::new(MAX_SHARED_TRANSFERS),
+            transfers: broadcast::Sender::new(MAX_SHARED),
+            checks: broadcast::Sender::new(MAX_SHARED),
+            samples: Samples::default(),
+            exclusions: AtomicU64::new(0),
         }
     }
 
@@ -104,6 +117,9 @@ impl RouterHandle {
         }
         let has_waited = matches!(input, Input::Result(_, StepResult::Waited));
         router.step(now, input, outputs);
+        if self.exclusions() != router.fleet().checks.exclusions {
+            self.exclusions.store(router.fleet().checks.exclusions, Ordering::Relaxed);
+        }
         let output = outputs.pop();
         if let Some((recorder, input)) = recorder.as_mut().zip(copy) {
             let decision = output.as_ref().and_then(Decision::of);
@@ -146,6 +162,34 @@ impl RouterHandle {
     pub(crate) async fn poll_wanted_after(&self, since: Mono) {
         // Cannot fail: `self` owns the sender.
         let _ = self.polls_wanted_at.subscribe().wait_for(|at| *at > since).await;
+    }
+
+    /// A number that rises whenever the output check excludes something.
+    pub(crate) fn exclusions(&self) -> u64 {
+        self.exclusions.load(Ordering::Relaxed)
+    }
+
+    /// Records an output check that this gateway has made, if `is_own`, or another.
+    pub(crate) fn record_check(&self, (result, sample): SharedCheck, is_own: bool) {
+        sample.iter().for_each(|sample| self.samples.add(&result.subject, sample));
+        self.step(Input::Checked { result: Box::new(result.clone()), is_own });
+        if is_own {
+            // Fails only if no other gateway listens.
+            _ = self.checks.send((result, sample));
+        }
+    }
+
+    /// The wrong output that still holds, with its texts.
+    pub(crate) fn findings(&self) -> Vec<Finding> {
+        let mut findings = self.read(|fleet, _| fleet.findings().to_vec());
+        self.samples.attach(&mut findings);
+        findings
+    }
+
+    pub(crate) fn check_report(&self) -> CheckReport {
+        let mut report = self.read(Fleet::check_report);
+        self.samples.attach(&mut report.findings);
+        report
     }
 
     /// Adds the length of a request's response to the journal, if there is one.

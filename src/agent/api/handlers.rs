@@ -193,6 +193,14 @@ pub(super) async fn remove_engine(State(api): Api, Path(name): Path<String>) -> 
     Ok(Json(Done { changed: true, detail: format!("engine {name} gets no new requests") }))
 }
 
+pub(super) async fn checks(State(api): Api, uri: Uri) -> JsonResult<impl Serialize> {
+    Ok(Json(api.service.check_report(&query(&uri)?)?))
+}
+
+pub(super) async fn order_checks(State(api): Api, request: Request) -> JsonResult<Done> {
+    Ok(Json(api.service.order_checks(&optional_json(&api, request).await?)?))
+}
+
 pub(super) async fn paths(State(api): Api) -> JsonResult<impl Serialize> {
     Ok(Json(api.service.paths().await?))
 }

@@ -109,6 +109,8 @@ fn guarded() -> Vec<Route> {
         ("get", "/v1/engines", get(handlers::engines)),
         ("post", "/v1/engines", post(handlers::add_engine)),
         ("delete", "/v1/engines/{name}", delete(handlers::remove_engine)),
+        ("get", "/v1/checks", get(handlers::checks)),
+        ("post", "/v1/checks", post(handlers::order_checks)),
         ("get", "/v1/paths", get(handlers::paths)),
         ("get", "/v1/leases", get(handlers::leases)),
         ("get", "/v1/records", get(handlers::records)),

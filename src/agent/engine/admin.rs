@@ -41,6 +41,10 @@ impl EngineAdmin {
         self.config.borrow().gateway.is_some()
     }
 
+    pub(crate) fn require_gateway(&self) -> Result<(), ServiceError> {
+        if self.has_gateway() { Ok(()) } else { Err(no_gateway()) }
+    }
+
     /// The engines that this agent's router knows.
     pub(crate) fn list(&self) -> Result<Vec<EngineView>, ServiceError> {
         if !self.has_gateway() && !self.config.borrow().has_role(Role::Router) {

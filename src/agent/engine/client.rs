@@ -92,6 +92,10 @@ impl StatusError {
         }
     }
 
+    pub(super) fn is_unavailable(&self) -> bool {
+        matches!(self, Self::Status(_, StatusCode::SERVICE_UNAVAILABLE))
+    }
+
     /// The engine health that this failure implies. `note` is appended to the message.
     pub(crate) fn health(&self, note: &str) -> Health {
         let message = format!("{self}{note}");

@@ -38,6 +38,8 @@ pub(super) struct Fetcher {
     pub(super) load_error: Option<String>,
     /// The last fetch reached a server, and found nothing that rules it out as this engine.
     pub(super) is_reachable: bool,
+    /// A status route returned 503 in the last fetch.
+    pub(super) is_unavailable: bool,
     pub(super) pause: PauseCheck,
 }
 
@@ -58,7 +60,7 @@ impl Fetcher {
 
     pub(super) async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials, effort: Effort) -> Poll {
         let failed = |health| Poll { health, ranks: Vec::new(), models: None };
-        self.is_reachable = false;
+        (self.is_reachable, self.is_unavailable) = (false, false);
         let poll = self.try_fetch(spec, credentials, effort).await;
         self.pause.is_paused &= poll.is_ok();
         poll.unwrap_or_else(failed)
@@ -74,7 +76,14 @@ impl Fetcher {
         let client = StatusClient { pool: &pool, credentials, base_url, timeout: effort.timeout };
         let kind = match (spec.entry.kind.or(self.kind.filter(|_| !effort.detects)), self.kind) {
             (Some(kind), _) => kind,
-            (None, None) => detect(&client).await?.0,
+            (None, None) => match detect(&client).await {
+                Ok((kind, _)) => kind,
+                Err(late @ Health::Late(_)) => return Err(late),
+                Err(health) => {
+                    self.is_unavailable = list_models(&client).await.is_err_and(|error| error.is_unavailable());
+                    return Err(health);
+                }
+            },
             // If detection fails for a known engine, keep its last kind: that kind's routes give a clearer error.
             (None, Some(last)) => match detect(&client).await {
                 Ok((EngineKind::FALLBACK, _)) => last,
@@ -96,6 +105,7 @@ impl Fetcher {
             // Whatever listens next may be another process.
             self.served_names = ServedNames::default();
         }
+        self.is_unavailable = results.iter().any(|it| it.as_ref().is_err_and(StatusError::is_unavailable));
         let has_answered = models.is_ok() || results.iter().any(Result::is_ok);
         let is_reachable =
             models.is_ok() || results.iter().any(|result| !matches!(result, Err(StatusError::NoResponse(..))));

@@ -41,6 +41,8 @@ pub(crate) struct Poller {
     processes: Processes,
     /// Whether the known settings belong to the engine's current process, as far as polls can tell.
     has_settings: bool,
+    /// The engine has been up since its port last refused connections.
+    has_served: bool,
     polls_until_refresh: u32,
     /// The patient fetch in flight, and when it began.
     patient: Option<(Instant, AbortOnDropHandle<(Fetcher, Poll)>)>,
@@ -64,6 +66,7 @@ impl Poller {
             tracker: StatusTracker::new(initial_status(spec)),
             processes: Processes::default(),
             has_settings: false,
+            has_served: false,
             polls_until_refresh: POLLS_BETWEEN_REFRESHES,
             patient: None,
             usual_delay: Duration::ZERO,
@@ -232,8 +235,11 @@ impl Poller {
     }
 
     /// Adds what the router needs in order to decide whether requests wait for the engine, use it, or leave it.
-    fn add_condition(&self, spec: &EngineSpec, status: &mut EngineStatus) {
+    fn add_condition(&mut self, spec: &EngineSpec, status: &mut EngineStatus) {
         status.accepts_connections = status.state == State::Dead && (status.is_late || self.fetcher.is_reachable);
+        let has_server = status.accepts_connections || self.fetcher.is_unavailable;
+        self.has_served = !matches!(status.state, State::Dead | State::Unknown) || self.has_served && has_server;
+        status.is_loading = !self.has_served && self.fetcher.is_unavailable;
         status.is_balancer = self.processes.is_balancer();
         status.is_paused = self.fetcher.pause.is_paused && status.state.is_down();
         status.has_default_limit = spec.max_sessions.is_none();

@@ -1,7 +1,7 @@
-//! Trial requests: active health checks that generate a few tokens on an engine that routing avoids as slow,
-//! unresponsive or stuck. Such an engine gets no traffic, so its recovery would otherwise go unnoticed.
+//! The output check's prompt as an engine's watcher sends it, which needs no gateway. Its output is not graded: the
+//! request only refreshes the metrics of an engine that looks stuck or slow, and so gets no traffic that would.
 
-pub(crate) mod schedule;
+pub(crate) mod slow_hosts;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,17 +11,15 @@ use hyper::Method;
 use hyper::header::CONTENT_TYPE;
 
 use super::MAX_RESPONSE_BYTES;
-use crate::agent::clock::wall_ms;
 use crate::agent::http::{self, EngineClient, NoResponse};
 use crate::cores::routing::Route;
 use crate::engines::adapter::RankSelector;
+use crate::engines::copy_prompt::{CopyPrompt, PromptKind, REQUEST_ID_PREFIX};
 use crate::engines::{Credentials, EngineKind};
 
 /// The interval between trials, well below the time for which a measured time per token stays valid.
 const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(15);
-/// Tokens generated per trial: enough to measure the time per token.
-const TOKENS: u32 = 8;
 
 pub(super) struct Trial {
     pub(super) url: String,
@@ -51,13 +49,13 @@ impl Trial {
     /// other failure.
     async fn send(&self, pool: &EngineClient) -> Option<bool> {
         let url = format!("{}{}", self.url, Route::Completions.path());
+        let seed = getrandom::u64().unwrap_or_default();
         let mut request = http::request(Method::POST, &url, self.credentials.key.as_ref())
             .header(CONTENT_TYPE, "application/json")
-            .header("x-request-id", format!("seam-trial-{}-{}", wall_ms(), self.rank.map_or(0, |(_, rank)| rank)));
-        let mut body = serde_json::json!({"model": self.model, "prompt": "1 2 3", "max_tokens": TOKENS});
-        if let Some(body) = body.as_object_mut().filter(|_| self.kind.is_some_and(|it| it.adapter().takes_ignore_eos)) {
-            body.insert("ignore_eos".to_owned(), true.into());
-        }
+            .header("x-request-id", format!("{REQUEST_ID_PREFIX}{seed:016x}"));
+        let mut body = CopyPrompt::new(PromptKind::Short, seed, u64::MAX).body(&self.model, self.kind);
+        // A stream has the status 200 even if it fails.
+        body.as_object_mut().and_then(|body| body.remove("stream"));
         match (self.rank, body.as_object_mut()) {
             (Some((RankSelector::Header(name), rank)), _) => request = request.header(name, rank),
             (Some((RankSelector::BodyField(name), rank)), Some(body)) => _ = body.insert(name.to_owned(), rank.into()),

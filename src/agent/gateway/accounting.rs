@@ -43,6 +43,8 @@ pub(super) enum Ending<'a> {
     EngineAborted,
     /// The engine ended a stream with an error event.
     EngineFailed,
+    /// The output check has excluded the endpoint or pair that was generating the response.
+    WrongOutput,
     /// One of several choices failed after the stream had begun.
     ChoiceFailed,
     ClientLeft,
@@ -58,7 +60,7 @@ impl Ending<'_> {
             Self::EngineDisconnected => "the engine broke off",
             Self::EngineStalled => "the engine fell silent",
             Self::EngineAborted => ABORTED,
-            Self::EngineFailed => "the engine failed during the response",
+            Self::EngineFailed | Self::WrongOutput => "the engine failed during the response",
             Self::ChoiceFailed => "one of its choices came to nothing",
             Self::ClientLeft => "the client left",
         }
@@ -70,6 +72,7 @@ impl Ending<'_> {
         match self {
             Self::EngineDisconnected => Cause::Disconnected,
             Self::EngineAborted => Cause::Aborted,
+            Self::WrongOutput => Cause::WrongOutput,
             _ => Cause::ServerError,
         }
     }
@@ -81,6 +84,7 @@ impl Ending<'_> {
                 | Self::EngineStalled
                 | Self::EngineAborted
                 | Self::EngineFailed
+                | Self::WrongOutput
                 | Self::ChoiceFailed
         )
     }

@@ -50,7 +50,7 @@ pub(super) struct Call<'a> {
     pub(super) rank: Option<u32>,
     /// Set if an earlier attempt found a pooled connection closed.
     pub(super) needs_new_connection: bool,
-    /// The request's id in the router; `None` for a call that only cleans up.
+    /// The request's id in the router; `None` for a check, or a call that only cleans up.
     pub(super) number: Option<u64>,
     pub(super) stall: Option<&'a Stall>,
     /// False for the second request to an engine that may have rejected such a field.
@@ -215,6 +215,7 @@ impl<'a> Call<'a> {
             }
             match cores.router.read_router(|router| router.remedy(self.number, self.target, sent)) {
                 Some(Remedy::Abandon(why)) => return Err(Cause::Lost.because(why).into()),
+                Some(Remedy::Discard(why)) => return Err(Cause::WrongOutput.because(why).into()),
                 Some(Remedy::Copy(why)) => self.stall.into_iter().for_each(|stall| stall.raise(why.clone())),
                 None => {}
             }

@@ -66,6 +66,11 @@ impl KvOffer {
         Ok(Self { parameters, tokens: tokens.map(original) })
     }
 
+    /// The decode leg that uses the offer.
+    pub(super) fn leg(&self) -> Leg<'_> {
+        Leg::Decode { parameters: &self.parameters, tokens: self.tokens.as_deref() }
+    }
+
     /// Returns the offer's address if the decode engine cannot reach it: it is a loopback address, and the two engine
     /// URLs name different hosts.
     pub(crate) fn unreachable_address(&self, prefill: &str, decode: &str) -> Option<String> {

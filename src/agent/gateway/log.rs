@@ -11,7 +11,7 @@ use crate::agent::clock::wall_ms;
 use crate::agent::settings::millis;
 use crate::cores::console::failures::{Failures, LastFailure};
 use crate::cores::console::traffic::{Counts, GatewayTraffic, Series, TrafficQuery};
-use crate::cores::routing::{RequestRecord, TimedRequest};
+use crate::cores::routing::{Attempt, Finding, Part, RequestRecord, TimedRequest};
 use crate::io::metrics::Metrics;
 
 /// The maximum number of records kept. Each takes a few KB.
@@ -53,6 +53,23 @@ impl Log {
             named.then(|| record.record.clone())
         });
         records.take(100).collect()
+    }
+
+    /// The ids of the requests that the endpoints of a finding have served since their last pass, newest first.
+    pub(crate) fn served_by(&self, finding: &Finding) -> Vec<String> {
+        let is_affected = |request: &TimedRequest| {
+            let ended_ms = request.total_ms.map_or(u64::MAX, |ms| request.ts.saturating_add(ms as u64));
+            // A stream that has moved keeps the text of its first engine.
+            let has_output = |it: &&Attempt| it.failed.is_none() || request.attempt_has_streamed(&it.name);
+            let mut attempts = request.tries.iter().filter(has_output);
+            (200..300).contains(&request.status)
+                && finding.last_pass_ms.is_none_or(|since_ms| since_ms <= ended_ms)
+                && finding.ended_ms.is_none_or(|until_ms| request.ts <= until_ms)
+                && (finding.part != Part::Model || request.model.as_ref().is_none_or(|model| *model == finding.model))
+                && attempts.any(|it| finding.covers(it.prefill.as_ref(), it.decode.as_ref()))
+        };
+        let id = |entry: &Entry| Some(lock(entry)).filter(|it| is_affected(it)).map(|it| it.request_id.clone());
+        self.newest_first().iter().filter_map(id).collect()
     }
 
     /// A copy of the list, so that a search does not hold up new requests.

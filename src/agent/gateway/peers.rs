@@ -1,11 +1,11 @@
-//! Exchanges recent prompts, load and transfer times with the other gateways of the mesh.
+//! Exchanges recent prompts, load, transfer times and the results of output checks with the other gateways of the mesh.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::broadcast::error::TryRecvError;
-use tokio::sync::mpsc;
+use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep};
 
 use crate::agent::actors::handles::Cores;
@@ -22,20 +22,16 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 /// Sends updates to another gateway for as long as it listens.
 pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
-    let mut transfers = cores.router.transfers.subscribe();
+    let (mut transfers, mut checks) = (cores.router.transfers.subscribe(), cores.router.checks.subscribe());
     loop {
         let (mut update, mut missed) = cores.router.peer_update(&mut cursor);
-        for _ in 0..transfers.len() {
-            match transfers.try_recv() {
-                Ok(transfer) => update.transfers.push(transfer),
-                Err(TryRecvError::Lagged(count)) => missed += count as usize,
-                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
-            }
-        }
+        missed += take_all(&mut transfers, &mut update.transfers) + take_all(&mut checks, &mut update.checks);
         if missed > 0 {
             cores.metrics.dropped_many("gateway_news", missed as u64);
         }
-        if last.as_ref().is_none_or(|(last, at)| *last != update || at.elapsed() >= HEARTBEAT) {
+        if !update.checks.is_empty()
+            || last.as_ref().is_none_or(|(last, at)| *last != update || at.elapsed() >= HEARTBEAT)
+        {
             if !respond(&stream, &update).await {
                 return;
             }
@@ -43,6 +39,19 @@ pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>)
         }
         sleep(UPDATE_INTERVAL).await;
     }
+}
+
+/// Moves what is in a channel to `taken`, and returns the number of items that were lost.
+fn take_all<T: Clone>(channel: &mut broadcast::Receiver<T>, taken: &mut Vec<T>) -> usize {
+    let mut missed = 0;
+    for _ in 0..channel.len() {
+        match channel.try_recv() {
+            Ok(item) => taken.push(item),
+            Err(TryRecvError::Lagged(count)) => missed += count as usize,
+            Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+        }
+    }
+    missed
 }
 
 /// Subscribes to a member's gateway updates. Returns only if the member responds that it has no gateway.
@@ -108,7 +117,8 @@ struct Peer<'a> {
 }
 
 impl Peer<'_> {
-    fn apply(&self, update: PeerUpdate) {
+    fn apply(&self, mut update: PeerUpdate) {
+        std::mem::take(&mut update.checks).into_iter().for_each(|check| self.cores.router.record_check(check, false));
         self.cores.router.report(Input::Peer(self.gateway.clone(), update));
     }
 }

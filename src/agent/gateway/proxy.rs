@@ -61,6 +61,8 @@ pub(super) struct Proxy {
     needs_new_connection: bool,
     /// The tokens that the client has got, from all engines that served its stream.
     pub(super) output_tokens: u64,
+    /// The router's count of exclusions when the request's endpoints were last known to be clear.
+    exclusions: u64,
     is_broken: bool,
     is_over: bool,
 }
@@ -135,6 +137,7 @@ impl Proxy {
         // id: engines abort requests by prefix.
         name.extend(caller.id.iter().flat_map(|id| ["-", id]));
         let proxy = Self {
+            exclusions: gateway.cores.router.exclusions(),
             gateway,
             id,
             caller,
@@ -306,6 +309,9 @@ impl Proxy {
     fn on_response(&mut self, target: &Target, outcome: Result<Outcome<Started>, CallError>) -> Next {
         match outcome {
             Ok(Outcome::Served(started)) => {
+                if let Some(why) = self.wrong_output() {
+                    return Next::Report(StepResult::Failed(Cause::WrongOutput.because(why)));
+                }
                 self.responder = Some(target.clone());
                 Next::Relay(started)
             }
@@ -376,6 +382,14 @@ impl Proxy {
         self.accounting.first_byte(response.status());
         self.accounting.close(ending);
         response
+    }
+
+    /// Why the response cannot be trusted, if the output check has excluded its endpoints since the last call. It takes
+    /// no lock unless something has been excluded meanwhile.
+    pub(super) fn wrong_output(&mut self) -> Option<String> {
+        let router = &self.gateway.cores.router;
+        let has_changed = std::mem::replace(&mut self.exclusions, router.exclusions()) != self.exclusions;
+        has_changed.then(|| router.read_router(|router| router.wrong_output(self.id)))?
     }
 
     /// Why a response that has stalled will not continue, if that is known.

@@ -12,6 +12,7 @@ use super::accounting::Ending;
 use super::output_tokens;
 use super::stream_start::{ABORTED, is_error_event, was_aborted};
 use super::upstream::{Breakage, Read, Upstream};
+use crate::cores::routing::Verdict;
 
 /// The response body for the client.
 pub(super) struct Relay {
@@ -52,6 +53,9 @@ impl Relay {
 
     /// The client's connection breaks too, so that it does not take the response for complete.
     fn break_off(&mut self, breakage: Breakage) -> Result<Frame<Bytes>, BoxError> {
+        if breakage.ending == Ending::WrongOutput {
+            self.obstacle = Some(Verdict::WRONG_OUTPUT);
+        }
         let can_explain = self.is_between_events && !self.upstream.proxy.is_over();
         self.end(&breakage);
         let Some(obstacle) = self.obstacle.filter(|_| can_explain) else { return Err(breakage.detail.into()) };

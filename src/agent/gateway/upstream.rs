@@ -11,6 +11,7 @@ use tokio::time::{Instant, Sleep, sleep};
 use super::accounting::Ending;
 use super::proxy::Proxy;
 use crate::agent::http::ResponseBody;
+use crate::cores::routing::{Input, Signs};
 
 /// After this long without a byte, the engine's status is checked. Equals the minimum value of `engine.stuck_after`.
 const STALL: Duration = Duration::from_secs(1);
@@ -48,16 +49,21 @@ pub(super) struct Upstream {
     pub(super) last_frame_at: Instant,
     /// When to check for a stall; `None` until the body first has to wait.
     stall_check: Option<Pin<Box<Sleep>>>,
+    signs: Signs,
 }
 
 impl Upstream {
     pub(super) fn new(first: Option<Frame<Bytes>>, rest: ResponseBody, proxy: Box<Proxy>) -> Self {
-        Self { first, rest, proxy, last_frame_at: Instant::now(), stall_check: None }
+        Self { first, rest, proxy, last_frame_at: Instant::now(), stall_check: None, signs: Signs::default() }
     }
 
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Read> {
         if let Some(first) = self.first.take() {
+            self.look_for_signs(&first);
             return Poll::Ready(Read::Frame(first));
+        }
+        if let Some(why) = self.proxy.wrong_output() {
+            return Poll::Ready(Read::Broken(Breakage::new(Ending::WrongOutput, why)));
         }
         let Poll::Ready(frame) = Pin::new(&mut self.rest).poll_frame(context) else { return self.poll_stall(context) };
         Poll::Ready(match frame {
@@ -66,6 +72,7 @@ impl Upstream {
                 if let Some(data) = frame.data_ref() {
                     self.proxy.read_usage(data);
                 }
+                self.look_for_signs(&frame);
                 Read::Frame(frame)
             }
             Some(Err(error)) => {
@@ -73,6 +80,12 @@ impl Upstream {
             }
             None => Read::End,
         })
+    }
+
+    fn look_for_signs(&mut self, frame: &Frame<Bytes>) {
+        if frame.data_ref().is_some_and(|data| self.signs.find(data)) {
+            self.proxy.gateway.cores.router.step(Input::Garbled(self.proxy.id));
+        }
     }
 
     pub(super) async fn read(&mut self) -> Read {

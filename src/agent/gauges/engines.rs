@@ -20,7 +20,8 @@ type Avoided = BTreeMap<(NodeName, u32), &'static str>;
 #[derive(Default)]
 pub(super) struct Previous {
     avoided: Avoided,
-    forgotten: [u64; 4],
+    checks: super::checks::Logged,
+    forgotten: [u64; 5],
     deferred: u64,
 }
 
@@ -43,12 +44,15 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
         cores.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
     update_models(parts, interval);
+    super::checks::update(parts, &mut previous.checks);
     let (forgotten, deferred) = cores.router.read(|fleet, _| {
         let (sessions, conversations) = (fleet.forgotten_sessions(), fleet.forgotten_conversations());
-        ([sessions, conversations, fleet.forgotten_crashes(), fleet.forgotten_models()], fleet.deferred_requests())
+        let (crashes, models) = (fleet.forgotten_crashes(), fleet.forgotten_models());
+        ([sessions, conversations, crashes, models, fleet.checks.dropped], fleet.deferred_requests())
     });
     cores.metrics.gateway_deferred(deferred - std::mem::replace(&mut previous.deferred, deferred));
-    let queues = ["gateway_sessions", "gateway_conversations", "gateway_fingerprints", "gateway_models"];
+    let queues =
+        ["gateway_sessions", "gateway_conversations", "gateway_fingerprints", "gateway_models", "gateway_checks"];
     for ((queue, count), before) in
         queues.into_iter().zip(forgotten).zip(std::mem::replace(&mut previous.forgotten, forgotten))
     {
@@ -96,6 +100,9 @@ fn report_changes(history: &History, engines: &[EngineView], avoided: &mut Avoid
     for (engine, view) in engines.iter().flat_map(|engine| engine.ranks.iter().map(|rank| (&engine.name, rank))) {
         let (rank, condition) = (view.rank, view.condition());
         let previous = before.get(&(engine.clone(), rank));
+        if view.wrong {
+            continue;
+        }
         if view.state == State::Up && (view.ejected || view.slow.is_some()) {
             avoided.insert((engine.clone(), rank), condition);
             if previous != Some(&condition) {

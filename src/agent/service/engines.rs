@@ -103,12 +103,15 @@ impl ServiceInner {
         direct.map(member).collect()
     }
 
-    /// Adds what only the router knows to the hosts of an overview: that an engine is ejected, or serves both legs.
+    /// Adds what only the router knows to the hosts of an overview: that an engine is ejected or wrong, or serves both legs.
     pub(super) fn add_routing_state(&self, hosts: &mut [Host]) {
         for engine in self.engine_views() {
             let Some(host) = hosts.iter_mut().find(|host| host.node == engine.name) else { continue };
             if host.condition == Condition::Ready && engine.ranks.iter().all(|rank| rank.ejected) {
                 (host.condition, host.words) = (Condition::EngineDown, "engine ejected".to_owned());
+            }
+            if host.condition == Condition::Ready && engine.ranks.iter().all(|rank| rank.wrong) {
+                (host.condition, host.words) = (Condition::EngineDown, "wrong output".to_owned());
             }
             if engine.agent.is_none() && engine.role == EngineRole::Both {
                 host.roles = vec![Role::Prefill, Role::Decode];
@@ -141,6 +144,8 @@ impl ServiceInner {
             });
             fleet.engines.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
         });
+        let findings = self.cores.router.findings();
+        notes.splice(..0, findings.iter().map(|finding| format!("{finding}; run seamctl check --requests")));
         notes.extend(self.parts.direct.discovery.notes());
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {
             if engine.agent.is_none() && !engine.detail.is_empty() {

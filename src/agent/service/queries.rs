@@ -245,7 +245,7 @@ impl ServiceInner {
             ));
         }
         for engine in self.engine_views().iter().filter(|engine| engine.agent.is_none() && engine.state.is_down()) {
-            notes.push(format!("the engine {} is {}: {}", engine.name, engine.state.as_str(), engine.detail));
+            notes.push(format!("the engine {} is {}: {}", engine.name, engine.state_text(), engine.detail));
         }
         notes.extend(self.setup_notes());
         let Some(policy) = self.cores.policy.get() else { return Ok(notes) };

@@ -192,7 +192,9 @@ impl Explain {
         if self.json {
             return print_json(&found);
         }
-        print(&format!("{}Next: seamctl engines, seamctl paths\n", printable(&why.text)))
+        let id = found.requests.first().map_or(&self.id, |request| &request.request_id);
+        let warning = crate::check::warning(&client, id).await;
+        print(&format!("{}{warning}Next: seamctl engines, seamctl paths\n", printable(&why.text)))
     }
 
     fn show(&self, record: Value) -> Result<(), Failure> {

@@ -76,7 +76,8 @@ impl Engines {
             None => {
                 let engines: Vec<EngineView> = client.get(PATH).await.map_err(failure)?;
                 let status = client.get::<Status>("/v1/status").await.ok();
-                print(&text::with_notes(&engines, status.iter().flat_map(Status::discovery_notes)))
+                let evidence = crate::check::evidence(&client).await;
+                print(&text::with_notes(&engines, &evidence, status.iter().flat_map(Status::discovery_notes)))
             }
             Some(Change::Add(add)) => {
                 let engine = add.send(&client).await?;

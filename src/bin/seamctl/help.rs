@@ -8,7 +8,7 @@ use clap::Command;
 const GROUPS: [(&str, &str); 3] = [
     (
         "Operate",
-        "status top why explain engines decisions members paths drain undrain take-out put-back mode lease route",
+        "status top why explain engines check decisions members paths drain undrain take-out put-back mode lease route",
     ),
     ("Set up and run", "demo init doctor secret certs files mock-engine load completions"),
     ("Analyse", "timeline journal replay compare decide simulate experiments evaluate"),

@@ -1,6 +1,7 @@
 //! The operator's CLI: commands that query or control a running agent, and offline tools.
 
 mod certs;
+mod check;
 mod compare;
 mod decide;
 mod decisions;
@@ -25,6 +26,7 @@ mod replay;
 mod shell;
 mod signals;
 mod simulate;
+mod status;
 mod table;
 mod timeline;
 mod traffic;
@@ -76,13 +78,16 @@ enum Command {
     Simulate(simulate::Simulate),
     /// Draw an incident timeline from journals: paths, decisions, members and processes.
     Timeline(timeline::Timeline),
-    /// Show an agent's status; with --all, the mesh's problems, their causes and the next steps.
+    /// Show whether a gateway or agent is serving, and what is wrong; with --all, for the whole mesh.
     Status(mesh::Scope),
     /// Show `status --all`, updated live until interrupted.
     Top(query::Agent),
     /// List the engines that a gateway routes to, or add or remove one.
     #[command(after_help = engines::EXAMPLES)]
     Engines(engines::Engines),
+    /// Check now whether engines and prefill/decode pairs give right answers.
+    #[command(after_help = check::EXAMPLES)]
+    Check(check::Check),
     /// List the members of the mesh.
     Members(query::QueryFlags),
     /// List the network paths and their health.
@@ -148,10 +153,11 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Journal(journal) => journal.run(),
         Command::Simulate(simulate) => simulate.run(),
         Command::Timeline(timeline) => timeline.run(),
-        Command::Status(mesh::Scope { flags, all: false }) => on_runtime(query::status(flags)),
+        Command::Status(mesh::Scope { flags, all: false }) => on_runtime(status::run(flags)),
         Command::Status(mesh::Scope { flags, all: true }) => on_runtime(mesh::status(flags)),
         Command::Top(agent) => on_runtime(mesh::top(agent)),
         Command::Engines(engines) => on_runtime(engines.run()),
+        Command::Check(check) => on_runtime(check.run()),
         Command::Members(flags) => on_runtime(query::members(flags)),
         Command::Paths(mesh::Scope { flags, all: false }) => on_runtime(query::paths(flags)),
         Command::Paths(mesh::Scope { flags, all: true }) => on_runtime(mesh::paths(flags)),

@@ -1,21 +1,20 @@
-//! Queries to one running agent: `seamctl status`, `members`, `paths` and `lease`.
+//! Queries to one running agent: `seamctl members`, `paths` and `lease`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use seam::api::{Done, LeaseLine, MemberLine, PathLine, Status};
+use seam::api::{Done, LeaseLine, MemberLine, PathLine};
 use seam::client::{Client, segment};
 use seam::console::{Condition, Host, Overview};
 use seam::model::LeaseId;
 use seam::unstable::known_kv_bytes;
-use seam::unstable::routing::EngineView;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
 use crate::mesh::with_timeout;
-use crate::paint::{one_line, printable};
-use crate::table::{bytes, count, or_dash, pairs, paragraph, span, table};
+use crate::paint::one_line;
+use crate::table::{bytes, count, or_dash, paragraph, table};
 
 /// The flags that select an agent.
 #[derive(Args)]
@@ -63,48 +62,6 @@ pub(crate) struct QueryFlags {
     /// Print the agent's response as JSON.
     #[arg(long)]
     pub(crate) json: bool,
-}
-
-pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
-    let client = flags.agent.client()?;
-    if flags.json {
-        return print_json(&client.get::<Value>("/v1/status").await?);
-    }
-    let status: Status = client.get("/v1/status").await?;
-    let roles: Vec<_> = status.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
-    let paths: Vec<_> = status.paths.iter().map(|(state, count)| format!("{count} {state}")).collect();
-    let work = match (status.ready, status.draining) {
-        (_, true) => "draining: accepts no new work",
-        _ if status.recovering => {
-            "recovering: grants no leases until its engine reports, or until the leases from before the restart expire"
-        }
-        (true, false) => "ready",
-        (false, false) => "not ready: has not joined its mesh yet",
-    };
-    // Older agents respond with 404, and agents without a gateway with 409.
-    let engines: Vec<EngineView> = client.get(crate::engines::PATH).await.unwrap_or_default();
-    let has_own_engines = engines.iter().any(|engine| engine.agent.is_none());
-    let rows = [
-        ("node", format!("{} (cluster {}, generation {})", status.node, status.cluster, status.generation)),
-        ("state", format!("{work}; up {}", span(status.uptime_ms))),
-        ("roles", roles.join(", ")),
-        ("pool", or_dash(status.pool)),
-        ("version", format!("{}, profile {}, mover {}", status.version, status.profile, status.mover)),
-        ("config", status.config_hash),
-        ("mesh", format!("{}, {} members alive", status.mesh_addr, status.members_alive)),
-        ("arena", or_dash(status.arena.map(|(path, size)| format!("{path}, {}", bytes(size))))),
-        ("paths", if paths.is_empty() { "none".to_owned() } else { paths.join(", ") }),
-        ("leases", format!("{} granted, {} held", status.leases_granted, status.leases_held)),
-        ("decisions", status.decisions.to_string()),
-    ];
-    let text = pairs(rows.into_iter().chain(has_own_engines.then(|| ("gateway", crate::engines::summary(&engines)))));
-    let next = if has_own_engines {
-        "seamctl engines, seamctl status --all"
-    } else {
-        "seamctl members, seamctl paths, seamctl decisions"
-    };
-    let notes: String = status.notes.iter().map(|note| format!("{}\n", paragraph(&printable(note), 0))).collect();
-    print(&format!("{text}\n{notes}Next: {next}\n"))
 }
 
 pub(crate) async fn members(flags: QueryFlags) -> Result<(), Failure> {

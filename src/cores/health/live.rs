@@ -206,6 +206,10 @@ impl MeshTrack {
         self.handovers.state()
     }
 
+    pub(crate) fn is_last_handover_slow(&self, thresholds: &Thresholds) -> bool {
+        self.handovers.newest_share().is_some_and(|share| share < thresholds.bandwidth_degraded)
+    }
+
     /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.
     #[must_use]
     pub fn health(&self, thresholds: &Thresholds) -> PathHealth {

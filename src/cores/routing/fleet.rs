@@ -11,6 +11,7 @@ mod cache;
 mod cache_misses;
 mod calibration;
 mod catalog;
+mod checks;
 mod conversations;
 mod demand_meter;
 mod endpoint;
@@ -53,6 +54,7 @@ use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::{Load, State};
 use catalog::Catalog;
+use checks::{Checks, Culprit, Standing};
 use conversations::Conversations;
 pub(super) use conversations::Turn;
 use demand_meter::DemandMeter;
@@ -76,7 +78,7 @@ pub(super) use queue::{LaneId, Ticket};
 use registry::Engines;
 use retry_budget::RetryBudget;
 pub use target::{Contact, EndpointId, EngineId, Target};
-pub use view::{EngineView, RankView};
+pub use view::{DownReason, EngineView, RankView};
 
 /// All engines are expected to have reported this long after the first, in milliseconds.
 const STARTUP_MS: u64 = 10_000;
@@ -89,6 +91,7 @@ pub struct Fleet {
     pub(super) placement: History,
     pub(crate) queue: Queue,
     pub(super) weights: Weights,
+    pub(crate) checks: Checks,
     conversations: Conversations,
     last_id: u32,
     /// The engines that agents report, by the name that the agent uses.
@@ -119,7 +122,9 @@ pub struct Fleet {
 
 impl Fleet {
     pub(crate) fn new(seed: u64) -> Self {
-        Self { placement: History { seed, ..History::default() }, ..Self::default() }
+        let mut fleet = Self { placement: History { seed, ..History::default() }, ..Self::default() };
+        fleet.checks.may_aggregate = true;
+        fleet
     }
 
     pub(super) fn placer(&self) -> Placer<'_> {
@@ -169,6 +174,9 @@ impl Fleet {
         let problem = |engine: &Engine| match engine.status.state {
             State::Up if engine.status.models.is_empty() => Some(format!("{} lists no models", engine.contact.name)),
             State::Up if engine.status.draining => Some(format!("{} is draining", engine.contact.name)),
+            State::Up if engine.ranks().any(|(id, _)| self.checks.is_wrong(id)) => {
+                Some(format!("{} gives wrong output", engine.contact.name))
+            }
             State::Up => None,
             _ if engine.orphan().is_some() => Some(format!("{} has lost its agent", engine.contact.name)),
             state => Some(format!("{} is {}", engine.contact.name, state.as_str())),

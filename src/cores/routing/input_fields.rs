@@ -40,6 +40,8 @@ impl Input {
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
             | Self::Trial { .. }
+            | Self::Checked { .. }
+            | Self::CheckNow(_)
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Transfer { .. }
@@ -47,6 +49,7 @@ impl Input {
             | Self::Invalid(_)
             | Self::FirstByte(_)
             | Self::Usage(..)
+            | Self::Garbled(_)
             | Self::Broken(..)
             | Self::Review(..)
             | Self::Copy { .. }
@@ -69,6 +72,7 @@ impl Input {
             | Self::FirstByte(request)
             | Self::Usage(request, _)
             | Self::Stored(request, _)
+            | Self::Garbled(request)
             | Self::Broken(request, _)
             | Self::Review(request, _)
             | Self::AbandonMove(request)
@@ -90,6 +94,8 @@ impl Input {
             | Self::ConfiguredModels(_)
             | Self::MemberModels(_)
             | Self::Trial { .. }
+            | Self::Checked { .. }
+            | Self::CheckNow(_)
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Peer(..)

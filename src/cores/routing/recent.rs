@@ -47,6 +47,11 @@ impl<V: Copy> Recent<V> {
         self.old.remove(&key);
     }
 
+    /// Changes each value. The order is arbitrary, so `change` cannot keep state.
+    pub(super) fn change_all(&mut self, change: impl Fn(&mut V)) {
+        self.new.values_mut().chain(self.old.values_mut()).for_each(change);
+    }
+
     /// The entries that were dropped while they may still have been needed.
     pub(super) fn dropped_early(&self) -> u64 {
         self.dropped_early

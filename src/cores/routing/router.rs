@@ -7,8 +7,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Cause, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy, RequestState,
-    Rules, StatusUpdate, Step, StepResult, Target, Trace, Usage, Verdict,
+    Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy,
+    RequestState, Rules, StatusUpdate, Step, StepResult, Subject, Target, Trace, Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
@@ -49,13 +49,22 @@ pub enum Input {
     ConfiguredModels(BTreeSet<String>),
     /// The models of the mesh members whose engines are not up.
     MemberModels(BTreeSet<String>),
-    /// The result of a trial request that the gateway sent to a silent or slow endpoint.
+    /// The result of a trial request, which only Seam 0.3 recorded.
     Trial {
         /// The endpoint.
         endpoint: EndpointId,
         /// Whether the endpoint responded before the timeout.
         is_answered: bool,
     },
+    /// The result of an output check.
+    Checked {
+        /// The result.
+        result: Box<CheckResult>,
+        /// Whether this gateway has made the check, as opposed to another.
+        is_own: bool,
+    },
+    /// An operator wants the output of the engine with this name checked now, or that of all engines.
+    CheckNow(Option<NodeName>),
     /// The mean milliseconds between the tokens of a stream that has ended, on an endpoint that does not report them.
     TokenTime(EndpointId, f64),
     /// The hosts that are blamed for their degraded outgoing network paths.
@@ -98,6 +107,8 @@ pub enum Input {
     Usage(u64, Usage),
     /// A request's response has an id with this hash, by which later requests may continue it.
     Stored(u64, u64),
+    /// A request's response looks like garbage, which its client may have asked for.
+    Garbled(u64),
     /// A request's response has failed after it began.
     Broken(u64, Cause),
     /// Asks whether a request's stream should move to another endpoint. Send it after [`Input::Broken`], and while
@@ -187,6 +198,7 @@ impl Router {
     /// As [`Input::Configure`], without advancing time.
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
         (self.rules, self.fleet.weights) = (rules, rules.weights);
+        (self.fleet.checks.mode, self.fleet.checks.may_aggregate) = (rules.output_check, rules.local);
         self.fleet.health.thresholds = thresholds;
     }
 
@@ -210,6 +222,11 @@ impl Router {
             // Nobody waits for a leg that is only being cleaned up.
             None => loss.map(Remedy::Abandon),
         }
+    }
+
+    /// Why a request's output cannot be trusted, if the output check has excluded what generates it.
+    pub(crate) fn wrong_output(&self, request: u64) -> Option<String> {
+        self.requests.get(&request)?.wrong_output(&self.fleet)
     }
 
     /// Whether the endpoint of a request's stream gives a reason to move it, after `silent_ms` without a byte.
@@ -250,8 +267,8 @@ impl Core for Router {
     type Snapshot = Self;
 
     fn step(&mut self, now: Now, input: Input, out: &mut Vec<Output>) {
-        let (now, fleet) = (now.mono, &mut self.fleet);
-        fleet.now = now;
+        let (Now { mono: now, wall_ms }, fleet) = (now, &mut self.fleet);
+        (fleet.now, fleet.checks.wall_ms) = (now, wall_ms);
         if now >= self.next_upkeep {
             fleet.expire(now);
             self.next_upkeep = now.plus_ms(UPKEEP_MS);
@@ -275,6 +292,13 @@ impl Core for Router {
             Input::ConfiguredModels(models) => fleet.catalog.configured = models,
             Input::MemberModels(models) => fleet.catalog.of_members = models,
             Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
+            Input::Checked { result, is_own } => fleet.record_check(&result, is_own),
+            Input::CheckNow(name) => fleet.order_checks(name.as_ref()),
+            Input::Garbled(request) => {
+                if let Some((prefill, target)) = self.requests.get(&request).and_then(|state| state.legs()) {
+                    fleet.record_sign(Subject { prefill: prefill.map(|it| it.endpoint), target: target.endpoint });
+                }
+            }
             Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
             Input::Blamed(hosts) => fleet.set_blamed(&hosts),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
@@ -325,7 +349,10 @@ impl Core for Router {
                 }
             }
             Input::Evacuate(name) => fleet.evacuate(now, &name),
-            Input::CacheFlushed(engine) => fleet.clear_prefixes(engine),
+            Input::CacheFlushed(engine) => {
+                fleet.clear_prefixes(engine);
+                fleet.discard_failures(engine);
+            }
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.start_response(fleet);

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Demand, Fleet, Parts, Weights};
+use super::{CheckMode, Demand, Fleet, Parts, Weights};
 use crate::engines::{Feature, Features};
 
 /// The default of `gateway.wait`, as in other routers: half an hour.
@@ -66,6 +66,9 @@ pub struct Rules {
     /// The weights of the cost function.
     #[serde(default)]
     pub weights: Weights,
+    /// What is done about wrong output.
+    #[serde(default)]
+    pub output_check: CheckMode,
 }
 
 impl Default for Rules {
@@ -83,6 +86,7 @@ impl Default for Rules {
             resume: ResumeMode::default(),
             new_conversation_wait_ms: 30_000,
             weights: Weights::DEFAULT,
+            output_check: CheckMode::default(),
         }
     }
 }

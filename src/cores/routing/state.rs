@@ -404,6 +404,22 @@ impl RequestState {
         }
     }
 
+    /// The prefill endpoint of a split request, and the endpoint that generates the response.
+    pub(super) fn legs(&self) -> Option<(Option<&Target>, &Target)> {
+        match &self.stage {
+            Stage::Decoding { prefill, decode } | Stage::Concurrent { prefill, decode } => {
+                Some((Some(prefill), decode))
+            }
+            Stage::Aggregated { target } => Some((None, target)),
+            Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Prefilling { .. } | Stage::Done => None,
+        }
+    }
+
+    /// Why the request's output cannot be trusted, if that is so.
+    pub(super) fn wrong_output(&self, fleet: &Fleet) -> Option<String> {
+        self.legs().and_then(|(prefill, target)| fleet.wrong_output(prefill, target))
+    }
+
     /// Starts an attempt on one endpoint.
     fn aggregate(&mut self, now: Mono, fleet: &mut Fleet, reason: NotSplit) -> Step {
         self.not_split = Some(reason);

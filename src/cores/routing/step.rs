@@ -160,6 +160,8 @@ pub enum Cause {
     NoKv,
     /// The prefill engine offers its KV cache at an address that the decode engine cannot reach.
     KvUnreachable,
+    /// The output check has excluded the endpoint or its pair.
+    WrongOutput,
 }
 
 impl Cause {
@@ -173,6 +175,7 @@ impl Cause {
             Self::Lost | Self::Aborted => "lost",
             Self::NoKv => "no_kv",
             Self::KvUnreachable => "hidden",
+            Self::WrongOutput => "wrong_output",
         }
     }
 

@@ -56,6 +56,13 @@ pub struct TimedRequest {
     pub stages: Vec<Stage>,
 }
 
+impl TimedRequest {
+    /// Whether the attempt with this name has streamed output to the client.
+    pub(crate) fn attempt_has_streamed(&self, name: &str) -> bool {
+        self.stages.iter().any(|stage| stage.kind == StageKind::Decode && stage.attempt == name)
+    }
+}
+
 impl From<RequestRecord> for TimedRequest {
     fn from(record: RequestRecord) -> Self {
         let is_failed = record.status >= 500;

@@ -1,6 +1,6 @@
 //! Faults that can be switched on and off while an engine runs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -35,6 +35,10 @@ pub struct Faults {
     pub slow_link: BTreeMap<String, f64>,
     /// A decode leg does not wait for its KV, and responds with wrong text and status 200.
     pub skip_fetch: bool,
+    /// Every output token is `!!!!`, with status 200, as from weights that hold a NaN.
+    pub garble: bool,
+    /// The KV from the engines with these names arrives corrupted, which gives wrong text and status 200.
+    pub corrupt_fetch: BTreeSet<String>,
     /// Reported as running in addition to the real requests, as if another gateway had sent them.
     pub extra_running: u32,
     /// Reported as waiting in addition to the real requests.
@@ -54,6 +58,8 @@ impl Default for Faults {
             slow_fetch_ms: BTreeMap::new(),
             slow_link: BTreeMap::new(),
             skip_fetch: false,
+            garble: false,
+            corrupt_fetch: BTreeSet::new(),
             extra_running: 0,
             extra_waiting: 0,
         }

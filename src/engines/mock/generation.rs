@@ -119,6 +119,9 @@ impl Generation {
             self.record_steps(count - recorded, since);
         }
         self.sequences.iter_mut().for_each(|sequence| sequence.generate(count));
+        if self.connection.shared.faults_of(&self.rank).garble {
+            self.sequences.iter_mut().for_each(|sequence| sequence.garble_from(self.generated));
+        }
         self.generated += count;
         if self.is_finished() {
             let mut stats = lock(&self.rank.stats);
@@ -182,7 +185,8 @@ impl Generation {
         let blocks = prompt.tokens.len().div_ceil(self.connection.shared.options.block_tokens);
         Some(Kv {
             rank: Arc::clone(&self.rank),
-            prompt_hash: prompt.hash,
+            // The KV of an engine that garbles is garbage too.
+            prompt_hash: prompt.hash ^ u64::from(self.connection.shared.faults_of(&self.rank).garble),
             cached_tokens: *self.cached_tokens.get(index)?,
             _blocks: self.blocks.as_mut()?.split(blocks),
         })
@@ -266,7 +270,7 @@ impl Generation {
             let fetched = if faults.skip_fetch { Ok(Default::default()) } else { source.fetch().await };
             let fetched = fetched.inspect_err(|_| lock(&rank.stats).counters.failed_fetches += 1)?;
             self.release.source = None;
-            let is_right = fetched.prompt_hash == Some(prompt.hash);
+            let is_right = fetched.prompt_hash == Some(prompt.hash) && !faults.corrupt_fetch.contains(&fetched.from);
             self.sequences.push(Sequence::new(prompt, !is_right));
             if is_right {
                 rank.cache(prompt, options);

@@ -1,11 +1,13 @@
 //! The mock's tokenizer, chat template and model.
 //!
 //! A token is four bytes of text. Each output token is a function of everything before it, as with greedy sampling,
-//! so a prompt followed by the start of its output yields the rest of that output.
+//! so a prompt followed by the start of its output yields the rest of that output. Like a real model, it can copy the
+//! list of the output check.
 
 use serde_json::Value;
 
 use super::field;
+use crate::engines::copy_prompt::LIST;
 
 const TOKEN_BYTES: usize = 4;
 const FNV_OFFSET: u64 = 0xcbf2_9ce4_8422_2325;
@@ -116,22 +118,34 @@ pub(super) struct Sequence {
     hash: u64,
     /// The sequence continues from another prompt's KV. Its text is in capitals, so it is never right by chance.
     corrupt: bool,
+    /// The rest of a list that the prompt asks to copy.
+    to_copy: std::vec::IntoIter<[u8; TOKEN_BYTES]>,
 }
 
 impl Sequence {
     pub(super) fn new(prompt: &Prompt, corrupt: bool) -> Self {
-        Self { tokens: Vec::new(), hash: prompt.hash, corrupt }
+        Self {
+            tokens: Vec::new(),
+            hash: prompt.hash,
+            corrupt,
+            to_copy: rest_of_list(&prompt.tokens).unwrap_or_default().into_iter(),
+        }
     }
 
     pub(super) fn generate(&mut self, count: usize) {
         for _ in 0..count {
-            let mut word = next_word(self.hash);
+            let mut word = self.to_copy.next().unwrap_or_else(|| next_word(self.hash));
             self.hash = hash_token(self.hash, u32::from_le_bytes(word));
             if self.corrupt {
                 word.make_ascii_uppercase();
             }
             self.tokens.push(u32::from_le_bytes(word));
         }
+    }
+
+    /// Replaces the tokens from `first` on with garbage.
+    pub(super) fn garble_from(&mut self, first: usize) {
+        self.tokens.iter_mut().skip(first).for_each(|token| *token = u32::from_le_bytes([b'!'; TOKEN_BYTES]));
     }
 
     pub(super) fn tokens_from(&self, first: usize) -> &[u32] {
@@ -142,6 +156,19 @@ impl Sequence {
     pub(super) fn text_from(&self, first: usize) -> String {
         self.tokens_from(first).iter().flat_map(|token| token.to_le_bytes()).map(char::from).collect()
     }
+}
+
+/// The tokens that continue the copy at the end of a prompt of the output check; `None` for other prompts.
+fn rest_of_list(prompt: &[u32]) -> Option<Vec<[u8; TOKEN_BYTES]>> {
+    prompt.first().filter(|token| LIST.as_bytes().starts_with(&token.to_le_bytes()))?;
+    let text = text_of(prompt);
+    let (lists, given) = text.rsplit_once(LIST).filter(|(_, given)| !given.is_empty())?;
+    let rest = lists
+        .rsplit_once(&format!("{LIST}{given}"))?
+        .1
+        .bytes()
+        .take_while(|byte| byte.is_ascii_lowercase() || *byte == b' ');
+    Some(Vec::from_iter(rest).as_chunks().0.to_vec())
 }
 
 /// The token that follows the tokens with this hash.

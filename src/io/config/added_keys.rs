@@ -1,13 +1,14 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 21] = [
+pub(super) const ADDED_KEYS: [&str; 22] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
     "gateway.decode_policy",
     "gateway.retries",
     "gateway.resume",
+    "gateway.output_check",
     "gateway.allow_worker_changes",
     "gateway.models",
     "gateway.max_body",

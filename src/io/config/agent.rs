@@ -304,6 +304,7 @@ impl AgentConfig {
             prefill_policy: options.prefill_policy.unwrap_or(policy),
             decode_policy: options.decode_policy.unwrap_or(policy),
             resume: options.resume(),
+            output_check: options.output_check.unwrap_or_default(),
             new_conversation_wait_ms: (options.new_conversation_wait)
                 .map_or(defaults.new_conversation_wait_ms, |Span(wait)| wait.as_millis() as u64),
             weights: options.cost.unwrap_or_default().weights(),

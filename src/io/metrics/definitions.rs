@@ -216,7 +216,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_endpoints",
         None,
         &["state"],
-        "Data-parallel ranks of all engines, by how routing treats them: up, slow, ejected (after failed requests), or down.",
+        "Data-parallel ranks of all engines, by how routing treats them: up, slow, ejected (after failed requests), wrong (by the output check), or down.",
     ),
     counter(
         "seam_gateway_requests_total",
@@ -246,13 +246,25 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_retries_total",
         None,
         &["reason"],
-        "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach), field_rejected (the engine rejected a field that the gateway added).",
+        "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach), field_rejected (the engine rejected a field that the gateway added), wrong_output (the output check excluded its endpoint).",
     ),
     counter(
         "seam_gateway_deferred_total",
         None,
         &[],
-        "Requests that began a conversation and had to wait, because the conversations in progress filled the caches.",
+        "Requests of new or evicted conversations that had to wait, because the conversations in progress filled the caches.",
+    ),
+    counter(
+        "seam_gateway_checks_total",
+        None,
+        &["prompt", "result"],
+        "Prompts of the output check that this gateway has sent, by kind (short, cached, long) and result: right, wrong, timeout, failed or rejected. Healthy engines get some wrong.",
+    ),
+    gauge(
+        "seam_gateway_wrong_output",
+        None,
+        &["action"],
+        "Engines, pairs and models with wrong output, by action: excluded (it gets no requests) or reported (it still does).",
     ),
     counter(
         "seam_gateway_moves_total",

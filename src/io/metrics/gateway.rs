@@ -82,6 +82,12 @@ impl Metrics {
         self.registry.counter("seam_gateway_deferred_total", Vec::new()).increment(count);
     }
 
+    /// Counts a prompt of the output check.
+    pub(crate) fn gateway_checked(&self, prompt: &'static str, result: &'static str) {
+        let labels = vec![Label::new("prompt", prompt), Label::new("result", result)];
+        self.registry.counter("seam_gateway_checks_total", labels).increment(1);
+    }
+
     /// Counts the outcome of a stream's move to another endpoint.
     pub(crate) fn gateway_moved(&self, cause: &'static str, result: &'static str) {
         let labels = vec![Label::new("cause", cause), Label::new("result", result)];

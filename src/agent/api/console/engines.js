@@ -16,7 +16,8 @@ function scalesOf(engines) {
 
 /** A rank's class and its condition in words. */
 function paceOf(engine, rank, { median }) {
-  if (rank.state !== "up") return ["critical", rank.state];
+  if (rank.state !== "up") return ["critical", engine.down_reason ?? rank.state];
+  if (rank.wrong) return ["critical", "wrong output"];
   if (rank.ejected) return ["critical", "ejected"];
   if (engine.draining) return ["draining", "draining"];
   if (rank.slow) return ["degraded_restricted", "slow"];

@@ -97,10 +97,7 @@ impl Proxy {
         // Use the offer only once: after an engine may have fetched the KV cache, a second fetch could return another
         // prompt's cache.
         let offer = self.kv.as_mut().and_then(|kv| kv.offer.take());
-        let leg = match &offer {
-            Some(offer) => Leg::Decode { parameters: &offer.parameters, tokens: offer.tokens.as_deref() },
-            None => Leg::Aggregated,
-        };
+        let leg = offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg);
         let (router, demand) = (&self.gateway.cores.router, &attempt.request.demand);
         let transfer = router.read_router(|router| router.fleet().transfer(demand, prefill, &decode.engine.name));
         let mut timed = TimedTransfer::begin(&self.gateway, transfer);

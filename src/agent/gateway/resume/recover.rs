@@ -59,7 +59,8 @@ impl ResumableStream {
 
     /// If a continuation fails too, `breakage` becomes that failure.
     async fn resume(&mut self, breakage: &mut Breakage) -> Result<(), NotResumed> {
-        self.transcript.obstacle().map_or(Ok(()), |why| Err((why.to_owned(), "refused")))?;
+        let is_wrong = (breakage.ending == Ending::WrongOutput).then_some(Verdict::WRONG_OUTPUT);
+        is_wrong.or(self.transcript.obstacle()).map_or(Ok(()), |why| Err((why.to_owned(), "refused")))?;
         self.upstream.proxy.mark_broken(breakage.ending.cause());
         self.await_budget().await?;
         let (mut cut, mut samples) = (self.find_cut(false).await?, 0);

@@ -22,13 +22,15 @@ use tokio_util::sync::CancellationToken;
 use super::{clear_progress_line, progress};
 use crate::engines::condition;
 use crate::exit::{Failure, print};
-use deployment::{Deployment, ENGINES, KILLED_ENGINE, SLOW_ENGINE, SLOWDOWN};
+use deployment::{Deployment, ENGINES, GARBLING_ENGINE, KILLED_ENGINE, SLOW_ENGINE, SLOWDOWN};
 use report::{Endpoints, Explained, PhaseReport, Report};
 use workload::{Conversation, Phase};
 
 /// How often the narration reads the state of Seam's engines.
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
+
+const ROUND_ROBIN: [&str; 3] = ["gateway.policy=round_robin", "gateway.resume=off", "gateway.output_check=off"];
 
 /// The flags of `seamctl demo` that apply with `--gateway`.
 pub(super) struct Options {
@@ -41,8 +43,8 @@ pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<()
     let intro =
         format!("Starting two gateways, Seam and round robin, each in front of its own {ENGINES} mock vLLM engines.");
     progress(&intro, false);
-    let seam = Deployment::start("seam", "all").await.map_err(Failure::failed)?;
-    let baseline = Deployment::start("round_robin", "off").await.map_err(Failure::failed)?;
+    let seam = Deployment::start(&[]).await.map_err(Failure::failed)?;
+    let baseline = Deployment::start(&ROUND_ROBIN).await.map_err(Failure::failed)?;
     let report = stop.run_until_cancelled(compare(&seam, &baseline, options.seed)).await;
     clear_progress_line();
     baseline.shutdown().await;
@@ -64,7 +66,7 @@ pub(super) async fn run(options: Options, stop: &CancellationToken) -> Result<()
         seam.shutdown().await;
         print(&text)?;
     }
-    match report.phases.iter().map(|phase| phase.seam.failed).sum::<usize>() {
+    match report.phases.iter().map(PhaseReport::unexpected_failures).sum::<usize>() {
         0 => Ok(()),
         failed => Err(Failure::failed(anyhow!("{failed} of the requests through Seam failed; see the summary"))),
     }
@@ -81,13 +83,14 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
         false,
     );
     let mut phases = Vec::new();
-    let mut last_ids = Vec::new();
+    let mut killed_ids = Vec::new();
     let mut known = seam.engine_views().await.unwrap_or_default();
     for (number, phase) in (1..).zip(Phase::ALL) {
         let event = match phase {
             Phase::Healthy => "all engines are healthy".to_owned(),
             Phase::Slow => format!("{SLOW_ENGINE} becomes {SLOWDOWN} times slower, but still passes its health checks"),
             Phase::Killed => format!("{KILLED_ENGINE} is killed, and {SLOW_ENGINE} stays slow"),
+            Phase::Garbled => format!("{GARBLING_ENGINE} answers with garbage, at full speed and with status 200"),
         };
         progress(&format!("Phase {number} of {}: {event}.", Phase::ALL.len()), false);
         let both = async { tokio::join!(seam.run(phase, &conversations), baseline.run(phase, &conversations)) };
@@ -96,9 +99,12 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
             never = narrate(seam, baseline, phase, &conversations, &mut known) => match never {},
         };
         phases.push(PhaseReport::new(phase, &with_seam, &with_baseline));
-        last_ids = with_seam.outcomes.into_iter().map(|outcome| outcome.id).collect();
+        if phase == Phase::Killed {
+            killed_ids = with_seam.outcomes.into_iter().map(|outcome| outcome.id).collect();
+        }
     }
-    Report { seed, phases, explain: explain(seam, &last_ids).await, endpoints: None }
+    let evidence = crate::check::evidence(&seam.api).await;
+    Report { seed, phases, evidence, explain: explain(seam, &killed_ids).await, endpoints: None }
 }
 
 /// Prints the progress of a phase, and each change in how Seam treats an engine.

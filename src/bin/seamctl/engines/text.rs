@@ -11,23 +11,27 @@ use crate::table::{count, or_dash, unwrapped};
 /// A longer model name is truncated in the table; `--json` has all of it.
 const MAX_MODEL_CHARS: usize = 48;
 
-/// The output of `seamctl engines`. `discovery_notes` say why pods are missing from it.
-pub(super) fn with_notes<'a>(engines: &[EngineView], discovery_notes: impl Iterator<Item = &'a str>) -> String {
+/// The output of `seamctl engines`. `evidence` is that of wrong output, and `discovery_notes` say why pods are missing.
+pub(super) fn with_notes<'a>(
+    engines: &[EngineView],
+    evidence: &str,
+    discovery_notes: impl Iterator<Item = &'a str>,
+) -> String {
     let notes: String = discovery_notes.map(|note| format!("{}\n", one_line(note))).collect();
     match (engines.is_empty(), notes.is_empty()) {
-        (_, true) => list(engines),
+        (_, true) => list(engines, evidence),
         (true, false) => format!("No engines yet.\n{notes}"),
-        (false, false) => format!("{notes}\n{}", list(engines)),
+        (false, false) => format!("{notes}\n{}", list(engines, evidence)),
     }
 }
 
-fn list(engines: &[EngineView]) -> String {
+fn list(engines: &[EngineView], evidence: &str) -> String {
     if engines.is_empty() {
         return "No engines. Next: seamctl engines add URL\n".to_owned();
     }
     let head = ["name", "role", "state", "kind", "models", "ranks", "requests", "kv used", "token time", "watched by"];
     let table = unwrapped(head, engines.iter().map(row));
-    let problems: String = engines.iter().flat_map(problems).map(|line| line + "\n").collect();
+    let problems: String = engines.iter().flat_map(problems).map(|line| line + "\n").collect::<String>() + evidence;
     let gap = if problems.is_empty() { "" } else { "\n" };
     format!("{table}\n{problems}{gap}{}. Next: seamctl status --all\n", summary(engines))
 }
@@ -53,7 +57,7 @@ pub(crate) fn summary(engines: &[EngineView]) -> String {
 pub(crate) fn condition(engine: &EngineView) -> &'static str {
     let mut ranks = engine.ranks.iter().map(RankView::condition);
     match ranks.next() {
-        _ if engine.state != State::Up => engine.state.as_str(),
+        _ if engine.state != State::Up => engine.state_text(),
         _ if engine.draining => "draining",
         Some(first) if ranks.all(|other| other == first) => first,
         Some(_) => "degraded",
@@ -135,6 +139,7 @@ mod tests {
             rank,
             state: State::Up,
             ejected: false,
+            wrong: false,
             slow: None,
             nic_fault: None,
             requests: 2,
@@ -145,6 +150,7 @@ mod tests {
             token_time_ms: Some(10.0),
         };
         EngineView {
+            down_reason: None,
             name: name.parse().unwrap(),
             url: format!("http://{name}:8000"),
             role: EngineRole::Both,
@@ -178,7 +184,7 @@ c (http://c:8000): connection refused
 
 3 engines: 1 up, 1 dead, 1 degraded. Next: seamctl status --all
 ";
-        assert_eq!(list(&[engine("a", 1), ranked, dead]), expected);
+        assert_eq!(list(&[engine("a", 1), ranked, dead], ""), expected);
     }
 
     #[test]
@@ -197,7 +203,7 @@ c (http://c:8000): connection refused
             EngineView { kind: text.to_owned(), detail: text.to_owned(), models, ..engine("a", 1) }
         };
         let (hostile, plain) = (with("x\u{1b}[2J\r\n\u{9b}\u{7}\u{202e}y"), with("xy"));
-        for (text, plain) in [(added(&hostile), added(&plain)), (list(&[hostile]), list(&[plain]))] {
+        for (text, plain) in [(added(&hostile), added(&plain)), (list(&[hostile], ""), list(&[plain], ""))] {
             assert!(text.chars().all(|c| c == '\n' || c == '…' || (' '..='~').contains(&c)), "{text:?}");
             assert_eq!(text.lines().count(), plain.lines().count());
         }

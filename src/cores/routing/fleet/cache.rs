@@ -39,6 +39,11 @@ impl Endpoint {
         self.prefixes.insert(blocks, all);
     }
 
+    pub(super) fn forget_prefixes(&mut self) {
+        self.prefixes.clear();
+        self.offload.in_gpu = None;
+    }
+
     /// Adds the entries of another gateway's index.
     pub(super) fn inherit_prefixes(&mut self, blocks: &[(u64, u64)]) {
         let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));

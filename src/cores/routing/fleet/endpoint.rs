@@ -11,7 +11,7 @@ use super::offload::Offload;
 use super::pace::Pace;
 use super::prompts::Prompts;
 use super::working_set::WorkingSet;
-use super::{Admission, EngineId};
+use super::{Admission, EngineId, Standing};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::cost::{self, Quote};
@@ -72,6 +72,7 @@ pub(crate) struct Endpoint {
     queued: u32,
     pub(super) queue: EngineQueue,
     pub(super) silence: Silence,
+    pub(super) checks: Standing,
     /// The time since which the endpoint has reported no requests.
     pub(super) idle_since: Option<Mono>,
     /// The end of the backoff after an overload response or a refused lease.
@@ -124,6 +125,9 @@ impl Endpoint {
         self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
+        if (self.state, state) == (State::Asleep, State::Up) {
+            self.checks.renew(now);
+        }
         (self.state, self.load) = (state, load);
     }
 

@@ -188,7 +188,11 @@ impl Engine {
 
     /// Whether the engine sends this request to the rank that the router chose, rather than picking one itself.
     pub(super) fn obeys_rank(&self, demand: &Demand) -> bool {
-        let is_rank_aware = |kind: EngineKind| kind.adapter().rank_aware_routes.contains(&demand.route.path());
+        self.obeys_rank_on(demand.route)
+    }
+
+    pub(super) fn obeys_rank_on(&self, route: Route) -> bool {
+        let is_rank_aware = |kind: EngineKind| kind.adapter().rank_aware_routes.contains(&route.path());
         // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
         let has_one_rank = match &self.endpoints[..] {
             [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,

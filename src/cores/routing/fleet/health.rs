@@ -1,8 +1,8 @@
 //! Health: takes the evidence about engines, and gives one [`Verdict`] for each endpoint and pair.
 //!
 //! The evidence is the watchers' reports, the outcomes of legs (breaker.rs), the time that requests go unanswered
-//! (silence.rs), and the times of tokens (speed.rs) and of KV transfers (paths.rs). Slowness is no verdict: placement
-//! reads it as a cost.
+//! (silence.rs), the times of tokens (speed.rs) and of KV transfers (paths.rs), and the output check (../checks.rs).
+//! Slowness is no verdict: placement reads it as a cost.
 
 mod breaker;
 mod paths;
@@ -12,11 +12,12 @@ mod speed;
 mod stalls;
 mod verdict;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Endpoint, EndpointId, Engine, EngineId, Engines, Exclusions, Target};
+use super::target::Purpose;
+use super::{Culprit, Endpoint, EndpointId, Engine, EngineId, Engines, Exclusions, Target};
 use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
 use crate::cores::routing::Cause;
@@ -40,6 +41,8 @@ pub(crate) struct Health {
     breakers: Breakers,
     pub(super) paths: Paths,
     pub(crate) poison: Poison,
+    /// What the output check has excluded.
+    pub(super) wrong: BTreeSet<Culprit>,
     /// The time at which each engine has last aborted a request, if that was recently.
     aborts: BTreeMap<EngineId, Mono>,
     refreshed_at: Mono,
@@ -57,17 +60,39 @@ impl Health {
     pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
         match rank.state {
             State::Asleep => Verdict::Out(Problem::Asleep),
+            _ if self.is_wrong(Culprit::Endpoint(id)) => Verdict::Out(Problem::Wrong),
             State::Dead => Verdict::LastResort(Problem::Dead),
             State::Stuck => Verdict::LastResort(Problem::Stuck),
             _ if rank.silence.is_silent() => Verdict::LastResort(Problem::Silent),
-            State::Up | State::Unknown => self.of_breaker(now, Key::Rank(id)),
+            State::Up | State::Unknown if self.breakers.is_open(now, Key::Rank(id)) => {
+                Verdict::LastResort(Problem::Ejected)
+            }
+            State::Up | State::Unknown => Problem::Unchecked.last_resort_if(rank.checks.held_until > now),
         }
+    }
+
+    /// Like [`of_rank`](Self::of_rank), for one kind of leg.
+    #[inline]
+    pub(super) fn of_leg(&self, now: Mono, rank @ (id, _): (EndpointId, &Endpoint), purpose: Purpose) -> Verdict {
+        match purpose {
+            Purpose::Prefill if self.is_wrong(Culprit::Sender(id)) => Verdict::Out(Problem::Wrong),
+            Purpose::Decode { .. } if self.is_wrong(Culprit::Receiver(id)) => Verdict::Out(Problem::Wrong),
+            _ => self.of_rank(now, rank),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_wrong(&self, culprit: Culprit) -> bool {
+        !self.wrong.is_empty() && self.wrong.contains(&culprit)
     }
 
     /// The verdict on KV transfers between two engines.
     #[inline]
     pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> Verdict {
-        self.of_breaker(now, Key::Pair { prefill, decode })
+        match self.is_wrong(Culprit::Pair(prefill, decode)) {
+            true => Verdict::Out(Problem::Wrong),
+            false => self.of_breaker(now, Key::Pair { prefill, decode }),
+        }
     }
 
     #[inline]
@@ -75,9 +100,9 @@ impl Health {
         Problem::Ejected.last_resort_if(self.breakers.is_open(now, key))
     }
 
-    /// Whether some pair is ejected or slow.
+    /// Whether some pair is ejected, slow or wrong.
     pub(super) fn has_bad_pairs(&self) -> bool {
-        self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs()
+        self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs() || !self.wrong.is_empty()
     }
 
     /// The prefill and the decode engine of each pair whose circuit breaker is open.

@@ -52,12 +52,20 @@ impl Fleet {
         let Some(engine) = id.and_then(|id| self.engines.by_id_mut(id)) else { return };
         let StatusUpdate { address, status, poll_began, credentials, .. } = update;
         (engine.address, engine.choices_at_status, engine.poll_began) = (address, self.placement.choices, poll_began);
+        let mut is_renewed = false;
         // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
             let has_recovered = engine.status.state != State::Up && status.state == State::Up;
             // An engine that was down, other than by poll timeouts, has restarted or lost its state.
             let has_lost_state = has_recovered && engine.status.state.is_down() && !engine.status.is_late;
-            if has_lost_state || !status.is_balancer && engine.status.incarnation.is_replaced_by(status.incarnation) {
+            let is_replaced = !status.is_balancer && engine.status.incarnation.is_replaced_by(status.incarnation);
+            let has_other_model =
+                status.models.first().map(|it| &it.id) != engine.status.models.first().map(|it| &it.id);
+            let is_back = has_recovered && !engine.status.is_late;
+            if status.state == State::Up && (is_back || is_replaced || has_other_model) {
+                is_renewed = true;
+            }
+            if has_lost_state || is_replaced {
                 engine.endpoints.iter_mut().for_each(Endpoint::reset);
                 engine.learned_until = None;
             }
@@ -77,6 +85,9 @@ impl Fleet {
         if holds_slots && engine.is_up() && engine.has_role(Role::Prefill) && engine.idle_since().is_some() {
             // The prefill engine has no requests and no KV cache, so it is not writing to any decode slot.
             self.free_cancelled_slots(|at, prefill| prefill == id && now.ms_since(at) >= CANCEL_NOTICED_MS);
+        }
+        if is_renewed {
+            self.renew_checks(id);
         }
         self.health.on_status(&mut self.engines);
     }
@@ -204,6 +215,7 @@ impl Fleet {
             self.by_direct_name.retain(|_, known| *known != id);
             self.health.close_breakers(id);
             self.health.paths.forget(id);
+            self.forget_pair_checks(id);
             self.find_unreported_hosts();
         }
     }
@@ -246,6 +258,7 @@ impl Fleet {
         self.engines.endpoints_mut().for_each(|endpoint| endpoint.queue.expire(now));
         self.catalog.expire(now);
         self.expire_moves(now);
+        self.expire_checks();
         for engine in self.engines.iter_mut().filter(|engine| engine.learned_until.is_some()) {
             engine.refresh_limits(now);
         }

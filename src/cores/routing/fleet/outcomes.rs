@@ -37,10 +37,10 @@ impl Fleet {
         }
     }
 
-    /// Records the result of a trial request that the gateway sent to a silent or slow endpoint.
+    /// Replays a trial request that Seam 0.3 sent to a silent or slow endpoint.
     pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
         if let Some(endpoint) = self.engines.endpoint_mut(id) {
-            endpoint.silence.record_trial(now, has_succeeded);
+            endpoint.silence.record_check(now, has_succeeded);
         }
     }
 
@@ -73,7 +73,7 @@ impl Fleet {
         }
     }
 
-    /// Records a KV transfer: updates the pair's cost, and checks its path for slowness unless agents do that.
+    /// Records a KV transfer: updates the pair's cost, and checks its path for slowness.
     /// `peer` is the gateway that timed it, if that is another.
     pub(crate) fn record_transfer(
         &mut self,
@@ -86,9 +86,7 @@ impl Fleet {
         let (pair, has_agents) = ((prefill.id, decode.id), prefill.live_agent().and(decode.live_agent()).is_some());
         if self.health.paths.admit(self.now, pair, peer) {
             self.health.paths.record_cost(self.now, pair, sample, tokens);
-            if !has_agents {
-                self.health.paths.assess(self.now, pair, sample, &self.health.thresholds);
-            }
+            self.health.paths.assess(self.now, (pair, has_agents), sample, &self.health.thresholds);
         }
     }
 

@@ -1,5 +1,5 @@
-//! State that gateways exchange so that several route as one: where prompts were sent, the work in flight, and how long
-//! KV transfers took.
+//! State that gateways exchange so that several route as one: where prompts were sent, the work in flight, how long KV
+//! transfers took, and the results of output checks.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::placement::RecentPrompts;
 use super::{Endpoint, EndpointId, Fleet};
 use crate::base::model::{NodeName, Role};
 use crate::cores::health::Handover;
-use crate::cores::routing::Blocks;
+use crate::cores::routing::{Blocks, CheckMode, SharedCheck};
 
 /// A timed KV transfer: the names of its prefill and its decode engine, and its duration and size.
 pub type TimedPair = (NodeName, NodeName, Handover);
@@ -36,6 +36,12 @@ pub struct PeerUpdate {
     /// The KV transfers since the last update that no agent assesses.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) transfers: Vec<TimedPair>,
+    /// Set if the gateway checks output. The one with the lowest ticket goes first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    check_ticket: Option<u64>,
+    /// The checks since the last update. They reach the router as inputs of their own, without their texts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) checks: Vec<SharedCheck>,
 }
 
 /// The released type is `Eq`. Its floats come from clocks and from JSON, so none is NaN.
@@ -63,8 +69,14 @@ impl Fleet {
         let known = cursor.replace(total).unwrap_or(total);
         let new = prompts.iter().skip(known.saturating_sub(*dropped));
         let (sent, sent_ranks) = new.map(|(engine, rank, blocks)| ((engine.clone(), blocks.clone()), *rank)).unzip();
-        let mut update =
-            PeerUpdate { sent, sent_ranks, backlogs: self.demand.backlogs.clone(), ..PeerUpdate::default() };
+        let check_ticket = (self.checks.mode != CheckMode::Off).then_some(self.placement.seed);
+        let mut update = PeerUpdate {
+            sent,
+            sent_ranks,
+            check_ticket,
+            backlogs: self.demand.backlogs.clone(),
+            ..PeerUpdate::default()
+        };
         for engine in self.engines.iter() {
             let ranks = engine.endpoints.iter().map(Endpoint::own_work);
             let total = ranks.clone().fold(Work::default(), |total, work| total.plus(&work));
@@ -80,6 +92,7 @@ impl Fleet {
 
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
+        self.checks.set_peer(gateway, update.check_ticket);
         for (prefill, decode, sample) in update.transfers.iter().filter(|(.., sample)| sample.is_valid()) {
             self.record_transfer((prefill, decode), sample, Some(gateway));
         }
@@ -90,6 +103,7 @@ impl Fleet {
             if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
                 let cached_tokens = endpoint.estimated_hits(blocks);
                 endpoint.remember_prompt(blocks);
+                endpoint.checks.served_at = self.now;
                 self.follow_turn(blocks, cached_tokens);
             }
         }
@@ -108,6 +122,9 @@ impl Fleet {
                     cancelled: share(total.cancelled),
                     working_set_tokens: share(total.working_set_tokens),
                 });
+                if work.responses > 0 || work.prefills > 0 {
+                    endpoint.checks.served_at = self.now;
+                }
                 endpoint.set_peer_work(gateway, work);
             }
         }

@@ -24,6 +24,10 @@ impl Engines {
     }
 
     /// The endpoint with this id; `None` if its engine has been removed, or has restarted with fewer ranks.
+    pub(super) fn endpoint(&self, id: EndpointId) -> Option<&Endpoint> {
+        self.by_id(id.engine)?.endpoints.get(usize::from(id.rank))
+    }
+
     pub(super) fn endpoint_mut(&mut self, id: EndpointId) -> Option<&mut Endpoint> {
         self.by_id_mut(id.engine)?.endpoints.get_mut(usize::from(id.rank))
     }

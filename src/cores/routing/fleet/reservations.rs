@@ -19,7 +19,7 @@ impl Fleet {
         let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;
         endpoint.queue.record_sent();
-        endpoint.last_chosen = target.choice;
+        (endpoint.last_chosen, endpoint.checks.served_at) = (target.choice, now);
         let (index_uses, mut new_blocks) = (endpoint.prefixes.use_count(), 0);
         if *remembers_prompt {
             if demand.is_text {

@@ -51,6 +51,9 @@ pub(crate) enum Purpose {
 }
 
 impl Purpose {
+    /// A decode leg, where its prefill engine does not matter.
+    pub(super) const ANY_DECODE: Self = Self::Decode { prefill: EngineId(0) };
+
     pub(super) fn source(self) -> Option<EngineId> {
         if let Self::Decode { prefill } = self { Some(prefill) } else { None }
     }

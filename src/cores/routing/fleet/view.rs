@@ -1,13 +1,12 @@
 //! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Contact, EndpointId, Engine, EngineId, EngineRole, Fleet, Problem, Verdict};
+use super::{Engine, EngineId, EngineRole, Fleet, Problem, Verdict};
 use crate::base::core::Mono;
-use crate::base::model::NodeName;
+use crate::base::model::{NodeName, coded};
 use crate::engines::State;
 
 /// One engine that a gateway routes to.
@@ -23,6 +22,9 @@ pub struct EngineView {
     pub kind: String,
     /// The engine's health; `unknown` while its agent is gone and it has not proved to be the same process.
     pub state: State,
+    /// What a `dead` engine is doing, if it has not simply failed.
+    #[serde(default)]
+    pub down_reason: Option<DownReason>,
     /// The start of this state, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// The engine's problem; empty if it has none.
@@ -37,6 +39,18 @@ pub struct EngineView {
     pub ranks: Vec<RankView>,
 }
 
+coded!(
+    /// The reason why an engine that has not failed is not ready.
+    DownReason {
+        /// Its server is running, and has not been ready yet.
+        Loading = "loading",
+        /// An operator has paused it.
+        Asleep = "asleep",
+        /// It takes no new requests, and may finish those that it has.
+        Stopping = "stopping",
+    }
+);
+
 /// One endpoint of an [`EngineView`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RankView {
@@ -46,6 +60,9 @@ pub struct RankView {
     pub state: State,
     /// The circuit breaker of the rank or its engine is open, or the rank does not respond to requests.
     pub ejected: bool,
+    /// The output check blames the rank, or its side of KV transfers.
+    #[serde(default)]
+    pub wrong: bool,
     /// The token time divided by the model's median, if the rank counts as slow.
     pub slow: Option<f64>,
     /// The fault of a NIC that carries the rank's KV caches, such as `mlx5_3 is down`.
@@ -66,6 +83,12 @@ pub struct RankView {
 }
 
 impl EngineView {
+    /// The state in one word for operators, which is more exact than `state`.
+    #[must_use]
+    pub fn state_text(&self) -> &'static str {
+        self.down_reason.map_or(self.state.as_str(), DownReason::as_str)
+    }
+
     /// The running and waiting requests of all ranks.
     #[must_use]
     pub fn requests(&self) -> u32 {
@@ -75,12 +98,13 @@ impl EngineView {
 
 impl RankView {
     /// The values of [`condition`](Self::condition).
-    pub(crate) const CONDITIONS: [&str; 4] = ["up", "slow", "ejected", "down"];
+    pub(crate) const CONDITIONS: [&str; 5] = ["up", "slow", "ejected", "wrong", "down"];
 
-    /// The rank's condition for routing: `up`, `slow`, `ejected` or `down`.
+    /// The rank's condition for routing: `up`, `slow`, `ejected`, `wrong` or `down`.
     #[must_use]
     pub fn condition(&self) -> &'static str {
         match self.state {
+            State::Up if self.wrong => "wrong",
             State::Up if self.ejected => "ejected",
             State::Up if self.slow.is_some() => "slow",
             State::Up => "up",
@@ -117,22 +141,6 @@ impl Fleet {
 
     fn names(&self, (prefill, decode): (EngineId, EngineId)) -> Option<(&NodeName, &NodeName)> {
         Some((&self.engines.by_id(prefill)?.contact.name, &self.engines.by_id(decode)?.contact.name))
-    }
-
-    /// The ranks that need a trial request, each with a model to ask for: those that accept aggregated requests and are
-    /// either silent, or slow and idle.
-    pub(crate) fn ranks_to_try(&self) -> Vec<(EndpointId, Arc<Contact>, Option<u32>, String)> {
-        let mut found = Vec::new();
-        for engine in self.engines.iter().filter(|engine| engine.is_serving() && engine.status.serves_aggregated()) {
-            let Some(model) = engine.status.models.first() else { continue };
-            for (id, rank) in engine.ranks() {
-                if rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0 {
-                    let rank = (engine.endpoints.len() > 1).then_some(id.rank.into());
-                    found.push((id, engine.contact.clone(), rank, model.id.clone()));
-                }
-            }
-        }
-        found
     }
 
     /// The decode members of the mesh that have reported no engine.
@@ -175,6 +183,7 @@ impl Fleet {
             state: if state == State::Up { rank.state } else { state },
             ejected: rank.silence.is_silent()
                 || [self.health.of_engine(now, engine), self.health.of_rank(now, (id, rank))].contains(&ejected),
+            wrong: self.checks.is_wrong(id),
             slow: rank.speed.if_slow().map(|_| rank.speed.slowdown()),
             nic_fault: status.nic_fault(id.rank).map(|fault| fault.text.clone()),
             requests: rank.requests().max(rank.prefills),
@@ -184,7 +193,13 @@ impl Fleet {
             kv_tokens_free: rank.load.kv_tokens_free,
             token_time_ms: rank.load.token_time_ms,
         });
+        let reasons = [
+            (status.is_paused, DownReason::Asleep),
+            (status.is_loading, DownReason::Loading),
+            (status.is_finishing, DownReason::Stopping),
+        ];
         EngineView {
+            down_reason: reasons.into_iter().find(|(is_so, _)| *is_so && state == State::Dead).map(|(_, why)| why),
             name: engine.contact.name.clone(),
             url: status.url.clone(),
             role: engine.role(),

@@ -108,6 +108,7 @@ impl RequestState {
     pub(crate) fn mark_broken(&mut self, now: Mono, fleet: &mut Fleet, cause: Cause) {
         (self.outcome, self.history.broken_by) = (Outcome::Broken, Some(cause));
         match self.responder().cloned() {
+            Some(_) if cause == Cause::WrongOutput => {}
             Some(target) if cause == Cause::Aborted => self.mark_aborted(fleet, &target),
             Some(target) => self.suspect_crash(now, fleet, FailedLeg::Aggregated(&target), cause),
             None => {}

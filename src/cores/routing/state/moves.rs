@@ -91,6 +91,7 @@ pub enum Verdict {
 impl Verdict {
     /// The only reason for a refusal that lies in the fleet, and not in the request.
     pub(crate) const NO_ENGINE: &'static str = "no other engine is up that could continue it";
+    pub(crate) const WRONG_OUTPUT: &'static str = "its text so far may be wrong";
 }
 
 /// The moves of one stream. A continuation inherits the counts.
@@ -143,6 +144,9 @@ impl RequestState {
         self.release_claim(fleet);
         let is_broken = self.outcome == Outcome::Broken;
         let refuse = |why| if is_broken { Verdict::Refuse(why) } else { Verdict::Stay };
+        if self.wrong_output(fleet).is_some() {
+            return refuse(Verdict::WRONG_OUTPUT);
+        }
         let demand =
             Demand { tokens: progress.tokens, max_output_tokens: progress.remaining_tokens, ..self.demand.clone() };
         let excluded = self.excluded_for_move(fleet);

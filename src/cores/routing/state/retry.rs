@@ -82,6 +82,12 @@ impl RequestState {
                 self.suspect_crash(now, fleet, leg, failure.cause);
                 return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
             }
+            // Placement avoids whichever part is wrong, and the retry adds no load that the others would not get anyway.
+            Cause::WrongOutput if self.failures < self.rules.retries => {
+                self.failures += 1;
+                return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
+            }
+            Cause::WrongOutput => return self.reject(RejectReason::EnginesFailed, failure.detail.clone()),
             // Every other prefill engine would return the same error.
             Cause::Unsupported if is_prefill && !self.rules.allows_aggregated(fleet, &self.demand) => {
                 let message =

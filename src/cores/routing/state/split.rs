@@ -336,7 +336,7 @@ pub(super) fn abort_concurrent(now: Mono, fleet: &mut Fleet, prefill: &Target, d
     fleet.release_prompt(prefill);
     fleet.release_response(decode);
     // After an error response or a failed connect, no transfer is in progress.
-    if matches!(failure.cause, Cause::Disconnected | Cause::Lost) {
+    if matches!(failure.cause, Cause::Disconnected | Cause::Lost | Cause::WrongOutput) {
         fleet.hold_cancelled_slot(now, prefill, decode);
     }
 }

@@ -15,11 +15,16 @@ pub(crate) enum Remedy {
     Copy(String),
     /// Close the leg, and report it as lost.
     Abandon(String),
+    /// Close the leg, because its output will be wrong.
+    Discard(String),
 }
 
 impl RequestState {
     /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
     pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
+        if let Some(why) = self.wrong_output(fleet) {
+            return Some(Remedy::Discard(why));
+        }
         // Nothing is lost with a copy or an optional move, because the original is still running.
         if loss.is_some() && (self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint)) {
             return loss.map(Remedy::Abandon);
@@ -75,6 +80,7 @@ impl RequestState {
 
     pub(super) fn mark_aborted(&mut self, fleet: &mut Fleet, target: &Target) {
         fleet.health.record_abort(fleet.now, target.endpoint.engine);
+        fleet.discard_failures(target.endpoint.engine);
         self.aborted = Some((target.clone(), fleet.now));
     }
 

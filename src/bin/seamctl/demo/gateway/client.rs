@@ -22,6 +22,8 @@ pub(super) struct Outcome {
     pub(super) id: String,
     pub(super) sent: Instant,
     pub(super) result: Result<Response, String>,
+    /// The client has got text that is not the expected one, whether or not the response was complete.
+    pub(super) is_wrong: bool,
 }
 
 /// A complete response with the expected text.
@@ -51,19 +53,21 @@ impl ChatClient {
 
     pub(super) async fn send(&self, turn: &Turn) -> Outcome {
         let sent = Instant::now();
-        let result = tokio::time::timeout(TIMEOUT, self.stream(turn, sent)).await;
+        let mut stream = ChatStream::default();
+        let result = tokio::time::timeout(TIMEOUT, self.read(turn, sent, &mut stream)).await;
+        let is_wrong = !turn.expected_text.starts_with(&stream.text);
         let result = result.unwrap_or_else(|_| Err(anyhow!("timeout after {} s", TIMEOUT.as_secs())));
-        Outcome { id: turn.id.clone(), sent, result: result.map_err(|error| format!("{error:#}")) }
+        Outcome { id: turn.id.clone(), sent, is_wrong, result: result.map_err(|error| format!("{error:#}")) }
     }
 
-    async fn stream(&self, turn: &Turn, sent: Instant) -> anyhow::Result<Response> {
+    async fn read(&self, turn: &Turn, sent: Instant, stream: &mut ChatStream) -> anyhow::Result<Response> {
         let request =
             Request::post(&self.url).header(CONTENT_TYPE, "application/json").header("x-request-id", &turn.id);
         let (head, mut body) = self.http.request(request.body(Full::new(turn.body.clone()))?).await?.into_parts();
         if !head.status.is_success() {
             bail!("status {}: {:.200}", head.status, String::from_utf8_lossy(&body.collect().await?.to_bytes()));
         }
-        let (mut stream, mut first_token) = (ChatStream::default(), None);
+        let mut first_token = None;
         while let Some(frame) = body.frame().await {
             stream.push(&frame.context("failed to read the stream")?.into_data().unwrap_or_default())?;
             if !stream.text.is_empty() {
@@ -74,7 +78,7 @@ impl ChatClient {
         ensure!(stream.is_done, "the stream ended without [DONE]");
         ensure!(stream.text == turn.expected_text, "the response has the wrong text");
         Ok(Response {
-            engine: stream.engine,
+            engine: stream.engine.clone(),
             first_token: first_token.unwrap_or(total),
             total,
             tokens: turn.output_tokens,

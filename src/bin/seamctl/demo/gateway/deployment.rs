@@ -19,6 +19,7 @@ use super::workload::{Conversation, MODEL, Phase};
 pub(super) const ENGINES: usize = 4;
 pub(super) const SLOW_ENGINE: &str = "engine-2";
 pub(super) const KILLED_ENGINE: &str = "engine-3";
+pub(super) const GARBLING_ENGINE: &str = "engine-4";
 pub(super) const SLOWDOWN: f64 = 4.0;
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -44,13 +45,12 @@ pub(super) struct Measured {
 }
 
 impl Deployment {
-    /// Starts the mock engines and the gateway, and waits until all engines are up. The arguments are values of
-    /// `gateway.policy` and `gateway.resume`; all other routing keys are defaults.
-    pub(super) async fn start(policy: &str, resume: &str) -> anyhow::Result<Self> {
+    /// Starts the mock engines and the gateway, and waits until all engines are up. All routing keys are defaults,
+    /// apart from `settings`.
+    pub(super) async fn start(settings: &[&str]) -> anyhow::Result<Self> {
         let mut source = ConfigSource::default();
         source.port = Some(0);
-        let (policy, resume) = (format!("gateway.policy={policy}"), format!("gateway.resume={resume}"));
-        for setting in [policy.as_str(), resume.as_str(), "node.name=demo", "api.bind=127.0.0.1:0"] {
+        for setting in settings.iter().chain(&["node.name=demo", "api.bind=127.0.0.1:0"]) {
             source.set(setting).map_err(anyhow::Error::msg)?;
         }
         let mut engines = Vec::new();
@@ -78,6 +78,7 @@ impl Deployment {
             match (phase, engine.name()) {
                 (Phase::Slow, SLOW_ENGINE) => engine.set_faults(|faults| faults.slow = SLOWDOWN),
                 (Phase::Killed, KILLED_ENGINE) => engine.kill().await,
+                (Phase::Garbled, GARBLING_ENGINE) => engine.set_faults(|faults| faults.garble = true),
                 _ => {}
             }
         }

@@ -7,16 +7,16 @@ use seam::unstable::quantile;
 use serde::Serialize;
 
 use super::client::Response;
-use super::deployment::{Deployment, KILLED_ENGINE, Measured, SLOW_ENGINE, SLOWDOWN};
+use super::deployment::{Deployment, GARBLING_ENGINE, KILLED_ENGINE, Measured, SLOW_ENGINE, SLOWDOWN};
 use super::workload::{MODEL, Phase};
 use crate::paint::{one_line, printable};
 use crate::table::{or_dash, paragraph};
 
 const CAVEATS: &str = "The engines are mocks, with timers in place of a model: this shows routing, not GPU \
-    performance. Round robin is Seam's own gateway.policy=round_robin with gateway.resume=off, and with retries and \
-    health checks left on, as real routers have them. Both got the same requests and faults. A stream that Seam moved \
-    off the slow engine still counts as served by it. The engine was killed between two phases, when it had no \
-    streams; Seam would have continued them on another engine.";
+    performance. Round robin is Seam's own gateway.policy=round_robin with gateway.resume and gateway.output_check \
+    off, and with retries and health checks left on, as real routers have them. Both got the same requests and \
+    faults. A stream that Seam moved off the slow engine still counts as served by it. The engine was killed \
+    between two phases, when it had no streams; Seam would have continued them on another engine.";
 
 const NEXT: &str = "Next, with your own engines:
   seam-agent --prefill http://gpu-0:8000 --decode http://gpu-1:8000 --decode http://gpu-2:8000
@@ -27,6 +27,8 @@ const NEXT: &str = "Next, with your own engines:
 pub(super) struct Report {
     pub(super) seed: u64,
     pub(super) phases: Vec<PhaseReport>,
+    /// What the output check has found, as `seamctl check` prints it.
+    pub(super) evidence: String,
     pub(super) explain: Option<Explained>,
     /// The URLs that stay up after the demo; set only with `--keep`.
     pub(super) endpoints: Option<Endpoints>,
@@ -35,7 +37,7 @@ pub(super) struct Report {
 #[derive(Serialize)]
 pub(super) struct PhaseReport {
     phase: Phase,
-    pub(super) seam: Summary,
+    seam: Summary,
     round_robin: Summary,
 }
 
@@ -43,7 +45,9 @@ pub(super) struct PhaseReport {
 #[derive(Serialize)]
 pub(super) struct Summary {
     requests: usize,
-    pub(super) failed: usize,
+    failed: usize,
+    /// The requests that got garbage. They do not count as failed.
+    wrong: usize,
     first_error: Option<String>,
     /// Responses by the name of the engine on which they began.
     served_by: BTreeMap<String, usize>,
@@ -61,7 +65,7 @@ struct Percentiles {
     p95: f64,
 }
 
-/// The output of `seamctl explain` for one request of the last phase.
+/// The output of `seamctl explain` for one request after the engine was killed.
 #[derive(Serialize)]
 pub(super) struct Explained {
     pub(super) request_id: String,
@@ -84,6 +88,7 @@ impl Report {
         sections.extend(summaries.filter_map(|(policy, summary)| {
             Some(format!("A request failed with {policy}: {}\n", one_line(summary.first_error.as_ref()?)))
         }));
+        sections.extend((!self.evidence.is_empty()).then(|| format!("$ seamctl check\n{}", self.evidence)));
         sections.extend(self.explain.as_ref().map(Explained::text));
         sections.push(NEXT.to_owned());
         sections.push(match &self.endpoints {
@@ -97,6 +102,11 @@ impl Report {
 impl PhaseReport {
     pub(super) fn new(phase: Phase, seam: &Measured, round_robin: &Measured) -> Self {
         Self { phase, seam: Summary::of(seam), round_robin: Summary::of(round_robin) }
+    }
+
+    /// Seam's requests that failed, or got garbage while no engine gave any.
+    pub(super) fn unexpected_failures(&self) -> usize {
+        self.seam.failed + if self.phase == Phase::Garbled { 0 } else { self.seam.wrong }
     }
 
     fn by_policy(&self) -> [(&'static str, &Summary); 2] {
@@ -115,10 +125,12 @@ impl Summary {
         let per_token = |it: &&Response| {
             it.total.saturating_sub(it.first_token).checked_div(u32::try_from(it.tokens.checked_sub(1)?).ok()?)
         };
+        let mut errors = outcomes.iter().filter(|it| !it.is_wrong).filter_map(|it| it.result.as_ref().err());
         Self {
             requests: outcomes.len(),
-            failed: outcomes.len() - responses.len(),
-            first_error: outcomes.iter().find_map(|outcome| outcome.result.as_ref().err().cloned()),
+            failed: errors.clone().count(),
+            wrong: outcomes.iter().filter(|outcome| outcome.is_wrong).count(),
+            first_error: errors.next().cloned(),
             served_by,
             first_token_ms: Percentiles::of(responses.iter().map(|response| response.first_token)),
             per_token_ms: Percentiles::of(responses.iter().filter_map(per_token)),
@@ -155,7 +167,7 @@ impl Endpoints {
     fn text(&self) -> String {
         let Self { base_url, api, slow_engine } = self;
         format!(
-            r#"Seam keeps running until Ctrl-C, with {SLOW_ENGINE} still slow and {KILLED_ENGINE} dead.
+            r#"Seam keeps running until Ctrl-C, with {SLOW_ENGINE} slow, {KILLED_ENGINE} dead and {GARBLING_ENGINE} wrong.
   base URL  {base_url}
   console   {api}/
 
@@ -169,16 +181,20 @@ impl Endpoints {
 }
 
 fn table(phases: &[PhaseReport]) -> String {
-    let line = |[label, requests, failed, slow, first, per_token, whole, hits]: [&str; 8]| {
-        format!("{label:<13}{requests:>10}{failed:>8}{slow:>11}{first:>15}{per_token:>13}{whole:>16}{hits:>12}\n")
+    let line = |[label, requests, failed, wrong, slow, first, per_token, whole, hits]: [&str; 9]| {
+        format!(
+            "{label:<13}{requests:>9}{failed:>8}{wrong:>7}{slow:>11}{first:>13}{per_token:>11}{whole:>16}{hits:>12}\n"
+        )
     };
-    let mut text = line(["", "", "", "served by", "first token", "per token", "whole response", "prefix"]);
-    text += &line(["", "requests", "failed", SLOW_ENGINE, "p50 / p95", "p50 / p95", "p50 / p95", "cache hits"]);
+    let mut text = line(["", "", "", "", "served by", "first token", "per token", "whole response", "prefix"]);
+    text +=
+        &line(["", "requests", "failed", "wrong", SLOW_ENGINE, "p50 / p95", "p50 / p95", "p50 / p95", "cache hits"]);
     for report in phases {
         text += &match report.phase {
             Phase::Healthy => "all engines healthy\n".to_owned(),
             Phase::Slow => format!("{SLOW_ENGINE} is {SLOWDOWN} times slower\n"),
             Phase::Killed => format!("{KILLED_ENGINE} is dead too\n"),
+            Phase::Garbled => format!("{GARBLING_ENGINE} answers with garbage too\n"),
         };
         for (policy, summary) in report.by_policy() {
             let times =
@@ -187,6 +203,7 @@ fn table(phases: &[PhaseReport]) -> String {
                 &format!("  {policy}"),
                 &summary.requests.to_string(),
                 &summary.failed.to_string(),
+                &summary.wrong.to_string(),
                 &summary.served_by.get(SLOW_ENGINE).unwrap_or(&0).to_string(),
                 &times(summary.first_token_ms),
                 &times(summary.per_token_ms),
@@ -216,7 +233,7 @@ mod tests {
 
     #[test]
     fn failed_requests_are_counted_and_reported_but_not_timed() {
-        let outcome = |result| Outcome { id: String::new(), sent: Instant::now(), result };
+        let outcome = |result| Outcome { id: String::new(), sent: Instant::now(), result, is_wrong: false };
         let served = |engine: &str, first_ms, total_ms| {
             let (first_token, total) = (Duration::from_millis(first_ms), Duration::from_millis(total_ms));
             outcome(Ok(Response { engine: engine.to_owned(), first_token, total, tokens: 11 }))
@@ -224,12 +241,16 @@ mod tests {
         let failed = || outcome(Err("status 503".to_owned()));
         let outcomes = vec![served("engine-1", 20, 120), failed(), served(SLOW_ENGINE, 200, 600)];
         let some = Measured { outcomes, prompt_tokens: 1_000, cached_tokens: 750 };
-        let none = Measured { outcomes: vec![failed()], prompt_tokens: 0, cached_tokens: 0 };
+        let none = Measured {
+            outcomes: vec![failed(), Outcome { is_wrong: true, ..failed() }],
+            prompt_tokens: 0,
+            cached_tokens: 0,
+        };
         let phases = vec![PhaseReport::new(Phase::Slow, &some, &none)];
-        let text = Report { seed: 1, phases, explain: None, endpoints: None }.text();
+        let text = Report { seed: 1, phases, evidence: String::new(), explain: None, endpoints: None }.text();
         let lines: Vec<String> =
             text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect();
-        assert_eq!(lines[4..6], ["Seam 3 1 1 20 / 200 10 / 40 120 / 600 75 %", "round robin 1 1 0 - - - -"]);
+        assert_eq!(lines[4..6], ["Seam 3 1 0 1 20 / 200 10 / 40 120 / 600 75 %", "round robin 2 1 1 0 - - - -"]);
         assert!(text.contains("A request failed with Seam: status 503\n"), "{text}");
         assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
     }

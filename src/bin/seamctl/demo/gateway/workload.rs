@@ -30,14 +30,15 @@ pub(super) enum Phase {
     Healthy,
     Slow,
     Killed,
+    Garbled,
 }
 
 impl Phase {
-    pub(super) const ALL: [Self; 3] = [Self::Healthy, Self::Slow, Self::Killed];
+    pub(super) const ALL: [Self; 4] = [Self::Healthy, Self::Slow, Self::Killed, Self::Garbled];
 
     pub(super) fn duration(self) -> Duration {
         Duration::from_secs(match self {
-            Self::Healthy | Self::Killed => 7,
+            Self::Healthy | Self::Killed | Self::Garbled => 7,
             Self::Slow => 10,
         })
     }

@@ -27,6 +27,8 @@ pub(crate) struct Paths {
     /// The path tracker of each prefill/decode pair. All ranks of two engines share one path.
     pairs: BTreeMap<(EngineId, EngineId), MeshTrack>,
     slow_pairs: BTreeSet<(EngineId, EngineId)>,
+    /// The pairs that are slow or whose last transfer was, also if agents judge them. They get timed checks.
+    doubted_pairs: BTreeSet<(EngineId, EngineId)>,
     /// For each pair: the time of its last transfer, and the EWMA of its microseconds per token.
     transfer_us: BTreeMap<(EngineId, EngineId), (Mono, f64)>,
     /// For each pair: when its last sample counted, and the gateway that timed it if that was another.
@@ -40,6 +42,10 @@ impl Paths {
 
     pub(crate) fn is_slow(&self, prefill: EngineId, decode: EngineId) -> bool {
         self.slow_pairs.contains(&(prefill, decode))
+    }
+
+    pub(crate) fn is_doubted(&self, prefill: EngineId, decode: EngineId) -> bool {
+        self.doubted_pairs.contains(&(prefill, decode))
     }
 
     /// The time to transfer the KV cache of one token, in microseconds.
@@ -72,21 +78,31 @@ impl Paths {
         }
     }
 
-    /// Checks a pair's path for slowness with a transfer.
-    pub(crate) fn assess(&mut self, now: Mono, pair: (EngineId, EngineId), sample: &Handover, thresholds: &Thresholds) {
-        let Self { pairs, slow_pairs, .. } = self;
-        let track = pairs.entry(pair).or_default();
+    /// Checks a pair's path for slowness with a transfer. If both engines have agents, the verdict is left to those.
+    pub(crate) fn assess(
+        &mut self,
+        now: Mono,
+        (pair, has_agents): ((EngineId, EngineId), bool),
+        sample: &Handover,
+        thresholds: &Thresholds,
+    ) {
+        let track = self.pairs.entry(pair).or_default();
         track.hand_over(thresholds, now, sample);
-        if track.settle_handovers(thresholds, now).is_degraded() {
-            slow_pairs.insert(pair);
-        }
+        let is_slow = track.settle_handovers(thresholds, now).is_degraded();
+        self.slow_pairs.extend((is_slow && !has_agents).then_some(pair));
+        self.doubted_pairs.extend((is_slow || track.is_last_handover_slow(thresholds)).then_some(pair));
     }
 
-    /// Re-evaluates the slow pairs. A slow pair gets no new samples, so it recovers when its old ones expire.
+    /// Re-evaluates the slow pairs. One that gets no new samples recovers when its old ones expire.
     pub(crate) fn refresh(&mut self, now: Mono, thresholds: &Thresholds) {
-        let Self { pairs, slow_pairs, .. } = self;
-        slow_pairs.retain(|pair| {
-            pairs.get_mut(pair).is_some_and(|track| track.settle_handovers(thresholds, now).is_degraded())
+        let Self { pairs, slow_pairs, doubted_pairs, .. } = self;
+        doubted_pairs.retain(|pair| {
+            let Some(track) = pairs.get_mut(pair) else { return false };
+            let is_slow = track.settle_handovers(thresholds, now).is_degraded();
+            if !is_slow {
+                slow_pairs.remove(pair);
+            }
+            is_slow || track.is_last_handover_slow(thresholds)
         });
     }
 
@@ -94,6 +110,7 @@ impl Paths {
         let is_kept = |(prefill, decode): &(EngineId, EngineId)| *prefill != id && *decode != id;
         self.pairs.retain(|pair, _| is_kept(pair));
         self.slow_pairs.retain(is_kept);
+        self.doubted_pairs.retain(is_kept);
         self.transfer_us.retain(|pair, _| is_kept(pair));
         self.last_samples.retain(|pair, _| is_kept(pair));
     }

@@ -17,7 +17,7 @@ const MIN_SILENCE_MS: u64 = 2_000;
 const PEER_FACTOR: f64 = 4.0;
 /// After this many clients in a row gave up, the endpoint can count as silent even while it generates tokens.
 const MAX_ABANDONED: u8 = 2;
-/// Unless a trial request decides first, a silent endpoint gets client requests again after this many milliseconds.
+/// Unless a check decides first, a silent endpoint gets client requests again after this many milliseconds.
 const RETEST_MS: u64 = 30_000;
 /// The weight of a new sample in the moving average.
 const WEIGHT: f64 = 0.25;
@@ -124,9 +124,9 @@ impl Silence {
         self.abandoned = self.abandoned.saturating_add(self.is_overdue(now, choice).into());
     }
 
-    /// A successful trial request ends the silence, and a failed one extends it.
-    pub(crate) fn record_trial(&mut self, now: Mono, has_succeeded: bool) {
-        if has_succeeded {
+    /// A check that is answered ends the silence, and one that times out extends it.
+    pub(crate) fn record_check(&mut self, now: Mono, is_answered: bool) {
+        if is_answered {
             self.clear();
         } else if let Some(until) = &mut self.until {
             *until = now.plus_ms(RETEST_MS);

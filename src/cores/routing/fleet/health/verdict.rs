@@ -14,12 +14,14 @@ pub(crate) enum Verdict {
     Out(Problem),
 }
 
-/// The cause of a verdict, from least to most severe. The first five concern only some requests.
+/// The cause of a verdict, from least to most severe. The first six are no faults of the endpoint itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Problem {
+    /// It has just joined or woken up, and its output has not been checked yet.
+    Unchecked,
     /// The request is being retried, and the endpoint's last request has failed too.
     FailedOthers,
-    /// The engine picks the rank on this route, and one of its ranks is down.
+    /// The engine picks the rank on this route, and one of its ranks is down or wrong.
     SickRank,
     /// Several ranks of the engine have failed this request, so the fault is probably the engine's.
     FailedSiblings,
@@ -33,6 +35,8 @@ pub(crate) enum Problem {
     /// The engine's polls fail or time out, or its identity is in doubt.
     Dead,
     Asleep,
+    /// The output check has excluded it.
+    Wrong,
     /// It is drained or removed, has not been polled yet, or has already failed this request.
     Withdrawn,
 }
@@ -57,6 +61,7 @@ impl Verdict {
             Problem::Stuck => Some("stuck"),
             Problem::Dead => Some("dead"),
             Problem::Asleep => Some("asleep"),
+            Problem::Wrong => Some("wrong output"),
             _ => None,
         }
     }

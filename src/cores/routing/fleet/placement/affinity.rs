@@ -39,6 +39,12 @@ impl Affinity {
         self.sessions.insert(now, key, session);
     }
 
+    pub(crate) fn forget_sessions(&mut self, is_forgotten: impl Fn(EndpointId) -> bool) {
+        self.sessions.change_all(|Session { prefill, response }| {
+            [prefill, response].into_iter().for_each(|endpoint| _ = endpoint.take_if(|id| is_forgotten(*id)));
+        });
+    }
+
     pub(super) fn record_response(&mut self, now: Mono, key: u64, engine: EngineId) {
         self.responses.insert(now, key, engine);
     }

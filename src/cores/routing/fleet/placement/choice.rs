@@ -47,12 +47,25 @@ impl<'a> Placer<'a> {
             }
             let &(_, (verdict, is_stranded)) =
                 groups.iter().find(|(group, _)| group.is_interchangeable(engine, demand))?;
-            let all_partners = |is_so: &dyn Fn(EngineId) -> bool| {
-                has_bad_pairs && engines.partners(engine, demand, context).all(|partner| is_so(partner.id))
+            let all_partners =
+                |is_so: &dyn Fn(&Engine) -> bool| has_bad_pairs && engines.partners(engine, demand, context).all(is_so);
+            let of_pair = |partner: &Engine| {
+                let ranks = partner.ranks().map(|rank| self.health.of_leg(self.now, rank, Purpose::ANY_DECODE));
+                let is_wrong = ranks.min() == Some(Verdict::Out(Problem::Wrong));
+                if is_wrong {
+                    Verdict::Out(Problem::Wrong)
+                } else {
+                    self.health.of_pair(self.now, engine.id, partner.id)
+                }
             };
-            let is_ejected = |partner| self.health.of_pair(self.now, engine.id, partner).is_failing();
-            let has_slow_path = engine.is_blamed || all_partners(&|it| paths.is_slow(engine.id, it) || is_ejected(it));
-            let verdict = verdict.max(Problem::Ejected.last_resort_if(all_partners(&is_ejected)));
+            let has_slow_path =
+                engine.is_blamed || all_partners(&|it| paths.is_slow(engine.id, it.id) || of_pair(it).is_failing());
+            let verdict = match has_slow_path && has_bad_pairs {
+                true => {
+                    engines.partners(engine, demand, context).map(of_pair).min().map_or(verdict, |it| it.max(verdict))
+                }
+                false => verdict,
+            };
             Some(Candidate { engine, verdict, has_slow_path, is_stranded, is_leased: false })
         });
         self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded, needs_spare_cache: false }, candidates)
@@ -70,7 +83,11 @@ impl<'a> Placer<'a> {
         let (claimed, mut best, mut free) =
             (self.engines.claimed_sessions(demand), Verdict::Out(Problem::Withdrawn), 0);
         for (engine, (id, rank)) in decodes.flat_map(|engine| engine.ranks().map(move |rank| (engine, rank))) {
-            let verdict = self.health.of_engine(self.now, engine).max(self.health.of_rank(self.now, (id, rank)));
+            let verdict = self.health.of_engine(self.now, engine).max(self.health.of_leg(
+                self.now,
+                (id, rank),
+                Purpose::ANY_DECODE,
+            ));
             (best, free) = if verdict < best { (verdict, 0_u32) } else { (best, free) };
             if verdict == best && rank.has_slot(self.now) {
                 // An agent that is short of KV memory may refuse the lease, so it is asked for one at a time.

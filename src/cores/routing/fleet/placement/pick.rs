@@ -138,7 +138,10 @@ impl Pick<'_> {
             }
         };
         for engine in engines.iter().filter(|it| it.has_role(role) && it.serves(demand)) {
-            if let Some(fault) = health.of_engine(now, engine).fault().filter(|_| engine.id != self.id.engine) {
+            let of_pair =
+                self.purpose.source().map(|from| health.of_pair(now, from, engine.id)).filter(|it| it.is_out());
+            let of_engine = of_pair.unwrap_or_else(|| health.of_engine(now, engine));
+            if let Some(fault) = of_engine.fault().filter(|_| engine.id != self.id.engine) {
                 add(&engine.contact.name, None, fault);
                 continue;
             }
@@ -146,7 +149,7 @@ impl Pick<'_> {
                 let slow = rank.speed.if_slow().filter(|_| role == Role::Decode).map(|_| "slow");
                 let nic = rank.nic_is_down.filter(|_| self.purpose != Purpose::Aggregated);
                 let nic = nic.and_then(|_| Some(engine.status.nic_fault(id.rank)?.text.as_str()));
-                if let Some(problem) = health.of_rank(now, (id, rank)).fault().or(slow).or(nic) {
+                if let Some(problem) = health.of_leg(now, (id, rank), self.purpose).fault().or(slow).or(nic) {
                     add(&engine.contact.name, rank.global_rank.filter(|_| engine.endpoints.len() > 1), problem);
                 }
             }

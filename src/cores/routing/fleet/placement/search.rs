@@ -8,7 +8,7 @@ use super::{History, Pick, Placer, PrefixUse};
 use crate::base::model::Role;
 use crate::cores::routing::cost::{Cost, Hits, Quote, Work};
 use crate::cores::routing::fleet::target::Purpose;
-use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
+use crate::cores::routing::fleet::{Admission, Culprit, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 use crate::cores::routing::{Demand, Policy};
 
 /// The parameters of one search.
@@ -82,7 +82,8 @@ impl<'a> Placer<'a> {
         if search.excluded.covers_engine(engine.id) {
             return Verdict::Out(Problem::Withdrawn);
         }
-        let has_sick_rank = || engine.endpoints.iter().any(|rank| rank.state.is_down());
+        let has_sick_rank =
+            || engine.ranks().any(|(id, rank)| rank.state.is_down() || self.health.is_wrong(Culprit::Endpoint(id)));
         let own = match search.purpose {
             Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill, engine.id),
             Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
@@ -101,7 +102,7 @@ impl<'a> Placer<'a> {
     #[inline]
     pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
         let Search { purpose, excluded, .. } = search;
-        match self.health.of_rank(self.now, (id, rank)) {
+        match self.health.of_leg(self.now, (id, rank), purpose) {
             _ if excluded.covers_rank(id) => Verdict::Out(Problem::Withdrawn),
             Verdict::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
                 Verdict::LastResort(Problem::DeadNic)

@@ -1,0 +1,83 @@
+//! Runs the output checks that the router finds due, and reports their results.
+
+mod exchange;
+
+use std::collections::HashMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::state::Gateway;
+use crate::cores::routing::{Check, CheckResult, Grade, Sample, Subject, Target};
+use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
+use exchange::Exchange;
+
+/// How often the router is asked for checks, and the least pause after a result.
+const PLAN_INTERVAL: Duration = Duration::from_millis(250);
+const MIN_PAUSE: Duration = Duration::from_millis(10);
+/// The timeout of one prompt. It is shorter than the time after which a silent endpoint gets clients' requests again.
+const TIMEOUT: Duration = Duration::from_secs(15);
+/// More output than this is not kept. An engine may ignore the limit on tokens.
+const MAX_RECEIVED_CHARS: usize = 120;
+
+/// Runs until the gateway stops.
+pub(super) async fn run(gateway: Weak<Gateway>) {
+    let (mut tasks, mut running) = (JoinSet::new(), HashMap::new());
+    loop {
+        let finished = tokio::select! {
+            Some(finished) = tasks.join_next_with_id() => {
+                sleep(MIN_PAUSE).await;
+                Some(finished)
+            }
+            () = sleep(PLAN_INTERVAL) => None,
+        };
+        for finished in finished.into_iter().chain(std::iter::from_fn(|| tasks.try_join_next_with_id())) {
+            running.remove(&finished.map_or_else(|error| error.id(), |(id, ())| id));
+        }
+        let Some(gateway) = gateway.upgrade().filter(|gateway| !gateway.handle.is_stopping()) else { return };
+        let subjects: Vec<Subject> = running.values().copied().collect();
+        for check in gateway.cores.router.read(|fleet, now| fleet.due_checks(now, &subjects)) {
+            let subject = check.legs.ids();
+            running.insert(tasks.spawn(perform(gateway.clone(), check)).id(), subject);
+        }
+    }
+}
+
+async fn perform(gateway: Arc<Gateway>, check: Check) {
+    let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
+    let prompt = CopyPrompt::new(check.kind, seed, check.context_tokens);
+    let (grade, received) = ask(&gateway, &check, &check.legs, &prompt).await;
+    let (mut control, mut sample) = (None, None);
+    if grade == Grade::Wrong {
+        sample = Some(Sample { expected: prompt.expected(), received });
+        if let Some(legs) = gateway.cores.router.read(|fleet, _| fleet.control_for(check.legs.ids(), seed)) {
+            control = Some((legs.names(), ask(&gateway, &check, &legs, &prompt).await.0));
+        }
+    }
+    let took_ms = began.elapsed().as_millis() as u64;
+    let result = CheckResult { subject: check.legs.names(), kind: check.kind, grade, control, took_ms };
+    gateway.cores.router.record_check((result, sample), true);
+}
+
+/// Sends a prompt, and returns its grade and the start of the output.
+async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prompt: &CopyPrompt) -> (Grade, String) {
+    let (model, engine) = (&check.model, legs.target.engine.kind);
+    let output = async {
+        if check.kind == PromptKind::Cached {
+            Exchange::new(gateway, &prompt.warm_up_body(model, engine))?.send(legs, false).await?;
+        }
+        // A small transfer would pass on a path that has lost its bandwidth.
+        Exchange::new(gateway, &prompt.body(model, engine))?.send(legs, check.kind == PromptKind::Long).await
+    };
+    let (grade, output) = match timeout(TIMEOUT, output).await {
+        Ok(Ok(output)) => (if prompt.is_answered_by(&output) { Grade::Right } else { Grade::Wrong }, output),
+        Ok(Err(grade)) => (grade, String::new()),
+        Err(_) => (Grade::Timeout, String::new()),
+    };
+    let prefill = legs.prefill.as_ref().map(tracing::field::display);
+    tracing::debug!(engine = %legs.target, prefill, prompt = %check.kind, %grade, "checked the output");
+    gateway.cores.metrics.gateway_checked(check.kind.as_str(), grade.as_str());
+    (grade, output.trim_start_matches(' ').chars().take(MAX_RECEIVED_CHARS).collect())
+}

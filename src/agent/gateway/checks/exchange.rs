@@ -1,0 +1,149 @@
+//! One request of a check, sent as a client's would be: through the same legs and connections, but past the router, so
+//! that it is neither queued nor retried nor counted.
+
+use std::sync::Arc;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{HeaderMap, HeaderValue};
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::super::call::{Call, CallError, Outcome, Started};
+use super::super::caller::Caller;
+use super::super::concurrent_legs::{Pair, Stopped, build_legs};
+use super::super::kv::{HeldKv, KvOffer};
+use super::super::state::Gateway;
+use super::super::transfers::TimedTransfer;
+use crate::cores::routing::{Cause, Class, Grade, Input, Leg, Request, Route, Subject, Target, Transfer};
+use crate::engines::EngineKind;
+use crate::engines::copy_prompt::{REQUEST_ID_PREFIX, output_text};
+
+pub(super) struct Exchange<'a> {
+    gateway: &'a Arc<Gateway>,
+    caller: Arc<Caller>,
+    request: Arc<Request>,
+    name: String,
+}
+
+impl<'a> Exchange<'a> {
+    pub(super) fn new(gateway: &'a Arc<Gateway>, body: &Value) -> Result<Self, Grade> {
+        let request = Request::parse(Route::Completions, body.to_string().into()).map_err(|_| Grade::Rejected)?;
+        let name = format!("{REQUEST_ID_PREFIX}{:016x}", getrandom::u64().unwrap_or_default());
+        let caller = Caller {
+            headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
+            // A caller with a name is sent with the engine's own key.
+            name: Some(name.clone()),
+            client: 0,
+            id: Some(name.clone()),
+            workload: gateway.default_workload(),
+            class: Class::FIRST,
+            arrived: gateway.cores.clock.now(),
+            deadline: None,
+            calls: None,
+            prefilled: None,
+        };
+        Ok(Self { gateway, caller: Arc::new(caller), request: Arc::new(request), name })
+    }
+
+    /// Returns the output. `is_timed` says whether a KV transfer counts as a sample of its pair's path.
+    pub(super) async fn send(
+        self,
+        Subject { prefill, target }: &Subject<Target>,
+        is_timed: bool,
+    ) -> Result<String, Grade> {
+        let started = match prefill {
+            None => served(self.call(target).start_successfully(Leg::Aggregated).await)?,
+            Some(prefill) if prefill.engine.pairing.connector.is_concurrent() => {
+                self.concurrent(prefill, target).await?
+            }
+            Some(prefill) => self.sequential(prefill, target, is_timed).await?,
+        };
+        let first_token = (Instant::now(), count_events(started.first.as_ref().and_then(|it| it.data_ref())));
+        let response = self.call(target).finish(started).await.map_err(failed)?;
+        self.report_token_time(target, first_token, count_events(Some(&response)));
+        output_text(&response).ok_or(Grade::Failed)
+    }
+
+    fn call<'b>(&'b self, target: &'b Target) -> Call<'b> {
+        Call::new(self.gateway, target, &self.request, &self.caller, &self.name)
+    }
+
+    async fn sequential(&self, prefill: &Target, decode: &Target, is_timed: bool) -> Result<Started, Grade> {
+        let returns_offer = prefill.engine.pairing.connector.returns_parameters();
+        let leg = if returns_offer { Leg::Prefill } else { Leg::PrefillToCache };
+        let response = served(self.call(prefill).prefill(leg).await)?;
+        let mut held = HeldKv {
+            offer: returns_offer.then(|| KvOffer::parse(&response)).transpose().map_err(|_| Grade::Failed)?,
+            gateway: self.gateway.clone(),
+            prefill: prefill.clone(),
+            request: self.request.clone(),
+            caller: self.caller.clone(),
+            attempt: self.name.clone(),
+        };
+        if held
+            .offer
+            .as_ref()
+            .is_some_and(|it| it.unreachable_address(&prefill.engine.url, &decode.engine.url).is_some())
+        {
+            return Err(Grade::Failed);
+        }
+        let mut timed = is_timed.then(|| {
+            let demand = &self.request.demand;
+            let transfer =
+                self.gateway.cores.router.read(|fleet, _| fleet.transfer(demand, prefill, &decode.engine.name));
+            TimedTransfer::begin(self.gateway, Transfer { new_bytes: transfer.bytes, ..transfer })
+        });
+        let offer = held.offer.take();
+        let leg = offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg);
+        let outcome = self.call(decode).start_successfully(leg).await;
+        match &outcome {
+            Ok(Outcome::Served(started)) => timed.iter_mut().for_each(|timed| timed.end(started.tokens)),
+            // The engine has not seen the offer, so another has to free its KV cache.
+            Err(error) if error.failure.cause == Cause::Connect => held.offer = offer,
+            Ok(Outcome::ClientError(_)) | Err(_) => {}
+        }
+        served(outcome)
+    }
+
+    async fn concurrent(&self, prefill: &Target, decode: &Target) -> Result<Started, Grade> {
+        let pair = Pair {
+            gateway: self.gateway.clone(),
+            caller: self.caller.clone(),
+            request: self.request.clone(),
+            number: None,
+            name: self.name.clone(),
+            prefill: prefill.clone(),
+            legs: build_legs(prefill).ok_or(Grade::Failed)?,
+            needs_new_connection: false,
+        };
+        pair.exchange(decode, |_| ()).await.map_err(|stopped| match stopped {
+            Stopped::Prefill(error) | Stopped::Decode(error) => failed(error),
+            Stopped::PrefillRejected(_) | Stopped::DecodeRejected(_) => Grade::Rejected,
+        })
+    }
+
+    /// Times the tokens of an engine whose metrics do not. `first` is the time of the first bytes, and their events.
+    fn report_token_time(&self, target: &Target, (since, first): (Instant, usize), events: usize) {
+        const MIN_EVENTS: usize = 8;
+        if target.engine.kind == Some(EngineKind::FALLBACK) && first == 1 && events >= MIN_EVENTS {
+            let ms = since.elapsed().as_secs_f64() * 1e3 / (MIN_EVENTS - 1) as f64;
+            self.gateway.cores.router.step(Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0));
+        }
+    }
+}
+
+fn count_events(stream: Option<&bytes::Bytes>) -> usize {
+    stream.map_or(0, |stream| memchr::memmem::find_iter(stream, "data: {").count())
+}
+
+fn served<T>(outcome: Result<Outcome<T>, CallError>) -> Result<T, Grade> {
+    match outcome.map_err(failed)? {
+        Outcome::Served(served) => Ok(served),
+        Outcome::ClientError(_) => Err(Grade::Rejected),
+    }
+}
+
+fn failed(error: CallError) -> Grade {
+    // 501 is how some servers say that their model generates no text.
+    if error.response.is_some_and(|response| response.status() == 501) { Grade::Rejected } else { Grade::Failed }
+}

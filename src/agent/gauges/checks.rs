@@ -1,0 +1,42 @@
+//! The gauge of wrong output, and a log line and an event when the output check finds some, or cannot check a model.
+
+use std::collections::BTreeSet;
+
+use crate::agent::parts::Parts;
+use crate::cores::console::Kind;
+use crate::cores::routing::Finding;
+
+/// What has been logged.
+#[derive(Default)]
+pub(super) struct Logged {
+    findings: Vec<Finding>,
+    unchecked_models: BTreeSet<String>,
+}
+
+/// Logs and events leave out the received text, because they are stored.
+pub(super) fn update(parts: &Parts, logged: &mut Logged) {
+    let (cores, history) = (&parts.cores, &parts.console.history);
+    let (findings, models) = cores.router.read(|fleet, _| (fleet.findings().to_vec(), fleet.model_results()));
+    let excluded = findings.iter().filter(|finding| finding.not_excluded.is_none()).count();
+    cores.metrics.set("seam_gateway_wrong_output", &["excluded"], excluded as f64);
+    cores.metrics.set("seam_gateway_wrong_output", &["reported"], (findings.len() - excluded) as f64);
+    let is_same = |one: &Finding, other: &Finding| {
+        one.is_like(other) && (&one.ranks, one.not_excluded) == (&other.ranks, other.not_excluded)
+    };
+    for new in findings.iter().filter(|new| !logged.findings.iter().any(|old| is_same(old, new))) {
+        tracing::error!("{new}; `seamctl check` shows the evidence");
+        history.record_shared(&new.engine, Kind::Engine, new.headline());
+    }
+    for old in logged.findings.iter().filter(|old| !findings.iter().any(|new| new.is_like(old))) {
+        let text = format!("no longer holds: {}", old.headline());
+        tracing::info!("{text}");
+        history.record_shared(&old.engine, Kind::Engine, text);
+    }
+    logged.findings = findings;
+    logged.unchecked_models.retain(|model| models.iter().any(|known| known.model == *model));
+    for model in models {
+        if let Some(why) = model.cannot_be_checked.filter(|_| logged.unchecked_models.insert(model.model.clone())) {
+            tracing::warn!(model = model.model, "the output of this model cannot be checked: {why}");
+        }
+    }
+}

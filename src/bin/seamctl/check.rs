@@ -1,0 +1,147 @@
+//! `seamctl check`: checks the output of engines and pairs now, and shows the evidence of wrong output.
+
+use std::time::Duration;
+
+use anyhow::anyhow;
+use clap::Args;
+use clap::builder::NonEmptyStringValueParser;
+use seam::api::Done;
+use seam::client::{Client, ClientError, segment};
+use seam::unstable::CheckOrder;
+use seam::unstable::routing::{CheckReport, Finding, Grade, LastResult};
+use tokio::time::{Instant, sleep};
+
+use crate::exit::{Failure, print, print_json};
+use crate::paint::one_line;
+use crate::query::QueryFlags;
+use crate::table::{count, paragraph};
+
+pub(crate) const PATH: &str = "/v1/checks";
+pub(crate) const EXAMPLES: &str = "Examples:
+  seamctl check                     # after a rollout; the exit status is 1 if something is wrong
+  seamctl check http://gpu-1:8000
+  seamctl check --requests          # the requests that may have got wrong answers";
+
+const TIMEOUT: Duration = Duration::from_secs(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// At most this many endpoints and pairs are named for each result.
+const MAX_NAMED: usize = 10;
+
+#[derive(Args)]
+pub(crate) struct Check {
+    /// The name or URL of one engine, which is checked with its pairs [default: all].
+    #[arg(value_parser = NonEmptyStringValueParser::new())]
+    engine: Option<String>,
+    /// Check nothing, and list the ids of the requests that wrong engines and pairs served since their last pass.
+    #[arg(long)]
+    requests: bool,
+    #[command(flatten)]
+    flags: QueryFlags,
+}
+
+impl Check {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let client = self.flags.agent.client()?;
+        let engine = self.engine.as_deref().map(|engine| format!("&engine={}", segment(engine))).unwrap_or_default();
+        let path = format!("{PATH}?requests={}{engine}", self.requests);
+        if self.requests {
+            let report: CheckReport = client.get(&path).await.map_err(failure)?;
+            return if self.flags.json { print_json(&report) } else { print_requests(&report.findings) };
+        }
+        client.post::<Done>(PATH, &CheckOrder { engine: self.engine }).await.map_err(failure)?;
+        let deadline = Instant::now() + TIMEOUT;
+        let mut report: CheckReport = client.get(&path).await?;
+        while report.is_pending && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+            report = client.get(&path).await?;
+        }
+        report.findings.retain(|finding| finding.ended_ms.is_none());
+        if self.flags.json { print_json(&report) } else { print(&text(&report)) }?;
+        match (report.findings.is_empty(), report.is_pending) {
+            (false, _) => Err(Failure::failed(anyhow!("found wrong output"))),
+            (true, true) => Err(Failure::failed(anyhow!("the checks did not finish in {} s", TIMEOUT.as_secs()))),
+            (true, false) => Ok(()),
+        }
+    }
+}
+
+/// The evidence of the wrong output that still holds, for other commands; empty if there is none or no gateway.
+pub(crate) async fn evidence(client: &Client) -> String {
+    let findings = client.get::<CheckReport>(PATH).await.map(|report| report.findings).unwrap_or_default();
+    findings.iter().filter(|finding| finding.ended_ms.is_none()).map(finding_text).collect()
+}
+
+/// A warning if this request was served by something that was then found wrong.
+pub(crate) async fn warning(client: &Client, request_id: &str) -> String {
+    let report = client.get::<CheckReport>(&format!("{PATH}?requests=true")).await;
+    let findings = report.map(|report| report.findings).unwrap_or_default();
+    let found = findings.iter().find(|finding| finding.requests.iter().flatten().any(|id| id == request_id));
+    found.map(|finding| format!("This response may be wrong:\n{}", finding_text(finding))).unwrap_or_default()
+}
+
+/// A finding, with the received text below the expected one. Both are quoted and escaped.
+fn finding_text(finding: &Finding) -> String {
+    let action = if finding.ended_ms.is_some() { "that no longer holds" } else { finding.action() };
+    let texts =
+        finding.sample.as_ref().map(|it| format!("  expected  {:?}\n  received  {:?}\n", it.expected, it.received));
+    paragraph(&one_line(&format!("{}; {action}.", finding.headline())), 0) + &texts.unwrap_or_default()
+}
+
+fn text(report: &CheckReport) -> String {
+    let mut text: String = report.findings.iter().map(|finding| finding_text(finding) + "\n").collect();
+    let is_found = |it: &&LastResult| {
+        let is_part = |name| report.findings.iter().any(|finding| finding.concerns(name));
+        it.grade == Some(Grade::Wrong) && [&it.engine].into_iter().chain(&it.decode).any(is_part)
+    };
+    let with = |grade| report.results.iter().filter(move |it| it.grade == grade && !is_found(it));
+    let (pairs, endpoints): (Vec<_>, Vec<_>) = with(Some(Grade::Right)).partition(|it| it.decode.is_some());
+    let pairs = if pairs.is_empty() { String::new() } else { format!(" and {}", count(pairs.len(), "pair")) };
+    text += &format!("{}{pairs} passed.\n", count(endpoints.len(), "endpoint"));
+    for (grade, what) in [
+        (Some(Grade::Wrong), "Failed, but no verdict is possible"),
+        (Some(Grade::Timeout), "Timed out"),
+        (Some(Grade::Failed), "Returned an error"),
+        (Some(Grade::Rejected), "Rejected the request"),
+        (None, "Not checked"),
+    ] {
+        let mut names: Vec<String> = with(grade).map(name).collect();
+        let more = names.len().saturating_sub(MAX_NAMED);
+        names.truncate(MAX_NAMED);
+        names.extend((more > 0).then(|| format!("and {more} more")));
+        text.extend((!names.is_empty()).then(|| paragraph(&format!("{what}: {}.", names.join(", ")), 0)));
+    }
+    for (model, why) in report.models.iter().filter_map(|it| Some((&it.model, it.cannot_be_checked.as_ref()?))) {
+        text += &paragraph(&one_line(&format!("The output of the model {model} cannot be checked: {why}.")), 0);
+    }
+    text + if report.findings.is_empty() { "Next: seamctl engines\n" } else { "Next: seamctl check --requests\n" }
+}
+
+fn name(LastResult { engine, rank, decode, .. }: &LastResult) -> String {
+    match (rank, decode) {
+        (_, Some(decode)) => format!("{engine} to {decode}"),
+        (Some(rank), None) => format!("{engine} rank {rank}"),
+        (None, None) => engine.to_string(),
+    }
+}
+
+/// Prints each id once and alone on its line, for scripts. The rest goes to standard error.
+fn print_requests(findings: &[Finding]) -> Result<(), Failure> {
+    if findings.is_empty() {
+        eprintln!("This gateway has found no wrong output.");
+    }
+    let mut seen = std::collections::BTreeSet::new();
+    for finding in findings {
+        let ids = finding.requests.as_deref().unwrap_or_default();
+        eprint!("{}", finding_text(finding));
+        eprintln!("Of this gateway's recorded requests, it has served {} since its last pass.", ids.len());
+        print(&ids.iter().filter(|id| seen.insert(*id)).map(|id| one_line(id) + "\n").collect::<String>())?;
+    }
+    Ok(())
+}
+
+fn failure(error: ClientError) -> Failure {
+    if crate::mesh::is_unknown_route(&error) {
+        return Failure::failed(anyhow!("this agent is too old for `seamctl check`, which needs Seam 0.4"));
+    }
+    error.into()
+}

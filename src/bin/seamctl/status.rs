@@ -1,0 +1,96 @@
+//! `seamctl status`: the state of one agent. For a gateway, its traffic, engines and problems come first.
+
+use seam::api::Status;
+use seam::client::Client;
+use seam::model::Role;
+use seam::unstable::engines::State;
+use seam::unstable::routing::{CheckReport, EngineView};
+use seam::unstable::traffic::MeshTraffic;
+use serde_json::Value;
+
+use crate::engines;
+use crate::exit::{Failure, print, print_json};
+use crate::mesh::with_timeout;
+use crate::paint::printable;
+use crate::query::QueryFlags;
+use crate::table::{bytes, or_dash, pairs, paragraph, span};
+
+type Rows = Vec<(&'static str, String)>;
+
+pub(crate) async fn run(flags: QueryFlags) -> Result<(), Failure> {
+    let client = flags.agent.client()?;
+    if flags.json {
+        return print_json(&client.get::<Value>("/v1/status").await?);
+    }
+    let status: Status = client.get("/v1/status").await?;
+    let notes: String = status.notes.iter().map(|note| format!("{}\n", paragraph(&printable(note), 0))).collect();
+    // Older agents respond with 404, and agents without a gateway with 409.
+    let engines = client.get::<Vec<EngineView>>(engines::PATH).await.ok();
+    let has_gateway = match &engines {
+        Some(engines) => !engines.is_empty() || client.get::<CheckReport>(crate::check::PATH).await.is_ok(),
+        None => false,
+    };
+    let Some(engines) = engines.filter(|_| has_gateway) else {
+        let text = pairs(agent_rows(&status).into_iter().chain(host_rows(&status)));
+        return print(&format!("{text}\n{notes}Next: seamctl members, seamctl paths, seamctl decisions\n"));
+    };
+    let is_host = status.roles.iter().any(|role| *role != Role::Router);
+    let details = pairs(agent_rows(&status).into_iter().chain(host_rows(&status).into_iter().filter(|_| is_host)));
+    let next = if engines.is_empty() { "seamctl engines add URL" } else { "seamctl engines, seamctl top" };
+    print(&format!("{}\n\n{}{notes}{details}\nNext: {next}\n", headline(&engines), traffic(&client).await))
+}
+
+/// Whether the gateway can serve, and with what.
+fn headline(engines: &[EngineView]) -> String {
+    if engines.is_empty() {
+        return "Not serving: the gateway has no engines.".to_owned();
+    }
+    let has = |word: &str| engines.iter().any(|engine| engines::condition(engine) == word);
+    let state = match engines.iter().any(|engine| engine.state == State::Up && !engine.draining) {
+        true => "Serving",
+        false if has("asleep") => "Holding requests until an engine wakes",
+        false => "Not serving",
+    };
+    format!("{state}. {}.", engines::summary(engines))
+}
+
+/// The last minute of all gateways of the mesh.
+async fn traffic(client: &Client) -> String {
+    match with_timeout(client.get::<MeshTraffic>("/v1/mesh/traffic?minutes=1")).await {
+        Ok(traffic) if traffic.models.is_empty() => "No requests in the last minute.\n\n".to_owned(),
+        Ok(traffic) => crate::traffic::text(&traffic),
+        Err(_) => String::new(),
+    }
+}
+
+fn agent_rows(status: &Status) -> Rows {
+    let roles: Vec<_> = status.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+    let work = match (status.ready, status.draining) {
+        (_, true) => "draining: accepts no new work",
+        _ if status.recovering => {
+            "recovering: grants no leases until its engine reports, or until the leases from before the restart expire"
+        }
+        (true, false) => "ready",
+        (false, false) => "not ready: has not joined its mesh yet",
+    };
+    vec![
+        ("node", format!("{} (cluster {}, generation {})", status.node, status.cluster, status.generation)),
+        ("state", format!("{work}; up {}", span(status.uptime_ms))),
+        ("roles", roles.join(", ")),
+        ("version", format!("{}, profile {}, mover {}", status.version, status.profile, status.mover)),
+        ("config", status.config_hash.clone()),
+        ("mesh", format!("{}, {} members alive", status.mesh_addr, status.members_alive)),
+    ]
+}
+
+/// What only a prefill or decode host has.
+fn host_rows(status: &Status) -> Rows {
+    let paths: Vec<_> = status.paths.iter().map(|(state, count)| format!("{count} {state}")).collect();
+    vec![
+        ("pool", or_dash(status.pool.as_ref())),
+        ("arena", or_dash(status.arena.as_ref().map(|(path, size)| format!("{path}, {}", bytes(*size))))),
+        ("paths", if paths.is_empty() { "none".to_owned() } else { paths.join(", ") }),
+        ("leases", format!("{} granted, {} held", status.leases_granted, status.leases_held)),
+        ("decisions", status.decisions.to_string()),
+    ]
+}

@@ -1,0 +1,150 @@
+//! Explains the convicted cases by as few and as small culprits as possible, and excludes those that the fleet can
+//! spare.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::state::{Blame, Conviction, Culprit};
+use crate::cores::routing::fleet::{EndpointId, Engine, Fleet, Target};
+use crate::cores::routing::{CheckMode, NotExcluded, Subject};
+
+impl Fleet {
+    /// Derives the culprits, the exclusions and the findings from the cases.
+    pub(super) fn assign_blame(&mut self) {
+        let (mut excluded, mut blames) = (BTreeSet::new(), Vec::new());
+        for (conviction, culprit) in self.find_culprits() {
+            excluded.insert(culprit);
+            let not_excluded = self.obstacle(conviction, &excluded);
+            excluded.retain(|it| *it != culprit || not_excluded.is_none());
+            blames.push(Blame { conviction, culprit, not_excluded });
+        }
+        for culprit in &excluded - &self.health.wrong {
+            self.checks.exclusions += 1;
+            self.forget_caches(culprit);
+        }
+        self.health.wrong = excluded;
+        self.checks.culprits = blames.iter().map(|blame| blame.culprit).collect();
+        self.update_findings(&blames);
+    }
+
+    /// A greedy set cover, in the order of the convictions.
+    fn find_culprits(&self) -> Vec<(Conviction, Culprit)> {
+        let convictions = self.checks.cases.iter().filter_map(|(&(subject, kind), case)| {
+            case.conviction.map(|(at, last_pass)| Conviction { at, last_pass, subject, kind })
+        });
+        let (mut open, mut found) = (Vec::from_iter(convictions), Vec::new());
+        open.sort_unstable();
+        while let Some(culprit) = self.best_explanation(&open) {
+            found.extend(open.iter().find(|it| culprit.explains(it.subject)).map(|first| (*first, culprit)));
+            open.retain(|it| !culprit.explains(it.subject));
+        }
+        found.sort_unstable();
+        found
+    }
+
+    fn best_explanation(&self, open: &[Conviction]) -> Option<Culprit> {
+        if let Some(alone) = open.iter().find(|it| it.subject.prefill.is_none()) {
+            return Some(Culprit::Endpoint(alone.subject.target));
+        }
+        let mut sides = BTreeMap::<(EndpointId, bool), Vec<(EndpointId, &Conviction)>>::new();
+        for (from, it) in open.iter().filter_map(|it| Some((it.subject.prefill?, it))) {
+            sides.entry((from, true)).or_default().push((it.subject.target, it));
+            sides.entry((it.subject.target, false)).or_default().push((from, it));
+        }
+        let guilty = sides.iter().filter(|(side, failed)| self.is_guilty(**side, failed));
+        match guilty.max_by_key(|(_, failed)| failed.len()) {
+            Some(((id, true), _)) => Some(Culprit::Sender(*id)),
+            Some(((id, false), _)) => Some(Culprit::Receiver(*id)),
+            None => {
+                open.first().and_then(|it| Some(Culprit::Pair(it.subject.prefill?.engine, it.subject.target.engine)))
+            }
+        }
+    }
+
+    /// Whether one side of an endpoint is at fault, given the partners with which it has `failed`.
+    fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
+        let Some((engine, standing)) = self.engines.by_id(id.engine).zip(self.standing(id)) else { return false };
+        let passed_at = if is_prefill { standing.sent_at } else { standing.received_at };
+        let Some((first, _)) = failed.first().filter(|_| failed.iter().any(|(_, it)| passed_at[it.kind] <= it.at))
+        else {
+            return false;
+        };
+        let is_partner = |it: &&Engine| if is_prefill { engine.sends_to(it) } else { it.sends_to(engine) };
+        let mut partners = self.engines.iter().filter(is_partner);
+        match (partners.next(), partners.next()) {
+            // With one partner engine, only the ranks tell a side from the pair.
+            (Some(only), None) if only.endpoints.len() == 1 => engine.endpoints.len() > 1,
+            (Some(_), None) => failed.iter().any(|(other, _)| other != first),
+            _ => failed.iter().any(|(other, _)| other.engine != first.engine),
+        }
+    }
+
+    /// The reason not to exclude the last addition to `excluded`, if there is one.
+    fn obstacle(&self, conviction: Conviction, excluded: &BTreeSet<Culprit>) -> Option<NotExcluded> {
+        let engines = || conviction.subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
+        let model = engines().find_map(Engine::base_model).unwrap_or_default();
+        if self.checks.mode != CheckMode::Enforce {
+            Some(NotExcluded::Observing)
+        } else if engines().any(|engine| engine.status.is_balancer) {
+            Some(NotExcluded::Balancer)
+        } else if !self.checks.rate(model, conviction.kind).is_reliable() {
+            Some(NotExcluded::WeakModel)
+        } else {
+            (!self.keeps_half(model, excluded)).then_some(NotExcluded::TooMany)
+        }
+    }
+
+    /// Whether at least half of a model's endpoints could still get requests. Those that are down count, because a
+    /// request should rather wait for them than get garbage.
+    fn keeps_half(&self, model: &str, excluded: &BTreeSet<Culprit>) -> bool {
+        let engines = || self.engines.iter().filter(|it| it.is_listed() && it.base_model() == Some(model));
+        let is_clear = |subject| Culprit::all_of(subject).all(|it| !excluded.contains(&it));
+        let is_usable = |engine: &Engine, id: EndpointId| {
+            let serves_alone =
+                engine.status.is_pooled || engine.status.serves_aggregated() && self.checks.may_aggregate;
+            let has_partner = |other: &Engine| {
+                engine.sends_to(other) && other.ranks().any(|(to, _)| is_clear(Subject::split(id, to)))
+                    || other.sends_to(engine) && other.ranks().any(|(from, _)| is_clear(Subject::split(from, id)))
+            };
+            is_clear(Subject::aggregated(id)) && (serves_alone || engines().any(has_partner))
+        };
+        let usable = engines().map(|engine| engine.ranks().filter(|(id, _)| is_usable(engine, *id)).count());
+        2 * usable.sum::<usize>() >= engines().map(|engine| engine.endpoints.len()).sum()
+    }
+
+    /// Forgets the prefixes and sessions on the endpoints whose caches a culprit may have spoilt.
+    fn forget_caches(&mut self, culprit: Culprit) {
+        let is_spoilt = |id: EndpointId| match culprit {
+            Culprit::Endpoint(own) | Culprit::Sender(own) | Culprit::Receiver(own) => id == own,
+            Culprit::Pair(_, decode) => id.engine == decode,
+        };
+        let spoilt = self.engines.iter().flat_map(Engine::ranks).map(|(id, _)| id).filter(|id| is_spoilt(*id));
+        for id in Vec::from_iter(spoilt) {
+            self.engines.endpoint_mut(id).into_iter().for_each(|rank| rank.forget_prefixes());
+        }
+        self.placement.affinity.forget_sessions(is_spoilt);
+    }
+
+    /// What is wrong with a request on these endpoints, if one of them or their pair is excluded.
+    pub(crate) fn wrong_output(&self, prefill: Option<&Target>, target: &Target) -> Option<String> {
+        // A request that selected none of several ranks may be on any of them, so it counts only if all are wrong.
+        let ranks = self.engines.by_id(target.endpoint.engine)?.ranks().map(|(id, _)| id);
+        let mut culprits = ranks.filter(|id| *id == target.endpoint || target.rank.is_none()).map(|id| {
+            let subject = Subject { prefill: prefill.map(|it| it.endpoint), target: id };
+            Culprit::all_of(subject).find(|it| self.health.wrong.contains(it))
+        });
+        let culprit = culprits.next()?.filter(|_| culprits.all(|other| other.is_some()))?;
+        let name = |id| self.engines.by_id(id).map_or("", |engine| engine.contact.name.as_str());
+        Some(match culprit {
+            Culprit::Endpoint(id) | Culprit::Sender(id) | Culprit::Receiver(id) => {
+                format!("the output check found that {} gives wrong output", name(id.engine))
+            }
+            Culprit::Pair(from, to) => {
+                format!(
+                    "the output check found that KV transfers from {} to {} give wrong output",
+                    name(from),
+                    name(to)
+                )
+            }
+        })
+    }
+}

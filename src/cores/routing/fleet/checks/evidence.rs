@@ -1,0 +1,317 @@
+//! Turns the results of checks into cases, convictions and acquittals.
+
+use super::state::{Case, Culprit, FAILURES_TO_CONVICT};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::cores::routing::fleet::{EndpointId, Engine, EngineId, Fleet};
+use crate::cores::routing::{CheckMode, CheckResult, Grade, Subject};
+use crate::engines::State;
+use crate::engines::copy_prompt::PromptKind;
+
+/// The passes in a row that end a conviction.
+const PASSES_TO_ACQUIT: u32 = 5;
+/// A check without a grade counts as this many that have changed nothing, because it may have taken long.
+const UNGRADED_WEIGHT: u32 = 4;
+/// The longest time that a new endpoint waits for its first check, in milliseconds.
+const HOLD_MS: u64 = 2_000;
+/// Clients can cause the signs of wrong output, so an endpoint is checked for one at most this often.
+const SIGN_INTERVAL_MS: u64 = 10_000;
+/// The least time between two rounds of a cached and a long prompt.
+const EXTRA_INTERVAL_MS: u64 = 120_000;
+/// A case that is not followed up is forgotten after this many milliseconds.
+const CASE_EXPIRY_MS: u64 = 3_600_000;
+const MAX_CASES: usize = 16_384;
+
+/// One graded or ungraded prompt.
+#[derive(Clone, Copy)]
+struct Outcome {
+    subject: Subject,
+    kind: PromptKind,
+    grade: Grade,
+    began: Mono,
+    /// A control has passed the same prompt.
+    is_confirmed: bool,
+    is_own: bool,
+}
+
+impl Fleet {
+    /// Records a check that this gateway has made, if `is_own`, or another.
+    pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
+        let (kind, began) = (result.kind, Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000))));
+        let outcome = |(name, grade)| {
+            let subject = self.resolve(name).filter(|subject| self.is_unchanged_since(*subject, began))?;
+            Some(Outcome { subject, kind, grade, began, is_confirmed: false, is_own })
+        };
+        let control = result.control.as_ref().and_then(|(name, grade)| outcome((name, *grade)));
+        let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right);
+        let own = outcome((&result.subject, result.grade)).map(|own| Outcome { is_confirmed, ..own });
+        for outcome in control.into_iter().chain(own) {
+            let engine = self.engines.by_id(outcome.subject.target.engine);
+            let model = engine.filter(|it| it.has_one_model()).and_then(Engine::base_model).map(str::to_owned);
+            if let Some(model) = model.filter(|_| self.checks.mode != CheckMode::Off) {
+                self.judge(&model, outcome);
+            }
+            self.stamp(outcome);
+        }
+        self.assign_blame();
+    }
+
+    /// Whether the endpoints are up, and cannot have changed their weights since this time.
+    fn is_unchanged_since(&self, subject: Subject, since: Mono) -> bool {
+        subject.endpoints().all(|id| {
+            let rank = self.engines.endpoint(*id).filter(|_| self.engines.by_id(id.engine).is_some_and(Engine::is_up));
+            rank.is_some_and(|rank| rank.state == State::Up && rank.checks.renewed_at <= since)
+        })
+    }
+
+    /// Notes that the endpoints and their pair have been checked, for the schedule.
+    fn stamp(&mut self, Outcome { subject, kind, grade, began, .. }: Outcome) {
+        let (now, is_right) = (self.now, grade == Grade::Right);
+        if let Some(prefill) = subject.prefill {
+            let pair = self.checks.pairs.entry((prefill.engine, subject.target.engine)).or_default();
+            pair.began_at[kind] = began;
+            pair.passed_at[kind] = if is_right { now } else { pair.passed_at[kind] };
+            pair.grade = if kind == PromptKind::Short { Some(grade) } else { pair.grade };
+        }
+        for &id in subject.endpoints() {
+            let stands_alone = self.engines.by_id(id.engine).is_some_and(|engine| engine.status.serves_aggregated());
+            let Some(rank) = self.engines.endpoint_mut(id) else { continue };
+            match grade {
+                Grade::Right | Grade::Wrong => rank.silence.record_check(now, true),
+                Grade::Timeout => rank.silence.record_check(now, false),
+                Grade::Failed | Grade::Rejected => {}
+            }
+            let round_ms = rank.earning_ms(PromptKind::Cached) + rank.earning_ms(PromptKind::Long);
+            let (standing, is_sender) = (&mut rank.checks, subject.prefill == Some(id));
+            if subject.prefill.is_some() {
+                let passed_at = if is_sender { &mut standing.sent_at } else { &mut standing.received_at };
+                passed_at[kind] = if is_right { now } else { passed_at[kind] };
+                standing.paired_at = began;
+                standing.timed_at = if is_sender && kind == PromptKind::Long { began } else { standing.timed_at };
+                if stands_alone {
+                    continue;
+                }
+            }
+            standing.passed_at[kind] = if is_right { now } else { standing.passed_at[kind] };
+            if kind == PromptKind::Short {
+                standing.last = Some((began, grade));
+                standing.held_until = if grade == Grade::Wrong { standing.held_until } else { Mono(0) };
+            }
+            (standing.extra, standing.extra_at) = match (kind, standing.extra) {
+                (PromptKind::Short, None) if is_right && standing.extra_at <= now => (Some(PromptKind::Cached), now),
+                (PromptKind::Cached, Some(PromptKind::Cached)) => (Some(PromptKind::Long), now),
+                (PromptKind::Long, Some(PromptKind::Long)) => (None, now.plus_ms(round_ms.max(EXTRA_INTERVAL_MS))),
+                (_, extra) => (extra, standing.extra_at),
+            };
+        }
+    }
+
+    fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, .. }: Outcome) {
+        // The checks of a case overlap, and a pass among them outweighs the others.
+        if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.is_convicted(subject, kind) {
+            return;
+        }
+        let (renewed_at, asked_at) = (self.latest(subject, |it| it.renewed_at), self.latest(subject, |it| it.asked_at));
+        if grade == Grade::Wrong {
+            self.open_case(subject, kind);
+        }
+        let mut case = self.checks.cases.remove(&(subject, kind));
+        if let Some(case) = &mut case {
+            if case.checked_at < renewed_at {
+                (case.failures, case.confirmed, case.passes) = (0, 0, 0);
+            }
+            case.fruitless = if case.checked_at < asked_at { 0 } else { case.fruitless };
+            (case.checked_at, case.is_own) = (began, outcome.is_own);
+        }
+        let case = match (grade, case) {
+            (Grade::Right, case) => self.count_pass(model, outcome, case),
+            (Grade::Wrong, Some(case)) => Some(self.count_failure(outcome, case)),
+            (_, case) => {
+                self.checks.models.entry(model.to_owned()).or_default().is_rejected |= grade == Grade::Rejected;
+                // Nothing could ever acquit a new process that rejects the prompt.
+                let is_void = |case: &Case| match case.conviction {
+                    Some((at, _)) => grade == Grade::Rejected && at < renewed_at,
+                    None => case.failures == 0,
+                };
+                case.filter(|case| !is_void(case)).map(|case| Case {
+                    // An engine may have been paused, without showing it.
+                    confirmed: if grade == Grade::Timeout { 0 } else { case.confirmed },
+                    fruitless: case.fruitless.saturating_add(UNGRADED_WEIGHT),
+                    passes: 0,
+                    ..case
+                })
+            }
+        };
+        let Some(case) = case else { return };
+        let is_due = case.conviction.is_none() && case.confirmed >= FAILURES_TO_CONVICT;
+        let is_first_failure = case.failures == 1 && outcome.is_confirmed;
+        let conviction = if is_due { Some((self.now, self.last_pass(subject, kind))) } else { case.conviction };
+        self.checks.cases.insert((subject, kind), Case { conviction, ..case });
+        if is_due {
+            self.suspect_neighbours(subject, kind);
+        } else if is_first_failure && subject.prefill.is_some() {
+            subject.endpoints().for_each(|id| self.suspect_alone(*id, kind));
+        }
+    }
+
+    fn is_convicted(&self, subject: Subject, kind: PromptKind) -> bool {
+        self.checks.cases.get(&(subject, kind)).is_some_and(|case| case.conviction.is_some())
+    }
+
+    /// Returns the case if it stays open.
+    fn count_pass(&mut self, model: &str, Outcome { subject, kind, .. }: Outcome, case: Option<Case>) -> Option<Case> {
+        let record = self.checks.models.entry(model.to_owned()).or_default();
+        let had_no_control = record.rates[kind].passed == 0 || record.failures >= FAILURES_TO_CONVICT;
+        if kind == PromptKind::Short {
+            (record.failures, record.passed_at) = (0, self.now);
+        }
+        let cases = self.checks.cases.iter_mut();
+        match case {
+            Some(case) if case.conviction.is_some() && case.passes + 1 < PASSES_TO_ACQUIT => {
+                return Some(Case { passes: case.passes + 1, ..case });
+            }
+            // What has mended this case may have mended the others of its engines.
+            Some(case) if case.conviction.is_some() => {
+                let is_related = |other: &Subject| {
+                    other.endpoints().any(|id| subject.endpoints().any(|own| own.engine == id.engine))
+                };
+                let convicted = cases.filter(|((other, _), case)| case.conviction.is_some() && is_related(other));
+                convicted.for_each(|(_, case)| case.fruitless = 0);
+            }
+            case => {
+                record.rates[kind].add_pass(case.map_or(0, |case| case.failures));
+                if had_no_control {
+                    cases.filter(|((_, of), it)| *of == kind && it.model == model).for_each(|(_, it)| it.fruitless = 0);
+                }
+            }
+        }
+        None
+    }
+
+    fn count_failure(&mut self, Outcome { subject, kind, is_confirmed, .. }: Outcome, case: Case) -> Case {
+        let is_convicted = case.conviction.is_some();
+        if kind == PromptKind::Short && !is_convicted {
+            let record = self.checks.models.entry(case.model.clone()).or_default();
+            (record.failures, record.last_failure) = (record.failures.saturating_add(1), Some(subject));
+        }
+        Case {
+            failures: case.failures.saturating_add(1),
+            confirmed: case.confirmed.saturating_add(is_confirmed.into()),
+            fruitless: if is_confirmed && !is_convicted { 0 } else { case.fruitless.saturating_add(1) },
+            passes: 0,
+            ..case
+        }
+    }
+
+    /// Has a subject checked at once, unless it has a case already.
+    fn open_case(&mut self, subject: Subject, kind: PromptKind) {
+        let engine = self.engines.by_id(subject.target.engine).filter(|engine| engine.has_one_model());
+        let Some(model) = engine.and_then(Engine::base_model) else { return };
+        let checks = &mut self.checks;
+        if checks.cases.len() < MAX_CASES || checks.cases.contains_key(&(subject, kind)) {
+            let case = || Case { model: model.to_owned(), checked_at: self.now, is_own: true, ..Case::default() };
+            checks.cases.entry((subject, kind)).or_insert_with(case);
+        } else {
+            checks.dropped += 1;
+        }
+    }
+
+    fn suspect_alone(&mut self, id: EndpointId, kind: PromptKind) {
+        if self.engines.by_id(id.engine).is_some_and(|engine| engine.status.serves_aggregated()) {
+            self.open_case(Subject::aggregated(id), kind);
+        }
+    }
+
+    /// After a conviction, opens the cases that show how far the fault reaches.
+    fn suspect_neighbours(&mut self, subject: Subject, kind: PromptKind) {
+        let siblings = |fleet: &Self, id: EndpointId| -> Vec<EndpointId> {
+            let ranks = fleet.engines.by_id(id.engine).into_iter().flat_map(Engine::ranks_up);
+            ranks.map(|(other, _)| other).filter(|other| *other != id).collect()
+        };
+        let Subject { prefill: Some(from), target: to } = subject else {
+            self.checks
+                .cases
+                .retain(|(other, _), _| other.prefill.is_none() || other.endpoints().all(|id| *id != subject.target));
+            return siblings(self, subject.target).into_iter().for_each(|id| self.suspect_alone(id, kind));
+        };
+        let sides = [(Culprit::Sender(from), from, to, true), (Culprit::Receiver(to), to, from, false)];
+        if sides.iter().any(|(side, ..)| self.checks.culprits.contains(side)) {
+            return;
+        }
+        self.assign_blame();
+        for (side, own, partner, is_prefill) in sides {
+            let join =
+                |own, partner| if is_prefill { Subject::split(own, partner) } else { Subject::split(partner, own) };
+            let neighbours: Vec<Subject> = if self.checks.culprits.contains(&side) {
+                siblings(self, own).into_iter().map(|sibling| join(sibling, partner)).collect()
+            } else {
+                let engine = self.engines.by_id(own.engine).into_iter();
+                let others = engine.flat_map(|it| self.check_partners(it, is_prefill)).flat_map(Engine::ranks_up);
+                let others = others.map(|(id, _)| id).filter(|id| *id != partner && !self.checks.is_wrong(*id));
+                others.min_by_key(|id| id.engine == partner.engine).map(|id| join(own, id)).into_iter().collect()
+            };
+            neighbours.into_iter().for_each(|neighbour| self.open_case(neighbour, kind));
+        }
+    }
+
+    /// Starts a check because a client's response from these endpoints looks like garbage.
+    pub(crate) fn record_sign(&mut self, subject: Subject) {
+        let model = self.engines.by_id(subject.target.engine).and_then(Engine::base_model).unwrap_or_default();
+        let is_graded = self.checks.mode != CheckMode::Off && self.checks.rate(model, PromptKind::Short).passed > 0;
+        let Some(rank) = self.engines.endpoint_mut(subject.target).filter(|_| is_graded) else { return };
+        if rank.checks.sign_at == Mono(0) || self.now.ms_since(rank.checks.sign_at) >= SIGN_INTERVAL_MS {
+            rank.checks.sign_at = self.now;
+            self.open_case(subject, PromptKind::Short);
+        }
+    }
+
+    /// Asks for every kind of check on the engine with this name, or on all.
+    pub(crate) fn order_checks(&mut self, name: Option<&NodeName>) {
+        let (now, id) = (self.now, name.map(|name| self.id_of(name)));
+        let engines = self.engines.iter_mut().filter(|engine| id.is_none_or(|id| id == Some(engine.id)));
+        for standing in engines.flat_map(|engine| &mut engine.endpoints).map(|rank| &mut rank.checks) {
+            (standing.asked_at, standing.ordered_at, standing.extra, standing.extra_at) = (now, now, None, now);
+        }
+    }
+
+    /// Records that an engine has joined, restarted or woken up. Requests prefer others until its first check, except
+    /// while the gateway starts: all of them would then go to the engine that passes first.
+    pub(crate) fn renew_checks(&mut self, id: EngineId) {
+        let (now, is_settled) = (self.now, self.first_status_at.is_some_and(|at| self.now.ms_since(at) >= HOLD_MS));
+        let Some(engine) = self.engines.by_id_mut(id) else { return };
+        let record = engine.base_model().and_then(|model| self.checks.models.get_mut(model));
+        let has_passed = record.as_ref().is_some_and(|record| record.rates[PromptKind::Short].passed > 0);
+        record.into_iter().for_each(|record| record.failures = 0);
+        let is_held = is_settled && has_passed && self.checks.mode == CheckMode::Enforce;
+        for standing in engine.endpoints.iter_mut().map(|rank| &mut rank.checks) {
+            standing.renew(now);
+            standing.held_until = if is_held { now.plus_ms(HOLD_MS) } else { Mono(0) };
+        }
+    }
+
+    /// Records a sign that an engine's weights are being updated, so that its earlier failures no longer count.
+    pub(crate) fn discard_failures(&mut self, id: EngineId) {
+        let ranks = self.engines.by_id_mut(id).into_iter().flat_map(|engine| &mut engine.endpoints);
+        ranks.for_each(|rank| rank.checks.renewed_at = self.now);
+    }
+
+    /// Forgets what concerns engines and models that are gone.
+    pub(crate) fn expire_checks(&mut self) {
+        let Self { now, engines, checks, .. } = self;
+        let is_on = checks.mode != CheckMode::Off;
+        checks.cases.retain(|(subject, _), case| {
+            let is_there = |id: &EndpointId| {
+                let engine = engines.by_id(id.engine).filter(|it| !it.is_removed() && engines.endpoint(*id).is_some());
+                engine.is_some_and(|engine| engine.base_model().is_none_or(|model| model == case.model))
+            };
+            let is_recent = case.conviction.is_some() || now.ms_since(case.checked_at) < CASE_EXPIRY_MS;
+            is_on && is_recent && subject.endpoints().all(is_there)
+        });
+        checks.models.retain(|model, _| is_on && engines.iter().any(|engine| engine.base_model() == Some(model)));
+        self.assign_blame();
+    }
+
+    pub(crate) fn forget_pair_checks(&mut self, id: EngineId) {
+        self.checks.pairs.retain(|(prefill, decode), _| *prefill != id && *decode != id);
+    }
+}

@@ -1,0 +1,275 @@
+//! Decides which checks are due. The times are those of all gateways' checks, so one gateway's check spares the others.
+
+use std::collections::BTreeMap;
+
+use super::state::{Case, Culprit, FAILURES_TO_CONVICT, PairRecord};
+use crate::base::core::Mono;
+use crate::base::model::Role;
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Fleet};
+use crate::cores::routing::{Check, CheckMode, Grade, Subject};
+use crate::engines::copy_prompt::PromptKind;
+
+/// The interval between the short checks of an endpoint or pair that serves traffic, in milliseconds.
+const INTERVAL_MS: u64 = 30_000;
+/// The same for an endpoint that is avoided as slow or silent, well below the time for which a token time is valid.
+const AVOIDED_INTERVAL_MS: u64 = 5_000;
+/// A prefill engine checks one of its pairs this often, and times one whose transfers are slow that often.
+const PAIR_INTERVAL_MS: u64 = 15_000;
+const SLOW_PAIR_INTERVAL_MS: u64 = 10_000;
+/// The backoff of a convicted case starts at `AVOIDED_INTERVAL_MS`, and doubles up to this.
+const MAX_RECHECK_MS: u64 = 60_000;
+/// The longest interval for an endpoint that cannot be checked.
+const MAX_BACKOFF_MS: u64 = 1_800_000;
+/// Long prompts may take this share of an endpoint's time, and again for its pairs.
+const LONG_PROMPT_SHARE: f64 = 0.001_5;
+/// Each gateway but the first waits this much longer, and a second more for each further one before it.
+const FOLLOWER_DELAY_MS: u64 = 3_000;
+/// From this many confirmed failures on, a case has as many checks in flight.
+const PARALLEL_CHECKS: u32 = 4;
+/// The limit on a gateway's checks in flight.
+const MAX_CHECKS: usize = 256;
+
+impl Endpoint {
+    /// The milliseconds in which the endpoint earns the time to compute a prompt of this kind.
+    pub(super) fn earning_ms(&self, kind: PromptKind) -> u64 {
+        (kind.max_tokens() as f64 * self.pace.usual_us as f64 / 1e3 / LONG_PROMPT_SHARE) as u64
+    }
+}
+
+/// Why a pair is due, most urgent first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Reason {
+    Asked,
+    Slow,
+    Rotation,
+}
+
+/// One pass over the fleet.
+struct Planner<'a> {
+    fleet: &'a Fleet,
+    now: Mono,
+    /// The time by which this gateway lets the others go first.
+    delay_ms: u64,
+    /// Whether checks that merely recur are planned too.
+    has_routine: bool,
+    /// The number of checks in flight or planned.
+    running: BTreeMap<Subject, u32>,
+    /// Their endpoints, and whether one of an endpoint's checks is split.
+    busy: BTreeMap<EndpointId, bool>,
+    free: usize,
+    due: Vec<Check>,
+}
+
+impl Fleet {
+    /// The checks to begin now, besides those that are `running`. A check stays due until its result is recorded.
+    pub(crate) fn due_checks(&self, now: Mono, running: &[Subject]) -> Vec<Check> {
+        let ahead = self.checks.peers.values().filter(|ticket| **ticket < self.placement.seed).count() as u64;
+        self.plan(now, running, ahead.checked_sub(1).map_or(0, |further| FOLLOWER_DELAY_MS + 1_000 * further), true)
+    }
+
+    /// Whether any gateway has a check to make that is not routine.
+    pub(super) fn has_pending_checks(&self, now: Mono) -> bool {
+        !self.plan(now, &[], 0, false).is_empty()
+    }
+
+    fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, has_routine: bool) -> Vec<Check> {
+        let (free, due) = (MAX_CHECKS, Vec::new());
+        let mut planner = Planner {
+            fleet: self,
+            now,
+            delay_ms,
+            has_routine,
+            running: BTreeMap::new(),
+            busy: BTreeMap::new(),
+            free,
+            due,
+        };
+        running.iter().for_each(|subject| planner.occupy(*subject));
+        let is_on = self.checks.mode != CheckMode::Off;
+        for (&(subject, kind), case) in &self.checks.cases {
+            planner.plan_case(subject, kind, case);
+        }
+        let engines = || self.engines.iter().filter_map(|engine| Some((engine, self.model_to_check(engine)?)));
+        for (engine, model) in engines() {
+            let model = Some(model).filter(|_| is_on && engine.has_one_model());
+            engine.ranks_up().for_each(|rank| planner.plan_endpoint(engine, model, rank));
+        }
+        for (engine, model) in engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)) {
+            planner.plan_pairs(engine, model);
+        }
+        planner.due
+    }
+}
+
+impl Planner<'_> {
+    fn occupy(&mut self, subject: Subject) {
+        *self.running.entry(subject).or_default() += 1;
+        subject.endpoints().for_each(|id| *self.busy.entry(*id).or_default() |= subject.prefill.is_some());
+        self.free = self.free.saturating_sub(1);
+    }
+
+    fn add(&mut self, subject: Subject, kind: PromptKind, is_routine: bool) -> Option<()> {
+        let engines = &self.fleet.engines;
+        let legs = self.fleet.legs(subject).filter(|_| self.free > 0 && (self.has_routine || !is_routine))?;
+        let model = engines.by_id(subject.target.engine)?.base_model()?;
+        // The prompt has to fit the control too.
+        let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
+        let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
+        self.due.push(Check { legs, model: model.to_owned(), kind, context_tokens });
+        self.occupy(subject);
+        Some(())
+    }
+
+    fn has_come(&self, time: Mono) -> bool {
+        time.plus_ms(self.delay_ms) <= self.now
+    }
+
+    /// Whether a check that began at this time is older than a request for one. An operator's request does not wait for
+    /// the other gateways, which do not know of it.
+    fn is_asked(&self, checked_at: Mono, (asked_at, ordered_at): (Mono, Mono)) -> bool {
+        checked_at < ordered_at || checked_at < asked_at && self.has_come(asked_at)
+    }
+
+    fn plan_case(&mut self, subject: Subject, kind: PromptKind, case: &Case) {
+        let (fleet, checks) = (self.fleet, &self.fleet.checks);
+        // A fault of one endpoint explains its split checks too, so that question comes first.
+        let is_in_doubt = |id: &EndpointId| checks.has_active_case(Subject::aggregated(*id));
+        let must_wait = subject.prefill.is_some() && subject.endpoints().any(is_in_doubt);
+        if must_wait || !case.is_active(checks.rate(&case.model, kind)) {
+            return;
+        }
+        let asked = (fleet.latest(subject, |it| it.asked_at), fleet.latest(subject, |it| it.ordered_at));
+        let is_waiting = case.conviction.is_some() && case.passes == 0 && !self.is_asked(case.checked_at, asked);
+        let backoff_ms =
+            if is_waiting { (AVOIDED_INTERVAL_MS << case.fruitless.min(8)).min(MAX_RECHECK_MS) } else { 0 };
+        let due_at = case.checked_at.plus_ms(backoff_ms);
+        if !(self.has_come(due_at) || case.is_own && due_at <= self.now) {
+            return;
+        }
+        // No more checks run than a conviction needs, so that none which would have passed is left out.
+        let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
+        let wanted = if case.confirmed >= PARALLEL_CHECKS { needed.clamp(1, PARALLEL_CHECKS) } else { 1 };
+        for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
+            self.add(subject, kind, is_waiting);
+        }
+    }
+
+    /// `model` is `None` if the engine's output is not graded.
+    fn plan_endpoint(&mut self, engine: &Engine, model: Option<&str>, (id, rank): (EndpointId, &Endpoint)) {
+        let (checks, standing) = (&self.fleet.checks, &rank.checks);
+        if self.busy.contains_key(&id) {
+            return;
+        }
+        let checked_at = standing.last.map_or(Mono(0), |(at, _)| at);
+        let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0;
+        let is_due = |model| {
+            rank.has_served_since(checked_at) && self.has_come(checked_at.plus_ms(self.interval_ms(model, rank)))
+        };
+        let model = model.filter(|_| !checks.culprits.contains(&Culprit::Endpoint(id)));
+        let (kind, is_routine) = match (model, standing.extra) {
+            (Some(_), _) if self.is_asked(checked_at, (standing.asked_at.max(Mono(1)), standing.ordered_at)) => {
+                (PromptKind::Short, false)
+            }
+            _ if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) => (PromptKind::Short, true),
+            (Some(_), Some(kind)) if self.has_come(standing.extra_at) => (kind, false),
+            (Some(model), _) if is_due(model) => (PromptKind::Short, true),
+            _ => return,
+        };
+        let subject = match engine.status.serves_aggregated() {
+            true => Some(Subject::aggregated(id)),
+            false => self.with_partner(engine, id),
+        };
+        if let Some(subject) = subject.filter(|subject| !checks.has_active_case(*subject)) {
+            self.add(subject, kind, is_routine);
+        }
+    }
+
+    /// The interval between the routine checks of an endpoint.
+    fn interval_ms(&self, model: &str, rank: &Endpoint) -> u64 {
+        let (standing, rate) = (&rank.checks, self.fleet.checks.rate(model, PromptKind::Short));
+        let Some((checked_at, grade)) = standing.last else { return 0 };
+        let since_asked_ms = checked_at.ms_since(standing.asked_at);
+        // Waiting as long again as the endpoint has not passed is an exponential backoff.
+        let backoff_ms = since_asked_ms.min(checked_at.ms_since(standing.passed_at[PromptKind::Short]));
+        match grade {
+            Grade::Wrong if rate.passed > 0 => INTERVAL_MS,
+            Grade::Wrong | Grade::Rejected => backoff_ms.clamp(INTERVAL_MS, MAX_BACKOFF_MS),
+            Grade::Timeout | Grade::Failed if since_asked_ms < INTERVAL_MS => AVOIDED_INTERVAL_MS,
+            Grade::Right | Grade::Timeout | Grade::Failed => INTERVAL_MS,
+        }
+    }
+
+    /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
+    fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<Subject> {
+        let (checks, is_prefill) = (&self.fleet.checks, engine.has_role(Role::Prefill));
+        let join = |other| if is_prefill { Subject::split(id, other) } else { Subject::split(other, id) };
+        let others = self.fleet.check_partners(engine, is_prefill).flat_map(Engine::ranks_up);
+        let others = others.filter(|(other, rank)| {
+            let is_explained = Culprit::all_of(join(*other)).any(|it| checks.culprits.contains(&it));
+            !self.busy.contains_key(other) && !rank.silence.is_silent() && !is_explained
+        });
+        others.min_by_key(|(_, rank)| rank.checks.paired_at).map(|(other, _)| join(other))
+    }
+
+    /// Plans at most one check for a pair of this prefill engine.
+    fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
+        let (fleet, checks, paths) = (self.fleet, &self.fleet.checks, &self.fleet.health.paths);
+        let Some((from, rank)) = self.next_rank(prefill) else { return };
+        let (is_graded, timed_at) =
+            (checks.rate(model, PromptKind::Short).passed > 0, prefill.latest(|it| it.timed_at));
+        let may_check = is_graded && self.has_come(prefill.latest(|it| it.paired_at).plus_ms(PAIR_INTERVAL_MS));
+        let may_time = self.has_come(timed_at.plus_ms(rank.earning_ms(PromptKind::Long).max(INTERVAL_MS)));
+        let may_time_slow = self.has_come(timed_at.plus_ms(SLOW_PAIR_INTERVAL_MS));
+        let asked = |engine: &Engine| (engine.latest(|it| it.asked_at), engine.latest(|it| it.ordered_at));
+        let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
+        for decode in fleet.check_partners(prefill, true) {
+            let PairRecord { began_at, .. } = checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
+            let (short_at, long_at) = (began_at[PromptKind::Short], began_at[PromptKind::Long]);
+            let (asked_at, ordered_at) = asked(decode);
+            let asked = (asked_at.max(own_asked_at), ordered_at.max(own_ordered_at));
+            let is_slow = paths.is_doubted(prefill.id, decode.id);
+            // An idle engine is left alone, unless it is idle because requests avoid it.
+            let is_in_use = |since: Mono| {
+                let serves = |it: &Engine| it.endpoints.iter().any(|rank| rank.has_served_since(since));
+                let is_avoided = |it: &Engine| is_slow || it.ranks().any(|(id, _)| checks.is_wrong(id));
+                (serves(prefill) || serves(decode)) && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))
+            };
+            let is_stale = self.has_come(short_at.plus_ms(INTERVAL_MS));
+            let (reason, kind) = if is_graded && self.is_asked(short_at, asked) {
+                (Reason::Asked, PromptKind::Short)
+            } else if is_graded && long_at < asked.1 {
+                (Reason::Asked, PromptKind::Long)
+            } else if may_time_slow && is_slow && is_in_use(long_at) {
+                (Reason::Slow, PromptKind::Long)
+            } else if may_check && is_stale && is_in_use(short_at) {
+                (Reason::Rotation, PromptKind::Short)
+            } else if may_time && is_in_use(timed_at.max(asked.0)) {
+                (Reason::Rotation, PromptKind::Long)
+            } else {
+                continue;
+            };
+            let key = (reason, kind, began_at[kind]);
+            if best.is_some_and(|(best, _)| best <= key) {
+                continue;
+            }
+            let subject = self.next_rank(decode).map(|(to, _)| Subject::split(from, to));
+            let is_settled = checks.culprits.contains(&Culprit::Pair(prefill.id, decode.id));
+            if let Some(subject) = subject.filter(|subject| !is_settled && !checks.has_active_case(*subject)) {
+                best = Some((key, subject));
+            }
+        }
+        if let Some(((reason, kind, _), subject)) = best {
+            self.add(subject, kind, reason != Reason::Asked);
+        }
+    }
+
+    /// The rank whose turn it is to take part in a pair's check; `None` while the engine has a split check.
+    fn next_rank<'e>(&self, engine: &'e Engine) -> Option<(EndpointId, &'e Endpoint)> {
+        let is_fit = |(id, rank): &(EndpointId, &Endpoint)| {
+            let is_in_doubt = self.fleet.checks.has_active_case(Subject::aggregated(*id));
+            !self.busy.contains_key(id) && !rank.silence.is_silent() && !is_in_doubt
+        };
+        let has_split_check = engine.ranks().any(|(id, _)| self.busy.get(&id) == Some(&true));
+        engine.ranks_up().filter(is_fit).min_by_key(|(_, rank)| rank.checks.paired_at).filter(|_| !has_split_check)
+    }
+}

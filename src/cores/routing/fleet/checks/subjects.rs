@@ -1,0 +1,121 @@
+//! Which endpoints and pairs can be checked now, and how to reach them.
+
+use super::state::Standing;
+use crate::base::core::Mono;
+use crate::base::model::Role;
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Fleet, Target};
+use crate::cores::routing::{NamedSubject, Route, Subject};
+use crate::engines::connector::Rank;
+use crate::engines::copy_prompt::PromptKind;
+use crate::engines::{EngineKind, State};
+
+/// A drained engine is checked for this many milliseconds after an operator has asked for it.
+const ORDER_HOLDS_MS: u64 = 120_000;
+
+impl Engine {
+    /// Whether `decode` can continue from this engine's KV cache of its base model.
+    pub(super) fn sends_to(&self, decode: &Self) -> bool {
+        self.id != decode.id
+            && self.has_role(Role::Prefill)
+            && decode.has_role(Role::Decode)
+            && self.base_model() == decode.base_model()
+            && self.is_compatible(decode)
+    }
+
+    /// Whether a prompt for its base model says something about all that it serves. A plain server may list unrelated
+    /// models, and load each on demand.
+    pub(super) fn has_one_model(&self) -> bool {
+        self.contact.kind != Some(EngineKind::FALLBACK)
+            || self.status.models.iter().filter(|model| model.parent.is_none()).count() == 1
+    }
+
+    /// The latest of these times among its ranks.
+    pub(super) fn latest(&self, time: impl Fn(&Standing) -> Mono) -> Mono {
+        self.endpoints.iter().map(|rank| time(&rank.checks)).max().unwrap_or(Mono(0))
+    }
+
+    pub(super) fn ranks_up(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> {
+        self.ranks().filter(|(_, rank)| rank.state == State::Up)
+    }
+}
+
+impl Endpoint {
+    /// Whether it has had a client's request since this time. Checks do not count, or they would keep each other going.
+    pub(super) fn has_served_since(&self, since: Mono) -> bool {
+        self.checks.served_at > since || self.responses > 0
+    }
+}
+
+impl Fleet {
+    /// The model to ask an engine for; `None` if it is not to be sent a check now.
+    pub(super) fn model_to_check<'a>(&self, engine: &'a Engine) -> Option<&'a str> {
+        let is_ordered = || {
+            let at = engine.latest(|it| it.ordered_at);
+            at > Mono(0) && self.now.ms_since(at) < ORDER_HOLDS_MS
+        };
+        let is_reachable = engine.is_up()
+            && engine.is_watched()
+            && engine.obeys_rank_on(Route::Completions)
+            && self.id_of(&engine.contact.name) == Some(engine.id);
+        engine.base_model().filter(|_| is_reachable && (!engine.status.draining || is_ordered()))
+    }
+
+    /// The engines that `engine` can be checked with: its decode engines if `is_prefill`, and else its prefill engines.
+    pub(super) fn check_partners<'a>(
+        &'a self,
+        engine: &'a Engine,
+        is_prefill: bool,
+    ) -> impl Iterator<Item = &'a Engine> {
+        self.engines.iter().filter(move |other| {
+            let (prefill, decode) = if is_prefill { (engine, *other) } else { (*other, engine) };
+            prefill.sends_to(decode)
+                && prefill.no_kv_until.is_none_or(|until| until <= self.now)
+                && self.model_to_check(other).is_some()
+        })
+    }
+
+    pub(super) fn standing(&self, id: EndpointId) -> Option<&Standing> {
+        Some(&self.engines.endpoint(id)?.checks)
+    }
+
+    /// The latest of these times among the endpoints of a subject.
+    pub(super) fn latest(&self, subject: Subject, time: impl Fn(&Standing) -> Mono) -> Mono {
+        subject.endpoints().filter_map(|id| self.standing(*id)).map(time).max().unwrap_or(Mono(0))
+    }
+
+    /// The time since which a subject has not passed this kind of prompt.
+    pub(super) fn last_pass(&self, subject: Subject, kind: PromptKind) -> Mono {
+        let of = |id, time: &dyn Fn(&Standing) -> Mono| self.standing(id).map_or(Mono(0), time);
+        let Some(prefill) = subject.prefill else { return of(subject.target, &|it| it.passed_at[kind]) };
+        let pair = self.checks.pairs.get(&(prefill.engine, subject.target.engine));
+        (pair.map_or(Mono(0), |pair| pair.passed_at[kind]))
+            .min(of(prefill, &|it| it.sent_at[kind]))
+            .min(of(subject.target, &|it| it.received_at[kind]))
+    }
+
+    /// Where to send a check; `None` if one of the endpoints cannot take one now.
+    pub(super) fn legs(&self, subject: Subject) -> Option<Subject<Target>> {
+        subject.try_map(|id| {
+            let engine = self.engines.by_id(id.engine).filter(|engine| self.model_to_check(engine).is_some())?;
+            let rank = engine.endpoints.get(usize::from(id.rank)).filter(|rank| rank.state == State::Up)?;
+            let (index, count) = (id.rank.into(), engine.endpoints.len() as u32);
+            Some(Target {
+                endpoint: *id,
+                rank: rank.global_rank.map(|id| Rank { index, id, count }),
+                engine: engine.contact.clone(),
+                is_failing: false,
+                uncached_tokens: 0,
+                choice: 0,
+                prefix_use: None,
+            })
+        })
+    }
+
+    pub(super) fn resolve(&self, subject: &NamedSubject) -> Option<Subject> {
+        subject.try_map(|(name, rank)| Some(EndpointId { engine: self.id_of(name)?, rank: *rank }))
+    }
+
+    pub(super) fn name(&self, subject: Subject) -> Option<NamedSubject> {
+        subject.try_map(|id| Some((self.engines.by_id(id.engine)?.contact.name.clone(), id.rank)))
+    }
+}

@@ -1,0 +1,215 @@
+//! A prompt whose answer is known, for any language model: it asks for the rest of a list of random words.
+//!
+//! ```text
+//! List: <6 words>
+//! Copy: <the same 6>
+//!
+//! List: <16 other words>
+//!
+//! List: <the first 3 to 8 of them>
+//! ```
+//!
+//! Even tiny models continue the list, and broken ones do not. The prompt needs no tokenizer and no chat template, and
+//! its words are new each time, so no cache has it. Longer prompts have prose around the list, because small models
+//! lose their place among hundreds of random words.
+
+use std::hash::BuildHasher;
+
+use foldhash::quality::FixedState;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::EngineKind;
+use crate::base::model::coded;
+
+/// The start of the id of every request that Seam makes up.
+pub(crate) const REQUEST_ID_PREFIX: &str = "seam-trial-";
+pub(super) const LIST: &str = "List: ";
+
+const OUTPUT_TOKENS: usize = 8;
+const EXAMPLE_WORDS: usize = 6;
+const LIST_WORDS: usize = 16;
+/// The prompt ends with at least this many of them. The number varies, and with it the position of the answer.
+const MIN_GIVEN_WORDS: usize = 3;
+/// The output passes with at least this many right words and at most that many others. Some tokenizers need two tokens
+/// for a word.
+const MIN_RIGHT_WORDS: usize = 4;
+const MAX_WRONG_WORDS: usize = 2;
+/// A prompt without filler and its output have fewer tokens than this.
+const SHORT_TOKENS: u64 = 64;
+const FILLER: &str = "The sky was grey, and it was getting late. We walked on, and then we came back. ";
+const FILLER_TOKENS: u64 = 21;
+
+/// Short and common, so that nearly every tokenizer has a token for each.
+const WORDS: &str = "\
+    air ant arm art bag ball band bank bar bath beach bear bed bee bell belt bike bird boat body bone book boot \
+    bowl box brain bread brick brush bus cake camp cap car card cat cave chair chain chest city class clock \
+    cloud club coal coast coat code coin cook corn court cow crown cup dance desk dirt dish dog door dream \
+    dress drum duck dust ear earth edge egg eye face farm fence field film fire fish flag floor food foot \
+    fork fox frame frog fruit game gas gate ghost gift glass goat gold grain grass hair hall hand hat head \
+    heart heat hill hole home honey hook horn horse hotel house ice ink iron jam jar jet job juice key king \
+    kit knee knife lab lake lamp land law leaf leg lemon light line lion lip lock log map mask meal meat \
+    metal milk mill mind money moon motor mouse mouth movie mud music nail neck nest net night noise nose \
+    note nurse nut oak ocean oil oven page paint pan paper park party path pen phone piano pie pig pilot pin \
+    pipe plane plant plate pool port pot queen radio rail rain rat rice ring river road rock roof room root \
+    rope rose salt sand sauce sea seat seed sheep shell ship shirt shoe shop silk skin sky smoke snake snow \
+    soap soil song soup stage star steam steel stone storm sugar suit sun table tail tank tape tea team tent \
+    tiger tool tooth tower town toy train tree truck tube van voice wall watch water wave wheel wind wine \
+    wing wire wolf wood wool yard";
+
+coded!(
+    /// What a prompt exercises.
+    PromptKind {
+        /// The weights, and the first blocks of the KV cache.
+        Short = "short",
+        /// A list that an earlier request has left in the prefix cache.
+        Cached = "cached",
+        /// Distant blocks, and a KV transfer that is long enough to time.
+        Long = "long",
+    }
+);
+
+impl PromptKind {
+    /// The tokens of such a prompt and its output, if the context is long enough.
+    pub(crate) fn max_tokens(self) -> u64 {
+        match self {
+            Self::Short => SHORT_TOKENS,
+            Self::Cached => 200,
+            Self::Long => 1_200,
+        }
+    }
+}
+
+/// One prompt, with its answer.
+#[derive(Clone, Debug)]
+pub struct CopyPrompt {
+    /// All but the last line.
+    list: String,
+    given: String,
+    expected: Vec<&'static str>,
+}
+
+impl CopyPrompt {
+    /// The prompt for this seed. It fits into `context_tokens`, even if a tokenizer needs twice the usual number.
+    #[must_use]
+    pub fn new(kind: PromptKind, seed: u64, context_tokens: u64) -> Self {
+        let draw = |what: usize, below: usize| (FixedState::with_seed(seed).hash_one(what) % below as u64) as usize;
+        let mut words: Vec<&'static str> = WORDS.split_whitespace().collect();
+        words.sort_by_cached_key(|word| FixedState::with_seed(seed).hash_one(word));
+        let (example, others) = words.split_at(EXAMPLE_WORDS);
+        let (list, others) = others.split_at(LIST_WORDS);
+        let (given, expected) =
+            list.split_at(MIN_GIVEN_WORDS + draw(0, LIST_WORDS - OUTPUT_TOKENS - MIN_GIVEN_WORDS + 1));
+        let (example, list) = (example.join(" "), list.join(" "));
+        let mut list = format!("{LIST}{example}\nCopy: {example}\n\n{LIST}{list}\n\n");
+        let sentences =
+            (kind.max_tokens().min(context_tokens / 2).saturating_sub(SHORT_TOKENS) / FILLER_TOKENS) as usize;
+        if sentences > 0 {
+            // The first line keeps the filler of earlier prompts from being a cached prefix.
+            let (first, before) = (others.split_at(EXAMPLE_WORDS).0.join(" "), draw(1, sentences));
+            let (before, after) = (FILLER.repeat(before), FILLER.repeat(sentences - 1 - before));
+            list = format!("{LIST}{first}\n\n{before}\n\n{list}{after}\n\n");
+        }
+        Self { list, given: given.join(" "), expected: expected.iter().copied().take(OUTPUT_TOKENS).collect() }
+    }
+
+    /// The request to `/v1/completions`.
+    #[must_use]
+    pub fn body(&self, model: &str, engine: Option<EngineKind>) -> Value {
+        request(model, engine, &format!("{}{LIST}{}", self.list, self.given), OUTPUT_TOKENS)
+    }
+
+    /// A request that leaves the list in the engine's prefix cache.
+    pub(crate) fn warm_up_body(&self, model: &str, engine: Option<EngineKind>) -> Value {
+        request(model, engine, &self.list, 1)
+    }
+
+    /// The right output.
+    #[must_use]
+    pub fn expected(&self) -> String {
+        self.expected.join(" ")
+    }
+
+    /// Whether `output` passes.
+    #[must_use]
+    pub fn is_answered_by(&self, output: &str) -> bool {
+        let words: Vec<_> = output.split_whitespace().collect();
+        // The limit on tokens may cut the last word short.
+        let is_right = |at: usize, word: &str, expected: &str| {
+            word == expected || at + 1 == words.len() && expected.starts_with(word)
+        };
+        let pairs = words.iter().zip(&self.expected).enumerate();
+        let right = pairs.filter(|(at, (word, expected))| is_right(*at, word, expected)).count();
+        right >= MIN_RIGHT_WORDS && words.len().min(self.expected.len()) - right <= MAX_WRONG_WORDS
+    }
+}
+
+fn request(model: &str, engine: Option<EngineKind>, prompt: &str, max_tokens: usize) -> Value {
+    // An engine takes the options that a request omits from the model's defaults, which may penalize a repetition.
+    let mut body =
+        json!({"model": model, "prompt": prompt, "max_tokens": max_tokens, "temperature": 0, "stream": true});
+    if let Some(body) = body.as_object_mut().filter(|_| engine.is_some_and(|kind| kind.adapter().takes_ignore_eos)) {
+        body.extend([("ignore_eos".to_owned(), true.into()), ("repetition_penalty".to_owned(), 1.into())]);
+    }
+    body
+}
+
+/// The text of a completion, streamed or not; `None` unless the response is complete.
+pub(crate) fn output_text(response: &[u8]) -> Option<String> {
+    let response = String::from_utf8_lossy(response);
+    let events: Vec<Value> = match serde_json::from_str(&response) {
+        Ok(whole) => vec![whole],
+        Err(_) => response.lines().filter_map(|line| serde_json::from_str(line.strip_prefix("data:")?).ok()).collect(),
+    };
+    let field = |name| events.iter().filter_map(move |event| event.pointer(name)?.as_str());
+    let is_complete = field("/choices/0/finish_reason").any(|reason| matches!(reason, "length" | "stop"));
+    is_complete.then(|| field("/choices/0/text").collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn text(prompt: &CopyPrompt) -> String {
+        prompt.body("m", None)["prompt"].as_str().unwrap().to_owned()
+    }
+
+    #[test]
+    fn the_answer_stands_once_in_a_prompt_that_fits_the_context() {
+        for (seed, kind) in (0..300).zip(PromptKind::ALL.iter().cycle()) {
+            for (context, limit) in [(u64::MAX, kind.max_tokens()), (1_024, 512), (100, SHORT_TOKENS)] {
+                let prompt = CopyPrompt::new(*kind, seed, context);
+                let text = text(&prompt);
+                assert_eq!(text.matches(&format!("{} {}", prompt.given, prompt.expected())).count(), 1, "{text}");
+                assert!((text.split_whitespace().count() + OUTPUT_TOKENS) as u64 <= limit.min(kind.max_tokens()));
+                assert!(text.starts_with(prompt.warm_up_body("m", None)["prompt"].as_str().unwrap()));
+                assert_ne!(text[..40], self::text(&CopyPrompt::new(*kind, seed + 1, context))[..40]);
+            }
+        }
+    }
+
+    #[test]
+    fn an_output_passes_if_nearly_all_its_words_are_right() {
+        let expected = "ant bear cake dog egg fish gold hat".split(' ').collect();
+        let prompt = CopyPrompt { list: String::new(), given: String::new(), expected };
+        for right in [" ant bear cake dog egg fish gold hat", "ant bear cake do", " ant bear cake dog egg fish\nList:"]
+        {
+            assert!(prompt.is_answered_by(right), "{right}");
+        }
+        for wrong in ["", "!!!!!!!!", " ant", " ant bear cake", " ant the the the", " ant bear cake dog a a a a"] {
+            assert!(!prompt.is_answered_by(wrong), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn only_a_complete_response_has_a_text() {
+        let event = |text, reason| json!({"choices": [{"text": text, "finish_reason": reason}]});
+        let stream =
+            |reason| format!("data: {}\r\n\r\ndata:{}\n\ndata: [DONE]\n\n", event(" a", None), event(" b", reason));
+        assert_eq!(output_text(stream(Some("length")).as_bytes()).as_deref(), Some(" a b"));
+        assert_eq!(output_text(event("", Some("stop")).to_string().as_bytes()).as_deref(), Some(""));
+        for broken in [stream(None), stream(Some("abort")), stream(Some("error")), "<html>".to_owned()] {
+            assert_eq!(output_text(broken.as_bytes()), None, "{broken}");
+        }
+    }
+}
