@@ -73,7 +73,7 @@ async fn the_demo_avoids_faults_and_keeps_serving_until_interrupted() {
     let report: Value = serde_json::from_str(&line).unwrap();
 
     let phases = report["phases"].as_array().unwrap();
-    assert_eq!(Vec::from_iter(phases.iter().map(|phase| &phase["phase"])), ["healthy", "slow", "killed"]);
+    assert_eq!(Vec::from_iter(phases.iter().map(|phase| &phase["phase"])), ["healthy", "slow", "killed", "garbled"]);
     let served = |side: &Value, engine: &str| side["served_by"][engine].as_u64().unwrap_or(0);
     for phase in phases {
         let (seam, baseline) = (&phase["seam"], &phase["round_robin"]);
@@ -85,11 +85,15 @@ async fn the_demo_avoids_faults_and_keeps_serving_until_interrupted() {
         }
         if phase["phase"] == "healthy" {
             assert!(seam["cache_hit_rate"].as_f64().unwrap() > baseline["cache_hit_rate"].as_f64().unwrap(), "{phase}");
+        } else if phase["phase"] == "garbled" {
+            assert!(seam["wrong"].as_u64().unwrap() < baseline["wrong"].as_u64().unwrap(), "{phase}");
         } else {
             assert!(served(seam, "engine-2") < served(baseline, "engine-2"), "{phase}");
         }
     }
     assert_eq!(served(&phases[2]["seam"], "engine-3") + served(&phases[2]["round_robin"], "engine-3"), 0);
+
+    assert!(report["evidence"].as_str().unwrap().starts_with("engine-4 gives wrong output"), "{report}");
 
     let api = report["endpoints"]["api"].as_str().unwrap();
     let explained = run(&["explain", report["explain"]["request_id"].as_str().unwrap(), "--agent", api]).await.text();
@@ -148,7 +152,7 @@ async fn engines_are_listed_added_and_removed() {
     assert_eq!(removed["changed"], true);
     assert!(engines(&["remove", "first"]).await.text().contains("first"));
     assert!(engines(&[]).await.text().starts_with("No engines."));
-    assert!(!run(&["status", "--agent", &api]).await.text().contains("seamctl engines"));
+    assert!(run(&["status", "--agent", &api]).await.text().starts_with("Not serving: the gateway has no engines."));
 
     second.kill().await;
     let added = engines(&["add", &second.url()]).await.text();

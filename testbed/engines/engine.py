@@ -52,6 +52,8 @@ if __name__ == "__main__":
         report_device_zero()
     else:
         throttle_progress_thread()
+    if "SEAM_DAMAGE_FILE" in os.environ:
+        import_module("damage").prepare_vllm()
     runpy.run_module(
         "vllm.entrypoints.openai.api_server", run_name="__main__", alter_sys=True
     )

@@ -3,6 +3,7 @@
 import json
 import os
 import uuid
+from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -76,7 +77,13 @@ class Engine:
 
 
 def start(
-    name: str, role: Role, port: int, installed: Path, state: Path, agent: str | None
+    name: str,
+    role: Role,
+    port: int,
+    installed: Path,
+    state: Path,
+    agent: str | None,
+    more_environment: dict[str, str] | None = None,
 ) -> Engine:
     """Starts an engine, which is healthy half a minute to a minute later.
 
@@ -104,7 +111,7 @@ def start(
         "VLLM_NIXL_SIDE_CHANNEL_PORT": str(side_channel),
     }
     log = state / f"{engine_id}.log"
-    process = _start_vllm(name, port, installed, log, flags, environment)
+    process = _start_vllm(name, port, installed, log, flags, environment | (more_environment or {}))
     return Engine(name, role, port, process)
 
 
@@ -128,12 +135,19 @@ def start_mooncake(name: str, role: Role, installed: Path, state: Path) -> Engin
     )
 
 
-def start_aggregated(name: str, ranks: int, installed: Path, state: Path) -> Engine:
+def start_aggregated(
+    name: str,
+    ranks: int,
+    installed: Path,
+    state: Path,
+    more_flags: Sequence[str] = (),
+    environment: dict[str, str] | None = None,
+) -> Engine:
     """Starts an engine without a KV connector, with its ranks behind one port."""
     [port] = free_ports(1)
     flags = ["--data-parallel-size", str(ranks)]
     flags += ["--kv-cache-memory-bytes", str(RANK_KV_MIB << 20)]
-    process = _start_vllm(name, port, installed, state / f"{name}.log", flags, {})
+    process = _start_vllm(name, port, installed, state / f"{name}.log", [*flags, *more_flags], environment or {})
     return Engine(name, "both", port, process)
 
 

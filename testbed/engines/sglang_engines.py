@@ -44,7 +44,7 @@ class SglangEngine(Engine):
         return json.loads(text)["loads"][0] if text else None
 
 
-def start(name: str, role: Role, installed: Path, state: Path) -> Engine:
+def start(name: str, role: Role, installed: Path, state: Path, more_environment: dict[str, str] | None = None) -> Engine:
     """Starts an engine, which is healthy one to two minutes later."""
     port, bootstrap_port = free_ports(2)
     command: list[str | Path] = [
@@ -75,6 +75,7 @@ def start(name: str, role: Role, installed: Path, state: Path) -> Engine:
         "TORCHDYNAMO_DISABLE": "1",
         "XDG_CACHE_HOME": str(state / "cache"),
     }
+    environment |= more_environment or {}
     process = Process(name, command, state / f"{name}.log", os.environ | environment)
     return SglangEngine(
         name, role, port, process, bootstrap_port if role == "prefill" else None

@@ -60,6 +60,8 @@ def main() -> None:
     arguments = import_module("sglang.srt.server_args")
     throttle_scheduler()
     avoid_cuda_events()
+    if "SEAM_DAMAGE_FILE" in os.environ:
+        import_module("damage").prepare_sglang()
     fork_children()
     try:
         launcher.run_server(arguments.prepare_server_args(sys.argv[1:]))

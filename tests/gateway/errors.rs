@@ -144,7 +144,7 @@ async fn mooncakes_prefill_leg_outlives_its_client_and_unwanted_kv_is_fetched() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_engine_that_never_answers_is_avoided_until_it_answers_a_trial() {
+async fn an_engine_that_never_answers_is_avoided_until_it_answers_a_check() {
     let engines = Engines::default();
     let (silent, healthy) = (engines.start(aggregated()), engines.start(aggregated()));
     silent.set_faults(|faults| faults.stall = true);

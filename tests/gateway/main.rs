@@ -35,6 +35,7 @@ mod model_names;
 mod multiple_choices;
 mod nics;
 mod optional_fields;
+mod output_check;
 mod pairs;
 mod peer_gateways;
 mod plain_servers;

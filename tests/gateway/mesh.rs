@@ -22,7 +22,8 @@ use crate::support::http::{Reply, json_request, open, post};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
 /// A gateway section with no shutdown notice period.
-pub(crate) const GATEWAY: &str = "[gateway]\nbind = \"127.0.0.1:0\"\nnotice = \"0s\"\n";
+/// Without the output check, because most tests count the requests that reach the engines.
+pub(crate) const GATEWAY: &str = "[gateway]\nbind = \"127.0.0.1:0\"\nnotice = \"0s\"\noutput_check = \"off\"\n";
 pub(crate) const PLAIN: &str = "/v1/completions";
 
 /// A mesh of agents, most with an engine each.
@@ -114,6 +115,7 @@ impl Host {
 
     pub(crate) async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {
         source.port = Some(0);
+        source.set("gateway.output_check=off").unwrap();
         settings.iter().chain(&["api.bind=127.0.0.1:0"]).for_each(|setting| source.set(setting).unwrap());
         let agent = start(source.load().unwrap()).await.unwrap();
         first_statuses(&agent, Duration::from_secs(60)).await;

@@ -15,7 +15,7 @@ use crate::mesh::{Host, Mesh, PLAIN, end, long, plain, with};
 use crate::streams::{OUTPUT_TOKENS, Stream};
 
 /// Runs `seamctl` on a journal, and returns its status, standard output and standard error.
-fn seamctl(journal: &Path, words: &str) -> (i32, String, String) {
+pub(crate) fn seamctl(journal: &Path, words: &str) -> (i32, String, String) {
     let done = Command::new(env!("CARGO_BIN_EXE_seamctl")).args(words.split(' ')).arg(journal).output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     (done.status.code().unwrap(), text(done.stdout), text(done.stderr))

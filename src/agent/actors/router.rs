@@ -186,8 +186,8 @@ impl RouterHandle {
         findings
     }
 
-    pub(crate) fn check_report(&self) -> CheckReport {
-        let mut report = self.read(Fleet::check_report);
+    pub(crate) fn check_report(&self, engine: Option<&NodeName>) -> CheckReport {
+        let mut report = self.read(|fleet, now| fleet.check_report(now, engine));
         self.samples.attach(&mut report.findings);
         report
     }

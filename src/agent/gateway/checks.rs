@@ -16,7 +16,7 @@ use exchange::Exchange;
 
 /// How often the router is asked for checks, and the least pause after a result.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
-const MIN_PAUSE: Duration = Duration::from_millis(10);
+const MIN_PAUSE: Duration = Duration::from_millis(40);
 /// The timeout of one prompt. It is shorter than the time after which a silent endpoint gets clients' requests again.
 const TIMEOUT: Duration = Duration::from_secs(15);
 /// More output than this is not kept. An engine may ignore the limit on tokens.
@@ -52,7 +52,9 @@ async fn perform(gateway: Arc<Gateway>, check: Check) {
     let (mut control, mut sample) = (None, None);
     if grade == Grade::Wrong {
         sample = Some(Sample { expected: prompt.expected(), received });
-        if let Some(legs) = gateway.cores.router.read(|fleet, _| fleet.control_for(check.legs.ids(), seed)) {
+        if let Some(legs) =
+            gateway.cores.router.read(|fleet, _| fleet.control_for((check.legs.ids(), check.kind), seed))
+        {
             control = Some((legs.names(), ask(&gateway, &check, &legs, &prompt).await.0));
         }
     }

@@ -13,6 +13,9 @@ pub struct CheckOrder {
     /// The name or URL of the engine to check with its pairs; `None` for all.
     #[serde(default)]
     pub engine: Option<String>,
+    /// Send only the short prompt.
+    #[serde(default)]
+    pub is_quick: bool,
 }
 
 /// The query of `GET /v1/checks`.
@@ -29,11 +32,13 @@ impl Service {
     pub(crate) fn check_report(&self, query: &CheckQuery) -> Result<CheckReport, ServiceError> {
         let inner = self.inner()?;
         inner.engine_admin.require_gateway()?;
-        let mut report = inner.cores.router.check_report();
-        if let Some(text) = &query.engine {
+        let found = query.engine.as_ref().map(|text| (text, inner.engine_admin.find(text)));
+        let mut report =
+            inner.cores.router.check_report(found.as_ref().and_then(|(_, it)| Some(&it.as_ref().ok()?.name)));
+        if let Some((text, found)) = found {
             // A wrong engine may have been removed since.
             let is_past = |name: &_| report.findings.iter().any(|finding| finding.concerns(name));
-            let (name, models) = match inner.engine_admin.find(text) {
+            let (name, models) = match found {
                 Ok(engine) => (engine.name, engine.models),
                 Err(error) => (text.parse().ok().filter(is_past).ok_or(error)?, Vec::new()),
             };
@@ -48,7 +53,7 @@ impl Service {
     }
 
     /// Starts the checks, and does not wait for them.
-    pub(crate) fn order_checks(&self, CheckOrder { engine }: &CheckOrder) -> Result<Done, ServiceError> {
+    pub(crate) fn order_checks(&self, CheckOrder { engine, is_quick }: &CheckOrder) -> Result<Done, ServiceError> {
         let inner = self.inner()?;
         inner.engine_admin.require_gateway()?;
         if inner.cores.router.read(|fleet, _| fleet.checks.mode) == CheckMode::Off {
@@ -57,7 +62,7 @@ impl Service {
         }
         let name = engine.as_deref().map(|text| inner.engine_admin.find(text)).transpose()?.map(|engine| engine.name);
         let detail = format!("checking the output of {}", name.as_ref().map_or("all engines", |name| name.as_str()));
-        inner.cores.router.step(Input::CheckNow(name));
+        inner.cores.router.step(Input::CheckNow { engine: name, is_quick: *is_quick });
         Ok(Done { changed: true, detail })
     }
 }

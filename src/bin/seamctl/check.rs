@@ -8,7 +8,7 @@ use clap::builder::NonEmptyStringValueParser;
 use seam::api::Done;
 use seam::client::{Client, ClientError, segment};
 use seam::unstable::CheckOrder;
-use seam::unstable::routing::{CheckReport, Finding, Grade, LastResult};
+use seam::unstable::routing::{CheckReport, Finding, Grade, LastResult, Part};
 use tokio::time::{Instant, sleep};
 
 use crate::exit::{Failure, print, print_json};
@@ -32,6 +32,9 @@ pub(crate) struct Check {
     /// The name or URL of one engine, which is checked with its pairs [default: all].
     #[arg(value_parser = NonEmptyStringValueParser::new())]
     engine: Option<String>,
+    /// Send only the short prompt, and not the cached and the long one.
+    #[arg(long, conflicts_with = "requests")]
+    quick: bool,
     /// Check nothing, and list the ids of the requests that wrong engines and pairs served since their last pass.
     #[arg(long)]
     requests: bool,
@@ -48,7 +51,7 @@ impl Check {
             let report: CheckReport = client.get(&path).await.map_err(failure)?;
             return if self.flags.json { print_json(&report) } else { print_requests(&report.findings) };
         }
-        client.post::<Done>(PATH, &CheckOrder { engine: self.engine }).await.map_err(failure)?;
+        client.post::<Done>(PATH, &CheckOrder { engine: self.engine, is_quick: self.quick }).await.map_err(failure)?;
         let deadline = Instant::now() + TIMEOUT;
         let mut report: CheckReport = client.get(&path).await?;
         while report.is_pending && Instant::now() < deadline {
@@ -57,11 +60,17 @@ impl Check {
         }
         report.findings.retain(|finding| finding.ended_ms.is_none());
         if self.flags.json { print_json(&report) } else { print(&text(&report)) }?;
-        match (report.findings.is_empty(), report.is_pending) {
-            (false, _) => Err(Failure::failed(anyhow!("found wrong output"))),
-            (true, true) => Err(Failure::failed(anyhow!("the checks did not finish in {} s", TIMEOUT.as_secs()))),
-            (true, false) => Ok(()),
-        }
+        let has_failed = |it: &LastResult| matches!(it.grade, Some(Grade::Timeout | Grade::Failed));
+        let problem = if !report.findings.is_empty() {
+            "found wrong output".to_owned()
+        } else if report.is_pending {
+            format!("the checks did not finish in {} s", TIMEOUT.as_secs())
+        } else if report.results.iter().any(has_failed) {
+            "some checks got no response".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(Failure::failed(anyhow!(problem)))
     }
 }
 
@@ -84,7 +93,9 @@ fn finding_text(finding: &Finding) -> String {
     let action = if finding.ended_ms.is_some() { "that no longer holds" } else { finding.action() };
     let texts =
         finding.sample.as_ref().map(|it| format!("  expected  {:?}\n  received  {:?}\n", it.expected, it.received));
-    paragraph(&one_line(&format!("{}; {action}.", finding.headline())), 0) + &texts.unwrap_or_default()
+    let is_transfer = matches!(finding.part, Part::Sending | Part::Receiving | Part::Pair);
+    let advice = if is_transfer { " Decode engines may have cached corrupt KV: flush or restart them." } else { "" };
+    paragraph(&one_line(&format!("{}; {action}.{advice}", finding.headline())), 0) + &texts.unwrap_or_default()
 }
 
 fn text(report: &CheckReport) -> String {

@@ -41,7 +41,7 @@ impl Input {
             | Self::MemberModels(_)
             | Self::Trial { .. }
             | Self::Checked { .. }
-            | Self::CheckNow(_)
+            | Self::CheckNow { .. }
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Transfer { .. }
@@ -95,7 +95,7 @@ impl Input {
             | Self::MemberModels(_)
             | Self::Trial { .. }
             | Self::Checked { .. }
-            | Self::CheckNow(_)
+            | Self::CheckNow { .. }
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Peer(..)

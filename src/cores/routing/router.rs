@@ -63,8 +63,13 @@ pub enum Input {
         /// Whether this gateway has made the check, as opposed to another.
         is_own: bool,
     },
-    /// An operator wants the output of the engine with this name checked now, or that of all engines.
-    CheckNow(Option<NodeName>),
+    /// An operator wants output checked now.
+    CheckNow {
+        /// The engine to check with its pairs; `None` for all.
+        engine: Option<NodeName>,
+        /// Only with the short prompt.
+        is_quick: bool,
+    },
     /// The mean milliseconds between the tokens of a stream that has ended, on an endpoint that does not report them.
     TokenTime(EndpointId, f64),
     /// The hosts that are blamed for their degraded outgoing network paths.
@@ -293,7 +298,7 @@ impl Core for Router {
             Input::MemberModels(models) => fleet.catalog.of_members = models,
             Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
             Input::Checked { result, is_own } => fleet.record_check(&result, is_own),
-            Input::CheckNow(name) => fleet.order_checks(name.as_ref()),
+            Input::CheckNow { engine, is_quick } => fleet.order_checks(engine.as_ref(), is_quick),
             Input::Garbled(request) => {
                 if let Some((prefill, target)) = self.requests.get(&request).and_then(|state| state.legs()) {
                     fleet.record_sign(Subject { prefill: prefill.map(|it| it.endpoint), target: target.endpoint });

@@ -3,6 +3,7 @@
 mod affinity;
 mod blame;
 mod calibration;
+mod checks;
 mod choice;
 mod classes;
 mod concurrent;

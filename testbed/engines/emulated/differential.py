@@ -6,6 +6,7 @@ A scenario passes if Seam serves every request that the proxy serves.
 import argparse
 import json
 import math
+import os
 import sys
 from collections import Counter
 from collections.abc import Sequence
@@ -103,7 +104,7 @@ def compare(
         # Its threads are daemons, so an interrupt does not wait for the scenario.
         pool = stack.enter_context(ThreadPool(len(fronts)))
         baseline, seam = pool.map(lambda front: play(scenario, Side(*front, f"{name} {args.seed}")), fronts)
-        return baseline, seam, find_faults(scenario, baseline, seam)
+        return baseline, seam, find_faults(scenario, baseline, seam) + gateway.check_faults(not args.benchmark)
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -130,6 +131,9 @@ def main() -> int:
     args = parse_arguments()
     names = args.scenarios or list(SCENARIOS)
     reports = []
+    # The real model takes CPU time from Seam's side alone, so a benchmark does without it.
+    if not args.benchmark:
+        os.environ["TIMED_GPU_MODEL"] = str(args.installed / "model/distilgpt2")
     with fleet.running(args.installed, KV_TOKENS, ENGINE_FLAGS) as (state, engines):
         print(ROW.format(*COLUMNS), ROW.format(*["---"] * len(COLUMNS)), sep="\n", flush=True)
         for name in names:

@@ -26,6 +26,15 @@ def explanation(request_id: str) -> str | None:
     return text and text.strip()
 
 
+def check_faults(can_copy: bool) -> list[str]:
+    """What is amiss with the output check of healthy engines."""
+    report = json.loads(get(f"{API}/v1/checks") or "{}")
+    faults = [f"the output check found {finding}" for finding in report.get("findings", [])]
+    if can_copy and not any(model["passed"] for model in report.get("models", [])):
+        faults.append(f"no engine has passed the output check: {report}")
+    return faults
+
+
 @contextmanager
 def serving(programs: Path, workers: Sequence[str], log: Path) -> Iterator[str]:
     """Yields the gateway's URL once it reports every engine as up."""

@@ -1,11 +1,14 @@
 """A vLLM executor that runs no model. Each step takes as long as it would with Llama 3.1 8B on one H100.
 
 The file named by TIMED_GPU_FACTOR holds a number by which all times are multiplied. It is read at every step.
+If TIMED_GPU_MODEL names the folder of distilgpt2, that real model answers the prompts of Seam's output check.
 """
 
 import os
 import time
 from concurrent.futures import Future
+from functools import cache
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -21,6 +24,24 @@ STEP = 7e-3
 PER_TOKEN = 38e-6
 PER_CONTEXT_TOKEN = 49e-9
 PER_ATTENTION_PAIR = 1.2e-9
+# The tokens of "List:", and the context of the real model.
+CHECK_START = [8053, 25]
+REAL_CONTEXT = 1024
+
+
+@cache
+def real_model(folder: str) -> Any:
+    return import_module("transformers").AutoModelForCausalLM.from_pretrained(folder)
+
+
+def real_answer(prompt: list[int], count: int) -> list[int]:
+    """The answer to a prompt of the output check; empty for other prompts, or without a real model."""
+    folder = os.environ.get("TIMED_GPU_MODEL")
+    if not folder or prompt[:2] != CHECK_START or len(prompt) + count > REAL_CONTEXT:
+        return []
+    tokens = import_module("torch").tensor([prompt])
+    output = real_model(folder).generate(tokens, max_new_tokens=count, do_sample=False, pad_token_id=0)
+    return list(output[0, len(prompt) :].tolist())
 
 
 class Step(Future[Any]):
@@ -39,8 +60,8 @@ class TimedGpu(Executor):  # type: ignore[misc]
     def _init_executor(self) -> None:
         # Whole words become the same tokens again when a client sends an answer back, so answers can be cache hits.
         self.words = sorted(words(Path(self.model_config.tokenizer)).values())
-        # For each request: its prompt's length, and the seed of its answer.
-        self.prompts: dict[str, tuple[int, int]] = {}
+        # For each request: its prompt's length, the seed of its answer, and the real model's answer.
+        self.prompts: dict[str, tuple[int, int, list[int]]] = {}
         self.busy_until = 0.0
         self.factor = Path(os.environ["TIMED_GPU_FACTOR"])
 
@@ -50,7 +71,8 @@ class TimedGpu(Executor):  # type: ignore[misc]
         # For each request: its computed tokens, and its output tokens.
         progress = {}
         for new in scheduled.scheduled_new_reqs:
-            self.prompts[new.req_id] = (new.prompt_len, hash(tuple(new.prompt_token_ids[-64:])))
+            answer = real_answer(new.prompt_token_ids, new.sampling_params.max_tokens)
+            self.prompts[new.req_id] = (new.prompt_len, hash(tuple(new.prompt_token_ids[-64:])), answer)
             progress[new.req_id] = (new.num_computed_tokens, 0)
         known = scheduled.scheduled_cached_reqs
         for id, computed, generated in zip(known.req_ids, known.num_computed_tokens, known.num_output_tokens):
@@ -58,11 +80,12 @@ class TimedGpu(Executor):  # type: ignore[misc]
 
         seconds, sampled = STEP if progress else 0.0, []
         for id, count in scheduled.num_scheduled_tokens.items():
-            (computed, generated), (prompt_length, seed) = progress[id], self.prompts[id]
+            (computed, generated), (prompt_length, seed, answer) = progress[id], self.prompts[id]
             seconds += count * PER_TOKEN + computed * PER_CONTEXT_TOKEN
             seconds += (count - 1) * (computed + count / 2) * PER_ATTENTION_PAIR
             is_caught_up = computed + count >= prompt_length + generated
-            sampled.append([self.words[hash((seed, generated)) % len(self.words)]] if is_caught_up else [])
+            token = answer[generated] if generated < len(answer) else self.words[hash((seed, generated)) % len(self.words)]
+            sampled.append([token] if is_caught_up else [])
 
         ids = list(scheduled.num_scheduled_tokens)
         output = ModelRunnerOutput(ids, {id: at for at, id in enumerate(ids)}, sampled)

@@ -44,7 +44,9 @@ impl ResumableStream {
         if granted.needs_warm_up {
             return self.begin_warm_up(granted);
         }
-        match self.race(&granted).await {
+        let (result, proxy) = (self.race(&granted).await, &self.upstream.proxy);
+        let wrong_output = proxy.gateway.cores.router.read_router(|router| router.wrong_output(proxy.id));
+        match wrong_output.map_or(result, Err) {
             Ok(continuation) => {
                 if granted.cause == MoveCause::Failure {
                     self.upstream.proxy.mark_broken(Cause::Lost);

@@ -84,6 +84,12 @@ impl RequestState {
             }
             // Placement avoids whichever part is wrong, and the retry adds no load that the others would not get anyway.
             Cause::WrongOutput if self.failures < self.rules.retries => {
+                // The decode engine has cached the KV that it received, and would use that again.
+                let mut others = self.failed_decode.clone();
+                others.add_engine(target.endpoint.engine);
+                if source.is_some() && fleet.offer(&self.demand, false, &others).is_some() {
+                    self.failed_decode = others;
+                }
                 self.failures += 1;
                 return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
             }

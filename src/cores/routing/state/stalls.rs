@@ -22,7 +22,9 @@ pub(crate) enum Remedy {
 impl RequestState {
     /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
     pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
-        if let Some(why) = self.wrong_output(fleet) {
+        // A prefill leg that runs beside its decode leg may have to finish, so only the latter is closed.
+        let is_responder = self.legs().is_some_and(|(_, responder)| responder.endpoint == target.endpoint);
+        if let Some(why) = self.wrong_output(fleet).filter(|_| is_responder) {
             return Some(Remedy::Discard(why));
         }
         // Nothing is lost with a copy or an optional move, because the original is still running.

@@ -17,15 +17,18 @@ fn unanswered(demand: &Demand, peer_ms: u64) -> (Gateway, u64) {
 }
 
 #[test]
-fn an_endpoint_that_answers_nothing_gets_no_requests_until_a_trial_succeeds() {
+fn an_endpoint_that_answers_nothing_gets_no_requests_until_it_answers_a_check() {
     let (mut gateway, request) = unanswered(&short(), 100);
     assert_eq!(gateway.at(1_750).conditions(), ["up", "up"]);
     assert_eq!(gateway.at(2_250).conditions(), ["ejected", "up"]);
     gateway.send(Input::Cancel(request));
     assert_eq!([(); 3].map(|()| gateway.serve(&short(), 100)), ["aggregated w1"; 3]);
-    let [(endpoint, ..)] = gateway.fleet().ranks_to_try()[..] else { panic!("one is tried") };
-    for (ms, is_answered, condition) in [(20_000, false, "ejected"), (40_000, true, "up")] {
-        gateway.at(ms).send(Input::Trial { endpoint, is_answered });
+    gateway.send(Input::Configure(Rules { output_check: CheckMode::Off, ..Rules::default() }, Box::default()));
+    for (ms, grade, condition) in [(20_000, Grade::Timeout, "ejected"), (40_000, Grade::Wrong, "up")] {
+        let now = gateway.at(ms).now;
+        let [Check { legs, kind, .. }] = &gateway.fleet().due_checks(now, &[])[..] else { panic!("one is due") };
+        let result = CheckResult { subject: legs.names(), kind: *kind, grade, control: None, took_ms: 0 };
+        gateway.send(Input::Checked { result: Box::new(result), is_own: true });
         assert_eq!(gateway.after(15_000).conditions()[0], condition);
     }
 }

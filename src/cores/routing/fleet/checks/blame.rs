@@ -3,17 +3,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::state::{Blame, Conviction, Culprit};
+use super::state::{Blame, Case, Conviction, Culprit, PassRate};
 use crate::cores::routing::fleet::{EndpointId, Engine, Fleet, Target};
 use crate::cores::routing::{CheckMode, NotExcluded, Subject};
+use crate::engines::copy_prompt::PromptKind;
 
 impl Fleet {
     /// Derives the culprits, the exclusions and the findings from the cases.
     pub(super) fn assign_blame(&mut self) {
         let (mut excluded, mut blames) = (BTreeSet::new(), Vec::new());
         for (conviction, culprit) in self.find_culprits() {
+            if self.is_being_narrowed(conviction.subject, culprit) {
+                continue;
+            }
             excluded.insert(culprit);
-            let not_excluded = self.obstacle(conviction, &excluded);
+            let not_excluded = self.obstacle((conviction, culprit), &excluded);
             excluded.retain(|it| *it != culprit || not_excluded.is_none());
             blames.push(Blame { conviction, culprit, not_excluded });
         }
@@ -26,15 +30,30 @@ impl Fleet {
         self.update_findings(&blames);
     }
 
-    /// A greedy set cover, in the order of the convictions.
-    fn find_culprits(&self) -> Vec<(Conviction, Culprit)> {
+    /// Whether open cases may still show that one rank is at fault, and not the whole pair.
+    fn is_being_narrowed(&self, subject: Subject, culprit: Culprit) -> bool {
+        let has_ranks = |id: &EndpointId| self.engines.by_id(id.engine).is_some_and(|it| it.endpoints.len() > 1);
+        let is_open = |(&(other, kind), case): (&(Subject, PromptKind), &Case)| {
+            let is_neighbour = other.prefill == subject.prefill || other.target == subject.target;
+            is_neighbour && case.conviction.is_none() && self.checks.is_followed_up(other, kind)
+        };
+        matches!(culprit, Culprit::Pair(..))
+            && !self.checks.culprits.contains(&culprit)
+            && subject.endpoints().any(has_ranks)
+            && self.checks.cases.iter().any(is_open)
+    }
+
+    /// A greedy set cover, in the order of the convictions. Each culprit comes with its first conviction, preferably one
+    /// for a kind of prompt that the model passes reliably.
+    pub(super) fn find_culprits(&self) -> Vec<(Conviction, Culprit)> {
         let convictions = self.checks.cases.iter().filter_map(|(&(subject, kind), case)| {
             case.conviction.map(|(at, last_pass)| Conviction { at, last_pass, subject, kind })
         });
         let (mut open, mut found) = (Vec::from_iter(convictions), Vec::new());
         open.sort_unstable();
         while let Some(culprit) = self.best_explanation(&open) {
-            found.extend(open.iter().find(|it| culprit.explains(it.subject)).map(|first| (*first, culprit)));
+            let explained = open.iter().filter(|it| culprit.explains(it.subject));
+            found.extend(explained.min_by_key(|it| !self.rate_of(**it).is_reliable()).map(|first| (*first, culprit)));
             open.retain(|it| !culprit.explains(it.subject));
         }
         found.sort_unstable();
@@ -78,15 +97,26 @@ impl Fleet {
         }
     }
 
-    /// The reason not to exclude the last addition to `excluded`, if there is one.
-    fn obstacle(&self, conviction: Conviction, excluded: &BTreeSet<Culprit>) -> Option<NotExcluded> {
+    fn rate_of(&self, Conviction { subject, kind, .. }: Conviction) -> PassRate {
+        self.checks.cases.get(&(subject, kind)).map(|case| self.checks.rate(&case.model, kind)).unwrap_or_default()
+    }
+
+    /// The reason not to exclude a culprit, if there is one. `excluded` has it already.
+    fn obstacle(
+        &self,
+        (conviction, culprit): (Conviction, Culprit),
+        excluded: &BTreeSet<Culprit>,
+    ) -> Option<NotExcluded> {
         let engines = || conviction.subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
         let model = engines().find_map(Engine::base_model).unwrap_or_default();
+        // A pass rate near the limit must not let a wrong endpoint in and out.
+        let rate = self.rate_of(conviction);
+        let is_reliable = rate.is_reliable() || self.health.is_wrong(culprit) && !rate.is_hopeless();
         if self.checks.mode != CheckMode::Enforce {
             Some(NotExcluded::Observing)
         } else if engines().any(|engine| engine.status.is_balancer) {
             Some(NotExcluded::Balancer)
-        } else if !self.checks.rate(model, conviction.kind).is_reliable() {
+        } else if !is_reliable {
             Some(NotExcluded::WeakModel)
         } else {
             (!self.keeps_half(model, excluded)).then_some(NotExcluded::TooMany)
@@ -94,9 +124,11 @@ impl Fleet {
     }
 
     /// Whether at least half of a model's endpoints could still get requests. Those that are down count, because a
-    /// request should rather wait for them than get garbage.
+    /// request should rather wait for them than get garbage. Drained ones do not.
     fn keeps_half(&self, model: &str, excluded: &BTreeSet<Culprit>) -> bool {
-        let engines = || self.engines.iter().filter(|it| it.is_listed() && it.base_model() == Some(model));
+        let counts = |it: &&Engine| it.is_listed() && !it.status.draining && it.base_model() == Some(model);
+        let pool = Vec::from_iter(self.engines.iter().filter(counts));
+        let engines = || pool.iter().copied();
         let is_clear = |subject| Culprit::all_of(subject).all(|it| !excluded.contains(&it));
         let is_usable = |engine: &Engine, id: EndpointId| {
             let serves_alone =

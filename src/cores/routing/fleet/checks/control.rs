@@ -4,12 +4,18 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 
+use super::state::Culprit;
 use crate::cores::routing::fleet::{EndpointId, Engine, Fleet, Target};
 use crate::cores::routing::{CheckMode, Grade, Subject};
+use crate::engines::copy_prompt::PromptKind;
 
 impl Fleet {
     /// The peer that is likeliest to be healthy. `seed` spreads the controls over those that are equally likely.
-    pub(crate) fn control_for(&self, failed: Subject, seed: u64) -> Option<Subject<Target>> {
+    /// What is excluded already needs none.
+    pub(crate) fn control_for(&self, (failed, kind): (Subject, PromptKind), seed: u64) -> Option<Subject<Target>> {
+        if Culprit::all_of(failed).any(|culprit| self.health.is_wrong(culprit)) && self.is_convicted(failed, kind) {
+            return None;
+        }
         let model = self.engines.by_id(failed.target.engine)?.base_model();
         let peers = || {
             let is_peer =

@@ -18,8 +18,8 @@ const HOLD_MS: u64 = 2_000;
 const SIGN_INTERVAL_MS: u64 = 10_000;
 /// The least time between two rounds of a cached and a long prompt.
 const EXTRA_INTERVAL_MS: u64 = 120_000;
-/// A case that is not followed up is forgotten after this many milliseconds.
-const CASE_EXPIRY_MS: u64 = 3_600_000;
+/// A case that is not followed up, and a model without engines, are forgotten after this many milliseconds.
+const EXPIRY_MS: u64 = 3_600_000;
 const MAX_CASES: usize = 16_384;
 
 /// One graded or ungraded prompt.
@@ -31,6 +31,7 @@ struct Outcome {
     began: Mono,
     /// A control has passed the same prompt.
     is_confirmed: bool,
+    is_control: bool,
     is_own: bool,
 }
 
@@ -40,11 +41,16 @@ impl Fleet {
         let (kind, began) = (result.kind, Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000))));
         let outcome = |(name, grade)| {
             let subject = self.resolve(name).filter(|subject| self.is_unchanged_since(*subject, began))?;
-            Some(Outcome { subject, kind, grade, began, is_confirmed: false, is_own })
+            Some(Outcome { subject, kind, grade, began, is_confirmed: false, is_control: true, is_own })
         };
         let control = result.control.as_ref().and_then(|(name, grade)| outcome((name, *grade)));
         let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right);
-        let own = outcome((&result.subject, result.grade)).map(|own| Outcome { is_confirmed, ..own });
+        let own =
+            outcome((&result.subject, result.grade)).map(|own| Outcome { is_confirmed, is_control: false, ..own });
+        let tally = |fleet: &Self| {
+            (fleet.checks.cases.len(), fleet.checks.cases.values().filter(|case| case.conviction.is_some()).count())
+        };
+        let before = tally(self);
         for outcome in control.into_iter().chain(own) {
             let engine = self.engines.by_id(outcome.subject.target.engine);
             let model = engine.filter(|it| it.has_one_model()).and_then(Engine::base_model).map(str::to_owned);
@@ -53,7 +59,10 @@ impl Fleet {
             }
             self.stamp(outcome);
         }
-        self.assign_blame();
+        // With many convictions that takes long, and other changes can wait for the next upkeep.
+        if before.1 == 0 || tally(self) != before {
+            self.assign_blame();
+        }
     }
 
     /// Whether the endpoints are up, and cannot have changed their weights since this time.
@@ -65,7 +74,7 @@ impl Fleet {
     }
 
     /// Notes that the endpoints and their pair have been checked, for the schedule.
-    fn stamp(&mut self, Outcome { subject, kind, grade, began, .. }: Outcome) {
+    fn stamp(&mut self, Outcome { subject, kind, grade, began, is_control, .. }: Outcome) {
         let (now, is_right) = (self.now, grade == Grade::Right);
         if let Some(prefill) = subject.prefill {
             let pair = self.checks.pairs.entry((prefill.engine, subject.target.engine)).or_default();
@@ -98,7 +107,9 @@ impl Fleet {
                 standing.held_until = if grade == Grade::Wrong { standing.held_until } else { Mono(0) };
             }
             (standing.extra, standing.extra_at) = match (kind, standing.extra) {
-                (PromptKind::Short, None) if is_right && standing.extra_at <= now => (Some(PromptKind::Cached), now),
+                (PromptKind::Short, None) if is_right && !is_control && standing.extra_at <= now => {
+                    (Some(PromptKind::Cached), now)
+                }
                 (PromptKind::Cached, Some(PromptKind::Cached)) => (Some(PromptKind::Long), now),
                 (PromptKind::Long, Some(PromptKind::Long)) => (None, now.plus_ms(round_ms.max(EXTRA_INTERVAL_MS))),
                 (_, extra) => (extra, standing.extra_at),
@@ -106,14 +117,14 @@ impl Fleet {
         }
     }
 
-    fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, .. }: Outcome) {
+    fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, is_own, .. }: Outcome) {
         // The checks of a case overlap, and a pass among them outweighs the others.
         if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.is_convicted(subject, kind) {
             return;
         }
         let (renewed_at, asked_at) = (self.latest(subject, |it| it.renewed_at), self.latest(subject, |it| it.asked_at));
         if grade == Grade::Wrong {
-            self.open_case(subject, kind);
+            self.open_case(subject, kind, is_own);
         }
         let mut case = self.checks.cases.remove(&(subject, kind));
         if let Some(case) = &mut case {
@@ -121,7 +132,7 @@ impl Fleet {
                 (case.failures, case.confirmed, case.passes) = (0, 0, 0);
             }
             case.fruitless = if case.checked_at < asked_at { 0 } else { case.fruitless };
-            (case.checked_at, case.is_own) = (began, outcome.is_own);
+            (case.checked_at, case.is_own) = (began, is_own);
         }
         let case = match (grade, case) {
             (Grade::Right, case) => self.count_pass(model, outcome, case),
@@ -144,17 +155,17 @@ impl Fleet {
         };
         let Some(case) = case else { return };
         let is_due = case.conviction.is_none() && case.confirmed >= FAILURES_TO_CONVICT;
-        let is_first_failure = case.failures == 1 && outcome.is_confirmed;
+        let is_first_failure = case.confirmed == 1 && outcome.is_confirmed;
         let conviction = if is_due { Some((self.now, self.last_pass(subject, kind))) } else { case.conviction };
         self.checks.cases.insert((subject, kind), Case { conviction, ..case });
         if is_due {
-            self.suspect_neighbours(subject, kind);
+            self.suspect_neighbours(subject, kind, is_own);
         } else if is_first_failure && subject.prefill.is_some() {
-            subject.endpoints().for_each(|id| self.suspect_alone(*id, kind));
+            subject.endpoints().for_each(|id| self.suspect_alone(*id, kind, is_own));
         }
     }
 
-    fn is_convicted(&self, subject: Subject, kind: PromptKind) -> bool {
+    pub(super) fn is_convicted(&self, subject: Subject, kind: PromptKind) -> bool {
         self.checks.cases.get(&(subject, kind)).is_some_and(|case| case.conviction.is_some())
     }
 
@@ -203,27 +214,27 @@ impl Fleet {
         }
     }
 
-    /// Has a subject checked at once, unless it has a case already.
-    fn open_case(&mut self, subject: Subject, kind: PromptKind) {
+    /// Has a subject checked at once, unless it has a case already. If not `is_own`, another gateway goes first.
+    fn open_case(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
         let engine = self.engines.by_id(subject.target.engine).filter(|engine| engine.has_one_model());
         let Some(model) = engine.and_then(Engine::base_model) else { return };
         let checks = &mut self.checks;
         if checks.cases.len() < MAX_CASES || checks.cases.contains_key(&(subject, kind)) {
-            let case = || Case { model: model.to_owned(), checked_at: self.now, is_own: true, ..Case::default() };
+            let case = || Case { model: model.to_owned(), checked_at: self.now, is_own, ..Case::default() };
             checks.cases.entry((subject, kind)).or_insert_with(case);
         } else {
             checks.dropped += 1;
         }
     }
 
-    fn suspect_alone(&mut self, id: EndpointId, kind: PromptKind) {
+    fn suspect_alone(&mut self, id: EndpointId, kind: PromptKind, is_own: bool) {
         if self.engines.by_id(id.engine).is_some_and(|engine| engine.status.serves_aggregated()) {
-            self.open_case(Subject::aggregated(id), kind);
+            self.open_case(Subject::aggregated(id), kind, is_own);
         }
     }
 
     /// After a conviction, opens the cases that show how far the fault reaches.
-    fn suspect_neighbours(&mut self, subject: Subject, kind: PromptKind) {
+    fn suspect_neighbours(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
         let siblings = |fleet: &Self, id: EndpointId| -> Vec<EndpointId> {
             let ranks = fleet.engines.by_id(id.engine).into_iter().flat_map(Engine::ranks_up);
             ranks.map(|(other, _)| other).filter(|other| *other != id).collect()
@@ -232,17 +243,17 @@ impl Fleet {
             self.checks
                 .cases
                 .retain(|(other, _), _| other.prefill.is_none() || other.endpoints().all(|id| *id != subject.target));
-            return siblings(self, subject.target).into_iter().for_each(|id| self.suspect_alone(id, kind));
+            return siblings(self, subject.target).into_iter().for_each(|id| self.suspect_alone(id, kind, is_own));
         };
         let sides = [(Culprit::Sender(from), from, to, true), (Culprit::Receiver(to), to, from, false)];
         if sides.iter().any(|(side, ..)| self.checks.culprits.contains(side)) {
             return;
         }
-        self.assign_blame();
+        let culprits = self.find_culprits();
         for (side, own, partner, is_prefill) in sides {
             let join =
                 |own, partner| if is_prefill { Subject::split(own, partner) } else { Subject::split(partner, own) };
-            let neighbours: Vec<Subject> = if self.checks.culprits.contains(&side) {
+            let neighbours: Vec<Subject> = if culprits.iter().any(|(_, culprit)| *culprit == side) {
                 siblings(self, own).into_iter().map(|sibling| join(sibling, partner)).collect()
             } else {
                 let engine = self.engines.by_id(own.engine).into_iter();
@@ -250,7 +261,7 @@ impl Fleet {
                 let others = others.map(|(id, _)| id).filter(|id| *id != partner && !self.checks.is_wrong(*id));
                 others.min_by_key(|id| id.engine == partner.engine).map(|id| join(own, id)).into_iter().collect()
             };
-            neighbours.into_iter().for_each(|neighbour| self.open_case(neighbour, kind));
+            neighbours.into_iter().for_each(|neighbour| self.open_case(neighbour, kind, is_own));
         }
     }
 
@@ -261,16 +272,19 @@ impl Fleet {
         let Some(rank) = self.engines.endpoint_mut(subject.target).filter(|_| is_graded) else { return };
         if rank.checks.sign_at == Mono(0) || self.now.ms_since(rank.checks.sign_at) >= SIGN_INTERVAL_MS {
             rank.checks.sign_at = self.now;
-            self.open_case(subject, PromptKind::Short);
+            self.open_case(subject, PromptKind::Short, true);
         }
     }
 
-    /// Asks for every kind of check on the engine with this name, or on all.
-    pub(crate) fn order_checks(&mut self, name: Option<&NodeName>) {
+    /// Asks for checks of the engine with this name, or of all.
+    pub(crate) fn order_checks(&mut self, name: Option<&NodeName>, is_quick: bool) {
         let (now, id) = (self.now, name.map(|name| self.id_of(name)));
         let engines = self.engines.iter_mut().filter(|engine| id.is_none_or(|id| id == Some(engine.id)));
         for standing in engines.flat_map(|engine| &mut engine.endpoints).map(|rank| &mut rank.checks) {
-            (standing.asked_at, standing.ordered_at, standing.extra, standing.extra_at) = (now, now, None, now);
+            (standing.asked_at, standing.ordered_at) = (now, now);
+            if !is_quick {
+                (standing.long_ordered_at, standing.extra, standing.extra_at) = (now, None, now);
+            }
         }
     }
 
@@ -302,12 +316,18 @@ impl Fleet {
         checks.cases.retain(|(subject, _), case| {
             let is_there = |id: &EndpointId| {
                 let engine = engines.by_id(id.engine).filter(|it| !it.is_removed() && engines.endpoint(*id).is_some());
-                engine.is_some_and(|engine| engine.base_model().is_none_or(|model| model == case.model))
+                engine.is_some_and(|engine| {
+                    engine.base_model().is_none_or(|model| model == case.model && engine.has_one_model())
+                })
             };
-            let is_recent = case.conviction.is_some() || now.ms_since(case.checked_at) < CASE_EXPIRY_MS;
+            let is_recent = case.conviction.is_some() || now.ms_since(case.checked_at) < EXPIRY_MS;
             is_on && is_recent && subject.endpoints().all(is_there)
         });
-        checks.models.retain(|model, _| is_on && engines.iter().any(|engine| engine.base_model() == Some(model)));
+        // A model is remembered through a rollout, so that its new engines are held to what the old ones could do.
+        for model in engines.iter().filter_map(Engine::base_model) {
+            checks.models.get_mut(model).into_iter().for_each(|record| record.listed_at = *now);
+        }
+        checks.models.retain(|_, record| is_on && now.ms_since(record.listed_at) < EXPIRY_MS);
         self.assign_blame();
     }
 

@@ -2,6 +2,7 @@
 
 use super::state::{Blame, Conviction, Culprit, FAILURES_TO_CONVICT, ModelRecord};
 use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::routing::fleet::{EndpointId, Engine, Fleet};
 use crate::cores::routing::{CheckReport, Finding, Grade, LastResult, ModelResults, NotExcluded, Part};
 use crate::engines::copy_prompt::PromptKind;
@@ -106,7 +107,7 @@ impl Fleet {
             let (model, cannot_be_checked) = (model.clone(), why.map(str::to_owned));
             ModelResults { model, prompts: rate.prompts, passed: rate.passed, cannot_be_checked }
         };
-        self.checks.models.iter().map(results).collect()
+        self.checks.models.iter().filter(|(model, _)| self.has_model(model)).map(results).collect()
     }
 
     fn has_checked_all(&self, model: &str) -> bool {
@@ -114,8 +115,8 @@ impl Fleet {
         engines.flat_map(Engine::ranks_up).all(|(_, rank)| rank.checks.last.is_some())
     }
 
-    /// The report, without texts and requests.
-    pub(crate) fn check_report(&self, now: Mono) -> CheckReport {
+    /// The report, without texts and requests. With an `engine`, only its checks count as pending.
+    pub(crate) fn check_report(&self, now: Mono, engine: Option<&NodeName>) -> CheckReport {
         let mut results = Vec::new();
         for engine in self.engines.iter().filter(|engine| engine.is_listed()) {
             let (name, is_checked) = (&engine.contact.name, self.model_to_check(engine).is_some());
@@ -134,7 +135,7 @@ impl Fleet {
         }
         CheckReport {
             mode: self.checks.mode,
-            is_pending: self.has_pending_checks(now),
+            is_pending: self.has_pending_checks(now, engine.and_then(|name| self.id_of(name))),
             findings: self.findings().iter().chain(self.checks.past_findings.iter().rev()).cloned().collect(),
             results,
             models: self.model_results(),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::state::{Case, Culprit, FAILURES_TO_CONVICT, PairRecord};
 use crate::base::core::Mono;
 use crate::base::model::Role;
-use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Fleet};
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId, Fleet};
 use crate::cores::routing::{Check, CheckMode, Grade, Subject};
 use crate::engines::copy_prompt::PromptKind;
 
@@ -13,18 +13,25 @@ use crate::engines::copy_prompt::PromptKind;
 const INTERVAL_MS: u64 = 30_000;
 /// The same for an endpoint that is avoided as slow or silent, well below the time for which a token time is valid.
 const AVOIDED_INTERVAL_MS: u64 = 5_000;
-/// A prefill engine checks one of its pairs this often, and times one whose transfers are slow that often.
-const PAIR_INTERVAL_MS: u64 = 15_000;
+/// A prefill engine checks all its pairs in this time, if that fits its budget, and one at least that often.
+const PAIR_ROUND_MS: u64 = 40_000;
+const MAX_PAIR_INTERVAL_MS: u64 = 15_000;
+/// It times a pair whose transfers are slow this often, whatever its budget, so that the samples stay valid.
 const SLOW_PAIR_INTERVAL_MS: u64 = 10_000;
 /// The backoff of a convicted case starts at `AVOIDED_INTERVAL_MS`, and doubles up to this.
 const MAX_RECHECK_MS: u64 = 60_000;
 /// The longest interval for an endpoint that cannot be checked.
 const MAX_BACKOFF_MS: u64 = 1_800_000;
-/// Long prompts may take this share of an endpoint's time, and again for its pairs.
-const LONG_PROMPT_SHARE: f64 = 0.001_5;
+/// The share of an endpoint's time for each of three things: its long prompts, its pairs' long ones, and their short ones.
+const BUDGET_SHARE: f64 = 0.001_5;
 /// Each gateway but the first waits this much longer, and a second more for each further one before it.
 const FOLLOWER_DELAY_MS: u64 = 3_000;
-/// From this many confirmed failures on, a case has as many checks in flight.
+/// A routine check waits this much more, so that it outlasts the timeout of the first gateway's.
+const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
+/// The cached and the long prompt are awaited by `seamctl check` for this long after an order or a start.
+const AWAITED_MS: u64 = 120_000;
+/// From this many confirmed failures on, which healthy endpoints rarely reach, a case has several checks in flight.
+const FAILURES_TO_HURRY: u32 = 4;
 const PARALLEL_CHECKS: u32 = 4;
 /// The limit on a gateway's checks in flight.
 const MAX_CHECKS: usize = 256;
@@ -32,7 +39,7 @@ const MAX_CHECKS: usize = 256;
 impl Endpoint {
     /// The milliseconds in which the endpoint earns the time to compute a prompt of this kind.
     pub(super) fn earning_ms(&self, kind: PromptKind) -> u64 {
-        (kind.max_tokens() as f64 * self.pace.usual_us as f64 / 1e3 / LONG_PROMPT_SHARE) as u64
+        (kind.max_tokens() as f64 * self.pace.usual_us as f64 / 1e3 / BUDGET_SHARE) as u64
     }
 }
 
@@ -44,14 +51,21 @@ enum Reason {
     Rotation,
 }
 
+/// The checks that a pass looks for.
+#[derive(Clone, Copy)]
+enum Wanted {
+    All,
+    /// Those that are not routine: of this engine, or of all.
+    Pending(Option<EngineId>),
+}
+
 /// One pass over the fleet.
 struct Planner<'a> {
     fleet: &'a Fleet,
     now: Mono,
     /// The time by which this gateway lets the others go first.
     delay_ms: u64,
-    /// Whether checks that merely recur are planned too.
-    has_routine: bool,
+    wanted: Wanted,
     /// The number of checks in flight or planned.
     running: BTreeMap<Subject, u32>,
     /// Their endpoints, and whether one of an endpoint's checks is split.
@@ -64,26 +78,23 @@ impl Fleet {
     /// The checks to begin now, besides those that are `running`. A check stays due until its result is recorded.
     pub(crate) fn due_checks(&self, now: Mono, running: &[Subject]) -> Vec<Check> {
         let ahead = self.checks.peers.values().filter(|ticket| **ticket < self.placement.seed).count() as u64;
-        self.plan(now, running, ahead.checked_sub(1).map_or(0, |further| FOLLOWER_DELAY_MS + 1_000 * further), true)
-    }
-
-    /// Whether any gateway has a check to make that is not routine.
-    pub(super) fn has_pending_checks(&self, now: Mono) -> bool {
-        !self.plan(now, &[], 0, false).is_empty()
-    }
-
-    fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, has_routine: bool) -> Vec<Check> {
-        let (free, due) = (MAX_CHECKS, Vec::new());
-        let mut planner = Planner {
-            fleet: self,
+        self.plan(
             now,
-            delay_ms,
-            has_routine,
-            running: BTreeMap::new(),
-            busy: BTreeMap::new(),
-            free,
-            due,
-        };
+            running,
+            ahead.checked_sub(1).map_or(0, |further| FOLLOWER_DELAY_MS + 1_000 * further),
+            Wanted::All,
+        )
+    }
+
+    /// Whether any gateway has a check to make that is not routine, for this engine or for any.
+    pub(super) fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
+        !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
+    }
+
+    fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
+        let (free, due) = (if matches!(wanted, Wanted::All) { MAX_CHECKS } else { 1 }, Vec::new());
+        let mut planner =
+            Planner { fleet: self, now, delay_ms, wanted, running: BTreeMap::new(), busy: BTreeMap::new(), free, due };
         running.iter().for_each(|subject| planner.occupy(*subject));
         let is_on = self.checks.mode != CheckMode::Off;
         for (&(subject, kind), case) in &self.checks.cases {
@@ -110,7 +121,13 @@ impl Planner<'_> {
 
     fn add(&mut self, subject: Subject, kind: PromptKind, is_routine: bool) -> Option<()> {
         let engines = &self.fleet.engines;
-        let legs = self.fleet.legs(subject).filter(|_| self.free > 0 && (self.has_routine || !is_routine))?;
+        let is_wanted = match self.wanted {
+            Wanted::All => true,
+            Wanted::Pending(engine) => {
+                !is_routine && subject.endpoints().any(|id| engine.is_none_or(|it| it == id.engine))
+            }
+        };
+        let legs = (is_wanted && self.free > 0).then(|| self.fleet.legs(subject))??;
         let model = engines.by_id(subject.target.engine)?.base_model()?;
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
@@ -122,6 +139,10 @@ impl Planner<'_> {
 
     fn has_come(&self, time: Mono) -> bool {
         time.plus_ms(self.delay_ms) <= self.now
+    }
+
+    fn has_come_for_routine(&self, time: Mono) -> bool {
+        self.has_come(time.plus_ms(if self.delay_ms > 0 { FOLLOWER_ROUTINE_DELAY_MS } else { 0 }))
     }
 
     /// Whether a check that began at this time is older than a request for one. An operator's request does not wait for
@@ -143,12 +164,14 @@ impl Planner<'_> {
         let backoff_ms =
             if is_waiting { (AVOIDED_INTERVAL_MS << case.fruitless.min(8)).min(MAX_RECHECK_MS) } else { 0 };
         let due_at = case.checked_at.plus_ms(backoff_ms);
-        if !(self.has_come(due_at) || case.is_own && due_at <= self.now) {
+        let has_come = if is_waiting { self.has_come_for_routine(due_at) } else { self.has_come(due_at) };
+        let is_ordered = case.checked_at < asked.1;
+        if !(has_come || is_ordered || case.is_own && due_at <= self.now) {
             return;
         }
         // No more checks run than a conviction needs, so that none which would have passed is left out.
         let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
-        let wanted = if case.confirmed >= PARALLEL_CHECKS { needed.clamp(1, PARALLEL_CHECKS) } else { 1 };
+        let wanted = if case.confirmed >= FAILURES_TO_HURRY { needed.clamp(1, PARALLEL_CHECKS) } else { 1 };
         for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
             self.add(subject, kind, is_waiting);
         }
@@ -157,21 +180,23 @@ impl Planner<'_> {
     /// `model` is `None` if the engine's output is not graded.
     fn plan_endpoint(&mut self, engine: &Engine, model: Option<&str>, (id, rank): (EndpointId, &Endpoint)) {
         let (checks, standing) = (&self.fleet.checks, &rank.checks);
-        if self.busy.contains_key(&id) {
+        if self.free == 0 || self.busy.contains_key(&id) {
             return;
         }
         let checked_at = standing.last.map_or(Mono(0), |(at, _)| at);
         let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0;
         let is_due = |model| {
-            rank.has_served_since(checked_at) && self.has_come(checked_at.plus_ms(self.interval_ms(model, rank)))
+            rank.has_served_since(checked_at)
+                && self.has_come_for_routine(checked_at.plus_ms(self.interval_ms(model, rank)))
         };
-        let model = model.filter(|_| !checks.culprits.contains(&Culprit::Endpoint(id)));
+        let is_awaited = self.now.ms_since(standing.long_ordered_at.max(standing.renewed_at)) < AWAITED_MS;
         let (kind, is_routine) = match (model, standing.extra) {
             (Some(_), _) if self.is_asked(checked_at, (standing.asked_at.max(Mono(1)), standing.ordered_at)) => {
                 (PromptKind::Short, false)
             }
             _ if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) => (PromptKind::Short, true),
-            (Some(_), Some(kind)) if self.has_come(standing.extra_at) => (kind, false),
+            (Some(_), Some(kind)) if self.has_come_for_routine(standing.extra_at) => (kind, !is_awaited),
+            (Some(_), Some(kind)) if is_awaited && standing.long_ordered_at > standing.renewed_at => (kind, false),
             (Some(model), _) if is_due(model) => (PromptKind::Short, true),
             _ => return,
         };
@@ -179,7 +204,7 @@ impl Planner<'_> {
             true => Some(Subject::aggregated(id)),
             false => self.with_partner(engine, id),
         };
-        if let Some(subject) = subject.filter(|subject| !checks.has_active_case(*subject)) {
+        if let Some(subject) = subject.filter(|subject| !checks.is_followed_up(*subject, kind)) {
             self.add(subject, kind, is_routine);
         }
     }
@@ -200,6 +225,7 @@ impl Planner<'_> {
     }
 
     /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
+    /// An idle partner is left alone if there is another.
     fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<Subject> {
         let (checks, is_prefill) = (&self.fleet.checks, engine.has_role(Role::Prefill));
         let join = |other| if is_prefill { Subject::split(id, other) } else { Subject::split(other, id) };
@@ -208,21 +234,26 @@ impl Planner<'_> {
             let is_explained = Culprit::all_of(join(*other)).any(|it| checks.culprits.contains(&it));
             !self.busy.contains_key(other) && !rank.silence.is_silent() && !is_explained
         });
-        others.min_by_key(|(_, rank)| rank.checks.paired_at).map(|(other, _)| join(other))
+        others
+            .min_by_key(|(_, rank)| (!rank.has_served_since(rank.checks.paired_at), rank.checks.paired_at))
+            .map(|(other, _)| join(other))
     }
 
     /// Plans at most one check for a pair of this prefill engine.
     fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
         let (fleet, checks, paths) = (self.fleet, &self.fleet.checks, &self.fleet.health.paths);
-        let Some((from, rank)) = self.next_rank(prefill) else { return };
+        let Some((from, rank)) = self.next_rank(prefill).filter(|_| self.free > 0) else { return };
         let (is_graded, timed_at) =
             (checks.rate(model, PromptKind::Short).passed > 0, prefill.latest(|it| it.timed_at));
-        let may_check = is_graded && self.has_come(prefill.latest(|it| it.paired_at).plus_ms(PAIR_INTERVAL_MS));
-        let may_time = self.has_come(timed_at.plus_ms(rank.earning_ms(PromptKind::Long).max(INTERVAL_MS)));
+        let partners = Vec::from_iter(fleet.check_partners(prefill, true));
+        let turn_ms = (PAIR_ROUND_MS / partners.len().max(1) as u64).max(rank.earning_ms(PromptKind::Short));
+        let turn_at = prefill.latest(|it| it.paired_at).plus_ms(turn_ms.min(MAX_PAIR_INTERVAL_MS));
+        let may_check = is_graded && self.has_come_for_routine(turn_at);
+        let may_time = self.has_come_for_routine(timed_at.plus_ms(rank.earning_ms(PromptKind::Long).max(INTERVAL_MS)));
         let may_time_slow = self.has_come(timed_at.plus_ms(SLOW_PAIR_INTERVAL_MS));
         let asked = |engine: &Engine| (engine.latest(|it| it.asked_at), engine.latest(|it| it.ordered_at));
         let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
-        for decode in fleet.check_partners(prefill, true) {
+        for decode in partners {
             let PairRecord { began_at, .. } = checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
             let (short_at, long_at) = (began_at[PromptKind::Short], began_at[PromptKind::Long]);
             let (asked_at, ordered_at) = asked(decode);
@@ -234,10 +265,10 @@ impl Planner<'_> {
                 let is_avoided = |it: &Engine| is_slow || it.ranks().any(|(id, _)| checks.is_wrong(id));
                 (serves(prefill) || serves(decode)) && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))
             };
-            let is_stale = self.has_come(short_at.plus_ms(INTERVAL_MS));
+            let is_stale = self.has_come_for_routine(short_at.plus_ms(INTERVAL_MS));
             let (reason, kind) = if is_graded && self.is_asked(short_at, asked) {
                 (Reason::Asked, PromptKind::Short)
-            } else if is_graded && long_at < asked.1 {
+            } else if is_graded && [prefill, decode].iter().any(|it| long_at < it.latest(|it| it.long_ordered_at)) {
                 (Reason::Asked, PromptKind::Long)
             } else if may_time_slow && is_slow && is_in_use(long_at) {
                 (Reason::Slow, PromptKind::Long)
@@ -249,12 +280,13 @@ impl Planner<'_> {
                 continue;
             };
             let key = (reason, kind, began_at[kind]);
-            if best.is_some_and(|(best, _)| best <= key) {
+            let is_other = matches!(self.wanted, Wanted::Pending(Some(id)) if id != prefill.id && id != decode.id);
+            if is_other || best.is_some_and(|(best, _)| best <= key) {
                 continue;
             }
             let subject = self.next_rank(decode).map(|(to, _)| Subject::split(from, to));
-            let is_settled = checks.culprits.contains(&Culprit::Pair(prefill.id, decode.id));
-            if let Some(subject) = subject.filter(|subject| !is_settled && !checks.has_active_case(*subject)) {
+            let is_excluded = fleet.health.is_wrong(Culprit::Pair(prefill.id, decode.id));
+            if let Some(subject) = subject.filter(|subject| !is_excluded && !checks.is_followed_up(*subject, kind)) {
                 best = Some((key, subject));
             }
         }

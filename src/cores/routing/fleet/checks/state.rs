@@ -54,10 +54,11 @@ impl<T> std::ops::IndexMut<PromptKind> for ByKind<T> {
 pub(crate) struct Standing {
     /// The weights may have changed at this time, so failures before it do not count.
     pub(crate) renewed_at: Mono,
-    /// The endpoint and its pairs need a check that begins after this time.
+    /// The endpoint and its pairs need a check that begins after this time: that of its renewal, or of an order.
     pub(super) asked_at: Mono,
-    /// The last time that an operator has asked.
+    /// The time of an operator's last order, and of the last one that included long prompts.
     pub(super) ordered_at: Mono,
+    pub(super) long_ordered_at: Mono,
     /// Until this time or its first check, requests prefer other endpoints.
     pub(crate) held_until: Mono,
     /// The last time that any gateway has sent it a client's request.
@@ -107,6 +108,8 @@ pub(super) struct PassRate {
 
 impl PassRate {
     pub(super) fn add_pass(&mut self, failures_before: u32) {
+        // A run that long was a fault, and no chance.
+        let failures_before = if failures_before >= FAILURES_TO_CONVICT { 0 } else { failures_before };
         let halvings = u32::from(self.prompts >= MAX_PROMPTS);
         self.passed = (self.passed >> halvings) + 1;
         self.prompts = (self.prompts >> halvings) + 1 + failures_before.min(MAX_COUNTED_FAILURES);
@@ -131,6 +134,8 @@ pub(super) struct ModelRecord {
     pub(super) last_failure: Option<Subject>,
     pub(super) passed_at: Mono,
     pub(super) is_rejected: bool,
+    /// The last time that an engine had the model.
+    pub(super) listed_at: Mono,
 }
 
 /// A subject that is suspected or convicted of failing one kind of prompt.
@@ -228,9 +233,13 @@ impl Checks {
         self.models.get(model).map(|record| record.rates[kind]).unwrap_or_default()
     }
 
+    /// Whether a case has the subject checked with this kind of prompt.
+    pub(super) fn is_followed_up(&self, subject: Subject, kind: PromptKind) -> bool {
+        self.cases.get(&(subject, kind)).is_some_and(|case| case.is_active(self.rate(&case.model, kind)))
+    }
+
     pub(super) fn has_active_case(&self, subject: Subject) -> bool {
-        let mut cases = self.cases.range((subject, PromptKind::Short)..=(subject, PromptKind::Long));
-        cases.any(|((_, kind), case)| case.is_active(self.rate(&case.model, *kind)))
+        !self.cases.is_empty() && PromptKind::ALL.iter().any(|kind| self.is_followed_up(subject, *kind))
     }
 
     /// Whether the endpoint is to blame, alone or in its KV transfers.

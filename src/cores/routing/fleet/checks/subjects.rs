@@ -83,7 +83,7 @@ impl Fleet {
         subject.endpoints().filter_map(|id| self.standing(*id)).map(time).max().unwrap_or(Mono(0))
     }
 
-    /// The time since which a subject has not passed this kind of prompt.
+    /// The latest time at which a subject can last have passed this kind of prompt; zero if it never has.
     pub(super) fn last_pass(&self, subject: Subject, kind: PromptKind) -> Mono {
         let of = |id, time: &dyn Fn(&Standing) -> Mono| self.standing(id).map_or(Mono(0), time);
         let Some(prefill) = subject.prefill else { return of(subject.target, &|it| it.passed_at[kind]) };

@@ -8,7 +8,7 @@ use super::{History, Pick, Placer, PrefixUse};
 use crate::base::model::Role;
 use crate::cores::routing::cost::{Cost, Hits, Quote, Work};
 use crate::cores::routing::fleet::target::Purpose;
-use crate::cores::routing::fleet::{Admission, Culprit, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
+use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 use crate::cores::routing::{Demand, Policy};
 
 /// The parameters of one search.
@@ -82,8 +82,10 @@ impl<'a> Placer<'a> {
         if search.excluded.covers_engine(engine.id) {
             return Verdict::Out(Problem::Withdrawn);
         }
-        let has_sick_rank =
-            || engine.ranks().any(|(id, rank)| rank.state.is_down() || self.health.is_wrong(Culprit::Endpoint(id)));
+        let has_sick_rank = || {
+            let is_wrong = |rank| self.health.of_leg(self.now, rank, search.purpose) == Verdict::Out(Problem::Wrong);
+            engine.ranks().any(|(id, rank)| rank.state.is_down() || is_wrong((id, rank)))
+        };
         let own = match search.purpose {
             Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill, engine.id),
             Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
