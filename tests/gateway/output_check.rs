@@ -74,7 +74,9 @@ async fn an_engine_that_garbles_is_found_avoided_shown_and_taken_back() {
     }
     gateway.shows("seam_gateway_wrong_output{action=\"excluded\"} 1").await;
     gateway.shows("seam_gateway_endpoints{state=\"wrong\"} 1").await;
-    for (words, status) in [("status", 0), ("status --all", 0), ("engines", 0), ("explain wrong", 0), ("check", 1)] {
+    for (words, status) in
+        [("status", 0), ("status --all", 0), ("engines", 0), ("explain wrong", 0), ("why wrong", 0), ("check", 1)]
+    {
         let (found, text) = gateway.seamctl(words).await;
         let text = text.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(text.contains(&headline) && text.contains("received \"!!!!!!!!"), "{words}: {text}");
@@ -184,7 +186,8 @@ async fn checks_use_the_engines_key_and_never_a_clients() {
     let engine = engines.start(Options { api_key: Some("a-clients-key".to_owned()), ..aggregated() });
     let gateway = Host::direct(&[(&engine, Both)], &[ON]).await;
     assert_eq!(gateway.ask_with(&[("authorization", "Bearer a-clients-key")], &plain(0)).await.status, 200);
-    assert!(gateway.seamctl("check").await.1.contains("Not checked: "));
+    let (status, text) = gateway.seamctl("check").await;
+    assert!(status == 1 && text.contains("Not checked, because"), "{text}");
     assert_eq!(engine.newest().len(), 1);
     gateway.ends().await;
 }

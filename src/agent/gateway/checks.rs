@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::state::Gateway;
-use crate::cores::routing::{Check, CheckResult, Grade, Sample, Subject, Target};
+use crate::cores::routing::{Check, CheckResult, Fleet, Grade, Sample, Subject, Target};
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
 use exchange::Exchange;
 
@@ -48,16 +48,17 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
 async fn perform(gateway: Arc<Gateway>, check: Check) {
     let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
     let prompt = CopyPrompt::new(check.kind, seed, check.context_tokens);
-    let (grade, received) = ask(&gateway, &check, &check.legs, &prompt).await;
-    let (mut control, mut sample) = (None, None);
-    if grade == Grade::Wrong {
-        sample = Some(Sample { expected: prompt.expected(), received });
-        if let Some(legs) =
-            gateway.cores.router.read(|fleet, _| fleet.control_for((check.legs.ids(), check.kind), seed))
-        {
-            control = Some((legs.names(), ask(&gateway, &check, &legs, &prompt).await.0));
-        }
-    }
+    let ask_control = |is_needed: bool| {
+        let find = |fleet: &Fleet, _| fleet.control_for((check.legs.ids(), check.kind), seed);
+        let legs = is_needed.then(|| gateway.cores.router.read(find)).flatten();
+        let (gateway, check, prompt) = (&gateway, &check, &prompt);
+        async move { Some((legs.as_ref()?.names(), ask(gateway, check, legs.as_ref()?, prompt).await.0)) }
+    };
+    let ((grade, received), control) =
+        tokio::join!(ask(&gateway, &check, &check.legs, &prompt), ask_control(check.is_failure_likely));
+    let is_wrong = grade == Grade::Wrong;
+    let control = if control.is_some() { control } else { ask_control(is_wrong).await };
+    let sample = is_wrong.then(|| Sample { expected: prompt.expected(), received });
     let took_ms = began.elapsed().as_millis() as u64;
     let result = CheckResult { subject: check.legs.names(), kind: check.kind, grade, control, took_ms };
     gateway.cores.router.record_check((result, sample), true);

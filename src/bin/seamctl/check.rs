@@ -1,6 +1,6 @@
 //! `seamctl check`: checks the output of engines and pairs now, and shows the evidence of wrong output.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::anyhow;
 use clap::Args;
@@ -8,13 +8,13 @@ use clap::builder::NonEmptyStringValueParser;
 use seam::api::Done;
 use seam::client::{Client, ClientError, segment};
 use seam::unstable::CheckOrder;
-use seam::unstable::routing::{CheckReport, Finding, Grade, LastResult, Part};
+use seam::unstable::routing::{CheckMode, CheckReport, Finding, Grade, LastResult, Part};
 use tokio::time::{Instant, sleep};
 
 use crate::exit::{Failure, print, print_json};
 use crate::paint::one_line;
 use crate::query::QueryFlags;
-use crate::table::{count, paragraph};
+use crate::table::{count, paragraph, span};
 
 pub(crate) const PATH: &str = "/v1/checks";
 pub(crate) const EXAMPLES: &str = "Examples:
@@ -49,15 +49,10 @@ impl Check {
         let path = format!("{PATH}?requests={}{engine}", self.requests);
         if self.requests {
             let report: CheckReport = client.get(&path).await.map_err(failure)?;
-            return if self.flags.json { print_json(&report) } else { print_requests(&report.findings) };
+            return if self.flags.json { print_json(&report) } else { print_requests(&report, self.engine.as_deref()) };
         }
         client.post::<Done>(PATH, &CheckOrder { engine: self.engine, is_quick: self.quick }).await.map_err(failure)?;
-        let deadline = Instant::now() + TIMEOUT;
-        let mut report: CheckReport = client.get(&path).await?;
-        while report.is_pending && Instant::now() < deadline {
-            sleep(POLL_INTERVAL).await;
-            report = client.get(&path).await?;
-        }
+        let mut report = settled(&client, &path).await?;
         report.findings.retain(|finding| finding.ended_ms.is_none());
         if self.flags.json { print_json(&report) } else { print(&text(&report)) }?;
         let has_failed = |it: &LastResult| matches!(it.grade, Some(Grade::Timeout | Grade::Failed));
@@ -67,10 +62,24 @@ impl Check {
             format!("the checks did not finish in {} s", TIMEOUT.as_secs())
         } else if report.results.iter().any(has_failed) {
             "some checks got no response".to_owned()
+        } else if report.results.iter().all(|it| it.grade != Some(Grade::Right)) {
+            "nothing has passed".to_owned()
         } else {
             return Ok(());
         };
         Err(Failure::failed(anyhow!(problem)))
+    }
+}
+
+/// The report once no check is pending, or at the timeout.
+pub(crate) async fn settled(client: &Client, path: &str) -> Result<CheckReport, ClientError> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let report: CheckReport = client.get(path).await?;
+        if !report.is_pending || Instant::now() >= deadline {
+            return Ok(report);
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -90,18 +99,24 @@ pub(crate) async fn warning(client: &Client, request_id: &str) -> String {
 
 /// A finding, with the received text below the expected one. Both are quoted and escaped.
 fn finding_text(finding: &Finding) -> String {
-    let action = if finding.ended_ms.is_some() { "that no longer holds" } else { finding.action() };
+    let now_ms = UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64);
+    let ago = |ms: u64| span(now_ms.saturating_sub(ms));
+    let sentence = match finding.ended_ms {
+        Some(ms) => format!("From {} ago until {} ago: {}.", ago(finding.since_ms), ago(ms), finding.headline()),
+        None => format!("{}; {}.", finding.headline(), finding.action()),
+    };
     let texts =
         finding.sample.as_ref().map(|it| format!("  expected  {:?}\n  received  {:?}\n", it.expected, it.received));
     let is_transfer = matches!(finding.part, Part::Sending | Part::Receiving | Part::Pair);
     let advice = if is_transfer { " Decode engines may have cached corrupt KV: flush or restart them." } else { "" };
-    paragraph(&one_line(&format!("{}; {action}.{advice}", finding.headline())), 0) + &texts.unwrap_or_default()
+    paragraph(&one_line(&(sentence + advice)), 0) + &texts.unwrap_or_default()
 }
 
 fn text(report: &CheckReport) -> String {
     let mut text: String = report.findings.iter().map(|finding| finding_text(finding) + "\n").collect();
     let is_found = |it: &&LastResult| {
-        let is_part = |name| report.findings.iter().any(|finding| finding.concerns(name));
+        let is_part =
+            |name| report.findings.iter().any(|finding| finding.concerns(name) || finding.part == Part::Model);
         it.grade == Some(Grade::Wrong) && [&it.engine].into_iter().chain(&it.decode).any(is_part)
     };
     let with = |grade| report.results.iter().filter(move |it| it.grade == grade && !is_found(it));
@@ -113,7 +128,7 @@ fn text(report: &CheckReport) -> String {
         (Some(Grade::Timeout), "Timed out"),
         (Some(Grade::Failed), "Returned an error"),
         (Some(Grade::Rejected), "Rejected the request"),
-        (None, "Not checked"),
+        (None, "Not checked, because an engine is down, drained or wrong, or lists no single model"),
     ] {
         let mut names: Vec<String> = with(grade).map(name).collect();
         let more = names.len().saturating_sub(MAX_NAMED);
@@ -136,16 +151,25 @@ fn name(LastResult { engine, rank, decode, .. }: &LastResult) -> String {
 }
 
 /// Prints each id once and alone on its line, for scripts. The rest goes to standard error.
-fn print_requests(findings: &[Finding]) -> Result<(), Failure> {
-    if findings.is_empty() {
-        eprintln!("This gateway has found no wrong output.");
+fn print_requests(CheckReport { mode, findings, .. }: &CheckReport, engine: Option<&str>) -> Result<(), Failure> {
+    match engine {
+        _ if !findings.is_empty() => {}
+        _ if *mode == CheckMode::Off => eprintln!("This gateway checks no output: gateway.output_check is \"off\"."),
+        Some(engine) => eprintln!("This gateway has found no wrong output of {}.", one_line(engine)),
+        None => eprintln!("This gateway has found no wrong output."),
     }
     let mut seen = std::collections::BTreeSet::new();
     for finding in findings {
         let ids = finding.requests.as_deref().unwrap_or_default();
         eprint!("{}", finding_text(finding));
-        eprintln!("Of this gateway's recorded requests, it has served {} since its last pass.", ids.len());
-        print(&ids.iter().filter(|id| seen.insert(*id)).map(|id| one_line(id) + "\n").collect::<String>())?;
+        let new: Vec<String> = ids.iter().filter(|id| seen.insert(*id)).map(|id| one_line(id) + "\n").collect();
+        let repeated = if new.len() < ids.len() {
+            format!(", {} of them listed above", ids.len() - new.len())
+        } else {
+            String::new()
+        };
+        eprintln!("This gateway has records of {} since its last pass{repeated}.", count(ids.len(), "request"));
+        print(&new.concat())?;
     }
     Ok(())
 }

@@ -169,7 +169,9 @@ impl Decisions {
 
 impl Explain {
     pub(crate) async fn why(self) -> Result<(), Failure> {
-        crate::mesh::why(&self.agent.client()?, &self.id, self.json).await
+        let client = self.agent.client()?;
+        crate::mesh::why(&client, &self.id, self.json).await?;
+        if self.json { Ok(()) } else { print(&crate::check::warning(&client, &self.id).await) }
     }
 
     pub(crate) async fn run(self) -> Result<(), Failure> {

@@ -19,7 +19,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
 use crate::paint::printable;
 use crate::query::QueryFlags;
-pub(crate) use text::{condition, summary};
+pub(crate) use text::{condition, problems, summary};
 
 pub(crate) const PATH: &str = "/v1/engines";
 pub(crate) const EXAMPLES: &str = "Examples:

@@ -4,7 +4,7 @@ use seam::api::Status;
 use seam::client::Client;
 use seam::model::Role;
 use seam::unstable::engines::State;
-use seam::unstable::routing::{CheckReport, EngineView};
+use seam::unstable::routing::{CheckReport, EngineView, Finding, NotExcluded};
 use seam::unstable::traffic::MeshTraffic;
 use serde_json::Value;
 
@@ -13,7 +13,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::mesh::with_timeout;
 use crate::paint::printable;
 use crate::query::QueryFlags;
-use crate::table::{bytes, or_dash, pairs, paragraph, span};
+use crate::table::{bytes, count, or_dash, pairs, paragraph, span};
 
 type Rows = Vec<(&'static str, String)>;
 
@@ -26,27 +26,33 @@ pub(crate) async fn run(flags: QueryFlags) -> Result<(), Failure> {
     let notes: String = status.notes.iter().map(|note| format!("{}\n", paragraph(&printable(note), 0))).collect();
     // Older agents respond with 404, and agents without a gateway with 409.
     let engines = client.get::<Vec<EngineView>>(engines::PATH).await.ok();
-    let has_gateway = match &engines {
-        Some(engines) => !engines.is_empty() || client.get::<CheckReport>(crate::check::PATH).await.is_ok(),
-        None => false,
-    };
-    let Some(engines) = engines.filter(|_| has_gateway) else {
+    let checks = client.get::<CheckReport>(crate::check::PATH).await.ok();
+    let Some(engines) = engines.filter(|engines| !engines.is_empty() || checks.is_some()) else {
         let text = pairs(agent_rows(&status).into_iter().chain(host_rows(&status)));
         return print(&format!("{text}\n{notes}Next: seamctl members, seamctl paths, seamctl decisions\n"));
     };
     let is_host = status.roles.iter().any(|role| *role != Role::Router);
-    let details = pairs(agent_rows(&status).into_iter().chain(host_rows(&status).into_iter().filter(|_| is_host)));
+    let details = match is_host {
+        true => pairs(agent_rows(&status).into_iter().chain(host_rows(&status))),
+        false => pairs(gateway_rows(&status)),
+    };
+    let slow = engines.iter().filter(|engine| engines::condition(engine) == "slow").flat_map(engines::problems);
+    let notes = notes + &slow.map(|line| paragraph(&line, 0) + "\n").collect::<String>();
+    let headline = headline(&engines, checks.as_ref().map_or(&[], |checks| &checks.findings));
     let next = if engines.is_empty() { "seamctl engines add URL" } else { "seamctl engines, seamctl top" };
-    print(&format!("{}\n\n{}{notes}{details}\nNext: {next}\n", headline(&engines), traffic(&client).await))
+    print(&format!("{headline}\n\n{}{notes}{details}\nNext: {next}\n", traffic(&client).await))
 }
 
 /// Whether the gateway can serve, and with what.
-fn headline(engines: &[EngineView]) -> String {
+fn headline(engines: &[EngineView], findings: &[Finding]) -> String {
     if engines.is_empty() {
         return "Not serving: the gateway has no engines.".to_owned();
     }
     let has = |word: &str| engines.iter().any(|engine| engines::condition(engine) == word);
+    let reaches_clients =
+        |it: &Finding| it.ended_ms.is_none() && it.not_excluded.is_some_and(|why| why != NotExcluded::Drained);
     let state = match engines.iter().any(|engine| engine.state == State::Up && !engine.draining) {
+        true if findings.iter().any(reaches_clients) => "Serving, with wrong answers",
         true => "Serving",
         false if has("asleep") => "Holding requests until an engine wakes",
         false => "Not serving",
@@ -63,8 +69,7 @@ async fn traffic(client: &Client) -> String {
     }
 }
 
-fn agent_rows(status: &Status) -> Rows {
-    let roles: Vec<_> = status.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+fn state(status: &Status) -> String {
     let work = match (status.ready, status.draining) {
         (_, true) => "draining: accepts no new work",
         _ if status.recovering => {
@@ -73,9 +78,24 @@ fn agent_rows(status: &Status) -> Rows {
         (true, false) => "ready",
         (false, false) => "not ready: has not joined its mesh yet",
     };
+    format!("{work}; up {}", span(status.uptime_ms))
+}
+
+fn gateway_rows(status: &Status) -> Rows {
+    vec![
+        ("gateway", format!("{} (cluster {})", status.node, status.cluster)),
+        ("state", state(status)),
+        ("version", status.version.clone()),
+        ("config", status.config_hash.clone()),
+        ("mesh", format!("{}, {} alive", status.mesh_addr, count(status.members_alive as usize, "member"))),
+    ]
+}
+
+fn agent_rows(status: &Status) -> Rows {
+    let roles: Vec<_> = status.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
     vec![
         ("node", format!("{} (cluster {}, generation {})", status.node, status.cluster, status.generation)),
-        ("state", format!("{work}; up {}", span(status.uptime_ms))),
+        ("state", state(status)),
         ("roles", roles.join(", ")),
         ("version", format!("{}, profile {}, mover {}", status.version, status.profile, status.mover)),
         ("config", status.config_hash.clone()),

@@ -93,6 +93,8 @@ pub struct Check {
     pub kind: PromptKind,
     /// The prompt and its output have to fit into this many tokens.
     pub context_tokens: u64,
+    /// The control gets the prompt at the same time, and not only after a failure.
+    pub is_failure_likely: bool,
 }
 
 /// The result of a check. It has no text, because an engine that mixes up KV caches may answer with a client's.
@@ -104,7 +106,7 @@ pub struct CheckResult {
     pub kind: PromptKind,
     /// The outcome.
     pub grade: Grade,
-    /// After wrong output: the control that was sent the same prompt, and its outcome.
+    /// The control that was sent the same prompt, and its outcome.
     pub control: Option<(NamedSubject, Grade)>,
     /// The time since the check began, in milliseconds.
     pub took_ms: u64,

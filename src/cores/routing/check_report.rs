@@ -40,7 +40,7 @@ coded!(
 );
 
 coded!(
-    /// The reason why something with wrong output still gets requests.
+    /// The reason why the check does not exclude something with wrong output.
     NotExcluded {
         /// `gateway.output_check` is `observe`.
         Observing = "observing",
@@ -50,6 +50,8 @@ coded!(
         WeakModel = "weak_model",
         /// Fewer than half of the model's endpoints would be left.
         TooMany = "too_many",
+        /// One of these applies, but the engine is drained.
+        Drained = "drained",
     }
 );
 
@@ -170,6 +172,7 @@ impl Finding {
             Some(NotExcluded::WeakModel) => {
                 "it still gets requests, because healthy endpoints often fail the check too"
             }
+            Some(NotExcluded::Drained) => "it is drained",
             Some(NotExcluded::TooMany) => "it still gets requests, because too few endpoints would be left",
         }
     }

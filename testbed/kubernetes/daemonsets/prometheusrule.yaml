@@ -266,6 +266,12 @@ spec:
           annotations:
             summary: "{{ $labels.node }}: gateway has no available engine"
             runbook: docs/operations.md#seamgatewaynoengine
+        - alert: SeamWrongOutput
+          expr: max by (cluster, namespace, node, action) (seam_gateway_wrong_output) > 0
+          labels: {severity: critical}
+          annotations:
+            summary: "{{ $labels.node }}: an engine or pair gives wrong output ({{ $labels.action }})"
+            runbook: docs/operations.md#seamwrongoutput
         - alert: SeamGatewayFailures
           expr: >-
             seam:gateway_failures:ratio5m > 0.02

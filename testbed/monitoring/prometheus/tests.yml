@@ -511,6 +511,22 @@ tests:
               summary: "g0: gateway has no available engine"
               runbook: docs/operations.md#seamgatewaynoengine
 
+  - name: SeamWrongOutput while the output check has a finding
+    interval: 15s
+    input_series:
+      - {series: 'seam_gateway_wrong_output{node="g0", action="excluded"}', values: "0x4 1x4 0x8"}
+      - {series: 'seam_gateway_wrong_output{node="g0", action="reported"}', values: "0x20"}
+    alert_rule_test:
+      - {eval_time: 1m, alertname: SeamWrongOutput, exp_alerts: []}
+      - eval_time: 2m
+        alertname: SeamWrongOutput
+        exp_alerts:
+          - exp_labels: {severity: critical, node: g0, action: excluded}
+            exp_annotations:
+              summary: "g0: an engine or pair gives wrong output (excluded)"
+              runbook: docs/operations.md#seamwrongoutput
+      - {eval_time: 4m, alertname: SeamWrongOutput, exp_alerts: []}
+
   - name: SeamGatewayBroken when engines die mid-response
     interval: 15s
     input_series:

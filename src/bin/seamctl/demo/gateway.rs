@@ -103,6 +103,8 @@ async fn compare(seam: &Deployment, baseline: &Deployment, seed: u64) -> Report 
             killed_ids = with_seam.outcomes.into_iter().map(|outcome| outcome.id).collect();
         }
     }
+    // On a busy machine, the verdict may still be to come.
+    let _ = crate::check::settled(&seam.api, crate::check::PATH).await;
     let evidence = crate::check::evidence(&seam.api).await;
     Report { seed, phases, evidence, explain: explain(seam, &killed_ids).await, endpoints: None }
 }

@@ -96,7 +96,7 @@ fn models(names: &[String]) -> String {
 }
 
 /// A line for the engine's own problem, and one for each problem of its ranks.
-fn problems(engine: &EngineView) -> Vec<String> {
+pub(crate) fn problems(engine: &EngineView) -> Vec<String> {
     let name = &engine.name;
     let mut lines = Vec::new();
     if !engine.detail.is_empty() {

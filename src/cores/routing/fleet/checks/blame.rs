@@ -83,10 +83,16 @@ impl Fleet {
     fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
         let Some((engine, standing)) = self.engines.by_id(id.engine).zip(self.standing(id)) else { return false };
         let passed_at = if is_prefill { standing.sent_at } else { standing.received_at };
-        let Some((first, _)) = failed.first().filter(|_| failed.iter().any(|(_, it)| passed_at[it.kind] <= it.at))
-        else {
-            return false;
-        };
+        let has_passed = |(_, it): &(_, &Conviction)| passed_at[it.kind] > it.at;
+        if self.checks.culprits.contains(&if is_prefill { Culprit::Sender(id) } else { Culprit::Receiver(id) }) {
+            // While a mended side's cases end one by one, the others are no faults of pairs.
+            let has_failed_since = |it: &Conviction| {
+                let case = self.checks.cases.get(&(it.subject, it.kind));
+                case.is_some_and(|case| case.passes == 0 && case.checked_at > passed_at[it.kind])
+            };
+            return !failed.iter().any(|it| has_passed(it) && has_failed_since(it.1));
+        }
+        let Some((first, _)) = failed.first().filter(|_| !failed.iter().all(has_passed)) else { return false };
         let is_partner = |it: &&Engine| if is_prefill { engine.sends_to(it) } else { it.sends_to(engine) };
         let mut partners = self.engines.iter().filter(is_partner);
         match (partners.next(), partners.next()) {

@@ -47,6 +47,8 @@ impl Fleet {
             Culprit::Pair(_, decode) => (Part::Pair, conviction.subject.prefill?, self.engines.by_id(decode)),
         };
         let engine = self.engines.by_id(id.engine)?;
+        let is_drained = [engine].into_iter().chain(decode).any(|engine| engine.status.draining);
+        let not_excluded = not_excluded.map(|why| if is_drained { NotExcluded::Drained } else { why });
         let wall_ms = |time: Mono| self.checks.wall_ms.saturating_sub(self.now.ms_since(time));
         Some(Finding {
             // The weights of an engine that serves only in pairs cannot be told from its side of the transfer.
@@ -130,7 +132,11 @@ impl Fleet {
                 engine: name.clone(),
                 rank: None,
                 decode: Some(decode.contact.name.clone()),
-                grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| pair.grade),
+                grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| {
+                    // A pair is not checked while one of its engines is wrong.
+                    let asked_at = engine.latest(|it| it.asked_at).max(decode.latest(|it| it.asked_at));
+                    pair.grade.filter(|_| pair.began_at[PromptKind::Short] >= asked_at)
+                }),
             }));
         }
         CheckReport {

@@ -30,9 +30,10 @@ const FOLLOWER_DELAY_MS: u64 = 3_000;
 const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
 /// The cached and the long prompt are awaited by `seamctl check` for this long after an order or a start.
 const AWAITED_MS: u64 = 120_000;
-/// From this many confirmed failures on, which healthy endpoints rarely reach, a case has several checks in flight.
-const FAILURES_TO_HURRY: u32 = 4;
-const PARALLEL_CHECKS: u32 = 4;
+/// From this many confirmed failures on, which healthy endpoints rarely reach, a case makes its other checks at once, or
+/// a few at a time if they are long.
+const FAILURES_TO_HURRY: u32 = 2;
+const MAX_PARALLEL_LONG: u32 = 4;
 /// The limit on a gateway's checks in flight.
 const MAX_CHECKS: usize = 256;
 
@@ -132,7 +133,9 @@ impl Planner<'_> {
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
-        self.due.push(Check { legs, model: model.to_owned(), kind, context_tokens });
+        let case = self.fleet.checks.cases.get(&(subject, kind));
+        let is_failure_likely = case.is_some_and(|case| case.confirmed > 0 && case.conviction.is_none());
+        self.due.push(Check { legs, model: model.to_owned(), kind, context_tokens, is_failure_likely });
         self.occupy(subject);
         Some(())
     }
@@ -171,7 +174,9 @@ impl Planner<'_> {
         }
         // No more checks run than a conviction needs, so that none which would have passed is left out.
         let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
-        let wanted = if case.confirmed >= FAILURES_TO_HURRY { needed.clamp(1, PARALLEL_CHECKS) } else { 1 };
+        let most = if kind == PromptKind::Long { MAX_PARALLEL_LONG } else { FAILURES_TO_CONVICT };
+        let is_hurried = case.confirmed >= FAILURES_TO_HURRY && case.conviction.is_none();
+        let wanted = if is_hurried { needed.clamp(1, most) } else { 1 };
         for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
             self.add(subject, kind, is_waiting);
         }

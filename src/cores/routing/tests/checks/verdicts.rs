@@ -71,8 +71,8 @@ fn failures_from_before_a_pause_or_a_weight_update_do_not_count() {
     for interrupt in [pause, flush] {
         let mut lab = Lab::healthy(pool_of(2));
         lab.spoil(|it| it == "w0").run(20_000);
-        for _ in 0..20 {
-            interrupt(lab.run(1_250).gateway());
+        for _ in 0..30 {
+            interrupt(lab.run(3 * STEP_MS).gateway());
         }
         assert!(lab.count("w0") > 26, "{}", lab.count("w0"));
         assert_eq!(lab.findings(), NOTHING);
@@ -117,7 +117,9 @@ fn the_smallest_thing_is_blamed() {
         let mut lab = Lab::healthy(Gateway::direct(two_pairs()));
         assert_eq!(lab.spoil(is_wrong).run(45_000).findings(), [expected]);
         assert_eq!(lab.run(300_000).findings(), [expected]);
+        let before = lab.report().findings.len();
         assert_eq!(lab.spoil(|_| false).run(70_000).findings(), NOTHING);
+        assert_eq!(lab.report().findings.len(), before, "the recovery makes no new findings");
     }
 }
 

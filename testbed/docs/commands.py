@@ -1,0 +1,86 @@
+"""Started by `commands`, which says what it does."""
+
+import json
+import os
+import re
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+from lib.loopback import get, post
+from lib.processes import Process, stop_all, wait_until
+
+ROOT = Path(__file__).resolve().parents[2]
+API = "http://127.0.0.1:7980"
+TIMEOUT_S = 120
+
+
+def blocks(page: str) -> list[tuple[str, str]]:
+    """The language and the text of each block of code."""
+    return re.findall(r"^```(sh|text)\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+
+
+def is_calm() -> bool:
+    """Whether two engines have passed their first checks and are idle, as they are by the time that a person types."""
+    report = json.loads(get(f"{API}/v1/checks") or "{}")
+    has_passed = [result["grade"] for result in report.get("results", [])] == ["right"] * 2 and not report["is_pending"]
+    return has_passed and not any(it["ranks"][0]["requests"] for it in json.loads(get(f"{API}/v1/engines") or "[]"))
+
+
+def require(shown: str, output: str) -> None:
+    """Each line that a page shows must be in the output, apart from spacing, times, counts and what `…` leaves out."""
+    for line in shown.splitlines():
+        pattern = re.sub(r"(?<= )\d+(?=[ ,])", "\0", " ".join(line.split()))
+        pattern = re.escape(pattern).replace("\0", r"\d+").replace("…", "")
+        if not re.search(pattern.removesuffix(r"\ "), " ".join(output.split())):
+            raise RuntimeError(f"the page shows {line!r}, and the output is:\n{output}")
+
+
+def quick_start(state: Path, started: list[Process]) -> None:
+    (_, servers), (_, banner), *rest = blocks("docs/quickstart.md")
+    started.append(Process("the first terminal", ["bash", "-ec", servers], state / "quick-start.log"))
+    wait_until(is_calm, TIMEOUT_S, "the gateway of the quick start is ready", started)
+    output = started[0].log.read_text()
+    # The lines about the engines depend on which process has started first.
+    require(banner.partition("Engines")[0], output)
+    for language, text in rest:
+        if language == "text":
+            require(text, output)
+        else:
+            wait_until(is_calm, TIMEOUT_S, "the engines are idle", started)
+            output = subprocess.run(["bash", "-ec", text], stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S, check=True).stdout
+
+
+def readme(state: Path, started: list[Process]) -> None:
+    (state / "hosts").write_text("127.0.0.1 localhost\n127.0.0.2 gpu-0\n127.0.0.3 gpu-1\n")
+    subprocess.run(["mount", "--bind", state / "hosts", "/etc/hosts"], check=True)
+    for host in "127.0.0.2", "127.0.0.3":
+        started.append(Process(host, ["seamctl", "mock-engine", "--host", host, "--port", "8000"], state / "readme.log"))
+    install, gateway = next(text for language, text in blocks("README.md") if language == "sh").splitlines()
+    if install != "cargo install --locked --path .":
+        raise RuntimeError(f"the README begins with {install!r}")
+    started.append(Process("the gateway", ["bash", "-ec", gateway], state / "readme.log"))
+    wait_until(is_calm, TIMEOUT_S, "the gateway of the README is ready", started)
+    status, response = post("http://127.0.0.1:7985/v1/completions", {"model": "tiny", "prompt": "Once"})
+    if status != 200:
+        raise RuntimeError(f"the gateway of the README returned {status}: {response}")
+
+
+def main() -> None:
+    for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
+        del os.environ[name]
+    for page in quick_start, readme:
+        with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
+            started: list[Process] = []
+            try:
+                page(Path(state), started)
+            except (RuntimeError, subprocess.SubprocessError) as error:
+                sys.exit("\n".join([*(process.tail() for process in started[-1:]), f"FAILED: {error}"]))
+            finally:
+                stop_all(started)
+        print(f"ok: {page.__name__.replace('_', ' ')}")
+
+
+if __name__ == "__main__":
+    main()
