@@ -49,7 +49,10 @@ def quick_start(state: Path, started: list[Process]) -> None:
             require(text, output)
         else:
             wait_until(is_calm, TIMEOUT_S, "the engines are idle", started)
-            output = subprocess.run(["bash", "-ec", text], stdout=subprocess.PIPE, text=True, timeout=TIMEOUT_S, check=True).stdout
+            done = subprocess.run(["bash", "-ec", text], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+            output = done.stdout
+            if done.returncode:
+                raise RuntimeError(f"{text}exited with status {done.returncode}:\n{output}{done.stderr}")
 
 
 def readme(state: Path, started: list[Process]) -> None:

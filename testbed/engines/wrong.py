@@ -12,6 +12,7 @@ import json
 import time
 import urllib.request
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -112,7 +113,7 @@ def check_engines(cluster: Cluster, _: argparse.Namespace) -> None:
         raise RuntimeError(f"a client has caused {report(gateway)['findings']}")
 
     heading("Faults under traffic")
-    for weights in "nan", "zero", "noise":
+    for weights in "zero", "noise":
         find(weights, gateway, clients, lambda: switch.set(weights=weights), whole)  # noqa: B023 (called at once)
         mend(gateway, switch)
     one_rank: Culprit = ("engine", gateway.engine(double)["name"], [1], None)
@@ -121,6 +122,11 @@ def check_engines(cluster: Cluster, _: argparse.Namespace) -> None:
 
     heading("An engine wakes with a fault")
     find("noise", gateway, clients, lambda: during_pause(gateway, single, lambda: switch.set(weights="noise")), whole)
+    mend(gateway, switch)
+
+    # This comes last, because NaNs stay in the KV cache when the weights are mended.
+    heading("A NaN under traffic")
+    find("nan", gateway, clients, lambda: switch.set(weights="nan"), whole)
 
     heading("A gateway starts while an engine has a fault")
     stop_all([gateway.agent.process])
@@ -197,18 +203,21 @@ def check_healthy(cluster: Cluster, args: argparse.Namespace) -> None:
     ]
     clients, fronts = Clients(adopt(cluster, started)[0], MODEL), []
     for _ in range(args.gateways):
-        fronts.append(cluster.start_one_command(started))
-        settle(fronts[-1])
+        # As plain servers, because so many gateways would keep the engines busy with rendering their metrics.
+        fronts.append(cluster.start_one_command(started, "--set", "engine.kind=openai"))
 
     def total(label: str = "") -> int:
         return sum(gateway.metric(CHECKS, label) for gateway in fronts)
 
-    with clients.running(fronts[0].url) as load:
-        while total('result="right"') + total('result="wrong"') < args.checks:
+    deadline = time.monotonic() + 60 * args.minutes
+    with clients.running(fronts[0].url, 1) as load:
+        while total('result="right"') + total('result="wrong"') < args.checks and time.monotonic() < deadline:
             for gateway in fronts * 10:
-                if not report(gateway)["is_pending"]:
-                    call(f"{gateway.agent.url}/v1/checks", {"is_quick": True})
-                time.sleep(0.2 / len(fronts))
+                # A starved gateway is asked again in the next round.
+                with suppress(OSError):
+                    if not report(gateway)["is_pending"]:
+                        call(f"{gateway.agent.url}/v1/checks", {"is_quick": True})
+                time.sleep(0.5 / len(fronts))
     findings = [finding for gateway in fronts for finding in report(gateway)["findings"]]
     heading(f"{args.model} in float32 and bfloat16, with {len(load.results())} requests of clients")
     for result in "right", "wrong", "timeout", "failed":
@@ -232,12 +241,13 @@ def main() -> None:
     parser.add_argument("part", choices=list(PARTS))
     parser.add_argument("--seconds", type=int, default=90, help="routers: of traffic after the fault (90)")
     parser.add_argument("--checks", type=int, default=1000, help="healthy: the number of prompts (1000)")
+    parser.add_argument("--minutes", type=int, default=60, help="healthy: the time after which it stops anyway (60)")
     parser.add_argument("--gateways", type=int, default=8, help="healthy: the gateways that check at once (8)")
     parser.add_argument("--model", choices=[MODEL, "smollm2"], default=MODEL, help=f"healthy: the model ({MODEL})")
     parser.add_argument("--installed", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--programs", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
-    for key, most in ("seconds", 600), ("checks", 100_000), ("gateways", 32):
+    for key, most in ("seconds", 600), ("checks", 100_000), ("minutes", 600), ("gateways", 32):
         if not 1 <= (found := getattr(args, key)) <= most:
             parser.error(f"--{key}: found {found}, allowed 1 to {most}")
     with running(args.installed, args.programs) as cluster:

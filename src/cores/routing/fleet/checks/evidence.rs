@@ -120,6 +120,7 @@ impl Fleet {
     fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, is_own, .. }: Outcome) {
         // The checks of a case overlap, and a pass among them outweighs the others.
         if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.is_convicted(subject, kind) {
+            self.checks.models.entry(model.to_owned()).or_default().rates[kind].prompts += 1;
             return;
         }
         let (renewed_at, asked_at) = (self.latest(subject, |it| it.renewed_at), self.latest(subject, |it| it.asked_at));

@@ -109,6 +109,10 @@ impl Fleet {
         for (engine, model) in engines().filter(|(engine, _)| is_on && engine.has_role(Role::Prefill)) {
             planner.plan_pairs(engine, model);
         }
+        // These take longest, and find least.
+        for (engine, _) in engines().filter(|(engine, _)| is_on && engine.has_one_model()) {
+            engine.ranks_up().for_each(|rank| planner.plan_extra(engine, rank));
+        }
         planner.due
     }
 }
@@ -184,7 +188,7 @@ impl Planner<'_> {
 
     /// `model` is `None` if the engine's output is not graded.
     fn plan_endpoint(&mut self, engine: &Engine, model: Option<&str>, (id, rank): (EndpointId, &Endpoint)) {
-        let (checks, standing) = (&self.fleet.checks, &rank.checks);
+        let standing = &rank.checks;
         if self.free == 0 || self.busy.contains_key(&id) {
             return;
         }
@@ -194,22 +198,31 @@ impl Planner<'_> {
             rank.has_served_since(checked_at)
                 && self.has_come_for_routine(checked_at.plus_ms(self.interval_ms(model, rank)))
         };
+        let is_asked = self.is_asked(checked_at, (standing.asked_at.max(Mono(1)), standing.ordered_at));
+        if model.is_some() && is_asked {
+            self.add_endpoint((engine, id), PromptKind::Short, false);
+        } else if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) || model.is_some_and(is_due) {
+            self.add_endpoint((engine, id), PromptKind::Short, true);
+        }
+    }
+
+    /// Plans the cached or the long prompt that follows a short one.
+    fn plan_extra(&mut self, engine: &Engine, (id, rank): (EndpointId, &Endpoint)) {
+        let standing = &rank.checks;
+        let Some(kind) = standing.extra.filter(|_| self.free > 0 && !self.busy.contains_key(&id)) else { return };
         let is_awaited = self.now.ms_since(standing.long_ordered_at.max(standing.renewed_at)) < AWAITED_MS;
-        let (kind, is_routine) = match (model, standing.extra) {
-            (Some(_), _) if self.is_asked(checked_at, (standing.asked_at.max(Mono(1)), standing.ordered_at)) => {
-                (PromptKind::Short, false)
-            }
-            _ if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) => (PromptKind::Short, true),
-            (Some(_), Some(kind)) if self.has_come_for_routine(standing.extra_at) => (kind, !is_awaited),
-            (Some(_), Some(kind)) if is_awaited && standing.long_ordered_at > standing.renewed_at => (kind, false),
-            (Some(model), _) if is_due(model) => (PromptKind::Short, true),
-            _ => return,
-        };
+        let is_ordered = is_awaited && standing.long_ordered_at > standing.renewed_at;
+        if is_ordered || self.has_come_for_routine(standing.extra_at) {
+            self.add_endpoint((engine, id), kind, !is_awaited);
+        }
+    }
+
+    fn add_endpoint(&mut self, (engine, id): (&Engine, EndpointId), kind: PromptKind, is_routine: bool) {
         let subject = match engine.status.serves_aggregated() {
             true => Some(Subject::aggregated(id)),
             false => self.with_partner(engine, id),
         };
-        if let Some(subject) = subject.filter(|subject| !checks.is_followed_up(*subject, kind)) {
+        if let Some(subject) = subject.filter(|subject| !self.fleet.checks.is_followed_up(*subject, kind)) {
             self.add(subject, kind, is_routine);
         }
     }

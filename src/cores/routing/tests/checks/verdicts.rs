@@ -71,8 +71,8 @@ fn failures_from_before_a_pause_or_a_weight_update_do_not_count() {
     for interrupt in [pause, flush] {
         let mut lab = Lab::healthy(pool_of(2));
         lab.spoil(|it| it == "w0").run(20_000);
-        for _ in 0..30 {
-            interrupt(lab.run(3 * STEP_MS).gateway());
+        for _ in 0..45 {
+            interrupt(lab.run(2 * STEP_MS).gateway());
         }
         assert!(lab.count("w0") > 26, "{}", lab.count("w0"));
         assert_eq!(lab.findings(), NOTHING);
