@@ -9,11 +9,13 @@ from typing import Any
 
 from engines import Engine
 from lib.agents import start_agent, write_config
-from lib.loopback import HOST, free_ports, get, metric
-from lib.processes import Process
+from lib.loopback import HOST, call, free_ports, get, metric
+from lib.processes import Process, wait_until
 
 # Prompts are short so that a CPU computes them quickly, but must still be split.
 LOCAL_BELOW_TOKENS = 64
+# For tests that follow their requests in the engines' own counters, where output checks would count too.
+NO_CHECKS = ("--set", "gateway.output_check=off")
 MOVED = re.compile(r"moved after (\d+) tokens")
 
 
@@ -42,6 +44,12 @@ class Gateway:
 
     def is_idle(self) -> bool:
         return self.agent.has_joined() and not self.metric("seam_gateway_requests")
+
+    def checks(self) -> Any:
+        return call(f"{self.agent.url}/v1/checks")
+
+    def wait_for_checks(self, seconds: float) -> None:
+        wait_until(lambda: not self.checks()["is_pending"], seconds, "no output check is pending")
 
     def moves(self) -> dict[tuple[str, str], int]:
         """The moves of streams so far, by cause and result."""

@@ -16,13 +16,13 @@ from pathlib import Path
 import engines
 import sglang_engines
 import tools
-from agents import Gateway
+from agents import NO_CHECKS, Gateway
 from checks import Expected, Fleet, check_table, compare
 from client import TIMEOUT_S, Answer, ask, connect
 from cluster import ROLES, Cluster, running
 from engines import Engine
 from figures import heading, row
-from lib.processes import wait_until
+from lib.processes import stop_all, wait_until
 from load import Load
 from prompts import Request, conversations, requests
 from reference import query_reference
@@ -38,6 +38,7 @@ LEAVING_CLIENTS = 3
 # A CPU takes seconds for either.
 LONG_PROMPT_TOKENS = 400
 LONG_STREAM_TOKENS = {"sglang": 48, "vllm": 96}
+CHECK_RESULTS = ("right", "wrong", "timeout", "failed")
 # The gateway's error event says this of a stream that it cannot continue.
 NOT_RESUMED = "the stream was not resumed"
 
@@ -112,6 +113,19 @@ def check_idle(gateway: Gateway, served: list[Engine]) -> None:
     row("  requests or KV left behind", 0)
 
 
+def check_output(setup: Setup) -> None:
+    """Healthy engines pass the checks of a new gateway, which leave nothing behind."""
+    gateway = setup.start_gateway()
+    gateway.wait_for_checks(LIMIT_S)
+    counts = {it: gateway.metric("seam_gateway_checks_total", f'result="{it}"') for it in CHECK_RESULTS}
+    for result, count in counts.items():
+        row(f"prompts: {result}", count)
+    if counts["failed"] or not counts["right"] or gateway.checks()["findings"]:
+        raise RuntimeError(f"healthy engines did not pass: {gateway.checks()}")
+    check_idle(gateway, setup.served)
+    stop_all([gateway.agent.process])
+
+
 def send_completion(
     gateway: Gateway, model: str, prompt: str, **more: object
 ) -> HTTPConnection:
@@ -149,7 +163,7 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
     tokens = LONG_STREAM_TOKENS[setup.fleet]
     baseline = Baseline([setup.reference], setup.model, long_cases(2, 2, tokens))
     # Round robin gives each decode engine one long chat and one long completion, since they begin in turn.
-    gateway = setup.start_gateway("--decode-policy", "round_robin")
+    gateway = setup.start_gateway(*NO_CHECKS, "--decode-policy", "round_robin")
     readers = []
     for case in baseline.cases:
         readers.append(Streams(gateway.url, setup.model, [case], 1))
@@ -195,7 +209,10 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
 
 def check(setup: Setup, lm_eval: Path) -> None:
     cluster = setup.cluster
-    gateway = setup.start_gateway()
+    heading("Output checks")
+    check_output(setup)
+
+    gateway = setup.start_gateway(*NO_CHECKS)
     wanted = requests(REQUESTS)
     expected = ask_reference(setup, wanted)
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import openai
 
 import ranks
-from agents import Gateway
+from agents import NO_CHECKS, Gateway
 from checks import Expected, check_table, compare
 from client import Answer, ask, connect
 from cluster import Cluster, running
@@ -179,11 +179,11 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
 
     # Before any agent runs. The first half of the requests has every prompt once.
     heading("One command")
-    direct = cluster.start_one_command(list(cluster.engines.values()))
+    direct = cluster.start_one_command(list(cluster.engines.values()), *NO_CHECKS)
     print(f"\n{check_gateway(cluster, direct, wanted[: len(prompts)], expected)}")
 
     heading("With agents")
-    cluster.start_agents()
+    cluster.start_agents(more='output_check = "off"\n')
     [meshed] = cluster.gateways
     print(f"\n{check_gateway(cluster, meshed, wanted, expected)}")
     if "takes samples" not in cluster.engines[REPORTING].process.log.read_text():

@@ -11,6 +11,7 @@ from functools import partial
 
 import openai
 
+from agents import NO_CHECKS
 from client import Answer, ask, connect
 from cluster import Cluster
 from engines import BLOCK_TOKENS, Engine, start_aggregated
@@ -90,7 +91,7 @@ def converse(url: str, engine: Engine, seed: int) -> tuple[list[int], list[Turn]
 
 
 def check_affinity(cluster: Cluster, engine: Engine) -> None:
-    gateway = cluster.start_one_command([engine])
+    gateway = cluster.start_one_command([engine], *NO_CHECKS)
     [reported] = gateway.engines()
     states = [rank["state"] for rank in reported["ranks"]]
     row("ranks that seamctl engines reports as up", states.count("up"))
@@ -117,7 +118,7 @@ def check_affinity(cluster: Cluster, engine: Engine) -> None:
 
 def check_baseline(cluster: Cluster, engine: Engine) -> None:
     """Round robin must miss, or the hits are not due to Seam's choice of rank."""
-    gateway = cluster.start_one_command([engine], "--policy", "round_robin")
+    gateway = cluster.start_one_command([engine], *NO_CHECKS, "--policy", "round_robin")
     _, turns = converse(gateway.url, engine, seed=2)
     hits = sum(turn.is_hit() for turn in turns)
     row("second turns that hit with --policy round_robin", f"{hits} of {len(turns)}")

@@ -13,7 +13,7 @@ from dataclasses import replace
 from pathlib import Path
 from threading import Event
 
-from agents import Gateway
+from agents import NO_CHECKS, Gateway
 from cluster import Cluster, running
 from engines import MODEL, Engine
 from figures import heading, row
@@ -100,7 +100,8 @@ class Phases:
     @contextmanager
     def _gateway(self, served: list[Engine], *flags: str) -> Iterator[Gateway]:
         # Round robin keeps half of the streams on the victim. Every prompt is split, however short.
-        gateway = self._cluster.start_one_command(served, "--policy", "round_robin", *flags, local_below_tokens=0)
+        flags = (*NO_CHECKS, "--policy", "round_robin", *flags)
+        gateway = self._cluster.start_one_command(served, *flags, local_below_tokens=0)
         try:
             yield gateway
         finally:

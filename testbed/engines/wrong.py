@@ -34,17 +34,9 @@ ANSWERS_AFTER_VERDICT = 8
 CHECKS = "seam_gateway_checks_total"
 
 
-def report(gateway: Gateway) -> Any:
-    return call(f"{gateway.agent.url}/v1/checks")
-
-
 def excluded(gateway: Gateway) -> list[Culprit]:
-    findings = (it for it in report(gateway)["findings"] if not it["ended_ms"] and not it["not_excluded"])
+    findings = (it for it in gateway.checks()["findings"] if not it["ended_ms"] and not it["not_excluded"])
     return [(it["part"], it["engine"], it["ranks"], it["decode"]) for it in findings]
-
-
-def settle(gateway: Gateway) -> None:
-    wait_until(lambda: not report(gateway)["is_pending"], TIMEOUT_S, "no check is pending")
 
 
 def adopt(cluster: Cluster, started: list[Engine]) -> list[Engine]:
@@ -66,7 +58,7 @@ def start_pool(cluster: Cluster, ranks: list[int]) -> tuple[list[Engine], list[D
 
 def find(what: str, gateway: Gateway, clients: Clients, fault: Callable[[], None], culprit: Culprit) -> None:
     """Causes a fault under traffic. The culprit must be excluded, and all later answers must be right."""
-    settle(gateway)
+    gateway.wait_for_checks(TIMEOUT_S)
     with clients.running(gateway.url) as load:
         fault()
         seconds = wait_until(lambda: excluded(gateway) == [culprit], TIMEOUT_S, f"{culprit} is excluded")
@@ -77,8 +69,8 @@ def find(what: str, gateway: Gateway, clients: Clients, fault: Callable[[], None
 
         wait_until(lambda: len(later()) >= ANSWERS_AFTER_VERDICT, TIMEOUT_S, "answers continue")
     row(f"{what}: excluded after seconds", f"{seconds:.1f}")
-    row("  received", json.dumps(report(gateway)["findings"][0]["sample"]["received"]))
-    settle(gateway)
+    row("  received", json.dumps(gateway.checks()["findings"][0]["sample"]["received"]))
+    gateway.wait_for_checks(TIMEOUT_S)
     if not all(later()) or any(it.status != 200 for it in load.results()) or excluded(gateway) != [culprit]:
         raise RuntimeError(f"{what}: found {excluded(gateway)}, with the answers {load.results()}")
 
@@ -104,13 +96,13 @@ def check_engines(cluster: Cluster, _: argparse.Namespace) -> None:
     whole: Culprit = ("engine", gateway.engine(single)["name"], [], None)
 
     heading("A client asks for garbage")
-    settle(gateway)
+    gateway.wait_for_checks(TIMEOUT_S)
     for token in 0, 4210, 0:
         body = {"model": MODEL, "prompt": "Hi", "max_tokens": 100, "logit_bias": {str(token): 100}}
         row("  received", json.dumps(post(f"{gateway.url}/v1/completions", body)[1]["choices"][0]["text"][:8]))
-    settle(gateway)
-    if report(gateway)["findings"]:
-        raise RuntimeError(f"a client has caused {report(gateway)['findings']}")
+    gateway.wait_for_checks(TIMEOUT_S)
+    if gateway.checks()["findings"]:
+        raise RuntimeError(f"a client has caused {gateway.checks()['findings']}")
 
     heading("Faults under traffic")
     for weights in "zero", "noise":
@@ -187,7 +179,7 @@ def compare_routers(cluster: Cluster, args: argparse.Namespace) -> None:
         row("  the last wrong one was asked for after seconds", f"{max(wrong, default=0):.0f}")
 
     gateway = cluster.start_one_command(started)
-    settle(gateway)
+    gateway.wait_for_checks(TIMEOUT_S)
     play("Seam", gateway.url)
     stop_all([gateway.agent.process])
     with gateways.router(cluster, "cache_aware") as url:
@@ -215,10 +207,10 @@ def check_healthy(cluster: Cluster, args: argparse.Namespace) -> None:
             for gateway in fronts * 10:
                 # A starved gateway is asked again in the next round.
                 with suppress(OSError):
-                    if not report(gateway)["is_pending"]:
+                    if not gateway.checks()["is_pending"]:
                         call(f"{gateway.agent.url}/v1/checks", {"is_quick": True})
                 time.sleep(0.5 / len(fronts))
-    findings = [finding for gateway in fronts for finding in report(gateway)["findings"]]
+    findings = [finding for gateway in fronts for finding in gateway.checks()["findings"]]
     heading(f"{args.model} in float32 and bfloat16, with {len(load.results())} requests of clients")
     for result in "right", "wrong", "timeout", "failed":
         row(f"prompts: {result}", total(f'result="{result}"'))

@@ -106,7 +106,8 @@ class ChartTest(ClusterTest):
             engines = {"replicas": 1, "resources": {"requests": {"cpu": "10m"}}}
             classes = [{"model": AWKWARD_TEXT, "workload": "batch"}]
             # A resumed stream would finish on the replacement pod, even if the deleted one did not wait for it.
-            config = {"gateway": {"classes": classes, "retries": 2, "resume": "off"}}
+            # An output check would be mistaken for the request.
+            config = {"gateway": {"classes": classes, "retries": 2, "resume": "off", "output_check": "off"}}
             json.dump(
                 {
                     "engines": {"kind": "vllm", "image": "localhost/vllm:test", "both": engines, "idleSeconds": 2},
