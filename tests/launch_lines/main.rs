@@ -101,9 +101,11 @@ impl Gateway {
     /// Waits until `count` engines are up. The banner shows only the first poll, which can time out on a busy machine.
     async fn wait_until_up(&self, count: usize) {
         let api = self.url("Console", "/");
-        let is_up =
-            async || get(&api, "/v1/engines").await.unwrap().text().matches(r#""state":"up","since_ms""#).count();
-        until("the engines are up", async || is_up().await == count).await;
+        until("the engines are up", async || {
+            let engines = get(&api, "/v1/engines").await.unwrap().json();
+            engines.as_array().unwrap().iter().filter(|engine| engine["state"] == "up").count() == count
+        })
+        .await;
     }
 
     fn signal(&self, signal: Signal) {

@@ -79,6 +79,7 @@ fn every_command_explains_itself() {
         &["mode"],
         &["take-out"],
         &["put-back"],
+        &["check"],
         &["secret"],
         &["certs"],
         &["certs", "init"],

@@ -71,8 +71,9 @@ fn failures_from_before_a_pause_or_a_weight_update_do_not_count() {
     for interrupt in [pause, flush] {
         let mut lab = Lab::healthy(pool_of(2));
         lab.spoil(|it| it == "w0").run(20_000);
-        for _ in 0..45 {
-            interrupt(lab.run(2 * STEP_MS).gateway());
+        // The prompts of a case run in parallel, so two steps can be enough for a verdict.
+        for _ in 0..90 {
+            interrupt(lab.run(STEP_MS).gateway());
         }
         assert!(lab.count("w0") > 26, "{}", lab.count("w0"));
         assert_eq!(lab.findings(), NOTHING);
