@@ -134,7 +134,7 @@ impl CopyPrompt {
     #[must_use]
     pub fn is_answered_by(&self, output: &str) -> bool {
         let words: Vec<_> = output.split_whitespace().collect();
-        // The limit on tokens may cut the last word short.
+        // The token limit may truncate the last word.
         let is_right = |at: usize, word: &str, expected: &str| {
             word == expected || at + 1 == words.len() && expected.starts_with(word)
         };
