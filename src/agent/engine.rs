@@ -3,11 +3,13 @@
 //! ```text
 //! Poller ─┬─ hosted.rs: engines of this host's roles ──▶ its ledger, and every gateway of the mesh
 //!         └─ direct.rs: engines without an agent ──────▶ this agent's own gateway
-//!               ▲
+//!               ▲        ▲
+//!               │     shared.rs: the polls of other gateways
 //!            discovery.rs: Kubernetes pods
 //! ```
 
 pub(crate) mod admin;
+pub(crate) mod chat_ids;
 mod client;
 pub(crate) mod credentials;
 mod detect;
@@ -16,10 +18,12 @@ pub(crate) mod discovery;
 pub(crate) mod drain;
 mod fetcher;
 pub(crate) mod hosted;
+mod pace;
 mod pause;
 mod poller;
 mod pool;
 mod served_names;
+pub(crate) mod shared;
 pub(crate) mod trial;
 
 use std::time::Duration;
@@ -34,6 +38,7 @@ pub(crate) use direct::DirectEngines;
 pub(crate) use hosted::{EngineReport, HostedEngines};
 pub(crate) use poller::Poller;
 
+/// The time between polls, or between health checks if polls are too costly for the engine.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The limit on the response of a status route.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -64,7 +69,10 @@ pub(crate) async fn resolve(url: &EngineUrl) -> Address {
 /// contain a number of seconds that changes on every poll.
 fn is_worth_logging(old: &EngineStatus, new: &EngineStatus) -> bool {
     let ranks_differ = !old.ranks.iter().map(|rank| rank.state).eq(new.ranks.iter().map(|rank| rank.state));
-    old.state != new.state || ranks_differ || new.state == State::Dead && old.detail != new.detail
+    old.state != new.state
+        || ranks_differ
+        || new.ignores_chat_ids && !old.ignores_chat_ids
+        || new.state == State::Dead && old.detail != new.detail
 }
 
 fn log_status(engine: &NodeName, status: &EngineStatus) {

@@ -60,6 +60,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::agent::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
+use crate::agent::supervisor::{restarting, vital};
 use crate::base::model::{Generation, NodeName};
 use crate::io::config::{AgentConfig, GatewayConfig};
 pub use accounting::REQUEST_LOG;
@@ -115,9 +116,10 @@ pub(crate) async fn start(
         requests: AtomicU64::new(0),
         spans,
     });
-    tokio::spawn(transfers::report(Arc::downgrade(&shared)));
-    tokio::spawn(checks::run(Arc::downgrade(&shared)));
-    tokio::spawn(traces::export(Arc::downgrade(&shared), unsent));
+    let [for_transfers, for_checks] = [(); 2].map(|()| Arc::downgrade(&shared));
+    tokio::spawn(restarting("transfer reports", move || transfers::report(for_transfers.clone())));
+    tokio::spawn(restarting("output checks", move || checks::run(for_checks.clone())));
+    tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
     // Boxed, so that a connection does not keep the future's memory while it streams or is idle.
     let service = service_fn(move |request: Request<Incoming>| {
         Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))

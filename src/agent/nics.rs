@@ -1,6 +1,6 @@
 //! Reads this host's NICs once a second, and reports their faults: to operators, and as evidence for routing.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,36 +11,38 @@ use super::effects::steps::Executor;
 use super::parts::Parts;
 use crate::base::model::{NodeName, ObservedPath};
 use crate::cores::console::Kind;
-use crate::cores::nics::{Monitor, Nic, paths};
+use crate::cores::nics::{Nic, paths};
 use crate::io::config::AgentConfig;
-use crate::io::nics::{self, topology};
+use crate::io::nics::{HostNics, Selection};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
-    let (mut monitor, mut reported) = (Monitor::default(), Vec::new());
-    let (mut ports, mut gpus, mut unknown) = (Vec::new(), BTreeMap::new(), Vec::new());
+    let (mut host, mut reported) = (HostNics::default(), Vec::new());
+    let (mut unknown, mut has_warned) = (Vec::new(), false);
     loop {
         let config = current.borrow().clone();
         let (sysfs, node) = (config.nics.sysfs.clone(), &config.node.name);
-        // Drivers ask the firmware for some counters, which takes milliseconds.
-        let mut readings = spawn_blocking(move || nics::read(&sysfs)).await.unwrap_or_default();
-        readings.retain(|reading| !config.nics.ignore.contains(&reading.name));
         let listed = BTreeSet::from_iter(config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics));
         let listed = Vec::from_iter(listed.into_iter().filter(|name| !config.nics.ignore.contains(name)));
-        let mut now = monitor.update(parts.cores.clock.now(), &readings, &listed);
+        let of_rails = config.rails.iter().filter_map(|rail| parts.traffic.rails.get()?.get(&rail.name)?.nic.clone());
+        let selection =
+            Selection { ignored: config.nics.ignore.clone(), listed: listed.iter().cloned().chain(of_rails).collect() };
+        let (time, required) = (parts.cores.clock.now(), listed.clone());
+        let update = move || (host.update(time, &sysfs, &selection, &required), host);
+        let now;
+        (now, host) = spawn_blocking(update).await.unwrap_or_default();
 
-        // A port that has never been up serves no GPU, however near it is.
-        let in_use = now.iter().filter(|nic| nic.rdma_layer.is_some() && (nic.is_up || nic.fault.is_some()));
-        let in_use: Vec<String> = in_use.map(|nic| nic.name.clone()).collect();
-        if in_use != ports {
-            ports.clone_from(&in_use);
-            let sysfs = config.nics.sysfs.clone();
-            gpus = spawn_blocking(move || topology::nearest_gpus(&sysfs, &in_use)).await.unwrap_or_default();
+        let lacks_counters = |nic: &&Nic| nic.rdma_layer.is_some() && nic.is_up && nic.retransmissions_per_s.is_none();
+        if let Some(nic) = now.iter().find(lacks_counters).filter(|_| !has_warned) {
+            has_warned = true;
+            tracing::warn!(
+                nic = nic.name,
+                "the RDMA counters cannot be read, so errors and retransmissions go unnoticed; in a pod, mount the \
+                 host's /sys and set nics.sysfs to it"
+            );
         }
-        now.iter_mut().for_each(|nic| nic.gpus = gpus.get(&nic.name).cloned().unwrap_or_default());
-
         unknown = warn_of_unknown_ports(&parts, node, (listed, &now), &unknown);
         announce(&parts, node, &parts.nics.send_replace(now.clone()), &now);
         let paths = faulty_paths(&parts, &config, &now).unwrap_or_default();

@@ -43,13 +43,22 @@ pub(crate) enum Rpc {
     /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
     /// This gateway's placements: a stream of [`PeerUpdate`](crate::cores::routing::PeerUpdate), or null if the agent
-    /// has no gateway.
-    News,
-    /// This gateway's prefix index of the engine named `node`, which has one rank: each block with its tokens.
-    Cached { node: NodeName },
-    /// As `Cached`, for one rank of an engine with several. Gateways of version 0.2 have no such index, and do not know
-    /// this RPC.
-    CachedOnRank { node: NodeName, rank: u16 },
+    /// has no gateway. Here and below, prompts are left out unless the caller has the same `hash_version`.
+    News {
+        #[serde(default)]
+        hash_version: u32,
+    },
+    /// This gateway's polls of its direct engines, as a stream. Agents of 0.3 do not know this RPC.
+    Polls,
+    /// How earlier gateways ask for the prefix index of an engine with one rank. Their hashes differ, so it is empty.
+    Cached,
+    /// This gateway's prefix index of one rank of the engine named `node`: each block with its tokens.
+    CachedOnRank {
+        node: NodeName,
+        rank: u16,
+        #[serde(default)]
+        hash_version: u32,
+    },
     /// Looks up requests by request id or attempt name: [`Found`](crate::base::api::Found).
     Requests { names: Vec<String> },
     /// This host's condition: a [`Report`](crate::cores::console::Report).
@@ -82,8 +91,9 @@ impl Rpc {
             | Self::Handovers { .. } => true,
             Self::Engine
             | Self::Pulls { .. }
-            | Self::News
-            | Self::Cached { .. }
+            | Self::News { .. }
+            | Self::Polls
+            | Self::Cached
             | Self::CachedOnRank { .. }
             | Self::Requests { .. }
             | Self::Report

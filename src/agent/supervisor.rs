@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ractor::concurrency::JoinHandle;
 use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, SpawnErr, SupervisionEvent};
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::agent::actors::handles::Cores;
 use crate::agent::actors::journal;
@@ -143,7 +144,18 @@ pub(crate) async fn vital(name: &'static str, task: impl Future<Output = ()>) {
     task.await;
 }
 
-fn core_failed(reason: &str) -> ! {
+/// Runs a task that owns no state of a core, and starts it again whenever it panics.
+pub(crate) async fn restarting<F: Future<Output = ()> + Send + 'static>(name: &'static str, start: impl Fn() -> F) {
+    while let Err(error) = AbortOnDropHandle::new(tokio::spawn(start())).await
+        && error.is_panic()
+    {
+        tracing::error!(task = name, %error, "task failed; restarting it");
+        tokio::time::sleep(RESTART_PAUSE).await;
+    }
+}
+
+/// Exits the process.
+pub(crate) fn core_failed(reason: &str) -> ! {
     tracing::error!(%reason, "a core failed; exiting because its state cannot be trusted");
     end_process();
 }

@@ -87,7 +87,8 @@ pub struct Reading {
     pub counters: BTreeMap<&'static str, Counter>,
 }
 
-/// One port as operators see it. Rates are those since the previous reading. Later versions may add fields.
+/// One port as operators see it. Rates are those since the previous reading, and are absent if the port has no such
+/// counter that can be read. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Nic {
@@ -104,15 +105,20 @@ pub struct Nic {
     /// The negotiated width.
     pub lanes: Option<u32>,
     /// Bytes sent per second.
-    pub sent_bytes_per_s: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sent_bytes_per_s: Option<f64>,
     /// Bytes received per second.
-    pub received_bytes_per_s: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub received_bytes_per_s: Option<f64>,
     /// Link errors per second.
-    pub errors_per_s: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub errors_per_s: Option<f64>,
     /// Retransmissions per second.
-    pub retransmissions_per_s: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retransmissions_per_s: Option<f64>,
     /// Congestion notices per second.
-    pub congestion_notices_per_s: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub congestion_notices_per_s: Option<f64>,
     /// The counters that have stopped at their largest value.
     pub saturated: Vec<String>,
     /// What is wrong, worded to follow the port's name: `runs at 100 of 400 Gb/s`.
@@ -225,7 +231,10 @@ impl Port {
                 (reading.counters.iter().filter(move |(_, counter)| counter.kind == kind), &before);
             counters.filter_map(move |(name, counter)| counter.value.checked_sub(before.get(name)?.value))
         };
-        let per_s = |kind| increases(kind).fold(0.0, |sum, increase| sum + increase as f64) / seconds;
+        let per_s = |kind| {
+            let is_read = reading.counters.values().any(|counter| counter.kind == kind);
+            is_read.then(|| increases(kind).fold(0.0, |sum, increase| sum + increase as f64) / seconds)
+        };
         // A RoCE port and its network device both count the same event.
         for _ in 0..increases(CounterKind::LinkDowns).max().unwrap_or(0).min(2) {
             let [_, last] = self.downs;
@@ -250,8 +259,8 @@ impl Port {
             ..Nic::default()
         };
         let is_blind = reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
-        self.had_errors = nic.errors_per_s >= MAX_ERRORS_PER_S || self.had_errors && is_blind;
-        let problem = self.problem(now.mono, &nic, reading.pcie, per_s(CounterKind::SentPackets));
+        self.had_errors = nic.errors_per_s >= Some(MAX_ERRORS_PER_S) || self.had_errors && is_blind;
+        let problem = self.problem(now.mono, &nic, reading.pcie, per_s(CounterKind::SentPackets).unwrap_or(0.0));
         self.settle(now.wall_ms, problem);
         if let Some((problem, since_ms)) = self.fault.clone() {
             (nic.fault, nic.since_ms) = (Some(problem.text), Some(since_ms));
@@ -281,15 +290,15 @@ impl Port {
             return Some(Problem::local("flaps".to_owned(), None));
         }
         if self.had_errors {
-            let text = match nic.errors_per_s >= MAX_ERRORS_PER_S {
-                true => format!("has {:.0} link errors a second", nic.errors_per_s),
-                false => "has had more link errors than it can count".to_owned(),
+            let text = match nic.errors_per_s.filter(|errors| *errors >= MAX_ERRORS_PER_S) {
+                Some(errors) => format!("has {errors:.0} link errors a second"),
+                None => "has had more link errors than it can count".to_owned(),
             };
             return Some(Problem::local(text, None));
         }
         // Congested switches drop packets too, and then send at least as many notices.
-        let (resent, limit) = (nic.retransmissions_per_s, packets_per_s * MAX_RETRANSMITTED);
-        let is_lossy = resent >= limit.max(MIN_RETRANSMISSIONS_PER_S) && resent > nic.congestion_notices_per_s;
+        let (resent, limit) = (nic.retransmissions_per_s?, packets_per_s * MAX_RETRANSMITTED);
+        let is_lossy = resent >= limit.max(MIN_RETRANSMISSIONS_PER_S) && Some(resent) > nic.congestion_notices_per_s;
         let text = format!("retransmits {resent:.0} times a second");
         is_lossy.then_some(Problem { text, bandwidth_ratio: None, may_be_remote: true })
     }

@@ -59,6 +59,7 @@ pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;
 pub use pieces::Pieces;
 pub use prefix::Blocks;
+pub(crate) use prefix::PREFIX_HASH_VERSION;
 pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
 pub(crate) use request::Parts;
 pub use request::{Additions, BadBody, Leg, Request, ResumePlan};

@@ -73,6 +73,9 @@ pub struct EngineStatus {
     /// The engine reports that its prefix cache is off.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_prefix_cache: bool,
+    /// The engine does not take token ids as the prompt of a chat, so it can continue one only as a completion.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub ignores_chat_ids: bool,
     /// The engine's KV connector, and the properties that a partner must match.
     pub pairing: Pairing,
     /// The order in which the engine serves requests that have a `priority`.

@@ -176,7 +176,7 @@ impl StatusTracker {
     }
 
     /// Forgets the load and its history.
-    fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.ranks.clear();
         self.total_rates = RecentRates::default();
         let clear = |load: &mut Load| {

@@ -12,6 +12,7 @@ mod gauges;
 mod models;
 mod registry;
 mod totals;
+mod usage;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -28,6 +29,7 @@ use gauges::Gauges;
 use models::Models;
 use registry::Registry;
 use totals::Totals;
+use usage::Usage;
 
 pub use definitions::{DEFINITIONS, Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
@@ -47,6 +49,7 @@ pub struct Metrics {
     workloads: RwLock<BTreeMap<WorkloadName, Arc<WorkloadMetrics>>>,
     other: Arc<WorkloadMetrics>,
     models: Models,
+    usage: Usage,
     transitions: Grid<PathState, PathState>,
     decision_seconds: Histogram,
     route_seconds: Histogram,
@@ -108,6 +111,7 @@ impl Metrics {
             workloads: RwLock::default(),
             other: WorkloadMetrics::new(&registry, "other"),
             models: Models::default(),
+            usage: Usage::default(),
             transitions: Grid::new(&registry, "seam_state_transitions_total", "from", "to"),
             decision_seconds: histogram("seam_decision_seconds"),
             route_seconds: histogram("seam_route_seconds"),
@@ -295,6 +299,7 @@ impl Metrics {
     pub fn render(&self) -> String {
         let mut text = self.registry.handle.render();
         self.models.render(&mut text);
+        self.usage.render(&mut text);
         text.push_str(&self.gauges.render());
         text
     }

@@ -25,6 +25,9 @@ async fn each_kind_of_session_key_keeps_its_requests_on_one_engine() {
     for (headers, body) in [
         (&[("x-session-id", "a")][..], body.clone()),
         (&[("x-smg-routing-key", "b")], body.clone()),
+        (&[("x-claude-code-session-id", "d")], body.clone()),
+        (&[("x-session-affinity", "e")], body.clone()),
+        (&[("session-id", "f")], body.clone()),
         (&[], with(body.clone(), &json!({"prompt_cache_key": "c"}))),
     ] {
         let before = served(&pool);

@@ -234,3 +234,53 @@ async fn a_reload_turns_discovery_on_changes_it_and_turns_it_off() {
     }
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_pod_keeps_its_cached_prefixes_while_it_is_not_ready() {
+    let (api, engine) =
+        (ApiServer::start().await, Engines::default().start(Options { prefix_cache: true, ..aggregated() }));
+    let pod = pod("a", "any", engine.address());
+    api.put(&pod);
+    let gateway = api.gateway(&[]).await;
+    let is_cached = async || {
+        gateway.lists(&["a"]).await;
+        !gateway.record(&gateway.ask(PLAIN, &plain(0)).await).await.tries[0].decode_why.contains(", 0 of ")
+    };
+    assert!(!is_cached().await);
+    api.put(&unready(pod.clone()));
+    gateway.lists(&[]).await;
+    api.put(&pod);
+    assert!(is_cached().await);
+    api.delete("a");
+    gateway.lists(&[]).await;
+    api.put(&pod);
+    assert!(!is_cached().await, "a new pod has nothing cached");
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn revisions_are_not_paired_and_a_worker_is_listed_only_if_it_has_a_server() {
+    let (api, engines) = (ApiServer::start().await, Engines::default());
+    let [prefill, old, new, headless] = [(); 4].map(|()| engines.start(options()));
+    headless.kill().await;
+    for (name, role, engine, revision, index) in [
+        ("p", "prefill", &prefill, "2", "0"),
+        ("old", "decode", &old, "1", "0"),
+        ("new", "decode", &new, "2", "1"),
+        ("headless", "decode", &headless, "2", "2"),
+    ] {
+        let mut pod = pod(name, role, engine.address());
+        pod["metadata"]["labels"]["disaggregatedset.x-k8s.io/revision"] = revision.into();
+        pod["metadata"]["labels"]["leaderworkerset.sigs.k8s.io/worker-index"] = index.into();
+        api.put(&pod);
+    }
+    let roles =
+        ["gateway.discovery.prefill_selector=role=prefill", "gateway.discovery.decode_selector=role in (decode)"];
+    let gateway = api.gateway(&roles).await;
+    gateway.lists(&["new", "old", "p"]).await;
+    for number in 0..6 {
+        serves(&gateway, &plain(number)).await;
+    }
+    assert_eq!((old.legs(Leg::Decode), new.legs(Leg::Decode)), (0, 6));
+    gateway.ends().await;
+}

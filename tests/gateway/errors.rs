@@ -94,11 +94,13 @@ async fn a_waiting_stream_gets_keep_alive_comments_and_then_any_error_as_an_even
         let body = with(with(chat(0), &json!({"stream": true})), &more);
         let mut stream = open(&gateway.url(), json_request(route, &body)).await.unwrap();
         for _ in 0..2 {
-            assert!(stream.part().await.unwrap().unwrap().starts_with(b": keep-alive\n\n"));
+            assert!(stream.part().await.unwrap().unwrap().starts_with(b": keep-alive\n"));
         }
         gate.send_replace(true);
         let reply = stream.read_to_end().await.unwrap();
         assert!(reply.status == 200 && reply.text().ends_with(end), "{}", reply.text());
+        // OpenAI's Go SDK parses every event as JSON, also one that has only comments.
+        assert!(reply.text().split_terminator("\n\n").all(|event| event.contains("data: ")), "{}", reply.text());
         if body.get("fail").is_some() {
             let ended = gateway.record(&reply).await.ended.unwrap();
             assert!(ended.contains("the client got status 200"), "{ended}");
@@ -162,5 +164,16 @@ async fn an_engine_that_never_answers_is_avoided_until_it_answers_a_check() {
     }
     silent.clear_faults();
     until("the engine is no longer ejected", async || !is_ejected().await).await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn sdks_are_told_not_to_retry_after_a_deadline_and_anthropics_gets_the_request_id() {
+    let engine = Engines::default().start(aggregated());
+    let gateway = Host::pool(&[&engine.url()]).await;
+    let late = gateway.ask_with(&[("x-seam-deadline-ms", "0")], &plain(0)).await;
+    assert_eq!((late.status, late.headers["x-should-retry"].as_bytes()), (504, &b"false"[..]));
+    let reply = gateway.ask("/v1/messages", &chat(0)).await;
+    assert_eq!((reply.status, &reply.headers["request-id"]), (200, &reply.headers["x-request-id"]));
     gateway.ends().await;
 }

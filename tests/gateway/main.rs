@@ -39,6 +39,7 @@ mod output_check;
 mod pairs;
 mod peer_gateways;
 mod plain_servers;
+mod polling;
 mod production;
 mod ranks;
 mod reserved;
@@ -51,6 +52,7 @@ mod streams;
 mod tls;
 mod traces;
 mod traffic;
+mod usage;
 mod wired;
 mod workers;
 

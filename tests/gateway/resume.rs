@@ -21,6 +21,7 @@ use crate::support::http::post;
 
 const RESUMED: &str = r#"cause="failure",result="moved""#;
 const REFUSED: &str = r#"cause="failure",result="refused""#;
+const IDS_FLAG: &str = "--enable-prompt-token-ids";
 /// Matches every series of the moves counter.
 const ANY: &str = "";
 
@@ -61,7 +62,11 @@ struct Fleet {
 impl Fleet {
     /// Aggregated engines without agents.
     async fn pool(size: usize, kind: Kind, settings: &[&str]) -> Self {
-        let start = |_| Engines::default().start(unhurried(Options { kind, ..aggregated() }));
+        Self::pool_of(size, Options { kind, ..aggregated() }, settings).await
+    }
+
+    async fn pool_of(size: usize, options: Options, settings: &[&str]) -> Self {
+        let start = |_| Engines::default().start(unhurried(options.clone()));
         let generators: Vec<Arc<Engine>> = (0..size).map(start).collect();
         let listed: Vec<_> = generators.iter().map(|engine| (&**engine, Both)).collect();
         let gateway = Host::direct(&listed, settings).await;
@@ -437,4 +442,33 @@ async fn a_client_that_leaves_while_its_stream_moves_is_cancelled_on_both_engine
     fleet.assert_idle().await;
     assert_eq!(origin.counters()[0].finished, 0, "the stream was cancelled, and did not run to its end");
     fleet.ends().await;
+}
+
+/// Two engines that take token ids as the prompt of a chat only with a flag, once the gateway has found that out.
+async fn pool_that_ignores_chat_ids() -> Fleet {
+    let fleet = Fleet::pool_of(2, Options { version: Some("0.36.0".to_owned()), ..aggregated() }, &[]).await;
+    let names_flag = async || fleet.gateway.engines().await.iter().all(|it| it.detail.ends_with(IDS_FLAG));
+    until("the engines' details name the flag", names_flag).await;
+    fleet
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_plain_chat_continues_as_a_completion_where_engines_ignore_its_token_ids() {
+    let fleet = pool_that_ignores_chat_ids().await;
+    let record = fleet.survives_a_kill(&streamed(chat(1))).await;
+    assert_eq!(record.tries.len(), 2, "{record:?}");
+    assert_eq!(fleet.generators.iter().map(|engine| engine.requests(PLAIN)).sum::<u64>(), 1);
+    fleet.gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_chat_with_tools_is_not_sent_to_engines_that_ignore_its_token_ids() {
+    let fleet = pool_that_ignores_chat_ids().await;
+    let body = with(streamed(chat(1)), &json!({"tools": [{"type": "function", "function": {"name": "f"}}]}));
+    let (mut stream, origin, other) = fleet.begin(&body).await;
+    let before = other.legs(Leg::Aggregated);
+    origin.kill().await;
+    assert!(stream.read_rest().await.is_err() && stream.reply().text().contains(IDS_FLAG), "{}", stream.reply().text());
+    assert_eq!(other.legs(Leg::Aggregated), before);
+    fleet.gateway.ends().await;
 }

@@ -73,11 +73,11 @@ impl Stream {
         Reply { status, headers, body: self.received.clone().into() }
     }
 
-    /// The data of each complete event so far, without keep-alives, which are comments or empty lines.
+    /// The data of each complete event so far, without keep-alives. As in OpenAI's Go SDK, each blank line ends an event
+    /// that must have data.
     fn data(&self) -> Vec<&str> {
         let events = std::str::from_utf8(&self.received).unwrap().split_inclusive("\n\n");
-        let events = events.filter_map(|event| Some(event.strip_suffix("\n\n")?.trim_start()));
-        let events = events.filter(|event| !event.is_empty() && !event.starts_with(':'));
+        let events = events.filter_map(|event| Some(event.strip_suffix("\n\n")?.trim_start_matches(": keep-alive\n")));
         events.map(|event| event.strip_prefix("data: ").unwrap_or_else(|| panic!("not an event: {event:?}"))).collect()
     }
 

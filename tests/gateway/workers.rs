@@ -101,3 +101,15 @@ async fn an_added_worker_gets_neither_the_configured_key_nor_a_clients() {
     assert!(known.legs(Leg::Aggregated) > 0 && !added.newest().last().unwrap().headers.contains_key("authorization"));
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn ranks_count_as_workers_only_on_request() {
+    let engine = Engines::default().start(Options { ranks: 3, ..aggregated() });
+    for (lists_ranks, count, last_url) in [(false, 1, engine.url()), (true, 3, format!("{}@2", engine.url()))] {
+        let gateway = Host::direct(&[(&engine, Both)], &[&format!("gateway.list_ranks={lists_ranks}")]).await;
+        let listed = get(&gateway.url(), "/workers").await.unwrap().json();
+        assert_eq!((&listed["total"], &listed["stats"]["regular_count"]), (&count.into(), &count.into()));
+        assert_eq!(listed["workers"][count - 1]["url"], last_url);
+        gateway.ends().await;
+    }
+}

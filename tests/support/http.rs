@@ -32,7 +32,7 @@ impl Reply {
 
     /// The text of one choice, whether or not the response is streamed.
     pub(crate) fn choice(&self, index: usize) -> String {
-        let parts = if self.text().starts_with("data: ") { self.events() } else { vec![self.json()] };
+        let parts = if self.text().starts_with(['d', ':']) { self.events() } else { vec![self.json()] };
         let choices = parts.iter().filter_map(|part| part["choices"].as_array()).flatten();
         let texts = choices.filter(|choice| choice["index"] == index).filter_map(|choice| {
             let text = [&choice["text"], &choice["message"]["content"], &choice["delta"]["content"]];
@@ -44,7 +44,8 @@ impl Reply {
     /// The events of a stream. Panics unless it ends with `[DONE]`.
     pub(crate) fn events(&self) -> Vec<Value> {
         let events = self.text().strip_suffix("data: [DONE]\n\n").unwrap_or_else(|| panic!("{}", self.text()));
-        let events = events.split_terminator("\n\n").map(|event| event.strip_prefix("data: ").unwrap());
+        let events = events.split_terminator("\n\n").map(|event| event.trim_start_matches(": keep-alive\n"));
+        let events = events.map(|event| event.strip_prefix("data: ").unwrap());
         events.map(|event| serde_json::from_str(event).unwrap()).collect()
     }
 }

@@ -16,6 +16,7 @@ use super::owner::{Owned, Owner};
 use super::responses::{LedgerResponse, PolicyResponse};
 use super::router::RouterHandle;
 use crate::agent::clock::Clock;
+use crate::agent::engine::shared::SharedPolls;
 use crate::base::model::{Generation, NodeName, NodeRecord, PoolName};
 use crate::cores::health::HealthCore;
 use crate::cores::host::Heard;
@@ -47,6 +48,7 @@ pub(crate) struct Cores {
     pub(crate) ledger: OwnerSlot<Ledger, LedgerResponse>,
     /// Empty unless this agent has a gateway or the role `router`.
     pub(crate) router: RouterHandle,
+    pub(crate) shared_polls: SharedPolls,
     pub(crate) drain: DrainState,
     pub(crate) mesh: OnceLock<MeshHandle>,
     /// The other members that are alive, and the paths to them.
@@ -69,6 +71,7 @@ impl Cores {
             policy: OnceLock::new(),
             ledger: OnceLock::new(),
             router: RouterHandle::new(clock),
+            shared_polls: SharedPolls::default(),
             drain: DrainState::default(),
             mesh: OnceLock::new(),
             directory: OnceLock::new(),

@@ -96,6 +96,11 @@ impl StatusError {
         matches!(self, Self::Status(_, StatusCode::SERVICE_UNAVAILABLE))
     }
 
+    /// Whether the status is one by which a proxy says that it cannot reach its server.
+    pub(super) fn is_from_proxy(&self) -> bool {
+        matches!(self, Self::Status(_, StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE))
+    }
+
     /// The engine health that this failure implies. `note` is appended to the message.
     pub(crate) fn health(&self, note: &str) -> Health {
         let message = format!("{self}{note}");

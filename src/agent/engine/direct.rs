@@ -1,6 +1,8 @@
 //! Direct engines: those that a gateway polls itself, without an agent. They are configured, added at run time, or
 //! discovered.
 
+mod watcher;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -9,30 +11,20 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
 
-use super::discovery::{Discovery, Guard, PodEngine, Settings};
+use super::discovery::{Discovery, PodEngine, Settings};
 use super::poller::initial_status;
-use super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, credentials, is_worth_logging, log_status, resolve, unresolved};
+use super::{credentials, resolve, unresolved};
 use crate::agent::actors::handles::Cores;
 use crate::agent::console::Console;
 use crate::agent::server::ApiError;
+use crate::agent::supervisor::restarting;
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::console::Kind;
 use crate::cores::routing::{Address, Input, StatusUpdate};
-use crate::engines::{Credentials, EngineStatus, State};
+use crate::engines::{Credentials, EngineStatus};
 use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
-
-/// With more engines than this, idle ones are polled less often. An engine with eight ranks returns half a megabyte of
-/// metrics per poll.
-const MAX_ENGINES_AT_FULL_RATE: usize = 16;
-/// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
-const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// An engine that is down is polled this often while requests find no other.
-const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// How often the gateway checks whether the agent that polls an engine is still there.
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The engines that the gateway polls itself, except while an agent reports them.
 pub(crate) struct DirectEngines {
@@ -72,6 +64,11 @@ impl DirectEngine {
             Origin::Discovered(pod) => Some(pod),
             Origin::Configured | Origin::Added => None,
         }
+    }
+
+    /// Whether the pod may be only a part of another pod's engine. It is then not listed until it has been up.
+    fn may_be_headless(&self) -> bool {
+        self.pod().is_some_and(|pod| pod.is_worker)
     }
 
     /// The sort key for duplicates: of two entries for the same engine, the one with the lower key is kept.
@@ -199,7 +196,9 @@ impl DirectEngines {
                     self.console.history.record_shared(name, Kind::Engine, format!("{name}: engine discovered"));
                 }
                 let engine = self.create(Origin::Discovered(pod), address, spec, credentials);
-                self.cores.router.report(engine.first_update());
+                if !engine.may_be_headless() {
+                    self.cores.router.report(engine.first_update());
+                }
                 engines.insert(engine.spec.name.clone(), engine);
             }
         });
@@ -302,96 +301,11 @@ pub(crate) async fn watch(direct: Arc<DirectEngines>) {
         let engines: BTreeMap<_, _> = wanted.borrow_and_update().values().map(|it| (it.number, it.clone())).collect();
         started.retain(|number| engines.contains_key(number));
         for (_, engine) in engines.into_iter().filter(|(number, _)| started.insert(*number)) {
-            tasks.spawn(watch_one(direct.clone(), engine));
+            let direct = direct.clone();
+            tasks.spawn(restarting("engine poller", move || watcher::run(direct.clone(), engine.clone())));
         }
         while tasks.try_join_next().is_some() {}
         // Cannot fail: `direct` owns the sender.
         let _ = wanted.changed().await;
-    }
-}
-
-/// Polls an engine until it has been replaced, or has been removed and has finished its requests.
-async fn watch_one(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
-    let (spec, name) = (&engine.spec, &engine.spec.name);
-    let (mut poller, mut last) = (Poller::new(spec), initial_status(spec));
-    let (mut resolve_at, mut former_agent) = (Instant::now(), None);
-    let mut guard = engine.pod().map(|pod| Guard::new(pod.clone(), spec));
-    while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.is_finishing(name)) {
-        if guard.is_none() && Instant::now() >= resolve_at && direct.has(&engine) {
-            direct.resolve(&engine).await;
-            resolve_at = Instant::now() + RESOLVE_INTERVAL;
-        }
-        if let Some(agent) = wait_while_agent_watches(&direct, &engine).await {
-            (poller, former_agent) = (Poller::new(spec), Some(agent));
-            if let Some(guard) = &mut guard {
-                guard.take_over(&direct.cores, spec);
-            }
-            continue;
-        }
-        // Operators usually drain a host and then stop its agent, so an order that names the former agent still drains
-        // the engine. The generation is 0 because an engine is not a mesh member.
-        let is_drained = || {
-            let (book, now) = (direct.console.orders.book(), direct.cores.clock.now().mono);
-            former_agent.iter().chain([name]).any(|host| book.drains(now, host, 0))
-        };
-        let (started, poll_began) = (Instant::now(), direct.cores.clock.now().mono);
-        let mut status = match &mut guard {
-            Some(guard) => guard.poll(&direct.cores, &direct.discovery, &mut poller, spec, &engine.credentials).await,
-            None => poller.poll(spec, &engine.credentials, || direct.cores.clock.now()).await.status,
-        };
-        status.draining = is_drained();
-        if direct.has(&engine) {
-            announce(&direct, name, &last, &status);
-        }
-        direct.report(&engine, status.clone(), poll_began);
-        last = status;
-        let wanted = async {
-            direct.cores.router.poll_wanted_after(poll_began).await;
-            sleep_until(started + MIN_POLL_INTERVAL).await;
-        };
-        tokio::select! {
-            () = sleep_until(started + POLL_INTERVAL) => {}
-            () = wanted, if matches!(last.state, State::Dead | State::Unknown) => {}
-        }
-        while started.elapsed() < IDLE_POLL_INTERVAL
-            && last.draining == is_drained()
-            && may_skip_poll(&direct, name, &last)
-        {
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-}
-
-/// Waits for as long as an agent reports this engine. Returns that agent's name, or `None` if there was none.
-async fn wait_while_agent_watches(direct: &DirectEngines, entry: &Arc<DirectEngine>) -> Option<NodeName> {
-    let engine = &entry.spec.name;
-    let agent = || direct.cores.router.read(|fleet, _| fleet.agent_of_direct(engine).cloned());
-    let host = agent()?;
-    tracing::info!(%engine, agent = %host, "an agent now reports this engine; the gateway stops polling it");
-    while direct.has(entry) {
-        if agent().is_none() {
-            tracing::info!(%engine, agent = %host, "the engine's agent is gone; the gateway polls the engine again");
-            break;
-        }
-        sleep(CHECK_INTERVAL).await;
-    }
-    Some(host)
-}
-
-fn may_skip_poll(direct: &DirectEngines, engine: &NodeName, last: &EngineStatus) -> bool {
-    let is_large_fleet = direct.engines.borrow().len() > MAX_ENGINES_AT_FULL_RATE;
-    is_large_fleet
-        && last.state == State::Up
-        && last.load.requests() == 0
-        && !direct.cores.router.read(|fleet, _| fleet.was_chosen_since_status(engine))
-}
-
-fn announce(direct: &DirectEngines, engine: &NodeName, old: &EngineStatus, new: &EngineStatus) {
-    let is_first = old.state == State::Unknown;
-    if is_worth_logging(old, new) && (!is_first || direct.logs_first_status.load(Ordering::Relaxed)) {
-        log_status(engine, new);
-    }
-    if new.state != old.state && !(is_first && new.state == State::Up) {
-        direct.console.history.record_shared(engine, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
     }
 }

@@ -140,7 +140,8 @@ impl Watcher<'_> {
         let gone = self.served.update(pods, &ready);
         cores.router.report(Input::UnreadyPods(pods.unready(&ready)));
         let engines = ready.into_values().filter_map(|engine| {
-            let spec = template.for_pod(engine.name.clone(), engine.role, engine.socket, engine.bootstrap_port)?;
+            let mut spec = template.for_pod(engine.name.clone(), engine.role, engine.socket, engine.bootstrap_port)?;
+            spec.entry.facts.extend(engine.facts.clone());
             Some((engine.clone(), spec, credentials.clone()))
         });
         self.direct.discover(engines.collect(), &gone);

@@ -10,13 +10,15 @@ use super::served_names::ServedNames;
 use crate::agent::http::{EngineClient, NoResponse};
 use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
-use crate::engines::adapter::{Mode, Settings};
+use crate::engines::adapter::{MODELS_ROUTE, Mode, Settings};
 use crate::engines::{Credentials, EngineKind, Health, Incarnation, Model, Poll};
 use crate::io::config::EngineSpec;
 use crate::io::net::http_origin;
 
 /// The default port of every bootstrap server.
 const BOOTSTRAP_PORT: u16 = 8_998;
+/// The timeout of a health check between polls. It only brings the next poll forward.
+const CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// What earlier fetches have found out about an engine.
 #[derive(Clone, Default)]
@@ -115,8 +117,15 @@ impl Fetcher {
             .zip(&results)
             .any(|(route, it)| *route == adapter.health_route && !is_closed(it));
         self.load_error = results.iter().find_map(|result| Some(result.as_ref().err()?.to_string()));
+        // llm-d's sidecar answers the health check itself, and all else with 503 if its engine is gone.
+        let is_behind_proxy = |(route, it): (&&str, &Result<_, StatusError>)| {
+            *route == adapter.health_route || it.as_ref().is_err_and(StatusError::is_from_proxy)
+        };
+        let is_cut_off = models.as_ref().is_err_and(StatusError::is_from_proxy)
+            && adapter.load_routes.iter().zip(&results).all(is_behind_proxy);
         let responses = client.responses(adapter.load_routes, results);
         let health = match responses.body(adapter.health_route) {
+            Ok(_) if is_cut_off => health_by_models(&models),
             _ if !has_health_route => health_by_models(&models),
             // The health check timed out, but another route responded, so the server is running.
             Err(Health::Late(_)) if has_answered => Health::Well,
@@ -170,6 +179,15 @@ impl Fetcher {
             }
         }
         Ok(Poll { health, ranks, models: self.read_models(kind, credentials, models) })
+    }
+
+    /// Whether a request that costs the engine next to nothing succeeds. With `lists_models` that is the model list,
+    /// which a proxy in front of the engine does not answer itself.
+    pub(super) async fn responds(&self, spec: &EngineSpec, credentials: &Credentials, lists_models: bool) -> bool {
+        let base_url = spec.entry.url.to_string();
+        let client = StatusClient { pool: &self.pool, credentials, base_url, timeout: CHECK_TIMEOUT };
+        let route = self.kind.filter(|_| !lists_models).map_or(MODELS_ROUTE, |kind| kind.adapter().health_route);
+        client.get(route).await.err().is_none_or(|error| error.is_route_closed())
     }
 
     /// The models under the names that requests use; `None` if they could not be listed.

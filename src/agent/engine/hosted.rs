@@ -156,8 +156,8 @@ impl HostedEngines {
             let loads = serving().map(current_load);
             loads.map(|load| tokens(&load).saturating_mul(load.bytes_per_token)).fold(0, u64::saturating_add)
         };
-        let limit =
-            decodes.iter().map(|(spec, status)| session_limit(spec, status.ranks.len())).fold(0, u32::saturating_add);
+        let limits = decodes.iter().map(|(spec, it)| session_limit(spec, it.ranks.len()).max(it.load.max_sessions));
+        let limit = limits.fold(0, u32::saturating_add);
         let capacity = Some((bytes(|load| load.kv_tokens), limit));
         let previous = std::mem::replace(&mut self.shared().capacity, capacity);
         if previous != capacity
@@ -263,13 +263,23 @@ pub(crate) async fn watch(
     let mut interval = tokio::time::interval(POLL_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut feed = LedgerFeed { updated_at: Instant::now(), is_blank: false };
+    let mut nic_faults = Vec::new();
     loop {
-        interval.tick().await;
+        let tick = interval.tick().await;
         let config = config.borrow().clone();
         let (specs, previous) = (config.hosted_engines(), hosted.report());
+        let credentials = hosted.shared().credentials.clone();
+        let faults = Vec::from_iter(nics.borrow().iter().map(|nic| nic.fault.is_some()));
+        let is_current = std::mem::replace(&mut nic_faults, faults) == nic_faults
+            && previous.status.draining == cores.drain.is_operator_drained()
+            && pollers.iter().any(|poller| poller.pace.due_at() > tick + POLL_INTERVAL / 10);
+        let checks =
+            pollers.iter_mut().zip(&specs).zip(&credentials).map(|((it, spec), key)| it.is_unchanged(spec, key));
+        if is_current && !join_all(checks).await.contains(&false) {
+            continue;
+        }
         // A request that was sent before this poll starts is included in it.
         let leases = std::mem::take(&mut hosted.shared().unpolled_leases);
-        let credentials = hosted.shared().credentials.clone();
         let polls = pollers.iter_mut().zip(&specs).zip(&credentials);
         let mut polled =
             join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || cores.clock.now()))).await;

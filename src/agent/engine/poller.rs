@@ -10,7 +10,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::chat_ids;
 use super::fetcher::{Effort, Fetcher};
+use super::pace::Pace;
 use super::trial::Trial;
 use crate::agent::clock::wall_ms;
 use crate::agent::settings::millis;
@@ -19,7 +21,8 @@ use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
 use crate::engines::adapter::Mode;
 use crate::engines::{
-    Credentials, EngineKind, EngineStatus, Health, Limits, Pairing, Poll, Priority, Processes, State, StatusTracker,
+    Credentials, EngineKind, EngineStatus, Health, Incarnation, Limits, Pairing, Poll, Priority, Processes, State,
+    StatusTracker,
 };
 use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 
@@ -51,6 +54,20 @@ pub(crate) struct Poller {
     usual_delay: Duration,
     /// The trial request in flight to a stuck rank.
     trial: Option<AbortOnDropHandle<bool>>,
+    chat_ids: ChatIds,
+    pub(super) pace: Pace,
+    /// The next health check between polls is the model list.
+    checks_models: bool,
+}
+
+/// Whether the engine's process ignores the token ids of a chat.
+enum ChatIds {
+    /// It is asked after this many more polls.
+    Unknown(u32),
+    Asked(AbortOnDropHandle<Option<bool>>),
+    Known {
+        ignores: bool,
+    },
 }
 
 /// The outcome of one poll.
@@ -71,7 +88,28 @@ impl Poller {
             patient: None,
             usual_delay: Duration::ZERO,
             trial: None,
+            chat_ids: ChatIds::Unknown(0),
+            pace: Pace::default(),
+            checks_models: false,
         }
+    }
+
+    /// Checks the health between two polls. Returns false if the engine has to be polled now.
+    pub(super) async fn is_unchanged(&mut self, spec: &EngineSpec, credentials: &Credentials) -> bool {
+        let (began, was_dead) = (Instant::now(), self.tracker.status().state == State::Dead);
+        self.checks_models = !self.checks_models;
+        let responds = self.fetcher.responds(spec, credentials, !self.checks_models && !was_dead).await;
+        if responds {
+            self.pace.record_check(began.elapsed());
+        }
+        responds != was_dead
+    }
+
+    /// Forgets what successive polls have shown, after a time in which there were none.
+    pub(super) fn resume(&mut self) {
+        self.tracker.reset();
+        self.processes.interrupt();
+        self.has_settings = false;
     }
 
     /// Polls the engine once, and returns its new status. `clock` is read when the responses have arrived.
@@ -81,7 +119,9 @@ impl Poller {
         credentials: &Credentials,
         clock: impl Fn() -> Now,
     ) -> Polled {
+        let (began, process) = (Instant::now(), self.fetcher.incarnation);
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
+        self.pace.record_poll(began, Instant::now(), poll.ranks.len());
         let is_balancer = self.processes.is_balancer();
         if is_balancer {
             // One process's load says nothing about the others. New connections notice when only one is left.
@@ -94,18 +134,48 @@ impl Poller {
         if !is_as_slow_as_usual {
             let rank_count = if poll.ranks.is_empty() { self.tracker.status().ranks.len() } else { poll.ranks.len() };
             let (configured, reported) = (session_limit(spec, rank_count), self.fetcher.settings.max_sessions);
+            // Seam's default is for engines that report no limit.
+            let cap = if spec.max_sessions.is_none() && configured > 0 { u32::MAX } else { configured };
             let limits = Limits {
                 stuck_after_ms: millis(spec.entry.stuck_after()),
                 bytes_per_token: spec.entry.kv_bytes_per_token,
-                max_sessions: reported.filter(|_| !is_balancer).map_or(configured, |reported| reported.min(configured)),
+                max_sessions: reported.filter(|_| !is_balancer).map_or(configured, |reported| reported.min(cap)),
             };
             self.tracker.update(clock(), limits, poll);
         }
         let mut status = self.tracker.status().clone();
         self.add_settings(spec, &mut status);
         self.add_condition(spec, &mut status);
+        self.add_chat_ids(spec, credentials, process, &mut status).await;
         self.try_if_stuck(spec, credentials, &status).await;
         Polled { status, health }
+    }
+
+    /// Adds whether the engine ignores the token ids of a chat, and asks each new process. `process` is the last poll's.
+    async fn add_chat_ids(
+        &mut self,
+        spec: &EngineSpec,
+        credentials: &Credentials,
+        process: Incarnation,
+        status: &mut EngineStatus,
+    ) {
+        let is_up = status.state == State::Up;
+        let is_new = status.is_crashed() || process.is_replaced_by(status.incarnation) && !status.is_balancer;
+        self.chat_ids = match std::mem::replace(&mut self.chat_ids, ChatIds::Unknown(0)) {
+            _ if is_new => ChatIds::Unknown(0),
+            ChatIds::Unknown(0) if is_up => chat_ids::ask(&spec.entry.url.to_string(), credentials, status)
+                .map_or(ChatIds::Unknown(0), |ask| ChatIds::Asked(AbortOnDropHandle::new(tokio::spawn(ask)))),
+            ChatIds::Unknown(polls) => ChatIds::Unknown(polls.saturating_sub(1)),
+            ChatIds::Asked(task) if task.is_finished() => match task.await {
+                Ok(Some(ignores)) => ChatIds::Known { ignores },
+                Ok(None) | Err(_) => ChatIds::Unknown(POLLS_BETWEEN_REFRESHES),
+            },
+            unchanged @ (ChatIds::Asked(_) | ChatIds::Known { .. }) => unchanged,
+        };
+        status.ignores_chat_ids = matches!(self.chat_ids, ChatIds::Known { ignores: true });
+        if is_up && status.detail.is_empty() {
+            status.detail = chat_ids::problem(status).unwrap_or_default();
+        }
     }
 
     /// Sends a trial request to a rank that looks stuck. Its metrics may just be stale, and an engine that gets no

@@ -121,7 +121,7 @@ impl Accounting {
             request_id: id.to_owned(),
             ts: caller.arrived.wall_ms,
             gateway: gateway.node.clone(),
-            client: caller.name.clone(),
+            client: caller.label.clone(),
             route: demand.route.path().to_owned(),
             workload: caller.workload.clone(),
             model: demand.model.as_deref().map(str::to_owned),
@@ -192,6 +192,14 @@ impl Accounting {
         }
     }
 
+    /// Replaces the estimate of the prompt's tokens with an engine's count. The cached share stays.
+    pub(super) fn set_prompt_tokens(&self, tokens: u64) {
+        if !self.is_continuation {
+            let counts = &mut self.record().prompt_and_cached_tokens;
+            *counts = Some((tokens, counts.map_or(0, |(all, cached)| cached * tokens / all.max(1))));
+        }
+    }
+
     pub(super) fn add_output_tokens(&self, tokens: u64) {
         let sum = &mut self.record().output_tokens;
         *sum = sum.saturating_add(tokens);
@@ -212,9 +220,7 @@ impl Accounting {
         let gaps = request.output_tokens.saturating_sub(1);
         request.per_token_ms =
             decode_ms.filter(|_| self.is_streamed && !self.has_choices && gaps > 0).map(|ms| ms / gaps as f64);
-        let is_success = (200..300).contains(&request.status);
-        let (prompt_tokens, cached_tokens) =
-            request.prompt_and_cached_tokens.filter(|_| is_success).unwrap_or_default();
+        let usage @ [prompt_tokens, cached_tokens, _] = usage(request).unwrap_or_default();
         self.count_traffic(|counts| {
             counts.requests += 1;
             counts.errors += u64::from(request.is_failed);
@@ -222,6 +228,10 @@ impl Accounting {
             counts.cached_tokens += cached_tokens;
             request.per_token_ms.into_iter().for_each(|ms| counts.per_token.record(ms));
         });
+        if usage != [0; 3] {
+            let (client, model) = (request.client.as_deref(), self.model.as_deref());
+            self.gateway.cores.metrics.count_usage(client.unwrap_or(""), model.unwrap_or(""), usage);
+        }
         if let Some(model) = &self.model {
             let tokens = (prompt_tokens, cached_tokens);
             self.gateway.cores.metrics.count_model_ending(model, request.is_failed, tokens, request.per_token_ms);
@@ -304,7 +314,7 @@ impl Accounting {
         if let Some(span) = self.span {
             traces::end(&self.gateway, span.ended(record.status >= 500 || ending.is_broken()), &record);
         }
-        let last = record.responder();
+        let (last, usage) = (record.responder(), usage(&record));
         tracing::info!(
             target: REQUEST_LOG,
             request_id = %record.request_id,
@@ -319,6 +329,11 @@ impl Accounting {
             first_byte_ms = record.first_byte_ms,
             total_ms = record.total_ms,
             ended = record.ended.as_deref(),
+            client = record.client.as_deref(),
+            model = record.model.as_deref(),
+            prompt_tokens = usage.map(|[prompt, ..]| prompt),
+            cached_tokens = usage.map(|[_, cached, _]| cached),
+            output_tokens = usage.map(|[.., output]| output),
             "request"
         );
     }
@@ -373,6 +388,12 @@ pub(super) fn refuse_uncounted(
         tries: Vec::new(),
     });
     error.into_response()
+}
+
+/// The prompt, cached and output tokens of a request whose response has begun successfully.
+fn usage(request: &TimedRequest) -> Option<[u64; 3]> {
+    let (prompt, cached) = request.prompt_and_cached_tokens.unwrap_or_default();
+    (200..300).contains(&request.status).then_some([prompt, cached, request.output_tokens])
 }
 
 fn millis(elapsed: Duration) -> f64 {

@@ -20,6 +20,8 @@ pub(super) struct Caller {
     pub(super) headers: HeaderMap,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
+    /// The client's name in logs and metrics: that of its key, then that of its tenant.
+    pub(super) label: Option<String>,
     /// Tells clients apart, for fairness and sessions.
     pub(super) client: u64,
     /// The client's own request id, shortened and sanitized for use in the ids that engines log.

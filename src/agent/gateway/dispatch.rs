@@ -9,7 +9,7 @@ use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
     CONNECTION, ORIGIN, VARY,
 };
-use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, Version};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 
 use super::caller::ReplacedKey;
@@ -20,6 +20,7 @@ use super::{accounting, engine_info, flush, headers, intake, keys, models, worke
 use crate::cores::routing::{Route, Router};
 use crate::engines::{Secret, info_routes};
 
+const ANTHROPIC_REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
 /// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
 const CORS_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout of a CORS preflight request to an engine.
@@ -151,6 +152,10 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         let _ = tokio::time::timeout(CORS_TIMEOUT, copy).await;
     }
     headers::set_request_id(response.headers_mut(), &id);
+    if path.starts_with(Route::Messages.path()) {
+        // Anthropic's SDKs show the id from this header.
+        response.headers_mut().extend(HeaderValue::from_str(&id).map(|id| (ANTHROPIC_REQUEST_ID, id)));
+    }
     // While stopping, ask the client to reconnect: load balancers redirect only new connections. HTTP/2 uses GOAWAY.
     if is_http1 && gateway.handle.is_stopping() {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));

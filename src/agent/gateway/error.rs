@@ -46,6 +46,10 @@ impl GatewayError {
     fn respond(&self, body: &Value) -> Response {
         let mut response = json(self.status, body);
         response.headers_mut().extend(self.retry_after_s.map(|seconds| (RETRY_AFTER, HeaderValue::from(seconds))));
+        if matches!(self.status, StatusCode::GATEWAY_TIMEOUT | StatusCode::LOOP_DETECTED) {
+            // OpenAI's and Anthropic's SDKs retry every other server error.
+            response.headers_mut().insert("x-should-retry", HeaderValue::from_static("false"));
+        }
         response
     }
 }

@@ -29,9 +29,19 @@ static HOP_BY_HOP: [HeaderName; 9] = [
 static REPLACED: [HeaderName; 4] = [HOST, CONTENT_LENGTH, EXPECT, REQUEST_ID];
 /// Lists the gateways that a request has passed, to detect loops.
 const PASSED: HeaderName = HeaderName::from_static("x-seam-gateways");
-/// The headers that carry a session key, for session affinity. The second is the one that sglang-router uses.
-const SESSION: [HeaderName; 2] =
-    [HeaderName::from_static("x-session-id"), HeaderName::from_static("x-smg-routing-key")];
+/// The headers that carry a session key, for session affinity. The first that is present counts.
+static SESSION: [HeaderName; 6] = [
+    HeaderName::from_static("x-session-id"),
+    // sglang-router and smg.
+    HeaderName::from_static("x-smg-routing-key"),
+    // Coding agents.
+    HeaderName::from_static("x-claude-code-session-id"),
+    HeaderName::from_static("x-session-affinity"),
+    HeaderName::from_static("session-id"),
+    HeaderName::from_static("session_id"),
+];
+/// A tenant's name is truncated to this many characters.
+const MAX_TENANT_CHARS: usize = 64;
 /// A longer request id is ignored.
 const MAX_ID: usize = 1_024;
 /// The maximum length of a client's id inside an attempt id. With the node name and counters added, it fits the limit
@@ -52,7 +62,7 @@ pub(super) fn loggable_request_id(headers: &HeaderMap) -> Option<String> {
 
 /// The client's key for its session.
 pub(super) fn session(headers: &HeaderMap) -> Option<&[u8]> {
-    SESSION.into_iter().filter_map(|name| headers.get(name)).map(HeaderValue::as_bytes).find(|key| !key.is_empty())
+    SESSION.iter().filter_map(|name| headers.get(name)).map(HeaderValue::as_bytes).find(|key| !key.is_empty())
 }
 
 /// A hash that identifies a client: of its key's name if the gateway has keys, and otherwise of the key that it sends
@@ -61,6 +71,14 @@ pub(super) fn client(headers: &HeaderMap, name: Option<&str>) -> u64 {
     let key = || headers.get(AUTHORIZATION).or_else(|| headers.get(API_KEY)).map(HeaderValue::as_bytes);
     let hash = name.map(str::as_bytes).or_else(key).map(blake3::hash);
     hash.and_then(|hash| hash.as_bytes().first_chunk().copied()).map_or(0, u64::from_le_bytes)
+}
+
+/// The tenant that this header names, as a label, and the hash that identifies it among the tenants of `client`.
+pub(super) fn tenant(headers: &HeaderMap, name: &str, client: u64) -> Option<(String, u64)> {
+    let value = Some(headers.get(name)?.as_bytes().trim_ascii()).filter(|value| !value.is_empty())?;
+    let plain = |letter: char| if letter.is_alphanumeric() || "-_.:@/".contains(letter) { letter } else { '_' };
+    let label = String::from_utf8_lossy(value).chars().take(MAX_TENANT_CHARS).map(plain).collect();
+    Some((label, twox_hash::XxHash64::oneshot(client, value)))
 }
 
 /// Whether a request has passed this gateway already.

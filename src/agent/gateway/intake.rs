@@ -77,6 +77,14 @@ async fn accept(
     let arrived = gateway.cores.clock.now();
     let (head, body) = request.into_parts();
     let mut headers = head.headers;
+    let replaced = head.extensions.get::<ReplacedKey>();
+    let client = replaced.map_or_else(|| headers::client(&headers, name.as_deref()), |key| key.0);
+    let tenant = gateway.option(|options| headers::tenant(&headers, options.tenant_header.as_deref()?, client));
+    let (label, client) = match (tenant, &name) {
+        (Some((tenant, hash)), Some(name)) => (Some(format!("{name}/{tenant}")), hash),
+        (Some((tenant, hash)), None) => (Some(tenant), hash),
+        (None, _) => (name.clone(), client),
+    };
     let (body, permit) = body::read(gateway, &mut headers, body).await?;
     let request = match Request::parse(route, body.clone()) {
         // Audio uploads are multipart, not JSON.
@@ -86,10 +94,8 @@ async fn accept(
     let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
-    let replaced = head.extensions.get::<ReplacedKey>();
-    let client = replaced.map_or_else(|| headers::client(&headers, name.as_deref()), |key| key.0);
     Ok((
-        Caller { headers, name, client, id, workload, class, arrived, deadline, calls: None, prefilled: None },
+        Caller { headers, name, label, client, id, workload, class, arrived, deadline, calls: None, prefilled: None },
         request,
         permit,
     ))

@@ -41,6 +41,14 @@ impl EngineCalls {
     }
 }
 
+/// What a client is sent to keep its stream open.
+pub(super) fn text(client: &HeaderMap) -> &'static str {
+    // aiohttp has no SSE parser, and programs that use it, such as SGLang's benchmark, parse every non-empty line as
+    // JSON. For all others no blank line may follow: OpenAI's Go SDK before 3.43 takes it for an event without JSON.
+    let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
+    if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n" }
+}
+
 /// The keep-alives of one request.
 pub(super) struct KeepAlive {
     route: Route,
@@ -53,10 +61,7 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new(route: Route, interval: Duration, client: &HeaderMap) -> Self {
-        // aiohttp has no SSE parser, and programs that use it, such as SGLang's benchmark, parse every non-empty line
-        // as JSON. So they get blank lines instead of comments.
-        let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-        let text = if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n\n" };
+        let text = text(client);
         Self { route, interval, text, calls: EngineCalls::default(), has_begun: Arc::default() }
     }
 

@@ -12,6 +12,7 @@ use super::{orphans, peers};
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
 use crate::agent::rpc::Rpc;
+use crate::agent::supervisor::{restarting, vital};
 use crate::base::model::{Generation, NodeName, Role};
 use crate::cores::routing::{Address, Input, StatusUpdate};
 
@@ -33,7 +34,7 @@ pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>
     let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
     if let Some(hosted) = &hosted {
         let (mut reports, mut forwarder) = (hosted.subscribe(), Forwarder::new(cores.clone(), node.clone()));
-        tasks.spawn(async move {
+        tasks.spawn(vital("engine reports", async move {
             loop {
                 let report = reports.borrow_and_update().clone();
                 forwarder.forward(&report).await;
@@ -41,7 +42,7 @@ pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>
                     return;
                 }
             }
-        });
+        }));
     }
     let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
     let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
@@ -75,12 +76,21 @@ pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>
             cores.router.step(Input::MemberModels(awaited_models(&cores)));
         }
         cores.router.step(Input::Tick);
-        engine_hosts.add_missing(hosts, |host| tasks.spawn(subscribe(Forwarder::new(cores.clone(), host))));
+        engine_hosts.add_missing(hosts, |host| {
+            let cores = cores.clone();
+            tasks.spawn(restarting("engine subscription", move || {
+                subscribe(Forwarder::new(cores.clone(), host.clone()))
+            }))
+        });
         if has_gateway {
             // Any agent may run a gateway, and its member record does not show that, so subscribe to all members.
             let members = cores.hosts(|_| true);
             gateways.keep_only(&members);
-            gateways.add_missing(members, |member| tasks.spawn(peers::subscribe(cores.clone(), node.clone(), member)));
+            gateways.add_missing(members, |member| {
+                let (cores, node) = (cores.clone(), node.clone());
+                let subscribe = move || peers::subscribe(cores.clone(), node.clone(), member.clone());
+                tasks.spawn(restarting("gateway subscription", subscribe))
+            });
         }
         if round == ROUNDS_PER_BLAME
             && let Some(policy) = cores.policy.get()

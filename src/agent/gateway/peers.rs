@@ -12,7 +12,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::rpc::client::call_one;
 use crate::agent::rpc::{HEARTBEAT, Rpc, respond};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Input, PeerUpdate};
+use crate::cores::routing::{Input, PREFIX_HASH_VERSION, PeerUpdate};
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
@@ -20,11 +20,12 @@ const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Sends updates to another gateway for as long as it listens.
-pub(crate) async fn stream_updates(cores: &Cores, stream: mpsc::Sender<Vec<u8>>) {
+pub(crate) async fn stream_updates(cores: &Cores, hash_version: u32, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
     let (mut transfers, mut checks) = (cores.router.transfers.subscribe(), cores.router.checks.subscribe());
     loop {
         let (mut update, mut missed) = cores.router.peer_update(&mut cursor);
+        update.keep_hashes_of(hash_version);
         missed += take_all(&mut transfers, &mut update.transfers) + take_all(&mut checks, &mut update.checks);
         if missed > 0 {
             cores.metrics.dropped_many("gateway_news", missed as u64);
@@ -56,7 +57,8 @@ fn take_all<T: Clone>(channel: &mut broadcast::Receiver<T>, taken: &mut Vec<T>) 
 
 /// Subscribes to a member's gateway updates. Returns only if the member responds that it has no gateway.
 pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName) {
-    let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::News), cores.mesh.get()) else { return };
+    let rpc = Rpc::News { hash_version: PREFIX_HASH_VERSION };
+    let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&rpc), cores.mesh.get()) else { return };
     let mut backoff = FIRST_BACKOFF;
     loop {
         if let Some(mut messages) = mesh.request_stream(&member, &rpc).await
@@ -64,7 +66,8 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
         {
             let Ok(Some(first)) = serde_json::from_slice::<Option<PeerUpdate>>(&first) else { return };
             backoff = FIRST_BACKOFF;
-            let peer = Peer { cores: &cores, gateway: &member };
+            let (peer, has_same_hashes) =
+                (Peer { cores: &cores, gateway: &member }, first.hash_version == PREFIX_HASH_VERSION);
             peer.apply(first);
             let rest = async {
                 while let Some(message) = messages.next().await {
@@ -73,7 +76,8 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
             };
             tokio::select! {
                 () = rest => {}
-                () = inherit_prefixes(&cores, &own, &member) => {}
+                () = inherit_prefixes(&cores, &own, &member), if has_same_hashes => {}
+                () = cores.shared_polls.subscribe(&cores, &member), if member < own => {}
             }
         }
         sleep(backoff).await;
@@ -96,14 +100,9 @@ async fn inherit_prefixes(cores: &Arc<Cores>, own: &NodeName, gateway: &NodeName
                 .collect()
         });
         for (engine, rank) in &endpoints - &inherited {
-            let (node, has_siblings) = (engine.clone(), endpoints.contains(&(engine.clone(), 1)));
-            let rpc = if has_siblings { Rpc::CachedOnRank { node, rank } } else { Rpc::Cached { node } };
-            match call_one(cores, own, gateway, &rpc).await {
-                Some(blocks) => _ = cores.router.step(Input::PeerPrefixes(engine.clone(), rank, blocks)),
-                // A gateway of Seam 0.2 does not support the per-rank RPC, so do not retry.
-                None if has_siblings => {}
-                None => continue,
-            }
+            let rpc = Rpc::CachedOnRank { node: engine.clone(), rank, hash_version: PREFIX_HASH_VERSION };
+            let Some(blocks) = call_one(cores, own, gateway, &rpc).await else { continue };
+            cores.router.step(Input::PeerPrefixes(engine.clone(), rank, blocks));
             inherited.insert((engine, rank));
         }
         sleep(FIRST_BACKOFF).await;
@@ -118,6 +117,7 @@ struct Peer<'a> {
 
 impl Peer<'_> {
     fn apply(&self, mut update: PeerUpdate) {
+        update.keep_hashes_of(PREFIX_HASH_VERSION);
         std::mem::take(&mut update.checks).into_iter().for_each(|check| self.cores.router.record_check(check, false));
         self.cores.router.report(Input::Peer(self.gateway.clone(), update));
     }

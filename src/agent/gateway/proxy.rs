@@ -55,6 +55,10 @@ pub(super) struct Proxy {
     route: Route,
     /// No engine has reported the prompt's token usage yet.
     awaits_usage: bool,
+    /// The prompt is long enough for a prefix index, which learns from its usage.
+    is_indexed: bool,
+    /// The prompt's tokens are an engine's count, and no longer an estimate.
+    has_prompt_count: bool,
     /// The usage that the current leg reports has the prompt's cache hits.
     has_cache_usage: bool,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
@@ -152,7 +156,9 @@ impl Proxy {
             attempt: String::new(),
             last_error: None,
             route: demand.route,
-            awaits_usage: !demand.blocks.is_empty(),
+            awaits_usage: true,
+            is_indexed: !demand.blocks.is_empty(),
+            has_prompt_count: false,
             has_cache_usage: false,
             needs_new_connection: false,
             output_tokens: 0,
@@ -356,7 +362,10 @@ impl Proxy {
             if self.has_cache_usage {
                 self.record_cache_hits(usage);
             }
-            self.gateway.cores.router.step(Input::Usage(self.id, usage));
+            self.count_prompt(usage.prompt_tokens);
+            if self.is_indexed {
+                self.gateway.cores.router.step(Input::Usage(self.id, usage));
+            }
         }
     }
 

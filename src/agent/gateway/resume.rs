@@ -18,9 +18,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::accounting::Ending;
+use super::keep_alive;
 use super::stream_start::ABORTED;
 use super::upstream::{Breakage, Read, Upstream};
-use crate::cores::routing::{Input, Interruption, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict};
+use crate::cores::routing::{
+    Input, Interruption, Mismatch, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict,
+};
 use crate::io::config::GatewayOptions;
 use continuation::Continuation;
 use migrate::WarmUp;
@@ -46,14 +49,16 @@ pub(super) struct ResumableStream {
     warm_up: Option<Box<WarmUp>>,
     /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
     is_pinned: bool,
+    /// An engine's parser could not start in the middle of this chat, so it is continued as a completion.
+    prefers_text: bool,
     is_closed: bool,
 }
 
 /// The futures of a move are boxed, because every stream would otherwise have their size.
 enum State {
     Flowing(Box<ResumableStream>),
-    /// The stream has broken. Holds the interval between keep-alives, which is zero if there are none.
-    Recovering(BoxFuture<'static, Box<ResumableStream>>, Duration),
+    /// The stream has broken. Holds the interval between keep-alives, which is zero if there are none, and their text.
+    Recovering(BoxFuture<'static, Box<ResumableStream>>, Duration, &'static str),
 }
 
 impl State {
@@ -64,18 +69,18 @@ impl State {
                     Ok(item) => return Some((item?, Self::Flowing(stream))),
                     Err(breakage) => {
                         let interval = stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive);
+                        let text = keep_alive::text(&stream.upstream.proxy.caller.headers);
                         let recovered = async move {
                             stream.recover(breakage).await;
                             stream
                         };
-                        Self::Recovering(Box::pin(recovered), interval)
+                        Self::Recovering(Box::pin(recovered), interval, text)
                     }
                 },
-                Self::Recovering(recovered, Duration::ZERO) => Self::Flowing(recovered.await),
-                Self::Recovering(mut recovered, interval) => match timeout(interval, &mut recovered).await {
+                Self::Recovering(recovered, Duration::ZERO, _) => Self::Flowing(recovered.await),
+                Self::Recovering(mut recovered, interval, text) => match timeout(interval, &mut recovered).await {
                     Ok(stream) => Self::Flowing(stream),
-                    // An empty line, because not every client can skip a comment.
-                    Err(_) => return Some((Ok(Bytes::from_static(b"\n")), Self::Recovering(recovered, interval))),
+                    Err(_) => return Some((Ok(text.into()), Self::Recovering(recovered, interval, text))),
                 },
             };
         }
@@ -94,6 +99,7 @@ impl ResumableStream {
             ready: VecDeque::new(),
             warm_up: None,
             is_pinned: false,
+            prefers_text: false,
             is_closed: false,
         });
         Body::from_stream(futures_util::stream::unfold(State::Flowing(stream), State::next))
@@ -136,6 +142,7 @@ impl ResumableStream {
                 let mut events = Vec::with_capacity(data.len());
                 let result = self.transcript.relay(&data, &mut events);
                 self.upstream.proxy.output_tokens = self.transcript.output_tokens() as u64;
+                self.upstream.proxy.count_prompt(self.transcript.prompt_tokens() as u64);
                 self.send(events);
                 self.account_memory();
                 result.map_err(breakage_of)
@@ -219,6 +226,11 @@ impl ResumableStream {
             Some(Output::Reviewed(_, verdict)) => verdict,
             _ => Verdict::Refuse("the request has ended"),
         }
+    }
+
+    /// Takes note of a continuation that was of no use. Returns whether a completion may do better.
+    fn falls_back_to_text(&mut self, why: Mismatch) -> bool {
+        why == Mismatch::Parser && self.transcript.is_plain_chat() && !std::mem::replace(&mut self.prefers_text, true)
     }
 
     /// From now on the client gets the events of `continuation`.

@@ -16,7 +16,7 @@ use super::state::Gateway;
 use crate::agent::engine::admin::NewEngine;
 use crate::agent::errors::ServiceError;
 use crate::agent::server::refuse_foreign_pages;
-use crate::cores::routing::{EngineRole, EngineView};
+use crate::cores::routing::{EngineRole, EngineView, RankView};
 use crate::engines::State;
 
 const MAX_BODY: usize = 64 << 10;
@@ -58,16 +58,30 @@ fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
 }
 
 /// Handles `GET /workers`. The per-role counts include only healthy engines, because launch scripts wait until the
-/// counts reach the size of their fleet.
+/// counts reach the size of their fleet. With `gateway.list_ranks` each rank is a worker, as in the other routers.
 pub(super) fn list(gateway: &Gateway) -> Response {
     let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
-    let count = |role| engines.iter().filter(|engine| engine.role == role && is_healthy(gateway, engine)).count();
+    let lists_ranks = gateway.option(|options| options.list_ranks);
+    let size = |engine: &EngineView| if lists_ranks { engine.ranks.len() } else { 1 };
+    let count = |role| engines.iter().filter(|it| it.role == role && is_healthy(gateway, it)).map(size).sum::<usize>();
     let stats = json!({
         "prefill_count": count(EngineRole::Prefill),
         "decode_count": count(EngineRole::Decode),
         "regular_count": count(EngineRole::Both),
     });
-    let workers: Vec<_> = engines.iter().map(|engine| worker(gateway, engine)).collect();
+    let mut workers = Vec::new();
+    for engine in &engines {
+        let whole = worker(gateway, engine);
+        let of_rank = |(index, rank): (usize, &RankView)| {
+            let own = [("url", format!("{}@{index}", engine.url).into()), ("load", rank.requests.into())];
+            let fields = whole.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.clone()));
+            Value::from_iter(fields.chain(own))
+        };
+        match lists_ranks {
+            true => workers.extend(engine.ranks.iter().enumerate().map(of_rank)),
+            false => workers.push(whole),
+        }
+    }
     json(StatusCode::OK, &json!({"total": workers.len(), "workers": workers, "stats": stats}))
 }
 

@@ -41,7 +41,7 @@ impl Service {
             }
         }
         // An agent of 0.2 does not know that RPC, but responds to this one with null if it has no gateway.
-        for (node, result) in call_all::<Option<IgnoredAny>>(cores, own, older, &Rpc::News).await {
+        for (node, result) in call_all::<Option<IgnoredAny>>(cores, own, older, &Rpc::News { hash_version: 0 }).await {
             if !matches!(result, RpcResult::Response(None)) {
                 unconfirmed.push(node);
             }

@@ -18,7 +18,7 @@ use crate::cores::console::Decided;
 use crate::cores::health::{self, Handover};
 use crate::cores::ledger;
 use crate::cores::policy::record::DecisionRecord;
-use crate::cores::routing;
+use crate::cores::routing::{self, PREFIX_HASH_VERSION};
 
 /// The minimum interval between engine status updates.
 const SPACING: Duration = Duration::from_millis(250);
@@ -72,10 +72,13 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
                 let _ = respond(&responses, &verdicts).await;
             }
         }
-        Rpc::News if has_gateway => gateway::stream_updates(cores, responses).await,
-        Rpc::News => _ = respond(&responses, &()).await,
-        Rpc::Cached { node } => _ = respond(&responses, &cores.router.prefixes(&node, 0)).await,
-        Rpc::CachedOnRank { node, rank } => _ = respond(&responses, &cores.router.prefixes(&node, rank)).await,
+        Rpc::News { hash_version } if has_gateway => gateway::stream_updates(cores, hash_version, responses).await,
+        Rpc::News { .. } => _ = respond(&responses, &()).await,
+        Rpc::Polls => cores.shared_polls.serve(cores, responses).await,
+        Rpc::CachedOnRank { node, rank, hash_version: PREFIX_HASH_VERSION } => {
+            _ = respond(&responses, &cores.router.prefixes(&node, rank)).await;
+        }
+        Rpc::Cached | Rpc::CachedOnRank { .. } => _ = respond(&responses, &[(); 0]).await,
         Rpc::Requests { names } => _ = respond(&responses, &parts.find_requests(&names)).await,
         // Boxed so that these rare RPCs do not enlarge the future of every RPC.
         Rpc::Report => {

@@ -160,3 +160,14 @@ async fn failed_actor_start_is_retried_with_backoff() {
     assert_eq!(pauses[..2], [Some(RESTART_PAUSE), Some(2 * RESTART_PAUSE)]);
     assert_eq!(pauses.iter().filter(|pause| pause.is_none()).count(), 1);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_task_is_restarted_after_each_panic_and_not_after_it_has_ended() {
+    let starts = AtomicU32::new(0);
+    restarting("test", || {
+        let start = starts.fetch_add(1, Ordering::Relaxed);
+        async move { assert!(start >= 2, "a failure of the task") }
+    })
+    .await;
+    assert_eq!(starts.into_inner(), 3);
+}

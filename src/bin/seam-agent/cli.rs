@@ -136,6 +136,7 @@ pub(crate) fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Launch, 
         warnings.push("only prefill engines are listed; requests need a decode engine too (--decode URL)".to_owned());
     }
     warnings.extend(cli.router.policy_warning());
+    warnings.extend(cli.router.blind_policy_warning());
     warnings.extend(cli.router.wait_warning());
     warnings.extend(cli.discovery.warning());
     warnings.extend(router_flags::table_warnings(&matches));
@@ -172,7 +173,8 @@ impl Cli {
             source.set_engine_key(key);
         }
         let mut settings = self.router.settings(self.host);
-        settings.extend(self.router.wait_setting().filter(|_| !self.mesh.is_agent()));
+        let of_gateway = self.router.wait_setting().into_iter().chain(self.router.ranks_setting());
+        settings.extend(of_gateway.filter(|_| !self.mesh.is_agent()));
         settings.extend(self.discovery.settings().map_err(usage_error)?);
         settings.extend(self.allow_worker_changes.then(|| "gateway.allow_worker_changes=true".to_owned()));
         // Quoted, so that a name such as 2026 or true stays a path.

@@ -116,7 +116,7 @@ fn an_old_count_a_burst_and_a_reset_are_no_fault() {
     host.counter(SentBytes).value = u64::from(u32::MAX);
     assert_eq!(host.fault(1, &[]), "");
     host.counter(SentBytes).value = 7;
-    assert_eq!([0, 1_000].map(|more| host.read(1, &[(SentBytes, more)]).sent_bytes_per_s), [0.0, 1_000.0]);
+    assert_eq!([0, 1_000].map(|more| host.read(1, &[(SentBytes, more)]).sent_bytes_per_s), [0.0, 1_000.0].map(Some));
 }
 
 #[test]

@@ -3,12 +3,10 @@
 //! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent first decides
 //! without costs, and then switches to the cheapest host whose path is as healthy as the one it chose.
 
-use std::sync::Arc;
-
 use serde::{Deserialize, Serialize};
 
 use super::decide::{Candidate, Decision};
-use super::record::{CandidateRecord, DecisionRecord};
+use super::record::{DecisionRecord, cost_text};
 use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::{Rank, Skipped};
 use super::slow::is_slow;
@@ -16,8 +14,6 @@ use crate::base::model::{Mover, NodeName, PathId};
 
 /// Maximum number of hosts with a cost; the rest are dropped.
 const MAX_HOSTS: usize = 1_000;
-/// Prefix of a cost in a candidate's `detail`. The released record has no field for it.
-const LABEL: &str = "gateway cost ";
 
 /// The cost of one request on each decode host, in milliseconds. Sorted by host.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -106,7 +102,7 @@ pub(super) fn choose(
     record.choose(best.path, Skipped::SlowerQuote);
     for one in &contenders {
         let Some(candidate_record) = record.candidates.get_mut(one.index) else { continue };
-        candidate_record.detail = one.cost_ms.map(describe);
+        candidate_record.detail = one.cost_ms.map(cost_text::describe);
         if one.is_equal && one.index != best.index {
             let is_costlier = one.key() > best.key();
             candidate_record.skipped_reason =
@@ -122,18 +118,4 @@ pub(super) fn choose(
             && one.path.destination != best.path.destination
     }));
     Some(std::iter::once(best).chain(second).map(|one| one.path.clone()).collect())
-}
-
-fn describe(cost_ms: u32) -> Arc<str> {
-    format!("{LABEL}{cost_ms} ms").into()
-}
-
-/// Describes why a host lost to a cheaper one. The text is journaled.
-pub(super) fn describe_loss(cost_ms: u32, best_ms: u32) -> String {
-    format!("{LABEL}{cost_ms} ms > {best_ms} ms")
-}
-
-/// The cost that a record notes for a candidate, in milliseconds. For explanations only; no decision reads it.
-pub(super) fn recorded_cost_ms(candidate: &CandidateRecord) -> Option<u32> {
-    candidate.detail.as_deref()?.strip_prefix(LABEL)?.strip_suffix(" ms")?.parse().ok()
 }

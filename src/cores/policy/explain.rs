@@ -3,8 +3,7 @@
 use std::cmp::Ordering;
 use std::fmt::Write as _;
 
-use super::costs;
-use super::record::{CandidateRecord, DecisionRecord};
+use super::record::{CandidateRecord, DecisionRecord, cost_text};
 use super::round::round4;
 use super::select::{SelectionPolicy, Skipped};
 use crate::base::model::{Blame, Mode, Outcome, PathId, PathState, Profile, Reason, Workload};
@@ -22,7 +21,7 @@ pub fn explain(record: &DecisionRecord) -> String {
     if let Some(policy) = record.candidates.iter().find_map(|candidate| candidate.selection_policy) {
         page.line(2, ranking(record.profile, policy));
     }
-    if record.candidates.iter().any(|candidate| costs::recorded_cost_ms(candidate).is_some()) {
+    if record.candidates.iter().any(|candidate| cost_text::recorded_cost_ms(candidate).is_some()) {
         page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
     }
     if let Some(lease) = &record.lease {
@@ -203,11 +202,11 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
 /// Describes why the candidate ranks behind `best`, with the numbers compared.
 fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&CandidateRecord>) -> String {
     let Some(best) = best else { return skipped.to_string() };
-    let (cost_ms, best_ms) = (costs::recorded_cost_ms(candidate), costs::recorded_cost_ms(best));
+    let (cost_ms, best_ms) = (cost_text::recorded_cost_ms(candidate), cost_text::recorded_cost_ms(best));
     if let (Skipped::SlowerQuote, Some(cost_ms), Some(best_ms)) = (skipped, cost_ms, best_ms)
         && cost_ms > best_ms
     {
-        return costs::describe_loss(cost_ms, best_ms);
+        return cost_text::describe_loss(cost_ms, best_ms);
     }
     match skipped {
         // The candidate lost on load to a host that was then replaced by one with a lower gateway cost.
@@ -356,7 +355,7 @@ fn evidence(candidate: &CandidateRecord) -> String {
     if let Some(predicted_ms) = candidate.predicted_ms {
         let _ = write!(text, "; predicted {predicted_ms:.2} ms");
     }
-    if let Some(cost_ms) = costs::recorded_cost_ms(candidate) {
+    if let Some(cost_ms) = cost_text::recorded_cost_ms(candidate) {
         let _ = write!(text, "; gateway cost {cost_ms} ms");
     }
     if let Some(ratio) = candidate.health.bandwidth_ratio {

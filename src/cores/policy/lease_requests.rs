@@ -10,9 +10,9 @@
 
 use std::sync::Arc;
 
-use super::costs::{self, Costs};
+use super::costs::Costs;
 use super::decide::{Candidate, Decision, Verdict};
-use super::record::DecisionRecord;
+use super::record::{DecisionRecord, cost_text};
 use super::requests::{Asking, Bar, Ended, Entry, Offer, PendingLeaseRequest, Stage, Waiter};
 use super::select::{Rank, Skipped};
 use super::view::Demand;
@@ -204,7 +204,7 @@ impl Policy {
                 if let Some((one_ms, other_ms)) = by_gateway {
                     asking
                         .draft
-                        .outbid(&released.path, costs::describe_loss(one_ms.max(other_ms), one_ms.min(other_ms)));
+                        .outbid(&released.path, cost_text::describe_loss(one_ms.max(other_ms), one_ms.min(other_ms)));
                 } else if kept.token_time_ms.or(released.token_time_ms).is_some()
                     && !asking.draft.is_fuller(&released.path)
                 {

@@ -4,6 +4,7 @@
 //! In memory, numbers keep full precision and names are reference-counted. GFS, PRS and FAE are rounded to 4 decimals
 //! only when a record is written.
 
+pub(super) mod cost_text;
 mod json;
 mod path_text;
 mod written;
@@ -398,7 +399,8 @@ impl CandidateRecord {
 
 impl Serialize for CandidateRecord {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        Written::from(self).serialize(serializer)
+        let gateway_cost_ms = serializer.is_human_readable().then(|| cost_text::cost_ms(self)).flatten();
+        Written::from(self).with_cost(gateway_cost_ms).serialize(serializer)
     }
 }
 

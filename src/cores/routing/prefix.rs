@@ -5,10 +5,14 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
-use std::hash::{BuildHasher, Hasher};
 
 use foldhash::fast::FixedState;
 use serde::{Deserialize, Serialize};
+use twox_hash::XxHash64;
+
+/// Identifies the definition of block hashes, which gateways exchange only if they agree on it. Raise it with any change
+/// to the hash, to the sizes of blocks, or to the text that stands for a request. Seam 0.3 and earlier count as 0.
+pub(crate) const PREFIX_HASH_VERSION: u32 = 1;
 
 /// The size of the first blocks: 64 tokens.
 const BLOCK_BYTES: usize = 256;
@@ -42,12 +46,9 @@ pub(super) fn tokens_of(count: usize) -> u64 {
 }
 
 /// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model.
+/// Each is the XXH64 of its block, seeded with the hash before it.
 pub(super) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u8]) -> Blocks {
-    let hash = |seed: u64, bytes: &[u8]| {
-        let mut hasher = FixedState::with_seed(seed).build_hasher();
-        hasher.write(bytes);
-        hasher.finish()
-    };
+    let hash = XxHash64::oneshot;
     let mut last = context.into_iter().fold(0, |seed, text| hash(seed, text.as_bytes()));
     let mut rest = prompt;
     let chain = (0..MAX_BLOCKS).map_while(|at| {
@@ -283,5 +284,12 @@ mod tests {
                 assert_eq!(cache.has_at_least(&whole, tokens), cached >= tokens, "{cached} cached, {tokens} asked");
             }
         }
+    }
+
+    /// The values come from the reference implementation of XXH64.
+    #[test]
+    fn block_hashes_are_those_of_their_version() {
+        let hashes = blocks(["m", "salt"], &[b'a'; 600]);
+        assert_eq!((PREFIX_HASH_VERSION, &*hashes), (1, &[0x2b4d_b028_eed5_3b46, 0x44b3_8f66_006a_a6cb][..]));
     }
 }

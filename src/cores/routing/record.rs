@@ -1,6 +1,6 @@
 //! The record of one request: each attempt, its engines, and why they were chosen.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::base::model::{DecisionId, LeaseId, NodeName, WorkloadName, coded};
 
@@ -51,7 +51,7 @@ pub struct RequestRecord {
     pub ts: u64,
     /// The gateway that served the request.
     pub gateway: NodeName,
-    /// The name of the client's key, if the gateway has keys.
+    /// The name of the client's key if the gateway has keys, then that of its tenant if `gateway.tenant_header` is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client: Option<String>,
     /// The request's URL path.
@@ -89,19 +89,18 @@ pub struct RequestRecord {
 impl RequestRecord {
     /// The last attempt, apart from continuations that were not used.
     pub(crate) fn responder(&self) -> Option<&Attempt> {
-        let is_unused = |it: &Attempt| it.failed.as_ref().is_some_and(|why| why.starts_with(Attempt::NOT_USED));
-        self.tries.iter().rfind(|attempt| !is_unused(attempt))
+        self.tries.iter().rfind(|attempt| !attempt.is_unused())
     }
 }
 
-/// One attempt to serve a request.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+/// One attempt to serve a request. Its JSON also has `moved_after_tokens` if another attempt has continued its stream,
+/// and `unused` if it is a continuation or a copy of which nothing reached the client.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Attempt {
     /// The attempt's id in engines, leases and decisions.
     pub name: String,
     /// The index of the attempt's choice, if the request was served in parts.
-    #[serde(skip_serializing_if = "Option::is_none")]
     pub choice: Option<usize>,
     /// The engine of the prefill leg.
     pub prefill: Option<NodeName>,
@@ -119,18 +118,93 @@ pub struct Attempt {
     pub failed: Option<String>,
 }
 
+/// The released type cannot gain fields, and earlier gateways send only the sentences. So these two facts are kept in
+/// `failed`, and this is the only code that knows how.
 impl Attempt {
-    /// The start of `failed` for an attempt whose stream another attempt has continued.
-    pub(crate) const MOVED: &'static str = "moved after ";
-    /// The start of `failed` for a continuation that was not used.
-    pub(crate) const NOT_USED: &'static str = "not used: ";
+    const MOVED: &'static str = "moved after ";
+    const NOT_USED: &'static str = "not used: ";
+
+    /// The `failed` of an attempt whose stream another attempt has continued.
+    pub(crate) fn describe_move(after_tokens: usize, why: &str) -> String {
+        format!("{}{after_tokens} tokens: {why}", Self::MOVED)
+    }
+
+    /// The `failed` of a continuation or a copy that was not used.
+    pub(crate) fn describe_unused(why: impl std::fmt::Display) -> String {
+        format!("{}{why}", Self::NOT_USED)
+    }
+
+    fn moved_after_tokens(&self) -> Option<u64> {
+        self.failed.as_ref()?.strip_prefix(Self::MOVED)?.split(' ').next()?.parse().ok()
+    }
 
     pub(crate) fn was_moved(&self) -> bool {
-        self.failed.as_ref().is_some_and(|why| why.starts_with(Self::MOVED))
+        self.moved_after_tokens().is_some()
+    }
+
+    fn is_unused(&self) -> bool {
+        self.failed.as_ref().is_some_and(|why| why.starts_with(Self::NOT_USED))
     }
 
     /// The error, unless the attempt has ended only because of a move.
     pub(crate) fn error(&self) -> Option<&str> {
-        self.failed.as_deref().filter(|why| !why.starts_with(Self::MOVED) && !why.starts_with(Self::NOT_USED))
+        self.failed.as_deref().filter(|_| !self.was_moved() && !self.is_unused())
+    }
+}
+
+impl Serialize for Attempt {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { name, choice, prefill, prefill_why, decode, decode_why, decision, lease, failed } = self;
+        let (moved_after_tokens, unused) = (self.moved_after_tokens(), self.is_unused().then_some(true));
+        Written {
+            name,
+            choice,
+            prefill,
+            prefill_why,
+            decode,
+            decode_why,
+            decision,
+            lease,
+            failed,
+            moved_after_tokens,
+            unused,
+        }
+        .serialize(serializer)
+    }
+}
+
+#[derive(Serialize)]
+struct Written<'a> {
+    name: &'a str,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    choice: &'a Option<usize>,
+    prefill: &'a Option<NodeName>,
+    prefill_why: &'a str,
+    decode: &'a Option<NodeName>,
+    decode_why: &'a str,
+    decision: &'a Option<DecisionId>,
+    lease: &'a Option<LeaseId>,
+    failed: &'a Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    moved_after_tokens: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unused: Option<bool>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_json_has_fields_for_a_move_and_for_an_unused_attempt() {
+        let fields = |failed: String| {
+            let attempt = Attempt { failed: Some(failed), ..Attempt::default() };
+            let json = serde_json::to_value(&attempt).unwrap();
+            assert_eq!(serde_json::from_value::<Attempt>(json.clone()).unwrap(), attempt);
+            (json["moved_after_tokens"].as_u64(), json["unused"].as_bool())
+        };
+        assert_eq!(fields(Attempt::describe_move(56, "d1 is stopping")), (Some(56), None));
+        assert_eq!(fields(Attempt::describe_unused("it was late")), (None, Some(true)));
+        assert_eq!(fields("d1: connection refused".to_owned()), (None, None));
     }
 }

@@ -73,6 +73,8 @@ impl Adapter {
 pub(crate) struct TokenStreams {
     /// The routes whose streams have token ids with `return_token_ids`, and that accept token ids as their prompt.
     pub(crate) routes: &'static [&'static str],
+    /// The version from which a chat may need a flag of the engine to take token ids as its prompt, and that flag.
+    pub(crate) chat_ids_flag: Option<(Version, &'static str)>,
     /// Whether its text always lags behind its tokens by the length of the longest stop string, less one character.
     pub(crate) lags_by_stop_length: bool,
     /// Whether it may release the start of a token that ends in half a character.
@@ -130,6 +132,8 @@ pub(crate) struct Settings {
     pub(crate) lacks_prefix_cache: bool,
     /// The limit on concurrent requests over all ranks.
     pub(crate) max_sessions: Option<u32>,
+    /// The requests that a decode rank accepts beyond its batch, while their prompts are computed.
+    pub(crate) extra_sessions_per_rank: u32,
 }
 
 impl Settings {

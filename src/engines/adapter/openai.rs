@@ -24,6 +24,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     rank_aware_routes: &[],
     token_streams: TokenStreams {
         routes: &[],
+        chat_ids_flag: None,
         lags_by_stop_length: false,
         releases_partial_tokens: false,
         penalizes_prompt_tokens: false,

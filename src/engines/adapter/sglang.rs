@@ -28,6 +28,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     token_streams: TokenStreams {
         // A streamed chat rejects `return_token_ids`, and has its ids only in a last event.
         routes: &["/v1/completions"],
+        chat_ids_flag: None,
         // It withholds whole tokens instead, and only while they begin a stop string.
         lags_by_stop_length: false,
         releases_partial_tokens: true,
@@ -63,7 +64,8 @@ const FACTS: [(&str, &str); 5] = [
 fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
     let Some((ranks, max_sessions)) = loads else { return Vec::new() };
-    settings.max_sessions = Some(max_sessions).filter(|max| *max > 0);
+    let extra = settings.extra_sessions_per_rank.saturating_mul(ranks.len() as u32);
+    settings.max_sessions = (max_sessions > 0).then(|| max_sessions.saturating_add(extra));
     ranks
 }
 
@@ -100,6 +102,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
         max_sessions: None,
+        extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),
     })
 }
 
@@ -219,5 +222,14 @@ mod tests {
         let loads = format!(r#"{{"loads": [{}, {}]}}"#, load(0, 0), load(1, 0));
         let (ranks, _) = parse_loads(loads.as_bytes(), &[line(1, 0), line(1, 1)].concat()).unwrap();
         assert_eq!(Vec::from_iter(ranks.iter().map(|(_, rank)| rank.offload_tokens)), [None, Some(900)]);
+    }
+
+    #[test]
+    fn the_slots_for_requests_in_prefill_add_to_the_session_limit() {
+        let info = br#"{"disaggregation_mode": "decode", "disaggregation_decode_extra_slots": 16}"#;
+        let by_route = vec![("/v1/loads", Ok(format!(r#"{{"loads": [{}, {}]}}"#, load(0, 0), load(1, 0)).into()))];
+        let mut settings = parse_server_info(info).unwrap();
+        read_load(&Responses { by_route, ..Responses::default() }, &mut settings);
+        assert_eq!(settings.max_sessions, Some(2 * (8 + 16)));
     }
 }

@@ -39,6 +39,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
     token_streams: TokenStreams {
         routes: &["/v1/chat/completions", "/v1/completions"],
+        chat_ids_flag: Some((Version(0, 36, 0), "--enable-prompt-token-ids")),
         lags_by_stop_length: true,
         releases_partial_tokens: false,
         penalizes_prompt_tokens: true,
@@ -57,7 +58,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model: |_| {},
 };
 
-/// Before this version, each rank reports the KV blocks of all ranks together.
+/// Before this version, each rank reports the KV blocks of all ranks together. The size in tokens, which 0.24 added, is
+/// always that of one rank.
 const BLOCKS_BY_RANK_SINCE: Version = Version(0, 26, 0);
 
 fn detect(responses: &Responses) -> Option<Mode> {
@@ -70,12 +72,16 @@ fn detect(responses: &Responses) -> Option<Mode> {
 }
 
 fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
-    let (mut ranks, facts, lacks_prefix_cache) = parse_metrics(&responses.text("/metrics"));
+    let text = responses.text("/metrics");
+    let (mut ranks, facts, lacks_prefix_cache) = parse_metrics(&text);
     if !facts.is_empty() || !ranks.is_empty() {
         settings.facts.extend(facts);
         settings.lacks_prefix_cache = lacks_prefix_cache;
     }
-    if settings.version().is_some_and(|version| version < BLOCKS_BY_RANK_SINCE) {
+    let has_tokens = |series: Series<'_>| series.label("kv_cache_size_tokens").is_some_and(|it| it != "None");
+    if settings.version().is_some_and(|version| version < BLOCKS_BY_RANK_SINCE)
+        && !series::select(&text, "vllm:", |name| name == "cache_config_info").any(has_tokens)
+    {
         let count = ranks.len() as u64;
         for (_, rank) in &mut ranks {
             (rank.kv_tokens, rank.kv_tokens_free) = (rank.kv_tokens / count, rank.kv_tokens_free / count);
@@ -270,13 +276,14 @@ process_start_time_seconds 1.7e9
 
     #[test]
     fn old_versions_report_the_blocks_of_all_ranks_on_each() {
-        let rank = |id| {
-            let blocks = format!(r#"vllm:cache_config_info{{block_size="16",engine="{id}",num_gpu_blocks="100"}} 1"#);
-            format!("vllm:num_requests_running{{engine=\"{id}\"}} 0\n{blocks}\n")
-        };
-        let by_route = vec![("/metrics", Ok((rank(0) + &rank(1)).into()))];
-        let responses = Responses { by_route, ..Responses::default() };
-        for (version, tokens) in [("0.22.1", 800), ("0.26.0", 1_600)] {
+        let in_tokens = r#",kv_cache_size_tokens="800""#;
+        for (version, more, tokens) in [("0.22.1", "", 800), ("0.25.1", in_tokens, 800), ("0.26.0", "", 1_600)] {
+            let rank = |id| {
+                let labels = format!(r#"block_size="16",engine="{id}",num_gpu_blocks="100"{more}"#);
+                format!("vllm:num_requests_running{{engine=\"{id}\"}} 0\nvllm:cache_config_info{{{labels}}} 1\n")
+            };
+            let by_route = vec![("/metrics", Ok((rank(0) + &rank(1)).into()))];
+            let responses = Responses { by_route, ..Responses::default() };
             let facts = Facts::from([("version".to_owned(), version.to_owned())]);
             let ranks = read_load(&responses, &mut Settings { facts, ..Settings::default() });
             assert_eq!(Vec::from_iter(ranks.iter().map(|(_, rank)| rank.kv_tokens)), [tokens; 2], "{version}");

@@ -6,6 +6,7 @@ use std::time::Duration;
 use clap::ValueEnum;
 
 use super::{Faults, StartError};
+use crate::engines::Version;
 
 pub(super) const DEFAULT_MODEL: &str = "tiny";
 pub(super) const DEFAULT_OUTPUT_TOKENS: usize = 16;
@@ -201,6 +202,11 @@ impl Options {
     /// `None` for SGLang, and for vLLM without a connector.
     pub(super) fn vllm_connector(&self) -> Option<Connector> {
         (self.kind == Kind::Vllm && self.role != Role::Both).then_some(self.connector)
+    }
+
+    /// Whether a chat may have token ids as its prompt. From 0.36 on, vLLM takes them by default only with a connector.
+    pub(super) fn takes_chat_ids(&self) -> bool {
+        self.vllm_connector().is_some() || self.version.as_deref().and_then(Version::parse) < Some(Version(0, 36, 0))
     }
 
     pub(super) fn effective_kv_timeout(&self) -> Duration {

@@ -163,6 +163,7 @@ impl Request {
         let tokenizer = Tokenizer { model, block_tokens: options.block_tokens };
         // vLLM's decode leg can take the prefill leg's tokens in place of rendering the messages again.
         let rendered = tokenizer.ids(field(field(body, "kv_transfer_params"), "prompt_token_ids"));
+        let rendered = rendered.filter(|_| options.takes_chat_ids());
         let is_rendered = rendered.is_some() || body.pointer("/prompt/0").is_some_and(Value::is_number);
         let prompts = match rendered {
             Some(prompt) if route == Route::Chat && options.kind == Kind::Vllm => vec![prompt],

@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 22] = [
+pub(super) const ADDED_KEYS: [&str; 24] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -11,6 +11,8 @@ pub(super) const ADDED_KEYS: [&str; 22] = [
     "gateway.output_check",
     "gateway.allow_worker_changes",
     "gateway.models",
+    "gateway.tenant_header",
+    "gateway.list_ranks",
     "gateway.max_body",
     "gateway.keep_alive",
     "gateway.poison_ttl",

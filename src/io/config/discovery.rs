@@ -1,10 +1,10 @@
 //! `[gateway.discovery]`: which Kubernetes pods are engines.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+mod ports;
+mod selector;
+
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -13,10 +13,14 @@ use super::units::Span;
 use super::{EngineEntry, EngineSpec, EngineUrl};
 use crate::base::model::NodeName;
 use crate::cores::routing::EngineRole;
+pub(crate) use ports::Ports;
+pub(crate) use selector::{Selector, is_dns_label, is_label_key};
 
 /// The default engine port, the same as in vllm-router and sglang-router.
 pub(crate) const DEFAULT_PORT: u16 = 80;
 const DEFAULT_WATCH_TIMEOUT: Duration = Duration::from_secs(30);
+/// The label by which a DisaggregatedSet, as in llm-d, tells the pods of a rollout from the earlier ones.
+const REVISION_LABEL: &str = "disaggregatedset.x-k8s.io/revision";
 /// The engine keys that are derived from the pod.
 const POD_KEYS: [&str; 5] = ["url", "role", "name", "advertise", "bootstrap"];
 
@@ -26,8 +30,12 @@ const POD_KEYS: [&str; 5] = ["url", "role", "name", "advertise", "bootstrap"];
 pub(crate) struct DiscoveryConfig {
     /// Defaults to the gateway's own namespace.
     pub(crate) namespace: Option<String>,
-    /// The engines' port, unless a pod's annotation names others.
-    pub(crate) port: Option<u16>,
+    /// The ports of each pod's engines, unless its role or its annotation has others.
+    pub(crate) port: Option<Ports>,
+    pub(crate) prefill_port: Option<Ports>,
+    pub(crate) decode_port: Option<Ports>,
+    /// The labels in which a prefill and a decode pod must not differ.
+    pub(super) pair_labels: Option<Vec<String>>,
     /// Selects aggregated engines, which do both prefill and decode.
     pub(crate) selector: Option<Selector>,
     pub(crate) prefill_selector: Option<Selector>,
@@ -56,17 +64,21 @@ impl DiscoveryConfig {
 
     /// One selector in Kubernetes' syntax that matches at least the pods of all selectors, so that one watch is enough.
     pub(crate) fn common_selector(&self) -> String {
-        let keys = self.selectors().take(1).flat_map(|(_, _, first)| first.0.keys());
-        let requirements = keys.filter_map(|key| {
-            let values: Option<BTreeSet<&str>> =
-                self.selectors().map(|(_, _, selector)| selector.0.get(key).map(String::as_str)).collect();
-            match &Vec::from_iter(values?)[..] {
-                [value] => Some(format!("{key}={value}")),
-                ["", ..] => Some(key.clone()),
-                values => Some(format!("{key} in ({})", values.join(","))),
-            }
-        });
-        Vec::from_iter(requirements).join(",")
+        Selector::union(&Vec::from_iter(self.selectors().map(|(.., selector)| selector)))
+    }
+
+    /// The configured ports of the pods with this role.
+    pub(crate) fn ports(&self, role: EngineRole) -> Option<&Ports> {
+        let own = match role {
+            EngineRole::Prefill => &self.prefill_port,
+            EngineRole::Decode => &self.decode_port,
+            EngineRole::Both => &None,
+        };
+        own.as_ref().or(self.port.as_ref())
+    }
+
+    pub(crate) fn pair_labels(&self) -> Vec<&str> {
+        self.pair_labels.as_ref().map_or_else(|| vec![REVISION_LABEL], |keys| keys.iter().map(String::as_str).collect())
     }
 
     /// How long the API server keeps one watch open.
@@ -104,89 +116,6 @@ impl EngineSpec {
     }
 }
 
-/// Labels that a pod must all have: `KEY=VALUE`, separated by commas or spaces. Never empty.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(try_from = "String", into = "String")]
-pub(crate) struct Selector(BTreeMap<String, String>);
-
-impl Selector {
-    pub(crate) fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
-        self.0.iter().all(|(key, value)| labels.get(key) == Some(value))
-    }
-
-    /// Whether it matches every pod that `other` does.
-    pub(super) fn covers(&self, other: &Self) -> bool {
-        self.matches(&other.0)
-    }
-}
-
-impl FromStr for Selector {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        const FORM: &str = "allowed KEY=VALUE, such as app=vllm, or several separated by commas";
-        const NAME: &str = "at most 63 letters, digits, '-', '_' and '.', with a letter or digit at both ends";
-        let mut labels = BTreeMap::new();
-        for label in text.split(|c: char| c == ',' || c.is_whitespace()).filter(|label| !label.is_empty()) {
-            let shown: String = label.chars().take(80).collect();
-            let parts = label.split_once("==").or(label.split_once('='));
-            let Some((key, value)) = parts.filter(|(key, _)| !key.ends_with('!')) else {
-                return Err(format!("found {shown:?}, {FORM}"));
-            };
-            if !is_label_key(key) {
-                return Err(format!("found {shown:?}, allowed a key of {NAME}, after an optional DOMAIN/"));
-            }
-            if !value.is_empty() && !is_label_name(value) {
-                return Err(format!("found {shown:?}, allowed a value of {NAME}"));
-            }
-            if labels.insert(key.to_owned(), value.to_owned()).is_some_and(|earlier| earlier != value) {
-                return Err(format!("found {key} with two values, allowed one, because a pod must match every label"));
-            }
-        }
-        if labels.is_empty() { Err(format!("found no label, {FORM}")) } else { Ok(Self(labels)) }
-    }
-}
-
-impl fmt::Display for Selector {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&Vec::from_iter(self.0.iter().map(|(key, value)| format!("{key}={value}"))).join(","))
-    }
-}
-
-impl TryFrom<String> for Selector {
-    type Error = String;
-
-    fn try_from(text: String) -> Result<Self, String> {
-        text.parse()
-    }
-}
-
-impl From<Selector> for String {
-    fn from(selector: Selector) -> Self {
-        selector.to_string()
-    }
-}
-
-fn is_label_key(key: &str) -> bool {
-    match key.split_once('/') {
-        Some((domain, name)) => domain.len() <= 253 && domain.split('.').all(is_dns_label) && is_label_name(name),
-        None => is_label_name(key),
-    }
-}
-
-fn is_label_name(text: &str) -> bool {
-    let is_alphanumeric = |c: char| c.is_ascii_alphanumeric();
-    text.len() <= 63
-        && text.starts_with(is_alphanumeric)
-        && text.ends_with(is_alphanumeric)
-        && text.chars().all(|c| is_alphanumeric(c) || "-_.".contains(c))
-}
-
-/// Whether `text` is a label of RFC 1123, as a namespace's name is.
-pub(crate) fn is_dns_label(text: &str) -> bool {
-    is_label_name(text) && !text.contains(|c: char| c.is_ascii_uppercase() || "_.".contains(c))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -198,16 +127,11 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_read_as_people_type_them() {
-        let selector: Selector = " role==decode, ome.io/service=Llama_3.1 empty=\nrole=decode".parse().unwrap();
-        assert_eq!(selector.to_string(), "empty=,ome.io/service=Llama_3.1,role=decode");
-    }
-
-    #[test]
     fn one_watch_covers_all_selectors() {
         for (keys, common) in [
             ("selector = 'app=a tier=b'", "app=a,tier=b"),
             ("prefill_selector = 'app=a,role=p,x=1'\ndecode_selector = 'app=a,role=d'", "app=a,role in (d,p)"),
+            ("prefill_selector = '!x,role=p'\ndecode_selector = '!x,role in (b,d)'", "role in (b,d,p),!x"),
             ("prefill_selector = 'role='\ndecode_selector = 'role=d'", "role"),
             ("prefill_selector = 'a=1'\ndecode_selector = 'b=1'", ""),
         ] {
@@ -220,9 +144,12 @@ mod tests {
         for (keys, cause) in [
             ("", "found no selector"),
             ("selector = ''", "found no label"),
-            ("selector = 'vllm'", "allowed KEY=VALUE"),
-            ("selector = 'app!=vllm'", "allowed KEY=VALUE"),
-            ("selector = 'app in (a,b)'", "allowed KEY=VALUE"),
+            ("selector = 'app in a,b'", "allowed KEY=VALUE"),
+            ("selector = 'app in (a,b'", "allowed KEY=VALUE"),
+            ("selector = 'index>first'", "allowed KEY=VALUE"),
+            ("prefill_selector = 'a in (1,2)'\ndecode_selector = 'a=1'", "prefill_selector matches all"),
+            ("selector = 'a=1'\ndecode_port = '9-8'", "gateway.discovery.decode_port"),
+            ("selector = 'a=1'\npair_labels = ['a=1']", "gateway.discovery.pair_labels"),
             ("selector = '=a'", "allowed a key"),
             ("selector = 'Ome.io/a=b'", "allowed a key"),
             ("selector = 'app=\"vllm\"'", "allowed a value"),

@@ -88,6 +88,11 @@ pub(crate) struct GatewayOptions {
     /// Models that are treated as known even while no engine lists them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) models: Vec<String>,
+    /// The header in which a trusted proxy names the tenant of each request.
+    pub(crate) tenant_header: Option<String>,
+    /// Whether `GET /workers` has an entry for each rank.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) list_ranks: bool,
     pub(super) max_body: Option<Size>,
     pub(super) keep_alive: Option<Span>,
     pub(super) poison_ttl: Option<Span>,

@@ -303,6 +303,12 @@ pub const DEFINITIONS: &[Definition] = &[
         "Requests for each known model that got a 5xx status or whose stream broke.",
     ),
     counter(
+        "seam_gateway_client_tokens_total",
+        None,
+        &["client", "model", "kind"],
+        "Tokens of each client's successful requests, by kind: prompt, the cached part of those, and output.",
+    ),
+    counter(
         "seam_gateway_model_prompt_tokens_total",
         None,
         &["model"],

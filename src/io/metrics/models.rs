@@ -109,8 +109,9 @@ impl Metrics {
         }
     }
 
-    /// Drops the series of the models that have been gone for a while. `elapsed` is the time since the last call.
+    /// Drops the series of the models and clients that have been gone for a while. `elapsed` is the time since the last call.
     pub(crate) fn expire_models(&self, elapsed: Duration, is_served: impl Fn(&str) -> bool) {
+        self.usage.expire(elapsed);
         self.models.lock().retain(|model, series| {
             series.unused = if is_served(model) { Duration::ZERO } else { series.unused + elapsed };
             series.unused < RETENTION
@@ -154,11 +155,11 @@ impl Models {
     }
 }
 
-fn describe(text: &mut String, name: &str, kind: &str) {
+pub(super) fn describe(text: &mut String, name: &str, kind: &str) {
     let help = DEFINITIONS.iter().find(|definition| definition.name == name).map_or("", |definition| definition.help);
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }
 
-fn escape(label: &str) -> String {
+pub(super) fn escape(label: &str) -> String {
     label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

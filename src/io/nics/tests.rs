@@ -19,6 +19,10 @@ fn tree(listing: &str) -> TempDir {
     sysfs
 }
 
+fn read(sysfs: &Path) -> Vec<Reading> {
+    Reader::default().read(sysfs, &Selection::default())
+}
+
 /// The sum of each kind of counter, in the order of [`CounterKind`].
 fn sums(reading: &Reading) -> [u64; 7] {
     [LinkDowns, LinkErrors, Retransmissions, CongestionNotices, SentPackets, SentBytes, ReceivedBytes]
@@ -85,7 +89,7 @@ fn ports_of_aws_intel_and_soft_roce_are_read_by_their_own_names() {
             device/current_link_speed = Unknown
             device/current_link_width = 0
             ports/1/state = 4: ACTIVE
-            ports/1/hw_counters/retrans_pkts = 1
+            ports/1/hw_counters/retrans_timeout_events = 1
             ports/1/hw_counters/rx_bytes = 2
         infiniband/irdma0/ports/2/
             state = 1: DOWN

@@ -9,20 +9,27 @@ use crate::io::transport::verbs::sysfs::{names, text};
 const GPUS: [(&str, &str); 4] =
     [("0x10de", "0x0302"), ("0x10de", "0x0300"), ("0x1002", "0x1200"), ("0x1002", "0x0380")];
 
-/// For each of these RDMA ports, the GPUs that have no nearer one. Empty unless every GPU shares a PCIe switch with a
-/// port: in a flat tree, as in most virtual machines, any port may serve any GPU.
-pub(crate) fn nearest_gpus(sysfs: &Path, ports: &[String]) -> BTreeMap<String, Vec<u16>> {
+/// For each RDMA port, the GPUs that have no nearer one. Empty unless every GPU shares a PCIe switch with a port: in a
+/// flat tree, as in most virtual machines, any port may serve any GPU.
+///
+/// A port that has never been up is `unused`, and serves no GPU however near it is. But if it is all that a GPU has,
+/// while most GPUs have a port in use, it was meant to be up.
+pub(super) fn nearest_gpus(sysfs: &Path, in_use: &[String], unused: &[String]) -> BTreeMap<String, Vec<u16>> {
     let place = |port: &String| {
         let device = port.split(':').next()?;
         Some((port.clone(), sysfs.join("class/infiniband").join(device).join("device").canonicalize().ok()?))
     };
-    let ports: Vec<(String, PathBuf)> = ports.iter().filter_map(place).collect();
+    let [in_use, unused] = [in_use, unused].map(|ports| Vec::from_iter(ports.iter().filter_map(place)));
+    let gpus = Vec::from_iter(gpus(sysfs));
+    let is_served = |gpu: &&PathBuf| in_use.iter().any(|(_, port)| shared_bridges(gpu, port) > 0);
+    let are_most_served = gpus.iter().filter(is_served).count() * 2 > gpus.len();
     let mut nearest = BTreeMap::<String, Vec<u16>>::new();
-    for (number, gpu) in (0..=u16::MAX).zip(gpus(sysfs)) {
-        let Some(most @ 1..) = ports.iter().map(|(_, port)| shared_bridges(&gpu, port)).max() else {
+    for (number, gpu) in (0..=u16::MAX).zip(&gpus) {
+        let ports = if are_most_served && !is_served(&gpu) { &unused } else { &in_use };
+        let Some(most @ 1..) = ports.iter().map(|(_, port)| shared_bridges(gpu, port)).max() else {
             return BTreeMap::new();
         };
-        for (name, _) in ports.iter().filter(|(_, port)| shared_bridges(&gpu, port) == most) {
+        for (name, _) in ports.iter().filter(|(_, port)| shared_bridges(gpu, port) == most) {
             nearest.entry(name.clone()).or_default().push(number);
         }
     }
@@ -73,8 +80,9 @@ mod tests {
         for (name, buses) in ports {
             add(buses, "0x15b3\n", "0x020700\n", &format!("class/infiniband/{name}/device"));
         }
-        let names: Vec<String> = ports.iter().map(|(name, _)| (*name).to_owned()).collect();
-        nearest_gpus(sysfs.path(), &names).into_iter().collect()
+        let (unused, in_use): (Vec<_>, Vec<_>) =
+            ports.iter().map(|(name, _)| (*name).to_owned()).partition(|name| name.starts_with("down"));
+        nearest_gpus(sysfs.path(), &in_use, &unused).into_iter().collect()
     }
 
     #[test]
@@ -88,5 +96,16 @@ mod tests {
     #[test]
     fn nothing_is_tied_if_a_gpu_shares_no_switch_with_a_port() {
         assert_eq!(nearest(&[&[0x10, 0x11], &[0x20]], &[("a", &[0x10, 0x12]), ("b", &[0x21])]), []);
+    }
+
+    #[test]
+    fn a_port_that_never_came_up_is_tied_only_if_it_is_the_exception() {
+        let gpus: [&[u8]; 3] = [&[0x10, 0x11], &[0x20, 0x21], &[0x30, 0x31]];
+        let tied = |names: [&str; 4]| {
+            let places: [&[u8]; 4] = [&[0x10, 0x12], &[0x10, 0x13], &[0x20, 0x22], &[0x30, 0x32]];
+            Vec::from_iter(nearest(&gpus, &Vec::from_iter(names.into_iter().zip(places))).into_iter().map(|it| it.0))
+        };
+        assert_eq!(tied(["a", "down-spare", "b", "down-dead"]), ["a", "b", "down-dead"]);
+        assert_eq!(tied(["a", "down-spare", "down-1", "down-2"]), [""; 0], "a host with one cable");
     }
 }

@@ -10,7 +10,7 @@ use hyper::header::CONTENT_TYPE;
 use tokio::net::TcpStream;
 
 use super::Finding;
-use crate::agent::engine::{Poller, StatusClient, credentials, detect, list_models};
+use crate::agent::engine::{Poller, StatusClient, chat_ids, credentials, detect, list_models};
 use crate::agent::gateway::{KvOffer, SIDE_CHANNEL};
 use crate::agent::http::{self, EngineClient};
 use crate::base::core::Now;
@@ -81,6 +81,7 @@ async fn examine_one(spec: &EngineSpec) -> Vec<Finding> {
         Health::Well => {
             findings.extend(problem(&polled.status));
             findings.extend([metrics(&polled.status, expects_nixl), pairing(&polled.status)]);
+            findings.extend(resuming(url, &checker.credentials, &polled.status).await);
         }
         // The poll reads Mooncake's bootstrap server too; the bootstrap finding already reports that failure.
         Health::Broken(error) | Health::Late(error) if is_closed && error.contains("engine.bootstrap") => {}
@@ -107,6 +108,12 @@ fn problem(status: &EngineStatus) -> Option<Finding> {
         _ => "the engine gets no requests until it is up; see its log",
     };
     (!status.detail.is_empty()).then(|| Finding::warn("engine status", found, remedy))
+}
+
+async fn resuming(url: &EngineUrl, credentials: &Credentials, status: &EngineStatus) -> Option<Finding> {
+    let ignores_chat_ids = chat_ids::ask(&url.to_string(), credentials, status)?.await?;
+    let problem = chat_ids::problem(&EngineStatus { ignores_chat_ids, ..status.clone() })?;
+    Some(Finding::warn("engine resuming", "the engine ignores the token ids of a chat", problem))
 }
 
 /// Connects to the bootstrap server of a prefill engine, as decode engines do for every split request.

@@ -54,12 +54,13 @@ function showEngines(engines) {
 /** A host's NICs, the faulty ones first and with their faults. */
 function nicTags(nics) {
   const tag = ({ name, rdma_layer, is_up, gbps, fault, saturated, ...rates }) => {
-    const rate = (bytes) => amount(bytes / 1.25e8);
+    const count = (value) => (Number.isFinite(value) ? amount(value) : "unknown");
+    const rate = (bytes) => count(bytes / 1.25e8);
     const title = [
       rdma_layer ? `RDMA over ${rdma_layer}` : "network device",
       is_up ? `${gbps ?? "?"} Gb/s` : "down",
       `sends ${rate(rates.sent_bytes_per_s)} and receives ${rate(rates.received_bytes_per_s)} Gb/s`,
-      `per second: ${amount(rates.errors_per_s)} link errors, ${amount(rates.retransmissions_per_s)} retransmissions, ${amount(rates.congestion_notices_per_s)} congestion notices`,
+      `per second: ${count(rates.errors_per_s)} link errors, ${count(rates.retransmissions_per_s)} retransmissions, ${count(rates.congestion_notices_per_s)} congestion notices`,
       ...saturated.map((counter) => `${counter} is saturated`),
     ].join("\n");
     return [make("span", { className: `tag ${fault ? "critical" : is_up ? "well" : "out"}`, title }, fault ? `${name} ${fault}` : name), " "];

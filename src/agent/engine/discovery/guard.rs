@@ -12,6 +12,7 @@ use super::state::Discovery;
 use crate::agent::actors::handles::Cores;
 use crate::agent::clock::wall_ms;
 use crate::agent::engine::poller::{Polled, Poller, initial_status};
+use crate::base::core::Mono;
 use crate::engines::{Credentials, EngineStatus, Health, State};
 use crate::io::config::EngineSpec;
 
@@ -41,6 +42,21 @@ impl Guard {
         let reported = cores.router.read(|fleet, _| fleet.status_of_direct(&spec.name).map(Process::of));
         self.identity = Identity::inherited(cores.clock.now().mono, reported.unwrap_or_default());
         self.last = initial_status(spec);
+    }
+
+    /// Whether the address may be sent the engine key.
+    pub(crate) fn is_trusted(&self) -> bool {
+        self.identity.doubt().is_none() && !self.last.is_late
+    }
+
+    /// Takes the status that another gateway has polled. Returns false if it is not of the known process.
+    pub(crate) fn adopt(&mut self, now: Mono, status: &EngineStatus) -> bool {
+        self.identity.observe(now, Process::of(status));
+        match self.identity.doubt() {
+            Some(_) => self.withhold(REPLACED.to_owned()),
+            None => self.last = status.clone(),
+        }
+        self.identity.doubt().is_none()
     }
 
     /// As [`Poller::poll`], but reports the engine as dead while its identity is in doubt.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -23,8 +24,18 @@ impl Pod {
         matches!(self.status.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    pub(super) fn restarts(&self) -> u64 {
-        self.status.container_statuses.iter().flatten().map(|it| u64::from(it.restart_count)).sum()
+    /// The restarts of the containers that may run the engine at `port`: those with accelerators, or else those that
+    /// declare the port, or else all. The restart of a sidecar does not make a new engine.
+    pub(super) fn restarts(&self, port: u16) -> u64 {
+        let named = |is_engine: &dyn Fn(&Container) -> bool| {
+            let names = self.spec.containers.iter().flatten().filter(|it| is_engine(it)).map(|it| &it.name);
+            Some(Vec::from_iter(names)).filter(|names| !names.is_empty())
+        };
+        let engines = named(&Container::has_accelerator)
+            .or_else(|| named(&|it| it.ports.iter().flatten().any(|it| it.container_port == port)));
+        let statuses = self.status.container_statuses.iter().flatten();
+        let own = statuses.filter(|it| engines.as_ref().is_none_or(|names| names.contains(&&it.name)));
+        own.map(|it| u64::from(it.restart_count)).sum()
     }
 
     pub(super) fn declared_ports(&self) -> impl Iterator<Item = u16> {
@@ -54,9 +65,28 @@ struct PodSpec {
     containers: Option<Vec<Container>>,
 }
 
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
 struct Container {
+    name: String,
     ports: Option<Vec<ContainerPort>>,
+    resources: Option<Resources>,
+}
+
+impl Container {
+    /// Devices have names with a domain, as `nvidia.com/gpu` has, or are claimed.
+    fn has_accelerator(&self) -> bool {
+        self.resources.as_ref().is_some_and(|Resources { limits, claims }| {
+            limits.iter().flatten().any(|(name, _)| name.contains('/') && !name.starts_with("rdma/"))
+                || claims.iter().flatten().next().is_some()
+        })
+    }
+}
+
+#[derive(Debug, Deserialize)]
+struct Resources {
+    limits: Option<BTreeMap<String, IgnoredAny>>,
+    claims: Option<Vec<IgnoredAny>>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -85,6 +115,7 @@ struct Condition {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ContainerStatus {
+    name: String,
     restart_count: u32,
 }
 

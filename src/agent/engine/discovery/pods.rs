@@ -6,12 +6,14 @@ use std::net::{IpAddr, SocketAddr};
 use super::objects::{self, Event, PodList};
 use crate::base::model::NodeName;
 use crate::cores::routing::EngineRole;
+use crate::engines::Facts;
 use crate::io::config::MAX_ENGINES;
-use crate::io::config::discovery::{DEFAULT_PORT, DiscoveryConfig};
+use crate::io::config::discovery::{DEFAULT_PORT, DiscoveryConfig, Ports};
 
 const WORKER_PORTS: &str = "smg.ai/worker-ports";
 const BOOTSTRAP_PORTS: [&str; 2] = ["sglang.ai/bootstrap-port", "vllm.ai/bootstrap-port"];
-const MAX_PORTS: usize = 64;
+/// A pod's position in its group of a LeaderWorkerSet. The leader has 0.
+const WORKER_INDEX: &str = "leaderworkerset.sigs.k8s.io/worker-index";
 /// Maximum pods tracked. It exceeds the engine limit, because a rollout also has starting and terminating pods.
 const MAX_PODS: usize = 4 * MAX_ENGINES;
 /// Maximum warnings about misconfigured pods. Pods of one template have the same mistakes, so a few are enough.
@@ -46,6 +48,10 @@ pub(crate) struct PodEngine {
     pub(super) socket: SocketAddr,
     pub(super) role: EngineRole,
     pub(super) bootstrap_port: Option<u16>,
+    /// The pod's labels in which a partner must not differ.
+    pub(super) facts: Facts,
+    /// The pod is in a LeaderWorkerSet, and not the leader. It has a server with data parallelism, and otherwise none.
+    pub(in crate::agent::engine) is_worker: bool,
 }
 
 /// A pod that a selector matches.
@@ -73,7 +79,9 @@ impl Pod {
             None => PodState::Unready,
         };
         let mut problem = None;
-        let ports = worker_ports(config, object, &mut problem);
+        let ports = worker_ports(config.ports(role), object, &mut problem);
+        let fact = |key: &str| Some((key.to_owned(), labels.get(key)?.clone()));
+        let facts = Facts::from_iter(config.pair_labels().into_iter().filter_map(fact));
         let bootstrap_ports = match role {
             EngineRole::Prefill => bootstrap_ports(object, ports.len(), &mut problem),
             EngineRole::Decode | EngineRole::Both => Vec::new(),
@@ -84,7 +92,9 @@ impl Pod {
                 name: NodeName::sanitized(&name),
                 pod: metadata.name.clone(),
                 uid: metadata.uid.clone(),
-                restarts: object.restarts(),
+                restarts: object.restarts(*port),
+                facts: facts.clone(),
+                is_worker: labels.get(WORKER_INDEX).is_some_and(|index| index != "0"),
                 socket: SocketAddr::new(ip?, *port),
                 role,
                 bootstrap_port: bootstrap_ports.get(index).or(bootstrap_ports.first()).copied(),
@@ -99,19 +109,19 @@ impl Pod {
     }
 }
 
-fn worker_ports(config: &DiscoveryConfig, pod: &objects::Pod, problem: &mut Option<String>) -> Vec<u16> {
-    if let Some(mut ports) = annotated_ports(pod, WORKER_PORTS, problem) {
+fn worker_ports(configured: Option<&Ports>, pod: &objects::Pod, problem: &mut Option<String>) -> Vec<u16> {
+    if let Some(mut ports) = annotated_ports(pod, WORKER_PORTS, problem).or(configured.map(|ports| ports.to_vec())) {
         let mut seen = BTreeSet::new();
         ports.retain(|port| seen.insert(*port));
         return ports;
     }
-    let lacks_default = config.port.is_none() && !pod.declared_ports().any(|port| port == DEFAULT_PORT);
+    let lacks_default = !pod.declared_ports().any(|port| port == DEFAULT_PORT);
     if let Some(declared) = pod.declared_ports().next().filter(|_| lacks_default) {
         problem.get_or_insert(format!(
             "declares port {declared}, but is reached at the default port {DEFAULT_PORT}; set --service-discovery-port"
         ));
     }
-    vec![config.port.unwrap_or(DEFAULT_PORT)]
+    vec![DEFAULT_PORT]
 }
 
 /// The bootstrap ports in the pod's annotations: none, one for all of its engines, or one per engine.
@@ -131,14 +141,10 @@ fn bootstrap_ports(pod: &objects::Pod, engines: usize, problem: &mut Option<Stri
 
 fn annotated_ports(pod: &objects::Pod, key: &str, problem: &mut Option<String>) -> Option<Vec<u16>> {
     let text = pod.metadata.annotations.as_ref()?.get(key)?;
-    let ports: Option<Vec<u16>> = text.split(',').map(|port| port.trim().parse().ok().filter(|it| *it > 0)).collect();
-    let ports = ports.filter(|ports| ports.len() <= MAX_PORTS);
-    if ports.is_none() {
-        let shown: String = text.chars().take(80).collect();
-        *problem =
-            Some(format!("has {key}: {shown:?}, which is not 1 to {MAX_PORTS} comma-separated ports; ignoring it"));
-    }
-    ports
+    let ports = text
+        .parse::<Ports>()
+        .map_err(|error| *problem = Some(format!("has an invalid {key}, which is ignored: {error}")));
+    Some(ports.ok()?.to_vec())
 }
 
 /// The engines of the ready pods, by address.
@@ -222,6 +228,9 @@ impl Pods {
     pub(super) fn notes(&self, config: &DiscoveryConfig, namespace: &str) -> Vec<String> {
         let idle = config.selectors().filter(|(_, role, _)| self.count(*role, PodState::Ready) == 0);
         let of_selectors = idle.map(|(key, role, selector)| {
+            let selector = selector.to_string();
+            // The commands are for pasting into a shell.
+            let selector = if selector.contains([' ', '!', '<', '>']) { format!("'{selector}'") } else { selector };
             let flag = format!("--{} {selector}", key.replace('_', "-"));
             let list = format!("kubectl -n {namespace} get pods");
             match self.by_name.values().any(|pod| pod.role == role) {

@@ -33,6 +33,7 @@ impl<'a> Exchange<'a> {
             headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
             // A caller with a name is sent with the engine's own key.
             name: Some(name.clone()),
+            label: None,
             client: 0,
             id: Some(name.clone()),
             workload: gateway.default_workload(),

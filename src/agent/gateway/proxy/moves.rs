@@ -48,6 +48,7 @@ impl Proxy {
     /// Ends this request without ending the client's, which `next` serves from now on.
     pub(in crate::agent::gateway) fn hand_over(&mut self, next: &mut Self) {
         std::mem::swap(&mut self.accounting, &mut next.accounting);
+        next.has_prompt_count = true;
         next.output_tokens = std::mem::take(&mut self.output_tokens);
         self.release(Input::End(self.id));
     }
@@ -85,7 +86,7 @@ impl Proxy {
     pub(in crate::agent::gateway) fn record_moved(&self, cause: MoveCause, after_tokens: usize, why: &str) {
         self.gateway.cores.metrics.gateway_moved(cause.label(), "moved");
         self.accounting.count_move();
-        self.end_attempt(format!("{}{after_tokens} tokens: {why}", Attempt::MOVED));
+        self.end_attempt(Attempt::describe_move(after_tokens, why));
     }
 
     /// Records and counts a stream that has failed for good. `result` is the label of the moves counter.
@@ -111,7 +112,7 @@ impl Proxy {
         let Some(Output::Routed(_, mut trace)) = output else { return };
         for attempt in trace.attempts.iter_mut().filter(|_| self.is_over && self.accounting.is_continuation()) {
             let why = attempt.failed.as_deref().unwrap_or("its response had not begun");
-            attempt.failed = Some([Attempt::NOT_USED, why].concat());
+            attempt.failed = Some(Attempt::describe_unused(why));
         }
         self.accounting.add_trace(trace);
     }

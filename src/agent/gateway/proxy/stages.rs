@@ -30,6 +30,7 @@ impl Proxy {
         self.has_cache_usage = matches!(step, Step::Prefill { .. } | Step::Aggregated { .. });
         if let Some(target) = computes_prompt {
             let tokens = attempt.request.demand.tokens;
+            self.has_prompt_count = false;
             self.accounting.set_cached(tokens, tokens.saturating_sub(target.uncached_tokens));
         }
     }
@@ -38,6 +39,13 @@ impl Proxy {
     pub(super) fn record_cache_hits(&self, usage: Usage) {
         if let Some(cached_tokens) = usage.cached_tokens {
             self.accounting.set_cached(usage.prompt_tokens, cached_tokens);
+        }
+    }
+
+    /// Takes an engine's count of the prompt's tokens, unless it is 0 or one is known.
+    pub(in crate::agent::gateway) fn count_prompt(&mut self, tokens: u64) {
+        if tokens > 0 && !std::mem::replace(&mut self.has_prompt_count, true) {
+            self.accounting.set_prompt_tokens(tokens);
         }
     }
 

@@ -4,7 +4,7 @@ use super::super::accounting::Ending;
 use super::super::proxy::Proxy;
 use super::super::upstream::{Breakage, Read, Upstream};
 use super::breakage_of;
-use crate::cores::routing::{Cut, Interruption, Mismatch, ResumePlan, Transcript};
+use crate::cores::routing::{Cut, Interruption, Mismatch, ResumePlan, Route, Transcript};
 
 /// A continuation that has begun. Nothing of it has reached the client.
 pub(super) struct Continuation {
@@ -33,7 +33,7 @@ impl Unusable {
 
 impl Continuation {
     /// Routes the continuation of `origin`'s stream from `cut`, and resolves when its response begins. The router must
-    /// have granted the move.
+    /// have granted the move. A plain chat continues as a completion with `prefers_text`, or if an engine needs that.
     ///
     /// # Errors
     /// The reason why no engine took it.
@@ -41,11 +41,22 @@ impl Continuation {
         origin: &Proxy,
         (transcript, plan): (&Transcript, &ResumePlan),
         cut: &Cut,
+        prefers_text: bool,
     ) -> impl Future<Output = Result<Self, String>> + Send + use<> {
-        let ((transcript, events), cut_tokens) = (transcript.continuation(cut), cut.tokens);
-        let request = match plan.remaining_tokens(cut_tokens) {
-            Some(0) => Err("it has reached its limit of tokens".to_owned()),
-            _ => plan.continuation(transcript.ids(), cut_tokens).map_err(|error| error.to_string()),
+        let ((mut transcript, events), cut_tokens) = (transcript.continuation(cut), cut.tokens);
+        let chat = (plan.demand().route == Route::Chat)
+            .then(|| origin.gateway.cores.router.read(|fleet, _| fleet.chat_support(plan.demand())));
+        let remaining = plan.remaining_tokens(cut_tokens);
+        let as_text = chat.filter(|chat| transcript.is_plain_chat() && (prefers_text || chat.missing_flag.is_some()));
+        let context = as_text.and_then(|chat| chat.context.or(remaining.map(|_| u64::MAX)));
+        let request = match (context, chat.filter(|chat| !chat.has_taker).and_then(|chat| chat.missing_flag)) {
+            _ if remaining == Some(0) => Err("it has reached its limit of tokens".to_owned()),
+            (Some(context), _) => {
+                transcript.convert_from_text();
+                plan.continuation_as_text(transcript.ids(), cut_tokens, context).map_err(|error| error.to_string())
+            }
+            (None, Some(flag)) => Err(format!("the engines need {flag} to continue a chat that is not plain text")),
+            (None, None) => plan.continuation(transcript.ids(), cut_tokens).map_err(|error| error.to_string()),
         };
         let started = request.and_then(|request| origin.continue_with(request));
         async move { Ok(Self { upstream: started?.await?, transcript, events, cut_tokens }) }

@@ -60,10 +60,10 @@ impl ResumableStream {
     fn begin_warm_up(&mut self, granted: Move) {
         let (proxy, limit) = (&self.upstream.proxy, timeout_of(&granted));
         let cut = Cut::after(self.transcript.output_tokens());
-        let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut);
+        let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let task = proxy.gateway.cores.runtime.spawn(async move {
             let started = timeout(limit, started).await.map_err(|_| "the prompt took too long")??;
-            started.upstream.proxy.end_attempt(format!("{}it only filled the cache for the move", Attempt::NOT_USED));
+            started.upstream.proxy.end_attempt(Attempt::describe_unused("it only filled the cache for the move"));
             Ok(())
         });
         self.warm_up = Some(Box::new(WarmUp { granted, task: AbortOnDropHandle::new(task) }));
@@ -86,14 +86,18 @@ impl ResumableStream {
     async fn race(&mut self, granted: &Move) -> Result<Continuation, String> {
         let found = detokenize::find_cut(&self.upstream.proxy, self.transcript.search()?, Duration::ZERO);
         let cut = timeout(CUT_TIMEOUT, found).await.map_err(|_| "POST /detokenize took too long")??;
-        let started = Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut);
+        let started =
+            Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let (old_tokens, mut continuation) = (AtomicUsize::new(self.transcript.output_tokens()), None);
+        let mut mismatch = None;
         let caught_up = async {
             let continuation: &mut Continuation = continuation.insert(started.await?);
             let mut target = cut.tokens;
             loop {
                 continuation.reach(target).await.map_err(|unusable| {
-                    self.is_pinned |= matches!(unusable, Unusable::Mismatch(Mismatch::Prompt | Mismatch::Parser));
+                    if let Unusable::Mismatch(why @ (Mismatch::Prompt | Mismatch::Parser)) = unusable {
+                        mismatch = Some(why);
+                    }
                     unusable.detail()
                 })?;
                 target = old_tokens.load(Ordering::Relaxed);
@@ -111,8 +115,9 @@ impl ResumableStream {
             () = hold(upstream, |read| held.push_back(read), &old_tokens) => Err("the response ended first".to_owned()),
             () = sleep(timeout_of(granted)) => Err("the continuation did not catch up in time".to_owned()),
         };
+        self.is_pinned |= mismatch.is_some_and(|why| !self.falls_back_to_text(why));
         if let (Err(why), Some(continuation)) = (&result, &continuation) {
-            continuation.upstream.proxy.end_attempt(format!("{}{why}", Attempt::NOT_USED));
+            continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
         }
         result.and_then(|()| continuation.ok_or_else(String::new))
     }

@@ -65,7 +65,8 @@ impl ResumableStream {
         self.await_budget().await?;
         let (mut cut, mut samples) = (self.find_cut(false).await?, 0);
         loop {
-            let started = Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut);
+            let started =
+                Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
             let mut continuation = started.await.map_err(|why| (why, "failed"))?;
             let from = self.upstream.proxy.responder_name();
             let Err(unusable) = continuation.reach(cut.tokens).await else {
@@ -74,12 +75,13 @@ impl ResumableStream {
             };
             let cause = match unusable {
                 Unusable::Mismatch(why @ (Mismatch::Text | Mismatch::Channel | Mismatch::Parser)) => {
-                    continuation.upstream.proxy.end_attempt(format!("{}{why}", Attempt::NOT_USED));
+                    continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
                     samples += 1;
                     drop(continuation);
                     match why {
                         Mismatch::Text if samples < MAX_SAMPLES => {}
                         Mismatch::Channel if samples == 1 => cut = self.find_cut(true).await?,
+                        _ if self.falls_back_to_text(why) => {}
                         _ => return Err((why.to_string(), "failed")),
                     }
                     continue;

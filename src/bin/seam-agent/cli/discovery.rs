@@ -20,9 +20,15 @@ pub(super) struct DiscoveryFlags {
     /// The pods' namespace [default: the gateway's own].
     #[arg(long, value_name = "NAME", overrides_with = "service_discovery_namespace")]
     service_discovery_namespace: Option<String>,
-    /// The engines' port [default: 80].
+    /// The port of each pod's engine, or several such as 8000-8007 [default: 80].
     #[arg(long, value_name = "PORT", overrides_with = "service_discovery_port")]
-    service_discovery_port: Option<u16>,
+    service_discovery_port: Option<String>,
+    /// Other ports for prefill pods.
+    #[arg(long, value_name = "PORT", overrides_with = "service_discovery_prefill_port")]
+    service_discovery_prefill_port: Option<String>,
+    /// Other ports for decode pods.
+    #[arg(long, value_name = "PORT", overrides_with = "service_discovery_decode_port")]
+    service_discovery_decode_port: Option<String>,
     // Accepted for compatibility. Roles come from the other flags, so its only effect is to disable `--selector`, as in
     // the other routers.
     #[arg(long, hide = true, alias = "vllm-pd-disaggregation", overrides_with = "pd_disaggregation")]
@@ -33,13 +39,24 @@ impl DiscoveryFlags {
     /// Returns a warning if a given flag has no effect.
     pub(super) fn warning(&self) -> Option<String> {
         if !self.service_discovery {
-            let has_options = self.service_discovery_namespace.is_some() || self.service_discovery_port.is_some();
+            let has_options = self.options().next().is_some();
             return has_options.then(|| "ignoring --service-discovery-*: --service-discovery is not given".to_owned());
         }
         (self.pd_disaggregation && !self.selector.is_empty()).then(|| {
             "ignoring --selector: with --pd-disaggregation, only --prefill-selector and --decode-selector choose pods"
                 .to_owned()
         })
+    }
+
+    /// The keys that the given `--service-discovery-*` flags set, with their values.
+    fn options(&self) -> impl Iterator<Item = (&'static str, String)> {
+        let all = [
+            ("namespace", &self.service_discovery_namespace),
+            ("port", &self.service_discovery_port),
+            ("prefill_port", &self.service_discovery_prefill_port),
+            ("decode_port", &self.service_discovery_decode_port),
+        ];
+        all.into_iter().filter_map(|(key, value)| Some((key, value.clone()?)))
     }
 
     /// The `KEY=VALUE` settings that these flags stand for; none without discovery.
@@ -63,10 +80,7 @@ impl DiscoveryFlags {
                 "--service-discovery {plain} --prefill-selector and --decode-selector, with labels such as app=vllm"
             ));
         }
-        let texts = selectors.into_iter().map(|(key, labels)| (key, labels.join(",")));
-        let texts = texts.chain(self.service_discovery_namespace.clone().map(|name| ("namespace", name)));
-        let values = texts.map(|(key, text)| (key, toml::Value::from(text)));
-        let values = values.chain(self.service_discovery_port.map(|port| ("port", i64::from(port).into())));
-        Ok(values.map(|(key, value)| format!("gateway.discovery.{key}={value}")).collect())
+        let texts = selectors.into_iter().map(|(key, labels)| (key, labels.join(" "))).chain(self.options());
+        Ok(texts.map(|(key, text)| format!("gateway.discovery.{key}={}", toml::Value::from(text))).collect())
     }
 }

@@ -50,6 +50,11 @@ pub(super) struct RouterFlags {
     prometheus_port: Option<u16>,
     #[arg(long, hide = true, overrides_with = "disable_retries")]
     disable_retries: bool,
+    // Ranks are always detected. These two only change how `/workers` lists them.
+    #[arg(long, hide = true, overrides_with = "dp_aware")]
+    dp_aware: bool,
+    #[arg(long, hide = true, overrides_with = "intra_node_data_parallel_size")]
+    intra_node_data_parallel_size: Option<String>,
     #[arg(long, hide = true, overrides_with = "tls_cert_path", requires = "tls_key_path")]
     tls_cert_path: Option<String>,
     #[arg(long, hide = true, overrides_with = "tls_key_path", requires = "tls_cert_path")]
@@ -82,6 +87,12 @@ impl RouterFlags {
         settings
     }
 
+    /// The setting that the flags about ranks stand for.
+    pub(super) fn ranks_setting(&self) -> Option<String> {
+        let size = self.intra_node_data_parallel_size.as_ref().and_then(|size| size.parse::<u32>().ok());
+        (self.dp_aware || size > Some(1)).then(|| "gateway.list_ranks=true".to_owned())
+    }
+
     /// The setting that `--queue-timeout-secs` stands for. Other routers take a huge value to mean no limit.
     pub(super) fn wait_setting(&self) -> Option<String> {
         let seconds = self.queue_timeout_secs.as_ref()?.parse::<f64>().ok().filter(|seconds| *seconds > 0.0)?;
@@ -111,6 +122,14 @@ impl RouterFlags {
         let flags: Vec<_> = replaced.map(|(name, policy)| format!("--{name} {policy}")).collect();
         let instead = "Seam chooses by load, cached prefixes, and the speed of engines and paths";
         (!flags.is_empty()).then(|| format!("ignoring {}: {instead}", flags.join(", ")))
+    }
+
+    /// Says what a policy turns off that may only have been copied from another router's command line.
+    pub(super) fn blind_policy_warning(&self) -> Option<String> {
+        let blind = self.policies().filter(|(_, policy)| OWN_POLICIES.contains(policy) && *policy != "seam");
+        let flags: Vec<_> = blind.map(|(name, policy)| format!("--{name} {policy}")).collect();
+        let lost = "routing by load, cached prefixes and sessions, and the avoidance of slow engines and paths";
+        (!flags.is_empty()).then(|| format!("{} turns off {lost}; remove it to get them", flags.join(", ")))
     }
 
     fn policies(&self) -> impl Iterator<Item = (&'static str, &str)> {

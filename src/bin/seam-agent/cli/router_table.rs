@@ -49,8 +49,6 @@ pub(super) const TOPICS: &[Topic] = &[
     Topic {
         flags: &[
             ("mini-lb", Switch),
-            ("dp-aware", Switch),
-            ("intra-node-data-parallel-size", One),
             ("enable-igw", Switch),
             ("router-disable-arg-fallback", Switch),
             ("routing-key-override", Switch),
@@ -290,7 +288,9 @@ pub(super) const TOPICS: &[Topic] = &[
             ("trust-tenant-header", Switch),
             ("tenant-header-name", One),
         ],
-        action: reject("Seam checks clients' keys against a file; use --set gateway.token_file=FILE"),
+        action: reject(
+            "Seam checks clients' keys against a file; use --set gateway.token_file=FILE, or gateway.tenant_header=NAME behind a trusted proxy",
+        ),
     },
     Topic {
         flags: &[("tenant-rate-limit-enabled", Switch), ("tenant-rate-limit-config", One)],

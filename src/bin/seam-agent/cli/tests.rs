@@ -93,7 +93,8 @@ fn a_vllm_router_line_works() {
     assert_eq!(config["gateway"]["retries"], 0.into());
     assert_eq!(config["metrics"]["bind"], "[::1]:29000".into());
     assert_eq!(config["engines"][1]["connector"], "mooncake".into());
-    assert_eq!((launch.log_level, launch.warnings), (Some(log::Level::Warn), vec![]));
+    assert_eq!(launch.log_level, Some(log::Level::Warn));
+    assert!(matches!(&launch.warnings[..], [only] if only.contains("round_robin")), "{:?}", launch.warnings);
 }
 
 #[test]
@@ -101,7 +102,7 @@ fn a_replaced_policy_of_one_leg_overrides_the_general_one() {
     let launch = launch("--port 1 --policy random --prefill-policy cache_aware --decode-policy power_of_two");
     let gateway = &config(&launch)["gateway"];
     assert_eq!((&gateway["policy"], &gateway["prefill_policy"]), (&"random".into(), &"seam".into()));
-    assert_eq!(launch.warnings.len(), 1);
+    assert_eq!(launch.warnings.len(), 2);
 }
 
 #[test]
@@ -301,4 +302,10 @@ fn incomplete_mesh_flags_name_what_is_missing() {
         let message = launch(&line).source.load().unwrap_err().to_string();
         assert!(message.contains(cause) && !message.contains(&secret), "{message}");
     }
+}
+
+#[test]
+fn a_blind_policy_says_what_it_turns_off() {
+    let warnings = launch("--port 1 --policy round_robin --decode-policy seam").warnings;
+    assert!(matches!(&warnings[..], [only] if only.starts_with("--policy round_robin turns off routing by load")));
 }

@@ -82,8 +82,11 @@ impl Json {
         }
         self.any(r#"],"chosen":"#, &it.chosen)
             .any(r#","detail":"#, &it.detail)
-            .word(r#","skipped_reason":"#, it.skipped_reason.map(|reason| reason.as_str()))
-            .put("}");
+            .word(r#","skipped_reason":"#, it.skipped_reason.map(|reason| reason.as_str()));
+        if let Some(ms) = super::cost_text::cost_ms(it) {
+            self.any(r#","gateway_cost_ms":"#, &ms);
+        }
+        self.put("}");
     }
 
     fn capacity(&mut self, it: &CapacityRecord) -> &mut Self {

@@ -42,6 +42,15 @@ pub(super) struct Written<'a> {
     #[serde(default)]
     detail: Cow<'a, Option<Arc<str>>>,
     skipped_reason: Option<Skipped>,
+    /// Only in JSON, because the stored and the positional formats cannot gain a field.
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    gateway_cost_ms: Option<u32>,
+}
+
+impl Written<'_> {
+    pub(super) fn with_cost(self, gateway_cost_ms: Option<u32>) -> Self {
+        Self { gateway_cost_ms, ..self }
+    }
 }
 
 impl<'a> From<&'a CandidateRecord> for Written<'a> {
@@ -70,6 +79,7 @@ impl<'a> From<&'a CandidateRecord> for Written<'a> {
             chosen: record.chosen,
             detail: Cow::Borrowed(&record.detail),
             skipped_reason: record.skipped_reason,
+            gateway_cost_ms: None,
         }
     }
 }

@@ -60,6 +60,8 @@ pub(crate) struct Engine {
     /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
     /// agent does.
     pub(super) direct_name: Option<NodeName>,
+    /// The engine was removed because its pod is not ready. It keeps its prefix indexes for as long as that pod exists.
+    pub(super) may_return: bool,
     pub(super) address: Address,
     pub(super) contact: Arc<Contact>,
     /// The last status, without `ranks`, which are stored in `endpoints`.
@@ -100,6 +102,11 @@ impl Engine {
     /// Whether the engine has been removed. It stays in the fleet only until its requests have finished.
     pub(super) fn is_removed(&self) -> bool {
         self.agent.is_none() && self.direct_name.is_none()
+    }
+
+    /// Whether nothing is left to do or to remember about the engine.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_removed() && !self.may_return && self.is_idle()
     }
 
     pub(super) fn is_up(&self) -> bool {

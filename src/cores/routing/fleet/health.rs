@@ -100,6 +100,10 @@ impl Health {
         Problem::Ejected.last_resort_if(self.breakers.is_open(now, key))
     }
 
+    pub(super) fn is_ejected(&self, now: Mono, engine: EngineId) -> bool {
+        self.breakers.is_open(now, Key::Engine(engine))
+    }
+
     /// Whether some pair is ejected, slow or wrong.
     pub(super) fn has_bad_pairs(&self) -> bool {
         self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs() || !self.wrong.is_empty()

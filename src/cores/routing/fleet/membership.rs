@@ -56,8 +56,11 @@ impl Fleet {
         // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
             let has_recovered = engine.status.state != State::Up && status.state == State::Up;
-            // An engine that was down, other than by poll timeouts, has restarted or lost its state.
-            let has_lost_state = has_recovered && engine.status.state.is_down() && !engine.status.is_late;
+            // An engine that was down has restarted or lost its state, unless the same process was only not ready.
+            let old = &engine.status;
+            let is_same_process = old.incarnation.start != 0 && old.incarnation.is_continued_by(status.incarnation);
+            let was_only_unready = old.is_late || old.state == State::Dead && !old.is_paused && is_same_process;
+            let has_lost_state = has_recovered && old.state.is_down() && !was_only_unready;
             let is_replaced = !status.is_balancer && engine.status.incarnation.is_replaced_by(status.incarnation);
             let has_other_model =
                 status.models.first().map(|it| &it.id) != engine.status.models.first().map(|it| &it.id);
@@ -106,15 +109,16 @@ impl Fleet {
 
     /// Keeps the status of a removed engine current while it finishes its requests, so that they fail if the engine
     /// hangs.
-    pub(crate) fn update_removed(&mut self, now: Mono, name: &NodeName, status: EngineStatus) {
-        if let Some(engine) = self.engines.iter_mut().find(|it| it.is_removed() && it.contact.name == *name) {
+    pub(crate) fn update_removed(&mut self, now: Mono, name: &NodeName, mut status: EngineStatus) {
+        if let Some(engine) = self.engines.iter_mut().rfind(|it| it.is_removed() && it.contact.name == *name) {
+            status.draining |= engine.address.sockets().any(|socket| self.unready_pods.contains(&socket));
             engine.set_status(now, status);
         }
     }
 
     /// Whether the engine with this name was removed, and still has requests.
     pub(crate) fn is_finishing(&self, name: &NodeName) -> bool {
-        self.engines.iter().any(|engine| engine.is_removed() && engine.contact.name == *name)
+        self.engines.iter().any(|engine| engine.is_removed() && engine.contact.name == *name && !engine.is_idle())
     }
 
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
@@ -168,7 +172,7 @@ impl Fleet {
         };
         self.by_direct_name.insert(update.name.clone(), id);
         let engine = self.engines.by_id_mut(id)?;
-        engine.direct_name = Some(update.name.clone());
+        (engine.direct_name, engine.may_return) = (Some(update.name.clone()), false);
         if engine.live_agent().is_some() {
             return None;
         }
@@ -188,6 +192,7 @@ impl Fleet {
             id,
             agent: None,
             direct_name: None,
+            may_return: false,
             address: Address::default(),
             contact: contact(name.clone(), None, &status, Credentials::default()),
             status,
@@ -225,8 +230,9 @@ impl Fleet {
     pub(crate) fn remove_direct(&mut self, name: &NodeName) {
         if let Some(engine) = self.by_direct_name.remove(name).and_then(|id| self.engines.by_id_mut(id)) {
             engine.direct_name = None;
+            engine.may_return = engine.address.sockets().any(|socket| self.unready_pods.contains(&socket));
         }
-        self.drop_engines(|engine| engine.is_removed() && engine.is_idle());
+        self.drop_engines(Engine::is_finished);
     }
 
     pub(crate) fn set_decode_hosts(&mut self, hosts: BTreeSet<NodeName>) {
@@ -284,9 +290,17 @@ impl Fleet {
             .collect()
     }
 
-    /// Whether the engine with this name has been sent a request since its last status.
-    pub(crate) fn was_chosen_since_status(&self, name: &NodeName) -> bool {
-        self.named(name).is_some_and(|it| it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status))
+    /// Whether the engine with this name has been sent a request since its last status, or has one of any gateway.
+    pub(crate) fn has_work_since_status(&self, name: &NodeName) -> bool {
+        let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
+        self.named(name)
+            .is_some_and(|it| it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank)))
+    }
+
+    /// Whether no agent reports the engine that was configured with this name, and it is not ejected.
+    pub(crate) fn is_direct_and_reachable(&self, name: &NodeName) -> bool {
+        let engine = self.by_direct_name.get(name).and_then(|id| self.engines.by_id(*id));
+        engine.is_some_and(|engine| engine.live_agent().is_none() && !self.health.is_ejected(self.now, engine.id))
     }
 
     /// The host whose agent has taken over the engine that was configured with this name.

@@ -7,7 +7,7 @@ use super::{Admission, Contact, DecodeSearch, Endpoint, Engine, Exclusions, Flee
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::cost::SPLIT_US;
-use crate::cores::routing::{Demand, Policy};
+use crate::cores::routing::{Demand, Policy, Route};
 use crate::engines::State;
 
 /// An engine that is reported as down may only be late with its status, so its stream must also have been silent for
@@ -53,6 +53,17 @@ pub(crate) struct Offer {
     pub(crate) is_fast: bool,
     /// The endpoint that computes the prompt has a prefix cache.
     pub(crate) keeps_prompts: bool,
+}
+
+/// How the engines of a model can continue a chat.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ChatSupport {
+    /// The flag for lack of which some of them ignore the token ids of a chat.
+    pub(crate) missing_flag: Option<&'static str>,
+    /// One of them takes those ids.
+    pub(crate) has_taker: bool,
+    /// Their shortest context in tokens, if they report one.
+    pub(crate) context: Option<u64>,
 }
 
 impl Fleet {
@@ -105,6 +116,24 @@ impl Fleet {
     pub(crate) fn exclude_unlike(&self, demand: &Demand, origin: &Target, from: &mut Exclusions) {
         let unlike = self.engines.iter().filter(|engine| engine.serves(demand) && !self.is_alike(origin, engine));
         unlike.for_each(|engine| from.add_engine(engine.id));
+    }
+
+    /// Excludes the engines that cannot take the token ids of this continuation as its prompt.
+    pub(crate) fn exclude_ignoring_ids(&self, demand: &Demand, from: &mut Exclusions) {
+        let ignoring = self.engines.iter().filter(|it| it.status.ignores_chat_ids && demand.route == Route::Chat);
+        ignoring.for_each(|engine| from.add_engine(engine.id));
+    }
+
+    /// What the engines that could continue a chat offer for that.
+    pub(crate) fn chat_support(&self, demand: &Demand) -> ChatSupport {
+        let engines = || self.engines.iter().filter(|engine| engine.is_available() && engine.serves(demand));
+        let ignoring = engines().find(|engine| engine.status.ignores_chat_ids);
+        let flag = ignoring.and_then(|engine| engine.contact.kind?.adapter().token_streams.chat_ids_flag);
+        ChatSupport {
+            missing_flag: flag.map(|(_, flag)| flag),
+            has_taker: engines().any(|engine| !engine.status.ignores_chat_ids),
+            context: engines().map(|engine| engine.max_model_len).min().filter(|tokens| *tokens < u64::MAX),
+        }
     }
 
     /// A few engines that can turn the token ids of a stream on `origin` into text. `turn` spreads the calls.

@@ -193,7 +193,7 @@ impl Fleet {
                 excess = excess.saturating_sub(1);
             }
         }
-        self.drop_engines(|engine| engine.is_removed() && engine.is_idle());
+        self.drop_engines(Engine::is_finished);
     }
 }
 

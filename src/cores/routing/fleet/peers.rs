@@ -11,7 +11,7 @@ use super::placement::RecentPrompts;
 use super::{Endpoint, EndpointId, Fleet};
 use crate::base::model::{NodeName, Role};
 use crate::cores::health::Handover;
-use crate::cores::routing::{Blocks, CheckMode, SharedCheck};
+use crate::cores::routing::{Blocks, CheckMode, PREFIX_HASH_VERSION, SharedCheck};
 
 /// A timed KV transfer: the names of its prefill and its decode engine, and its duration and size.
 pub type TimedPair = (NodeName, NodeName, Handover);
@@ -22,6 +22,8 @@ pub type TimedPair = (NodeName, NodeName, Handover);
 pub struct PeerUpdate {
     /// The prompts since the last update, with their engines.
     sent: Vec<(NodeName, Blocks)>,
+    /// The definition of the hashes in `sent`.
+    pub(crate) hash_version: u32,
     /// The rank of each entry of `sent`. Gateways of Seam 0.2 do not track ranks, and send none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     sent_ranks: Vec<u16>,
@@ -55,6 +57,13 @@ impl PeerUpdate {
         }
     }
 
+    /// Drops the prompts unless their hashes have this version.
+    pub(crate) fn keep_hashes_of(&mut self, version: u32) {
+        if self.hash_version != version {
+            (self.sent, self.sent_ranks) = Default::default();
+        }
+    }
+
     /// The number of blocks in all its prompts.
     pub(crate) fn block_count(&self) -> usize {
         self.sent.iter().map(|(_, blocks)| blocks.len()).sum()
@@ -72,6 +81,7 @@ impl Fleet {
         let check_ticket = (self.checks.mode != CheckMode::Off).then_some(self.placement.seed);
         let mut update = PeerUpdate {
             sent,
+            hash_version: PREFIX_HASH_VERSION,
             sent_ranks,
             check_ticket,
             backlogs: self.demand.backlogs.clone(),

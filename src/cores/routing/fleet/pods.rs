@@ -31,7 +31,7 @@ impl Fleet {
     pub(crate) fn retire_pod(&mut self, socket: SocketAddr) {
         let unlisted = self.engines.iter_mut().filter(|engine| engine.direct_name.is_none());
         for engine in unlisted.filter(|engine| engine.address.sockets().any(|own| own == socket)) {
-            (engine.agent, engine.address) = (None, Address::default());
+            (engine.agent, engine.address, engine.may_return) = (None, Address::default(), false);
             self.by_agent_name.retain(|_, id| *id != engine.id);
         }
     }

@@ -10,10 +10,10 @@ use std::io::Write as _;
 use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
+use twox_hash::XxHash64;
 
 use super::{Text, member, string};
 use crate::cores::routing::BYTES_PER_TOKEN;
-use crate::cores::routing::demand::key_of;
 
 /// The estimate for an image, a sound or a file. Vision models use some hundreds to some thousands of tokens.
 const MEDIA_TOKENS: u64 = 1_000;
@@ -133,7 +133,7 @@ impl Prompt {
             return;
         }
         let start = self.text.len();
-        self.text.extend_from_slice(&key_of(json.as_bytes()).to_le_bytes());
+        self.text.extend_from_slice(&XxHash64::oneshot(0, json.as_bytes()).to_le_bytes());
         if self.opaque_bytes < MAX_MEDIA_BYTES {
             self.text.resize(start + (tokens * BYTES_PER_TOKEN) as usize, 0);
         }

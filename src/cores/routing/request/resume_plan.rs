@@ -6,6 +6,7 @@ use std::fmt::Write as _;
 
 use bytes::Bytes;
 
+use super::legs::members_without;
 use super::{BadBody, Request, member, string};
 use crate::cores::routing::demand::hash_of;
 use crate::cores::routing::prefix::tokens_of;
@@ -40,6 +41,9 @@ const REPLACED_FIELDS: [&str; 9] = [
     "max_completion_tokens",
     "min_tokens",
 ];
+/// The fields of a chat that a completion lacks or reads otherwise. None affects a chat that is plain text.
+const CHAT_FIELDS: [&str; 6] =
+    ["logprobs", "top_logprobs", "tools", "tool_choice", "response_format", "add_special_tokens"];
 /// OpenAI's limit on a completion that names none. vLLM and SGLang follow it.
 const DEFAULT_COMPLETION_TOKENS: u64 = 16;
 /// The limits on stop strings. The search for a cut may take four calls for each character of the longest.
@@ -209,8 +213,35 @@ impl ResumePlan {
     /// # Errors
     /// The body has too many fields.
     pub fn continuation(&self, ids: &[u32], output_tokens: usize) -> Result<Request, BadBody> {
-        let (route, list) = (self.demand.route, serde_json::to_string(ids).unwrap_or_default());
-        let remaining = self.remaining_tokens(output_tokens);
+        self.request((self.demand.route, &self.members), ids, output_tokens, self.remaining_tokens(output_tokens))
+    }
+
+    /// Like [`continuation`](Self::continuation), but continues a chat as a completion. That needs a limit on tokens,
+    /// so one without gets the rest of the engine's `context`.
+    ///
+    /// # Errors
+    /// The body has too many fields.
+    pub fn continuation_as_text(&self, ids: &[u32], output_tokens: usize, context: u64) -> Result<Request, BadBody> {
+        let own = format!("{{{}}}", self.members.trim_end_matches(','));
+        let members = members_without(own.as_bytes(), |name| CHAT_FIELDS.contains(&name)).unwrap_or_default();
+        let members = if members.is_empty() { members } else { members + "," };
+        let remaining = self.remaining_tokens(output_tokens).unwrap_or(context.saturating_sub(ids.len() as u64));
+        self.request((Route::Completions, &members), ids, output_tokens, Some(remaining))
+    }
+
+    /// The properties of the client's request.
+    pub(crate) fn demand(&self) -> &Demand {
+        &self.demand
+    }
+
+    fn request(
+        &self,
+        (route, members): (Route, &str),
+        ids: &[u32],
+        output_tokens: usize,
+        remaining: Option<u64>,
+    ) -> Result<Request, BadBody> {
+        let list = serde_json::to_string(ids).unwrap_or_default();
         let min_tokens = Some(self.min_tokens.saturating_sub(output_tokens as u64)).filter(|tokens| *tokens > 0);
         let limits = [("max_tokens", remaining), ("min_tokens", min_tokens)].into_iter();
         let limits: String = limits.filter_map(|(name, tokens)| Some(format!(r#""{name}":{},"#, tokens?))).collect();
@@ -219,14 +250,15 @@ impl ResumePlan {
             Route::Chat => Cow::Borrowed(r#""messages":[{"role":"user","content":"(continued)"}]"#),
             _ => format!(r#""prompt":{list}"#).into(),
         };
-        let mut request = Request::parse(route, Bytes::from(format!("{{{}{limits}{prompt}}}", self.members)))?;
+        let mut request = Request::parse(route, Bytes::from(format!("{{{members}{limits}{prompt}}}")))?;
         let (tokens, prompt_tokens) = (ids.len() as u64, ids.len().saturating_sub(output_tokens) as u64);
         request.demand = Demand {
+            route,
             tokens,
             block_tokens: self.demand.block_tokens * tokens / prompt_tokens.max(1),
             blocks: self.blocks(ids, prompt_tokens),
             is_text: false,
-            max_output_tokens: remaining,
+            max_output_tokens: self.remaining_tokens(output_tokens),
             ..self.demand.clone()
         };
         request.chat_token_ids = (route == Route::Chat).then(|| list.into());

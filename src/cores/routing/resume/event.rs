@@ -45,6 +45,8 @@ struct Choice<'a> {
     #[serde(borrow)]
     finish_reason: Option<&'a RawValue>,
     #[serde(borrow)]
+    stop_reason: Option<&'a RawValue>,
+    #[serde(borrow)]
     token_ids: Option<&'a RawValue>,
     #[serde(borrow)]
     prompt_token_ids: Option<&'a RawValue>,
@@ -176,6 +178,20 @@ impl Head {
                 edits.replace(value, own.clone());
             }
         }
+    }
+
+    /// A completion's event as one of this chat. `None` if it is no completion's.
+    pub(super) fn as_chat(&self, event: &Event<'_>) -> Option<String> {
+        let json = |value: Option<&'_ RawValue>| value.map_or("null".to_owned(), |value| value.get().to_owned());
+        let usage = event.usage.map(|usage| format!(r#","usage":{usage}"#)).unwrap_or_default();
+        let Some(choice) = event.choices.first() else { return Some(self.event(&format!(r#""choices":[]{usage}"#))) };
+        let [finish, stop, ids, prompt] =
+            [choice.finish_reason, choice.stop_reason, choice.token_ids, choice.prompt_token_ids].map(json);
+        let choice = format!(
+            r#"{{"index":0,"delta":{{"content":{}}},"logprobs":null,"finish_reason":{finish},"stop_reason":{stop},"token_ids":{ids}}}"#,
+            choice.text?
+        );
+        Some(self.event(&format!(r#""choices":[{choice}]{usage},"prompt_token_ids":{prompt}"#)))
     }
 
     /// An event of this response with these further members.

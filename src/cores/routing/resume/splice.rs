@@ -66,10 +66,13 @@ impl Splice {
             self.has_prompt = true;
         }
         let first_text = event.texts().next().map(|(channel, _)| channel);
+        // vLLM's parser for gpt-oss returns the tokens that it could not place as raw text, with their control token.
+        let is_raw = || event.finish_reason().is_some() && event.texts().any(|(_, text)| text.get().ends_with("|>\""));
         match (self.channel, first_text) {
             // Nothing has gone to the client yet, so this is an ordinary response.
             (None, _) => {}
             (Some(before), Some(now)) if before != now => return Err(Mismatch::Channel),
+            (Some(_), Some(_)) if is_raw() => return Err(Mismatch::Parser),
             (Some(_), Some(_)) => self.channel = None,
             (Some(_), None) if event.has_tool_call() => self.channel = None,
             (Some(_), None) => {

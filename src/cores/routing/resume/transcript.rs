@@ -72,6 +72,8 @@ pub struct Transcript {
     obstacle: Option<&'static str>,
     /// For a continuation: the output tokens that its engine counts as prompt.
     inherited_tokens: Option<usize>,
+    /// The engine continues a chat as a completion, so its events are converted.
+    is_converted: bool,
     /// Set until a continuation is verified.
     splice: Option<Box<Splice>>,
     is_finished: bool,
@@ -93,6 +95,7 @@ impl Transcript {
             tail: None,
             obstacle: None,
             inherited_tokens: None,
+            is_converted: false,
             splice: None,
             is_finished: false,
             has_final_usage: false,
@@ -161,13 +164,23 @@ impl Transcript {
         if event.finish_reason() == Some("\"abort\"") && self.obstacle.is_none() {
             return Err(Interruption::Aborted(Bytes::copy_from_slice(rest)));
         }
+        if let Some(chat) = self.head.as_ref().filter(|_| self.is_converted).and_then(|head| head.as_chat(&event)) {
+            let line = chat.strip_suffix('\n').unwrap_or_default().as_bytes();
+            let event = serde_json::from_slice(line.strip_prefix(b"data:").unwrap_or_default());
+            return self.relay_event(&event.map_err(|_| Interruption::Mismatch(Mismatch::Parser))?, line, out);
+        }
+        self.relay_event(&event, line, out)
+    }
+
+    /// Returns whether the event, which was parsed from `line`, is passed on.
+    fn relay_event(&mut self, event: &Event<'_>, line: &[u8], out: &mut Vec<u8>) -> Result<bool, Interruption> {
         let mut edits = Edits::new(line);
-        self.record(&event, &mut edits).map_err(Interruption::Mismatch)?;
+        self.record(event, &mut edits).map_err(Interruption::Mismatch)?;
         if self.inherited_tokens.is_some() && event.is_role() {
             return Ok(false);
         }
         // When asked for token ids, vLLM sends an empty delta for each token that its parser swallows. Drop those.
-        let is_empty = event.texts().next().is_none() && memchr::memmem::find(data, br#""delta":{}"#).is_some();
+        let is_empty = event.texts().next().is_none() && memchr::memmem::find(line, br#""delta":{}"#).is_some();
         if is_empty && event.finish_reason().is_none() && !self.options.wants_each_token() {
             return Ok(false);
         }
@@ -177,7 +190,7 @@ impl Transcript {
             edits.replace(ids, "null");
         }
         if let Some((head, inherited)) = self.head.as_ref().zip(self.inherited_tokens) {
-            head.adopt(&event, &mut edits);
+            head.adopt(event, &mut edits);
             if let Some(usage) = event.usage {
                 edits.replace(usage, self.whole_usage(usage.get(), inherited));
             }
@@ -286,6 +299,25 @@ impl Transcript {
         &self.ids
     }
 
+    /// The tokens of the prompt; 0 until the engine has sent their ids.
+    #[must_use]
+    pub fn prompt_tokens(&self) -> usize {
+        self.prompt_tokens
+    }
+
+    /// Whether the stream is a chat whose further text no parser would change, so that a completion can continue it.
+    #[must_use]
+    pub fn is_plain_chat(&self) -> bool {
+        let StreamOptions { route, has_tools, wants_logprobs, .. } = self.options;
+        let is_content = self.tail.as_ref().is_some_and(|tail| tail.channel == Channel::Content);
+        route == Route::Chat && is_content && !has_tools && !wants_logprobs
+    }
+
+    /// Has this continuation of a plain chat take the events of a completion.
+    pub fn convert_from_text(&mut self) {
+        self.is_converted = true;
+    }
+
     /// The tokens that all engines have generated for this stream.
     #[must_use]
     pub fn output_tokens(&self) -> usize {
@@ -365,6 +397,7 @@ impl Transcript {
             output_tokens: cut.tokens,
             reasoning_tokens: self.reasoning_tokens.min(cut.tokens),
             inherited_tokens: Some(cut.tokens),
+            is_converted: false,
             splice: Some(Box::new(splice)),
             ..self.clone()
         };

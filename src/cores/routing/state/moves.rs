@@ -231,7 +231,8 @@ impl RequestState {
 
     /// The state of a request that continues this one's stream. `None` unless a move was granted.
     pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: Demand) -> Option<Self> {
-        let (cause, excluded) = (self.history.granted?, self.excluded_for_move(fleet));
+        let (cause, mut excluded) = (self.history.granted?, self.excluded_for_move(fleet));
+        fleet.exclude_ignoring_ids(&demand, &mut excluded);
         let history = MoveHistory {
             moves: self.history.moves + 1,
             engine_failures: self.history.engine_failures(cause),

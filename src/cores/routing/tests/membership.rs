@@ -1,7 +1,7 @@
 //! Engines and agents that come and go, and the models that follow from them.
 
 use super::*;
-use crate::engines::Secret;
+use crate::engines::{Incarnation, Secret};
 
 fn model_ids(gateway: &Gateway) -> Vec<String> {
     gateway.fleet().models().into_iter().map(|model| model.id).collect()
@@ -243,4 +243,27 @@ fn a_gateway_whose_engines_all_drain_is_not_ready() {
     assert!(!gateway.router.is_ready());
     let request = gateway.begin(&short(), "503 no_engine");
     assert!(gateway.message(request).contains("a is draining"));
+}
+
+#[test]
+fn a_process_that_was_only_not_ready_keeps_its_cache() {
+    let known = || EngineStatus { incarnation: Incarnation { start: 7, tokens: 0 }, ..worker() };
+    let mut gateway = Gateway::direct([("w0", known()), ("w1", known())]);
+    gateway.route(&long('a'));
+    gateway.change("w0", |status| status.state = State::Dead);
+    gateway.change("w0", |status| status.state = State::Up);
+    assert_eq!(gateway.route(&long('a')), "aggregated w0");
+}
+
+#[test]
+fn a_terminating_pod_is_still_stopping_after_its_next_poll() {
+    let (mut gateway, socket) = (Gateway::empty(), "10.0.0.1:8000".parse::<std::net::SocketAddr>().unwrap());
+    let Input::Status(mut update) = status_input(None, "w0", "10.0.0.1", worker()) else { unreachable!() };
+    update.address.ips.push(socket.ip());
+    gateway.send(Input::Status(update));
+    let (request, _) = gateway.stream(&short(), 10);
+    gateway.send(Input::UnreadyPods([socket].into()));
+    gateway.send(Input::EngineRemoved(name("w0")));
+    gateway.send(Input::StatusOfRemoved(name("w0"), Box::new(worker())));
+    assert_eq!(gateway.fleet().trouble(&gateway.target(request), 0), Some(fleet::Trouble::Stopping));
 }

@@ -94,3 +94,17 @@ fn a_new_gateway_inherits_the_prefix_index_of_each_rank() {
         assert_eq!(here.route(&long(letter)), step);
     }
 }
+
+#[test]
+fn prompts_with_another_kind_of_hash_are_dropped_and_the_load_is_kept() {
+    let update = |version: Option<u32>| {
+        let mut json = json!({"sent": [["w0", [1, 2]]], "work": {"w0": {"answering": 3}}});
+        json.as_object_mut().unwrap().extend(version.map(|version| ("hash_version".to_owned(), version.into())));
+        let mut update: PeerUpdate = serde_json::from_value(json).unwrap();
+        update.keep_hashes_of(PREFIX_HASH_VERSION);
+        let mut gateway = pool();
+        gateway.send(Input::Peer(name("g1"), update));
+        (gateway.fleet().prefixes(&name("w0"), 0).len(), gateway.requests()[0])
+    };
+    assert_eq!([None, Some(PREFIX_HASH_VERSION), Some(99)].map(update), [(0, 3), (2, 3), (0, 3)]);
+}

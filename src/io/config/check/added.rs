@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::serving::entry;
 use super::{Checks, HOUR, SECOND};
-use crate::io::config::discovery::{DiscoveryConfig, is_dns_label};
+use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
 use crate::io::config::{AgentConfig, MAX_ENGINES, Problem};
 use crate::io::net::MAX_RENEWAL_INTERVAL;
@@ -55,6 +55,10 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     if let Some(Size(bytes)) = options.max_body {
         checks.size_between("gateway.max_body", bytes, 1 << 10, 1 << 30);
     }
+    if let Some(name) = options.tenant_header.as_ref().filter(|name| !is_tenant_header(name)) {
+        let allowed = "the name of a header that holds no key, such as x-tenant-id";
+        checks.refuse("gateway.tenant_header", format!("found {:?}, allowed {allowed}", format!("{name:.80}")));
+    }
     let cost = options.cost.unwrap_or_default();
     for (key, set, max) in [
         ("gateway.cost.cache", cost.cache, 100.0),
@@ -86,6 +90,12 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     }
 }
 
+/// A tenant's name is logged, so it must not be a secret.
+fn is_tenant_header(name: &str) -> bool {
+    let secrets = ["authorization", "proxy-authorization", "x-api-key", "cookie"];
+    name.parse::<hyper::header::HeaderName>().is_ok_and(|name| !secrets.contains(&name.as_str()))
+}
+
 fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
     let key = |name: &str| format!("gateway.discovery.{name}");
     checks.require(config.selectors().next().is_some(), "gateway.discovery", || {
@@ -104,7 +114,9 @@ fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
         let allowed = "one name of at most 63 lower-case letters, digits and '-'";
         checks.refuse(key("namespace"), format!("found {:?}, allowed {allowed}", format!("{name:.80}")));
     }
-    checks.between(&key("port"), config.port.unwrap_or(1), 1, u16::MAX);
+    for label in config.pair_labels().into_iter().filter(|label| !is_label_key(label)) {
+        checks.refuse(key("pair_labels"), format!("found {:?}, allowed the key of a label", format!("{label:.80}")));
+    }
     checks.duration_between(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
     if let Some(url) = config.api_server.as_ref().filter(|url| !url.is_tls()) {
         checks

@@ -68,8 +68,8 @@ fn annotations_name_the_ports() {
         (json!({WORKER_PORTS: "1, 2,1", BOOTSTRAP_PORTS[0]: "9"}), &["p-1 1 Some(9)", "p-2 2 Some(9)"], ""),
         (json!({WORKER_PORTS: "2,1", BOOTSTRAP_PORTS[0]: "8,9"}), &["p-1 1 Some(9)", "p-2 2 Some(8)"], ""),
         (json!({WORKER_PORTS: "1", BOOTSTRAP_PORTS[0]: "8,9"}), &["p 1 None"], "pod p has 2 ports in sglang.ai"),
-        (json!({WORKER_PORTS: "1,http"}), &["p 8000 None"], "pod p has smg.ai/worker-ports: \"1,http\""),
-        (json!({BOOTSTRAP_PORTS[0]: "0"}), &["p 8000 None"], "pod p has sglang.ai/bootstrap-port: \"0\""),
+        (json!({WORKER_PORTS: "1,http"}), &["p 8000 None"], "pod p has an invalid smg.ai/worker-ports"),
+        (json!({BOOTSTRAP_PORTS[0]: "0"}), &["p 8000 None"], "pod p has an invalid sglang.ai/bootstrap-port"),
     ];
     for (annotations, engines, note) in cases {
         let prefill = with(pod("p", "10.0.0.1"), "metadata.labels", json!({"app": "llm", "role": "prefill"}));
@@ -147,4 +147,32 @@ fn pods_beyond_the_limit_are_counted() {
     assert_eq!((pods.by_name.len(), pods.take_overflow()), (MAX_PODS, 2));
     assert!(apply(&mut pods, "MODIFIED", &pod("0", "10.0.0.1")));
     assert_eq!((pods.ready().len(), pods.take_overflow()), (1, 0));
+}
+
+#[test]
+fn each_role_has_its_own_ports() {
+    let keys =
+        "port = 1\ndecode_port = '8200-8201'\nprefill_selector = 'role=prefill'\ndecode_selector = 'role!=prefill'";
+    let ports = |role: &str| {
+        let object = with(pod("a", "10.0.0.1"), "metadata.labels", json!({"role": role}));
+        let pod = Pod::select(&toml::from_str(keys).unwrap(), &serde_json::from_value(object).unwrap()).unwrap();
+        Vec::from_iter(pod.engines.iter().map(|engine| engine.socket.port()))
+    };
+    assert_eq!((ports("prefill"), ports("decode")), (vec![1], vec![8200, 8201]));
+}
+
+#[test]
+fn only_a_restart_of_the_engines_container_makes_a_new_engine() {
+    let gpu = json!({"name": "vllm", "resources": {"limits": {"cpu": "8", "nvidia.com/gpu": "8"}}});
+    let with_port = |name| json!({"name": name, "ports": [{"containerPort": 8000}]});
+    for (containers, restarts) in [
+        (json!([gpu, with_port("other")]), 1),
+        (json!([with_port("vllm"), {"name": "other", "resources": {"limits": {"rdma/ib": "1"}}}]), 1),
+        (json!([{"name": "vllm"}, {"name": "other"}]), 11),
+    ] {
+        let statuses = json!([{"name": "vllm", "restartCount": 1}, {"name": "other", "restartCount": 10}]);
+        let object =
+            with(with(pod("a", "10.0.0.1"), "spec.containers", containers), "status.containerStatuses", statuses);
+        assert_eq!(pods(&[object]).ready().into_values().next().unwrap().restarts, restarts);
+    }
 }

@@ -273,3 +273,29 @@ fn the_output_of_the_first_engine_does_not_count_as_cached_prompt() {
     assert_eq!(stream.transcript.relay(format!("data: {event}\n\n").as_bytes(), &mut out), Ok(()));
     assert_eq!(Response::of(&out).final_usages, [usage(8, 5)]);
 }
+
+#[test]
+fn raw_text_that_ends_with_a_control_token_is_not_passed_on() {
+    let stream = Stream::start(Route::Chat, &json!({}), &engine("One| two| six")).after_tokens(2);
+    let (mut transcript, mut out) = stream.transcript.continuation(&Cut::after(2));
+    let choice = json!({"delta": {"content": " six<|return|>"}, "token_ids": [1, 2], "finish_reason": "stop"});
+    let event = format!("data: {}\n\n", json!({"choices": [choice], "prompt_token_ids": transcript.ids()}));
+    assert_eq!(transcript.relay(event.as_bytes(), &mut out), Err(Interruption::Mismatch(Mismatch::Parser)));
+}
+
+#[test]
+fn a_plain_chat_continues_as_a_completion() {
+    let first = parsing_engine("<think>|Hm|</think>|One| two| six| ten");
+    for options in [json!({}), json!({"max_tokens": null, "stop": [" ten"], "logprobs": false})] {
+        let reasoning = Stream::start(Route::Chat, &options, &first).after_tokens(2);
+        let mut stream = reasoning.clone().after_tokens(5);
+        assert_eq!([&reasoning, &stream].map(|it| it.transcript.is_plain_chat()), [false, true]);
+        let cut = stream.find_cut().unwrap();
+        let (mut transcript, events) = stream.transcript.continuation(&cut);
+        transcript.convert_from_text();
+        let request = stream.plan.continuation_as_text(transcript.ids(), cut.tokens, 500).unwrap();
+        stream.received.extend(events);
+        (stream.unread, stream.transcript) = (call(&first.peer(), &request), transcript);
+        assert_eq!(stream.finish(), unbroken(Route::Chat, &options, &first), "{options}");
+    }
+}

@@ -1,0 +1,206 @@
+//! The task that keeps the status of one direct engine current. It polls the engine, unless an agent or another gateway
+//! does.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::super::discovery::Guard;
+use super::super::poller::initial_status;
+use super::super::shared::{Channel, Key};
+use super::super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, is_worth_logging, log_status};
+use super::{DirectEngine, DirectEngines};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::cores::console::Kind;
+use crate::engines::{EngineStatus, State};
+
+/// With more engines than this, idle ones are polled less often. An engine with eight ranks returns half a megabyte of
+/// metrics per poll.
+const MAX_ENGINES_AT_FULL_RATE: usize = 16;
+/// The poll interval for idle engines. It is shorter than the pool's idle timeout, so that connections are reused.
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// An engine that is down is polled this often while requests find no other.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often the gateway checks whether the agent that polls an engine is still there.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+struct Watcher<'a> {
+    direct: &'a DirectEngines,
+    engine: &'a Arc<DirectEngine>,
+    poller: Poller,
+    guard: Option<Guard>,
+    channel: Channel<'a>,
+    last: EngineStatus,
+    former_agent: Option<NodeName>,
+}
+
+/// Watches an engine until it has been replaced, or has been removed and has finished its requests.
+pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
+    let (direct, spec) = (&*direct, &engine.spec);
+    let key = || Key::of(spec, &engine.address(), &engine.credentials);
+    let mut watcher = Watcher {
+        direct,
+        engine: &engine,
+        poller: Poller::new(spec),
+        guard: engine.pod().map(|pod| Guard::new(pod.clone(), spec)),
+        channel: direct.cores.shared_polls.join(key()),
+        last: initial_status(spec),
+        former_agent: None,
+    };
+    let mut resolve_at = Instant::now();
+    while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.is_finishing(&spec.name)) {
+        if watcher.guard.is_none() && Instant::now() >= resolve_at && direct.has(&engine) {
+            direct.resolve(&engine).await;
+            resolve_at = Instant::now() + RESOLVE_INTERVAL;
+            if watcher.channel.key != key() {
+                watcher.channel = direct.cores.shared_polls.join(key());
+            }
+        }
+        if !watcher.follow_agent().await {
+            let began = (Instant::now(), direct.cores.clock.now().mono);
+            watcher.poll(began.1).await;
+            watcher.wait(began).await;
+            watcher.follow_gateway().await;
+        }
+    }
+}
+
+impl Watcher<'_> {
+    fn name(&self) -> &NodeName {
+        &self.engine.spec.name
+    }
+
+    async fn poll(&mut self, began: Mono) {
+        let (DirectEngine { spec, credentials, .. }, cores) = (&**self.engine, &self.direct.cores);
+        let status = match &mut self.guard {
+            Some(guard) => guard.poll(cores, &self.direct.discovery, &mut self.poller, spec, credentials).await,
+            None => self.poller.poll(spec, credentials, || cores.clock.now()).await.status,
+        };
+        if self.direct.has(self.engine) {
+            self.channel.publish(Some(&status));
+        }
+        self.report(status, began);
+    }
+
+    fn report(&mut self, mut status: EngineStatus, poll_began: Mono) {
+        if self.engine.may_be_headless() && self.last.state == State::Unknown && status.state != State::Up {
+            return;
+        }
+        status.draining = self.is_drained();
+        if self.direct.has(self.engine) {
+            self.announce(&status);
+        }
+        self.direct.report(self.engine, status.clone(), poll_began);
+        self.last = status;
+    }
+
+    /// Operators usually drain a host and then stop its agent, so an order that names the former agent still drains the
+    /// engine. The generation is 0 because an engine is not a mesh member.
+    fn is_drained(&self) -> bool {
+        let (book, now) = (self.direct.console.orders.book(), self.direct.cores.clock.now().mono);
+        self.former_agent.iter().chain([self.name()]).any(|host| book.drains(now, host, 0))
+    }
+
+    /// Waits until the next poll is due, and checks the engine's health meanwhile. The last poll began at these times.
+    async fn wait(&mut self, (began, poll_began): (Instant, Mono)) {
+        let wanted = async {
+            self.direct.cores.router.poll_wanted_after(poll_began).await;
+            sleep_until(began + MIN_POLL_INTERVAL).await;
+        };
+        tokio::select! {
+            () = sleep_until(began + POLL_INTERVAL) => {}
+            () = wanted, if self.last.state == State::Dead => return,
+        }
+        if self.last.state == State::Unknown {
+            return sleep_until(began + IDLE_POLL_INTERVAL).await;
+        }
+        while self.last.draining == self.is_drained() && self.direct.has(self.engine) {
+            let (now, due_at) = (Instant::now(), self.poller.pace.due_at());
+            let DirectEngine { spec, credentials, .. } = &**self.engine;
+            let mut next = now + POLL_INTERVAL;
+            if now >= began + IDLE_POLL_INTERVAL || !self.is_idle_in_large_fleet() {
+                let is_trusted = self.guard.as_ref().is_none_or(Guard::is_trusted);
+                if now >= due_at || !is_trusted || !self.poller.is_unchanged(spec, credentials).await {
+                    return;
+                }
+                next = next.min(due_at);
+            }
+            self.channel.publish(None);
+            sleep_until(next).await;
+        }
+    }
+
+    fn is_idle_in_large_fleet(&self) -> bool {
+        let is_large_fleet = self.direct.engines.borrow().len() > MAX_ENGINES_AT_FULL_RATE;
+        is_large_fleet
+            && self.last.state == State::Up
+            && self.last.load.requests() == 0
+            && !self.direct.cores.router.read(|fleet, _| fleet.has_work_since_status(self.name()))
+    }
+
+    /// Takes the polls of another gateway for as long as they arrive and nothing is wrong with the engine.
+    async fn follow_gateway(&mut self) {
+        let cores = &self.direct.cores;
+        if !self.channel.has_publisher() || !self.may_follow() {
+            return;
+        }
+        // The last status, and when it arrived: a change of drain is reported with it.
+        let mut since = cores.clock.now().mono;
+        while let Some(news) = self.channel.next().await.filter(|_| self.may_follow()) {
+            match news {
+                Some(status) => {
+                    since = cores.clock.now().mono;
+                    if status.state != State::Up || self.guard.as_mut().is_some_and(|it| !it.adopt(since, &status)) {
+                        break;
+                    }
+                    self.report(status, since);
+                }
+                None if self.last.draining != self.is_drained() => self.report(self.last.clone(), since),
+                None => {}
+            }
+        }
+        self.poller.resume();
+    }
+
+    fn may_follow(&self) -> bool {
+        // The other gateway may reach an engine that this one cannot.
+        self.last.state == State::Up
+            && self.direct.has(self.engine)
+            && self.direct.cores.router.read(|fleet, _| fleet.is_direct_and_reachable(self.name()))
+    }
+
+    /// Waits for as long as an agent reports the engine. Returns whether one did.
+    async fn follow_agent(&mut self) -> bool {
+        let (spec, cores) = (&self.engine.spec, &self.direct.cores);
+        let (engine, agent) = (&spec.name, || cores.router.read(|fleet, _| fleet.agent_of_direct(&spec.name).cloned()));
+        let Some(host) = agent() else { return false };
+        tracing::info!(%engine, agent = %host, "an agent now reports this engine; the gateway stops polling it");
+        while self.direct.has(self.engine) {
+            if agent().is_none() {
+                tracing::info!(%engine, agent = %host, "the engine's agent is gone; the gateway polls the engine again");
+                break;
+            }
+            sleep(CHECK_INTERVAL).await;
+        }
+        (self.poller, self.former_agent) = (Poller::new(spec), Some(host));
+        if let Some(guard) = &mut self.guard {
+            guard.take_over(cores, spec);
+        }
+        true
+    }
+
+    fn announce(&self, new: &EngineStatus) {
+        let (engine, old) = (self.name(), &self.last);
+        let is_first = old.state == State::Unknown;
+        if is_worth_logging(old, new) && (!is_first || self.direct.logs_first_status.load(Ordering::Relaxed)) {
+            log_status(engine, new);
+        }
+        if new.state != old.state && !(is_first && new.state == State::Up) {
+            let text = format!("{engine}: engine {}", new.state.as_str());
+            self.direct.console.history.record_shared(engine, Kind::Engine, text);
+        }
+    }
+}

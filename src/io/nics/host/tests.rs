@@ -1,0 +1,153 @@
+//! Whole hosts. The ids and rates are those in public dumps: NVIDIA's DGX user guides, scitix/sichek and leptonai/gpud.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::PathBuf;
+
+use tempfile::TempDir;
+
+use super::*;
+use crate::base::core::Mono;
+
+const COMPUTE: &str = "MT_0000000838";
+const STORAGE: &str = "MT_0000000834";
+const NVLINK_MANAGEMENT: &str = "MT_0000001121";
+
+struct Host {
+    sysfs: TempDir,
+    nics: HostNics,
+    selection: Selection,
+    seconds: u64,
+}
+
+impl Host {
+    fn new() -> Self {
+        Self { sysfs: TempDir::new().unwrap(), nics: HostNics::default(), selection: Selection::default(), seconds: 0 }
+    }
+
+    /// Eight GPUs, each behind a PCIe switch with its ConnectX-7, and two storage ports of the same chip.
+    fn hgx() -> Self {
+        let host = Self::new();
+        for number in 0..8 {
+            let switch = 0x10 * (number + 1);
+            let gpu = host.pci(&[switch, switch + 1], &format!("bus/pci/devices/0000:{:02x}:00.0", switch + 1));
+            fs::write(gpu.join("vendor"), "0x10de").unwrap();
+            fs::write(gpu.join("class"), "0x030200").unwrap();
+            host.port(&format!("mlx5_{number}"), &[switch, switch + 2], COMPUTE, 400);
+        }
+        host.port("mlx5_8", &[0xa0, 0xa1], STORAGE, 200);
+        host.port("mlx5_9", &[0xa0, 0xa2], COMPUTE, 200);
+        host
+    }
+
+    /// Makes the folder of a PCI device, given the bus numbers from the root down to it, and a link to that folder.
+    fn pci(&self, buses: &[u8], link: &str) -> PathBuf {
+        let addresses: PathBuf = buses.iter().map(|bus| format!("0000:{bus:02x}:00.0")).collect();
+        let (folder, link) =
+            (self.sysfs.path().join("devices/pci0000:00").join(addresses), self.sysfs.path().join(link));
+        fs::create_dir_all(&folder).unwrap();
+        fs::create_dir_all(link.parent().unwrap()).unwrap();
+        symlink(&folder, link).unwrap();
+        folder
+    }
+
+    fn port(&self, name: &str, buses: &[u8], board: &str, gbps: u32) {
+        self.pci(buses, &format!("class/infiniband/{name}/device"));
+        for (file, content) in [
+            ("device/vendor", "0x15b3"),
+            ("device/device", "0x1021"),
+            ("board_id", board),
+            ("ports/1/link_layer", "InfiniBand"),
+            ("ports/1/state", "4: ACTIVE"),
+            ("ports/1/rate", &format!("{gbps} Gb/sec (4X NDR)")),
+            ("ports/1/counters/symbol_error", "0"),
+        ] {
+            self.write(name, file, content);
+        }
+    }
+
+    fn write(&self, device: &str, file: &str, content: &str) {
+        let path = self.sysfs.path().join("class/infiniband").join(device).join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, format!("{content}\n")).unwrap();
+    }
+
+    fn read(&mut self) -> Vec<Nic> {
+        self.seconds += 1;
+        let now = Now { mono: Mono(0).plus_ms(self.seconds * 1_000), wall_ms: 0 };
+        self.nics.update(now, self.sysfs.path(), &self.selection, &[])
+    }
+
+    /// The faults after enough readings to report one.
+    fn faults(&mut self) -> Vec<String> {
+        let [.., nics] = [(); 3].map(|()| self.read());
+        nics.into_iter().filter_map(|nic| Some(format!("{} {} {:?}", nic.name, nic.fault?, nic.gpus))).collect()
+    }
+}
+
+#[test]
+fn a_healthy_h100_host_has_no_fault_and_a_slow_compute_port_has() {
+    let mut host = Host::hgx();
+    host.port("uncabled", &[0x10, 0x13], STORAGE, 10);
+    host.write("uncabled", "ports/1/state", "1: DOWN");
+    assert_eq!(host.faults(), [""; 0]);
+    let mut host = Host::hgx();
+    host.write("mlx5_3", "ports/1/rate", "100 Gb/sec (1X NDR)");
+    assert_eq!(host.faults(), ["mlx5_3 runs at 100 of 400 Gb/s [3]"]);
+}
+
+#[test]
+fn the_nvlink_management_ports_of_a_b200_host_are_not_read() {
+    let mut host = Host::hgx();
+    (0..4).for_each(|number| host.port(&format!("mlx5_1{number}"), &[0xb0, 0xb1 + number], NVLINK_MANAGEMENT, 100));
+    assert_eq!((host.faults().len(), host.read().len()), (0, 10));
+}
+
+#[test]
+fn a_port_that_is_down_from_the_start_is_blamed_for_its_own_gpu() {
+    let mut host = Host::hgx();
+    host.write("mlx5_5", "ports/1/state", "1: DOWN");
+    assert_eq!(host.faults(), ["mlx5_5 is down [5]"]);
+}
+
+#[test]
+fn a_virtual_function_may_come_and_go_unless_it_is_listed() {
+    for (listed, expected) in [(&[][..], &[][..]), (&["mlx5_22"], &["mlx5_22 is down [0]"])] {
+        let mut host = Host::hgx();
+        host.selection.listed = listed.iter().map(ToString::to_string).collect();
+        host.port("mlx5_22", &[0x10, 0x14], COMPUTE, 400);
+        symlink("../0000:12:00.0", host.sysfs.path().join("class/infiniband/mlx5_22/device/physfn")).unwrap();
+        host.read();
+        host.write("mlx5_22", "ports/1/state", "1: DOWN");
+        assert_eq!(host.faults(), expected);
+    }
+}
+
+#[test]
+fn efa_may_retransmit_under_load() {
+    let mut host = Host::new();
+    for (file, content) in [("state", "4: ACTIVE"), ("rate", "100 Gb/sec (4X EDR)"), ("link_layer", "Unknown")] {
+        host.write("rdmap79s0", &format!("ports/1/{file}"), content);
+    }
+    for second in 0..5 {
+        for (counter, per_s) in [("tx_pkts", 100_000), ("retrans_pkts", 5_000), ("retrans_timeout_events", 0)] {
+            host.write("rdmap79s0", &format!("ports/1/hw_counters/{counter}"), &(second * per_s).to_string());
+        }
+        assert_eq!(host.read()[0].fault, None);
+    }
+}
+
+#[test]
+fn a_counter_that_is_refused_is_missing_and_is_not_read_again_until_the_link_changes() {
+    let mut host = Host::new();
+    host.port("mlx5_0", &[0x10], COMPUTE, 400);
+    let counter = host.sysfs.path().join("class/infiniband/mlx5_0/ports/1/counters/symbol_error");
+    // Reading a directory fails, as reading the counter of a restricted port does.
+    fs::remove_file(&counter).and_then(|()| fs::create_dir(&counter)).unwrap();
+    assert_eq!(host.read()[0].errors_per_s, None);
+    fs::remove_dir(&counter).and_then(|()| fs::write(&counter, "0")).unwrap();
+    assert_eq!(host.read()[0].errors_per_s, None);
+    host.write("mlx5_0", "ports/1/state", "1: DOWN");
+    let nic = host.read().remove(0);
+    assert_eq!((nic.errors_per_s, nic.retransmissions_per_s), (Some(0.0), None));
+}

@@ -1,0 +1,29 @@
+//! Tokens by client and model.
+
+use serde_json::json;
+
+use crate::direct::aggregated;
+use crate::engines::{Engines, Options};
+use crate::mesh::{Host, chat, with};
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_tenant_has_the_engines_own_counts_also_for_a_stream_without_usage() {
+    let engine = Engines::default().start(Options { prefix_cache: true, ..aggregated() });
+    let gateway = Host::pool_with(&[&engine.url()], &["gateway.tenant_header=X-Tenant"]).await;
+    let series =
+        |client, kind| format!(r#"seam_gateway_client_tokens_total{{client="{client}",model="tiny",kind="{kind}"}}"#);
+    let short = json!({"model": "tiny", "prompt": "one two three", "max_tokens": 2});
+    for (tenant, label, body) in [("team a\"", "team_a_", chat(1)), ("b", "b", short)] {
+        let reply = gateway.ask_with(&[("x-tenant", tenant)], &body).await;
+        assert_eq!(gateway.record(&reply).await.client.as_deref(), Some(label));
+        gateway.ask_with(&[("x-tenant", tenant)], &with(body, &json!({"stream": true}))).await;
+        for (kind, field) in [("prompt", "prompt_tokens"), ("output", "completion_tokens")] {
+            gateway
+                .shows(&format!("{} {}", series(label, kind), 2 * reply.json()["usage"][field].as_u64().unwrap()))
+                .await;
+        }
+    }
+    gateway.shows(&format!("{} 0", series("b", "cached"))).await;
+    assert!(!gateway.client.text("/metrics").await.unwrap().contains(&format!("{} 0", series("team_a_", "cached"))));
+    gateway.ends().await;
+}
