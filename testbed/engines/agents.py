@@ -16,7 +16,6 @@ from lib.processes import Process, wait_until
 LOCAL_BELOW_TOKENS = 64
 # For tests that follow their requests in the engines' own counters, where output checks would count too.
 NO_CHECKS = ("--set", "gateway.output_check=off")
-MOVED = re.compile(r"moved after (\d+) tokens")
 
 
 @dataclass
@@ -81,8 +80,7 @@ class Gateway:
 
     def cuts(self, request_id: str) -> list[int]:
         """For each move of the request's stream, the output tokens before it."""
-        found = (MOVED.match(attempt.get("failed") or "") for attempt in self.attempts(request_id))
-        return [int(match[1]) for match in found if match]
+        return [it["moved_after_tokens"] for it in self.attempts(request_id) if "moved_after_tokens" in it]
 
     def seamctl(self, *arguments: str) -> str:
         done = subprocess.run(

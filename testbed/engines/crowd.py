@@ -61,7 +61,9 @@ class Clients:
             async with self._session.post(
                 f"{url}/v1/completions", json=body, headers=headers
             ) as reply:
-                await reply.content.readline()
+                # Seam sends empty lines as keep-alives while the first token is late.
+                while (await reply.content.readline()).isspace():
+                    pass
                 seen.first_s = time.monotonic() - sent
                 rest = await reply.read()
                 if b"[DONE]" in rest or "retry-after" in reply.headers:

@@ -31,7 +31,8 @@ def streamed_text(url: str, body: dict[str, Any]) -> str:
     data = json.dumps(body | {"stream": True}).encode()
     request = urllib.request.Request(url + CHAT, data, {"content-type": "application/json"})
     with open_url(request, timeout=60) as response:
-        events = [line.removeprefix("data: ") for line in response.read().decode().splitlines() if line]
+        lines = response.read().decode().splitlines()
+    events = [line.removeprefix("data: ") for line in lines if line.startswith("data: ")]
     check(events.pop() == "[DONE]", "a stream ends with [DONE]")
     return "".join(json.loads(event)["choices"][0]["delta"].get("content") or "" for event in events)
 
