@@ -11,6 +11,7 @@ import time
 from dataclasses import dataclass
 from functools import partial
 from http.client import HTTPConnection
+from importlib.metadata import version
 from pathlib import Path
 
 import engines
@@ -41,6 +42,11 @@ LONG_STREAM_TOKENS = {"sglang": 48, "vllm": 96}
 CHECK_RESULTS = ("right", "wrong", "timeout", "failed")
 # The gateway's error event says this of a stream that it cannot continue.
 NOT_RESUMED = "the stream was not resumed"
+SGLANG_BENCHMARK: list[str | Path] = [
+    "-m", "sglang.benchmark.serving", "--backend", "sglang",
+    "--dataset-name", "random-ids", "--random-range-ratio", "1",
+    "--output-file", "result.json",
+]  # fmt: skip
 
 
 @dataclass
@@ -68,6 +74,7 @@ def start_engines(cluster: Cluster, fleet: Fleet) -> Setup:
     # A vLLM decode engine also serves aggregated requests; an SGLang one does not.
     roles = dict(ROLES)
     if is_sglang:
+        row("SGLang", version("sglang"))
         roles["reference"] = "both"
     for name, role in roles.items():
         cluster.engines[name] = start(name, role, cluster.installed, cluster.state)
@@ -229,7 +236,7 @@ def check(setup: Setup, lm_eval: Path) -> None:
     tools.check_anthropic(model, setup.reference.url, gateway.url)
     tools.check_lm_eval(model, setup.reference.url, gateway.url, lm_eval)
     if setup.fleet == "sglang":
-        tools.check_sglang_benchmark(model, gateway.url)
+        tools.check_benchmark("sglang.benchmark.serving", SGLANG_BENCHMARK, model, gateway.url)
     else:
         tools.check_vllm_benchmark(model, gateway.url)
     check_idle(gateway, setup.served)

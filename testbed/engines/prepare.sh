@@ -1,6 +1,7 @@
 # shellcheck shell=bash
 # Sourced by the scripts beside it: finds Seam's `programs`, and installs the engines into `folder`.
-# A script may first set `packages` to another set that `install` knows.
+# A script may first set `packages` to another set that `install` knows. If it also runs on a newer release, it
+# names that set in `newest`, and SEAM_ENGINE_RELEASE chooses between the two.
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 programs=${SEAM_BIN:-$here/../../target/debug}
 # Memory for three vLLM or four SGLang engines, plus a reserve for the rest of the machine.
@@ -9,6 +10,22 @@ if [ "${packages:=vllm}" = sglang ]; then
 else
     folder=${SEAM_ENGINES_DIR:-$HOME/.cache/seam/engines} needed_gb=8
 fi
+
+release=older
+[ -z "${newest:-}" ] || release=${SEAM_ENGINE_RELEASE:-newest}
+case $release in
+newest | older) ;;
+by-commit)
+    # The parity of the hash, since every shallow clone has the same number of commits.
+    commit=$(git -C "$here" rev-parse HEAD 2>/dev/null) || commit=0
+    if ((16#${commit: -1} % 2)); then release=older; else release=newest; fi
+    echo "this commit runs with SEAM_ENGINE_RELEASE=$release"
+    ;;
+*)
+    echo "SEAM_ENGINE_RELEASE: found '$release', allowed newest, older or by-commit" >&2
+    exit 2
+    ;;
+esac
 
 for program in seam-agent seamctl; do
     if [ ! -x "$programs/$program" ]; then
@@ -21,4 +38,10 @@ if [ "$free_gb" -lt $needed_gb ]; then
     echo "skipped: the engines need $needed_gb GB of memory, and $free_gb are free"
     exit 77
 fi
-"$here/install" "$folder" "$packages"
+if [ "$release" = newest ]; then
+    "$here/install" "$folder" "$newest"
+    PYTHONPATH=$(cd "$folder/$newest" && pwd)
+    export PYTHONPATH
+else
+    "$here/install" "$folder" "$packages"
+fi

@@ -135,6 +135,7 @@ def main() -> int:
     if not args.benchmark:
         os.environ["TIMED_GPU_MODEL"] = str(args.installed / "model/distilgpt2")
     with fleet.running(args.installed, KV_TOKENS, ENGINE_FLAGS) as (state, engines):
+        print(f"vLLM {engines[0].version()}\n")
         print(ROW.format(*COLUMNS), ROW.format(*["---"] * len(COLUMNS)), sep="\n", flush=True)
         for name in names:
             log = (args.logs or state) / f"seam-{name}.log"

@@ -32,9 +32,10 @@ ENVIRONMENT = {
     "TOKENIZERS_PARALLELISM": "false",
     "VLLM_HOST_IP": HOST,
     "VLLM_NO_USAGE_STATS": "1",
+    # vLLM 0.36 is built for CUDA, and would find no platform.
+    "VLLM_TARGET_DEVICE": "cpu",
     # For /pause, /sleep and their opposites.
     "VLLM_SERVER_DEV_MODE": "1",
-    "VLLM_USE_V2_MODEL_RUNNER": "0",
     "VLLM_WORKER_MULTIPROC_METHOD": "fork",
 }
 FLAGS = [
@@ -117,13 +118,17 @@ class Engine:
         for route in "/wake_up", "/pause?mode=abort&clear_cache=true", "/resume":
             self.control(route)
 
+    def version(self) -> str:
+        with open_url(urllib.request.Request(f"{self.url}/version"), timeout=CONTROL_TIMEOUT_S) as response:
+            return str(json.load(response)["version"])
+
     def metric(self, name: str) -> float:
         return metric(self.url, f"vllm:{name}")
 
 
 @contextmanager
 def running(
-    installed: Path, kv_tokens: int, flags: Sequence[str] = (), connector: str = ""
+    installed: Path, kv_tokens: int, flags: Sequence[str] = (), connector: str = "", ports: Sequence[int] = PORTS
 ) -> Iterator[tuple[Path, list[Engine]]]:
     """Yields a temporary directory that has the model's folder, and healthy engines. A failure exits the program."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
@@ -132,7 +137,7 @@ def running(
         write_model(state / MODEL, installed)
         flags = ["--model", str(state / MODEL), "--kv-cache-memory-bytes", str(kv_tokens * KV_BYTES_PER_TOKEN), *flags]
         flags += ["--distributed-executor-backend", *CONNECTORS[connector]]
-        engines = [Engine(port, state, flags) for port in PORTS]
+        engines = [Engine(port, state, flags) for port in ports]
         command = [installed / "bin/python", Path(__file__).with_name("launcher.py"), state / "launcher"]
         launcher = Process("the launcher", command, state / "launcher.log", os.environ | ENVIRONMENT, own_session=False)
         try:

@@ -11,8 +11,10 @@ import socketserver
 import sys
 import threading
 
+from vllm import envs
 from vllm.entrypoints.launchers.api_server.entry import main as serve
 from vllm.platforms.cpu import CpuPlatform
+from vllm.utils import system_utils
 
 
 class Launcher(socketserver.ForkingMixIn, socketserver.UnixStreamServer):
@@ -42,6 +44,11 @@ class EngineProcess(socketserver.StreamRequestHandler):
 if __name__ == "__main__":
     # vLLM's changes for CPUs would turn off asynchronous scheduling, which is the default on GPUs.
     CpuPlatform.check_and_update_config = classmethod(lambda *_: None)
+    # vLLM 0.36 would spawn the engine core, without these changes, because its imports asked CUDA for devices.
+    system_utils.cuda_is_in_bad_fork = lambda: False
+    # vLLM 0.36 has only the second model runner, and refuses this setting.
+    if "VLLM_USE_V2_MODEL_RUNNER" in envs.environment_variables:
+        os.environ["VLLM_USE_V2_MODEL_RUNNER"] = "0"
     launcher = Launcher(f"{sys.argv[1]}.new", EngineProcess)
     # Clients connect as soon as the path exists, so it must be listening by then.
     os.rename(f"{sys.argv[1]}.new", sys.argv[1])

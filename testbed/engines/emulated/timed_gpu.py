@@ -12,9 +12,10 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
+from vllm.v1 import kv_cache_interface
 from vllm.v1.core.sched.output import SchedulerOutput
+from vllm.v1.core.single_type_kv_cache_manager import FullAttentionManager
 from vllm.v1.executor.abstract import Executor
-from vllm.v1.kv_cache_interface import FullAttentionSpec
 from vllm.v1.outputs import ModelRunnerOutput
 
 from model import words
@@ -27,6 +28,8 @@ PER_ATTENTION_PAIR = 1.2e-9
 # The tokens of "List:", and the context of the real model.
 CHECK_START = [8053, 25]
 REAL_CONTEXT = 1024
+# vLLM 0.32 has this field, and 0.36 does not.
+OUTPUT_HAS_INDICES = "req_id_to_index" in ModelRunnerOutput.__dataclass_fields__
 
 
 @cache
@@ -73,7 +76,9 @@ class TimedGpu(Executor):  # type: ignore[misc]
         for new in scheduled.scheduled_new_reqs:
             answer = real_answer(new.prompt_token_ids, new.sampling_params.max_tokens)
             self.prompts[new.req_id] = (new.prompt_len, hash(tuple(new.prompt_token_ids[-64:])), answer)
-            progress[new.req_id] = (new.num_computed_tokens, 0)
+            # vLLM 0.36 sends a preempted request as a new one, with its output so far.
+            generated = len(new.prefill_token_ids or new.prompt_token_ids) - new.prompt_len
+            progress[new.req_id] = (new.num_computed_tokens, generated)
         known = scheduled.scheduled_cached_reqs
         for id, computed, generated in zip(known.req_ids, known.num_computed_tokens, known.num_output_tokens):
             progress[id] = (computed, generated)
@@ -88,7 +93,8 @@ class TimedGpu(Executor):  # type: ignore[misc]
             sampled.append([token] if is_caught_up else [])
 
         ids = list(scheduled.num_scheduled_tokens)
-        output = ModelRunnerOutput(ids, {id: at for at, id in enumerate(ids)}, sampled)
+        indices = {"req_id_to_index": {id: at for at, id in enumerate(ids)}} if OUTPUT_HAS_INDICES else {}
+        output = ModelRunnerOutput(req_ids=ids, sampled_token_ids=sampled, **indices)
         self.busy_until = max(self.busy_until, time.monotonic()) + seconds * float(self.factor.read_text())
         self.step = Step(output, self.busy_until)
         return self.sample_tokens(None, non_block)
@@ -96,15 +102,26 @@ class TimedGpu(Executor):  # type: ignore[misc]
     def sample_tokens(self, grammar_output: Any, non_block: bool = False) -> Any:
         return self.step if non_block else self.step.result()
 
-    def get_kv_cache_specs(self) -> list[dict[str, FullAttentionSpec]]:
+    def get_kv_cache_specs(self) -> list[dict[str, Any]]:
+        """The layers, as vLLM 0.32 asks for them."""
+        return self.every_layer(self.attention(kv_cache_interface.FullAttentionSpec))
+
+    def get_kv_cache_layer_configs(self) -> list[dict[str, Any]]:
+        """The layers, as vLLM 0.36 asks for them."""
+        return self.every_layer(FullAttentionManager.layer_config(self.attention(kv_cache_interface.AttentionSpec)))
+
+    def attention(self, spec: Any) -> Any:
         shape = self.model_config.hf_config
-        layer = FullAttentionSpec(
+        return spec(
             block_size=self.cache_config.block_size,
             num_kv_heads=shape.num_key_value_heads,
             head_size=shape.head_dim,
             dtype=self.model_config.dtype,
         )
-        return [{f"model.layers.{number}.self_attn.attn": layer for number in range(shape.num_hidden_layers)}]
+
+    def every_layer(self, layer: Any) -> list[dict[str, Any]]:
+        count = self.model_config.hf_config.num_hidden_layers
+        return [{f"model.layers.{number}.self_attn.attn": layer for number in range(count)}]
 
     def collective_rpc(self, method: Any, *_: Any, **__: Any) -> list[Any]:
         """Responds to the RPCs that the engine sends to its workers. The others need no action."""
