@@ -43,11 +43,16 @@ def get_json(host: str, path: str, port: int = PORT) -> Any:
     return json.loads(get(host, path, port))
 
 
+def new_prompt() -> str:
+    """A prompt that is in no cache, and long enough to be split."""
+    return uuid.uuid4().hex + " word" * 400
+
+
 def complete(
-    connection: http.client.HTTPConnection, tokens: int = 20, headers: dict[str, str] | None = None
+    connection: http.client.HTTPConnection, tokens: int = 20, headers: dict[str, str] | None = None, prompt: str = ""
 ) -> Response:
-    """Streams one completion. Its prompt is in no cache, and long enough to be split."""
-    body = {"prompt": uuid.uuid4().hex + " word" * 400, "max_tokens": tokens, "stream": True}
+    """Streams one completion, by default of a new prompt."""
+    body = {"prompt": prompt or new_prompt(), "max_tokens": tokens, "stream": True}
     sent = Instant.now()
     headers = {"content-type": "application/json", **(headers or {})}
     try:

@@ -71,7 +71,16 @@ class ChartTest(ClusterTest):
         self.assertLessEqual({*OTHER_PROJECTS_KINDS, "NetworkPolicy", "PodDisruptionBudget", "Secret"}, kinds)
         engine = objects["Deployment/seam-decode"]["spec"]["template"]["spec"]["containers"][0]
         self.assertEqual(engine["args"][0], AWKWARD_TEXT.replace("$", "$$"))
-        self.assertEqual(engine["args"][-2:], ["--max-model-len", "1000000"])
+        self.assertEqual(engine["args"][-3:], ["--port=8200", "--max-model-len", "1000000"])
+        gateway = objects["Deployment/seam-gateway"]["spec"]["template"]["spec"]["containers"][0]
+        for argument in (
+            "--selector=!canary,tier in (a, b) zone notin (c),role != prefill,gpu,index<2",
+            "--service-discovery-port=8000-8007, 9000",
+            "--service-discovery-prefill-port=8100",
+            "--service-discovery-decode-port=8200",
+            '--set=gateway.discovery.pair_labels=["example.com/revision", "7"]',
+        ):
+            self.assertIn(argument, gateway["args"])
         dashboard = objects["ConfigMap/seam-dashboard"]["data"]["seam.json"]
         self.assertEqual(json.loads(dashboard), json.loads((HERE / "../monitoring/grafana/seam.json").read_text()))
         groups = objects["PrometheusRule/seam-alerts"]["spec"]["groups"]
@@ -89,6 +98,11 @@ class ChartTest(ClusterTest):
         for settings, message in {
             "gateway.replicas=1": "no engines: set discovery.selector",
             "discovery.selectr=app=vllm": "selectr",
+            "discovery.selector=tier in (a": "/discovery/selector",
+            "discovery.selector=app=vllm,discovery.port=": "/discovery/port",
+            "discovery.selector=app=vllm,discovery.decodePort=8200-": "/discovery/decodePort",
+            "discovery.selector=app=vllm,discovery.pairLabels={a=b}": "/discovery/pairLabels",
+            "engines.kind=mock,discovery.port=8000-8007": "an example engine has one port",
             "engines.kind=tgi": "/engines/kind",
             "engines.kind=mock,discovery.selector=app=vllm": "selects its own engine pods",
             "engines.kind=mock,discovery.enabled=false": "set discovery.enabled or agents.enabled",

@@ -12,7 +12,7 @@ fullnameOverride: ""
 # Listen on :: and not on 0.0.0.0, for clusters whose pods have IPv6 addresses first.
 ipv6: false
 
-# Which pods are engines. A selector is KEY=VALUE, or several separated by commas or spaces.
+# Which pods are engines. Selectors have the syntax of kubectl, such as "app=vllm,tier in (a,b),!canary".
 discovery:
   # With false, gateways get no access to the API server, and know only the engines that agents report.
   enabled: true
@@ -22,8 +22,13 @@ discovery:
   decodeSelector: ""
   # Default: the release's namespace.
   namespace: ""
-  # The engines' HTTP port.
+  # The engines' HTTP port. For pods with an engine on each of several ports: 8000-8007, or "8000,8100".
   port: 8000
+  # Other ports for the pods of one role.
+  prefillPort: ""
+  decodePort: ""
+  # A prefill and a decode pod that have different values for one of these labels are never paired.
+  pairLabels: [disaggregatedset.x-k8s.io/revision]
 
 gateway:
   # null leaves the number to an autoscaler of yours.

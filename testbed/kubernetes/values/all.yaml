@@ -1,6 +1,12 @@
 # Every option at once, with text that would break an unquoted template.
 image: {repository: "registry.example:5000/seam", tag: 20260101}
 imagePullSecrets: [{name: registry}]
+discovery:
+  selector: "!canary,tier in (a, b) zone notin (c),role != prefill,gpu,index<2"
+  port: "8000-8007, 9000"
+  prefillPort: 8100
+  decodePort: "8200"
+  pairLabels: [example.com/revision, "7"]
 gateway:
   config:
     decode: {max_sessions: 2000000}

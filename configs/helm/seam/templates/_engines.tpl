@@ -1,3 +1,15 @@
+{{/* An example engine's port. Takes (list $ ROLE). */}}
+{{- define "seam.enginePort" -}}
+{{- $discovery := (first .).Values.discovery -}}
+{{- $key := printf "%sPort" (last .) -}}
+{{- if not (get $discovery $key) }}{{ $key = "port" }}{{ end -}}
+{{- $port := toString (get $discovery $key) -}}
+{{- if not (regexMatch "^[0-9]+$" $port) -}}
+  {{- fail (printf "discovery.%s is %s, but an example engine has one port" $key $port) -}}
+{{- end -}}
+{{- $port -}}
+{{- end -}}
+
 {{/* An example engine's command line. Takes (list $ ROLE). */}}
 {{- define "seam.engineCommand" -}}
 {{- $ := first . -}}
@@ -29,7 +41,7 @@ args:
   {{- end }}
 {{- end }}
   - "--host={{ include "seam.anyAddress" $ }}"
-  - --port={{ int $.Values.discovery.port }}
+  - --port={{ include "seam.enginePort" . }}
   {{- range (get $.Values.engines $role).extraArgs }}
   - {{ kindIs "string" . | ternary . (toJson .) | quote }}
   {{- end }}
@@ -38,15 +50,17 @@ args:
 {{/*
 An engine's preStop hook. Engines may abort their requests at SIGTERM, so this delays it until the engine has been idle
 for a while. That also covers the time that gateways need to notice, and KV caches that are about to be fetched.
+Takes (list $ ROLE).
 */}}
 {{- define "seam.waitUntilIdle" -}}
-{{- $url := printf "http://localhost:%d/metrics" (int .Values.discovery.port) -}}
+{{- $ := first . -}}
+{{- $url := printf "http://localhost:%s/metrics" (include "seam.enginePort" .) -}}
 {{- $fetch := printf "python3 -c 'import urllib.request as r; print(r.urlopen(\"%s\", timeout=10).read().decode())'" $url -}}
-{{- if eq .Values.engines.kind "mock" }}{{ $fetch = printf "busybox wget -q -O - %s" $url }}{{ end -}}
+{{- if eq $.Values.engines.kind "mock" }}{{ $fetch = printf "busybox wget -q -O - %s" $url }}{{ end -}}
 busy='^(vllm:num_requests_(running|waiting)|sglang:num_(running|queue)_reqs)[{].*[}] [1-9]'
 idle=0
 unset http_proxy HTTP_PROXY
-while [ $idle -lt {{ int .Values.engines.idleSeconds }} ]; do
+while [ $idle -lt {{ int $.Values.engines.idleSeconds }} ]; do
   sleep 1
   if {{ $fetch }} | grep -Eq "$busy"; then idle=0; else idle=$((idle + 1)); fi
 done
@@ -62,7 +76,7 @@ done
   command: [seam-agent]
   args:
     - --role={{ last . }}
-    - --engine=http://{{ ternary "[::1]" "127.0.0.1" $.Values.ipv6 }}:{{ int $.Values.discovery.port }}
+    - --engine=http://{{ ternary "[::1]" "127.0.0.1" $.Values.ipv6 }}:{{ include "seam.enginePort" . }}
     {{- if $.Values.gateway.engineKey.secretName }}
     - --set=engine.token_file=/etc/seam/engine-key/value
     {{- end }}

@@ -67,7 +67,7 @@ spec:
             {{- end }}
             {{- with $engines.extraEnv }}{{ toYaml . | nindent 12 }}{{ end }}
           ports:
-            - {name: http, containerPort: {{ int $.Values.discovery.port }}}
+            - {name: http, containerPort: {{ include "seam.enginePort" (list $ $role) }}}
           # Half an hour to download and load the model.
           startupProbe:
             httpGet: {path: /health, port: http}
@@ -89,7 +89,7 @@ spec:
                 command:
                   - sh
                   - -c
-                  - | {{- include "seam.waitUntilIdle" $ | nindent 20 }}
+                  - | {{- include "seam.waitUntilIdle" (list $ $role) | nindent 20 }}
           terminationMessagePolicy: FallbackToLogsOnError
           resources:
             {{- if $values.resources }}

@@ -44,7 +44,16 @@ spec:
             {{- if .Values.discovery.enabled }}
             - --service-discovery
             - {{ printf "--service-discovery-namespace=%s" (.Values.discovery.namespace | default .Release.Namespace) | quote }}
-            - --service-discovery-port={{ int .Values.discovery.port }}
+            - --service-discovery-port={{ .Values.discovery.port }}
+            {{- with .Values.discovery.prefillPort }}
+            - --service-discovery-prefill-port={{ . }}
+            {{- end }}
+            {{- with .Values.discovery.decodePort }}
+            - --service-discovery-decode-port={{ . }}
+            {{- end }}
+            {{- if kindIs "slice" .Values.discovery.pairLabels }}
+            - {{ printf "--set=gateway.discovery.pair_labels=%s" (include "seam.toml" .Values.discovery.pairLabels) | quote }}
+            {{- end }}
             {{- range $flag, $selector := include "seam.selectors" . | fromJson }}
             - {{ include "seam.literal" (printf "--%s=%s" $flag $selector) }}
             {{- end }}
