@@ -144,15 +144,6 @@ def check_benchmark(
     row(f"{name}: completed requests", result["completed"])
 
 
-def check_sglang_benchmark(model: Model, gateway: str) -> None:
-    command: list[str | Path] = [
-        "-m", "sglang.bench_serving", "--backend", "sglang",
-        "--dataset-name", "random-ids", "--random-range-ratio", "1",
-        "--output-file", "result.json",
-    ]  # fmt: skip
-    check_benchmark("sglang.bench_serving", command, model, gateway)
-
-
 def check_vllm_benchmark(model: Model, gateway: str) -> None:
     command: list[str | Path] = [
         "-c", VLLM_BENCH_SERVE, "--dataset-name", "random", "--ignore-eos",
