@@ -260,16 +260,12 @@ impl Agent {
         let service = Service::new(inner);
         cores.router.configure(&config);
         if let Some(hosted) = hosted.clone() {
-            let history = parts.console.history.clone();
-            let watch = engine::hosted::watch(
-                cores.clone(),
-                hosted,
-                history,
-                generation,
-                current.clone(),
-                parts.nics.subscribe(),
-            );
-            tasks.spawn(supervisor::vital("engine", watch));
+            let (cores, history) = (cores.clone(), parts.console.history.clone());
+            let (config, nics) = (current.clone(), parts.nics.subscribe());
+            tasks.spawn(supervisor::restarting("engine", move || {
+                let (cores, hosted, history) = (cores.clone(), hosted.clone(), history.clone());
+                engine::hosted::watch(cores, hosted, history, generation, config.clone(), nics.clone())
+            }));
         }
         let has_gateway = config.gateway.is_some();
         if has_gateway {

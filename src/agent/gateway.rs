@@ -39,6 +39,7 @@ mod proxy;
 mod relay;
 mod respond;
 mod resume;
+mod shares;
 mod stall;
 mod state;
 mod stream_start;
@@ -54,7 +55,8 @@ use std::sync::{Arc, Mutex};
 use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use tokio::sync::{Semaphore, mpsc, watch};
+use rustix::process::{Resource, getrlimit};
+use tokio::sync::{mpsc, watch};
 
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
@@ -70,6 +72,7 @@ pub(crate) use kv::{KvOffer, SIDE_CHANNEL};
 pub(crate) use log::Log;
 pub(crate) use members::follow;
 pub(crate) use peers::stream_updates;
+use shares::Pool;
 use state::Gateway;
 
 /// The memory limit for all request bodies together, in KiB: enough for ten thousand conversations of 400 KB.
@@ -95,6 +98,7 @@ pub(crate) async fn start(
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
     let current = config.borrow().clone();
+    let connections = max_connections(getrlimit(Resource::Nofile).current);
     let protocols = handle.protocols();
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
@@ -109,10 +113,11 @@ pub(crate) async fn start(
         config,
         pool: EngineClient::new(current.gateway_options.connect_timeout()),
         handle,
-        body_permits: Arc::new(Semaphore::new(MAX_BODIES_KIB)),
-        uploads: uploads::Uploads::new(MAX_BODIES_KIB, MAX_CONNECTIONS),
+        in_flight: Pool::new(connections),
+        body_memory: Pool::new(MAX_BODIES_KIB),
+        uploads: uploads::Uploads::new(MAX_BODIES_KIB, connections),
         known_fields: call::KnownFields::default(),
-        transcript_permits: Arc::new(Semaphore::new(resume::MAX_TRANSCRIPTS_KIB)),
+        transcript_memory: Pool::new(resume::MAX_TRANSCRIPTS_KIB),
         requests: AtomicU64::new(0),
         spans,
     });
@@ -125,10 +130,26 @@ pub(crate) async fn start(
         Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
     });
     let head_timeout = current.gateway_options.idle_timeout();
-    let limits = Limits { connections: MAX_CONNECTIONS, head_timeout, grace: gateway.drain, ..Limits::default() };
+    let limits = Limits { connections, head_timeout, grace: gateway.drain, ..Limits::default() };
     let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
     let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
     let server = sockets.serve(service, state, protocols, "gateway_connections");
-    tracing::info!(address = %server.address(), "gateway is listening");
+    tracing::info!(address = %server.address(), max_connections = connections, "gateway is listening");
     Ok(server)
+}
+
+/// The limit on clients' connections. Each may need a second file descriptor for its engine, and a sixteenth of the
+/// descriptors stays free, so that polls and other clients never fail for lack of one.
+fn max_connections(descriptors: Option<u64>) -> usize {
+    descriptors.map_or(u64::MAX, |limit| (limit - limit / 16) / 2).min(MAX_CONNECTIONS as u64) as usize
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn connections_are_limited_to_what_the_descriptors_allow() {
+        assert_eq!([Some(20_000), Some(1 << 20), None].map(max_connections), [9_375, 16_384, 16_384]);
+    }
 }

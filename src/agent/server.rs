@@ -2,6 +2,7 @@
 //! graceful shutdown. It knows no routes.
 
 mod access;
+mod admission;
 mod error;
 mod http2;
 mod limits;
@@ -27,6 +28,9 @@ pub(in crate::agent) use origin::refuse_foreign_pages;
 pub(in crate::agent) use state::ServerState;
 pub(in crate::agent) use token::bearer;
 
+/// The connections that may wait to be accepted. With the default of 128, a burst would wait for TCP to retransmit.
+const BACKLOG: i32 = 4_096;
+
 /// The sockets of a server, bound but not yet accepting.
 pub(in crate::agent) struct Sockets {
     tcp: TcpListener,
@@ -39,6 +43,7 @@ impl Sockets {
     pub(in crate::agent) async fn bind(key: &'static str, bind: SocketAddr) -> Result<Self, ApiError> {
         let unbound = |source| ApiError::Bind { key, place: bind.to_string(), source };
         let tcp = TcpListener::bind(bind).await.map_err(unbound)?;
+        socket2::SockRef::from(&tcp).listen(BACKLOG).map_err(unbound)?;
         let address = tcp.local_addr().map_err(unbound)?;
         Ok(Self { tcp, address, unix: None })
     }

@@ -16,6 +16,7 @@ mod address;
 mod check;
 mod check_report;
 mod class;
+mod copy_on_write;
 mod cost;
 mod decision;
 mod demand;

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use super::EngineMetrics;
 use crate::base::core::Mono;
 
-/// The number of samples kept: five seconds at the usual poll interval.
+/// The number of samples kept: five seconds at the shortest poll interval.
 const MAX_SAMPLES: usize = 10;
 /// The token time uses the shortest window with this many tokens, steps and samples. In a longer window, many earlier
 /// fast tokens would hide a slowdown that has just begun. In a shorter one, a single prefill could delay all tokens.

@@ -9,6 +9,7 @@ mod definitions;
 mod family;
 mod gateway;
 mod gauges;
+mod lock;
 mod models;
 mod registry;
 mod totals;
@@ -34,6 +35,7 @@ use usage::Usage;
 pub use definitions::{DEFINITIONS, Definition, Kind};
 pub use family::{Direction, MoveResult, ProbeResult};
 pub use gauges::PathSeries;
+pub(crate) use lock::LockTimes;
 
 /// Maximum number of classes with their own series; further ones count as `other`.
 const MAX_WORKLOADS: usize = 300;
@@ -50,6 +52,7 @@ pub struct Metrics {
     other: Arc<WorkloadMetrics>,
     models: Models,
     usage: Usage,
+    pub(crate) router_lock: Arc<LockTimes>,
     transitions: Grid<PathState, PathState>,
     decision_seconds: Histogram,
     route_seconds: Histogram,
@@ -112,6 +115,7 @@ impl Metrics {
             other: WorkloadMetrics::new(&registry, "other"),
             models: Models::default(),
             usage: Usage::default(),
+            router_lock: Arc::default(),
             transitions: Grid::new(&registry, "seam_state_transitions_total", "from", "to"),
             decision_seconds: histogram("seam_decision_seconds"),
             route_seconds: histogram("seam_route_seconds"),
@@ -300,6 +304,7 @@ impl Metrics {
         let mut text = self.registry.handle.render();
         self.models.render(&mut text);
         self.usage.render(&mut text);
+        self.router_lock.render(&mut text);
         text.push_str(&self.gauges.render());
         text
     }

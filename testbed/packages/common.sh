@@ -35,7 +35,7 @@ make_work() {
 
 # Puts both programs into a directory, stripped, and sets `version` to theirs.
 take_programs() {
-    local into=$1 from=${SEAM_BIN:-} profile=${SEAM_PROFILE:-release} program
+    local into=$1 from=${SEAM_BIN:-} profile=${SEAM_PROFILE:-dist} program
     need strip binutils
     if [ -z "$from" ]; then
         command -v cargo >/dev/null || fail "cargo is not installed, and SEAM_BIN names no folder with the programs"

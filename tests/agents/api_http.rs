@@ -244,6 +244,32 @@ async fn concurrent_requests_and_connections_are_bounded_and_counted() {
 }
 
 #[tokio::test]
+async fn connections_without_a_request_are_closed_when_few_places_are_left() {
+    let (server, _) = start(ApiConfig::default(), Limits { connections: 16, ..Limits::default() }).await;
+    let mut busy = TcpStream::connect(server.address()).await.unwrap();
+    let head = "POST /v1/route HTTP/1.1\r\nhost: seam\r\ncontent-type: application/json\r\n\
+                content-length: 2\r\nexpect: 100-continue\r\n\r\n";
+    busy.write_all(head.as_bytes()).await.unwrap();
+    busy.read_exact(&mut [0; 25]).await.unwrap();
+    let mut idle = Vec::new();
+    for sent in ["", "GET /hea", "GET /healthz HTTP/1.1\r\nhost: seam\r\n\r\n"].repeat(5) {
+        let mut connection = TcpStream::connect(server.address()).await.unwrap();
+        connection.write_all(sent.as_bytes()).await.unwrap();
+        idle.push(connection);
+    }
+    for mut connection in idle {
+        // Returns when the server has closed it.
+        let _ = connection.read_to_end(&mut Vec::new()).await;
+    }
+    assert_eq!(exchange(server.address(), "GET", "/healthz", "", "").await.0, 200);
+    let mut response = String::new();
+    busy.write_all(b"{}").await.unwrap();
+    busy.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 4") && response.contains("connection: close"), "{response}");
+    server.shutdown().await;
+}
+
+#[tokio::test]
 async fn a_token_is_needed_where_one_is_configured() {
     let folder = tempfile::tempdir().unwrap();
     let token_file = folder.path().join("token");

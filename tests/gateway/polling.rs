@@ -47,6 +47,20 @@ async fn one_gateway_of_a_mesh_polls_for_all_and_the_others_take_over() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_gateway_of_a_mesh_finds_an_engine_stuck() {
+    let mut mesh = Mesh::new();
+    let engine = mesh.engines.start(aggregated());
+    let listed = format!("[[engines]]\nurl = '{}'\nstuck_after = '2s'\n", engine.url());
+    let gateways = vec![mesh.gateway_with("g0", &listed).await, mesh.gateway_with("g1", &listed).await];
+    has_state(&gateways[1], State::Up).await;
+    engine.set_faults(|faults| (faults.stall, faults.extra_running) = (true, 1));
+    for gateway in &gateways {
+        has_state(gateway, State::Stuck).await;
+    }
+    end(gateways).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_engine_is_dead_although_its_sidecar_answers_the_health_check() {
     let engine = Engines::default().start(aggregated());
     let url = engine.url();

@@ -65,12 +65,12 @@ impl Cores {
         Self {
             runtime: Handle::current(),
             clock,
+            router: RouterHandle::new(clock, &metrics),
             metrics,
             journal: OnceLock::new(),
             health: OnceLock::new(),
             policy: OnceLock::new(),
             ledger: OnceLock::new(),
-            router: RouterHandle::new(clock),
             shared_polls: SharedPolls::default(),
             drain: DrainState::default(),
             mesh: OnceLock::new(),

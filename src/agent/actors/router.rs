@@ -1,11 +1,12 @@
 //! The handle through which the gateway and the engine pollers step and read the routing core.
 
 mod hash_key;
+mod lock;
 mod samples;
 
 use std::collections::HashMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use tokio::sync::{broadcast, watch};
 
@@ -18,7 +19,9 @@ use crate::cores::routing::{
 };
 use crate::io::config::AgentConfig;
 use crate::io::journal::routing::RoutingEntry;
+use crate::io::metrics::Metrics;
 use hash_key::HashKey;
+use lock::{Held, Lock};
 use samples::Samples;
 
 /// The most transfer times, and the most results of checks, that wait for the next update of a peer gateway.
@@ -31,7 +34,7 @@ const MAX_SHARED: usize = 1_024;
 /// steps are in time order.
 pub(crate) struct RouterHandle {
     clock: Clock,
-    state: Mutex<State>,
+    state: Lock<State>,
     /// Set while the router is recorded. All hashes within the router are then keyed with it.
     key: OnceLock<HashKey>,
     changed: watch::Sender<()>,
@@ -55,12 +58,12 @@ struct State {
 }
 
 impl RouterHandle {
-    pub(crate) fn new(clock: Clock) -> Self {
+    pub(crate) fn new(clock: Clock, metrics: &Metrics) -> Self {
         let router = Router::new(getrandom::u64().unwrap_or_default());
-        let state = Mutex::new(State { router, outputs: Vec::new(), recorder: None, waiters: HashMap::new() });
+        let state = State { router, outputs: Vec::new(), recorder: None, waiters: HashMap::new() };
         Self {
             clock,
-            state,
+            state: Lock::new(state, metrics.router_lock.clone()),
             key: OnceLock::new(),
             changed: watch::Sender::default(),
             polls_wanted_at: watch::Sender::default(),
@@ -77,8 +80,8 @@ impl RouterHandle {
         self.lock().recorder = Some(recorder);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> Held<'_, State> {
+        self.state.lock()
     }
 
     /// Steps the router, and hands any capacity that this has freed to the requests that wait. No input has more than

@@ -53,6 +53,6 @@ pub(crate) fn ask(
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
         // An engine that rejects the request serves no chats.
         let ignores = response.get("prompt_token_ids").is_some_and(|ids| ids.is_array() && *ids != json!(IDS));
-        (!matches!(status.as_u16(), 429 | 502..=504)).then_some(ignores)
+        (!matches!(status.as_u16(), 408 | 429 | 500 | 502..=504)).then_some(ignores)
     })
 }

@@ -56,6 +56,8 @@ pub(crate) struct Poller {
     trial: Option<AbortOnDropHandle<bool>>,
     chat_ids: ChatIds,
     pub(super) pace: Pace,
+    /// The last poll was answered in time.
+    pub(super) is_well: bool,
     /// The next health check between polls is the model list.
     checks_models: bool,
 }
@@ -90,6 +92,7 @@ impl Poller {
             trial: None,
             chat_ids: ChatIds::Unknown(0),
             pace: Pace::default(),
+            is_well: false,
             checks_models: false,
         }
     }
@@ -129,6 +132,7 @@ impl Poller {
             self.fetcher.pool = Arc::default();
         }
         let health = poll.health.clone();
+        self.is_well = health == Health::Well;
         let is_as_slow_as_usual = matches!(health, Health::Late(_))
             && self.patient.as_ref().is_some_and(|(began, _)| began.elapsed() < 2 * self.usual_delay);
         if !is_as_slow_as_usual {

@@ -23,7 +23,7 @@ use crate::io::config::{EngineSpec, MAX_ENGINES};
 /// A gateway polls again by itself after this long without a message about an engine: three health checks.
 const MAX_SILENCE: Duration = Duration::from_millis(1_500);
 /// The messages about one engine that wait to be read.
-const MAX_UNREAD: usize = 8;
+const MAX_UNREAD: usize = 16;
 /// The pause before another subscription. Gateways of Seam 0.3 never respond.
 const BACKOFF: Duration = Duration::from_secs(5);
 
@@ -54,12 +54,21 @@ impl Key {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Message {
     key: Key,
-    /// `None` if the last status still stands.
-    status: Option<EngineStatus>,
+    news: News,
 }
 
-/// A [`Message::status`], and the time of its arrival.
-type Received = (Instant, Option<EngineStatus>);
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) enum News {
+    /// The engine has answered a poll in time, and is up.
+    Up(Box<EngineStatus>),
+    /// It has passed a health check since.
+    Unchanged,
+    /// Something is wrong, so each gateway polls for itself.
+    Doubt,
+}
+
+/// News, and the time of its arrival.
+type Received = (Instant, News);
 
 /// One gateway's end of the exchange.
 pub(crate) struct SharedPolls {
@@ -109,11 +118,11 @@ impl SharedPolls {
         loop {
             if let Some(mut messages) = mesh.request_stream(gateway, &rpc).await {
                 while let Some(message) = messages.next().await {
-                    if let Ok(Some(Message { key, status })) = serde_json::from_slice(&message)
+                    if let Ok(Some(Message { key, news })) = serde_json::from_slice(&message)
                         && let Some(inbox) = self.inboxes().get(&key)
                     {
                         // The inbox is full only while the gateway has a reason to poll the engine itself.
-                        _ = inbox.try_send((Instant::now(), status));
+                        _ = inbox.try_send((Instant::now(), news));
                     }
                 }
             }
@@ -130,21 +139,20 @@ pub(super) struct Channel<'a> {
 }
 
 impl Channel<'_> {
-    /// Publishes the result of a poll, or with `None` that the last one still stands.
-    pub(super) fn publish(&self, status: Option<&EngineStatus>) {
+    pub(super) fn publish(&self, news: impl FnOnce() -> News) {
         if self.shared.published.receiver_count() > 0 {
-            _ = self.shared.published.send(Arc::new(Message { key: self.key, status: status.cloned() }));
+            _ = self.shared.published.send(Arc::new(Message { key: self.key, news: news() }));
         }
     }
 
-    /// Drops the unread messages. Returns whether they show that another gateway watches the engine now.
+    /// Drops the unread messages. Returns whether they show that another gateway finds the engine well now.
     pub(super) fn has_publisher(&mut self) -> bool {
         let newest = std::iter::from_fn(|| self.inbox.try_recv().ok()).last();
-        newest.is_some_and(|(at, _)| at.elapsed() < MAX_SILENCE)
+        newest.is_some_and(|(at, news)| at.elapsed() < MAX_SILENCE && !matches!(news, News::Doubt))
     }
 
     /// The next message; `None` if the other gateway has fallen silent.
-    pub(super) async fn next(&mut self) -> Option<Option<EngineStatus>> {
+    pub(super) async fn next(&mut self) -> Option<News> {
         Some(timeout_at(Instant::now() + MAX_SILENCE, self.inbox.recv()).await.ok()??.1)
     }
 }

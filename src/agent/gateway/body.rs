@@ -2,7 +2,6 @@
 
 use std::io::Read;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -14,10 +13,10 @@ use bytes::Bytes;
 use flate2::read::{MultiGzDecoder, ZlibDecoder};
 use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame, Incoming, SizeHint};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
 
 use super::error::GatewayError;
+use super::shares::{Claim, Exhausted};
 use super::state::Gateway;
 use super::uploads::Uploads;
 use crate::io::config::{GatewayOptions, format_size};
@@ -44,27 +43,16 @@ enum BodyError {
 
 /// The memory that is reserved for one body, and the limit on the body's size.
 struct Allowance {
-    permit: OwnedSemaphorePermit,
+    kib: Claim,
     max_bytes: usize,
 }
 
 impl Allowance {
-    fn new(permits: &Arc<Semaphore>, max_bytes: usize, bytes: usize) -> Result<Self, BodyError> {
-        let permit = permits.clone().try_acquire_many_owned(0).map_err(|_| BodyError::NoMemory)?;
-        let mut allowance = Self { permit, max_bytes };
-        allowance.grow_to(bytes).map(|()| allowance)
-    }
-
     fn grow_to(&mut self, bytes: usize) -> Result<(), BodyError> {
         if bytes > self.max_bytes {
             return Err(BodyError::TooLarge);
         }
-        let more = bytes.div_ceil(1_024).saturating_sub(self.permit.num_permits());
-        if more > 0 {
-            let more = self.permit.semaphore().clone().try_acquire_many_owned(u32::try_from(more).unwrap_or(u32::MAX));
-            self.permit.merge(more.map_err(|_| BodyError::NoMemory)?);
-        }
-        Ok(())
+        self.kib.grow_to(bytes.div_ceil(1_024)).map_err(|Exhausted| BodyError::NoMemory)
     }
 }
 
@@ -74,13 +62,14 @@ enum Encoding {
     Deflate,
 }
 
-/// Reads a body, and returns it with the permit for its memory. A compressed body is decompressed, and its
+/// Reads a body, and returns it with the claim on its memory. A compressed body is decompressed, and its
 /// `Content-Encoding` header is removed.
 pub(super) async fn read(
     gateway: &Gateway,
+    client: u64,
     headers: &mut HeaderMap,
     body: Body,
-) -> Result<(Bytes, OwnedSemaphorePermit), GatewayError> {
+) -> Result<(Bytes, Claim), GatewayError> {
     let (max_bytes, limit) = gateway.option(|options| (options.max_body(), options.read_timeout()));
     let encoding = take_encoding(headers)?;
     let declared = headers.get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
@@ -88,11 +77,11 @@ pub(super) async fn read(
         if declared.is_some_and(|bytes| bytes > max_bytes) {
             return Err(BodyError::TooLarge);
         }
-        let mut allowance = Allowance::new(&gateway.body_permits, max_bytes, 0)?;
+        let mut allowance = Allowance { kib: gateway.body_memory.claim(client), max_bytes };
         let body = collect(body, declared, &mut allowance, &gateway.uploads).await?;
-        let Some(encoding) = encoding.filter(|_| !body.is_empty()) else { return Ok((body, allowance.permit)) };
+        let Some(encoding) = encoding.filter(|_| !body.is_empty()) else { return Ok((body, allowance.kib)) };
         let unpacked =
-            tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.permit)));
+            tokio::task::spawn_blocking(move || Ok((unpack(encoding, &body, &mut allowance)?, allowance.kib)));
         unpacked.await.unwrap_or_else(|error| Err(BodyError::Broken(error.to_string())))
     };
     let Ok(result) = timeout(limit, read).await else {
@@ -103,9 +92,9 @@ pub(super) async fn read(
 }
 
 /// Reserves memory for a body that the gateway has made itself.
-pub(super) fn permit(gateway: &Gateway, bytes: usize) -> Result<OwnedSemaphorePermit, GatewayError> {
-    let allowance = Allowance::new(&gateway.body_permits, usize::MAX, bytes);
-    allowance.map(|allowance| allowance.permit).map_err(|error| explain(gateway, error))
+pub(super) fn reserve(gateway: &Gateway, client: u64, bytes: usize) -> Result<Claim, GatewayError> {
+    let mut allowance = Allowance { kib: gateway.body_memory.claim(client), max_bytes: usize::MAX };
+    allowance.grow_to(bytes).map(|()| allowance.kib).map_err(|error| explain(gateway, error))
 }
 
 fn explain(gateway: &Gateway, error: BodyError) -> GatewayError {
@@ -162,12 +151,12 @@ async fn collect(
     while let Some(frame) = upload.unless_shed(body.frame()).await.ok_or(BodyError::Shed)? {
         let frame = frame.map_err(|error| BodyError::Broken(format!("reading the body failed: {error}")))?;
         let Ok(piece) = frame.into_data() else { continue };
-        uploads.shed_if_short(allowance.permit.semaphore().available_permits());
+        uploads.shed_if_short(allowance.kib.pool().free());
         allowance.grow_to(all.len() + piece.len())?;
         if all.is_empty() && body.is_end_stream() {
             return Ok(piece);
         }
-        upload.record_size(allowance.permit.num_permits());
+        upload.record_size(allowance.kib.amount());
         // If preallocation fails, the buffer grows as data arrives.
         let _ = all.try_reserve_exact(declared.unwrap_or(0).min(MAX_PREALLOCATED).saturating_sub(all.len()));
         all.extend_from_slice(&piece);
@@ -244,6 +233,7 @@ mod tests {
     use futures_util::{FutureExt as _, StreamExt as _, stream};
 
     use super::*;
+    use crate::agent::gateway::shares::Pool;
 
     const MAX: usize = 1 << 20;
 
@@ -252,17 +242,17 @@ mod tests {
     }
 
     fn allowance(kib: usize) -> Allowance {
-        Allowance::new(&Arc::new(Semaphore::new(kib)), MAX, 0).unwrap()
+        Allowance { kib: Pool::new(kib).claim(0), max_bytes: MAX }
     }
 
     #[tokio::test]
     async fn a_stalled_upload_is_charged_what_it_sent_and_is_shed_for_a_new_request() {
-        let (permits, uploads) = (Arc::new(Semaphore::new(1_024)), Uploads::new(1_024, 100));
-        let [mut first, mut second] = [(); 2].map(|()| Allowance::new(&permits, MAX, 0).unwrap());
-        let sent = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 1_000 << 10]))]);
+        let (memory, uploads) = (Pool::new(1_024), Uploads::new(1_024, 100));
+        let [mut first, mut second] = [(); 2].map(|()| Allowance { kib: memory.claim(0), max_bytes: MAX });
+        let sent = stream::iter([Ok::<_, Infallible>(Bytes::from(vec![0; 800 << 10]))]);
         let mut stalled =
             pin!(collect(Body::from_stream(sent.chain(stream::pending())), Some(MAX), &mut first, &uploads));
-        assert_eq!((stalled.as_mut().now_or_never(), permits.available_permits()), (None, 24));
+        assert_eq!((stalled.as_mut().now_or_never(), memory.free()), (None, 224));
         assert_eq!(collect("new".into(), Some(3), &mut second, &uploads).await.unwrap(), "new");
         assert_eq!(stalled.await, Err(BodyError::Shed));
     }
@@ -272,7 +262,7 @@ mod tests {
         let uploads = Uploads::new(0, 100);
         for declared in [None, Some(2), Some(5), Some(100)] {
             let body = in_pieces(["", "ab", "c", "de"].map(Bytes::from).into());
-            assert_eq!(collect(body, declared, &mut allowance(1), &uploads).await.unwrap(), "abcde", "{declared:?}");
+            assert_eq!(collect(body, declared, &mut allowance(8), &uploads).await.unwrap(), "abcde", "{declared:?}");
         }
         let one = Bytes::from(vec![7; 100]);
         let collected = collect(one.clone().into(), Some(100), &mut allowance(1), &uploads).await.unwrap();

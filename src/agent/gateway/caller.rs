@@ -6,6 +6,7 @@ use axum::http::HeaderMap;
 use tokio::sync::Notify;
 
 use super::keep_alive::EngineCalls;
+use super::shares::Claim;
 use crate::base::core::{Mono, Now};
 use crate::base::model::WorkloadName;
 use crate::cores::routing::Class;
@@ -34,4 +35,6 @@ pub(super) struct Caller {
     pub(super) calls: Option<EngineCalls>,
     /// Set for a request that is served in parts. Notified when a part has finished its prefill and starts generating.
     pub(super) prefilled: Option<Arc<Notify>>,
+    /// The request's place among those in flight.
+    pub(super) _place: Arc<Claim>,
 }

@@ -11,12 +11,13 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use futures_util::stream;
 use http_body_util::BodyExt;
-use tokio::sync::{Notify, OwnedSemaphorePermit, mpsc};
+use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::accounting::{Accounting, Ending};
 use super::caller::Caller;
 use super::error::{GatewayError, MAX_ERROR};
+use super::shares::Claim;
 use super::state::{FromEngine, Gateway};
 use super::{body, headers, respond};
 use crate::cores::routing::{MergeError, Parts, ResponseMerger};
@@ -61,7 +62,7 @@ struct Choices {
     sender: mpsc::Sender<Received>,
     receiver: mpsc::Receiver<Received>,
     accounting: Accounting,
-    _permit: OwnedSemaphorePermit,
+    _permit: Claim,
 }
 
 /// Serves all parts, and merges their responses. If a part fails, the request fails with that part's error.
@@ -70,7 +71,7 @@ pub(super) async fn serve(
     caller: Arc<Caller>,
     parts: Parts,
     accounting: Accounting,
-    permit: OwnedSemaphorePermit,
+    permit: Claim,
 ) -> Response {
     let ((sender, receiver), tasks) = (mpsc::channel(MAX_IN_FLIGHT), JoinSet::new());
     let mut choices = Choices {
@@ -164,7 +165,8 @@ impl Choices {
         self.gateway.cores.router.read(|fleet, _| fleet.prepare(&mut request.demand));
         // Each part has its own copy of the prompt, so limit their total size.
         self.may_begin = self.in_flight * request.len() < MAX_BYTES_IN_FLIGHT;
-        let (permit, accounting) = (body::permit(&self.gateway, request.len())?, self.accounting.for_choice(index));
+        let (permit, accounting) =
+            (body::reserve(&self.gateway, self.caller.client, request.len())?, self.accounting.for_choice(index));
         let response = respond::serve(self.gateway.clone(), self.caller.clone(), request, accounting, permit);
         self.tasks.spawn(async move { _ = sender.send(forward(response.await, index, &sender).await).await });
         self.in_flight += 1;

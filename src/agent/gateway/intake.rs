@@ -7,12 +7,12 @@ use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::accounting::{self, Accounting};
 use super::caller::{Caller, ReplacedKey};
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
+use super::shares::Claim;
 use super::state::Gateway;
 use super::{body, choices, headers, respond, traces};
 use crate::base::model::{Workload, WorkloadName};
@@ -73,7 +73,7 @@ async fn accept(
     route: Route,
     name: Option<String>,
     request: HttpRequest,
-) -> Result<(Caller, Request, OwnedSemaphorePermit), GatewayError> {
+) -> Result<(Caller, Request, Claim), GatewayError> {
     let arrived = gateway.cores.clock.now();
     let (head, body) = request.into_parts();
     let mut headers = head.headers;
@@ -85,7 +85,8 @@ async fn accept(
         (Some((tenant, hash)), None) => (Some(tenant), hash),
         (None, _) => (name.clone(), client),
     };
-    let (body, permit) = body::read(gateway, &mut headers, body).await?;
+    let _place = Arc::new(take_place(gateway, client)?);
+    let (body, permit) = body::read(gateway, client, &mut headers, body).await?;
     let request = match Request::parse(route, body.clone()) {
         // Audio uploads are multipart, not JSON.
         Err(_) if route.is_auxiliary() && is_multipart(&headers) => form(route, body)?,
@@ -95,10 +96,34 @@ async fn accept(
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
     Ok((
-        Caller { headers, name, label, client, id, workload, class, arrived, deadline, calls: None, prefilled: None },
+        Caller {
+            headers,
+            name,
+            label,
+            client,
+            id,
+            workload,
+            class,
+            arrived,
+            deadline,
+            calls: None,
+            prefilled: None,
+            _place,
+        },
         request,
         permit,
     ))
+}
+
+/// Counts a request as in flight, unless its client has too many.
+fn take_place(gateway: &Gateway, client: u64) -> Result<Claim, GatewayError> {
+    let mut place = gateway.in_flight.claim(client);
+    place.grow_to(1).map(|()| place).map_err(|_| {
+        gateway.cores.metrics.dropped("gateway_requests");
+        let message =
+            "too many requests are in flight, and the remaining places are kept for other clients; retry later";
+        GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "too_many_requests", message).retry_later()
+    })
 }
 
 /// A multipart form is forwarded unchanged, so one with a reserved field is rejected.

@@ -12,7 +12,6 @@ use std::time::Duration;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use hyper::body::Frame;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
 use super::accounting::{Accounting, Ending};
@@ -21,6 +20,7 @@ use super::caller::Caller;
 use super::error::GatewayError;
 use super::kv::HeldKv;
 use super::leases::{ActiveLease, HeldPlacement};
+use super::shares::Claim;
 use super::stall::Stall;
 use super::state::Gateway;
 use crate::agent::rpc::RouteRpc;
@@ -37,7 +37,7 @@ pub(super) struct Proxy {
     pub(super) id: u64,
     pub(super) caller: Arc<Caller>,
     /// Reserves the memory of the request body.
-    body_permit: OwnedSemaphorePermit,
+    body_permit: Claim,
     accounting: Accounting,
     phase: Option<Phase>,
     /// The current stage, and its start.
@@ -107,7 +107,7 @@ impl Proxy {
         caller: Arc<Caller>,
         request: Request,
         accounting: Accounting,
-        body_permit: OwnedSemaphorePermit,
+        body_permit: Claim,
     ) -> Result<(Box<Self>, Started), Response> {
         let (request, class, deadline) = (Arc::new(request), caller.class, caller.deadline);
         let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_permit);
@@ -134,7 +134,7 @@ impl Proxy {
         caller: Arc<Caller>,
         demand: &Demand,
         accounting: Accounting,
-        body_permit: OwnedSemaphorePermit,
+        body_permit: Claim,
     ) -> (Box<Self>, String) {
         let (id, mut name) = gateway.next_request();
         // Append the client's id after the unique part, so that no client can make its id a prefix of another request's
@@ -352,7 +352,7 @@ impl Proxy {
         self.record_trace(self.gateway.cores.router.step(Input::FirstByte(self.id)));
         self.set_stage(self.accounting.is_streamed().then_some(StageKind::Decode));
         (self.kv, self.last_error) = (None, None);
-        drop(self.body_permit.split(self.body_permit.num_permits()));
+        self.body_permit.release();
     }
 
     /// Reports the prompt's token usage to the router, if this chunk of the response contains it.

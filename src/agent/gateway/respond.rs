@@ -5,7 +5,6 @@ use std::sync::Arc;
 use axum::http::HeaderMap;
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::accounting::Accounting;
 use super::call::Started;
@@ -14,6 +13,7 @@ use super::headers;
 use super::proxy::Proxy;
 use super::relay::Relay;
 use super::resume::ResumableStream;
+use super::shares::Claim;
 use super::state::{FromEngine, Gateway};
 use super::upstream::Upstream;
 use crate::cores::routing::Request;
@@ -24,7 +24,7 @@ pub(super) async fn serve(
     caller: Arc<Caller>,
     mut request: Request,
     accounting: Accounting,
-    body_permit: OwnedSemaphorePermit,
+    body_permit: Claim,
 ) -> Response {
     request.demand.identify(caller.client, headers::session(&caller.headers));
     let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());

@@ -14,11 +14,11 @@ use axum::BoxError;
 use axum::body::Body;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
 
 use super::accounting::Ending;
 use super::keep_alive;
+use super::shares::Claim;
 use super::stream_start::ABORTED;
 use super::upstream::{Breakage, Read, Upstream};
 use crate::cores::routing::{
@@ -40,7 +40,7 @@ pub(super) struct ResumableStream {
     transcript: Transcript,
     plan: ResumePlan,
     /// Covers the memory of `transcript` and `plan`.
-    permit: Option<OwnedSemaphorePermit>,
+    memory: Option<Claim>,
     /// What was read from the engine during a move that was then abandoned.
     held: VecDeque<Read>,
     /// The next items for the client.
@@ -49,7 +49,7 @@ pub(super) struct ResumableStream {
     warm_up: Option<Box<WarmUp>>,
     /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
     is_pinned: bool,
-    /// An engine's parser could not start in the middle of this chat, so it is continued as a completion.
+    /// An engine could not start in the middle of this chat, so it is continued as a completion.
     prefers_text: bool,
     is_closed: bool,
 }
@@ -90,7 +90,7 @@ impl State {
 impl ResumableStream {
     pub(super) fn body(upstream: Upstream, transcript: Transcript, plan: ResumePlan) -> Body {
         let stream = Box::new(Self {
-            permit: upstream.proxy.gateway.transcript_permits.clone().try_acquire_many_owned(0).ok(),
+            memory: Some(upstream.proxy.gateway.transcript_memory.claim(upstream.proxy.caller.client)),
             next_review: upstream.last_frame_at + REVIEW_INTERVAL,
             upstream,
             transcript,
@@ -176,20 +176,13 @@ impl ResumableStream {
     }
 
     fn account_memory(&mut self) {
-        let Some(permit) = &mut self.permit else { return };
-        let needed = (self.transcript.memory() + self.plan.memory()).div_ceil(1_024);
-        let more = u32::try_from(needed.saturating_sub(permit.num_permits())).unwrap_or(u32::MAX);
-        if more > 0 {
-            match permit.semaphore().clone().try_acquire_many_owned(more) {
-                Ok(more) => permit.merge(more),
-                Err(_) => {
-                    self.upstream.proxy.gateway.cores.metrics.dropped("gateway_token_ids");
-                    self.transcript.give_up("the gateway's memory for token ids was full");
-                }
-            }
+        let Some(memory) = &mut self.memory else { return };
+        if memory.grow_to((self.transcript.memory() + self.plan.memory()).div_ceil(1_024)).is_err() {
+            self.upstream.proxy.gateway.cores.metrics.dropped("gateway_token_ids");
+            self.transcript.give_up("the gateway's memory for token ids was full");
         }
         if self.transcript.memory() == 0 && self.transcript.output_tokens() > 0 {
-            self.permit = None;
+            self.memory = None;
         }
     }
 
@@ -230,7 +223,9 @@ impl ResumableStream {
 
     /// Takes note of a continuation that was of no use. Returns whether a completion may do better.
     fn falls_back_to_text(&mut self, why: Mismatch) -> bool {
-        why == Mismatch::Parser && self.transcript.is_plain_chat() && !std::mem::replace(&mut self.prefers_text, true)
+        matches!(why, Mismatch::Parser | Mismatch::Prompt)
+            && self.transcript.is_plain_chat()
+            && !std::mem::replace(&mut self.prefers_text, true)
     }
 
     /// From now on the client gets the events of `continuation`.

@@ -3,12 +3,13 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 
 use super::call::KnownFields;
 use super::handles::GatewayHandle;
 use super::leases::Leases;
 use super::log::Log;
+use super::shares::Pool;
 use super::uploads::Uploads;
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
@@ -32,12 +33,14 @@ pub(super) struct Gateway {
     pub(super) leases: Arc<Leases>,
     pub(super) transfers: Mutex<TransferTimer>,
     pub(super) handle: Arc<GatewayHandle>,
-    /// One permit for each KiB of request bodies.
-    pub(super) body_permits: Arc<Semaphore>,
+    /// The requests in flight. Each takes a connection, so this keeps one client from taking all of those.
+    pub(super) in_flight: Arc<Pool>,
+    /// The KiB of request bodies.
+    pub(super) body_memory: Arc<Pool>,
     pub(super) uploads: Uploads,
     pub(super) known_fields: KnownFields,
-    /// One permit for each KiB that is kept in order to resume streams.
-    pub(super) transcript_permits: Arc<Semaphore>,
+    /// The KiB that are kept in order to resume streams.
+    pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,
     pub(super) spans: mpsc::Sender<(Span, RequestRecord)>,
 }

@@ -55,10 +55,9 @@ const PREAMBLE_EVENTS: [&str; 5] =
 
 /// Classifies the start of an event stream. An event counts once its line is complete.
 pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
-    let Some(end) = stream.iter().rposition(|byte| *byte == b'\n') else { return StreamStart::Preamble };
-    let whole = stream.get(..end).unwrap_or_default();
-    let mut event = "";
-    for line in whole.split(|byte| *byte == b'\n') {
+    let (mut event, mut start) = ("", 0);
+    for end in memchr::memchr_iter(b'\n', stream) {
+        let line = stream.get(std::mem::replace(&mut start, end + 1)..end).unwrap_or_default();
         let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches('\r');
         if line.is_empty() {
             event = "";

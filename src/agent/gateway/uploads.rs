@@ -10,7 +10,7 @@ use tokio_util::sync::CancellationToken;
 
 /// The request bodies that are arriving.
 pub(super) struct Uploads {
-    /// Uploads are shed while less memory than this is free, in KiB.
+    /// Uploads are shed while less memory than this is free, in KiB: more than a pool reserves.
     min_free_kib: usize,
     /// None is shed while together they hold no more than this, in KiB: they are then not why memory is short.
     share_kib: usize,
@@ -37,7 +37,7 @@ impl Uploads {
     /// `limit_kib` is the memory for all request bodies, and `connections` the limit on clients' connections.
     pub(super) fn new(limit_kib: usize, connections: usize) -> Self {
         let state = Mutex::default();
-        Self { min_free_kib: limit_kib / 8, share_kib: limit_kib / 4, max_count: connections / 2, state }
+        Self { min_free_kib: limit_kib / 4, share_kib: limit_kib / 4, max_count: connections / 2, state }
     }
 
     pub(super) fn begin(&self) -> Upload<'_> {
@@ -122,8 +122,8 @@ mod tests {
             uploads.shed_if_short(free_kib);
             all.each_ref().map(|upload| upload.shed.is_cancelled())
         };
-        assert_eq!(shed_at(100), [false, false, false]);
-        assert_eq!(shed_at(99), [true, false, false]);
+        assert_eq!(shed_at(200), [false, false, false]);
+        assert_eq!(shed_at(199), [true, false, false]);
         assert_eq!(shed_at(0), [true, true, false]);
         assert_eq!(shed_at(0), [true, true, false], "the rest is within the uploads' share");
         drop(all);

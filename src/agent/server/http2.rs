@@ -23,7 +23,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::limits::{Admission, DEAD_PEER, HEAD_BYTES};
+use super::admission::{Admission, Place};
+use super::limits::{DEAD_PEER, HEAD_BYTES};
 use super::state::ServerState;
 
 /// Maximum concurrent requests on one connection. A proxy opens another connection for more.
@@ -72,11 +73,11 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
         self.is_used.cancel();
         self.is_recently_used.store(true, Ordering::Relaxed);
         // Dropping a stream resets it.
-        let Some(permit) = self.admission.admit() else { return };
+        let Some(place) = self.admission.admit() else { return };
         let stream = self.is_closed.clone().run_until_cancelled_owned(until_stalled(stream));
         self.tasks.spawn(async move {
             stream.await;
-            drop(permit);
+            drop(place);
         });
     }
 }
@@ -147,7 +148,7 @@ impl hyper::body::Body for Watched {
 pub(super) async fn serve(
     transport: Box<dyn Transport>,
     handler: Handler,
-    admission: Admission,
+    (admission, place): (Admission, Place),
     server: Arc<ServerState>,
     stopping: CancellationToken,
 ) {
@@ -173,19 +174,15 @@ pub(super) async fn serve(
         _ = connection.as_mut() => return,
         () = streams.idle_for(server.limits.head_timeout) => {}
         _ = notice => {}
-        () = server.closing.cancelled() => {}
+        () = streams.admission.recalled(&place) => {}
     }
     connection.as_mut().graceful_shutdown();
     // A stream's task ends before its last bytes are sent, so allow time to send them.
     let linger = if streams.tasks.is_empty() { GOAWAY_TIMEOUT } else { DEAD_PEER };
-    let drained = async {
-        server.closing.cancelled().await;
-        tokio::time::sleep(server.limits.grace).await;
-    };
     tokio::select! {
         _ = connection => {}
         () = streams.idle_for(linger) => {}
-        () = drained => {}
+        () = server.drained() => {}
     }
 }
 

@@ -1,11 +1,6 @@
 //! A server's limits on connections, sizes and time.
 
-use std::sync::Arc;
 use std::time::Duration;
-
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-
-use crate::io::metrics::Metrics;
 
 /// Maximum size of a request's headers, and of hyper's read buffer, in bytes.
 pub(super) const HEAD_BYTES: usize = 64 * 1024;
@@ -59,29 +54,5 @@ impl Default for Limits {
             body_timeout: Duration::from_secs(30),
             grace: Duration::from_secs(10),
         }
-    }
-}
-
-/// The limit on a server's connections.
-#[derive(Clone)]
-pub(super) struct Admission {
-    permits: Arc<Semaphore>,
-    metrics: Arc<Metrics>,
-    /// The `queue` label under which rejected connections are counted.
-    pub(super) queue: &'static str,
-}
-
-impl Admission {
-    pub(super) fn new(connections: usize, metrics: Arc<Metrics>, queue: &'static str) -> Self {
-        Self { permits: Arc::new(Semaphore::new(connections)), metrics, queue }
-    }
-
-    /// Takes a permit, or counts a rejection.
-    pub(super) fn admit(&self) -> Option<OwnedSemaphorePermit> {
-        let permit = Arc::clone(&self.permits).try_acquire_owned().ok();
-        if permit.is_none() {
-            self.metrics.dropped(self.queue);
-        }
-        permit
     }
 }

@@ -5,25 +5,26 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::response::Response;
 use hyper::Request;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
-use hyper::service::Service;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
+use super::admission::{Admission, Place};
 use super::http2;
-use super::limits::{Admission, DEAD_PEER, HEAD_BYTES};
+use super::limits::{DEAD_PEER, HEAD_BYTES};
 use super::socket::EagerEof;
 use super::state::ServerState;
 
@@ -79,64 +80,78 @@ pub(super) struct Connections<S> {
 
 impl<S: HttpService> Connections<S> {
     pub(super) fn new(service: S, server: Arc<ServerState>, protocols: Protocols, queue: &'static str) -> Self {
-        let admission = Admission::new(server.limits.connections, server.metrics.clone(), queue);
+        let admission = Admission::new(server.clone(), queue);
         Self { service, server, protocols, admission }
     }
 
     /// Chooses the protocol by the first bytes. The futures of the rarer protocols are boxed, because a task is as
     /// large as its largest branch.
-    async fn serve_tcp(self, stream: TcpStream, permit: OwnedSemaphorePermit) {
+    async fn serve_tcp(self, stream: TcpStream, place: Place) {
         let mut start = [0; HTTP2_PREFACE.len()];
         let peeked = tokio::select! {
             biased;
             peeked = timeout(self.server.limits.head_timeout, stream.peek(&mut start)) => peeked,
-            () = self.server.closing.cancelled() => return,
+            () = self.admission.recalled(&place) => return,
         };
         let Ok(Ok(1..)) = peeked else { return };
         match (self.protocols.tls)() {
-            Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => Box::pin(self.serve_tls(tls, stream, permit)).await,
+            Some(tls) if start.starts_with(&[TLS_HANDSHAKE]) => Box::pin(self.serve_tls(tls, stream, place)).await,
             Some(_) => _ = Box::pin(timeout(Duration::from_secs(1), refuse_plain(stream))).await,
-            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(EagerEof(stream)))).await,
-            None => self.serve_http1(EagerEof(stream), permit).await,
+            None if start == HTTP2_PREFACE => Box::pin(self.serve_http2(Box::new(EagerEof(stream)), place)).await,
+            None => self.serve_http1(EagerEof(stream), place).await,
         }
     }
 
-    async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, permit: OwnedSemaphorePermit) {
+    async fn serve_tls(self, tls: TlsAcceptor, stream: TcpStream, place: Place) {
         let handshake = timeout(self.server.limits.body_timeout, tls.accept(EagerEof(stream)));
-        let stream: TlsStream<_> = match self.server.closing.run_until_cancelled(handshake).await {
-            Some(Ok(Ok(stream))) => stream,
-            Some(Ok(Err(error))) => return tracing::debug!(%error, "TLS handshake failed"),
-            Some(Err(_)) => return tracing::debug!("TLS handshake timed out"),
-            None => return,
+        let handshake = tokio::select! {
+            handshake = handshake => handshake,
+            () = self.admission.recalled(&place) => return,
+        };
+        let stream: TlsStream<_> = match handshake {
+            Ok(Ok(stream)) => stream,
+            Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
+            Err(_) => return tracing::debug!("TLS handshake timed out"),
         };
         match stream.get_ref().1.alpn_protocol() {
-            Some(b"h2") => self.serve_http2(Box::new(stream)).await,
-            _ => self.serve_http1(stream, permit).await,
+            Some(b"h2") => self.serve_http2(Box::new(stream), place).await,
+            _ => self.serve_http1(stream, place).await,
         }
     }
 
-    async fn serve_http2(self, transport: Box<dyn http2::Transport>) {
+    async fn serve_http2(self, transport: Box<dyn http2::Transport>, place: Place) {
         let Self { service, server, protocols, admission } = self;
         let Some(stopping) = protocols.http2_until else { return };
         let handler: http2::Handler = Box::new(move |request| Box::pin(service.call(request)));
-        http2::serve(transport, handler, admission, server, stopping).await;
+        http2::serve(transport, handler, (admission, place), server, stopping).await;
     }
 
-    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, _permit: OwnedSemaphorePermit) {
+    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, place: Place) {
+        let is_used = AtomicBool::new(false);
+        let service = service_fn(|request| {
+            is_used.store(true, Ordering::Relaxed);
+            self.service.call(request)
+        });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.server.limits.head_timeout)
             .max_buf_size(HEAD_BYTES)
-            .serve_connection(TokioIo::new(stream), self.service);
+            .serve_connection(TokioIo::new(stream), service);
         let mut connection = std::pin::pin!(connection);
         tokio::select! {
             // Poll the connection first, so that a request that has already arrived is read before shutdown closes the
             // connection.
             biased;
             _ = connection.as_mut() => return,
-            () = self.server.closing.cancelled() => connection.as_mut().graceful_shutdown(),
+            () = self.admission.recalled(&place) => connection.as_mut().graceful_shutdown(),
         }
-        let _ = timeout(self.server.limits.grace, connection).await;
+        // A graceful shutdown would wait for the rest of a first request's head.
+        if is_used.load(Ordering::Relaxed) || self.server.closing.is_cancelled() {
+            tokio::select! {
+                _ = connection => {}
+                () = Box::pin(self.server.drained()) => {}
+            }
+        }
     }
 }
 
@@ -154,11 +169,11 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: TcpStream = stream;
-        let Some(permit) = connections.admission.admit() else { continue };
-        // Responses are single writes, so disable Nagle. The TCP timeout frees the permit of a dead client.
+        let Some(place) = connections.admission.admit() else { continue };
+        // Responses are single writes, so disable Nagle. The TCP timeout frees the place of a dead client.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
-        tasks.spawn(connections.clone().serve_tcp(stream, permit));
+        tasks.spawn(connections.clone().serve_tcp(stream, place));
     }
     // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
@@ -170,8 +185,8 @@ pub(super) async fn accept_unix(listener: UnixListener, connections: Connections
     let mut tasks = JoinSet::new();
     while let Some(stream) = next(&connections, &mut tasks, || listener.accept()).await {
         let stream: UnixStream = stream;
-        let Some(permit) = connections.admission.admit() else { continue };
-        tasks.spawn(connections.clone().serve_http1(EagerEof(stream), permit));
+        let Some(place) = connections.admission.admit() else { continue };
+        tasks.spawn(connections.clone().serve_http1(EagerEof(stream), place));
     }
     // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);

@@ -26,6 +26,12 @@ impl ServerState {
         Arc::clone(&self.access.read().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Resolves when the server has shut down, and its requests have had their time to end.
+    pub(super) async fn drained(&self) {
+        self.closing.cancelled().await;
+        tokio::time::sleep(self.limits.grace).await;
+    }
+
     pub(super) fn set_access(&self, access: Access) {
         *self.access.write().unwrap_or_else(PoisonError::into_inner) = access.into();
     }

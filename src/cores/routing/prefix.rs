@@ -5,9 +5,10 @@
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
+use std::ops::Range;
 
 use foldhash::fast::FixedState;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, Serializer};
 use twox_hash::XxHash64;
 
 /// Identifies the definition of block hashes, which gateways exchange only if they agree on it. Raise it with any change
@@ -64,7 +65,8 @@ pub(super) fn blocks<'a>(context: impl IntoIterator<Item = &'a str>, prompt: &[u
 ///
 /// A prompt is inserted from its end, so each block is newer than all that follow it. A block that is present therefore
 /// has its whole prefix present too.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(from = "Stored")]
 pub(super) struct PrefixIndex {
     /// The sequence number of each block's last use.
     last_use: HashMap<u64, u64, FixedState>,
@@ -72,6 +74,62 @@ pub(super) struct PrefixIndex {
     uses: VecDeque<Use>,
     use_count: u64,
     tokens: u64,
+    evicted: Evicted,
+}
+
+/// An index in a router's snapshot, of which indexes are the larger part. It has only each block's last use.
+#[derive(Serialize, Deserialize)]
+struct Stored {
+    uses: VecDeque<Use>,
+    use_count: u64,
+    tokens: u64,
+    evicted: Evicted,
+}
+
+impl Serialize for PrefixIndex {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (uses, evicted) = (self.last_uses().copied().collect(), self.evicted.clone());
+        Stored { uses, use_count: self.use_count, tokens: self.tokens, evicted }.serialize(serializer)
+    }
+}
+
+impl From<Stored> for PrefixIndex {
+    fn from(Stored { uses, use_count, tokens, evicted }: Stored) -> Self {
+        Self { last_use: uses.iter().map(|one| (one.block, one.number)).collect(), uses, use_count, tokens, evicted }
+    }
+}
+
+/// The blocks that were evicted last, oldest first. They return if the prompt that displaced them is rejected, because
+/// the engine has then evicted nothing. Otherwise one client's invalid requests could empty the index at no cost.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+struct Evicted {
+    uses: VecDeque<Use>,
+    tokens: u64,
+    max_tokens: u64,
+}
+
+impl Evicted {
+    fn push(&mut self, one: Use) {
+        self.uses.push_back(one);
+        self.tokens += one.tokens;
+        while (self.tokens > self.max_tokens || self.uses.len() > MAX_INDEXED)
+            && let Some(oldest) = self.uses.pop_front()
+        {
+            self.tokens -= oldest.tokens;
+        }
+    }
+
+    /// Takes the newest block, if it has at most `tokens`.
+    fn pop_within(&mut self, tokens: u64) -> Option<Use> {
+        let newest = *self.uses.back().filter(|newest| newest.tokens <= tokens)?;
+        self.tokens -= newest.tokens;
+        self.uses.pop_back()
+    }
+}
+
+/// The positions of the `count` uses after sequence number `number`.
+fn range_of(uses: &VecDeque<Use>, number: u64, count: u64) -> Range<usize> {
+    uses.partition_point(|one| one.number <= number)..uses.partition_point(|one| one.number <= number + count)
 }
 
 /// Stored without its field names, because uses are most of a router's snapshot.
@@ -145,8 +203,11 @@ impl PrefixIndex {
 
     /// Each block with its tokens, oldest first.
     pub(super) fn entries(&self) -> impl Iterator<Item = (u64, u64)> {
-        let current = self.uses.iter().filter(|one| self.last_use.get(&one.block) == Some(&one.number));
-        current.map(|one| (one.block, one.tokens))
+        self.last_uses().map(|one| (one.block, one.tokens))
+    }
+
+    fn last_uses(&self) -> impl Iterator<Item = &Use> {
+        self.uses.iter().filter(|one| self.last_use.get(&one.block) == Some(&one.number))
     }
 
     /// Adds the [`entries`](Self::entries) of another gateway, as older than all existing entries.
@@ -165,45 +226,63 @@ impl PrefixIndex {
             self.uses.push_back(Use { number: self.use_count, block, tokens });
         }
         while (self.tokens > capacity || self.last_use.len() > MAX_INDEXED) && !self.uses.is_empty() {
-            self.drop_oldest_use();
+            if let Some(block) = self.drop_oldest_use() {
+                self.evicted.push(block);
+            }
         }
         if self.uses.len() > 2 * self.last_use.len() + COMPACTION_SLACK {
             self.uses.retain(|one| self.last_use.get(&one.block) == Some(&one.number));
         }
     }
 
+    /// Keeps enough evicted blocks to [`undo`](Self::undo) inserts of this many tokens.
+    pub(super) fn allow_undo_of(&mut self, tokens: u64) {
+        self.evicted.max_tokens = tokens;
+    }
+
     /// Undoes an insert: removes the blocks of the `count` uses after sequence number `number`, unless they were used
-    /// again. Those blocks are the end of the inserted prompt.
+    /// again, and restores what they displaced. Those blocks are the end of the inserted prompt.
     pub(super) fn undo(&mut self, number: u64, count: u64) {
-        let first = self.uses.partition_point(|one| one.number <= number);
-        for one in self.uses.range(first..).take_while(|one| one.number <= number + count) {
+        let full = self.tokens;
+        for one in self.uses.range(range_of(&self.uses, number, count)) {
             if self.last_use.get(&one.block) == Some(&one.number) {
                 self.last_use.remove(&one.block);
                 self.tokens = self.tokens.saturating_sub(one.tokens);
             }
         }
+        let Evicted { uses, tokens, .. } = &mut self.evicted;
+        *tokens -= uses.drain(range_of(uses, number, count)).map(|one| one.tokens).sum::<u64>();
+        while let Some(one) = self.evicted.pop_within(full - self.tokens) {
+            if let Entry::Vacant(entry) = self.last_use.entry(one.block) {
+                entry.insert(one.number);
+                self.uses.push_front(one);
+                self.tokens += one.tokens;
+            }
+        }
     }
 
-    /// Evicts the blocks whose last use has this sequence number or a lower one.
+    /// Evicts for good the blocks whose last use has this sequence number or a lower one.
     pub(super) fn evict_through(&mut self, number: u64) {
+        self.evicted = Evicted::default();
         while self.uses.front().is_some_and(|oldest| oldest.number <= number) {
             self.drop_oldest_use();
         }
     }
 
-    fn drop_oldest_use(&mut self) {
-        if let Some(oldest) = self.uses.pop_front()
-            && let Entry::Occupied(last) = self.last_use.entry(oldest.block)
-            && *last.get() == oldest.number
-        {
+    /// Returns the use if it was its block's last, so that the block is evicted.
+    fn drop_oldest_use(&mut self) -> Option<Use> {
+        let oldest = self.uses.pop_front()?;
+        let Entry::Occupied(last) = self.last_use.entry(oldest.block) else { return None };
+        (*last.get() == oldest.number).then(|| {
             last.remove();
             self.tokens = self.tokens.saturating_sub(oldest.tokens);
-        }
+            oldest
+        })
     }
 
-    /// Empties the index. Keeps the use count, because requests in flight refer to earlier uses.
-    pub(super) fn clear(&mut self) {
-        *self = Self { use_count: self.use_count, ..Self::default() };
+    /// An empty index with the same use count, because requests in flight refer to earlier uses.
+    pub(super) fn emptied(&self) -> Self {
+        Self { use_count: self.use_count, ..Self::default() }
     }
 }
 
@@ -231,8 +310,7 @@ mod tests {
         assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 4])), 2 * BLOCK_TOKENS);
         assert_eq!(cache.cached_tokens(&prompt(&[2, 3])), 0, "the same text at another position");
         assert_eq!(cache.cached_tokens(&blocks(["other", ""], &[1; BLOCK_BYTES])), 0, "another model");
-        cache.clear();
-        assert_eq!(cache.cached_tokens(&prompt(&[1])), 0);
+        assert_eq!(cache.emptied().cached_tokens(&prompt(&[1])), 0);
     }
 
     #[test]
@@ -291,5 +369,37 @@ mod tests {
     fn block_hashes_are_those_of_their_version() {
         let hashes = blocks(["m", "salt"], &[b'a'; 600]);
         assert_eq!((PREFIX_HASH_VERSION, &*hashes), (1, &[0x2b4d_b028_eed5_3b46, 0x44b3_8f66_006a_a6cb][..]));
+    }
+
+    #[test]
+    fn rejected_prompts_evict_nothing_in_whichever_order_they_are_rejected() {
+        for order in [[0, 1], [1, 0]] {
+            let (mut cache, capacity) = (PrefixIndex::default(), 4 * BLOCK_TOKENS);
+            cache.insert(&prompt(&[1, 2, 3, 4]), capacity);
+            cache.allow_undo_of(2 * capacity);
+            let starts = [8, 9].map(|part| {
+                let start = cache.use_count();
+                cache.insert(&prompt(&[part; 4]), capacity);
+                start
+            });
+            assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 3, 4])), 0);
+            order.into_iter().for_each(|at: usize| cache.undo(starts[at], 4));
+            assert_eq!(
+                (cache.cached_tokens(&prompt(&[1, 2, 3, 4])), cache.tokens()),
+                (capacity, capacity),
+                "{order:?}"
+            );
+            cache.insert(&prompt(&[7]), capacity);
+            assert_eq!(cache.cached_tokens(&prompt(&[1, 2, 3, 4])), 3 * BLOCK_TOKENS, "restored in their order");
+        }
+    }
+
+    #[test]
+    fn a_restored_index_has_the_same_blocks_in_the_same_order() {
+        let mut cache = PrefixIndex::default();
+        [[1, 2], [3, 4], [1, 5]].iter().for_each(|parts| cache.insert(&prompt(parts), u64::MAX));
+        let restored: PrefixIndex = serde_json::from_value(serde_json::to_value(&cache).unwrap()).unwrap();
+        assert!(restored.entries().eq(cache.entries()));
+        assert_eq!((restored.uses.len(), restored.tokens(), restored.use_count()), (5, 5 * BLOCK_TOKENS, 6));
     }
 }

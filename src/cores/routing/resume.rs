@@ -12,6 +12,7 @@
 
 mod cut;
 mod event;
+mod shape;
 mod splice;
 mod transcript;
 

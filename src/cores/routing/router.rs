@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::copy_on_write::CopyOnWrite;
 use super::{
     Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy,
     RequestState, Rules, StatusUpdate, Step, StepResult, Subject, Target, Trace, Usage, Verdict,
@@ -175,7 +176,7 @@ pub struct Router {
     fleet: Fleet,
     rules: Rules,
     /// Bounded by the gateway's limits on connections and on the parts of a request.
-    requests: BTreeMap<u64, Box<RequestState>>,
+    requests: BTreeMap<u64, CopyOnWrite<RequestState>>,
     next_upkeep: Mono,
 }
 
@@ -246,11 +247,11 @@ impl Router {
     }
 
     fn begin(&mut self, request: u64, state: Option<RequestState>) -> Option<Output> {
-        let mut state = Box::new(state?);
+        let mut state = state?;
         state.number = request;
         let step = state.begin(self.fleet.now, &mut self.fleet);
         let output = Output::Step { request, attempt: state.attempt_name().to_owned(), step };
-        self.requests.insert(request, state);
+        self.requests.insert(request, state.into());
         Some(output)
     }
 
@@ -370,8 +371,10 @@ impl Core for Router {
                 }
             }
             Input::Stored(request, key) => {
-                if let Some(target) = self.requests.get(&request).and_then(|state| state.responder()) {
-                    fleet.placement.record_response(now, key, target);
+                if let Some(state) = self.requests.get(&request)
+                    && let Some(target) = state.responder()
+                {
+                    fleet.placement.record_response(now, (state.client(), key), target);
                 }
             }
             Input::End(request) => out.extend(self.end(now, request, false)),

@@ -404,6 +404,10 @@ impl RequestState {
         }
     }
 
+    pub(super) fn client(&self) -> u64 {
+        self.demand.client
+    }
+
     /// The prefill endpoint of a split request, and the endpoint that generates the response.
     pub(super) fn legs(&self) -> Option<(Option<&Target>, &Target)> {
         match &self.stage {

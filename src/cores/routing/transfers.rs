@@ -10,8 +10,10 @@ use crate::base::model::NodeName;
 use crate::cores::health::Handover;
 use crate::engines::Load;
 
-/// The decode engine's status includes a finished transfer after this many milliseconds.
+/// The decode engine's status includes a finished transfer after this many milliseconds, if it was read since. It is read
+/// within the second time, however costly its polls are.
 const POLLED_AFTER_MS: u64 = 1_000;
+const POLLED_WITHIN_MS: u64 = 5_000;
 /// The maximum number of unreported transfers per pair. It equals the number of samples that determine a path's state.
 const MAX_UNREPORTED: usize = crate::cores::health::live::BULK_SAMPLES;
 /// The uncertainty of the decode time that is subtracted from the elapsed time, as a factor either way. The engine's
@@ -84,16 +86,19 @@ impl TransferTimer {
         }
     }
 
-    /// Takes the samples that are ready, by prefill engine. `load` returns the status of a decode engine.
+    /// Takes the samples that are ready, by prefill engine. `load` returns a decode engine's load and its time.
     pub fn due<'a>(
         &mut self,
         now: Mono,
-        load: impl Fn(&NodeName) -> Option<&'a Load>,
+        load: impl Fn(&NodeName) -> Option<(&'a Load, Mono)>,
     ) -> BTreeMap<NodeName, Vec<(NodeName, Handover)>> {
         let mut due = BTreeMap::<_, Vec<_>>::new();
         self.unreported.retain(|(prefill, decode), unreported| {
-            let read = unreported.partition_point(|finished| now.ms_since(finished.at) >= POLLED_AFTER_MS);
-            for handover in unreported.drain(..read).filter_map(|finished| finished.network_time(load(decode)?)) {
+            let (load, polled_at) = load(decode).unzip();
+            let read = unreported.partition_point(|Finished { at, .. }| {
+                now.ms_since(*at) >= if polled_at >= Some(*at) { POLLED_AFTER_MS } else { POLLED_WITHIN_MS }
+            });
+            for handover in unreported.drain(..read).filter_map(|finished| finished.network_time(load?)) {
                 due.entry(prefill.clone()).or_default().push((decode.clone(), handover));
             }
             !unreported.is_empty()
@@ -136,7 +141,7 @@ mod tests {
 
     fn reported(handovers: &mut TransferTimer, now: Mono, fetch_ms: Option<(f64, f64)>) -> Vec<Handover> {
         let load = Load { token_time_ms: Some(10.0), fetch_ms, ..Load::default() };
-        handovers.due(now, |_| Some(&load)).into_values().flatten().map(|(_, handover)| handover).collect()
+        handovers.due(now, |_| Some((&load, now))).into_values().flatten().map(|(_, handover)| handover).collect()
     }
 
     #[test]
@@ -171,5 +176,14 @@ mod tests {
         let found = reported(&mut handovers, NOW.plus_ms(1_001), Some((0.0, 1.0)));
         assert_eq!(found.iter().map(|found| found.beside_bytes).collect::<Vec<_>>(), [600]);
         assert!(handovers.bytes.is_empty() && handovers.unreported.is_empty());
+    }
+
+    #[test]
+    fn a_transfer_waits_for_a_poll_that_includes_it() {
+        let (mut handovers, load) = (TransferTimer::default(), Load { fetch_ms: Some((0.0, 1.0)), ..Load::default() });
+        let pending = handovers.begin(NOW, transfer("p0", "d0"));
+        handovers.end(NOW.plus_ms(10), pending, Some(1));
+        let due = [0, 3_000].map(|ms| handovers.due(NOW.plus_ms(3_000), |_| Some((&load, NOW.plus_ms(ms)))).len());
+        assert_eq!(due, [0, 1]);
     }
 }

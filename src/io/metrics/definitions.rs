@@ -278,6 +278,25 @@ pub const DEFINITIONS: &[Definition] = &[
         &["workload", "reason"],
         "Requests that ended without a complete response or an error status: left (the client disconnected before the response began) or broken (the engine disconnected, stalled or aborted mid-response).",
     ),
+    counter("seam_router_lock_acquisitions_total", None, &[], "Times that a gateway has locked its router."),
+    counter(
+        "seam_router_lock_wait_seconds_total",
+        Some(Unit::Seconds),
+        &[],
+        "Time that threads have waited for the router's lock.",
+    ),
+    counter(
+        "seam_router_lock_held_seconds_total",
+        Some(Unit::Seconds),
+        &[],
+        "Time for which the router's lock was held. As its rate nears 1, more threads no longer help: add a gateway.",
+    ),
+    gauge(
+        "seam_router_longest_pause_seconds",
+        Some(Unit::Seconds),
+        &[],
+        "The most CPU time that one holder of the router's lock has taken since the start.",
+    ),
     counter(
         "seam_gateway_model_requests_total",
         None,

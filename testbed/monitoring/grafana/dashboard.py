@@ -50,6 +50,15 @@ ROWS = [
          [(("sum by (model) (rate(seam_gateway_model_cached_tokens_total[1m])) "
             "/ sum by (model) (rate(seam_gateway_model_prompt_tokens_total[1m]))"), "{{model}}")],
          {"unit": "percentunit", "max": 1, "none": NO_GATEWAY}),
+        ("timeseries", "Tokens per second by client",
+         [("topk(20, sum by (client, kind) (rate(seam_gateway_client_tokens_total[1m])))", "{{client}} {{kind}}")],
+         {"none": "0"}),
+        ("timeseries", "Share of time that the router is locked",
+         [("max by (node) (rate(seam_router_lock_held_seconds_total[1m]))", "{{node}}")], {"unit": "percentunit"}),
+        ("timeseries", "Waits for the router",
+         [(("sum by (node) (rate(seam_router_lock_wait_seconds_total[1m])) "
+            "/ sum by (node) (rate(seam_router_lock_acquisitions_total[1m]))"), "{{node}} mean wait"),
+          ("max by (node) (seam_router_longest_pause_seconds)", "{{node}} longest pause")], {"unit": "s"}),
         ("timeseries", "Queued requests", [("sum by (model) (seam_gateway_model_waiting)", "{{model}}")],
          {"none": NO_GATEWAY}),
         ("timeseries", "Requests by status", [("seam:gateway_requests:rate1m", "{{workload}} {{code}}")],

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::super::discovery::Guard;
 use super::super::poller::initial_status;
-use super::super::shared::{Channel, Key};
+use super::super::shared::{Channel, Key, News};
 use super::super::{POLL_INTERVAL, Poller, RESOLVE_INTERVAL, is_worth_logging, log_status};
 use super::{DirectEngine, DirectEngines};
 use crate::base::core::Mono;
@@ -80,9 +80,18 @@ impl Watcher<'_> {
             None => self.poller.poll(spec, credentials, || cores.clock.now()).await.status,
         };
         if self.direct.has(self.engine) {
-            self.channel.publish(Some(&status));
+            self.channel.publish(|| if self.is_well(&status) { News::Up(status.clone().into()) } else { News::Doubt });
         }
         self.report(status, began);
+    }
+
+    fn is_well(&self, status: &EngineStatus) -> bool {
+        status.state == State::Up && self.poller.is_well
+    }
+
+    /// Whether the router waits for news of the engine, so that a poll is worth its cost before it is due.
+    fn is_poll_needed(&self) -> bool {
+        self.direct.cores.router.read(|fleet, _| fleet.needs_poll(self.name()))
     }
 
     fn report(&mut self, mut status: EngineStatus, poll_began: Mono) {
@@ -112,10 +121,11 @@ impl Watcher<'_> {
         };
         tokio::select! {
             () = sleep_until(began + POLL_INTERVAL) => {}
-            () = wanted, if self.last.state == State::Dead => return,
+            () = wanted, if matches!(self.last.state, State::Dead | State::Unknown) => return,
         }
         if self.last.state == State::Unknown {
-            return sleep_until(began + IDLE_POLL_INTERVAL).await;
+            let interval = if self.engine.may_be_headless() { IDLE_POLL_INTERVAL } else { POLL_INTERVAL };
+            return sleep_until(began + interval).await;
         }
         while self.last.draining == self.is_drained() && self.direct.has(self.engine) {
             let (now, due_at) = (Instant::now(), self.poller.pace.due_at());
@@ -123,12 +133,13 @@ impl Watcher<'_> {
             let mut next = now + POLL_INTERVAL;
             if now >= began + IDLE_POLL_INTERVAL || !self.is_idle_in_large_fleet() {
                 let is_trusted = self.guard.as_ref().is_none_or(Guard::is_trusted);
-                if now >= due_at || !is_trusted || !self.poller.is_unchanged(spec, credentials).await {
+                let is_due = now >= due_at || !is_trusted || self.is_poll_needed();
+                if is_due || !self.poller.is_unchanged(spec, credentials).await {
                     return;
                 }
                 next = next.min(due_at);
             }
-            self.channel.publish(None);
+            self.channel.publish(|| if self.is_well(&self.last) { News::Unchanged } else { News::Doubt });
             sleep_until(next).await;
         }
     }
@@ -151,15 +162,16 @@ impl Watcher<'_> {
         let mut since = cores.clock.now().mono;
         while let Some(news) = self.channel.next().await.filter(|_| self.may_follow()) {
             match news {
-                Some(status) => {
+                News::Up(status) => {
                     since = cores.clock.now().mono;
-                    if status.state != State::Up || self.guard.as_mut().is_some_and(|it| !it.adopt(since, &status)) {
+                    if self.guard.as_mut().is_some_and(|it| !it.adopt(since, &status)) {
                         break;
                     }
-                    self.report(status, since);
+                    self.report(*status, since);
                 }
-                None if self.last.draining != self.is_drained() => self.report(self.last.clone(), since),
-                None => {}
+                News::Unchanged if self.last.draining != self.is_drained() => self.report(self.last.clone(), since),
+                News::Unchanged => {}
+                News::Doubt => break,
             }
         }
         self.poller.resume();
@@ -167,7 +179,7 @@ impl Watcher<'_> {
 
     fn may_follow(&self) -> bool {
         // The other gateway may reach an engine that this one cannot.
-        self.last.state == State::Up
+        self.is_well(&self.last)
             && self.direct.has(self.engine)
             && self.direct.cores.router.read(|fleet, _| fleet.is_direct_and_reachable(self.name()))
     }

@@ -42,6 +42,7 @@ impl<'a> Exchange<'a> {
             deadline: None,
             calls: None,
             prefilled: None,
+            _place: Arc::new(gateway.in_flight.claim(0)),
         };
         Ok(Self { gateway, caller: Arc::new(caller), request: Arc::new(request), name })
     }

@@ -23,7 +23,8 @@ struct Origin {
 impl Origin {
     /// Routes a copy until its response begins; `None` if it fails.
     async fn copy(&self, request: &Arc<Request>, why: String) -> Option<(Box<Proxy>, Started)> {
-        let (permit, accounting) = (body::permit(&self.gateway, 0).ok()?, self.accounting.for_continuation());
+        let (permit, accounting) =
+            (body::reserve(&self.gateway, self.caller.client, 0).ok()?, self.accounting.for_continuation());
         let (mut copy, name) =
             Proxy::new(self.gateway.clone(), self.caller.clone(), &request.demand, accounting, permit);
         tracing::warn!(request_id = name, why, "a request shows no progress; sending a copy to another endpoint");

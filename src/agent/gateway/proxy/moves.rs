@@ -22,7 +22,7 @@ impl Proxy {
         &self,
         mut request: Request,
     ) -> Result<impl Future<Output = Result<Upstream, String>> + Send + use<>, String> {
-        let permit = body::permit(&self.gateway, request.len()).map_err(|error| error.message)?;
+        let permit = body::reserve(&self.gateway, self.caller.client, request.len()).map_err(|error| error.message)?;
         let caller = Arc::new(Caller { deadline: None, calls: None, prefilled: None, ..Caller::clone(&self.caller) });
         let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (origin, accounting) = (self.id, self.accounting.for_continuation());

@@ -86,6 +86,10 @@ impl ResumableStream {
                     }
                     continue;
                 }
+                Unusable::Mismatch(why @ Mismatch::Prompt) if self.falls_back_to_text(why) => {
+                    continuation.upstream.proxy.end_attempt(Attempt::describe_unused(why));
+                    continue;
+                }
                 Unusable::Mismatch(Mismatch::Prompt) => Cause::Unsupported,
                 Unusable::Broken(ref second) => second.ending.cause(),
             };

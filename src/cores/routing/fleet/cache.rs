@@ -40,7 +40,7 @@ impl Endpoint {
     }
 
     pub(super) fn forget_prefixes(&mut self) {
-        self.prefixes.clear();
+        self.prefixes = self.prefixes.emptied().into();
         self.offload.in_gpu = None;
     }
 
@@ -67,7 +67,7 @@ impl Endpoint {
     pub(super) fn hits_of_blocks(&self, demand: &Demand, blocks: usize) -> Hits {
         let tokens = demand.tokens_of_blocks(blocks);
         let in_gpu = |index: &PrefixIndex| demand.tokens_of_blocks(index.matching(&demand.blocks));
-        Hits { tokens, offloaded: self.offload.in_gpu.as_ref().map_or(0, |it| tokens.saturating_sub(in_gpu(it))) }
+        Hits { tokens, offloaded: self.offload.in_gpu.as_deref().map_or(0, |it| tokens.saturating_sub(in_gpu(it))) }
     }
 
     /// Records whether the engine had a prefix that the index last used with this sequence number.

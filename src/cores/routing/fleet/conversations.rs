@@ -17,6 +17,8 @@ use crate::cores::routing::{Blocks, Class, Demand};
 
 /// The most conversations that pause at once.
 const MAX_PAUSED: usize = 65_536;
+/// Other gateways do not say whose prompts they have routed, so those count as one client's.
+const CLIENT_OF_PEERS: u64 = u64::MAX;
 
 /// A hash of a base model, and the urgency of a class.
 type Group = (u64, u8);
@@ -112,7 +114,7 @@ impl Fleet {
         };
         let shared_tokens = turn.shared_tokens.unwrap_or(demand.tokens - choice.target.uncached_tokens);
         let (group, tokens) = (group_of(engine, class), demand.tokens.saturating_sub(shared_tokens).max(1));
-        self.remember_conversation(last_block, shared_tokens);
+        self.remember_conversation(demand.client, last_block, shared_tokens);
         self.engines.endpoint_mut(endpoint).into_iter().for_each(|it| it.working_set.tokens += tokens);
         let shares = self.conversations.shares.entry(group).or_default();
         shares.total += tokens;
@@ -125,12 +127,12 @@ impl Fleet {
         let mut turn = self.arrive(blocks);
         self.end_turn(&mut turn, false);
         let shared_tokens = turn.shared_tokens.unwrap_or(cached_tokens);
-        blocks.last().into_iter().for_each(|block| self.remember_conversation(*block, shared_tokens));
+        blocks.last().into_iter().for_each(|block| self.remember_conversation(CLIENT_OF_PEERS, *block, shared_tokens));
     }
 
-    fn remember_conversation(&mut self, last_block: u64, shared_tokens: u64) {
+    fn remember_conversation(&mut self, client: u64, last_block: u64, shared_tokens: u64) {
         if self.conversations.known.get(last_block).is_none() {
-            self.conversations.known.insert(self.now, last_block, shared_tokens);
+            self.conversations.known.insert_for(client, self.now, last_block, shared_tokens);
         }
     }
 

@@ -14,6 +14,7 @@ use super::working_set::WorkingSet;
 use super::{Admission, EngineId, Standing};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
+use crate::cores::routing::copy_on_write::CopyOnWrite;
 use crate::cores::routing::cost::{self, Quote};
 use crate::cores::routing::prefix::PrefixIndex;
 use crate::cores::routing::{Demand, Weights};
@@ -96,7 +97,7 @@ pub(crate) struct Endpoint {
     peers: BTreeMap<NodeName, Work>,
     /// The sum of `peers`.
     peer_work: Work,
-    pub(super) prefixes: PrefixIndex,
+    pub(super) prefixes: CopyOnWrite<PrefixIndex>,
     pub(super) misses: Misses,
     pub(super) offload: Offload,
     pub(super) working_set: WorkingSet,
@@ -261,7 +262,7 @@ impl Endpoint {
 
     /// Clears what was learned about the endpoint, after its engine has restarted or lost its state.
     pub(super) fn reset(&mut self) {
-        self.prefixes.clear();
+        self.forget_prefixes();
         (self.pace, self.offload) = Default::default();
         self.silence.clear();
     }

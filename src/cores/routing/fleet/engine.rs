@@ -82,6 +82,8 @@ pub(crate) struct Engine {
     pub(super) down_since: Option<Mono>,
     /// See [`StatusUpdate::poll_began`](super::StatusUpdate::poll_began).
     pub(super) poll_began: Option<Mono>,
+    /// As `poll_began`, or when an agent's report arrived.
+    pub(super) polled_at: Mono,
     /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
     pub(super) evacuated_at: Option<Mono>,
     /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
@@ -99,7 +101,7 @@ impl Engine {
         self.direct_name.is_some() || self.live_agent().is_some()
     }
 
-    /// Whether the engine has been removed. It stays in the fleet only until its requests have finished.
+    /// Whether the engine has been removed. It stays in the fleet while it has requests, or may return.
     pub(super) fn is_removed(&self) -> bool {
         self.agent.is_none() && self.direct_name.is_none()
     }

@@ -76,6 +76,11 @@ impl EngineQueue {
         self.allowance.saturating_add(MIN_WAITING)
     }
 
+    /// Whether the endpoint has got all that a backlog would give it, and has not shown whether it is full.
+    pub(super) fn has_unknown_capacity(&self, unanswered: u32) -> bool {
+        !self.is_full && self.openings(unanswered, Admission::Backlog) == 0
+    }
+
     /// The further requests that may be sent. A class that leaves a reserve gets half the limit, so that more urgent
     /// ones find the endpoint open, and has a limit before the endpoint is full.
     #[inline]

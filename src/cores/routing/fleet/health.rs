@@ -183,6 +183,10 @@ impl Health {
         self.breakers.forget(engine);
     }
 
+    pub(super) fn has_recent_aborts(&self) -> bool {
+        !self.aborts.is_empty()
+    }
+
     /// Drops expired evidence, and compares the endpoints with their peers again.
     pub(super) fn refresh(&mut self, now: Mono, engines: &mut Engines) {
         self.aborts.retain(|_, at| now.ms_since(*at) < 2 * ABORT_SETTLES_MS);

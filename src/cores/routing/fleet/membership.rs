@@ -52,6 +52,7 @@ impl Fleet {
         let Some(engine) = id.and_then(|id| self.engines.by_id_mut(id)) else { return };
         let StatusUpdate { address, status, poll_began, credentials, .. } = update;
         (engine.address, engine.choices_at_status, engine.poll_began) = (address, self.placement.choices, poll_began);
+        engine.polled_at = poll_began.unwrap_or(now);
         let mut is_renewed = false;
         // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
@@ -206,6 +207,7 @@ impl Fleet {
             poll_began: None,
             evacuated_at: None,
             choices_at_status: 0,
+            polled_at: Mono(0),
         });
         id
     }
@@ -295,6 +297,18 @@ impl Fleet {
         let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
         self.named(name)
             .is_some_and(|it| it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank)))
+    }
+
+    /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
+    /// room for, or some engine has aborted requests, which an operator's pause of all engines may cause.
+    pub(crate) fn needs_poll(&self, name: &NodeName) -> bool {
+        let is_untried = |rank: &Endpoint| rank.queue.has_unknown_capacity(rank.silence.unanswered());
+        self.health.has_recent_aborts() || self.named(name).is_some_and(|it| it.endpoints.iter().any(is_untried))
+    }
+
+    /// When the last status of the engine with this name was read.
+    pub(crate) fn polled_at(&self, name: &NodeName) -> Option<Mono> {
+        self.named(name).map(|engine| engine.polled_at)
     }
 
     /// Whether no agent reports the engine that was configured with this name, and it is not ejected.

@@ -83,7 +83,7 @@ impl Fleet {
             .by_id_mut(id)
             .into_iter()
             .flat_map(|engine| &mut engine.endpoints)
-            .for_each(|it| it.prefixes.clear());
+            .for_each(|it| it.forget_prefixes());
     }
 
     /// Records that `target` has loaded an unlisted model on demand, because it has begun to serve the request.

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::cores::routing::copy_on_write::CopyOnWrite;
 use crate::cores::routing::prefix::PrefixIndex;
 
 /// The cache beyond an endpoint's GPU: CPU offloading, LMCache or HiCache. It also holds what the GPU holds.
@@ -12,7 +13,7 @@ pub(super) struct Offload {
     /// Its size as far as hits have shown it, if the engine reports none.
     pub(super) learned_tokens: u64,
     /// The prefixes in the GPU, while the endpoint's index is larger than that.
-    pub(super) in_gpu: Option<PrefixIndex>,
+    pub(super) in_gpu: Option<CopyOnWrite<PrefixIndex>>,
     pub(super) unexpected_hits: u8,
 }
 

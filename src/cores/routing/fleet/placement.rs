@@ -43,8 +43,8 @@ impl History {
     }
 
     /// Records that `target` has generated, and perhaps stored, the response with this key.
-    pub(crate) fn record_response(&mut self, now: Mono, key: u64, target: &Target) {
-        self.affinity.record_response(now, key, target.endpoint.engine);
+    pub(crate) fn record_response(&mut self, now: Mono, (client, key): (u64, u64), target: &Target) {
+        self.affinity.record_response(now, (client, key), target.endpoint.engine);
     }
 }
 

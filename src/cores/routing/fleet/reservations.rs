@@ -26,6 +26,9 @@ impl Fleet {
                 endpoint.token_ratio = Some(demand.tokens as f64 / demand.block_tokens.max(1) as f64);
             }
             let known = endpoint.prefixes.matching(&demand.blocks) as u64;
+            // Twice, because the index counts estimated tokens.
+            let unconfirmed_tokens = 2 * (endpoint.queued_tokens() + demand.tokens);
+            endpoint.prefixes.allow_undo_of(unconfirmed_tokens);
             endpoint.remember_prompt(&demand.blocks);
             new_blocks = (endpoint.prefixes.use_count() - index_uses).saturating_sub(known);
         }

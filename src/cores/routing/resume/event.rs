@@ -121,9 +121,54 @@ pub(super) fn unquote(json: &RawValue) -> Option<Cow<'_, str>> {
 }
 
 /// The numbers of a JSON list of token ids; `None` for an item that is no such number.
-pub(super) fn ids_in(list: &RawValue) -> impl Iterator<Item = Option<u32>> {
-    let items = list.get().trim_matches(['[', ']']).trim_ascii();
-    items.split_terminator(',').map(|item| item.trim_ascii().parse().ok())
+pub(super) fn ids_in(list: &[u8]) -> impl Iterator<Item = Option<u32>> {
+    let items = list.strip_prefix(b"[").and_then(|list| list.strip_suffix(b"]"));
+    let mut rest = items.unwrap_or(b"?").trim_ascii();
+    std::iter::from_fn(move || {
+        rest.first()?;
+        let (id, length) = short_id(rest).map(|(id, length)| (Some(id), length)).unwrap_or_else(|| {
+            let item = rest.split(|byte| *byte == b',').next().unwrap_or_default();
+            (str::from_utf8(item.trim_ascii()).ok().and_then(|item| item.parse().ok()), item.len())
+        });
+        rest = rest.get(length + 1..).unwrap_or_default();
+        Some(id)
+    })
+}
+
+/// The number at the start of `text`, and its digits, if it has at most seven and a comma follows. It takes all digits
+/// at once, because the ids of a prompt are the larger part of a stream, and their lengths defeat branch prediction.
+#[inline(always)]
+fn short_id(text: &[u8]) -> Option<(u32, usize)> {
+    const EACH_BYTE: u64 = u64::MAX / 0xff;
+    let digits = u64::from_le_bytes(*text.first_chunk()?) ^ (EACH_BYTE * u64::from(b'0'));
+    let is_above_nine = (digits | digits.wrapping_add(EACH_BYTE * (0x7f - 9))) & (EACH_BYTE * 0x80);
+    let length = is_above_nine.trailing_zeros() as usize / 8;
+    if !(1..8).contains(&length) || text.get(length) != Some(&b',') {
+        return None;
+    }
+    // With leading zeros, then joined into pairs, into fours, and into one number.
+    let id = digits << (64 - 8 * length);
+    let id = (id.wrapping_mul(10) + (id >> 8)) & 0x00ff_00ff_00ff_00ff;
+    let id = (id.wrapping_mul(100) + (id >> 16)) & 0x0000_ffff_0000_ffff;
+    Some((id.wrapping_mul(10_000).wrapping_add(id >> 32) as u32, length))
+}
+
+/// Splits the line of a stream's first event into the prompt's token ids, and the line with an empty list in their
+/// place, so that the JSON parser need not walk over them.
+pub(super) fn without_prompt_ids(line: &[u8]) -> Option<(&[u8], Vec<u8>)> {
+    const NAME: &[u8] = br#""prompt_token_ids":"#;
+    let (before, rest) = line.split_at(memchr::memmem::find(line, NAME)? + NAME.len());
+    let (ids, after) = rest.split_at(memchr::memchr(b']', rest).filter(|_| rest.starts_with(b"["))? + 1);
+    let short = [before, b"[]", after].concat();
+    let event: Event<'_> = serde_json::from_slice(short.strip_prefix(b"data:")?).ok()?;
+    let is_the_field = range_in(&short, event.prompt_token_ids()?).start == before.len();
+    is_the_field.then_some((ids, short))
+}
+
+/// The position of a value in the line from which it was parsed.
+pub(super) fn range_in(line: &[u8], value: &RawValue) -> Range<usize> {
+    let start = value.get().as_ptr().addr().wrapping_sub(line.as_ptr().addr());
+    start..start.saturating_add(value.get().len())
 }
 
 /// Replacements of values within the line of one event.
@@ -139,8 +184,7 @@ impl<'a> Edits<'a> {
 
     /// `value` must have been parsed from this line, and is replaced at most once.
     pub(super) fn replace(&mut self, value: &RawValue, with: impl Into<Cow<'static, str>>) {
-        let start = value.get().as_ptr().addr().wrapping_sub(self.line.as_ptr().addr());
-        self.replacements.push((start..start.saturating_add(value.get().len()), with.into()));
+        self.replacements.push((range_in(self.line, value), with.into()));
     }
 
     /// Appends the edited line.
@@ -198,5 +242,27 @@ impl Head {
     pub(super) fn event(&self, members: &str) -> String {
         let Self { id, object, created, model } = self;
         format!("data: {{\"id\":{id},\"object\":{object},\"created\":{created},\"model\":{model},{members}}}\n\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn ids_are_read_as_the_json_parser_reads_them(items in prop::collection::vec(" ?(0|[1-9][0-9]{0,11}|-1|1\\.5|null)", 0..9)) {
+            let expected = items.iter().map(|item| serde_json::from_str::<u32>(item).ok());
+            prop_assert!(ids_in(format!("[{}]", items.join(",")).as_bytes()).eq(expected));
+        }
+    }
+
+    #[test]
+    fn only_the_prompts_own_ids_are_cut_out() {
+        let cut = without_prompt_ids(br#"data: {"id":"a","prompt_token_ids":[1,2],"choices":[]}"#).unwrap();
+        assert_eq!(cut, (&b"[1,2]"[..], br#"data: {"id":"a","prompt_token_ids":[],"choices":[]}"#.to_vec()));
+        assert_eq!(without_prompt_ids(br#"data: {"x":{"prompt_token_ids":[1]},"prompt_token_ids":[2]}"#), None);
     }
 }

@@ -61,7 +61,7 @@ impl Splice {
     /// Checks the next event. `prompt` is what the engine was sent.
     pub(super) fn check(&mut self, event: &Event<'_>, prompt: &[u32]) -> Result<(), Mismatch> {
         if !self.has_prompt {
-            let is_same = |ids| ids_in(ids).eq(prompt.iter().copied().map(Some));
+            let is_same = |ids: &RawValue| ids_in(ids.get().as_bytes()).eq(prompt.iter().copied().map(Some));
             event.prompt_token_ids().filter(|ids| is_same(ids)).ok_or(Mismatch::Prompt)?;
             self.has_prompt = true;
         }
@@ -76,7 +76,7 @@ impl Splice {
             (Some(_), Some(_)) => self.channel = None,
             (Some(_), None) if event.has_tool_call() => self.channel = None,
             (Some(_), None) => {
-                self.silent_tokens += event.token_ids().map_or(0, |ids| ids_in(ids).count());
+                self.silent_tokens += event.token_ids().map_or(0, |ids| ids_in(ids.get().as_bytes()).count());
                 if self.silent_tokens > self.max_silent_tokens {
                     return Err(Mismatch::Parser);
                 }

@@ -7,7 +7,8 @@ use memchr::memmem::Finder;
 use serde_json::{Value, json};
 
 use super::cut::{Cut, CutSearch, MATCHED_CHARS, NO_CUT, Tail, Withholding, last_chars};
-use super::event::{Channel, Edits, Event, Head, ids_in, unquote};
+use super::event::{Channel, Edits, Event, Head, ids_in, unquote, without_prompt_ids};
+use super::shape::Shape;
 use super::splice::{Mismatch, Splice};
 use crate::cores::routing::Route;
 
@@ -61,6 +62,8 @@ pub struct Transcript {
     /// The start of an event whose end has not arrived. The client gets only whole events.
     partial: Vec<u8>,
     head: Option<Head>,
+    /// The shape of the last event that had a usual one. A continuation's events need more edits, so it has none.
+    shape: Option<Shape>,
     /// The prompt's token ids, then the output's. Empty once there is an `obstacle`.
     ids: Vec<u32>,
     prompt_tokens: usize,
@@ -88,6 +91,7 @@ impl Transcript {
             options,
             partial: Vec::new(),
             head: None,
+            shape: None,
             ids: Vec::new(),
             prompt_tokens: 0,
             output_tokens: 0,
@@ -127,13 +131,38 @@ impl Transcript {
             let line = events.get(std::mem::replace(&mut start, end + 1)..=end).unwrap_or_default();
             let rest = events.get(start - line.len()..).unwrap_or_default();
             match line.strip_prefix(b"data:") {
-                Some(data) => is_dropped = !self.relay_data((line, rest), data.trim_ascii(), out)?,
+                Some(_) if self.relay_usual(line, out) => is_dropped = false,
+                Some(_) => {
+                    let short = self.take_prompt_ids(line);
+                    is_dropped = !self.relay_data((short.as_deref().unwrap_or(line), rest), out)?;
+                }
                 // The blank line that ends a dropped event.
                 None if std::mem::take(&mut is_dropped) => {}
                 None => out.extend_from_slice(line),
             }
         }
         Ok(())
+    }
+
+    /// Records the prompt's ids from the first event, if its client does not get them, and returns the line without.
+    fn take_prompt_ids(&mut self, line: &[u8]) -> Option<Vec<u8>> {
+        let is_first = self.head.is_none() && self.splice.is_none() && self.prompt_tokens == 0;
+        let (ids, short) = (is_first && !self.options.wants_token_ids).then(|| without_prompt_ids(line))??;
+        self.prompt_tokens = self.push_ids(ids);
+        Some(short)
+    }
+
+    /// Passes on an event that has the usual shape. Returns whether it has.
+    fn relay_usual(&mut self, line: &[u8], out: &mut Vec<u8>) -> bool {
+        let Some((channel, values)) = self.shape.as_ref().and_then(|it| Some((it.channel, it.read(line)?))) else {
+            return false;
+        };
+        self.output_tokens += self.push_ids(values.ids);
+        self.push_text(channel, values.text);
+        let ([before, after], ids) =
+            (values.around_ids, if self.options.wants_token_ids { values.ids } else { b"null" });
+        [before, ids, after].into_iter().for_each(|part| out.extend_from_slice(part));
+        true
     }
 
     /// Passes on the events of [`Interruption::Aborted`], after the stream was not resumed.
@@ -143,12 +172,8 @@ impl Transcript {
     }
 
     /// Returns whether the event is passed on. `rest` has its line and the events after it.
-    fn relay_data(
-        &mut self,
-        (line, rest): (&[u8], &[u8]),
-        data: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Result<bool, Interruption> {
+    fn relay_data(&mut self, (line, rest): (&[u8], &[u8]), out: &mut Vec<u8>) -> Result<bool, Interruption> {
+        let data = line.strip_prefix(b"data:").unwrap_or_default().trim_ascii();
         let Ok(event) = serde_json::from_slice::<Event<'_>>(data) else {
             if self.splice.is_some() {
                 return Err(Interruption::Mismatch(Mismatch::Prompt));
@@ -196,6 +221,9 @@ impl Transcript {
             }
         }
         edits.write(out);
+        if self.inherited_tokens.is_none() && !self.options.wants_logprobs {
+            self.shape = Shape::of(event, line).or(self.shape.take());
+        }
         Ok(true)
     }
 
@@ -205,11 +233,12 @@ impl Transcript {
         } else if self.head.is_none() {
             self.head = Some(Head::of(event));
             match event.prompt_token_ids() {
-                Some(ids) => self.prompt_tokens = self.push_ids(ids),
+                Some(ids) if self.prompt_tokens == 0 => self.prompt_tokens = self.push_ids(ids.get().as_bytes()),
+                Some(_) => {}
                 None => self.give_up(NO_IDS),
             }
         }
-        self.output_tokens += event.token_ids().map_or(0, |ids| self.push_ids(ids));
+        self.output_tokens += event.token_ids().map_or(0, |ids| self.push_ids(ids.get().as_bytes()));
         for (channel, json) in event.texts() {
             let text = match &mut self.splice {
                 Some(splice) => Some(splice.trim(event, (channel, json), edits)?),
@@ -233,19 +262,22 @@ impl Transcript {
     }
 
     /// Returns the number of ids in the list.
-    fn push_ids(&mut self, list: &serde_json::value::RawValue) -> usize {
-        let count = memchr::memchr_iter(b',', list.get().as_bytes()).count() + 1;
-        if self.obstacle.is_none() && self.ids.capacity() - self.ids.len() < count {
+    fn push_ids(&mut self, list: &[u8]) -> usize {
+        let count = memchr::memchr_iter(b',', list).count() + 1;
+        if self.obstacle.is_some() {
+            return ids_in(list).count();
+        }
+        if self.ids.capacity() - self.ids.len() < count {
             self.ids.reserve_exact(count + GROWTH_TOKENS);
         }
-        let mut count = 0;
-        for id in ids_in(list) {
-            match id {
-                Some(id) if self.obstacle.is_none() => self.ids.push(id),
-                Some(_) => {}
-                None => self.give_up(NO_IDS),
-            }
-            count += 1;
+        let (known, mut are_numbers) = (self.ids.len(), true);
+        self.ids.extend(ids_in(list).map(|id| {
+            are_numbers &= id.is_some();
+            id.unwrap_or(0)
+        }));
+        let count = self.ids.len() - known;
+        if !are_numbers {
+            self.give_up(NO_IDS);
         }
         count
     }
@@ -394,6 +426,7 @@ impl Transcript {
         let splice = Splice::new(cut, self.tail.as_ref().map(|tail| tail.channel), self.options.lag_chars);
         let mut next = Self {
             partial: Vec::new(),
+            shape: None,
             output_tokens: cut.tokens,
             reasoning_tokens: self.reasoning_tokens.min(cut.tokens),
             inherited_tokens: Some(cut.tokens),

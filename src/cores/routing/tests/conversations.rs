@@ -234,6 +234,7 @@ fn a_turn_that_fails_leaves_the_working_set() {
         gateway.fleet().peer_update(&mut None).0,
         serde_json::from_value(json!({
             "check_ticket": 1,
+            "hash_version": 1,
             "work": {"w0": {"answering": 1, "working_set_tokens": 64}}
         }))
         .unwrap()

@@ -267,3 +267,15 @@ fn a_terminating_pod_is_still_stopping_after_its_next_poll() {
     gateway.send(Input::StatusOfRemoved(name("w0"), Box::new(worker())));
     assert_eq!(gateway.fleet().trouble(&gateway.target(request), 0), Some(fleet::Trouble::Stopping));
 }
+
+#[test]
+fn a_burst_asks_for_a_poll_until_one_has_shown_the_engines_capacity() {
+    let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
+    let needs_poll = |gateway: &Gateway| gateway.fleet().needs_poll(&name("w0"));
+    gateway.start(&short());
+    assert!(!needs_poll(&gateway));
+    (0..7).for_each(|_| _ = gateway.start(&short()));
+    assert!(needs_poll(&gateway));
+    gateway.change("w0", |status| status.load.running = 8);
+    assert!(!needs_poll(&gateway));
+}

@@ -36,17 +36,17 @@ impl Affinity {
         let Some(key) = demand.session else { return };
         let mut session = self.sessions.get(key).unwrap_or_default();
         *if purpose == Purpose::Prefill { &mut session.prefill } else { &mut session.response } = Some(endpoint);
-        self.sessions.insert(now, key, session);
+        self.sessions.insert_for(demand.client, now, key, session);
     }
 
     pub(crate) fn forget_sessions(&mut self, is_forgotten: impl Fn(EndpointId) -> bool) {
-        self.sessions.change_all(|Session { prefill, response }| {
+        self.sessions.change_all(&|Session { prefill, response }| {
             [prefill, response].into_iter().for_each(|endpoint| _ = endpoint.take_if(|id| is_forgotten(*id)));
         });
     }
 
-    pub(super) fn record_response(&mut self, now: Mono, key: u64, engine: EngineId) {
-        self.responses.insert(now, key, engine);
+    pub(super) fn record_response(&mut self, now: Mono, (client, key): (u64, u64), engine: EngineId) {
+        self.responses.insert_for(client, now, key, engine);
     }
 
     /// The number of sessions and responses evicted for lack of space since startup.

@@ -152,7 +152,7 @@ impl Engine {
         let inherited = prompt.strip_prefix(tokens(PROMPT).as_slice()).expect("the prompt is intact");
         assert!(inherited.iter().zip(&self.script).all(|(sent, own)| sent == own), "the output is intact");
         let limit = |name: &str| body[name].as_u64().map(|tokens| tokens as usize);
-        let (min_tokens, max_tokens) = (limit("min_tokens").unwrap_or(0), limit("max_tokens").unwrap());
+        let (min_tokens, max_tokens) = (limit("min_tokens").unwrap_or(0), limit("max_tokens").unwrap_or(500));
         assert!(min_tokens.max(1) <= max_tokens, "vLLM rejects these limits: {body}");
         let (mut detokenizer, mut outputs, mut ids) = (Detokenizer::new(body), Vec::new(), Vec::new());
         for count in 1..=max_tokens {

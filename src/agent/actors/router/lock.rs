@@ -1,0 +1,128 @@
+//! The router's lock, which measures how long it is awaited and held, and ends the process if its holder panics.
+
+use std::cell::Cell;
+use std::ops::{Deref, DerefMut};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use rustix::time::{ClockId, clock_gettime};
+
+use crate::agent::supervisor::core_failed;
+use crate::io::metrics::LockTimes;
+
+/// Reading a thread's CPU time is a system call, so a reading this old still counts as the start of a hold. A pause is
+/// overstated by at most this much.
+const MAX_READING_AGE: Duration = Duration::from_millis(1);
+
+thread_local! {
+    /// When this thread last read its CPU time, and the result.
+    static LAST_READING: Cell<Option<(Instant, Duration)>> = const { Cell::new(None) };
+}
+
+pub(super) struct Lock<T> {
+    value: Mutex<T>,
+    times: Arc<LockTimes>,
+}
+
+pub(super) struct Held<'a, T> {
+    value: MutexGuard<'a, T>,
+    times: &'a LockTimes,
+    waited: Duration,
+    since: Instant,
+    cpu_time_before: Duration,
+    /// The lock was taken by a destructor during an unrelated panic.
+    was_panicking: bool,
+}
+
+impl<T> Lock<T> {
+    pub(super) fn new(value: T, times: Arc<LockTimes>) -> Self {
+        Self { value: Mutex::new(value), times }
+    }
+
+    pub(super) fn lock(&self) -> Held<'_, T> {
+        let asked = Instant::now();
+        let cpu_time_before = recent_cpu_time(asked);
+        let (value, since) = match self.value.try_lock() {
+            Ok(value) => (value, asked),
+            // It is never poisoned, because a holder that panics ends the process.
+            Err(_) => (self.value.lock().unwrap_or_else(PoisonError::into_inner), Instant::now()),
+        };
+        let was_panicking = std::thread::panicking();
+        Held { value, times: &self.times, waited: since - asked, since, cpu_time_before, was_panicking }
+    }
+}
+
+impl<T> Deref for Held<'_, T> {
+    type Target = T;
+
+    fn deref(&self) -> &T {
+        &self.value
+    }
+}
+
+impl<T> DerefMut for Held<'_, T> {
+    fn deref_mut(&mut self) -> &mut T {
+        &mut self.value
+    }
+}
+
+impl<T> Drop for Held<'_, T> {
+    fn drop(&mut self) {
+        if std::thread::panicking() && !self.was_panicking {
+            core_failed("the router panicked");
+        }
+        let held = self.since.elapsed();
+        self.times.record_hold(self.waited, held);
+        if held > self.times.longest_pause() {
+            // CPU time, because the time for which the kernel ran another thread says nothing about the router.
+            self.times.record_pause(held.min(cpu_time().saturating_sub(self.cpu_time_before)));
+        }
+    }
+}
+
+fn cpu_time() -> Duration {
+    clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
+}
+
+fn recent_cpu_time(now: Instant) -> Duration {
+    let reading = LAST_READING.get().filter(|(at, _)| now - *at < MAX_READING_AGE).unwrap_or_else(|| (now, cpu_time()));
+    LAST_READING.set(Some(reading));
+    reading.1
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use super::*;
+
+    const IS_CHILD: &str = "SEAM_TEST_PANICKING_ROUTER";
+
+    #[test]
+    fn a_panic_under_the_lock_ends_the_process() {
+        if std::env::var_os(IS_CHILD).is_some() {
+            let lock = Lock::new((), Arc::default());
+            let _held = lock.lock();
+            panic!("a fault in the router");
+        }
+        let name = std::thread::current().name().unwrap().to_owned();
+        let child = Command::new(std::env::current_exe().unwrap()).args(["--exact", &name]).env(IS_CHILD, "1").output();
+        assert_eq!(child.unwrap().status.code(), Some(70));
+    }
+
+    #[test]
+    fn a_request_that_panics_elsewhere_can_still_cancel_itself() {
+        struct Request<'a>(&'a Lock<u32>);
+        impl Drop for Request<'_> {
+            fn drop(&mut self) {
+                *self.0.lock() -= 1;
+            }
+        }
+        let in_flight = Lock::new(1, Arc::default());
+        let request = std::panic::catch_unwind(|| {
+            let _request = Request(&in_flight);
+            panic!("a fault in a request");
+        });
+        assert_eq!((request.is_err(), *in_flight.lock()), (true, 0));
+    }
+}

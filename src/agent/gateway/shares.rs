@@ -1,0 +1,114 @@
+//! Limits that all clients share, of which none can take everything.
+//!
+//! The last eighth of a pool goes only to clients that hold less than an eighth. One client alone can therefore use
+//! seven eighths, and others are still served while it does.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A limited amount of something, such as KiB of memory or requests in flight.
+pub(super) struct Pool {
+    capacity: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    used: usize,
+    /// Only the clients that hold something.
+    by_client: HashMap<u64, usize>,
+}
+
+/// The part of a pool that one request holds, until it is dropped.
+pub(super) struct Claim {
+    pool: Arc<Pool>,
+    client: u64,
+    amount: usize,
+}
+
+/// The pool has no more for this client.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Exhausted;
+
+impl Pool {
+    pub(super) fn new(capacity: usize) -> Arc<Self> {
+        Arc::new(Self { capacity, state: Mutex::default() })
+    }
+
+    /// A claim that holds nothing yet.
+    pub(super) fn claim(self: &Arc<Self>, client: u64) -> Claim {
+        Claim { pool: self.clone(), client, amount: 0 }
+    }
+
+    pub(super) fn free(&self) -> usize {
+        self.capacity - self.state().used
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Claim {
+    pub(super) fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    pub(super) fn amount(&self) -> usize {
+        self.amount
+    }
+
+    /// Makes the claim hold at least `amount`, or leaves it unchanged.
+    pub(super) fn grow_to(&mut self, amount: usize) -> Result<(), Exhausted> {
+        let Some(more @ 1..) = amount.checked_sub(self.amount) else { return Ok(()) };
+        let (mut state, reserve) = (self.pool.state(), self.pool.capacity / 8);
+        let left = (self.pool.capacity - state.used).checked_sub(more).ok_or(Exhausted)?;
+        if left < reserve && state.by_client.get(&self.client).unwrap_or(&0) + more > reserve {
+            return Err(Exhausted);
+        }
+        state.used += more;
+        *state.by_client.entry(self.client).or_default() += more;
+        self.amount = amount;
+        Ok(())
+    }
+
+    /// Returns all that the claim holds.
+    pub(super) fn release(&mut self) {
+        let amount @ 1.. = std::mem::take(&mut self.amount) else { return };
+        let mut state = self.pool.state();
+        state.used -= amount;
+        if let Entry::Occupied(mut held) = state.by_client.entry(self.client) {
+            *held.get_mut() -= amount;
+            if *held.get() == 0 {
+                held.remove();
+            }
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_eighth_is_for_clients_that_hold_little() {
+        let pool = Pool::new(80);
+        let [mut greedy, mut again, mut modest, mut late] = [1, 1, 2, 3].map(|client| pool.claim(client));
+        assert_eq!(
+            (greedy.grow_to(71), greedy.grow_to(70), again.grow_to(1)),
+            (Err(Exhausted), Ok(()), Err(Exhausted))
+        );
+        assert_eq!((modest.grow_to(10), late.grow_to(1)), (Ok(()), Err(Exhausted)));
+        greedy.release();
+        assert_eq!((again.grow_to(60), pool.free()), (Ok(()), 10));
+        drop((again, modest));
+        assert_eq!((pool.free(), pool.state().by_client.len()), (80, 0));
+    }
+}
