@@ -12,6 +12,7 @@ mod gauges;
 mod lock;
 mod models;
 mod registry;
+mod text;
 mod totals;
 mod usage;
 

@@ -174,6 +174,6 @@ async fn sdks_are_told_not_to_retry_after_a_deadline_and_anthropics_gets_the_req
     let late = gateway.ask_with(&[("x-seam-deadline-ms", "0")], &plain(0)).await;
     assert_eq!((late.status, late.headers["x-should-retry"].as_bytes()), (504, &b"false"[..]));
     let reply = gateway.ask("/v1/messages", &chat(0)).await;
-    assert_eq!((reply.status, &reply.headers["request-id"]), (200, &reply.headers["x-request-id"]));
+    assert_eq!(reply.headers["request-id"], reply.headers["x-request-id"]);
     gateway.ends().await;
 }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use super::models::describe;
+use super::text::describe;
 
 /// Only the holder of the lock writes these, so that they cause no contention of their own.
 #[derive(Default)]

@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use super::Metrics;
 use super::definitions::{RESPONSE_BUCKETS, TOKEN_BUCKETS};
-use super::{DEFINITIONS, Metrics};
+use super::text::{describe, escape};
 
 const REQUESTS: &str = "seam_gateway_model_requests_total";
 const FIRST_TOKEN: &str = "seam_gateway_model_first_token_seconds";
@@ -153,13 +154,4 @@ impl Models {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Series>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-pub(super) fn describe(text: &mut String, name: &str, kind: &str) {
-    let help = DEFINITIONS.iter().find(|definition| definition.name == name).map_or("", |definition| definition.help);
-    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
-}
-
-pub(super) fn escape(label: &str) -> String {
-    label.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n")
 }

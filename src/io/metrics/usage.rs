@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use super::Metrics;
-use super::models::{describe, escape};
+use super::text::{describe, escape};
 
 const NAME: &str = "seam_gateway_client_tokens_total";
 const KINDS: [&str; 3] = ["prompt", "cached", "output"];

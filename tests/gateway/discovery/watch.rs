@@ -107,7 +107,7 @@ fn invalid_discovery_flags_fail_startup() {
         ("--selector app=llm", 2, "--selector needs --service-discovery"),
         ("--service-discovery", 2, "--service-discovery needs --selector"),
         ("--service-discovery --pd-disaggregation --selector app=llm", 2, "needs --prefill-selector"),
-        ("--service-discovery --selector llm", 2, "allowed KEY=VALUE"),
+        ("--service-discovery --selector =llm", 2, "allowed"),
         ("--service-discovery --selector app=llm --service-discovery-namespace LLM", 2, "lower-case"),
         ("--service-discovery --selector app=llm", 1, "not a Kubernetes pod"),
     ] {

@@ -40,8 +40,7 @@ impl<T> Lock<T> {
     }
 
     pub(super) fn lock(&self) -> Held<'_, T> {
-        let asked = Instant::now();
-        let cpu_time_before = recent_cpu_time(asked);
+        let (asked, cpu_time_before) = now_and_recent_cpu_time();
         let (value, since) = match self.value.try_lock() {
             Ok(value) => (value, asked),
             // It is never poisoned, because a holder that panics ends the process.
@@ -84,10 +83,15 @@ fn cpu_time() -> Duration {
     clock_gettime(ClockId::ThreadCPUTime).try_into().unwrap_or_default()
 }
 
-fn recent_cpu_time(now: Instant) -> Duration {
-    let reading = LAST_READING.get().filter(|(at, _)| now - *at < MAX_READING_AGE).unwrap_or_else(|| (now, cpu_time()));
-    LAST_READING.set(Some(reading));
-    reading.1
+fn now_and_recent_cpu_time() -> (Instant, Duration) {
+    let now = Instant::now();
+    if let Some((_, cpu_time)) = LAST_READING.get().filter(|(at, _)| now - *at < MAX_READING_AGE) {
+        return (now, cpu_time);
+    }
+    // In this order, because the kernel may switch threads during the system call.
+    let (cpu_time, now) = (cpu_time(), Instant::now());
+    LAST_READING.set(Some((now, cpu_time)));
+    (now, cpu_time)
 }
 
 #[cfg(test)]

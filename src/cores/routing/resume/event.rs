@@ -255,7 +255,8 @@ mod tests {
         #[test]
         fn ids_are_read_as_the_json_parser_reads_them(items in prop::collection::vec(" ?(0|[1-9][0-9]{0,11}|-1|1\\.5|null)", 0..9)) {
             let expected = items.iter().map(|item| serde_json::from_str::<u32>(item).ok());
-            prop_assert!(ids_in(format!("[{}]", items.join(",")).as_bytes()).eq(expected));
+            let list = format!("[{}]", items.join(","));
+            prop_assert!(ids_in(list.as_bytes()).eq(expected));
         }
     }
 
