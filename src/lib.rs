@@ -72,7 +72,7 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::lab::replay::costs::{feed_retrial, gateway_costs};
     #[cfg(feature = "agent")]
-    pub use crate::tools::doctor::configured::examine_secret;
+    pub use crate::tools::doctor::configured::{examine_gateway_tls, examine_secret};
     #[cfg(feature = "agent")]
     pub use crate::tools::doctor::engine::examine_all as examine_engines;
 

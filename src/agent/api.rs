@@ -21,6 +21,7 @@ use crate::io::config::ApiConfig;
 use crate::io::metrics::Metrics;
 use state::ApiState;
 
+pub(crate) use crate::agent::server::gateway_acceptor;
 pub use crate::agent::server::{Access, ApiError, ApiServer, Limits};
 pub use routes::route_list;
 

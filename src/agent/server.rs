@@ -20,7 +20,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::task::JoinSet;
 
 pub use access::Access;
-pub(in crate::agent) use access::gateway_acceptor;
+pub(crate) use access::gateway_acceptor;
 pub use error::ApiError;
 pub use limits::Limits;
 pub(in crate::agent) use listen::{HttpService, Protocols};

@@ -42,7 +42,7 @@ impl Access {
 }
 
 /// Loads the TLS acceptor of the gateway's listener, which offers HTTP/2 and HTTP/1.1.
-pub(in crate::agent) fn gateway_acceptor(files: &ApiTls) -> Result<TlsAcceptor, ApiError> {
+pub(crate) fn gateway_acceptor(files: &ApiTls) -> Result<TlsAcceptor, ApiError> {
     acceptor(files, ["gateway.tls.cert", "gateway.tls.key"], &["h2", "http/1.1"])
 }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use seam::doctor::{Finding, Verdict, examine};
-use seam::unstable::{AgentConfig, examine_engines, examine_secret};
+use seam::unstable::{AgentConfig, examine_engines, examine_gateway_tls, examine_secret};
 
 use crate::exit::{Failure, print, print_json};
 use crate::paint;
@@ -27,6 +27,7 @@ impl Doctor {
         let mut findings = examine(config.as_ref().map(AgentConfig::base));
         if let Some(config) = &config {
             findings.extend(examine_secret(config));
+            findings.extend(examine_gateway_tls(config));
             findings.extend(examine_engines(config).await);
         }
         if self.json {

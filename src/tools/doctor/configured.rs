@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::Finding;
 use crate::agent::addresses::choose;
-use crate::agent::api::Access;
+use crate::agent::api::{Access, gateway_acceptor};
 use crate::agent::folder::HeldFile;
 use crate::agent::gateway::Keys;
 use crate::io::config::{AgentConfig, ApiConfig, Config, Credentials, GatewayConfig};
@@ -110,6 +110,19 @@ fn memory(path: &Path, size: u64, node: &str) -> Finding {
             Finding::fail(WHAT, format!("{}: {error}", folder.display()), "choose another arena.path".to_owned())
         }
     }
+}
+
+/// Checks the certificate and key that the gateway shows to clients, if it has any.
+#[must_use]
+pub fn examine_gateway_tls(config: &AgentConfig) -> Option<Finding> {
+    const WHAT: &str = "gateway certificate";
+    let files = config.gateway_options.tls.as_ref()?;
+    Some(match gateway_acceptor(files) {
+        Ok(_) => Finding::ok(WHAT, format!("{} matches its key", files.cert.display())),
+        Err(error) => {
+            Finding::fail(WHAT, error.to_string(), "name a certificate and its key, in PEM, in [gateway.tls]")
+        }
+    })
 }
 
 /// Checks the cluster secret, if the agent uses one.
@@ -299,6 +312,14 @@ mod tests {
         assert_eq!(verdict(), Verdict::Ok);
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(verdict(), Verdict::Warn);
+    }
+
+    #[test]
+    fn a_gateway_certificate_that_cannot_be_read_fails() {
+        let text = "node = {name = 'g', roles = ['router']}\ntls.dev = true\nmesh.bind = '127.0.0.1:0'\n\
+                    gateway.tls = {cert = '/nonexistent/tls.crt', key = '/nonexistent/tls.key'}";
+        let finding = examine_gateway_tls(&AgentConfig::from_toml(text, "g").unwrap()).unwrap();
+        assert_eq!(finding.verdict, Verdict::Fail);
     }
 
     #[test]
