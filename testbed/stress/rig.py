@@ -78,9 +78,12 @@ class Rig:
         wait_until(lambda: get(f"http://{HOST}:{self._api}/metrics") is not None, 60, "it listens", self.processes)
         await self.until_engines_are_up()
 
-    def reload(self) -> None:
+    async def reload(self) -> None:
+        """Returns when the changed configuration is in effect."""
+        hashes = (await self.metrics()).by_labels("seam_config_info")
         self._write_config()
         self.gateway.send_signal(signal.SIGHUP)
+        await self.until("the reload is in effect", lambda it: it.by_labels("seam_config_info") != hashes)
 
     def _write_config(self) -> None:
         engines = "".join(f'[[engines]]\nurl = "http://{HOST}:{port}"\n' for port in self.ports)
@@ -104,11 +107,6 @@ class Rig:
         await self.until(
             "all engines are up", lambda it: it.by_labels("seam_gateway_engines") == {"up": len(self.ports)}
         )
-
-    async def until_reloaded(self, old_hashes: dict[str, float]) -> None:
-        """Waits until the configuration's hash has changed, and all of its engines are up."""
-        await self.until("the reload is in effect", lambda it: it.by_labels("seam_config_info") != old_hashes)
-        await self.until_engines_are_up()
 
     async def is_drained(self) -> bool:
         """Whether the gateway and the engines come to count no request."""

@@ -104,13 +104,13 @@ class Soak:
 
     async def apply(self, removed: list[int]) -> None:
         """Reloads with a new key and without these engines, and waits until the new engines serve."""
-        rig, hashes = self.rig, (await self.rig.metrics()).by_labels("seam_config_info")
+        rig = self.rig
         self.keys.append(self.new_key())
         self.changes["keys"] += 1
         self.write_keys()
         rig.ports = [port for port in rig.ports if port not in removed]
-        rig.reload()
-        await rig.until_reloaded(hashes)
+        await rig.reload()
+        await rig.until_engines_are_up()
 
     async def change(self, turn: int) -> None:
         """In turn, replaces an engine that dies under load, and the oldest model."""

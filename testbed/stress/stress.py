@@ -44,8 +44,8 @@ class Size:
 
 
 # With 20,000 descriptors the gateway takes 9,375 connections, and begins to close idle ones at 8,790. So the queue
-# reaches its limit on bytes, with 1.85 GB of large prompts, and not that on requests.
-FULL = Size(128, 8, streams=8_500, queue_clients=8_600, large_prompts=1_850, window_s=15, rotation_s=40, is_full=True)
+# reaches its limit on bytes, with 1.4 GB of large prompts, and not that on requests.
+FULL = Size(128, 8, streams=8_500, queue_clients=8_600, large_prompts=1_400, window_s=15, rotation_s=40, is_full=True)
 SMALL = Size(8, 2, streams=200, queue_clients=1_000, large_prompts=8, window_s=2, rotation_s=4, is_full=False)
 
 
@@ -58,6 +58,9 @@ class Stress:
         self.rig, self.size, self.report = rig, size, report
         self.endpoints = size.engines * size.ranks
         self.tally = Tally()
+        # Engines that have left the configuration, and finish their requests.
+        self.removed: list[int] = []
+        self._settings = rig.settings
         self.held_us: dict[str, float] = {}
 
     @contextlib.asynccontextmanager
@@ -141,11 +144,13 @@ class Stress:
 
     async def replace_engine(self, settings: Settings) -> None:
         """Reloads a configuration with one engine removed and one added."""
-        rig, hashes = self.rig, (await self.rig.metrics()).by_labels("seam_config_info")
-        rig.ports.pop(0)
-        await rig.add_engines(1, settings)
-        rig.reload()
-        await rig.until("the reload is in effect", lambda it: it.by_labels("seam_config_info") != hashes)
+        self.removed.append(self.rig.ports.pop(0))
+        await self.rig.add_engines(1, settings)
+        await self.rig.reload()
+
+    async def limit_sessions(self, per_rank: int) -> None:
+        self.rig.settings = f"{self._settings}\n[decode]\nmax_sessions = {per_rank * self.size.ranks}"
+        await self.rig.reload()
 
     async def many_streams(self) -> None:
         size, settings = self.size, Settings(ranks=self.size.ranks, token_s=2)
@@ -166,7 +171,7 @@ class Stress:
             await self.replace_engine(settings)
         async with self.phase("a quarter of the streams leave, the rest finish"):
             await crowd.leave(every=4)
-            await self.rig.engines.change(self.rig.ports, token_s=0.25)
+            await self.rig.engines.change(self.rig.ports + self.removed, token_s=0.25)
             await crowd.stop()
         self.check_outcomes()
 
@@ -188,13 +193,14 @@ class Stress:
         """Each rank runs one request at a time, so the rate of answers is the same for any length of the queue."""
         rig, settings = self.rig, Settings(ranks=self.size.ranks, slots=1, token_s=0.5)
         await rig.engines.change(rig.ports, slots=settings.slots, token_s=settings.token_s)
-        crowd = Crowd(rig.port, self.tally, lambda: Completion(any_key(), max_tokens=9))
+        # Without a limit, so many requests wait inside 1,024 ranks that connections run out before the queue fills.
+        await self.limit_sessions(2)
+        crowd = Crowd(rig.port, self.tally, lambda: Completion(any_key(), max_tokens=random.randint(9, 25)))
         await crowd.grow(self.endpoints * 3 // 4)
         await self.measure("empty queue")
         async with self.phase("fill the engines"):
-            while (await rig.metrics()).requests("waiting") < self.endpoints // 2:
-                await crowd.grow(self.endpoints // 4)
-                await asyncio.sleep(0.5)
+            await crowd.grow(self.endpoints * 5 // 2 - len(crowd))
+            await rig.until("requests wait in the gateway", lambda it: it.requests("waiting"))
         await self.measure("short queue")
         # Each has a key of its own, so that they are not the largest backlog, which is shed first.
         large = Crowd(rig.port, self.tally, lambda: Completion(f"large-{random.random()}", LARGE_BYTES, 5))
@@ -224,7 +230,8 @@ class Stress:
             await large.leave(every=2)
             await rig.until("they have left", lambda it: it.requests() <= len(crowd) + len(large))
         async with self.phase("the queue drains"):
-            await rig.engines.change(rig.ports, slots=256)
+            await rig.engines.change(rig.ports + self.removed, slots=256, token_s=0.25)
+            await self.limit_sessions(32)
             await asyncio.gather(crowd.stop(), large.stop())
         self.check_outcomes("engines_full")
 
