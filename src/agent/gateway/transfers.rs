@@ -50,7 +50,8 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
         let (mut for_agents, mut for_router) = (BTreeMap::<NodeName, Vec<_>>::new(), Vec::new());
         gateway.cores.router.read(|fleet, now| {
             let agent = |engine: &NodeName| fleet.contact(engine)?.agent.clone();
-            for (prefill, samples) in timer(&gateway).due(now, |engine| fleet.load(engine).zip(fleet.polled_at(engine)))
+            for (prefill, samples) in
+                timer(&gateway).due_once_polled(now, |engine| fleet.load(engine).zip(fleet.polled_at(engine)))
             {
                 for (decode, handover) in samples {
                     match agent(&prefill).zip(agent(&decode)) {

@@ -86,8 +86,17 @@ impl TransferTimer {
         }
     }
 
-    /// Takes the samples that are ready, by prefill engine. `load` returns a decode engine's load and its time.
+    /// Takes the samples that are ready, by prefill engine. `load` returns the status of a decode engine.
     pub fn due<'a>(
+        &mut self,
+        now: Mono,
+        load: impl Fn(&NodeName) -> Option<&'a Load>,
+    ) -> BTreeMap<NodeName, Vec<(NodeName, Handover)>> {
+        self.due_once_polled(now, |engine| Some((load(engine)?, now)))
+    }
+
+    /// As [`due`](Self::due), where `load` also returns when the status was read.
+    pub(crate) fn due_once_polled<'a>(
         &mut self,
         now: Mono,
         load: impl Fn(&NodeName) -> Option<(&'a Load, Mono)>,
@@ -141,7 +150,7 @@ mod tests {
 
     fn reported(handovers: &mut TransferTimer, now: Mono, fetch_ms: Option<(f64, f64)>) -> Vec<Handover> {
         let load = Load { token_time_ms: Some(10.0), fetch_ms, ..Load::default() };
-        handovers.due(now, |_| Some((&load, now))).into_values().flatten().map(|(_, handover)| handover).collect()
+        handovers.due(now, |_| Some(&load)).into_values().flatten().map(|(_, handover)| handover).collect()
     }
 
     #[test]
@@ -183,7 +192,8 @@ mod tests {
         let (mut handovers, load) = (TransferTimer::default(), Load { fetch_ms: Some((0.0, 1.0)), ..Load::default() });
         let pending = handovers.begin(NOW, transfer("p0", "d0"));
         handovers.end(NOW.plus_ms(10), pending, Some(1));
-        let due = [0, 3_000].map(|ms| handovers.due(NOW.plus_ms(3_000), |_| Some((&load, NOW.plus_ms(ms)))).len());
+        let due = [0, 3_000]
+            .map(|ms| handovers.due_once_polled(NOW.plus_ms(3_000), |_| Some((&load, NOW.plus_ms(ms)))).len());
         assert_eq!(due, [0, 1]);
     }
 }
