@@ -37,7 +37,7 @@ pub(super) struct Proxy {
     pub(super) id: u64,
     pub(super) caller: Arc<Caller>,
     /// Reserves the memory of the request body.
-    body_permit: Claim,
+    body_memory: Claim,
     accounting: Accounting,
     phase: Option<Phase>,
     /// The current stage, and its start.
@@ -107,10 +107,10 @@ impl Proxy {
         caller: Arc<Caller>,
         request: Request,
         accounting: Accounting,
-        body_permit: Claim,
+        body_memory: Claim,
     ) -> Result<(Box<Self>, Started), Response> {
         let (request, class, deadline) = (Arc::new(request), caller.class, caller.deadline);
-        let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_permit);
+        let (mut proxy, name) = Self::new(gateway, caller, &request.demand, accounting, body_memory);
         let limit =
             proxy.gateway.cores.router.read_router(|router| router.fleet().engines.max_prompt_tokens(&request.demand));
         if let Some(rejection) = request.reject_if_longer_than(limit) {
@@ -134,7 +134,7 @@ impl Proxy {
         caller: Arc<Caller>,
         demand: &Demand,
         accounting: Accounting,
-        body_permit: Claim,
+        body_memory: Claim,
     ) -> (Box<Self>, String) {
         let (id, mut name) = gateway.next_request();
         // Append the client's id after the unique part, so that no client can make its id a prefix of another request's
@@ -145,7 +145,7 @@ impl Proxy {
             gateway,
             id,
             caller,
-            body_permit,
+            body_memory,
             accounting,
             phase: None,
             stage: None,
@@ -352,7 +352,7 @@ impl Proxy {
         self.record_trace(self.gateway.cores.router.step(Input::FirstByte(self.id)));
         self.set_stage(self.accounting.is_streamed().then_some(StageKind::Decode));
         (self.kv, self.last_error) = (None, None);
-        self.body_permit.release();
+        self.body_memory.release();
     }
 
     /// Reports the prompt's token usage to the router, if this chunk of the response contains it.

@@ -24,13 +24,13 @@ pub(super) async fn serve(
     caller: Arc<Caller>,
     mut request: Request,
     accounting: Accounting,
-    body_permit: Claim,
+    body_memory: Claim,
 ) -> Response {
     request.demand.identify(caller.client, headers::session(&caller.headers));
     let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
     request.needs_token_ids = matches!(plan, Some(Ok(_)));
     let (mut proxy, Started { mut parts, first, rest, .. }) =
-        match Proxy::serve(gateway, caller, request, accounting, body_permit).await {
+        match Proxy::serve(gateway, caller, request, accounting, body_memory).await {
             Ok(begun) => begun,
             Err(response) => return response,
         };

@@ -41,6 +41,10 @@ impl Pool {
         Claim { pool: self.clone(), client, amount: 0 }
     }
 
+    pub(super) fn capacity(&self) -> usize {
+        self.capacity
+    }
+
     pub(super) fn free(&self) -> usize {
         self.capacity - self.state().used
     }
