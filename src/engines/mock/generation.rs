@@ -59,11 +59,14 @@ impl Generation {
         connection: Arc<Connection>,
         rank: Arc<Rank>,
         mut request: Request,
-        plan: Plan,
+        mut plan: Plan,
         guards: [GaugeGuard; 2],
     ) -> Self {
         if matches!(plan, Plan::SglangPrefill { .. }) {
             (request.output_tokens, request.is_capped) = (1, true);
+        }
+        if let Plan::Fetch(source) = &mut plan {
+            source.query.leg = hash_text(&format!("{}-{}", connection.process.id, connection.process.next_number()));
         }
         lock(&rank.stats).counters.requests += 1;
         let source = if let Plan::Fetch(source) = &plan { Some(source.clone()) } else { None };

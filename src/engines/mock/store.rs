@@ -31,7 +31,7 @@ pub struct KvCounters {
     pub released: u64,
     /// Dropped at the timeout.
     pub expired: u64,
-    /// Fetched after an earlier fetch or release, when its blocks may have held another prompt.
+    /// Fetched after an earlier fetch, or after another leg's release, when its blocks may have held another prompt.
     pub fetched_twice: u64,
 }
 
@@ -70,7 +70,8 @@ pub(super) enum TransferError {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Fetched,
-    Released,
+    /// Holds the id of the decode leg that released it.
+    Released(u64),
     /// Expired, or aborted by the prefill leg.
     Dropped,
 }
@@ -86,8 +87,8 @@ struct State {
     open: HashMap<u64, Transfer>,
     /// No open transfer has an earlier deadline.
     next_expiry: Option<Instant>,
-    /// For each ended transfer, whether a decode engine fetched or released its KV.
-    ended: HashMap<u64, bool>,
+    /// The outcome of each ended transfer. One that never had KV counts as dropped.
+    ended: HashMap<u64, Outcome>,
     ended_order: VecDeque<u64>,
     counters: KvCounters,
 }
@@ -158,10 +159,16 @@ impl KvStore {
     }
 
     /// Hands over the KV that `rank` holds, once. `None` if it was fetched before, has expired or never existed.
-    pub(super) fn take(&self, key: u64, rank: usize) -> Result<Option<Kv>, TransferError> {
+    pub(super) fn take(&self, key: u64, rank: usize, leg: u64) -> Result<Option<Kv>, TransferError> {
         let mut state = self.state();
         let Some(found) = state.open.get(&key).and_then(|open| open.kv.as_ref()).map(|kv| kv.rank.index) else {
-            state.counters.fetched_twice += u64::from(state.ended.get(&key) == Some(&true));
+            let is_second_use = match state.ended.get(&key) {
+                Some(Outcome::Fetched) => true,
+                // A cancelled leg's release travels on another connection than its fetch, and may overtake it.
+                Some(Outcome::Released(releaser)) => *releaser != leg,
+                Some(Outcome::Dropped) | None => false,
+            };
+            state.counters.fetched_twice += u64::from(is_second_use);
             return Ok(None);
         };
         if found != rank {
@@ -172,9 +179,9 @@ impl KvStore {
     }
 
     /// Frees the KV of a decode leg that no longer needs it, now or as soon as it is computed.
-    pub(super) fn release(&self, key: u64) {
+    pub(super) fn release(&self, key: u64, leg: u64) {
         let mut state = self.state();
-        state.counters.released += u64::from(state.end(key, Outcome::Released).is_some());
+        state.counters.released += u64::from(state.end(key, Outcome::Released(leg)).is_some());
     }
 
     /// Ends a transfer whose prefill leg has gone, unless it has ended already.
@@ -203,8 +210,8 @@ impl KvStore {
 impl State {
     /// Finds or opens a transfer, and restarts its timeout.
     fn open_transfer(&mut self, key: u64, timeout: Duration) -> Result<&mut Transfer, TransferError> {
-        if let Some(&was_used) = self.ended.get(&key) {
-            return Err(if was_used { TransferError::Reused } else { TransferError::Aborted });
+        if let Some(&outcome) = self.ended.get(&key) {
+            return Err(if outcome == Outcome::Dropped { TransferError::Aborted } else { TransferError::Reused });
         }
         let deadline = Instant::now() + timeout;
         self.next_expiry.get_or_insert(deadline);
@@ -220,7 +227,7 @@ impl State {
         }
         let transfer = self.open.remove(&key);
         let had_kv = transfer.as_ref().is_some_and(|transfer| transfer.kv.is_some());
-        self.ended.insert(key, had_kv && outcome != Outcome::Dropped);
+        self.ended.insert(key, if had_kv { outcome } else { Outcome::Dropped });
         self.ended_order.push_back(key);
         if self.ended_order.len() > MAX_ENDED
             && let Some(oldest) = self.ended_order.pop_front()
@@ -230,5 +237,39 @@ impl State {
         let transfer = transfer?;
         transfer.progress.send_modify(|progress| progress.fetched = outcome == Outcome::Fetched);
         transfer.kv
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::engines::mock::Options;
+
+    const KEY: u64 = 7;
+
+    fn store_with_kv() -> KvStore {
+        let store = KvStore::new(Duration::from_secs(3_600));
+        let rank = Arc::new(Rank::new(0, "prefill", &Options::default()));
+        store.hold(KEY, Kv { rank, prompt_hash: 1, cached_tokens: 0, _blocks: None }).unwrap();
+        store
+    }
+
+    #[test]
+    fn a_fetch_after_a_release_is_a_second_use_only_if_another_leg_sent_it() {
+        let store = store_with_kv();
+        store.release(KEY, 1);
+        for (leg, fetched_twice) in [(1, 0), (2, 1)] {
+            assert!(store.take(KEY, 0, leg).unwrap().is_none());
+            assert_eq!(store.counters(), KvCounters { released: 1, fetched_twice, ..KvCounters::default() });
+        }
+    }
+
+    #[test]
+    fn a_fetch_after_a_fetch_is_a_second_use_even_by_the_same_leg() {
+        let store = store_with_kv();
+        assert!(store.take(KEY, 0, 1).unwrap().is_some());
+        store.release(KEY, 1);
+        assert!(store.take(KEY, 0, 1).unwrap().is_none());
+        assert_eq!(store.counters(), KvCounters { fetched: 1, fetched_twice: 1, ..KvCounters::default() });
     }
 }

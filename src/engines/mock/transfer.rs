@@ -36,6 +36,9 @@ pub(super) struct Source {
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Query {
     pub(super) key: u64,
+    /// Identifies the decode leg among those of all engines.
+    #[serde(default)]
+    pub(super) leg: u64,
     /// vLLM names the prefill rank by its engine id.
     pub(super) engine_id: Option<String>,
     /// SGLang names the prefill rank by its index; the default is the room modulo the number of ranks.
@@ -78,7 +81,7 @@ pub(super) async fn serve(connection: &Connection, query: &Query) -> Result<Fetc
         None => query.rank.unwrap_or((query.key % ranks.len() as u64) as usize),
     };
     if query.release {
-        shared.store.release(query.key);
+        shared.store.release(query.key, query.leg);
         return Ok(Fetched::default());
     }
     if query.concurrent {
@@ -95,7 +98,7 @@ pub(super) async fn serve(connection: &Connection, query: &Query) -> Result<Fetc
     } else if !time.is_zero() {
         sleep(time).await;
     }
-    let kv = shared.store.take(query.key, rank)?;
+    let kv = shared.store.take(query.key, rank, query.leg)?;
     if query.concurrent && kv.is_none() {
         return Err(TransferError::Aborted);
     }
