@@ -219,6 +219,9 @@ impl PrefixIndex {
 
     fn touch(&mut self, blocks: impl Iterator<Item = (u64, u64)>, capacity: u64) {
         for (block, tokens) in blocks {
+            if self.uses.len() == self.uses.capacity() || self.last_use.len() == self.last_use.capacity() {
+                self.reserve();
+            }
             self.use_count += 1;
             if self.last_use.insert(block, self.use_count).is_none() {
                 self.tokens += tokens;
@@ -232,6 +235,21 @@ impl PrefixIndex {
         }
         if self.uses.len() > 2 * self.last_use.len() + COMPACTION_SLACK {
             self.uses.retain(|one| self.last_use.get(&one.block) == Some(&one.number));
+        }
+    }
+
+    /// Makes room for a quarter more. Left to themselves, both collections of a full index would double: the list after
+    /// a clone, which has no spare capacity, and the map once evictions have left too many tombstones.
+    #[cold]
+    fn reserve(&mut self) {
+        if self.uses.len() == self.uses.capacity() {
+            self.uses.reserve_exact(self.uses.len() / 4 + BLOCKS_PER_SIZE);
+        }
+        let blocks = self.last_use.len();
+        if blocks == self.last_use.capacity() {
+            let empty = HashMap::with_capacity_and_hasher(blocks + blocks / 4 + 1, FixedState::default());
+            let old = std::mem::replace(&mut self.last_use, empty);
+            self.last_use.extend(old);
         }
     }
 
@@ -401,5 +419,22 @@ mod tests {
         let restored: PrefixIndex = serde_json::from_value(serde_json::to_value(&cache).unwrap()).unwrap();
         assert!(restored.entries().eq(cache.entries()));
         assert_eq!((restored.uses.len(), restored.tokens(), restored.use_count()), (5, 5 * BLOCK_TOKENS, 6));
+    }
+
+    #[test]
+    fn a_full_index_keeps_its_size_through_evictions_and_snapshots() {
+        const BLOCKS: usize = 5_120;
+        let (mut cache, mut largest) = (PrefixIndex::default(), (0, 0));
+        for number in 0..3_000_u64 {
+            let prompt = (0..64).map(|at| XxHash64::oneshot(number, &[at])).collect();
+            cache.insert(&prompt, BLOCKS as u64 * BLOCK_TOKENS);
+            assert_eq!(cache.matching(&prompt), 64);
+            largest = (cache.uses.capacity().max(largest.0), cache.last_use.capacity().max(largest.1));
+            if number % 100 == 0 {
+                cache = cache.clone();
+            }
+        }
+        assert_eq!(cache.last_use.len(), BLOCKS);
+        assert!(largest.0.max(largest.1) < BLOCKS * 3 / 2, "{largest:?}");
     }
 }
