@@ -67,7 +67,7 @@ use health::{Health, Problem};
 pub use membership::StatusUpdate;
 pub(super) use move_budget::Claim;
 use move_budget::MoveBudget;
-pub(super) use moves::{Offer, Trouble};
+pub(super) use moves::{Offer, SuspectedFailure, Trouble};
 pub use orphans::Proof;
 pub(super) use outcomes::BACKOFF_MS;
 pub use peers::{PeerUpdate, TimedPair};

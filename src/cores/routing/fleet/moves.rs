@@ -2,13 +2,17 @@
 
 use std::sync::Arc;
 
+use serde::{Deserialize, Serialize};
+
 use super::move_budget::Allowance;
-use super::{Admission, Contact, DecodeSearch, Endpoint, Engine, Exclusions, Fleet, Pick, Scope, Target, Verdict};
+use super::{
+    Admission, Contact, DecodeSearch, Endpoint, EndpointId, Engine, Exclusions, Fleet, Pick, Scope, Target, Verdict,
+};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::cost::SPLIT_US;
 use crate::cores::routing::{Demand, Policy, Route};
-use crate::engines::State;
+use crate::engines::{Incarnation, State};
 
 /// An engine that is reported as down may only be late with its status, so its stream must also have been silent for
 /// this many milliseconds.
@@ -41,6 +45,13 @@ pub(crate) enum Trouble {
     Draining(Option<f64>),
     /// The endpoint's milliseconds per token, and those of its peers.
     Slow { own_ms: f64, usual_ms: f64 },
+}
+
+/// An endpoint that seemed to have failed, although a stream's connection to it was still open.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct SuspectedFailure {
+    endpoint: EndpointId,
+    process: Incarnation,
 }
 
 /// The endpoint that a continuation would get now.
@@ -90,6 +101,19 @@ impl Fleet {
                 (engine.status.draining || engine.is_removed()).then_some(Trouble::Draining(rank.load.token_time_ms))
             }),
         }
+    }
+
+    pub(crate) fn suspected_failure(&self, &Target { endpoint, .. }: &Target) -> SuspectedFailure {
+        let process = self.engines.by_id(endpoint.engine).map(|engine| engine.status.incarnation).unwrap_or_default();
+        SuspectedFailure { endpoint, process }
+    }
+
+    /// Whether the same process is working again, so that it was only late.
+    pub(crate) fn is_false_alarm(&self, SuspectedFailure { endpoint, process }: SuspectedFailure) -> bool {
+        let is_same = |engine: &&Engine| engine.is_up() && process.is_continued_by(engine.status.incarnation);
+        let engine = self.engines.by_id(endpoint.engine).filter(is_same);
+        let rank = engine.and_then(|engine| engine.endpoints.get(usize::from(endpoint.rank)));
+        rank.is_some_and(|rank| rank.state == State::Up && rank.makes_progress())
     }
 
     /// Marks the engine with this name, or those of the host with this name, for evacuation while they are drained.

@@ -9,11 +9,11 @@ use super::{Outcome, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::cost::EXPECTED_TOKENS;
 use crate::cores::routing::demand::hash_of;
-use crate::cores::routing::fleet::{Admission, Claim, Offer, Trouble};
+use crate::cores::routing::fleet::{Admission, Claim, Offer, SuspectedFailure, Trouble};
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, ResumeMode, Target};
 
 /// A request that was on this many engines as they failed may be the cause.
-const MAX_ENGINE_FAILURES: u8 = 2;
+const MAX_ENGINE_FAILURES: usize = 2;
 const MAX_MOVES: u8 = 8;
 /// A request that is slow on this many endpoints is slow by itself.
 const MAX_MOVES_FOR_SPEED: u8 = 2;
@@ -98,7 +98,10 @@ impl Verdict {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct MoveHistory {
     moves: u8,
+    /// The engines that broke the stream.
     engine_failures: u8,
+    /// The endpoints that the stream left before it broke; at most one for each move.
+    suspected: Vec<SuspectedFailure>,
     /// This request is a copy, or continues a stream that still flows, so it does not wait for capacity.
     pub(super) is_optional: bool,
     /// The cause with which this request's stream broke.
@@ -117,13 +120,6 @@ impl MoveHistory {
 
     pub(super) fn is_continuation(&self) -> bool {
         self.moves > 0
-    }
-
-    /// The engines that have failed this stream, if it leaves its present one for `cause`. An engine that aborts a
-    /// request, or cannot continue it, has not failed.
-    fn engine_failures(&self, cause: MoveCause) -> u8 {
-        let is_harmless = matches!(self.broken_by, Some(Cause::Lost | Cause::Aborted | Cause::Unsupported));
-        self.engine_failures + u8::from(cause == MoveCause::Failure && !is_harmless)
     }
 }
 
@@ -168,7 +164,8 @@ impl RequestState {
                 None => return Verdict::Stay,
             },
         };
-        if self.history.engine_failures(granted.cause) >= MAX_ENGINE_FAILURES {
+        let (failures, suspected) = self.engine_failures(fleet, granted.cause);
+        if usize::from(failures) + suspected.len() >= MAX_ENGINE_FAILURES {
             return refuse("two engines have failed while they served it");
         }
         if self.history.moves >= if granted.cause == MoveCause::Slow { MAX_MOVES_FOR_SPEED } else { MAX_MOVES } {
@@ -182,6 +179,20 @@ impl RequestState {
         }
         self.history.granted = Some(granted.cause);
         Verdict::Move(granted)
+    }
+
+    /// The engines that have broken this stream, and those that it has left as failed and that have not recovered, if
+    /// it leaves its present one for `cause`. An engine that aborts a request, or cannot continue it, has not failed.
+    fn engine_failures(&self, fleet: &Fleet, cause: MoveCause) -> (u8, Vec<SuspectedFailure>) {
+        let MoveHistory { engine_failures, broken_by, suspected, .. } = &self.history;
+        let mut suspected = Vec::from_iter(suspected.iter().copied().filter(|it| !fleet.is_false_alarm(*it)));
+        match broken_by {
+            _ if cause != MoveCause::Failure => {}
+            Some(Cause::Lost | Cause::Aborted | Cause::Unsupported) => {}
+            Some(_) => return (engine_failures + 1, suspected),
+            None => suspected.extend(self.responder().map(|origin| fleet.suspected_failure(origin))),
+        }
+        (*engine_failures, suspected)
     }
 
     /// The move of a stream that has not broken, if it is worthwhile.
@@ -233,9 +244,11 @@ impl RequestState {
     pub(crate) fn continuation(&self, fleet: &Fleet, name: String, demand: Demand) -> Option<Self> {
         let (cause, mut excluded) = (self.history.granted?, self.excluded_for_move(fleet));
         fleet.exclude_ignoring_ids(&demand, &mut excluded);
+        let (engine_failures, suspected) = self.engine_failures(fleet, cause);
         let history = MoveHistory {
             moves: self.history.moves + 1,
-            engine_failures: self.history.engine_failures(cause),
+            engine_failures,
+            suspected,
             is_optional: self.outcome != Outcome::Broken,
             ..MoveHistory::default()
         };

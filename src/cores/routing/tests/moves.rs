@@ -204,6 +204,26 @@ fn a_stream_that_has_seen_two_engines_fail_is_not_moved_again() {
 }
 
 #[test]
+fn an_engine_that_was_left_as_dead_has_not_failed_if_the_same_process_returns() {
+    let set_process = |gateway: &mut Gateway, state, start| {
+        gateway.change("w0", |status| (status.state, status.incarnation.start) = (state, start));
+    };
+    for (state, start, is_resumed) in [(State::Up, 1, true), (State::Up, 2, false), (State::Dead, 1, false)] {
+        let mut gateway = pool_of_three();
+        set_process(&mut gateway, State::Up, 1);
+        let first = gateway.open_stream(100);
+        set_process(&mut gateway, State::Dead, 1);
+        assert_eq!(gateway.granted_cause(first, Progress { silent_ms: 1_000, ..PROGRESS }), Some(MoveCause::Failure));
+        let (second, _) = gateway.continue_stream(first, short()).unwrap();
+        gateway.send(Input::FirstByte(second));
+        gateway.end(first);
+        set_process(&mut gateway, state, start);
+        gateway.break_stream(second, Cause::Disconnected);
+        assert_eq!(gateway.is_granted(second, PROGRESS), is_resumed, "{state:?}, process {start}");
+    }
+}
+
+#[test]
 fn aborts_count_as_moves_but_not_as_engine_failures() {
     let (mut gateway, mut request) = one_stream(ResumeMode::All);
     for (count, to) in ["w1", "w0"].into_iter().cycle().take(8).enumerate() {
