@@ -127,6 +127,34 @@ fn a_burst_is_spread_although_only_one_engine_is_open() {
     assert_eq!(gateway.requests(), [26, 26]);
 }
 
+/// The engine w0 is full and has `cached`. The engine w1 has a larger batch, and takes one more request.
+fn one_costly_opening(cached: &Demand) -> Gateway {
+    let mut gateway = reporting(["w0", "w1"]);
+    gateway.begin(cached, "aggregated w0");
+    while gateway.requests().iter().any(|requests| *requests < 6) {
+        gateway.start(&short());
+    }
+    for _ in 0..2 {
+        let own = gateway.requests()[0];
+        gateway.report_load("w0", own - 2, 2);
+        gateway.report_load("w1", 40, 1);
+    }
+    gateway
+}
+
+#[test]
+fn a_costly_engine_that_is_open_does_not_let_a_backlog_into_the_full_ones() {
+    let mut gateway = one_costly_opening(&short());
+    gateway.begin(&short(), "aggregated w1");
+    gateway.begin(&short(), "wait");
+}
+
+#[test]
+fn a_request_joins_a_full_engine_for_its_cache_while_another_is_open() {
+    let cached = long('a');
+    one_costly_opening(&cached).begin(&cached, "aggregated w0");
+}
+
 #[test]
 fn batch_work_leaves_the_queue_inside_an_engine_to_interactive_work() {
     let mut gateway = reporting(["w0"]);

@@ -54,6 +54,15 @@ struct Leader<'a> {
     least_load_us: u64,
 }
 
+/// What one pass over the candidates has found.
+struct Scan<'a> {
+    pick: Pick<'a>,
+    /// The lowest load of any endpoint with the grade of the pick.
+    least_load_us: u64,
+    /// The pick is full, and the endpoints that are open take only a few more requests each.
+    is_over_limit: bool,
+}
+
 impl<'a> Placer<'a> {
     /// The best endpoint of these engines; `None` if all are out.
     pub(super) fn best(
@@ -61,12 +70,23 @@ impl<'a> Placer<'a> {
         search: Search<'_>,
         engines: impl Iterator<Item = Candidate<'a>> + Clone,
     ) -> Option<Pick<'a>> {
-        let (mut pick, least_load_us) = self.scan(search, 0, engines.clone())?;
+        let mut may_join_queue = search.policy == Policy::Seam
+            && matches!(search.excluded.admission, Admission::Normal | Admission::Backlog);
+        let mut found = self.scan(search, (0, may_join_queue), engines.clone())?;
+        // In a large fleet some costly endpoint is always open. If that let every request join a full one, the backlog
+        // would wait inside the engines, where classes and fairness do not apply. Only a better cache is worth that.
+        if found.is_over_limit && !found.pick.is_in_session {
+            let open = self.scan(search, (0, false), engines.clone())?;
+            if open.pick.cached_tokens >= found.pick.cached_tokens {
+                (found, may_join_queue) = (open, false);
+            }
+        }
+        let Scan { mut pick, least_load_us, .. } = found;
         let spreads = search.policy == Policy::Seam && !matches!(search.purpose, Purpose::Decode { .. });
         let Some(last_block) = pick.last_cached_block.filter(|_| spreads) else { return Some(pick) };
         let us = pick.cost.handicap_us().saturating_sub(least_load_us);
         if us > 0 && self.history.affinity.is_hot(last_block, pick.cached_tokens * pick.endpoint.pace.usual_us) {
-            let (other, _) = self.scan(search, pick.cached_tokens, engines)?;
+            let other = self.scan(search, (pick.cached_tokens, may_join_queue), engines)?.pick;
             if other.cached_tokens < pick.cached_tokens {
                 return Some(Pick { prefix_use: Some(PrefixUse::Spread { last_block }), ..other });
             }
@@ -116,19 +136,18 @@ impl<'a> Placer<'a> {
         }
     }
 
-    /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere, and the lowest load among those
-    /// with its grade.
+    /// The best endpoint if the prompt's first `free_tokens` count as cached everywhere. With `may_join_queue`, a full
+    /// endpoint competes with the open ones by cost.
     fn scan(
         self,
         search: Search<'_>,
-        free_tokens: u64,
+        (free_tokens, may_join_queue): (u64, bool),
         engines: impl Iterator<Item = Candidate<'a>>,
-    ) -> Option<(Pick<'a>, u64)> {
+    ) -> Option<Scan<'a>> {
         let Search { purpose, policy, demand, excluded, needs_spare_cache } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
-        // A full endpoint stays a candidate while another is open, because its cache may be worth the wait.
-        let may_join_queue = is_adaptive && matches!(excluded.admission, Admission::Normal | Admission::Backlog);
         let (mut leader, mut candidates, mut best_open) = (None::<Leader<'a>>, 0, Verdict::Out(Problem::Withdrawn));
+        let mut best_unlimited = best_open;
         for candidate in engines {
             let (engine, of_engine) = (candidate.engine, self.judge_engine(search, candidate));
             let (obeys_rank, terms) = (engine.obeys_rank(demand), self.terms(search, candidate));
@@ -142,8 +161,10 @@ impl<'a> Placer<'a> {
                 let has_slot = !candidate.is_stranded
                     && endpoint.has_slot(self.now)
                     && (!needs_spare_cache || endpoint.admits_conversation(demand));
-                let is_open = has_slot && endpoint.openings(excluded.admission) > 0;
+                let openings = if has_slot { endpoint.openings(excluded.admission) } else { 0 };
+                let is_open = openings > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
+                best_unlimited = if openings == u32::MAX { best_unlimited.min(verdict) } else { best_unlimited };
                 let grade = (verdict, !(is_open || has_slot && may_join_queue));
                 let (mut least_load_us, mut to_beat) = (u64::MAX, u64::MAX);
                 match &leader {
@@ -205,7 +226,8 @@ impl<'a> Placer<'a> {
             is_in_session: is_adaptive && session == Some(id),
             candidates,
         };
-        Some((pick, least_load_us))
+        let is_over_limit = !pick.is_held && best_unlimited != verdict && endpoint.openings(excluded.admission) == 0;
+        Some(Scan { pick, least_load_us, is_over_limit })
     }
 
     /// The endpoint of the request's session, while it exists.
