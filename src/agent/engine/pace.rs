@@ -51,7 +51,8 @@ impl Pace {
         self.due_at
     }
 
-    /// Records a poll that has read the load of this many ranks. Nothing is known to be costly about one that read none.
+    /// Records a poll for which the engine rendered the metrics of this many ranks. Nothing is known to be costly about
+    /// one with none.
     pub(super) fn record_poll(&mut self, began: Instant, ended: Instant, ranks: usize) {
         let Some(further) = ranks.checked_sub(1) else { return self.due_at = began + POLL_INTERVAL };
         self.polls.add(ended - began);

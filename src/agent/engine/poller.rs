@@ -124,7 +124,9 @@ impl Poller {
     ) -> Polled {
         let (began, process) = (Instant::now(), self.fetcher.incarnation);
         let mut poll = self.fetch(spec, credentials, clock().mono).await;
-        self.pace.record_poll(began, Instant::now(), poll.ranks.len());
+        // An engine also renders metrics that arrive too late to be read.
+        let has_late_metrics = poll.health == Health::Well && began.elapsed() >= TIMEOUT;
+        self.pace.record_poll(began, Instant::now(), poll.ranks.len().max(has_late_metrics.into()));
         let is_balancer = self.processes.is_balancer();
         if is_balancer {
             // One process's load says nothing about the others. New connections notice when only one is left.
