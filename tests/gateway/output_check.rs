@@ -85,6 +85,7 @@ async fn an_engine_that_garbles_is_found_avoided_shown_and_taken_back() {
     assert!(!gateway.seamctl("explain right").await.1.contains("wrong"));
     assert_eq!(gateway.seamctl("check --requests").await, (0, "wrong\n".to_owned()));
     assert_eq!(gateway.seamctl(&format!("check {}", good.url())).await.0, 0);
+    assert_eq!(gateway.seamctl(&format!("check --quick {}", good.url().trim_start_matches("http://"))).await.0, 0);
     assert_eq!(gateway.seamctl("check nobody").await.0, 1);
 
     bad.clear_faults();
