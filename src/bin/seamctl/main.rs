@@ -131,7 +131,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let matches = help::with_groups(Cli::command()).get_matches();
+    let matches =
+        help::with_groups(Cli::command()).get_matches_from(query::with_agent_flags_last(std::env::args_os().collect()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     match run(cli.command) {
         Ok(()) => ExitCode::SUCCESS,

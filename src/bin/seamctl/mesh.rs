@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::exit::{Failure, print, print_json};
 use crate::paint::printable;
 use crate::query::{Agent, QueryFlags};
-use crate::table::{count, or_dash, paragraph, span, table};
+use crate::table::{count, or_dash, paragraph, role_name, span, table};
 use crate::{paint, signals, traffic};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -79,7 +79,7 @@ fn overview(mesh: &Overview, traffic: &str) -> String {
     let mut hosts: Vec<&Host> = mesh.hosts.iter().collect();
     hosts.sort_by_key(|host| host.condition == Condition::Ready);
     let rows = hosts.iter().take(MAX_HOSTS).map(|host| {
-        let roles: Vec<_> = host.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+        let roles: Vec<_> = host.roles.iter().copied().map(role_name).collect();
         [
             host.node.to_string(),
             host.words.clone(),

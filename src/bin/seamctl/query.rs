@@ -1,6 +1,7 @@
 //! Queries to one running agent: `seamctl members`, `paths` and `lease`.
 
 use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
@@ -14,7 +15,7 @@ use serde_json::Value;
 use crate::exit::{Failure, print, print_json};
 use crate::mesh::with_timeout;
 use crate::paint::one_line;
-use crate::table::{bytes, count, or_dash, paragraph, table};
+use crate::table::{bytes, count, or_dash, paragraph, role_name, table};
 
 /// The flags that select an agent.
 #[derive(Args)]
@@ -54,6 +55,24 @@ impl Access {
     }
 }
 
+/// Moves the flags that select an agent from before the command to after it, so that an alias can hold them. They are
+/// not clap's global flags, because the offline commands do not take them.
+pub(crate) fn with_agent_flags_last(mut arguments: Vec<OsString>) -> Vec<OsString> {
+    let mut command = 1;
+    while let Some(argument) = arguments.get(command).and_then(|argument| argument.to_str()) {
+        let (flag, width) = argument.split_once('=').map_or((argument, 2), |(flag, _)| (flag, 1));
+        if !matches!(flag, "--agent" | "--token-file" | "--ca") {
+            break;
+        }
+        command += width;
+    }
+    let end = arguments.iter().position(|argument| argument == "--").unwrap_or(arguments.len());
+    if let Some(options) = arguments.get_mut(1..end).filter(|_| command < end) {
+        options.rotate_left(command - 1);
+    }
+    arguments
+}
+
 /// The flags of a query that has no arguments of its own.
 #[derive(Args)]
 pub(crate) struct QueryFlags {
@@ -75,7 +94,7 @@ pub(crate) async fn members(flags: QueryFlags) -> Result<(), Failure> {
     let mesh = if has_closed_host { with_timeout(client.get::<Overview>("/v1/mesh")).await.ok() } else { None };
     let rows = members.iter().map(|member| {
         let host = mesh.as_ref().and_then(|mesh| mesh.host(&member.node));
-        let roles: Vec<_> = member.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+        let roles: Vec<_> = member.roles.iter().copied().map(role_name).collect();
         // A recovering host advertises itself as full, because it does not know its load yet.
         let is_known = !member.recovering && engine_problem(member, host).is_none();
         let kv_free = |free| known_kv_bytes(free).map_or_else(|| "unknown".to_owned(), bytes);
@@ -226,4 +245,24 @@ async fn list(flags: QueryFlags) -> Result<(), Failure> {
     });
     let text = table(["lease", "state", "holder", "request", "bytes", "expires in"], rows);
     print(&format!("{text}\n{}. Next: seamctl lease release ID\n", count(leases.len(), "lease")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn agent_flags_may_come_before_the_command() {
+        for (typed, parsed) in [
+            ("--agent A status --all", "status --all --agent A"),
+            ("--ca=C --token-file T lease list", "lease list --ca=C --token-file T"),
+            ("--agent A why -- -1", "why --agent A -- -1"),
+            ("status --agent A", "status --agent A"),
+            ("--agent A", "--agent A"),
+            ("--agent", "--agent"),
+        ] {
+            let words = |line| Vec::from_iter(format!("seamctl {line}").split(' ').map(OsString::from));
+            assert_eq!(with_agent_flags_last(words(typed)), words(parsed));
+        }
+    }
 }

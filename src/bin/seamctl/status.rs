@@ -13,7 +13,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::mesh::with_timeout;
 use crate::paint::printable;
 use crate::query::QueryFlags;
-use crate::table::{bytes, count, or_dash, pairs, paragraph, span};
+use crate::table::{bytes, count, or_dash, pairs, paragraph, role_name, span};
 
 type Rows = Vec<(&'static str, String)>;
 
@@ -92,7 +92,7 @@ fn gateway_rows(status: &Status) -> Rows {
 }
 
 fn agent_rows(status: &Status) -> Rows {
-    let roles: Vec<_> = status.roles.iter().map(|role| format!("{role:?}").to_lowercase()).collect();
+    let roles: Vec<_> = status.roles.iter().copied().map(role_name).collect();
     vec![
         ("node", format!("{} (cluster {}, generation {})", status.node, status.cluster, status.generation)),
         ("state", state(status)),

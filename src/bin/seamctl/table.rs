@@ -1,7 +1,7 @@
 //! Text tables and formatting helpers. Output is normally at most 100 columns wide.
 
 use comfy_table::{CellAlignment, ColumnConstraint, ContentArrangement, Table, Width, presets};
-use seam::model::{Outcome, PathState, Reason};
+use seam::model::{Outcome, PathState, Reason, Role};
 use seam::policy::select::Skipped;
 
 /// Maximum table width, in characters.
@@ -120,6 +120,11 @@ fn lines(table: &Table) -> String {
 /// A value, or a dash where there is none.
 pub(crate) fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// A role as the manual names it. JSON keeps the released name `router`.
+pub(crate) fn role_name(role: Role) -> &'static str {
+    if role == Role::Router { "gateway" } else { role.as_str() }
 }
 
 /// Formats a count with its noun, adding `s` unless the count is 1.

@@ -11,6 +11,7 @@ use seam::setup::found;
 use super::resolve::{default_names, role_of};
 use super::{Init, address, engine, hosts, role, seed};
 use crate::exit::Failure;
+use crate::table::role_name;
 
 /// Maximum length of one answer, in bytes.
 const MAX_ANSWER: u64 = 64 << 10;
@@ -48,10 +49,7 @@ impl<R: BufRead, W: Write> Terminal<R, W> {
 
 impl Init {
     pub(super) async fn prompt(&mut self, terminal: &mut Terminal<impl BufRead, impl Write>) -> Result<(), Failure> {
-        let usual = match role_of(self.engine.as_ref(), self.detect_engine().await.as_ref()) {
-            Role::Router => "gateway",
-            role => role.as_str(),
-        };
+        let usual = role_name(role_of(self.engine.as_ref(), self.detect_engine().await.as_ref()));
         self.role = terminal.prompt("Roles of this host: prefill, decode, gateway", usual, list(role))?;
         if self.engine.is_none() && self.role.iter().any(|role| *role != Role::Router) {
             let url = self

@@ -9,7 +9,6 @@ use std::path::{Path, PathBuf};
 use anyhow::anyhow;
 use rustix::fs::Mode;
 use seam::config::{Config, LocalEngineKind};
-use seam::model::Role;
 use seam::net::DEFAULT_MESH_PORT;
 use seam::net::certs::{CA_CERT, file_names};
 use seam::setup::{CONFIG_FILE, UNIT_FILE, is_hidden};
@@ -20,6 +19,7 @@ use super::resolve::{Resolved, is_system_wide};
 use crate::exit::Failure;
 use crate::output::Output;
 use crate::shell::quote;
+use crate::table::role_name;
 
 /// The directories in which packages install the unit.
 const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
@@ -80,8 +80,7 @@ fn share(file: &std::fs::File, folder: &Path, is_key: bool) -> std::io::Result<(
 }
 
 fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Resolved, config: &Config) -> String {
-    let role = |role: &Role| if *role == Role::Router { "gateway" } else { role.as_str() };
-    let roles: Vec<&str> = config.node.roles.iter().map(role).collect();
+    let roles: Vec<&str> = config.node.roles.iter().copied().map(role_name).collect();
     let address_note = match setup.address.is_loopback() {
         true => ", which other hosts cannot reach",
         false if *is_address_found => " (if other hosts reach it over another network, use --address)",
