@@ -115,8 +115,9 @@ impl Endpoint {
         self.offload.report(offload_tokens);
         self.pace.report(now, prefills);
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
-        // Engines write their gauges after each step, so an unchanged report is an old one.
-        if is_generating || load != self.load {
+        // Engines write their gauges after each step, so an unchanged report is an old one. A queue has not emptied
+        // just because a poll could not read it.
+        if (is_generating || load != self.load) && (load.is_read || !self.queue.is_full) {
             self.queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
             let (unanswered, all) = (self.silence.unanswered(), u64::from(load.requests().max(1)));
             let own_share = (u64::from(self.queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);

@@ -28,7 +28,7 @@ pub(super) struct EngineQueue {
     /// The requests that may wait, beyond `MIN_WAITING`.
     allowance: u32,
     /// The endpoint has shown a queue, and has been kept supplied ever since.
-    is_full: bool,
+    pub(super) is_full: bool,
     has_reached_limit: bool,
     /// The time by which each waiting request delays the next, beyond its prompt's, in microseconds.
     pub(super) delay_us: u64,

@@ -103,6 +103,15 @@ fn a_report_of_waiting_requests_expires() {
 }
 
 #[test]
+fn a_poll_without_metrics_does_not_show_a_full_engine_as_empty() {
+    let mut gateway = full();
+    (0..1_000).for_each(|_| _ = gateway.begin(&short(), "wait"));
+    gateway.after(1_400).change("w0", |status| status.ranks[0].load.is_read = false);
+    assert_eq!(gateway.hand_off(), NOBODY);
+    assert_eq!(gateway.after(3_600).hand_off().len(), 8, "the last report has expired");
+}
+
+#[test]
 fn an_endpoint_takes_our_requests_however_many_of_others_wait_there() {
     let mut gateway = reporting(["w0"]);
     gateway.report_load("w0", 8, 900);
