@@ -117,6 +117,10 @@ impl Evicted {
         {
             self.tokens -= oldest.tokens;
         }
+        // One long prompt may have displaced most of the index.
+        if self.uses.capacity() > 4 * (self.uses.len() + BLOCKS_PER_SIZE) {
+            self.uses.shrink_to(2 * self.uses.len());
+        }
     }
 
     /// Takes the newest block, if it has at most `tokens`.
@@ -436,5 +440,17 @@ mod tests {
         }
         assert_eq!(cache.last_use.len(), BLOCKS);
         assert!(largest.0.max(largest.1) < BLOCKS * 3 / 2, "{largest:?}");
+    }
+
+    #[test]
+    fn the_blocks_that_a_long_prompt_displaced_are_freed_once_it_cannot_be_undone() {
+        let (mut cache, capacity) = (PrefixIndex::default(), 4_096 * BLOCK_TOKENS);
+        (0..4_096).for_each(|block| cache.insert(&[block].into(), capacity));
+        cache.allow_undo_of(capacity);
+        cache.insert(&blocks(["m"], &vec![b'a'; 1 << 20]), capacity);
+        assert!(cache.evicted.uses.len() > 4_000);
+        cache.allow_undo_of(BLOCK_TOKENS);
+        (0..4_096).for_each(|block| cache.insert(&[block].into(), capacity));
+        assert!(cache.evicted.uses.capacity() < 300, "{}", cache.evicted.uses.capacity());
     }
 }
