@@ -55,12 +55,15 @@ struct State {
     recorder: Option<RoutingRecorder>,
     /// The newest step of each request that was told to wait, with the name of its attempt.
     waiters: HashMap<u64, watch::Sender<(String, Step)>>,
+    /// A thread is waking requests, and goes on until none can be woken.
+    is_handing_off: bool,
 }
 
 impl RouterHandle {
     pub(crate) fn new(clock: Clock, metrics: &Metrics) -> Self {
         let router = Router::new(getrandom::u64().unwrap_or_default());
-        let state = State { router, outputs: Vec::new(), recorder: None, waiters: HashMap::new() };
+        let state =
+            State { router, outputs: Vec::new(), recorder: None, waiters: HashMap::new(), is_handing_off: false };
         Self {
             clock,
             state: Lock::new(state, metrics.router_lock.clone()),
@@ -93,11 +96,14 @@ impl RouterHandle {
         });
         let mut state = self.lock();
         let output = self.apply(&mut state, input, copy);
-        while state.router.next_waiter().is_some() {
-            // Let others in, because a long queue may be released at once.
-            drop(state);
-            state = self.lock();
-            state.router.next_waiter().into_iter().for_each(|request| self.wake(&mut state, request));
+        // A long queue may be released at once. If every thread helped with that, none would relay responses meanwhile.
+        if !state.is_handing_off {
+            while state.router.next_waiter().is_some() {
+                state.is_handing_off = true;
+                state = self.state.give_way(state);
+                state.router.next_waiter().into_iter().for_each(|request| self.wake(&mut state, request));
+            }
+            state.is_handing_off = false;
         }
         output
     }
@@ -109,7 +115,7 @@ impl RouterHandle {
 
     /// `copy` is the input again, if it is to be recorded.
     fn apply(&self, state: &mut State, input: Input, copy: Option<Input>) -> Option<Output> {
-        let (State { router, outputs, recorder, waiters }, now) = (state, self.clock.now());
+        let (State { router, outputs, recorder, waiters, .. }, now) = (state, self.clock.now());
         if let Some(recorder) = recorder {
             recorder.snapshot_if_due(router, now.mono);
         }

@@ -21,6 +21,8 @@ thread_local! {
 
 pub(super) struct Lock<T> {
     value: Mutex<T>,
+    /// Held by the thread that is next in line. A mutex alone lets the thread that has just released it go first.
+    turnstile: Mutex<()>,
     times: Arc<LockTimes>,
 }
 
@@ -36,15 +38,29 @@ pub(super) struct Held<'a, T> {
 
 impl<T> Lock<T> {
     pub(super) fn new(value: T, times: Arc<LockTimes>) -> Self {
-        Self { value: Mutex::new(value), times }
+        Self { value: Mutex::new(value), turnstile: Mutex::default(), times }
     }
 
     pub(super) fn lock(&self) -> Held<'_, T> {
+        self.acquire(true)
+    }
+
+    /// Releases the lock, and takes it again after a thread that was waiting for it.
+    pub(super) fn give_way<'a>(&'a self, held: Held<'a, T>) -> Held<'a, T> {
+        drop(held);
+        self.acquire(false)
+    }
+
+    #[inline]
+    fn acquire(&self, may_go_first: bool) -> Held<'_, T> {
         let (asked, cpu_time_before) = now_and_recent_cpu_time();
-        let (value, since) = match self.value.try_lock() {
-            Ok(value) => (value, asked),
-            // It is never poisoned, because a holder that panics ends the process.
-            Err(_) => (self.value.lock().unwrap_or_else(PoisonError::into_inner), Instant::now()),
+        let (value, since) = match may_go_first.then(|| self.value.try_lock()) {
+            Some(Ok(value)) => (value, asked),
+            _ => {
+                // Neither is ever poisoned, because a holder that panics ends the process.
+                let _turn = self.turnstile.lock().unwrap_or_else(PoisonError::into_inner);
+                (self.value.lock().unwrap_or_else(PoisonError::into_inner), Instant::now())
+            }
         };
         let was_panicking = std::thread::panicking();
         Held { value, times: &self.times, waited: since - asked, since, cpu_time_before, was_panicking }
@@ -128,5 +144,18 @@ mod tests {
             panic!("a fault in a request");
         });
         assert_eq!((request.is_err(), *in_flight.lock()), (true, 0));
+    }
+
+    #[test]
+    fn a_thread_that_gives_way_comes_after_one_that_was_waiting() {
+        let has_entered = Lock::new(false, Arc::default());
+        std::thread::scope(|scope| {
+            let held = has_entered.lock();
+            scope.spawn(|| *has_entered.lock() = true);
+            while has_entered.turnstile.try_lock().is_ok() {
+                std::thread::yield_now();
+            }
+            assert!(*has_entered.give_way(held));
+        });
     }
 }
