@@ -24,6 +24,8 @@ KEYS = 64
 PAUSE_GOAL_MS = 20
 # The lock may be held this many times as long per request with a full queue as with a short one.
 MAX_GROWTH = 1.5
+# Under a backlog, a rank with one slot is sent at most this many requests on average.
+MAX_PER_RANK = 6
 # Memory has returned if it is within this factor and this many MiB of its level with full indexes.
 MEMORY_FACTOR, MEMORY_SLACK_MB = 1.25, 100
 
@@ -44,8 +46,8 @@ class Size:
 
 
 # With 20,000 descriptors the gateway takes 9,375 connections, and begins to close idle ones at 8,790. So the queue
-# reaches its limit on bytes, with 1.4 GB of large prompts, and not that on requests.
-FULL = Size(128, 8, streams=8_500, queue_clients=8_600, large_prompts=1_400, window_s=15, rotation_s=40, is_full=True)
+# reaches its limit on bytes, with 1.75 GB of large prompts, and not that on requests.
+FULL = Size(128, 8, streams=8_500, queue_clients=8_600, large_prompts=1_750, window_s=15, rotation_s=40, is_full=True)
 SMALL = Size(8, 2, streams=200, queue_clients=1_000, large_prompts=8, window_s=2, rotation_s=4, is_full=False)
 
 
@@ -60,7 +62,6 @@ class Stress:
         self.tally = Tally()
         # Engines that have left the configuration, and finish their requests.
         self.removed: list[int] = []
-        self._settings = rig.settings
         self.held_us: dict[str, float] = {}
 
     @contextlib.asynccontextmanager
@@ -148,10 +149,6 @@ class Stress:
         await self.rig.add_engines(1, settings)
         await self.rig.reload()
 
-    async def limit_sessions(self, per_rank: int) -> None:
-        self.rig.settings = f"{self._settings}\n[decode]\nmax_sessions = {per_rank * self.size.ranks}"
-        await self.rig.reload()
-
     async def many_streams(self) -> None:
         size, settings = self.size, Settings(ranks=self.size.ranks, token_s=2)
         await self.rig.engines.change(self.rig.ports, token_s=settings.token_s)
@@ -193,17 +190,19 @@ class Stress:
         """Each rank runs one request at a time, so the rate of answers is the same for any length of the queue."""
         rig, settings = self.rig, Settings(ranks=self.size.ranks, slots=1, token_s=0.5)
         await rig.engines.change(rig.ports, slots=settings.slots, token_s=settings.token_s)
-        # Without a limit, so many requests wait inside 1,024 ranks that connections run out before the queue fills.
-        await self.limit_sessions(2)
         crowd = Crowd(rig.port, self.tally, lambda: Completion(any_key(), max_tokens=random.randint(9, 25)))
         await crowd.grow(self.endpoints * 3 // 4)
         await self.measure("empty queue")
         async with self.phase("fill the engines"):
-            await crowd.grow(self.endpoints * 5 // 2 - len(crowd))
-            await rig.until("requests wait in the gateway", lambda it: it.requests("waiting"))
+            # In steps, because a burst between two polls waits inside the engines.
+            while (await rig.metrics()).requests("waiting") < self.endpoints // 2:
+                if len(crowd) > MAX_PER_RANK * self.endpoints * 2:
+                    raise RuntimeError(f"{len(crowd)} requests are in flight, and too few wait in the gateway")
+                await crowd.grow(self.endpoints // 4)
+                await asyncio.sleep(1)
         await self.measure("short queue")
-        # Each has a key of its own, so that they are not the largest backlog, which is shed first.
-        large = Crowd(rig.port, self.tally, lambda: Completion(f"large-{random.random()}", LARGE_BYTES, 5))
+        # They share a key, so that fairness gives them few turns and they stay in the queue.
+        large = Crowd(rig.port, self.tally, lambda: Completion("large", LARGE_BYTES, 5))
 
         async def keep_up() -> None:
             """Waits until the gateway has read nearly all requests."""
@@ -223,6 +222,8 @@ class Stress:
             await self.restart_engines(settings)
         async with self.phase("reload under a full queue"):
             await self.replace_engine(settings)
+        sent = (await rig.metrics()).requests("answering")
+        self.report.require(sent <= MAX_PER_RANK * self.endpoints, f"{sent} requests are inside the engines")
         async with self.phase("most of the queue leaves"):
             await crowd.leave(every=2)
             # The fake engines share one CPU, and could not take all large prompts at once.
@@ -231,7 +232,6 @@ class Stress:
             await rig.until("they have left", lambda it: it.requests() <= len(crowd) + len(large))
         async with self.phase("the queue drains"):
             await rig.engines.change(rig.ports + self.removed, slots=256, token_s=0.25)
-            await self.limit_sessions(32)
             await asyncio.gather(crowd.stop(), large.stop())
         self.check_outcomes("engines_full")
 
