@@ -98,19 +98,24 @@ impl RouterHandle {
         let output = self.apply(&mut state, input, copy);
         // A long queue may be released at once. If every thread helped with that, none would relay responses meanwhile.
         if !state.is_handing_off {
+            let mut has_released = false;
             while state.router.next_waiter().is_some() {
                 state.is_handing_off = true;
-                state = self.state.give_way(state);
-                state.router.next_waiter().into_iter().for_each(|request| self.wake(&mut state, request));
+                // Most steps unblock all lanes. If one came in after every wake, a lane without capacity would be
+                // tried again and again, and those behind it never.
+                state = if has_released { self.state.give_way(state) } else { self.state.relock(state) };
+                has_released = state.router.next_waiter().is_some_and(|request| self.wake(&mut state, request));
             }
             state.is_handing_off = false;
         }
         output
     }
 
-    fn wake(&self, state: &mut State, request: u64) {
+    /// Returns whether the request has stopped waiting.
+    fn wake(&self, state: &mut State, request: u64) -> bool {
         let input = Input::Result(request, StepResult::Waited);
-        self.apply(state, input.clone(), self.key.get().map(|_| input));
+        let output = self.apply(state, input.clone(), self.key.get().map(|_| input));
+        !matches!(output, Some(Output::Step { step: Step::Wait(_), .. }))
     }
 
     /// `copy` is the input again, if it is to be recorded.

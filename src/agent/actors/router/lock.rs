@@ -45,6 +45,12 @@ impl<T> Lock<T> {
         self.acquire(true)
     }
 
+    /// Releases the lock, and takes it again at once unless another thread is quicker.
+    pub(super) fn relock<'a>(&'a self, held: Held<'a, T>) -> Held<'a, T> {
+        drop(held);
+        self.lock()
+    }
+
     /// Releases the lock, and takes it again after a thread that was waiting for it.
     pub(super) fn give_way<'a>(&'a self, held: Held<'a, T>) -> Held<'a, T> {
         drop(held);
