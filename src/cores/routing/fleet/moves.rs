@@ -51,7 +51,9 @@ pub(crate) enum Trouble {
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SuspectedFailure {
     endpoint: EndpointId,
-    process: Incarnation,
+    /// The process whose polls were late. `None` if it answered them and made no progress, which the request may have
+    /// caused even if it recovers afterwards.
+    late_process: Option<Incarnation>,
 }
 
 /// The endpoint that a continuation would get now.
@@ -104,12 +106,14 @@ impl Fleet {
     }
 
     pub(crate) fn suspected_failure(&self, &Target { endpoint, .. }: &Target) -> SuspectedFailure {
-        let process = self.engines.by_id(endpoint.engine).map(|engine| engine.status.incarnation).unwrap_or_default();
-        SuspectedFailure { endpoint, process }
+        let status = self.engines.by_id(endpoint.engine).map(|engine| &engine.status);
+        let late = status.filter(|status| matches!(status.state, State::Dead | State::Unknown));
+        SuspectedFailure { endpoint, late_process: late.map(|status| status.incarnation) }
     }
 
     /// Whether the same process is working again, so that it was only late.
-    pub(crate) fn is_false_alarm(&self, SuspectedFailure { endpoint, process }: SuspectedFailure) -> bool {
+    pub(crate) fn is_false_alarm(&self, SuspectedFailure { endpoint, late_process }: SuspectedFailure) -> bool {
+        let Some(process) = late_process else { return false };
         let is_same = |engine: &&Engine| engine.is_up() && process.is_continued_by(engine.status.incarnation);
         let engine = self.engines.by_id(endpoint.engine).filter(is_same);
         let rank = engine.and_then(|engine| engine.endpoints.get(usize::from(endpoint.rank)));

@@ -208,18 +208,23 @@ fn an_engine_that_was_left_as_dead_has_not_failed_if_the_same_process_returns() 
     let set_process = |gateway: &mut Gateway, state, start| {
         gateway.change("w0", |status| (status.state, status.incarnation.start) = (state, start));
     };
-    for (state, start, is_resumed) in [(State::Up, 1, true), (State::Up, 2, false), (State::Dead, 1, false)] {
+    for (left_as, state, start, is_resumed) in [
+        (State::Dead, State::Up, 1, true),
+        (State::Dead, State::Up, 2, false),
+        (State::Dead, State::Dead, 1, false),
+        (State::Stuck, State::Up, 1, false),
+    ] {
         let mut gateway = pool_of_three();
         set_process(&mut gateway, State::Up, 1);
         let first = gateway.open_stream(100);
-        set_process(&mut gateway, State::Dead, 1);
+        set_process(&mut gateway, left_as, 1);
         assert_eq!(gateway.granted_cause(first, Progress { silent_ms: 1_000, ..PROGRESS }), Some(MoveCause::Failure));
         let (second, _) = gateway.continue_stream(first, short()).unwrap();
         gateway.send(Input::FirstByte(second));
         gateway.end(first);
         set_process(&mut gateway, state, start);
         gateway.break_stream(second, Cause::Disconnected);
-        assert_eq!(gateway.is_granted(second, PROGRESS), is_resumed, "{state:?}, process {start}");
+        assert_eq!(gateway.is_granted(second, PROGRESS), is_resumed, "{left_as:?}, then {state:?} as {start}");
     }
 }
 
