@@ -194,6 +194,11 @@ impl Cost {
         self.slow + self.doubt > 0
     }
 
+    /// The part that avoids a gray failure.
+    pub(super) fn fault_us(&self) -> u64 {
+        self.slow + self.doubt + self.nic
+    }
+
     /// The part that is the request's own time until its first token.
     pub(super) fn delay_us(&self) -> u64 {
         self.queue + self.backlog / BACKLOG_WEIGHT + self.compute + self.offload + self.transfer

@@ -115,14 +115,16 @@ impl Endpoint {
         self.offload.report(offload_tokens);
         self.pace.report(now, prefills);
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
-        // Engines write their gauges after each step, so an unchanged report is an old one. A queue has not emptied
-        // just because a poll could not read it.
-        if (is_generating || load != self.load) && (load.is_read || !self.queue.is_full) {
+        // Engines write their gauges after each step, so an unchanged report is an old one.
+        if is_generating || load != self.load {
             self.queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
             let (unanswered, all) = (self.silence.unanswered(), u64::from(load.requests().max(1)));
             let own_share = (u64::from(self.queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
             let own = own_share.min(self.queued.min(unanswered).into()) as u32;
-            self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
+            // A queue has not emptied just because a poll could not read it.
+            if load.is_read || !self.queue.is_full {
+                self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
+            }
         }
         self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));

@@ -302,7 +302,8 @@ impl Fleet {
     /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
     /// room for, or some engine has aborted requests, which an operator's pause of all engines may cause.
     pub(crate) fn needs_poll(&self, name: &NodeName) -> bool {
-        let is_untried = |rank: &Endpoint| rank.queue.has_unknown_capacity(rank.silence.unanswered());
+        let is_untried =
+            |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
         self.health.has_recent_aborts() || self.named(name).is_some_and(|it| it.endpoints.iter().any(is_untried))
     }
 

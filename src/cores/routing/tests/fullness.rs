@@ -159,6 +159,16 @@ fn a_costly_engine_that_is_open_does_not_let_a_backlog_into_the_full_ones() {
 }
 
 #[test]
+fn a_request_joins_a_full_engine_rather_than_a_slow_one_that_is_open() {
+    let mut gateway = one_costly_opening(&short());
+    for (engine, ms) in [("w0", 10.0), ("w1", 500.0)] {
+        gateway.change(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
+    }
+    assert_eq!(gateway.conditions(), ["up", "slow"]);
+    gateway.begin(&short(), "aggregated w0");
+}
+
+#[test]
 fn a_request_joins_a_full_engine_for_its_cache_while_another_is_open() {
     let cached = long('a');
     one_costly_opening(&cached).begin(&cached, "aggregated w0");

@@ -74,15 +74,18 @@ impl<'a> Placer<'a> {
             && matches!(search.excluded.admission, Admission::Normal | Admission::Backlog);
         let mut found = self.scan(search, (0, may_join_queue), engines.clone())?;
         // In a large fleet some costly endpoint is always open. If that let every request join a full one, the backlog
-        // would wait inside the engines, where classes and fairness do not apply. Only a better cache is worth that.
-        if found.is_over_limit && !found.pick.is_in_session {
+        // would wait inside the engines, where classes and fairness do not apply. Only a better cache or health is worth
+        // that. A decode leg has been admitted already.
+        let is_decode = matches!(search.purpose, Purpose::Decode { .. });
+        if found.is_over_limit && !found.pick.is_in_session && !is_decode {
             let open = self.scan(search, (0, false), engines.clone())?;
-            if open.pick.cached_tokens >= found.pick.cached_tokens {
+            let (other, full) = (&open.pick, &found.pick);
+            if other.cached_tokens >= full.cached_tokens && other.cost.fault_us() <= full.cost.fault_us() {
                 (found, may_join_queue) = (open, false);
             }
         }
         let Scan { mut pick, least_load_us, .. } = found;
-        let spreads = search.policy == Policy::Seam && !matches!(search.purpose, Purpose::Decode { .. });
+        let spreads = search.policy == Policy::Seam && !is_decode;
         let Some(last_block) = pick.last_cached_block.filter(|_| spreads) else { return Some(pick) };
         let us = pick.cost.handicap_us().saturating_sub(least_load_us);
         if us > 0 && self.history.affinity.is_hot(last_block, pick.cached_tokens * pick.endpoint.pace.usual_us) {
