@@ -272,10 +272,15 @@ fn a_terminating_pod_is_still_stopping_after_its_next_poll() {
 fn a_burst_asks_for_a_poll_until_one_has_shown_the_engines_capacity() {
     let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
     let needs_poll = |gateway: &Gateway| gateway.fleet().needs_poll(&name("w0"));
+    gateway.change("w0", |status| status.load.is_read = true);
     gateway.start(&short());
     assert!(!needs_poll(&gateway));
     (0..7).for_each(|_| _ = gateway.start(&short()));
     assert!(needs_poll(&gateway));
+    let mut unread = gateway.clone();
+    unread.change("w0", |status| status.load.is_read = false);
+    (0..8).for_each(|_| _ = unread.start(&short()));
+    assert!(!needs_poll(&unread), "a poll would show nothing");
     gateway.change("w0", |status| status.load.running = 8);
     assert!(!needs_poll(&gateway));
 }
