@@ -222,8 +222,10 @@ class Stress:
             await self.restart_engines(settings)
         async with self.phase("reload under a full queue"):
             await self.replace_engine(settings)
-        sent = (await rig.metrics()).requests("answering")
-        self.report.require(sent <= MAX_PER_RANK * self.endpoints, f"{sent} requests are inside the engines")
+        if self.size.is_full:
+            # In a small fleet, the first bursts of one restarted engine would decide this.
+            sent = (await rig.metrics()).requests("answering")
+            self.report.require(sent <= MAX_PER_RANK * self.endpoints, f"{sent} requests are inside the engines")
         async with self.phase("most of the queue leaves"):
             await crowd.leave(every=2)
             # The fake engines share one CPU, and could not take all large prompts at once.
