@@ -1,7 +1,7 @@
 //! The build script, which records the commit (`seam::BUILD`) and the Cargo profile.
 //!
 //! If the sources are not known to match a commit, the build is named by their hash instead, so that two builds with
-//! one name always make the same decisions.
+//! one name always make the same decisions. A development build does not ask git, so a commit does not recompile it.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,12 +17,9 @@ fn main() {
         println!("cargo::rerun-if-changed={source}");
     }
     println!("cargo::rerun-if-env-changed=SEAM_COMMIT");
-    // Git writes this log on every checkout. Watch it only if it exists, or Cargo would rerun this script on every
-    // build.
-    if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {
-        println!("cargo::rerun-if-changed={log}");
-    }
-    let commit = env::var("SEAM_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(packaged).or_else(clean);
+    let is_dev = env::var("PROFILE").is_ok_and(|profile| profile == "debug");
+    let commit = env::var("SEAM_COMMIT").ok().filter(|commit| !commit.is_empty()).or_else(packaged);
+    let commit = if is_dev { commit } else { commit.or_else(clean) };
     let name = match commit {
         Some(commit) => commit.chars().take(SHORT).collect(),
         None => format!("src{:09x}", hash() >> 28),
@@ -31,7 +28,7 @@ fn main() {
     // `cfg(dev_profile)` marks an unoptimised build with overflow checks. `debug_assertions` cannot detect such a
     // build, because the dev profile disables them.
     println!("cargo::rustc-check-cfg=cfg(dev_profile)");
-    if env::var("PROFILE").is_ok_and(|profile| profile == "debug") {
+    if is_dev {
         println!("cargo::rustc-cfg=dev_profile");
     }
 }
@@ -45,6 +42,11 @@ fn packaged() -> Option<String> {
 
 /// The checked-out commit, if the sources are unmodified.
 fn clean() -> Option<String> {
+    // Git writes this log on every checkout. Watch it only if it exists, or Cargo would rerun this script on every
+    // build.
+    if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {
+        println!("cargo::rerun-if-changed={log}");
+    }
     // Ignore an enclosing repository: the package directory must be the repository's root.
     let top = git(&["rev-parse", "--show-toplevel"])?;
     let own = fs::canonicalize(top).ok()? == env::current_dir().ok()?.canonicalize().ok()?;

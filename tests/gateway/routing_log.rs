@@ -197,12 +197,20 @@ async fn the_exported_trace_has_the_engines_counts_and_the_shared_prefixes() {
 
 #[test]
 fn the_first_routing_log_still_opens_whole() {
-    let log = Path::new("tests/data/routing-log-1");
+    assert_opens_whole(Path::new("tests/data/routing-log-1"), 12);
+}
+
+#[test]
+fn the_routing_log_of_0_4_still_opens_whole() {
+    assert_opens_whole(Path::new("tests/data/routing-log-6cb6844"), 12);
+}
+
+fn assert_opens_whole(log: &Path, requests: usize) {
     let files = &lines(log, "journal verify --json")[0]["files"];
     assert!(files.as_array().unwrap().iter().all(|file| file["state"] == "sound"), "{files}");
-    assert_eq!(lines(log, "journal export").len(), 12);
+    assert_eq!(lines(log, "journal export").len(), requests);
     assert_eq!(seamctl(log, "replay --verify").0, 0);
-    assert_eq!(lines(log, "replay --json --policy round_robin")[0]["routing"]["requests"], 12);
+    assert_eq!(lines(log, "replay --json --policy round_robin")[0]["routing"]["requests"], requests);
 
     let entries = lines(log, "journal cat --snapshots");
     let last = entries.iter().rfind(|line| line["entry"]["kind"] == "snapshot").unwrap();
