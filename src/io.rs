@@ -6,5 +6,6 @@ pub mod journal;
 pub mod metrics;
 pub mod net;
 pub(crate) mod nics;
+pub(crate) mod secret_files;
 pub mod trace;
 pub mod transport;

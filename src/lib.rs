@@ -56,7 +56,6 @@ pub mod unstable {
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
     pub use crate::agent::service::evacuation::Evacuation;
-    #[cfg(feature = "agent")]
     pub use crate::base::stats::quantile;
     #[cfg(feature = "agent")]
     pub use crate::compat::log_filter::with_moved_modules;
@@ -69,6 +68,8 @@ pub mod unstable {
     pub use crate::io::config::source::ConfigSource;
     #[cfg(feature = "agent")]
     pub use crate::io::net::secret::{InvalidSecret, Secrets};
+    #[cfg(feature = "agent")]
+    pub use crate::io::secret_files::{read_secret_file, redacted_path};
     #[cfg(feature = "agent")]
     pub use crate::lab::replay::costs::{feed_retrial, gateway_costs};
     #[cfg(feature = "agent")]
@@ -99,5 +100,5 @@ pub mod unstable {
 }
 
 /// This build's version and commit, such as `0.2.0+57d8bda01234`. Two builds with one name make the same decisions.
-/// Sources that match no commit are named by their hash, as in `0.2.0+src57d8bda01`.
+/// Development builds and uncommitted sources are named by a hash of the sources, as in `0.2.0+src57d8bda01`.
 pub const BUILD: &str = concat!(env!("CARGO_PKG_VERSION"), "+", env!("SEAM_COMMIT"));

@@ -19,6 +19,7 @@ use rustls::{ClientConfig, RootCertStore};
 
 use crate::cores::routing::Pieces;
 use crate::engines::Secret;
+use crate::io::secret_files::pem_problem;
 use pool::Pool;
 pub(crate) use pool::ResponseBody;
 
@@ -108,7 +109,7 @@ impl EngineClient {
 pub(crate) fn parse_cas(pem: &str) -> Result<RootCertStore, String> {
     let mut roots = RootCertStore::empty();
     for certificate in CertificateDer::pem_slice_iter(pem.as_bytes()) {
-        let certificate = certificate.map_err(|error| format!("invalid PEM ({error})"))?;
+        let certificate = certificate.map_err(|error| format!("invalid PEM ({})", pem_problem(&error)))?;
         roots.add(certificate).map_err(|error| format!("a certificate that cannot be used ({error})"))?;
     }
     Ok(roots)

@@ -3,7 +3,7 @@
 use seam::api::Status;
 use seam::net::certs;
 
-use crate::engines::{expected_text, options};
+use crate::engines::{Leg, expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 use crate::support::common::until;
 use crate::support::tls_proxy::{TlsProxy, start_tls_proxy};
@@ -32,7 +32,8 @@ async fn each_tls_engine_is_verified_against_its_own_ca() {
         let reply = gateway.ask(PLAIN, &plain(number)).await;
         assert_eq!((reply.status, reply.choice(0)), (200, expected_text(&plain(number))), "{}", reply.text());
     }
-    assert_eq!((mesh.engines.kv().fetched, mesh.engines.kv().held), (8, 0), "all were split");
+    assert_eq!(d0.engine().legs(Leg::Decode), 8, "all were split");
+    mesh.engines.assert_all_kv_is_fetched().await;
     until("d1 reports its engine's untrusted certificate", async || {
         let status: Status = d1.client.get("/v1/status").await.unwrap();
         status.notes.iter().any(|note| note.contains("certificate"))

@@ -6,6 +6,7 @@ use crate::agent::http;
 use crate::agent::server::ApiError;
 use crate::engines::{Credentials, Secret};
 use crate::io::config::{EngineEntry, EngineSpec};
+use crate::io::secret_files::read_secret_file;
 
 const MAX_KEY: usize = 4_096;
 /// The limit on the CA certificates in bytes. They are sent to every gateway.
@@ -70,7 +71,7 @@ pub(super) fn read_ca(key: &'static str, path: &Path) -> Result<Secret, ApiError
 
 fn read(key: &'static str, path: &Path) -> Result<String, ApiError> {
     let unusable = |error: std::io::Error| ApiError::File { key, path: path.to_owned(), detail: error.to_string() };
-    std::fs::read_to_string(path).map_err(unusable)
+    read_secret_file(path).map_err(unusable)
 }
 
 #[cfg(test)]

@@ -133,7 +133,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (_, Some(resource), Ok(client)) => {
             let message = format!("{path}: found {method}, allowed {}", resource.methods());
             let error = GatewayError::new(StatusCode::METHOD_NOT_ALLOWED, "wrong_method", message);
-            accounting::refuse_uncounted(&gateway, &id, (path, client), error)
+            accounting::refuse_uncounted(&gateway, &id, (path, client.map(|it| it.label)), error)
         }
         (_, None, Ok(client)) => {
             let message = format!(
@@ -143,7 +143,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
                  /metrics are at api.bind (port 7980 by default)"
             );
             let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
-            accounting::refuse_uncounted(&gateway, &id, (path, client), error)
+            accounting::refuse_uncounted(&gateway, &id, (path, client.map(|it| it.label)), error)
         }
     };
     let mut response = error::in_form_of(path, response);
@@ -167,9 +167,9 @@ fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
     percent_encoding::percent_decode_str(segment).decode_utf8_lossy()
 }
 
-/// Checks the client's API key, and returns its name; `None` if the gateway has no keys. The key is removed from
+/// Checks the client's API key, and returns its owner; `None` if the gateway has no keys. The key is removed from
 /// the request, so that it never reaches an engine.
-fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<String>, GatewayError> {
+fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<keys::Owner>, GatewayError> {
     let access = gateway.handle.access();
     let Some(keys) = &access.keys else {
         // As with other routers, `--api-key` is sent on behalf of every client.
@@ -183,7 +183,7 @@ fn authenticate(gateway: &Gateway, request: &mut Request) -> Result<Option<Strin
         return Ok(None);
     };
     let headers = request.headers_mut();
-    let owner = keys.owner(headers).map(str::to_owned);
+    let owner = keys.owner(headers).cloned();
     let had_key = headers.remove(AUTHORIZATION).is_some() | headers.remove(keys::API_KEY).is_some();
     owner.map(Some).ok_or_else(|| {
         let problem = if had_key { "the API key is not valid for this gateway" } else { "no API key was sent" };

@@ -9,6 +9,7 @@ use ring::rand::SystemRandom;
 
 use crate::agent::server::{ApiError, bearer};
 use crate::io::config::GatewayConfig;
+use crate::io::secret_files::{looks_random, read_secret_file};
 
 /// Anthropic's clients send their key in this header.
 pub(super) const API_KEY: &str = "x-api-key";
@@ -18,11 +19,23 @@ const MIN_KEY: usize = 16;
 const MAX_NAME: usize = 100;
 /// Maximum size of the file, in bytes.
 const MAX_FILE: u64 = 16 << 20;
+/// Only this many warnings about one file are reported.
+const MAX_WARNINGS: usize = 20;
+
+/// The client that a key belongs to.
+#[derive(Clone)]
+pub(super) struct Owner {
+    /// The name in the file, for class rules and fairness. It may contain a key, so it must never be printed.
+    pub(super) name: String,
+    /// The name for logs, metrics and messages: `line-N` if the real one may contain a key.
+    pub(super) label: String,
+}
 
 /// Keys and their owners. They are stored as HMAC tags under a random key, so that lookup times reveal nothing.
 pub(crate) struct Keys {
     key: hmac::Key,
-    names: BTreeMap<Vec<u8>, String>,
+    owners: BTreeMap<Vec<u8>, Owner>,
+    warnings: Vec<String>,
 }
 
 impl Keys {
@@ -37,51 +50,46 @@ impl Keys {
         if size > MAX_FILE {
             return Err(unusable(format!("found {size} bytes, allowed at most {MAX_FILE}")));
         }
-        let text = std::fs::read(path).map_err(|error| unusable(error.to_string()))?;
-        let text = String::from_utf8(text)
-            .map_err(|_| unusable("the file is not valid UTF-8; save it as UTF-8".to_owned()))?;
+        let text = read_secret_file(path).map_err(|error| unusable(error.to_string()))?;
         Self::read(&text).map(Some).map_err(unusable)
     }
 
     fn read(text: &str) -> Result<Self, String> {
+        // A CR ends a line. Releases up to 0.4 took it for a space, so a file that is only valid that way still loads.
+        let with_lf = text.replace("\r\n", "\n").replace('\r', "\n");
+        let entries = parse(&with_lf).or_else(|error| parse(text).map_err(|_| error))?;
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new())
             .map_err(|_| "failed to get random numbers from the system".to_owned())?;
-        let mut keys = Self { key, names: BTreeMap::new() };
-        let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
-        let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#') && !line.starts_with("sep="));
-        for (index, (number, line)) in lines.enumerate() {
-            // What follows a key after a space and a # is a comment.
-            let line = line.split(" #").next().unwrap_or(line).trim_end();
-            let refuse = |problem: &str| Err(format!("line {}: {problem}", number + 1));
-            let Some((name, secret)) = parts(line) else {
-                return refuse("found one word, allowed a name followed by a key");
-            };
-            if index == 0 && ["key", "token"].contains(&secret.to_lowercase().as_str()) {
-                // A header row.
-                continue;
-            }
-            if name.contains(['{', '}', '[', ']']) || secret.ends_with('}') {
-                return refuse("found JSON or other text with brackets, allowed a name followed by a key");
-            }
-            if name.is_empty() || name.len() > MAX_NAME {
-                return refuse(&format!("found a name of {} bytes, allowed 1 to {MAX_NAME} bytes", name.len()));
-            }
-            if secret.len() < MIN_KEY || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
-                return refuse(&format!(
-                    "found a key of {} bytes, allowed at least {MIN_KEY} printable ASCII characters, without spaces",
-                    secret.len()
+        let mut keys = Self { key, owners: BTreeMap::new(), warnings: Vec::new() };
+        let secrets: BTreeSet<&str> = entries.iter().map(|entry| entry.secret).collect();
+        let mut first_lines = BTreeMap::new();
+        for Entry { line, name, secret } in entries {
+            let mut label = name.to_owned();
+            if may_contain_key(name) || contains_any(name, &secrets) {
+                label = format!("line-{}", first_lines.entry(name).or_insert(line));
+                keys.warnings.push(format!(
+                    "line {line}: a word of the name looks like a key, so the client is shown as {label} \
+                     (check the order NAME KEY and the line breaks, or rename the client)"
+                ));
+            } else if secret.contains([',', ';'])
+                || secret.split(is_separator).filter(|word| word.len() >= MIN_KEY).count() > 1
+            {
+                keys.warnings.push(format!(
+                    "line {line}: the key contains a separator (check for a missing line break or an extra column)"
                 ));
             }
-            if let Some(other) = keys.names.insert(keys.tag(secret), name.to_owned())
-                && other != name
-            {
-                return Err(format!("line {}: {name} has the same key as {other}", number + 1));
-            }
+            keys.owners.insert(keys.tag(secret), Owner { name: name.to_owned(), label });
         }
-        if keys.names.is_empty() {
-            return Err("found no keys; write a name and a key on each line".to_owned());
+        if keys.warnings.len() > MAX_WARNINGS {
+            let more = keys.warnings.split_off(MAX_WARNINGS).len();
+            keys.warnings.push(format!("further lines with a warning: {more}"));
         }
         Ok(keys)
+    }
+
+    /// The lines that can be read in two ways, by number and without their text.
+    pub(crate) fn warnings(&self) -> &[String] {
+        &self.warnings
     }
 
     /// Loads a gateway's keys. A class rule for an unknown name only warns, because revoking a key must always work.
@@ -89,14 +97,18 @@ impl Keys {
     /// # Errors
     /// As [`load`](Self::load).
     pub(crate) fn of(gateway: &GatewayConfig) -> Result<Option<Self>, ApiError> {
-        let keys = Self::load(gateway.token_file.as_deref())?;
-        let names: BTreeSet<&String> = keys.iter().flat_map(|keys| keys.names.values()).collect();
-        for client in
-            gateway.classes.iter().filter_map(|rule| rule.client.as_ref()).filter(|name| !names.contains(name))
-        {
-            tracing::warn!(client, "a rule in gateway.classes names a client that is not in gateway.token_file");
+        let Some(keys) = Self::load(gateway.token_file.as_deref())? else { return Ok(None) };
+        for warning in &keys.warnings {
+            tracing::warn!("gateway.token_file: {warning}");
         }
-        Ok(keys)
+        let names: BTreeSet<&str> = keys.owners.values().map(|owner| owner.name.as_str()).collect();
+        for (index, rule) in gateway.classes.iter().enumerate() {
+            let Some(name) = rule.client.as_deref().filter(|name| !names.contains(name)) else { continue };
+            let is_secret = may_contain_key(name) || keys.owners.contains_key(&keys.tag(name));
+            let client = if is_secret { "(looks like a key)" } else { name };
+            tracing::warn!(index, client, "a rule in gateway.classes names a client that is not in gateway.token_file");
+        }
+        Ok(Some(keys))
     }
 
     fn tag(&self, secret: &str) -> Vec<u8> {
@@ -104,10 +116,78 @@ impl Keys {
     }
 
     /// The owner of a request's key.
-    pub(super) fn owner(&self, headers: &HeaderMap) -> Option<&str> {
+    pub(super) fn owner(&self, headers: &HeaderMap) -> Option<&Owner> {
         let shown = bearer(headers).or_else(|| headers.get(API_KEY)?.to_str().ok());
-        self.names.get(&self.tag(shown?)).map(String::as_str)
+        self.owners.get(&self.tag(shown?))
     }
+}
+
+/// A valid line of the file.
+#[derive(Clone, Copy)]
+struct Entry<'a> {
+    line: usize,
+    name: &'a str,
+    secret: &'a str,
+}
+
+/// Validates the file's lines. An error never quotes them.
+fn parse(text: &str) -> Result<Vec<Entry<'_>>, String> {
+    let mut entries = Vec::new();
+    let mut by_secret = BTreeMap::new();
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim).enumerate();
+    let lines = lines.filter(|(_, line)| !line.is_empty() && !line.starts_with('#') && !line.starts_with("sep="));
+    for (index, (number, line)) in lines.enumerate() {
+        // What follows a key after a space and a # is a comment.
+        let line = line.split(" #").next().unwrap_or(line).trim_end();
+        let refuse = |problem: &str| Err(format!("line {}: {problem}", number + 1));
+        let Some((name, secret)) = parts(line) else {
+            return refuse("found one word, allowed a name followed by a key");
+        };
+        if index == 0 && ["key", "token"].contains(&secret.to_lowercase().as_str()) {
+            // A header row.
+            continue;
+        }
+        if name.contains(['{', '}', '[', ']']) || secret.ends_with('}') {
+            return refuse("found JSON or other text with brackets, allowed a name followed by a key");
+        }
+        if name.is_empty() || name.len() > MAX_NAME {
+            return refuse(&format!("found a name of {} bytes, allowed 1 to {MAX_NAME} bytes", name.len()));
+        }
+        if secret.len() < MIN_KEY || !secret.bytes().all(|byte| byte.is_ascii_graphic()) {
+            return refuse(&format!(
+                "found a key of {} bytes, allowed at least {MIN_KEY} printable ASCII characters, without spaces",
+                secret.len()
+            ));
+        }
+        let entry = Entry { line: number + 1, name, secret };
+        if let Some(other) = by_secret.insert(secret, entry).filter(|other| other.name != name) {
+            return refuse(&format!("found the key of line {} under another name", other.line));
+        }
+        entries.push(entry);
+    }
+    if entries.is_empty() {
+        return Err("found no keys; write a name and a key on each line".to_owned());
+    }
+    Ok(entries)
+}
+
+fn is_separator(letter: char) -> bool {
+    letter.is_whitespace() || matches!(letter, ',' | ';' | ':' | '=')
+}
+
+/// A name is short and a file may have many keys, so this looks up each part of the name.
+fn contains_any(name: &str, secrets: &BTreeSet<&str>) -> bool {
+    let ranges = (0..name.len()).flat_map(|start| (start + MIN_KEY..=name.len()).map(move |end| start..end));
+    ranges.filter_map(|range| name.get(range)).any(|part| secrets.contains(part))
+}
+
+/// Whether a name has a word that looks like a key.
+///
+/// A lost line break puts a key after the name's first word, so there anything counts that would be valid as a key. The
+/// first word is often a long name, such as `customer-support-bot`, and counts only if it looks generated.
+fn may_contain_key(name: &str) -> bool {
+    let (first, rest) = name.split_once(is_separator).unwrap_or((name, ""));
+    looks_random(first) || rest.split(|it: char| !it.is_ascii_graphic()).any(|word| word.len() >= MIN_KEY)
 }
 
 /// Splits a line into name and key at a comma, semicolon or tab, or else at the last space, or else at a colon or
@@ -117,7 +197,7 @@ fn parts(line: &str) -> Option<(&str, &str)> {
     let line = line.trim_end_matches(COLUMNS);
     let between = line.find(COLUMNS).or_else(|| line.rfind(char::is_whitespace)).or_else(|| line.find([':', '=']))?;
     let (name, key) = line.split_at(between);
-    let is_around = |letter: char| letter.is_whitespace() || matches!(letter, ',' | ';' | ':' | '=' | '"');
+    let is_around = |letter: char| is_separator(letter) || letter == '"';
     // A trailing separator may be part of the key: many keys end with an equals sign.
     Some((name.trim_matches(is_around), key.trim_start_matches(is_around).trim_end_matches('"')))
 }
@@ -130,6 +210,63 @@ mod tests {
         HeaderMap::from_iter([(name.parse().unwrap(), value.parse().unwrap())])
     }
 
+    fn label<'a>(keys: &'a Keys, headers: &HeaderMap) -> Option<&'a str> {
+        keys.owner(headers).map(|owner| owner.label.as_str())
+    }
+
+    const KEY: &str = "the-key-that-works";
+
+    fn assert_hidden(name: &str) {
+        let keys = Keys::read(&format!("# clients\n{name} {KEY}\n{name} {KEY}-too")).unwrap();
+        for key in [KEY, &format!("{KEY}-too")] {
+            let owner = keys.owner(&header(API_KEY, key)).unwrap();
+            assert_eq!((owner.name.as_str(), owner.label.as_str()), (name, "line-2"));
+        }
+        assert!(keys.warnings[0].starts_with("line 2: a word of the name looks like a key"), "{name}");
+    }
+
+    #[test]
+    fn a_name_that_may_contain_a_key_is_shown_as_its_line() {
+        let generated = ["0123456789abcdef", "sk-q2VjcmV0LWtleS1vZi1hbm4", "12345678-1234-4234-8234-123456789abc"];
+        for key in generated.into_iter().chain(["correct-horse-battery", "short:parts=of:one"]) {
+            for before in ["chat ", "chat:", "chat=", "Änn Lee\u{a0}"] {
+                for after in ["", "nightly", "Änn", " nightly", "\u{2028}nightly"] {
+                    assert_hidden(&format!("{before}{key}{after}"));
+                }
+            }
+        }
+        generated.into_iter().chain([KEY]).for_each(assert_hidden);
+        assert_hidden(&format!("ältere-{KEY}-2"));
+    }
+
+    #[test]
+    fn ordinary_names_are_shown_without_a_warning() {
+        for name in [
+            "customer-support-bot",
+            "CustomerSupportBot2",
+            "k8s-llama3-70b-v2",
+            "ann.lee@example.com",
+            "Ann Lee of the search team",
+            "team:search",
+            "検索 プラットフォーム開発チーム",
+        ] {
+            let keys = Keys::read(&format!("{name} {KEY}")).unwrap();
+            assert_eq!((label(&keys, &header(API_KEY, KEY)), keys.warnings.len()), (Some(name), 0));
+        }
+    }
+
+    #[test]
+    fn joined_columns_get_a_limited_number_of_warnings() {
+        let joined = format!("0123456789abcdefnightly,{KEY}");
+        let keys = Keys::read(&format!("chat,{joined}\n").repeat(MAX_WARNINGS + 3)).unwrap();
+        assert_eq!(label(&keys, &header(API_KEY, &joined)), Some("chat"));
+        assert!(keys.warnings[0].starts_with("line 1: the key contains a separator"));
+        for line in [format!("chat,{KEY},note"), format!("chat:{KEY}nightly:{KEY}")] {
+            assert_eq!(Keys::read(&line).unwrap().warnings, keys.warnings[..1]);
+        }
+        assert_eq!(keys.warnings[MAX_WARNINGS..], ["further lines with a warning: 3"]);
+    }
+
     #[test]
     fn key_files_are_accepted_in_common_formats() {
         let files = [
@@ -137,24 +274,26 @@ mod tests {
             "\u{feff}# who has a key\r\nann\t0123456789abcdef\r\n\r\nbob   fedcba9876543210",
             "Name,Key\nann,0123456789abcdef\nbob,\"fedcba9876543210\"\n",
             "sep=;\nann;0123456789abcdef;\n\"bob\";fedcba9876543210;",
+            "# clients\rann 0123456789abcdef\rbob fedcba9876543210\r",
+            "ann\r0123456789abcdef\nbob fedcba9876543210",
             "ann=0123456789abcdef\nbob:fedcba9876543210",
             "ann 0123456789abcdef # Ann, since May\nbob fedcba9876543210 #",
             "ann: 0123456789abcdef\nbob = fedcba9876543210\nbob second-key-of-bob=\n",
         ];
         for text in files {
             let keys = Keys::read(text).unwrap();
-            assert_eq!(keys.owner(&header("authorization", "bearer 0123456789abcdef")), Some("ann"), "{text}");
-            assert_eq!(keys.owner(&header("x-api-key", "fedcba9876543210")), Some("bob"), "{text}");
+            assert_eq!(label(&keys, &header("authorization", "bearer 0123456789abcdef")), Some("ann"), "{text}");
+            assert_eq!(label(&keys, &header("x-api-key", "fedcba9876543210")), Some("bob"), "{text}");
             for wrong in ["Bearer 0123456789abcde", "Basic 0123456789abcdef", "Bearer", "Bearer ann"] {
-                assert_eq!(keys.owner(&header("authorization", wrong)), None, "{wrong}");
+                assert_eq!(label(&keys, &header("authorization", wrong)), None, "{wrong}");
             }
-            assert_eq!(keys.owner(&HeaderMap::new()), None);
+            assert_eq!(label(&keys, &HeaderMap::new()), None);
         }
         let keys = Keys::read("Änn Lee 0123456789abcdef\nBob von B,fedcba9876543210").unwrap();
-        assert_eq!(keys.owner(&header("x-api-key", "0123456789abcdef")), Some("Änn Lee"));
-        assert_eq!(keys.owner(&header("x-api-key", "fedcba9876543210")), Some("Bob von B"));
+        assert_eq!(label(&keys, &header("x-api-key", "0123456789abcdef")), Some("Änn Lee"));
+        assert_eq!(label(&keys, &header("x-api-key", "fedcba9876543210")), Some("Bob von B"));
         let keys = Keys::read("ann: q2VjcmV0LWtleS1vZi1hbm4=\n").unwrap();
-        assert_eq!(keys.owner(&header("authorization", "Bearer q2VjcmV0LWtleS1vZi1hbm4=")), Some("ann"));
+        assert_eq!(label(&keys, &header("authorization", "Bearer q2VjcmV0LWtleS1vZi1hbm4=")), Some("ann"));
     }
 
     #[test]
@@ -165,7 +304,8 @@ mod tests {
             (r#"{"ann": "0123456789secret"}"#, "line 1: found JSON"),
             ("ann secret", "line 1: found a key of 6 bytes"),
             ("ann,secret of several words", "at least 16 printable ASCII characters, without spaces"),
-            ("ann 0123456789secret\nbob 0123456789secret", "line 2: bob has the same key as ann"),
+            ("ann 0123456789secret\nbob 0123456789secret", "line 2: found the key of line 1 under another name"),
+            ("ann 0123456789secret 0123456789abcdef\nbob 0123456789abcdef", "line 2: found the key of line 1"),
         ] {
             let error = Keys::read(text).err().unwrap();
             assert!(error.contains(words) && !error.contains("secret"), "{error}");

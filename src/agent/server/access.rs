@@ -10,6 +10,7 @@ use tokio_rustls::TlsAcceptor;
 use super::error::ApiError;
 use super::token::Token;
 use crate::io::config::{ApiConfig, ApiTls};
+use crate::io::secret_files::{pem_problem, read_pem_file};
 
 /// The API's token and certificate, as last read from their files.
 #[derive(Default)]
@@ -67,10 +68,31 @@ fn acceptor(files: &ApiTls, keys: [&'static str; 2], protocols: &[&str]) -> Resu
 
 /// Reads all sections of one kind from a PEM file. Fails if there are none.
 fn read_pem<T: PemObject>(path: &Path, kind: &str) -> Result<Vec<T>, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
-    let text = bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&bytes);
-    match T::pem_slice_iter(text).collect::<Result<Vec<_>, pem::Error>>() {
+    let text = read_pem_file(path).map_err(|error| error.to_string())?;
+    match T::pem_slice_iter(&text).collect::<Result<Vec<_>, pem::Error>>() {
         Ok(found) if found.is_empty() => Err(format!("found no {kind} in PEM format")),
-        found => found.map_err(|error| format!("invalid PEM: {error}")),
+        found => found.map_err(|error| format!("invalid PEM: {}", pem_problem(&error))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_private_key_without_line_breaks_is_not_quoted() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        for (text, problem) in [
+            (key.trim().replace('\n', " "), "a section has no END line; check the file's line breaks"),
+            (key.replace('\n', "\\n"), "a BEGIN line does not end with five hyphens"),
+        ] {
+            std::fs::write(&file, &text).unwrap();
+            assert_eq!(
+                read_pem::<PrivateKeyDer<'_>>(file.path(), "key").unwrap_err(),
+                format!("invalid PEM: {problem}")
+            );
+            assert_eq!(crate::agent::http::parse_cas(&text).unwrap_err(), format!("invalid PEM ({problem})"));
+        }
     }
 }

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use crate::io::secret_files::redacted_path;
+
 /// The reason a server failed to start.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
@@ -17,7 +19,7 @@ pub enum ApiError {
         source: io::Error,
     },
     /// A file is unreadable or invalid.
-    #[error("{key}: {}: {detail}", path.display())]
+    #[error("{key}: {}: {detail}", redacted_path(path))]
     File {
         /// The configuration key.
         key: &'static str,

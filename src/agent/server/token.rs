@@ -8,6 +8,7 @@ use ring::hmac;
 use ring::rand::SystemRandom;
 
 use super::error::ApiError;
+use crate::io::secret_files::read_secret_file;
 
 /// Minimum length of a token, in bytes.
 const MIN_TOKEN_BYTES: usize = 16;
@@ -28,7 +29,7 @@ impl Token {
         if size > MAX_TOKEN_BYTES {
             return Err(unusable(format!("found {size} bytes, allowed at most {MAX_TOKEN_BYTES}")));
         }
-        let text = std::fs::read_to_string(path).map_err(|error| unusable(error.to_string()))?;
+        let text = read_secret_file(path).map_err(|error| unusable(error.to_string()))?;
         Self::new(text.trim()).map_err(unusable)
     }
 

@@ -19,6 +19,7 @@ use rustls::pki_types::pem::PemObject as _;
 
 use crate::base::model::NodeName;
 use crate::cores::mesh::node_uri;
+use crate::io::secret_files::{pem_problem, read_secret_file};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 /// Certificates are valid from a day ago, for hosts whose clocks run behind.
@@ -197,9 +198,10 @@ impl Ca {
     pub(crate) fn load(dir: &Path) -> Result<Self, CertsError> {
         let (cert, cluster) = read_ca(&dir.join(CA_CERT))?;
         let path = dir.join(CA_KEY);
-        let key = KeyPair::from_pem(&read(&path)?).map_err(|error| CertsError::Content {
+        // The parser's message may quote the file.
+        let key = KeyPair::from_pem(&read(&path)?).map_err(|_| CertsError::Content {
             path: path.clone(),
-            detail: format!("not a PKCS#8 private key in PEM form ({error})"),
+            detail: "not a PKCS#8 private key in PEM form".to_owned(),
         })?;
         let matches = webpki::EndEntityCert::try_from(&cert)
             .is_ok_and(|parsed| parsed.subject_public_key_info().ends_with(key.public_key_raw()));
@@ -284,7 +286,7 @@ fn host_names(sans: &[String]) -> Result<Vec<SanType>, CertsError> {
 fn read_ca(path: &Path) -> Result<(CertificateDer<'static>, String), CertsError> {
     let content = |detail: String| CertsError::Content { path: path.to_owned(), detail };
     let cert = CertificateDer::from_pem_slice(read(path)?.as_bytes())
-        .map_err(|error| content(format!("not a certificate in PEM form ({error})")))?;
+        .map_err(|error| content(format!("not a certificate in PEM form ({})", pem_problem(&error))))?;
     let cluster = {
         let anchor = webpki::anchor_from_trusted_cert(&cert).map_err(|error| content(error.to_string()))?;
         // The common name is the subject's only field, so everything after the prefix is the cluster's name.
@@ -309,7 +311,7 @@ fn file_error(path: &Path) -> impl FnOnce(io::Error) -> CertsError {
 }
 
 fn read(path: &Path) -> Result<String, CertsError> {
-    fs::read_to_string(path).map_err(file_error(path))
+    read_secret_file(path).map_err(file_error(path))
 }
 
 fn create_dir(path: &Path) -> Result<(), CertsError> {

@@ -24,6 +24,7 @@ use super::ResetSecret;
 use super::certs::{self, Ca, CertsError};
 use crate::base::model::NodeName;
 use crate::cores::mesh::node_uri;
+use crate::io::secret_files::{pem_problem, read_pem_file, redacted_path};
 pub(crate) use self_issued::MAX_RENEWAL_INTERVAL;
 use self_issued::SelfIssued;
 use verify::{ChainFault, MemberVerifier, Trust};
@@ -36,7 +37,7 @@ const ED25519_SPKI_PREFIX: [u8; 12] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b,
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// The file cannot be read.
-    #[error("{}: {source}", path.display())]
+    #[error("{}: {source}", redacted_path(path))]
     Unreadable {
         /// The file.
         path: PathBuf,
@@ -132,9 +133,10 @@ impl NodeIdentity {
             return Err(TlsError::OutOfDate { path: ca.to_owned(), detail: fault });
         }
         let chain = read_certs(cert)?;
-        let key_pem = fs::read(key).map_err(|source| TlsError::Unreadable { path: key.to_owned(), source })?;
-        let key_der = PrivatePkcs8KeyDer::from_pem_slice(&key_pem)
-            .map_err(|error| content(key, format!("expected a PKCS#8 private key in PEM form ({error})")))?;
+        let key_pem = read_pem_file(key).map_err(|source| TlsError::Unreadable { path: key.to_owned(), source })?;
+        let key_der = PrivatePkcs8KeyDer::from_pem_slice(&key_pem).map_err(|error| {
+            content(key, format!("expected a PKCS#8 private key in PEM form ({})", pem_problem(&error)))
+        })?;
         let identity = Self {
             node: node.clone(),
             chain,
@@ -366,10 +368,10 @@ fn make_dev_ca(cluster: &str, dir: &Path, ca_dir: &Path) -> Result<(), TlsError>
 }
 
 fn read_certs(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = fs::read(path).map_err(|source| TlsError::Unreadable { path: path.to_owned(), source })?;
+    let pem = read_pem_file(path).map_err(|source| TlsError::Unreadable { path: path.to_owned(), source })?;
     let certs = CertificateDer::pem_slice_iter(&pem)
         .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| content(path, format!("not valid PEM ({error})")))?;
+        .map_err(|error| content(path, format!("not valid PEM ({})", pem_problem(&error))))?;
     if certs.is_empty() {
         return Err(content(path, "expected a certificate in PEM form, found none".to_owned()));
     }

@@ -20,6 +20,7 @@ use tokio::net::UnixStream;
 use super::ClientError;
 use crate::agent::http::parse_cas;
 use crate::base::causes::with_causes;
+use crate::io::secret_files::read_secret_file;
 
 /// Maximum number of idle connections.
 const MAX_IDLE: usize = 32;
@@ -88,7 +89,7 @@ fn tls(ca: Option<&Path>) -> Result<ClientConfig, String> {
         None => builder.with_native_roots().map_err(|error| format!("system trust store: {error}"))?,
         Some(path) => {
             let at = |detail: String| format!("{}: {detail}", path.display());
-            let pem = std::fs::read_to_string(path).map_err(|error| at(error.to_string()))?;
+            let pem = read_secret_file(path).map_err(|error| at(error.to_string()))?;
             let unusable = |found| at(format!("found {found}, allowed certificates in PEM form"));
             let roots = parse_cas(&pem).map_err(unusable)?;
             if roots.is_empty() {

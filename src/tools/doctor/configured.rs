@@ -196,6 +196,9 @@ fn clients(config: &GatewayConfig) -> Option<Finding> {
     const WHAT: &str = "clients' keys";
     Some(match Keys::load(config.token_file.as_deref()) {
         Ok(None) => return None,
+        Ok(Some(keys)) if !keys.warnings().is_empty() => {
+            Finding::warn(WHAT, keys.warnings().join("; "), "write one name and one key on each line")
+        }
         Ok(Some(_)) => Finding::ok(WHAT, "the configured file is valid"),
         Err(error) => Finding::fail(WHAT, error.to_string(), "fix that file, or make it readable for the agent's user"),
     })
