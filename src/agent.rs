@@ -70,6 +70,7 @@ use crate::base::model::{NodeName, PAGE_BYTES, Role};
 use crate::cores::console::Kind;
 use crate::cores::host::directory::Directory;
 use crate::cores::ledger::Stage;
+use crate::cores::routing;
 use crate::io::arena::Arena;
 use crate::io::config::{AgentConfig, ArenaConfig, Config};
 use crate::io::metrics::Metrics;
@@ -359,6 +360,7 @@ impl Agent {
             // Keep serving for the notice period, so that load balancers see the shutdown first.
             let notice = self.config.borrow().gateway.as_ref().map(|gateway| gateway.notice);
             tokio::time::sleep(notice.unwrap_or_default()).await;
+            self.parts.cores.router.step(routing::Input::Stop);
             gateway.shutdown().await;
         }
         self.service.close();

@@ -8,5 +8,4 @@ pub mod fault;
 pub(crate) mod lru;
 pub mod model;
 pub(crate) mod page;
-#[cfg(feature = "agent")]
 pub(crate) mod stats;

@@ -9,6 +9,7 @@
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent polls engines"))]
 
 pub(crate) mod adapter;
+mod condition;
 pub(crate) mod connector;
 pub mod copy_prompt;
 pub(crate) mod error_responses;
@@ -32,11 +33,12 @@ mod tracker;
 mod version;
 
 pub use adapter::EngineKind;
+pub use condition::Condition;
 pub use connector::Connector;
 pub(crate) use feature::MAX_TRANSFERRED_LOGPROBS;
 pub use feature::{Feature, Features};
 pub use health::Health;
-pub use histogram::Histogram;
+pub use histogram::{Histogram, add_to_bucket};
 pub use incarnation::Incarnation;
 pub use metrics::{EngineMetrics, Prefills};
 pub use models::Model;
@@ -46,8 +48,7 @@ pub use priority::Priority;
 pub(crate) use processes::Processes;
 pub use rates::TOKEN_TIME_HOLDS_MS;
 pub use status::{Credentials, EngineStatus, Load, NicFault, RankStatus, Secret, State};
-pub use tracker::Limits;
-pub(crate) use tracker::{Poll, StatusTracker};
+pub use tracker::{Limits, Poll, StatusTracker};
 pub(crate) use version::Version;
 
 /// The maximum number of data-parallel ranks that one engine may report. The largest published deployments have 64.

@@ -29,7 +29,7 @@ use tokio::sync::Mutex;
 static ONE_AT_A_TIME: Mutex<()> = Mutex::const_new(());
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "slow; .ci/run stress runs it"]
+#[ignore = "slow; .ci/run transfers runs it"]
 async fn ten_thousand_requests_that_nobody_releases_are_bounded_and_end_by_themselves() {
     const REQUESTS: usize = 10_000;
     const SESSIONS: usize = 4_000;

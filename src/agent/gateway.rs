@@ -9,6 +9,7 @@
 //! [`crate::cores::routing`] decides what to do; this module does it.
 
 mod accounting;
+mod anthropic_errors;
 mod body;
 mod call;
 mod caller;
@@ -64,6 +65,7 @@ use crate::agent::http::EngineClient;
 use crate::agent::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
 use crate::agent::supervisor::{restarting, vital};
 use crate::base::model::{Generation, NodeName};
+use crate::cores::routing::Input;
 use crate::io::config::{AgentConfig, GatewayConfig};
 pub use accounting::REQUEST_LOG;
 pub(crate) use handles::{ClientAccess, GatewayHandle};
@@ -99,6 +101,9 @@ pub(crate) async fn start(
 ) -> Result<ApiServer, ApiError> {
     let current = config.borrow().clone();
     let connections = max_connections(getrlimit(Resource::Nofile).current);
+    // One client may use 14/16 of the connections. The queue's limit is lower, so that an urgent request can still be
+    // accepted: its class is known only after that.
+    cores.router.step(Input::RequestLimit(connections * 13 / 16));
     let protocols = handle.protocols();
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {

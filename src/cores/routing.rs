@@ -51,10 +51,10 @@ pub use decision::{Decision, EndpointName};
 pub use demand::{Demand, Lookup, Unsplittable};
 pub use explain::explain;
 pub(crate) use explain::summarize;
-pub(crate) use fleet::Exclusions;
+pub(crate) use fleet::{CacheView, Exclusions};
 pub use fleet::{
     Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, Proof, RankView,
-    StatusUpdate, Target, TimedPair,
+    StatusUpdate, Target, TimedPair, WaitReason,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;
@@ -67,11 +67,11 @@ pub use request::{Additions, BadBody, Leg, Request, ResumePlan};
 pub use resume::{Cut, CutSearch, Interruption, Mismatch, Transcript, glance};
 pub use route::Route;
 pub use router::{Input, Output, Router};
-pub use rules::{Policy, ResumeMode, Rules};
+pub use rules::{Policy, QueueMode, ResumeMode, Rules};
 pub(crate) use signs::Signs;
 pub use span::Span;
-pub use state::{Move, MoveCause, Progress, Verdict};
-pub(crate) use state::{QUEUE_FULL, Remedy, RequestState};
+pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
+pub(crate) use state::{QUEUE_FULL, RequestState};
 pub use step::{
     Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
 };

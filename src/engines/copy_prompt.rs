@@ -71,7 +71,7 @@ coded!(
 
 impl PromptKind {
     /// The tokens of such a prompt and its output, if the context is long enough.
-    pub(crate) fn max_tokens(self) -> u64 {
+    pub fn max_tokens(self) -> u64 {
         match self {
             Self::Short => SHORT_TOKENS,
             Self::Cached => 200,

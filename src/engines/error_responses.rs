@@ -8,6 +8,7 @@ use serde_json::Value;
 
 /// The maximum number of bytes of an error body that [`signature`] reads.
 const MAX_SIGNED_BYTES: usize = 1_024;
+const MAX_SUMMARY_CHARS: usize = 160;
 
 /// The error object of an error body, an error event or a failed response, in any of the APIs' forms.
 pub(crate) fn error_object(body: &Value) -> &Value {
@@ -70,6 +71,22 @@ pub(crate) fn names_field(body: &[u8], field: &str) -> bool {
     words.any(|word| word.eq_ignore_ascii_case(field.as_bytes()))
 }
 
+/// The status and the start of an error's message, for operators. Engines quote the request after punctuation, and an
+/// error about a key may quote that, so it ends before any punctuation or digit.
+pub(crate) fn summary(status: u16, body: &[u8]) -> String {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let error = error_object(&body);
+    let message =
+        error.get("message").unwrap_or(error).as_str().filter(|_| !matches!(status, 401 | 403)).unwrap_or_default();
+    // vLLM begins some messages with an option's value in quotes.
+    let message = message.strip_prefix('"').and_then(|rest| rest.split_once("\" ")).map_or(message, |(_, rest)| rest);
+    let is_plain =
+        |word: &&str| word.trim_end_matches([',', '.']).chars().all(|it| it.is_ascii_alphabetic() || "-_".contains(it));
+    let words = message.split(':').next().unwrap_or_default().split(' ').take_while(is_plain);
+    let start = words.flat_map(|word| word.chars().chain([' ']));
+    format!("{status} {}", String::from_iter(start.take(MAX_SUMMARY_CHARS))).trim_end().to_owned()
+}
+
 /// A hash that is equal for similar errors. Words with digits are skipped, because they are ids, addresses and times.
 pub(crate) fn signature(status: u16, body: &[u8]) -> u64 {
     let mut hasher = FixedState::with_seed(status.into()).build_hasher();
@@ -84,6 +101,25 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_summary_quotes_neither_the_request_nor_a_key() {
+        for (status, body, expected) in [
+            (400, r#"{"error":{"message":"Tool choice is not enabled."}}"#, "400 Tool choice is not enabled."),
+            (400, r#"{"message":"1 validation error: {'input': 'a prompt'}"}"#, "400"),
+            (400, r#"{"error":"Invalid value 'a prompt'"}"#, "400 Invalid value"),
+            (
+                400,
+                r#"{"error":"\"auto\" tool choice requires --a-flag: a prompt"}"#,
+                "400 tool choice requires --a-flag",
+            ),
+            (429, r#"{"error":"The key sk-123 is over its limit"}"#, "429 The key"),
+            (401, r#"{"error":"sk-123 is not valid"}"#, "401"),
+            (502, "<html>", "502"),
+        ] {
+            assert_eq!(summary(status, body.as_bytes()), expected);
+        }
+    }
 
     #[test]
     fn every_form_of_error_has_its_status() {

@@ -13,6 +13,11 @@ pub struct Histogram {
     pub(super) count: f64,
 }
 
+/// Fills a bucket for a simulated engine. A public method would become part of the released API.
+pub fn add_to_bucket(histogram: &mut Histogram, bound: f64, count: f64) {
+    histogram.add(bound, count);
+}
+
 impl Histogram {
     /// Adds one series' observations up to `bound`.
     pub(super) fn add(&mut self, bound: f64, count: f64) {

@@ -41,10 +41,12 @@ pub struct EngineMetrics {
     pub token_buckets: Histogram,
     /// The prompt tokens that the engine has begun to compute itself; 0 if it does not say.
     pub computed_tokens: f64,
-    /// See [`RankStatus::prefills`](super::RankStatus::prefills). Only for a rank, like the next field.
+    /// See [`RankStatus::prefills`](super::RankStatus::prefills). Only for a rank, like the next two fields.
     pub prefills: Prefills,
     /// See [`RankStatus::offload_tokens`](super::RankStatus::offload_tokens).
     pub offload_tokens: Option<u64>,
+    /// See [`RankStatus::hit_alignment`](super::RankStatus::hit_alignment).
+    pub hit_alignment: Option<u64>,
     /// Bytes of KV cache received from other engines.
     pub fetched_bytes: f64,
     /// The tokens that `fetched_bytes` held.

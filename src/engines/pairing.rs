@@ -33,6 +33,11 @@ impl Pairing {
         Some(BootstrapServer { host, port: *port, ranks: &self.ranks })
     }
 
+    /// The tokens in a block of the KV cache.
+    pub(crate) fn block_tokens(&self) -> Option<u64> {
+        self.facts.get("block_size")?.parse().ok()
+    }
+
     /// Whether one engine can decode from the other's KV cache.
     pub(crate) fn is_compatible(&self, other: &Self) -> bool {
         self.connector == other.connector

@@ -175,6 +175,9 @@ pub struct RankStatus {
     /// The size of the cache that the rank offloads KV to, in tokens. 0 if it has one of unknown size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offload_tokens: Option<u64>,
+    /// Cache hits are multiples of this many tokens; `None` if the engine reports only its block size.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hit_alignment: Option<u64>,
     /// The prompts that the rank has timed; `None` if it times none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefills: Option<Prefills>,

@@ -35,12 +35,13 @@ pub struct Limits {
 
 /// The result of one poll of an engine.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Poll {
-    pub(crate) health: Health,
+pub struct Poll {
+    /// The result of the health check.
+    pub health: Health,
     /// The metrics of each rank, by ascending global rank. Empty if the engine reported none.
-    pub(crate) ranks: Vec<(u32, EngineMetrics)>,
+    pub ranks: Vec<(u32, EngineMetrics)>,
     /// `None` if the models were not listed in this poll.
-    pub(crate) models: Option<Vec<Model>>,
+    pub models: Option<Vec<Model>>,
 }
 
 /// The last time that a rank made progress or had nothing to do.
@@ -60,7 +61,7 @@ struct RankTracker {
 
 /// Derives an engine's status from its polls.
 #[derive(Clone, Debug)]
-pub(crate) struct StatusTracker {
+pub struct StatusTracker {
     status: EngineStatus,
     ranks: Vec<RankTracker>,
     total_rates: RecentRates,
@@ -77,7 +78,7 @@ pub(crate) struct StatusTracker {
 
 impl StatusTracker {
     /// Starts from a `status` that holds the engine's configured properties.
-    pub(crate) fn new(status: EngineStatus) -> Self {
+    pub fn new(status: EngineStatus) -> Self {
         let total_rates = RecentRates::default();
         Self {
             status,
@@ -98,21 +99,22 @@ impl StatusTracker {
 
     /// Returns the position of a stuck rank to send a trial request to. The rank stays stuck until
     /// [`end_trial`](Self::end_trial), because admitting the request would look like progress.
-    pub(crate) fn begin_trial(&mut self) -> Option<usize> {
+    pub fn begin_trial(&mut self) -> Option<usize> {
         let rank = self.status.ranks.iter().position(|rank| rank.state == State::Stuck)?;
         self.trial = Some((rank, self.work));
         Some(rank)
     }
 
     /// Ends a trial. If the request was served but the metrics did not change, they are ignored until they do.
-    pub(crate) fn end_trial(&mut self, is_answered: bool) {
+    pub fn end_trial(&mut self, is_answered: bool) {
         if self.trial.take().is_some_and(|(_, work)| is_answered && work == self.work) {
             self.is_stale = true;
             self.reset();
         }
     }
 
-    pub(crate) fn update(&mut self, now: Now, limits: Limits, poll: Poll) -> &EngineStatus {
+    /// Takes the result of a poll, and returns the new status.
+    pub fn update(&mut self, now: Now, limits: Limits, poll: Poll) -> &EngineStatus {
         let Poll { health, mut ranks, models } = poll;
         if !ranks.is_empty() {
             let work = ranks.iter().map(|(_, metrics)| metrics.work).sum();
@@ -218,6 +220,7 @@ impl StatusTracker {
                 queued,
                 is_generating,
                 offload_tokens,
+                hit_alignment: metrics.hit_alignment,
                 prefills,
             });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));

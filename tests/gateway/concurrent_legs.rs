@@ -173,11 +173,11 @@ async fn mooncake_legs_share_a_transfer_id_and_name_the_prefill_rank() {
     until("both ranks have served", async || {
         number += 1;
         let reply = gateway.ask(PLAIN, &with(plain(number), &json!({"stream": true}))).await;
-        let ranks = prefill.counters();
-        let all_fetched = prefill.kv().fetched == ranks.iter().map(|rank| rank.finished).sum::<u64>();
-        reply.choice(0) == expected_text(&plain(number)) && all_fetched && ranks.iter().all(|rank| rank.finished > 0)
+        assert_eq!(reply.choice(0), expected_text(&plain(number)));
+        [0, 1].into_iter().all(|rank| prefill.newest().iter().any(|seen| seen.rank == Some(rank)))
     })
     .await;
+    fleet.mesh.engines.assert_all_kv_is_fetched().await;
     assert!(
         decode.counters().iter().all(|rank| rank.failed_fetches == 0),
         "the decode leg names the right prefill rank"

@@ -19,7 +19,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::direct::aggregated;
 use crate::engines::{Connector, Engines, Kind, Options, Role, options};
-use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, listen, plain, with};
+use crate::mesh::{GATEWAY, Host, Mesh, NO_CHECKS_TOML, PLAIN, end, listen, plain, with};
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 
@@ -280,7 +280,8 @@ async fn a_drain_ends_although_gauges_stay_stale_or_metrics_fail() {
 async fn failing_metrics_hold_neither_leases_nor_the_last_session_count() {
     let (mut mesh, engine) = (Mesh::new(), Scripted::start(gauges(3, 0.5)).await);
     let d0 = engine.host(&mut mesh, "d0", "decode", "stuck_after = '1h'").await;
-    let gateway = mesh.gateway().await;
+    // The scripted engine would take an output check for the client's request.
+    let gateway = mesh.gateway_with("g0", NO_CHECKS_TOML).await;
     gateway.knows(1).await;
     let sessions = async || member(&d0, "d0").await.unwrap().sessions.map(|(used, _)| used);
     until("the engine's requests are counted", async || sessions().await == Some(3)).await;

@@ -14,7 +14,7 @@ use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
 use serde_json::{Value, json};
 
 use crate::engines::{Engines, Kind, Leg, Options, Role, expected_text, options};
-use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, chat, end, listen, long, plain, route, text, with};
+use crate::mesh::{GATEWAY, Host, Mesh, NO_CHECKS_TOML, PLAIN, chat, end, listen, long, plain, route, text, with};
 use crate::support::common::until;
 use crate::support::http::{get, json_request, open};
 
@@ -37,7 +37,8 @@ async fn requests_are_split_explained_and_counted_without_agents() {
     for number in 0..8 {
         serves(&gateway, &with(chat(number), &json!({"stream": number % 2 == 0}))).await;
     }
-    assert_eq!((p0.legs(Leg::Prefill), d0.legs(Leg::Decode) + d1.legs(Leg::Decode), engines.kv().held), (8, 8, 0));
+    assert_eq!((p0.legs(Leg::Prefill), d0.legs(Leg::Decode) + d1.legs(Leg::Decode)), (8, 8));
+    engines.assert_all_kv_is_fetched().await;
     let reply = gateway.ask(PLAIN, &plain(9)).await;
     let explained = crate::resume::explained(&gateway.record(&reply).await);
     assert!(explained.contains(&format!("127.0.0.1-{}", p0.address().port())), "{explained}");
@@ -278,7 +279,9 @@ async fn a_disconnect_after_the_last_event_counts_as_a_completed_request() {
     let status = async || r#"{"version": "1", "data": [{"id": "tiny"}]}"#;
     let (address, _server) = listen(Router::new().route(PLAIN, axum::routing::post(unending)).fallback(status)).await;
     let mut mesh = Mesh::new();
-    let gateway = mesh.gateway_with("g0", &format!("[[engines]]\nurl = 'http://{address}'\nkind = 'vllm'")).await;
+    // This engine never ends a response, so an output check would only time out.
+    let gateway =
+        mesh.gateway_with("g0", &format!("{NO_CHECKS_TOML}[[engines]]\nurl = 'http://{address}'\nkind = 'vllm'")).await;
     gateway.knows(1).await;
     let mut request = json_request(PLAIN, &with(plain(0), &json!({"stream": true})));
     request.headers_mut().insert("x-request-id", "mine".parse().unwrap());

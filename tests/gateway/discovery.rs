@@ -56,7 +56,7 @@ impl ApiServer {
 }
 
 impl Host {
-    /// Waits until exactly these engines are listed, and all are up.
+    /// Waits until exactly these engines are listed, and all are up. Several must also be checked, to rank equally.
     async fn lists(&self, names: &[&str]) {
         until(&format!("the engines are {names:?}"), async || {
             let mut engines = self.engines().await;
@@ -65,6 +65,9 @@ impl Host {
                 && engines.iter().map(|engine| engine.name.as_str()).eq(names.iter().copied())
         })
         .await;
+        if names.len() > 1 {
+            self.await_checks().await;
+        }
     }
 
     async fn discovery_notes(&self) -> String {

@@ -6,7 +6,7 @@ mod table;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::engines::{Connector, Engine, Engines, Kind, Options, Role, options};
+use crate::engines::{Connector, Engine, Engines, Kind, Leg, Options, Role, options};
 use crate::mesh::{Host, Mesh};
 use crate::support::common::until;
 use crate::support::http::{Reply, get, open};
@@ -226,8 +226,9 @@ async fn a_gateway_answers_as_one_engine_does() {
     let gateway = mesh.gateway_with("g0", "local_below_tokens = 64").await;
     gateway.knows(2).await;
     check_common_cases(Fleet::Vllm, &reference, &gateway).await;
-    assert!(mesh.engines.kv().fetched > 10, "more than ten cases should have been split");
-    assert_eq!(mesh.engines.kv().held, 0);
+    assert!(d0.engine().legs(Leg::Decode) > 10, "more than ten cases should have been split");
+    until("no KV is held", async || mesh.engines.kv().held == 0).await;
+    assert_eq!(mesh.engines.kv().expired, 0);
     for host in [gateway, p0, d0] {
         host.ends().await;
     }
@@ -242,7 +243,7 @@ async fn check_pair(fleet: Fleet, options: Options, settings: &[&str]) {
         [serves_by_itself, Role::Prefill, Role::Decode].map(|role| engines.start(Options { role, ..options.clone() }));
     let gateway = Host::direct(&[(&prefill, EngineRole::Prefill), (&decode, EngineRole::Decode)], settings).await;
     check_common_cases(fleet, &reference, &gateway).await;
-    assert!(engines.kv().fetched > 10, "more than ten cases should have been split");
+    assert!(decode.legs(Leg::Decode) > 10, "more than ten cases should have been split");
     until("no KV is held", async || engines.kv().held == 0).await;
     assert_eq!(get(&prefill.url(), "/health").await.unwrap().status, 200);
     gateway.ends().await;

@@ -7,6 +7,8 @@ pub(crate) use seam::unstable::mock::{
     Connector, Engine, Kind, KvCounters, Leg, Options, Role, expected_text, expected_texts,
 };
 
+use crate::support::common::until;
+
 /// A small, fast vLLM with NIXL, which serves either leg. Without a prefix cache, equal requests take equal times.
 pub(crate) fn options() -> Options {
     Options {
@@ -29,6 +31,12 @@ impl Engines {
         let engine = Arc::new(Engine::start(options).unwrap());
         self.0.lock().unwrap().push(Arc::downgrade(&engine));
         engine
+    }
+
+    /// Checks that decode engines have fetched all KV. It waits, because an output check may be holding some.
+    pub(crate) async fn assert_all_kv_is_fetched(&self) {
+        until("no KV is held", async || self.kv().held == 0).await;
+        assert_eq!((self.kv().released, self.kv().expired), (0, 0));
     }
 
     pub(crate) fn kv(&self) -> KvCounters {

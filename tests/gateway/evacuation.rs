@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::direct::aggregated;
 use crate::engines::{Engine, Engines, expected_text};
-use crate::mesh::{Host, Mesh, PLAIN, end, plain, text, with};
+use crate::mesh::{Host, Mesh, NO_CHECKS, NO_CHECKS_TOML, PLAIN, end, plain, text, with};
 use crate::support::common::until;
 use crate::support::http::{StreamingResponse, json_request, open};
 
@@ -22,6 +22,7 @@ async fn drain_now(host: &Host, args: &[&str]) -> Output {
 type Streams = Vec<(Value, StreamingResponse)>;
 
 /// Opens streams until each engine has several. The engines are slowed, so that no stream ends by itself.
+/// The output check must be off: it would time both engines beforehand, so that the first to get a stream looks slow.
 async fn open_streams(gateway: &Host, engines: [&Engine; 2]) -> Streams {
     for engine in engines {
         engine.set_faults(|faults| faults.slow = 100.0);
@@ -52,7 +53,7 @@ async fn an_engine_without_an_agent_is_emptied_and_no_stream_breaks() {
     let engines = Engines::default();
     let [a, b] = [(); 2].map(|()| engines.start(aggregated()));
     // In this mode an ordinary drain moves nothing.
-    let gateway = Host::direct(&[(&a, Both), (&b, Both)], &["gateway.resume=failures"]).await;
+    let gateway = Host::direct(&[(&a, Both), (&b, Both)], &[NO_CHECKS, "gateway.resume=failures"]).await;
     let streams = open_streams(&gateway, [&a, &b]).await;
     let name = gateway.engines().await[0].name.clone();
     let output = drain_now(&gateway, &[name.as_str(), "--wait", "--within", "60s"]).await;
@@ -68,7 +69,7 @@ async fn an_agent_has_its_own_engine_emptied_by_a_gateway_on_another_host() {
     let mut mesh = Mesh::new();
     let d0 = mesh.host_with("d0", "decode", aggregated(), "").await;
     let d1 = mesh.host_with("d1", "decode", aggregated(), "").await;
-    let gateway = mesh.gateway_with("g0", "resume = \"failures\"\n").await;
+    let gateway = mesh.gateway_with("g0", &format!("{NO_CHECKS_TOML}resume = 'failures'")).await;
     gateway.knows(2).await;
     let streams = open_streams(&gateway, [d0.engine(), d1.engine()]).await;
     // On a busy machine a member may miss the deadline for its confirmation.

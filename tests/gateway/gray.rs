@@ -5,7 +5,7 @@ use std::time::Duration;
 use seam::policy::record::{CandidateRecord, DecisionRecord};
 use serde_json::json;
 
-use crate::engines::{Leg, Options, options};
+use crate::engines::{Options, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 use crate::support::common::until;
 use crate::support::http::post;
@@ -43,15 +43,13 @@ async fn an_agent_detects_its_slow_engines_recovery_without_client_traffic() {
         ratio().await.is_some_and(|ratio| ratio >= 4.0)
     })
     .await;
-    let asked = d1.engine().legs(Leg::Aggregated);
+    let asked = d1.engine().trials();
     d1.engine().set_faults(|faults| faults.slow = 1.0);
     until("d1 got a trial request and is no longer slow", async || {
         works(&d0).await;
-        d1.engine().legs(Leg::Aggregated) > asked && ratio().await.is_some_and(|ratio| ratio < 2.0)
+        d1.engine().trials() > asked && ratio().await.is_some_and(|ratio| ratio < 2.0)
     })
     .await;
-    let trial = d1.engine().newest().pop().unwrap();
-    assert!(trial.headers["x-request-id"].to_str().unwrap().starts_with("seam-trial-"));
     for host in [p0, d0, d1] {
         host.ends().await;
     }

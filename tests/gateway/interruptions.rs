@@ -13,7 +13,7 @@ use serde_json::json;
 
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engine, Engines, Leg};
-use crate::mesh::{Host, PLAIN, plain, with};
+use crate::mesh::{Host, NO_CHECKS, PLAIN, plain, with};
 use crate::scripted::{self, Scripted};
 use crate::support::common::until;
 
@@ -96,7 +96,8 @@ async fn an_abort_on_one_engine_is_retried_on_another() {
 async fn a_request_that_one_engine_never_answers_is_served_by_its_copy() {
     let script = async |path: String, _| if path == PLAIN { std::future::pending().await } else { None };
     let (mute, healthy) = (Scripted::start(aggregated(), script).await, Engine::start(aggregated()).unwrap());
-    let gateway = Host::pool(&[&mute.url, &healthy.url()]).await;
+    // The mute engine would never pass its first output check, so the requests would avoid it.
+    let gateway = Host::pool_with(&[&mute.url, &healthy.url()], &[NO_CHECKS]).await;
     let (bodies, is_done) =
         ([0, 1].map(|number| with(plain(number), &json!({"stream": true}))), AtomicBool::new(false));
     let first = async {
@@ -150,9 +151,11 @@ async fn the_load_of_one_process_behind_a_balancer_does_not_hold_back_requests()
         ready((path == "/metrics").then(metrics))
     };
     let engine = Scripted::start(aggregated(), script).await;
-    let gateway = Host::pool_with(&[&engine.url], &["decode.max_sessions=4", "gateway.wait=20s"]).await;
+    let gateway = Host::pool_with(&[&engine.url], &["decode.max_sessions=4", "gateway.wait=0s"]).await;
     until("the URL counts as a balancer", async || gateway.engines().await[0].detail.contains("several processes"))
         .await;
+    // The load that was read before then expires after a few polls, although every poll still reports it.
+    until("the reported load is forgotten", async || gateway.engines().await[0].requests() == 0).await;
     serves(&gateway, &plain(0)).await;
     gateway.ends().await;
 }

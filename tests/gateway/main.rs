@@ -98,7 +98,7 @@ async fn long_prompts_are_split_and_match_the_aggregated_response() {
     }
     assert_eq!(p0.engine().legs(Leg::Prefill), 24);
     assert_eq!(d0.engine().legs(Leg::Decode) + d1.engine().legs(Leg::Decode), 24);
-    assert_eq!((mesh.engines.kv().fetched, mesh.engines.kv().held), (24, 0), "no KV is left behind");
+    mesh.engines.assert_all_kv_is_fetched().await;
     until("no lease is left", async || d0.leases().await.is_empty() && d1.leases().await.is_empty()).await;
     let metrics = gateway.client.text("/metrics").await.unwrap();
     let split = "seam_gateway_requests_total{workload=\"interactive\",code=\"200\",way=\"split\",why=\"\"} 24";

@@ -10,7 +10,7 @@ use seam::agent::Agent;
 use seam::api::{Found, LeaseLine, Status};
 use seam::client::Client;
 use seam::gateway::RequestRecord;
-use seam::unstable::routing::{EngineRole, EngineView};
+use seam::unstable::routing::{CheckReport, EngineRole, EngineView};
 use seam::unstable::{AgentConfig, ConfigSource, first_statuses, start};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -22,8 +22,10 @@ use crate::support::http::{Reply, json_request, open, post};
 
 pub(crate) const CHAT: &str = "/v1/chat/completions";
 /// A gateway section with no shutdown notice period.
-/// Without the output check, because most tests count the requests that reach the engines.
-pub(crate) const GATEWAY: &str = "[gateway]\nbind = \"127.0.0.1:0\"\nnotice = \"0s\"\noutput_check = \"off\"\n";
+pub(crate) const GATEWAY: &str = "[gateway]\nbind = \"127.0.0.1:0\"\nnotice = \"0s\"\n";
+/// Turns the output check off, in the syntax of `--set` and in the `[gateway]` section. A test that does so says why.
+pub(crate) const NO_CHECKS: &str = "gateway.output_check=off";
+pub(crate) const NO_CHECKS_TOML: &str = "output_check = 'off'\n";
 pub(crate) const PLAIN: &str = "/v1/completions";
 
 /// A mesh of agents, most with an engine each.
@@ -91,15 +93,17 @@ impl Mesh {
 }
 
 impl Host {
-    /// Starts a gateway without a config file or agents, and waits for its first poll. `settings` use the syntax of
-    /// `--set`.
+    /// Starts a gateway without a config file or agents, and waits for its first polls and output checks.
+    /// `settings` use the syntax of `--set`.
     pub(crate) async fn direct(engines: &[(&Engine, EngineRole)], settings: &[&str]) -> Self {
         let mut source = ConfigSource::default();
         for (engine, role) in engines {
             let bootstrap_port = (*role == EngineRole::Prefill).then(|| engine.address().port());
             source.add_engine(&engine.url().parse().unwrap(), *role, None, bootstrap_port);
         }
-        Self::from_flags(source, settings).await
+        let gateway = Self::from_flags(source, settings).await;
+        gateway.await_idle().await;
+        gateway
     }
 
     /// Like `direct`, for aggregated engines at these URLs.
@@ -115,12 +119,32 @@ impl Host {
 
     pub(crate) async fn from_flags(mut source: ConfigSource, settings: &[&str]) -> Self {
         source.port = Some(0);
-        source.set("gateway.output_check=off").unwrap();
         settings.iter().chain(&["api.bind=127.0.0.1:0"]).for_each(|setting| source.set(setting).unwrap());
         let agent = start(source.load().unwrap()).await.unwrap();
         first_statuses(&agent, Duration::from_secs(60)).await;
-        let client = Client::new(&format!("http://{}", agent.api_addr()), None).unwrap();
-        Self { agent, engine: None, client }
+        let token_file = settings.iter().find_map(|setting| setting.strip_prefix("api.token_file="));
+        let token = token_file.map(|path| std::fs::read_to_string(path).unwrap());
+        let client = Client::new(&format!("http://{}", agent.api_addr()), token.as_deref()).unwrap();
+        let gateway = Self { agent, engine: None, client };
+        gateway.await_checks().await;
+        gateway
+    }
+
+    /// Waits for the output checks that follow an engine's start. Until then, requests prefer the engines that passed.
+    pub(crate) async fn await_checks(&self) {
+        // The report is costly, and the checks of slow engines take seconds.
+        let mut polls = tokio::time::interval(Duration::from_millis(50));
+        until("no output check is pending", async || {
+            polls.tick().await;
+            !self.client.get::<CheckReport>("/v1/checks").await.unwrap().is_pending
+        })
+        .await;
+    }
+
+    /// Also waits until no poll counts an output check as load, which would decide between equal engines.
+    pub(crate) async fn await_idle(&self) {
+        self.await_checks().await;
+        until("no engine reports load", async || self.engines().await.iter().all(|it| it.requests() == 0)).await;
     }
 
     pub(crate) async fn engines(&self) -> Vec<EngineView> {
@@ -140,9 +164,10 @@ impl Host {
         post(&self.url(), route, body).await.unwrap()
     }
 
-    /// Waits until the gateway sees this many engines up. With fewer it would still serve, but route differently.
+    /// Waits until the gateway sees this many engines up, and has checked them. Before that it routes differently.
     pub(crate) async fn knows(&self, engines: usize) {
         self.shows(&format!("seam_gateway_engines{{state=\"up\"}} {engines}")).await;
+        self.await_checks().await;
     }
 
     /// Waits until this host's metrics contain this line.

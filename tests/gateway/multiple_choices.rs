@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::engines::{Leg, Options, expected_texts, options};
-use crate::mesh::{Mesh, PLAIN, chat, end, long, plain, route, with};
+use crate::mesh::{Mesh, NO_CHECKS_TOML, PLAIN, chat, end, long, plain, route, with};
 use crate::support::common::until;
 use crate::support::http::{json_request, open, post};
 
@@ -16,6 +16,7 @@ async fn each_choice_gets_its_own_legs_and_the_response_matches_one_engine() {
     let gateway = mesh.gateway_with("g0", "local = false").await;
     gateway.knows(2).await;
     let list = |count| with(plain(0), &json!({"prompt": (0..count).map(long).collect::<Vec<_>>(), "n": 2}));
+    let fetched_by_checks = mesh.engines.kv().fetched;
     let mut choices = 0;
     for body in [list(3), list(34), with(chat(0), &json!({"n": 3}))] {
         let usage = post(&d0.engine().url(), route(&body), &body).await.unwrap().json()["usage"].clone();
@@ -35,7 +36,7 @@ async fn each_choice_gets_its_own_legs_and_the_response_matches_one_engine() {
     }
     // If a decode placement comes too late, the KV is fetched only to free it, and is computed again.
     until("no KV is left behind", async || mesh.engines.kv().held == 0).await;
-    assert!(mesh.engines.kv().fetched >= choices);
+    assert!(mesh.engines.kv().fetched >= fetched_by_checks + choices);
     assert_eq!(
         (d0.engine().legs(Leg::Aggregated), mesh.engines.kv().expired, mesh.engines.kv().fetched_twice),
         (3, 0, 0)
@@ -70,7 +71,8 @@ async fn parts_queued_behind_their_own_request_do_not_time_out() {
     let slow = Options { token_time: Duration::from_secs(1), ..options() };
     let p0 = mesh.host("p0", "prefill").await;
     let d0 = mesh.host_with("d0", "decode", slow, "[decode]\nmax_sessions = 1\n").await;
-    let gateway = mesh.gateway_with("g0", "wait = '5s'").await;
+    // At a second per token, an output check would hold the only session for longer than a request may wait.
+    let gateway = mesh.gateway_with("g0", &format!("{NO_CHECKS_TOML}wait = '5s'")).await;
     gateway.knows(2).await;
     let body = with(plain(0), &json!({"n": 2, "stream": true}));
     let reply = gateway.ask_with(&[("x-seam-deadline-ms", "5000")], &body).await;

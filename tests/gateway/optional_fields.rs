@@ -5,7 +5,7 @@ use std::future::ready;
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
-use crate::mesh::{Host, PLAIN, plain, with};
+use crate::mesh::{Host, NO_CHECKS, PLAIN, plain, with};
 use crate::scripted::{self, Scripted};
 
 /// An engine that responds with this error to every request that has `field`.
@@ -31,7 +31,8 @@ async fn a_rejected_field_is_left_out_from_then_on() {
         ("priority", 400, json!({"error": {"message": "Priority scheduling is not enabled."}})),
     ] {
         let engine = strict(field, status, error).await;
-        let gateway = Host::pool_with(&[&engine.url], &["engine.priority=true"]).await;
+        // An output check would meet the rejection before any client does.
+        let gateway = Host::pool_with(&[&engine.url], &[NO_CHECKS, "engine.priority=true"]).await;
         for number in 0..2 {
             serves(&gateway, &streamed(number)).await;
         }

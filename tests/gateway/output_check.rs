@@ -15,8 +15,6 @@ use crate::scripted::Scripted;
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 
-const ON: &str = "gateway.output_check=enforce";
-
 fn name(engine: &Engine) -> String {
     format!("127.0.0.1-{}", engine.address().port())
 }
@@ -28,7 +26,7 @@ impl Host {
 
     /// Starts a gateway, and waits until every endpoint and pair has passed.
     async fn checking(engines: &[(&Engine, EngineRole)], settings: &[&str]) -> Self {
-        let gateway = Self::direct(engines, &[&[ON], settings].concat()).await;
+        let gateway = Self::direct(engines, settings).await;
         until("everything has passed", async || {
             let report = gateway.checks().await;
             !report.is_pending && report.results.iter().all(|it| it.grade.is_some_and(|it| it.as_str() == "right"))
@@ -61,7 +59,7 @@ async fn an_engine_that_garbles_is_found_avoided_shown_and_taken_back() {
     let recorded = format!("journal.dir={}", journal.path().display());
     let gateway = Host::checking(&[(&good, Both), (&bad, Both)], &["gateway.policy=round_robin", &recorded]).await;
     assert!(!gateway.client.text("/metrics").await.unwrap().contains("seam_gateway_requests_total{"));
-    assert!(bad.newest().iter().all(|seen| seen.headers["x-request-id"].to_str().unwrap().starts_with("seam-trial-")));
+    assert!(bad.trials() > 0 && bad.newest().is_empty());
 
     bad.set_faults(|faults| faults.garble = true);
     let body = with(plain(0), &json!({"max_tokens": 8}));
@@ -138,7 +136,7 @@ async fn a_pair_that_corrupts_transfers_is_avoided_with_every_connector() {
     for (kind, connector, setting) in [
         (Kind::Vllm, Connector::Nixl, "engine.connector=nixl"),
         (Kind::Vllm, Connector::Mooncake, "engine.connector=mooncake"),
-        (Kind::Sglang, Connector::Nixl, ON),
+        (Kind::Sglang, Connector::Nixl, "gateway.output_check=enforce"),
     ] {
         let engines = Engines::default();
         let [p0, p1, d0, d1] = [Role::Prefill, Role::Prefill, Role::Decode, Role::Decode]
@@ -162,7 +160,7 @@ async fn a_wrong_rank_and_a_wrong_plain_server_are_found_at_the_start() {
     let engines = Engines::default();
     let ranked = engines.start(Options { ranks: 2, ..aggregated() });
     ranked.set_rank_faults(1, |faults| faults.garble = true);
-    let gateway = Host::direct(&[(&ranked, Both)], &[ON]).await;
+    let gateway = Host::direct(&[(&ranked, Both)], &[]).await;
     gateway.finds(&[format!("{} rank 1 gives wrong output", name(&ranked))]).await;
     gateway.ends().await;
 
@@ -170,7 +168,7 @@ async fn a_wrong_rank_and_a_wrong_plain_server_are_found_at_the_start() {
     garbling.faults.garble = true;
     let (good, bad) =
         (Scripted::behind_ingress(aggregated(), 403).await, Scripted::behind_ingress(garbling, 403).await);
-    let gateway = Host::pool_with(&[&good.url, &bad.url], &[ON]).await;
+    let gateway = Host::pool_with(&[&good.url, &bad.url], &[]).await;
     let [_, view] = &gateway.engines().await[..] else { panic!() };
     assert_eq!(view.kind, "openai");
     gateway.finds(&[format!("{} gives wrong output", view.name)]).await;
@@ -185,22 +183,22 @@ async fn checks_use_the_engines_key_and_never_a_clients() {
     Host::checking(&[(&engine, Both)], &[&format!("engine.token_file={}", key.path().display())]).await.ends().await;
 
     let engine = engines.start(Options { api_key: Some("a-clients-key".to_owned()), ..aggregated() });
-    let gateway = Host::direct(&[(&engine, Both)], &[ON]).await;
+    let gateway = Host::direct(&[(&engine, Both)], &[]).await;
     assert_eq!(gateway.ask_with(&[("authorization", "Bearer a-clients-key")], &plain(0)).await.status, 200);
     let (status, text) = gateway.seamctl("check").await;
     assert!(status == 1 && text.contains("Not checked, because"), "{text}");
-    assert_eq!(engine.newest().len(), 1);
+    assert_eq!((engine.newest().len(), engine.trials()), (1, 0));
     gateway.ends().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_verdict_reaches_the_other_gateways_and_the_agents_choice() {
-    let (mut mesh, section) = (Mesh::new(), GATEWAY.replace("off", "enforce"));
+    let mut mesh = Mesh::new();
     let (p0, d0, d1) =
         (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await, mesh.host("d1", "decode").await);
     let mut gateways = Vec::new();
     for name in ["g0", "g1"] {
-        let (agent, client) = mesh.agent(name, "router", &section).await;
+        let (agent, client) = mesh.agent(name, "router", GATEWAY).await;
         gateways.push(Host { agent, engine: None, client });
     }
     tokio::join!(gateways[0].knows(3), gateways[1].knows(3));

@@ -237,3 +237,22 @@ async fn a_stopping_gateway_refuses_new_connections_while_streams_finish() {
     assert!(rest.text().ends_with("data: [DONE]\n\n"), "the stream ran to completion");
     d0.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_that_contains_a_key_is_never_shown_and_keeps_its_class() {
+    let engine = crate::engines::Engine::start(crate::direct::aggregated()).unwrap();
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "chat the-key-that-slipped the-key-that-works").unwrap();
+    let keys = format!("gateway.token_file={}", file.path().display());
+    let rule = "gateway.classes=[{ client = 'chat the-key-that-slipped', workload = 'batch' }]";
+    let gateway = Host::pool_with(&[&engine.url()], &[&keys, rule]).await;
+    let key = [("authorization", "Bearer the-key-that-works")];
+    let served = gateway.record(&gateway.ask_with(&key, &plain(0)).await).await;
+    assert_eq!(serde_json::json!([served.client, served.workload]), serde_json::json!(["line-1", "batch"]));
+    let refused = gateway.record(&gateway.ask_with(&key, &Value::Null).await).await;
+    assert_eq!(refused.client.as_deref(), Some("line-1"));
+    let metrics = async || gateway.client.text("/metrics").await.unwrap();
+    until("the client's usage is counted", async || metrics().await.contains("client=\"line-1\"")).await;
+    assert!(!metrics().await.contains("the-key"));
+    gateway.ends().await;
+}

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
 use crate::engines::{Connector, Engine, Engines, Kind, Options, Role, options};
-use crate::mesh::{Host, Mesh, end, long, plain};
+use crate::mesh::{Host, Mesh, NO_CHECKS, NO_CHECKS_TOML, end, long, plain};
 use crate::support::common::until;
 
 const CONVERSATIONS: usize = 8;
@@ -20,6 +20,7 @@ fn turn(conversation: usize, number: usize) -> Value {
 }
 
 /// Second turns arrive in a different order from the first, so round robin over the ranks would miss the cache.
+/// The output check must be off, because the ranks' counters would include its requests and cache hits.
 async fn second_turns_hit_the_cache(gateway: &Host, engine: &Engine) {
     for conversation in 0..CONVERSATIONS {
         serves(gateway, &turn(conversation, 0)).await;
@@ -38,7 +39,7 @@ async fn conversations_stay_on_their_rank_in_a_pool() {
     // The ranks of a second node of a hybrid deployment have global numbers, and are selected by local ones.
     for (kind, first_rank) in [(Kind::Vllm, 0), (Kind::Vllm, 4), (Kind::Sglang, 0)] {
         let engine = Engines::default().start(Options { kind, first_rank, ..ranked(aggregated()) });
-        let gateway = Host::direct(&[(&engine, Both)], &[]).await;
+        let gateway = Host::direct(&[(&engine, Both)], &[NO_CHECKS]).await;
         assert_eq!(gateway.engines().await[0].ranks[0].rank as usize, first_rank);
         second_turns_hit_the_cache(&gateway, &engine).await;
         gateway.ends().await;
@@ -55,7 +56,7 @@ async fn conversations_stay_on_their_prefill_rank_with_every_connector() {
         let engines = Engines::default();
         let start = |role| engines.start(Options { kind, connector, role, ..ranked(options()) });
         let (p0, d0) = (start(Role::Prefill), start(Role::Decode));
-        let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode)], &[setting]).await;
+        let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode)], &[setting, NO_CHECKS]).await;
         second_turns_hit_the_cache(&gateway, &p0).await;
         assert!(d0.counters().iter().all(|rank| rank.requests > 0), "{setting}: {:?}", d0.counters());
         gateway.ends().await;
@@ -67,7 +68,7 @@ async fn agents_report_ranks_and_divide_the_session_limit() {
     let mut mesh = Mesh::new();
     let p0 = mesh.host_with("p0", "prefill", ranked(options()), "").await;
     let d0 = mesh.host_with("d0", "decode", ranked(options()), "[decode]\nmax_sessions = 10").await;
-    let gateway = mesh.gateway().await;
+    let gateway = mesh.gateway_with("g0", NO_CHECKS_TOML).await;
     gateway.knows(2).await;
     let decode = gateway.engines().await.into_iter().find(|engine| engine.name.as_str() == "d0").unwrap();
     assert_eq!(Vec::from_iter(decode.ranks.iter().map(|rank| rank.max_sessions)), [3, 3, 2, 2]);
@@ -86,8 +87,8 @@ async fn a_failing_and_a_stuck_rank_are_avoided_while_their_siblings_serve() {
     }
     let conditions = async || Vec::from_iter(gateway.engines().await[0].ranks.iter().map(|rank| rank.condition()));
     until("the healthy ranks are up", async || matches!(conditions().await[..], ["up", _, _, "up"])).await;
-    let counters = engine.counters();
-    assert_eq!(counters[0].requests + counters[3].requests, 16, "{counters:?}");
+    let ranks = Vec::from_iter(engine.newest().iter().filter_map(|seen| seen.rank));
+    assert_eq!(ranks.iter().filter(|rank| [0, 3].contains(rank)).count(), 16, "{ranks:?}");
     gateway.ends().await;
 }
 

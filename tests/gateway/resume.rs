@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::direct::aggregated;
 use crate::engines::{Connector, Engine, Engines, Kind, Leg, Options, Role, expected_text, options};
-use crate::mesh::{Host, Mesh, PLAIN, chat, end, listen, plain, with};
+use crate::mesh::{Host, Mesh, NO_CHECKS, PLAIN, chat, end, listen, plain, with};
 use crate::streams::{OUTPUT_TOKENS, Stream, moves};
 use crate::support::common::until;
 use crate::support::http::post;
@@ -433,7 +433,8 @@ async fn a_client_that_leaves_while_its_stream_is_resumed_leaves_nothing_behind(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_leaves_while_its_stream_moves_is_cancelled_on_both_engines() {
-    let fleet = Fleet::pool(2, Kind::Vllm, &[]).await;
+    // The engine's count of finished requests would include output checks.
+    let fleet = Fleet::pool(2, Kind::Vllm, &[NO_CHECKS]).await;
     let (stream, origin, other) = fleet.begin(&streamed(plain(0))).await;
     other.set_faults(|faults| faults.stall = true);
     fleet.drain(origin).await;

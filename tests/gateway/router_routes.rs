@@ -87,6 +87,7 @@ async fn an_operator_flushes_all_engines_and_the_prefix_index() {
     serves(&gateway, &plain(0)).await;
     assert_eq!((flush("").await, counts()), (403, [0, 0]));
     assert_eq!((flush(TOKEN).await, counts()), (200, [1, 1]));
+    gateway.await_idle().await;
     serves(&gateway, &plain(0)).await;
     assert_eq!([a.posts().len(), b.posts().len()], [1, 1], "the prompt no longer belongs to the first engine");
     gateway.ends().await;

@@ -41,7 +41,8 @@ impl Scripted {
             let (head, body) = request.into_parts();
             let body = to_bytes(body, usize::MAX).await.unwrap();
             let json: Value = serde_json::from_slice(&body).unwrap_or_default();
-            if !body.is_empty() {
+            let is_trial = head.headers.get("x-request-id").is_some_and(|id| id.as_bytes().starts_with(b"seam-trial-"));
+            if !body.is_empty() && !is_trial {
                 seen.lock().unwrap().push((head.clone(), json.clone()));
             }
             match script(head.uri.path().to_owned(), json).await {
@@ -59,7 +60,7 @@ impl Scripted {
         Self::start(options, script).await
     }
 
-    /// The requests received so far that had a body.
+    /// The requests received so far that had a body, except Seam's own output checks and trials.
     pub(crate) fn posts(&self) -> Vec<(Parts, Value)> {
         self.posts.lock().unwrap().clone()
     }

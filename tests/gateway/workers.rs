@@ -95,6 +95,7 @@ async fn an_added_worker_gets_neither_the_configured_key_nor_a_clients() {
     assert_eq!(send(&gateway, "POST", "/workers", &key, &json!({"url": added.url()})).await.status, 202);
     until("the added engine is up", async || gateway.engines().await.iter().all(|engine| !engine.models.is_empty()))
         .await;
+    gateway.await_idle().await;
     for number in 0..4 {
         assert_eq!(gateway.ask_with(&key, &plain(number)).await.status, 200);
     }

@@ -232,7 +232,7 @@ async fn each_bad_engine_gets_one_line_and_the_others_serve() {
 async fn round_robin_is_honoured() {
     let workers = [worker(), worker(), worker()];
     let urls = workers.each_ref().map(Engine::url).join(",");
-    // The engines would count output checks too.
+    // Round robin would skip an engine whose first output check is still running.
     let flags = "--policy round_robin --set gateway.output_check=off";
     let gateway = Gateway::start(&format!("{FREE_PORTS} {flags} --worker-urls {urls}")).await;
     gateway.wait_until_up(3).await;

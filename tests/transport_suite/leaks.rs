@@ -98,7 +98,8 @@ pub(crate) async fn run(world: World) {
     transfers(&p, &d, some(TRANSFERS), &mut rng).await;
     let after = warm.wait_for_baseline(&format!("{TRANSFERS} transfers")).await;
     assert!(after.heap_bytes <= warm.heap_bytes + SLACK_BYTES, "heap: {warm:?}, {after:?}");
-    // This covers mappings too. Each thread's arena may keep freed buffers, depending on where the tasks ran.
+    // The bound above finds leaks on the heap. This coarser one is for mappings, which the heap does not count.
+    // It allows the slack once per thread, because each thread's allocator arena may keep freed buffers.
     assert!(after.rss_bytes <= warm.rss_bytes + SLACK_BYTES * after.threads as u64, "memory: {warm:?}, {after:?}");
     p.backend.close().await;
     drop(p);

@@ -1,6 +1,7 @@
 //! The handle through which the gateway and the engine pollers step and read the routing core.
 
 mod hash_key;
+mod last_errors;
 mod lock;
 mod samples;
 
@@ -21,6 +22,7 @@ use crate::io::config::AgentConfig;
 use crate::io::journal::routing::RoutingEntry;
 use crate::io::metrics::Metrics;
 use hash_key::HashKey;
+use last_errors::LastErrors;
 use lock::{Held, Lock};
 use samples::Samples;
 
@@ -44,6 +46,7 @@ pub(crate) struct RouterHandle {
     /// The output checks that this gateway has made, for its peers.
     pub(crate) checks: broadcast::Sender<SharedCheck>,
     samples: Samples,
+    pub(crate) last_errors: LastErrors,
     /// A copy of the router's count of exclusions, which each frame of each response reads.
     exclusions: AtomicU64,
 }
@@ -73,6 +76,7 @@ impl RouterHandle {
             transfers: broadcast::Sender::new(MAX_SHARED),
             checks: broadcast::Sender::new(MAX_SHARED),
             samples: Samples::default(),
+            last_errors: LastErrors::default(),
             exclusions: AtomicU64::new(0),
         }
     }
@@ -195,13 +199,13 @@ impl RouterHandle {
 
     /// The wrong output that still holds, with its texts.
     pub(crate) fn findings(&self) -> Vec<Finding> {
-        let mut findings = self.read(|fleet, _| fleet.findings().to_vec());
+        let mut findings = self.read(|fleet, _| fleet.checker().findings().to_vec());
         self.samples.attach(&mut findings);
         findings
     }
 
     pub(crate) fn check_report(&self, engine: Option<&NodeName>) -> CheckReport {
-        let mut report = self.read(|fleet, now| fleet.check_report(now, engine));
+        let mut report = self.read(|fleet, now| fleet.checker().check_report(now, engine));
         self.samples.attach(&mut report.findings);
         report
     }

@@ -21,8 +21,8 @@ use crate::base::model::Role;
 use crate::cores::routing::EngineRole;
 use crate::engines::adapter::Mode;
 use crate::engines::{
-    Credentials, EngineKind, EngineStatus, Health, Incarnation, Limits, Pairing, Poll, Priority, Processes, State,
-    StatusTracker,
+    Condition, Credentials, EngineKind, EngineStatus, Health, Incarnation, Limits, Pairing, Poll, Priority, Processes,
+    State, StatusTracker,
 };
 use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 
@@ -35,8 +35,6 @@ const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
-const PAUSED: &str = "it is paused";
-const BALANCER: &str = "several processes answer at its URL, so its load is the gateway's own count";
 
 pub(crate) struct Poller {
     fetcher: Fetcher,
@@ -310,21 +308,16 @@ impl Poller {
         }
     }
 
-    /// Adds what the router needs in order to decide whether requests wait for the engine, use it, or leave it.
     fn add_condition(&mut self, spec: &EngineSpec, status: &mut EngineStatus) {
-        status.accepts_connections = status.state == State::Dead && (status.is_late || self.fetcher.is_reachable);
-        let has_server = status.accepts_connections || self.fetcher.is_unavailable;
-        self.has_served = !matches!(status.state, State::Dead | State::Unknown) || self.has_served && has_server;
-        status.is_loading = !self.has_served && self.fetcher.is_unavailable;
-        status.is_balancer = self.processes.is_balancer();
-        status.is_paused = self.fetcher.pause.is_paused && status.state.is_down();
+        let condition = Condition {
+            is_reachable: self.fetcher.is_reachable,
+            is_unavailable: self.fetcher.is_unavailable,
+            is_paused: self.fetcher.pause.is_paused,
+            is_balancer: self.processes.is_balancer(),
+        };
+        condition.add_to(status, &mut self.has_served);
         status.has_default_limit = spec.max_sessions.is_none();
         status.has_default_timeout = spec.entry.has_default_timeout();
-        match status.state {
-            State::Asleep if status.is_paused => PAUSED.clone_into(&mut status.detail),
-            State::Up if status.is_balancer => BALANCER.clone_into(&mut status.detail),
-            _ => {}
-        }
     }
 
     /// The problem to show for an engine that is up: no model list, an unsupported version, or unreadable load.

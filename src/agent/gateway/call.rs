@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
@@ -23,11 +23,9 @@ use super::state::{FromEngine, Gateway};
 use super::stream_start::{
     ABORTED, StreamStart, failed_response, is_error_event, output_tokens, stream_start, was_aborted,
 };
-use super::{headers, identity};
+use super::{anthropic_errors, headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
-use crate::cores::routing::{
-    Additions, Cause, Demand, Failure, Fleet, Leg, Lookup, Pieces, Remedy, Request, Route, Target,
-};
+use crate::cores::routing::{Additions, Cause, Failure, Fleet, Leg, Pieces, Remedy, Request, Route, Target};
 use crate::engines::adapter::RankSelector;
 use crate::engines::{EngineKind, Features, error_responses};
 pub(super) use optional_fields::KnownFields;
@@ -164,6 +162,9 @@ impl<'a> Call<'a> {
                 let response = Some(Box::new(Response::from_parts(parts, body.into())));
                 return Err(CallError { failure: Cause::Aborted.because(ABORTED), response });
             }
+            if !parts.status.is_success() {
+                self.keep_error(parts.status, &start);
+            }
             let tokens = if is_stream { Some(1) } else { output_tokens(&start) };
             let first = (!start.is_empty()).then(|| Frame::data(start));
             Ok(Outcome::Served(Started { parts, first, rest, tokens }))
@@ -258,7 +259,8 @@ impl<'a> Call<'a> {
         let in_body = optional.priority.filter(|_| self.request.is_json());
         let mut additions = Additions { priority: in_body, ignores_stops: true, ..optional };
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
-            match (adapter.rank_selector, self.rank) {
+            let selector = adapter.rank_selector_on(route.path(), &engine.pairing.facts);
+            match (selector.unwrap_or(adapter.rank_selector), self.rank) {
                 (RankSelector::Header(name), Some(rank)) => _ = headers.insert(name, HeaderValue::from(rank)),
                 (RankSelector::BodyField(name), Some(rank)) => additions.rank = Some((name, rank)),
                 (_, None) => {}
@@ -288,26 +290,20 @@ impl<'a> Call<'a> {
                 && (may_be_wrapped || self.fits_elsewhere(false))
     }
 
-    /// The cause of failure for an HTTP status; `None` for a success, or if the client is at fault.
     fn cause(&self, status: StatusCode) -> Option<Cause> {
-        let Demand { route, previous_response, lookup, .. } = self.request.demand;
-        // Only one engine has a stored response, and this gateway may not know which.
-        let may_be_elsewhere = route.is_auxiliary() || route.is_native() || previous_response.is_some();
-        Some(match status {
-            StatusCode::SERVICE_UNAVAILABLE | StatusCode::TOO_MANY_REQUESTS => Cause::Overloaded,
-            StatusCode::NOT_FOUND if lookup == Lookup::Unknown => Cause::NoModel,
-            StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED if may_be_elsewhere => Cause::Unsupported,
-            StatusCode::NOT_FOUND if lookup != Lookup::Listed => Cause::NoModel,
-            // Engines do not redirect, but a proxy in front of one may.
-            status if status.is_server_error() || status.is_redirection() => Cause::ServerError,
-            _ => return None,
-        })
+        Cause::of_status(status.as_u16(), &self.request.demand)
     }
 
     /// Whether another engine or pair has a longer context than this engine, so that the request may fit there.
     fn fits_elsewhere(&self, is_prefill: bool) -> bool {
         let longer = |fleet: &Fleet, _| fleet.engines.longer_context(&self.request.demand, self.target, is_prefill);
         self.gateway.cores.router.read(longer).is_some()
+    }
+
+    fn keep_error(&self, status: StatusCode, body: &[u8]) {
+        if self.number.is_some() {
+            self.gateway.cores.router.last_errors.record(self.target.endpoint.engine, status.as_u16(), body);
+        }
     }
 
     /// Decides whether an error response is the engine's fault or the client's.
@@ -319,6 +315,7 @@ impl<'a> Call<'a> {
             *response.status_mut() = wrapped.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(response.status());
         }
         let (status, body) = (response.status(), response.body());
+        self.keep_error(status, body);
         let crash_message = self.target.engine.kind.and_then(|kind| kind.adapter().crash_message);
         let has_crashed = || crash_message.is_some_and(|text| memchr::memmem::find(body, text.as_bytes()).is_some());
         let failure = match self.cause(status) {
@@ -337,6 +334,12 @@ impl<'a> Call<'a> {
             }
             None => return Ok(Outcome::ClientError(Box::new(response))),
         };
+        if demand.route.path().starts_with(Route::Messages.path())
+            && let Some(corrected) = anthropic_errors::corrected(body, Some(status.as_u16()))
+        {
+            *response.body_mut() = corrected.into();
+            response.headers_mut().remove(CONTENT_LENGTH);
+        }
         Err(CallError { failure, response: Some(Box::new(response)) })
     }
 }
@@ -345,7 +348,7 @@ impl<'a> Call<'a> {
 fn error_response(route: Route, event: &Value) -> Response<Bytes> {
     let error = error_responses::error_object(event);
     let body = match route {
-        Route::Messages => json!({"type": "error", "error": error}),
+        Route::Messages => anthropic_errors::envelope(error, error_responses::status_of(event)),
         _ if error.get("response").or(error.get("output")).is_some() => {
             json!({"error": {"message": "the response failed"}})
         }

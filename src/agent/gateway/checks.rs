@@ -7,7 +7,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::state::Gateway;
 use crate::cores::routing::{Check, CheckResult, Fleet, Grade, Sample, Subject, Target};
@@ -17,8 +17,6 @@ use exchange::Exchange;
 /// How often the router is asked for checks, and the least pause after a result.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
 const MIN_PAUSE: Duration = Duration::from_millis(40);
-/// The timeout of one prompt. It is shorter than the time after which a silent endpoint gets clients' requests again.
-const TIMEOUT: Duration = Duration::from_secs(15);
 /// More output than this is not kept. An engine may ignore the limit on tokens.
 const MAX_RECEIVED_CHARS: usize = 120;
 
@@ -38,7 +36,7 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
         }
         let Some(gateway) = gateway.upgrade().filter(|gateway| !gateway.handle.is_stopping()) else { return };
         let subjects: Vec<Subject> = running.values().copied().collect();
-        for check in gateway.cores.router.read(|fleet, now| fleet.due_checks(now, &subjects)) {
+        for check in gateway.cores.router.read(|fleet, now| fleet.checker().due_checks(now, &subjects)) {
             let subject = check.legs.ids();
             running.insert(tasks.spawn(perform(gateway.clone(), check)).id(), subject);
         }
@@ -49,7 +47,7 @@ async fn perform(gateway: Arc<Gateway>, check: Check) {
     let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
     let prompt = CopyPrompt::new(check.kind, seed, check.context_tokens);
     let ask_control = |is_needed: bool| {
-        let find = |fleet: &Fleet, _| fleet.control_for((check.legs.ids(), check.kind), seed);
+        let find = |fleet: &Fleet, _| fleet.checker().control_for((check.legs.ids(), check.kind), seed);
         let legs = is_needed.then(|| gateway.cores.router.read(find)).flatten();
         let (gateway, check, prompt) = (&gateway, &check, &prompt);
         async move { Some((legs.as_ref()?.names(), ask(gateway, check, legs.as_ref()?, prompt).await.0)) }
@@ -74,10 +72,23 @@ async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prom
         // A small transfer would pass on a path that has lost its bandwidth.
         Exchange::new(gateway, &prompt.body(model, engine))?.send(legs, check.kind == PromptKind::Long).await
     };
-    let (grade, output) = match timeout(TIMEOUT, output).await {
-        Ok(Ok(output)) => (if prompt.is_answered_by(&output) { Grade::Right } else { Grade::Wrong }, output),
-        Ok(Err(grade)) => (grade, String::new()),
-        Err(_) => (Grade::Timeout, String::new()),
+    let lateness = async {
+        let began = Instant::now();
+        while !gateway
+            .cores
+            .router
+            .read(|fleet, _| fleet.checker().is_check_late(legs.ids(), began.elapsed().as_millis() as u64))
+        {
+            sleep(PLAN_INTERVAL).await;
+        }
+    };
+    let output = tokio::select! {
+        output = output => output,
+        () = lateness => Err(Grade::Timeout),
+    };
+    let (grade, output) = match output {
+        Ok(output) => (if prompt.is_answered_by(&output) { Grade::Right } else { Grade::Wrong }, output),
+        Err(grade) => (grade, String::new()),
     };
     let prefill = legs.prefill.as_ref().map(tracing::field::display);
     tracing::debug!(engine = %legs.target, prefill, prompt = %check.kind, %grade, "checked the output");

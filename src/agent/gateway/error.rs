@@ -6,6 +6,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 use serde_json::{Map, Value, json};
 
+use super::anthropic_errors::{envelope, type_for};
 use crate::cores::routing::{BadBody, Rejection, Route};
 use crate::engines::error_responses::error_object;
 
@@ -82,22 +83,8 @@ impl IntoResponse for GatewayError {
 pub(super) fn in_form_of(path: &str, mut response: Response) -> Response {
     match path.starts_with(Route::Messages.path()).then(|| response.extensions_mut().remove::<GatewayError>()).flatten()
     {
-        Some(error) => error.respond(&json!({"type": "error", "error": error.object(anthropic_type(error.status))})),
+        Some(error) => error.respond(&json!({"type": "error", "error": error.object(type_for(error.status.as_u16()))})),
         None => response,
-    }
-}
-
-fn anthropic_type(status: StatusCode) -> &'static str {
-    match status.as_u16() {
-        401 => "authentication_error",
-        403 => "permission_error",
-        404 => "not_found_error",
-        413 => "request_too_large",
-        429 => "rate_limit_error",
-        503 => "overloaded_error",
-        504 => "timeout_error",
-        400..500 => "invalid_request_error",
-        _ => "api_error",
     }
 }
 
@@ -111,10 +98,10 @@ pub(super) fn event(route: Route, status: StatusCode, body: &[u8]) -> String {
             Map::from_iter([("message".to_owned(), format!("the engine returned {status}: {text}").into())])
         }
     };
-    error.entry("type").or_insert_with(|| anthropic_type(status).into());
+    error.entry("type").or_insert_with(|| type_for(status.as_u16()).into());
     error.entry("code").or_insert_with(|| status.as_u16().into());
     match route {
-        Route::Messages => format!("event: error\ndata: {}\n\n", json!({"type": "error", "error": error})),
+        Route::Messages => format!("event: error\ndata: {}\n\n", envelope(&error.into(), status.as_u16())),
         // The Responses API defines these fields at the top level, but its client library raises only for a nested
         // `error`, so send both.
         Route::Responses => {

@@ -12,6 +12,7 @@ use super::accounting::{self, Accounting};
 use super::caller::{Caller, ReplacedKey};
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
+use super::keys::Owner;
 use super::shares::Claim;
 use super::state::Gateway;
 use super::{body, choices, headers, respond, traces};
@@ -25,17 +26,17 @@ const DEADLINE: &str = "x-seam-deadline-ms";
 /// A day. A larger value is probably a timestamp.
 const MAX_DEADLINE_MS: f64 = 86_400_000.0;
 
-/// Parses a request and serves it. `client` is the name of the client's API key, if the gateway has keys.
+/// Parses a request and serves it. `client` is the owner of the client's API key, if the gateway has keys.
 pub(super) async fn serve(
     gateway: Arc<Gateway>,
     route: Route,
     id: &str,
-    client: Option<String>,
+    client: Option<Owner>,
     request: HttpRequest,
 ) -> Response {
-    let (mut caller, mut request, permit) = match accept(&gateway, route, client.clone(), request).await {
+    let (mut caller, mut request, permit) = match accept(&gateway, route, client.as_ref(), request).await {
         Ok(accepted) => accepted,
-        Err(error) => return accounting::refuse(&gateway, id, (route.path(), client), error),
+        Err(error) => return accounting::refuse(&gateway, id, (route.path(), client.map(|it| it.label)), error),
     };
     let span = traces::begin(&gateway, &mut caller.headers);
     request.demand.is_key_removed = caller.name.is_some();
@@ -71,14 +72,16 @@ pub(super) async fn serve(
 async fn accept(
     gateway: &Gateway,
     route: Route,
-    name: Option<String>,
+    owner: Option<&Owner>,
     request: HttpRequest,
 ) -> Result<(Caller, Request, Claim), GatewayError> {
     let arrived = gateway.cores.clock.now();
     let (head, body) = request.into_parts();
     let mut headers = head.headers;
+    let name_in_file = owner.map(|it| it.name.as_str());
+    let name = owner.map(|it| it.label.clone());
     let replaced = head.extensions.get::<ReplacedKey>();
-    let client = replaced.map_or_else(|| headers::client(&headers, name.as_deref()), |key| key.0);
+    let client = replaced.map_or_else(|| headers::client(&headers, name_in_file), |key| key.0);
     let tenant = gateway.option(|options| headers::tenant(&headers, options.tenant_header.as_deref()?, client));
     let (label, client) = match (tenant, &name) {
         (Some((tenant, hash)), Some(name)) => (Some(format!("{name}/{tenant}")), hash),
@@ -92,7 +95,7 @@ async fn accept(
         Err(_) if route.is_auxiliary() && is_multipart(&headers) => form(route, body)?,
         parsed => parsed?,
     };
-    let (workload, class) = class(gateway, headers.get(WORKLOAD), name.as_deref(), &request.demand)?;
+    let (workload, class) = class(gateway, headers.get(WORKLOAD), name_in_file, &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
     Ok((

@@ -22,6 +22,8 @@ use crate::cores::routing::{Phase, Route};
 
 /// A queued request gets comments after this long. Proxies commonly close a connection that is idle for a minute.
 const MAX_SILENT_WAIT: Duration = Duration::from_secs(30);
+/// The keep-alive event of Anthropic's API.
+const PING: &str = "event: ping\ndata: {\"type\":\"ping\"}\n\n";
 
 /// A response that has not begun.
 pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
@@ -42,11 +44,17 @@ impl EngineCalls {
 }
 
 /// What a client is sent to keep its stream open.
-pub(super) fn text(client: &HeaderMap) -> &'static str {
+pub(super) fn text(route: Route, client: &HeaderMap) -> &'static str {
     // aiohttp has no SSE parser, and programs that use it, such as SGLang's benchmark, parse every non-empty line as
     // JSON. For all others no blank line may follow: OpenAI's Go SDK before 3.43 takes it for an event without JSON.
     let agent = client.get(USER_AGENT).and_then(|agent| agent.to_str().ok()).unwrap_or_default();
-    if agent.contains("aiohttp") { "\n" } else { ": keep-alive\n" }
+    match route {
+        // Codex's idle timer ignores comments. OpenAI's libraries reject any event before `response.created`.
+        Route::Responses if agent.to_ascii_lowercase().contains("codex") => PING,
+        Route::Messages if agent.starts_with("claude-cli") => PING,
+        _ if agent.contains("aiohttp") => "\n",
+        _ => ": keep-alive\n",
+    }
 }
 
 /// The keep-alives of one request.
@@ -61,7 +69,7 @@ pub(super) struct KeepAlive {
 
 impl KeepAlive {
     pub(super) fn new(route: Route, interval: Duration, client: &HeaderMap) -> Self {
-        let text = text(client);
+        let text = text(route, client);
         Self { route, interval, text, calls: EngineCalls::default(), has_begun: Arc::default() }
     }
 

@@ -300,7 +300,8 @@ impl Proxy {
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
         self.set_phase(Some(Phase::Answering));
         // An agent grants no lease while its engine is down.
-        if let Some(host) = target.engine.agent.as_ref().filter(|_| !target.is_failing) {
+        let needs_lease = !target.is_failing && !self.route.only_tokenizes();
+        if let Some(host) = target.engine.agent.as_ref().filter(|_| needs_lease) {
             let kv_bytes = self.gateway.cores.router.read(|fleet, _| fleet.engines.kv_bytes(&attempt.request.demand));
             match Box::pin(self.gateway.leases.acquire(host, attempt.name, kv_bytes)).await {
                 Ok(lease) => self.lease = lease,
@@ -403,8 +404,8 @@ impl Proxy {
 
     /// Why a response that has stalled will not continue, if that is known.
     pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
-        let (endpoint, is_pinned) = self.responder.as_ref().map(|it| (it.endpoint, it.rank.is_some()))?;
-        self.gateway.cores.router.read(|fleet, _| fleet.engines.death(endpoint, is_pinned, silence.as_millis() as u64))
+        let target = self.responder.as_ref()?;
+        self.gateway.cores.router.read_router(|router| router.death(target, silence.as_millis() as u64))
     }
 
     /// Records that the response has ended, and releases the request's resources. Later calls have no effect.

@@ -1,4 +1,4 @@
-//! Relays a response that cannot be resumed to the client, unchanged and as it arrives.
+//! Relays a response that cannot be resumed to the client, as it arrives.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
 
 use super::accounting::Ending;
+use super::anthropic_errors::StreamFilter;
 use super::output_tokens;
 use super::stream_start::{ABORTED, is_error_event, was_aborted};
 use super::upstream::{Breakage, Read, Upstream};
@@ -19,6 +20,10 @@ pub(super) struct Relay {
     upstream: Upstream,
     /// Set for a stream while resuming is on: the reason why it does not apply.
     obstacle: Option<&'static str>,
+    /// Set for a stream on `/v1/messages`. Other responses are relayed unchanged.
+    filter: Option<StreamFilter>,
+    /// The engine's body has ended, and must not be polled again.
+    has_ended: bool,
     /// The last frame has ended with a whole event, so another may follow.
     is_between_events: bool,
     /// The error that cuts the response off, and whether the error event before it has been flushed.
@@ -26,8 +31,8 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn body(upstream: Upstream, obstacle: Option<&'static str>) -> Body {
-        Body::new(Self { upstream, obstacle, is_between_events: false, cut_off: None })
+    pub(super) fn body(upstream: Upstream, obstacle: Option<&'static str>, filter: Option<StreamFilter>) -> Body {
+        Body::new(Self { upstream, obstacle, filter, has_ended: false, is_between_events: false, cut_off: None })
     }
 
     fn inspect(&mut self, data: &[u8]) {
@@ -78,11 +83,19 @@ impl hyper::body::Body for Relay {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
+            None if self.has_ended => return Poll::Ready(None),
             None => {}
         }
         let frame = loop {
             match ready!(self.upstream.poll_read(context)) {
-                Read::Frame(frame) => {
+                Read::Frame(mut frame) => {
+                    let is_last = self.upstream.is_end_stream();
+                    if let Some((filter, data)) = self.filter.as_mut().zip(frame.data_mut()) {
+                        *data = filter.push(std::mem::take(data), is_last);
+                        if data.is_empty() {
+                            continue;
+                        }
+                    }
                     frame.data_ref().into_iter().for_each(|data| self.inspect(data));
                     break Ok(frame);
                 }
@@ -90,7 +103,9 @@ impl hyper::body::Body for Relay {
                 Read::Broken(breakage) => break Err(breakage),
                 Read::End => {
                     self.upstream.proxy.end(Ending::Complete);
-                    return Poll::Ready(None);
+                    self.has_ended = true;
+                    let rest = self.filter.as_mut().map(|filter| filter.push(Bytes::new(), true));
+                    return Poll::Ready(rest.filter(|rest| !rest.is_empty()).map(|rest| Ok(Frame::data(rest))));
                 }
             }
         };
@@ -102,6 +117,6 @@ impl hyper::body::Body for Relay {
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.upstream.size_hint()
+        if self.filter.is_some() { SizeHint::default() } else { self.upstream.size_hint() }
     }
 }

@@ -22,7 +22,7 @@ use super::shares::Claim;
 use super::stream_start::ABORTED;
 use super::upstream::{Breakage, Read, Upstream};
 use crate::cores::routing::{
-    Input, Interruption, Mismatch, MoveCause, Output, Progress, ResumePlan, Transcript, Verdict,
+    Input, Interruption, Mismatch, MoveCause, Output, Progress, ResumePlan, Route, Transcript, Verdict,
 };
 use crate::io::config::GatewayOptions;
 use continuation::Continuation;
@@ -69,7 +69,7 @@ impl State {
                     Ok(item) => return Some((item?, Self::Flowing(stream))),
                     Err(breakage) => {
                         let interval = stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive);
-                        let text = keep_alive::text(&stream.upstream.proxy.caller.headers);
+                        let text = keep_alive::text(Route::Chat, &stream.upstream.proxy.caller.headers);
                         let recovered = async move {
                             stream.recover(breakage).await;
                             stream

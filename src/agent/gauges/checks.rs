@@ -16,7 +16,8 @@ pub(super) struct Logged {
 /// Logs and events leave out the received text, because they are stored.
 pub(super) fn update(parts: &Parts, logged: &mut Logged) {
     let (cores, history) = (&parts.cores, &parts.console.history);
-    let (findings, models) = cores.router.read(|fleet, _| (fleet.findings().to_vec(), fleet.model_results()));
+    let (findings, models) =
+        cores.router.read(|fleet, _| (fleet.checker().findings().to_vec(), fleet.checker().model_results()));
     let excluded = findings.iter().filter(|finding| finding.not_excluded.is_none()).count();
     cores.metrics.set("seam_gateway_wrong_output", &["excluded"], excluded as f64);
     cores.metrics.set("seam_gateway_wrong_output", &["reported"], (findings.len() - excluded) as f64);

@@ -10,7 +10,7 @@ use crate::agent::engine::HostedEngines;
 use crate::agent::parts::Parts;
 use crate::base::model::NodeName;
 use crate::cores::console::Kind;
-use crate::cores::routing::{EngineView, RankView};
+use crate::cores::routing::{CacheView, EngineView, RankView, WaitReason};
 use crate::engines::State;
 
 /// The slow and ejected ranks of the last update, with their condition.
@@ -22,7 +22,7 @@ pub(super) struct Previous {
     avoided: Avoided,
     checks: super::checks::Logged,
     forgotten: [u64; 5],
-    deferred: u64,
+    waits: [u64; WaitReason::ALL.len()],
 }
 
 /// Updates the engine gauges and the drain timers. `interval` is the time between two calls.
@@ -45,12 +45,21 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
     }
     update_models(parts, interval);
     super::checks::update(parts, &mut previous.checks);
-    let (forgotten, deferred) = cores.router.read(|fleet, _| {
-        let (sessions, conversations) = (fleet.forgotten_sessions(), fleet.forgotten_conversations());
+    let (forgotten, waits) = cores.router.read(|fleet, _| {
+        let (sessions, blocks) = (fleet.forgotten_sessions(), fleet.forgotten_blocks());
         let (crashes, models) = (fleet.forgotten_crashes(), fleet.forgotten_models());
-        ([sessions, conversations, crashes, models, fleet.checks.dropped], fleet.deferred_requests())
+        (
+            [sessions, blocks, crashes, models, fleet.checks.dropped],
+            WaitReason::ALL.map(|(reason, _)| fleet.waits(reason)),
+        )
     });
-    cores.metrics.gateway_deferred(deferred - std::mem::replace(&mut previous.deferred, deferred));
+    for (((reason, label), total), before) in WaitReason::ALL.into_iter().zip(waits).zip(&mut previous.waits) {
+        let count = total - std::mem::replace(before, total);
+        cores.metrics.gateway_waited(label, count);
+        if reason == WaitReason::Cache {
+            cores.metrics.gateway_deferred(count);
+        }
+    }
     let queues =
         ["gateway_sessions", "gateway_conversations", "gateway_fingerprints", "gateway_models", "gateway_checks"];
     for ((queue, count), before) in
@@ -77,6 +86,13 @@ fn update_models(parts: &Parts, interval: Duration) {
     let waiting = waiting.into_iter().map(|(model, count)| (vec![model], count as f64));
     cores.metrics.replace("seam_gateway_model_waiting", waiting);
     cores.metrics.replace("seam_gateway_demand", demand);
+    let caches = cores.router.read(|fleet, _| fleet.cache_views());
+    let set = |name, value: fn(&CacheView) -> Option<f64>| {
+        cores.metrics.replace(name, caches.iter().filter_map(|it| Some((vec![it.model.clone()], value(it)?))));
+    };
+    set("seam_gateway_cache_lifetime_seconds", |it| it.lifetime_s);
+    set("seam_gateway_cache_recomputed_ratio", |it| Some(it.recomputed_share));
+    set("seam_gateway_cache_waiting", |it| Some(it.waiting as f64));
     cores.metrics.expire_models(interval, |model| served.contains(model));
 }
 

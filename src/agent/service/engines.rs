@@ -8,11 +8,13 @@ use crate::agent::engine::drain::EngineWork;
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::model::{Action, NodeName, Role};
 use crate::cores::console::{Condition, Host, Report, names};
-use crate::cores::routing::{EngineRole, EngineView};
+use crate::cores::routing::{CacheView, EngineRole, EngineView};
 use crate::engines::State;
 
 /// How long to wait for a direct engine's drain order to apply. It exceeds the poll interval plus one poll timeout.
 const ORDER_TIMEOUT: Duration = Duration::from_secs(3);
+/// From this share of recomputed tokens on, KV memory is reported as the limit although no request waits for it.
+const NOTABLE_RECOMPUTED_SHARE: f64 = 0.5;
 
 impl Service {
     /// The engines that this agent's router knows.
@@ -142,7 +144,12 @@ impl ServiceInner {
                      and run seamctl doctor for the prefill engine"
                 )
             });
-            fleet.engines.mismatches().into_iter().chain(slow).chain(ejected).collect::<Vec<_>>()
+            let outliers = fleet.outliers().map(|(engine, numbers)| {
+                let error = self.cores.router.last_errors.get(engine).map(|error| format!(" (last error: {error})"));
+                format!("{numbers}{}: check its log and its flags", error.unwrap_or_default())
+            });
+            let caches = fleet.cache_views().into_iter().filter_map(memory_note);
+            outliers.chain(fleet.engines.mismatches()).chain(slow).chain(ejected).chain(caches).collect::<Vec<_>>()
         });
         let findings = self.cores.router.findings();
         notes.splice(..0, findings.iter().map(|finding| format!("{finding}; run seamctl check --requests")));
@@ -180,4 +187,36 @@ impl ServiceInner {
 /// How many times slower than usual an engine is, if all its ranks are slow.
 pub(super) fn slowdown(engine: &EngineView) -> Option<f64> {
     engine.ranks.iter().try_fold(f64::MAX, |least, rank| Some(least.min(rank.slow?)))
+}
+
+fn memory_note(CacheView { model, lifetime_s, recomputed_share, waiting }: CacheView) -> Option<String> {
+    let is_limit = waiting > 0 || lifetime_s.is_some() && recomputed_share >= NOTABLE_RECOMPUTED_SHARE;
+    let lifetime = lifetime_s.map(|seconds| format!("cached prompts survive for {seconds:.0} s, ")).unwrap_or_default();
+    let requests = if waiting == 1 { "request waits" } else { "requests wait" };
+    is_limit.then(|| {
+        format!(
+            "KV memory limits {model}: {lifetime}{:.0} % of the prefill computes evicted tokens again, and {waiting} \
+             {requests} for room; add engines, or offload the KV cache",
+            100.0 * recomputed_share
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kv_memory_is_the_limit_if_requests_wait_or_full_caches_cause_most_of_the_prefill() {
+        let note = |lifetime_s, recomputed_share, waiting| {
+            memory_note(CacheView { model: "m".to_owned(), lifetime_s, recomputed_share, waiting })
+        };
+        assert_eq!(
+            note(Some(41.2), 0.3, 12).unwrap(),
+            "KV memory limits m: cached prompts survive for 41 s, 30 % of the prefill computes evicted tokens again, \
+             and 12 requests wait for room; add engines, or offload the KV cache"
+        );
+        assert!(note(Some(5.0), 0.8, 0).is_some());
+        assert_eq!([note(Some(600.0), 0.1, 0), note(None, 0.8, 0)], [None, None]);
+    }
 }

@@ -10,9 +10,9 @@ use clap::builder::{NonEmptyStringValueParser, PossibleValuesParser, TypedValueP
 use clap::{Args, Subcommand};
 use seam::api::{Done, Status};
 use seam::client::{Client, ClientError, segment};
-use seam::unstable::NewEngine;
 use seam::unstable::engines::State;
 use seam::unstable::routing::{EngineRole, EngineView};
+use seam::unstable::{NewEngine, read_secret_file, redacted_path};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -121,8 +121,8 @@ fn role() -> impl TypedValueParser<Value = EngineRole> {
 }
 
 fn read_key(path: &Path) -> Result<String, Failure> {
-    let invalid = |detail: String| Failure::usage(anyhow!("--key-file {}: {detail}", path.display()));
-    match std::fs::read_to_string(path).map_err(|error| invalid(error.to_string()))?.trim() {
+    let invalid = |detail: String| Failure::usage(anyhow!("--key-file {}: {detail}", redacted_path(path)));
+    match read_secret_file(path).map_err(|error| invalid(error.to_string()))?.trim() {
         "" => Err(invalid("the file is empty".to_owned())),
         key => Ok(key.to_owned()),
     }

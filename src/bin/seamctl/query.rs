@@ -9,7 +9,7 @@ use seam::api::{Done, LeaseLine, MemberLine, PathLine};
 use seam::client::{Client, segment};
 use seam::console::{Condition, Host, Overview};
 use seam::model::LeaseId;
-use seam::unstable::known_kv_bytes;
+use seam::unstable::{known_kv_bytes, read_secret_file, redacted_path};
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -48,8 +48,8 @@ impl Access {
     /// Builds a client for the agent at `url`.
     pub(crate) fn client(&self, url: &str) -> Result<Client, Failure> {
         let token = self.token_file.as_ref().map(|path| {
-            std::fs::read_to_string(path)
-                .map_err(|error| Failure::usage(anyhow::anyhow!("--token-file {}: {error}", path.display())))
+            read_secret_file(path)
+                .map_err(|error| Failure::usage(anyhow::anyhow!("--token-file {}: {error}", redacted_path(path))))
         });
         Ok(Client::with_ca(url, token.transpose()?.as_deref(), self.ca.as_deref())?)
     }

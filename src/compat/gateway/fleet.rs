@@ -72,7 +72,7 @@ impl Fleet {
         self.real.expire(now);
         self.real.trust_orphan(node);
         self.departed.insert(node.clone());
-        self.cards.retain(|node, _| !self.departed.contains(node) || self.real.id_of(node).is_some());
+        self.cards.retain(|node, _| !self.departed.contains(node) || self.real.engines.id_of(node).is_some());
         self.departed.retain(|node| self.cards.contains_key(node));
         self.update_decode_hosts();
     }
@@ -83,7 +83,7 @@ impl Fleet {
     }
 
     fn endpoint(&self, node: &NodeName) -> Option<EndpointId> {
-        Some(EndpointId { engine: self.real.id_of(node)?, rank: 0 })
+        Some(EndpointId { engine: self.real.engines.id_of(node)?, rank: 0 })
     }
 
     pub fn blamed(&mut self, nodes: &[NodeName]) {
@@ -187,7 +187,7 @@ impl Fleet {
 
     #[must_use]
     pub fn fetcher(&self, _now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
-        let engine = self.real.discarder(&ask.demand(), self.real.id_of(prefill)?)?.engine;
+        let engine = self.real.discarder(&ask.demand(), self.real.engines.id_of(prefill)?)?.engine;
         Some((engine.name.clone(), engine.url.clone()))
     }
 

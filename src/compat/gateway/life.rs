@@ -144,7 +144,7 @@ impl Life {
     }
 
     pub fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
-        let step = self.real.begin(now, &mut fleet.real);
+        let step = self.real.begin(&mut fleet.real.dispatcher(Some(now)));
         self.released(step)
     }
 
@@ -157,7 +157,7 @@ impl Life {
             Told::NoRoom(message) => StepResult::LeaseRefused(message),
             Told::Waited => StepResult::Waited,
         };
-        let step = self.real.advance(now, &mut fleet.real, result);
+        let step = self.real.advance(&mut fleet.real.dispatcher(Some(now)), result);
         self.released(step)
     }
 
@@ -185,19 +185,19 @@ impl Life {
     }
 
     pub fn handed_over(&mut self, now: Mono, fleet: &mut Fleet) {
-        self.real.finish_concurrent_prefill(now, &mut fleet.real);
+        self.real.finish_concurrent_prefill(&mut fleet.real.dispatcher(Some(now)));
     }
 
     pub fn answered(&mut self, fleet: &mut Fleet) {
-        self.real.start_response(&mut fleet.real);
+        self.real.start_response(&mut fleet.real.dispatcher(None));
     }
 
     pub fn cancel(&self, now: Mono, fleet: &mut Fleet) {
-        self.real.cancel(now, &mut fleet.real);
+        self.real.cancel(&mut fleet.real.dispatcher(Some(now)));
     }
 
     pub fn leave(&mut self, fleet: &mut Fleet) {
-        self.real.end(&mut fleet.real);
+        self.real.end(&mut fleet.real.dispatcher(None));
         fleet.real.queue.unblock();
     }
 
@@ -212,7 +212,7 @@ impl Life {
 
     #[must_use]
     pub fn demand(&self, _now: Mono, fleet: &Fleet, prefill: &NodeName) -> (u64, Vec<NodeName>) {
-        let query = self.real.placement_query(&fleet.real, fleet.real.id_of(prefill).unwrap_or_default());
+        let query = self.real.placement_query(&fleet.real, fleet.real.engines.id_of(prefill).unwrap_or_default());
         (query.kv_bytes, query.exclude)
     }
 

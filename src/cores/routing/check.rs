@@ -72,11 +72,13 @@ impl<E> Subject<E> {
 }
 
 impl Subject<Target> {
-    pub(crate) fn ids(&self) -> Subject {
+    /// The endpoints as this gateway's router knows them.
+    pub fn ids(&self) -> Subject {
         Subject { prefill: self.prefill.as_ref().map(|it| it.endpoint), target: self.target.endpoint }
     }
 
-    pub(crate) fn names(&self) -> NamedSubject {
+    /// The endpoints as all gateways know them.
+    pub fn names(&self) -> NamedSubject {
         let name = |target: &Target| (target.engine.name.clone(), target.endpoint.rank);
         Subject { prefill: self.prefill.as_ref().map(name), target: name(&self.target) }
     }

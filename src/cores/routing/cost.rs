@@ -9,6 +9,8 @@ const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
 const DOUBT_US: u64 = 1_000_000;
+/// The cost of an endpoint that gives wrong output and cannot be excluded, so that it takes only what would wait long.
+const WRONG_US: u64 = 120_000_000;
 /// The wait inside a full engine counts this many times, because the request also delays those that come after it.
 const BACKLOG_WEIGHT: u64 = 2;
 /// A response is expected to have this many tokens, within the client's limit.
@@ -72,8 +74,8 @@ pub(super) struct Quote<'a> {
     pub(super) responses: u64,
     /// The KV memory that its requests use, in tokens.
     pub(super) context_tokens: u64,
-    /// The tokens that its cache can take before it evicts a conversation in progress.
-    pub(super) spare_tokens: u64,
+    /// The share of its cache that young tokens fill, in percent, up to 200.
+    pub(super) young_percent: u32,
     /// The endpoint's time per output token, divided by the median of its peers.
     pub(super) slowdown: f64,
     /// See [`slow_us`]; 0 unless the endpoint counts as slow.
@@ -83,6 +85,7 @@ pub(super) struct Quote<'a> {
     pub(super) has_faulty_nic: bool,
     /// The number of these that apply: a slow path, a lost agent, and a sibling rank that has failed the request.
     pub(super) doubts: u64,
+    pub(super) is_wrong: bool,
 }
 
 /// The terms of a cost, in microseconds. Those that do not apply to the [`Work`] are 0.
@@ -94,7 +97,7 @@ pub(crate) struct Cost {
     compute: u64,
     /// See [`Weights::cache_percent`].
     cache: u64,
-    /// Evicting conversations in progress.
+    /// Pushing young tokens towards eviction.
     evict: u64,
     /// Loading the cached tokens that are not in the GPU.
     offload: u64,
@@ -115,6 +118,7 @@ pub(crate) struct Cost {
     /// See [`DOUBT_US`].
     nic: u64,
     doubt: u64,
+    wrong: u64,
 }
 
 /// `percent` of a time, capped so that sums of costs cannot overflow.
@@ -133,16 +137,14 @@ impl Quote<'_> {
             session: if self.leaves_session { weights.session_us.into() } else { 0 },
             backlog: self.backlog_us * BACKLOG_WEIGHT,
             doubt: self.doubts * DOUBT_US,
+            wrong: u64::from(self.is_wrong) * WRONG_US,
             ..Cost::default()
         };
         let prompt = |cost| Cost {
             queue: self.queue_us,
             compute: uncached_tokens * self.pace_us,
             cache: weighted(uncached_tokens * self.usual_pace_us, weights.cache_percent),
-            evict: weighted(
-                uncached_tokens.saturating_sub(self.spare_tokens) * self.usual_pace_us,
-                weights.evict_percent,
-            ),
+            evict: weighted(uncached_tokens * self.usual_pace_us, self.evict_percent()),
             offload: weighted(hits.offloaded * self.pace_us, weights.offload_percent),
             ..cost
         };
@@ -164,6 +166,12 @@ impl Quote<'_> {
         }
     }
 
+    /// The fuller a cache is of young tokens, the younger is what it evicts. The cube keeps that from mattering early.
+    #[inline]
+    fn evict_percent(&self) -> u32 {
+        self.weights.evict_percent.saturating_mul(self.young_percent.pow(3) / 10_000) / 100
+    }
+
     /// The most that one cached token saves, in microseconds. At least 1.
     #[inline]
     pub(super) fn max_saving_us(&self) -> u64 {
@@ -172,7 +180,7 @@ impl Quote<'_> {
         }
         let stall = (self.pace_us * self.responses * self.work.stall_percent()).div_ceil(100);
         let share = |percent: u32| (self.usual_pace_us * u64::from(percent)).div_ceil(100);
-        let evict = if self.spare_tokens == u64::MAX { 0 } else { share(self.weights.evict_percent) };
+        let evict = share(self.evict_percent());
         self.pace_us + share(self.weights.cache_percent) + evict + stall
     }
 }
@@ -187,16 +195,16 @@ impl Cost {
     /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
     #[inline]
     pub(super) fn handicap_us(&self) -> u64 {
-        self.queue + self.backlog + self.batch + self.context + self.slow + self.nic + self.doubt
+        self.queue + self.backlog + self.batch + self.context + self.fault_us()
     }
 
     pub(super) fn has_penalty(&self) -> bool {
-        self.slow + self.doubt > 0
+        self.slow + self.doubt + self.wrong > 0
     }
 
     /// The part that avoids a gray failure.
     pub(super) fn fault_us(&self) -> u64 {
-        self.slow + self.doubt + self.nic
+        self.slow + self.doubt + self.wrong + self.nic
     }
 
     /// The part that is the request's own time until its first token.
@@ -223,6 +231,7 @@ impl fmt::Display for Cost {
             ("session ", self.session),
             ("NIC ", self.nic),
             ("doubt ", self.doubt),
+            ("wrong ", self.wrong),
         ];
         let terms = terms.map(|(name, us)| (name, (us + 500) / 1_000));
         write!(f, "{} ms", terms.iter().map(|(_, ms)| ms).sum::<u64>())?;
@@ -244,7 +253,7 @@ mod tests {
     const BUSY: Quote<'_> = Quote {
         weights: &Weights::DEFAULT,
         context_tokens: 0,
-        spare_tokens: u64::MAX,
+        young_percent: 0,
         work: Work::Prefill,
         queue_us: 70_000,
         pace_us: 200,
@@ -256,6 +265,7 @@ mod tests {
         slow_us: 0,
         has_faulty_nic: false,
         doubts: 0,
+        is_wrong: false,
     };
 
     #[test]
@@ -274,10 +284,10 @@ mod tests {
 
     #[test]
     fn memory_has_three_terms() {
-        let quote = Quote { work: Work::Aggregated, queue_us: 0, context_tokens: 20_000, spare_tokens: 56, ..BUSY };
+        let quote = Quote { work: Work::Aggregated, queue_us: 0, context_tokens: 20_000, young_percent: 100, ..BUSY };
         assert_eq!(
             quote.cost(3_256, Hits { tokens: 3_000, offloaded: 1_000 }).to_string(),
-            "493 ms = compute 51 + cache 102 + evict 40 + offload 50 + batch 150 + context 100"
+            "504 ms = compute 51 + cache 102 + evict 51 + offload 50 + batch 150 + context 100"
         );
     }
 
@@ -290,11 +300,11 @@ mod tests {
             ]),
             (pace_us, usual_pace_us, responses) in (1..5_000_u64, 1..5_000_u64, 1..600_u64),
             (uncached, cached) in (0..100_000_u64, 0..100_000_u64),
-            spare_tokens in prop_oneof![Just(u64::MAX), 0..200_000_u64],
+            young_percent in 0..200_u32,
             (cache_percent, evict_percent) in (0..10_000_u32, 0..10_000_u32),
         ) {
             let weights = &Weights { cache_percent, evict_percent, ..Weights::DEFAULT };
-            let quote = Quote { weights, work, pace_us, usual_pace_us, responses, spare_tokens, ..BUSY };
+            let quote = Quote { weights, work, pace_us, usual_pace_us, responses, young_percent, ..BUSY };
             let cost = |tokens| quote.cost(uncached + cached, Hits { tokens, offloaded: 0 }).total_us();
             let saved = cost(0) - cost(cached);
             prop_assert!(saved <= cached * quote.max_saving_us());

@@ -1,6 +1,7 @@
 //! The router's summary of a parsed request. It holds no prompt text, so it can be recorded.
 
 use std::hash::{BuildHasher, Hash};
+use std::ops::Range;
 use std::sync::Arc;
 
 use foldhash::quality::FixedState;
@@ -50,11 +51,14 @@ pub struct Demand {
     /// The gateway has checked the client's key, so engines do not get it.
     #[serde(default)]
     pub is_key_removed: bool,
+    /// The client's `priority`, which orders its own requests in the queue.
+    #[serde(default)]
+    pub priority: i64,
 }
 
 impl Demand {
     /// A request without a prompt.
-    pub(crate) fn empty(route: Route) -> Self {
+    pub fn empty(route: Route) -> Self {
         Self {
             route,
             model: None,
@@ -74,6 +78,7 @@ impl Demand {
             previous_response: None,
             body_bytes: 0,
             is_key_removed: false,
+            priority: 0,
         }
     }
 
@@ -94,6 +99,11 @@ impl Demand {
     #[inline]
     pub(super) fn tokens_of_blocks(&self, count: usize) -> u64 {
         (prefix::tokens_of(count) * self.tokens / self.block_tokens.max(1)).min(self.tokens)
+    }
+
+    /// The tokens of the blocks at these positions, which may reach beyond the prompt. At least 1.
+    pub(super) fn tokens_of_span(&self, span: Range<usize>) -> u64 {
+        ((prefix::tokens_of(span.end) - prefix::tokens_of(span.start)) * self.tokens / self.block_tokens.max(1)).max(1)
     }
 
     /// The hash of the shortest prefix that has at least `block_tokens`; `None` if the prompt's blocks have fewer.

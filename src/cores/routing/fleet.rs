@@ -12,8 +12,8 @@ mod cache_misses;
 mod calibration;
 mod catalog;
 mod checks;
-mod conversations;
 mod demand_meter;
+mod dispatcher;
 mod endpoint;
 mod engine;
 mod engine_queue;
@@ -34,15 +34,16 @@ mod peers;
 mod placement;
 mod pods;
 mod prompts;
+mod protection;
 mod queue;
 mod readiness;
 mod registry;
 mod reservations;
-mod retry_budget;
+mod reuse;
 mod scaling;
 mod target;
 mod view;
-mod working_set;
+mod young_tokens;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -54,15 +55,14 @@ use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::{Load, State};
 use catalog::Catalog;
-use checks::{Checks, Culprit, Standing};
-use conversations::Conversations;
-pub(super) use conversations::Turn;
+use checks::{Checks, Culprit, Verdicts};
 use demand_meter::DemandMeter;
+pub(super) use dispatcher::Dispatcher;
 use endpoint::Endpoint;
 use engine::Engine;
 pub use engine::EngineRole;
 pub(crate) use exclusions::{Admission, Exclusions};
-pub(super) use health::{ABORT_SETTLES_MS, Charge, Verdict};
+pub(super) use health::{ABORT_SETTLES_MS, BreakerKey, Verdict};
 use health::{Health, Problem};
 pub use membership::StatusUpdate;
 pub(super) use move_budget::Claim;
@@ -73,11 +73,14 @@ pub(super) use outcomes::BACKOFF_MS;
 pub use peers::{PeerUpdate, TimedPair};
 pub(super) use placement::{Choice, DecodeSearch, Pick, Scope};
 use placement::{History, Placer};
+pub(super) use protection::PinnedPrompt;
 use queue::Queue;
+pub use queue::WaitReason;
 pub(super) use queue::{LaneId, Ticket};
 use registry::Engines;
-use retry_budget::RetryBudget;
+use reuse::Protection;
 pub use target::{Contact, EndpointId, EngineId, Target};
+pub(crate) use view::CacheView;
 pub use view::{DownReason, EngineView, RankView};
 
 /// All engines are expected to have reported this long after the first, in milliseconds.
@@ -92,28 +95,19 @@ pub struct Fleet {
     pub(crate) queue: Queue,
     pub(super) weights: Weights,
     pub(crate) checks: Checks,
-    conversations: Conversations,
+    protection: Protection,
     last_id: u32,
-    /// The engines that agents report, by the name that the agent uses.
-    by_agent_name: BTreeMap<NodeName, EngineId>,
-    /// The engines that the gateway polls directly, by their configured names.
-    by_direct_name: BTreeMap<NodeName, EngineId>,
     decode_hosts: BTreeSet<NodeName>,
     /// The part of `decode_hosts` that has reported no engine yet.
     unreported_hosts: BTreeSet<NodeName>,
     first_status_at: Option<Mono>,
     /// Engines that are down are polled at once, unless a poll has begun since this time.
-    pub(crate) polls_wanted_at: Mono,
+    pub polls_wanted_at: Mono,
     /// The engines at these addresses count as draining, because their pods are not ready or are terminating.
     unready_pods: BTreeSet<SocketAddr>,
     /// For each model, the ratio of the engines' token count to the gateway's estimate.
     token_ratios: BTreeMap<String, f64>,
     pub(super) catalog: Catalog,
-    pub(super) retry_budget: RetryBudget,
-    /// Until this time, server errors are presumed to be the request's fault, and their retries use
-    /// `suspect_retry_budget`.
-    pub(super) faulty_requests_until: Mono,
-    pub(super) suspect_retry_budget: RetryBudget,
     pub(super) move_budget: MoveBudget,
     demand: DemandMeter,
     /// The time of the last input, for public methods that take no time argument.
@@ -124,21 +118,13 @@ impl Fleet {
     pub(crate) fn new(seed: u64) -> Self {
         let mut fleet = Self { placement: History { seed, ..History::default() }, ..Self::default() };
         fleet.checks.may_aggregate = true;
+        fleet.checks.ticket = seed;
         fleet
     }
 
     pub(super) fn placer(&self) -> Placer<'_> {
         let Self { now, engines, health, placement: history, weights, .. } = self;
         Placer { now: *now, engines, health, history, weights }
-    }
-
-    /// The engine with this name, whether an agent or the configuration gave it.
-    pub(crate) fn id_of(&self, name: &NodeName) -> Option<EngineId> {
-        self.by_agent_name.get(name).or_else(|| self.by_direct_name.get(name)).copied()
-    }
-
-    fn named(&self, name: &NodeName) -> Option<&Engine> {
-        self.engines.by_id(self.id_of(name)?)
     }
 
     /// An engine that is up or resting, preferably a watched one, for requests that any engine can answer.
@@ -150,17 +136,17 @@ impl Fleet {
 
     /// The health of the engine with this name.
     pub(crate) fn state(&self, name: &NodeName) -> State {
-        self.named(name).map_or(State::Unknown, |engine| engine.status.state)
+        self.engines.named(name).map_or(State::Unknown, |engine| engine.status.state)
     }
 
     /// The total load of the engine with this name, while the gateway or an agent polls it.
     pub(crate) fn load(&self, name: &NodeName) -> Option<&Load> {
-        self.named(name).filter(|engine| engine.is_watched()).map(|engine| &engine.status.load)
+        self.engines.named(name).filter(|engine| engine.is_watched()).map(|engine| &engine.status.load)
     }
 
     /// The contact details of the engine with this name.
     pub(crate) fn contact(&self, name: &NodeName) -> Option<&Contact> {
-        self.named(name).map(|engine| &*engine.contact)
+        self.engines.named(name).map(|engine| &*engine.contact)
     }
 
     /// Whether this gateway has no request queued or in flight.

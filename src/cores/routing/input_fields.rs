@@ -26,6 +26,8 @@ impl Input {
             )
             | Self::Tick
             | Self::Configure(..)
+            | Self::RequestLimit(_)
+            | Self::Stop
             | Self::Status(_)
             | Self::EngineRemoved(_)
             | Self::StatusOfRemoved(..)
@@ -80,6 +82,8 @@ impl Input {
             | Self::Cancel(request) => Some(*request),
             Self::Tick
             | Self::Configure(..)
+            | Self::RequestLimit(_)
+            | Self::Stop
             | Self::Status(_)
             | Self::EngineRemoved(_)
             | Self::StatusOfRemoved(..)

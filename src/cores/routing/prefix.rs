@@ -22,7 +22,9 @@ const BLOCKS_PER_SIZE: usize = 64;
 /// The most blocks of one prompt: 32 MiB of text.
 const MAX_BLOCKS: usize = 11 * BLOCKS_PER_SIZE;
 /// The most blocks in one index, however large the cache is.
-const MAX_INDEXED: usize = 65_536;
+pub(super) const MAX_INDEXED: usize = 65_536;
+/// One block in this many is a sample, whose uses stand for those of its neighbours.
+const BLOCKS_PER_SAMPLE: usize = 8;
 /// The list of uses is compacted when its length exceeds twice the number of blocks by this much.
 const COMPACTION_SLACK: usize = 1_024;
 
@@ -44,6 +46,12 @@ pub(super) fn tokens_of(count: usize) -> u64 {
     let count = count.min(MAX_BLOCKS);
     (block_tokens(count) - block_tokens(0)) * BLOCKS_PER_SIZE as u64
         + (count % BLOCKS_PER_SIZE) as u64 * block_tokens(count)
+}
+
+/// The sampled blocks of a prompt, each with the positions of the blocks that it stands for.
+pub(super) fn samples(blocks: &Blocks) -> impl DoubleEndedIterator<Item = (u64, Range<usize>)> {
+    let sampled = blocks.iter().skip(BLOCKS_PER_SAMPLE / 2 - 1).step_by(BLOCKS_PER_SAMPLE).enumerate();
+    sampled.map(|(at, block)| (*block, at * BLOCKS_PER_SAMPLE..(at + 1) * BLOCKS_PER_SAMPLE))
 }
 
 /// The block hashes of a prompt. `context` holds the values that keep an engine's caches apart, such as the model.
@@ -208,6 +216,11 @@ impl PrefixIndex {
     /// Each block with its tokens, oldest first.
     pub(super) fn entries(&self) -> impl Iterator<Item = (u64, u64)> {
         self.last_uses().map(|one| (one.block, one.tokens))
+    }
+
+    /// The blocks that are evicted next, enough to include samples.
+    pub(super) fn oldest(&self) -> impl Iterator<Item = u64> {
+        self.last_uses().take(BLOCKS_PER_SIZE).map(|one| one.block)
     }
 
     fn last_uses(&self) -> impl Iterator<Item = &Use> {

@@ -44,6 +44,11 @@ impl<V: Copy> Recent<V> {
         found.or_else(|| self.overflow.as_ref()?.get(key))
     }
 
+    pub(super) fn get_mut(&mut self, key: u64) -> Option<&mut V> {
+        let generation = [&mut self.new, &mut self.old].into_iter().find(|map| map.contains_key(&key));
+        generation.and_then(|map| map.get_mut(&key)).or_else(|| self.overflow.as_mut()?.get_mut(key))
+    }
+
     /// Writes an entry that counts towards a client's share.
     pub(super) fn insert_for(&mut self, client: u64, now: Mono, key: u64, value: V) {
         if now.ms_since(self.counted_since) >= NEEDED_FOR_MS {

@@ -175,7 +175,8 @@ impl Request {
             _ => options.unsplittable(),
         };
         let (features, needs_prompt_logprobs) = (options.features(), options.needs_prompt_logprobs());
-        let mut demand = Demand { model, unsplittable, features, previous_response, ..Demand::empty(route) };
+        let priority = non_null("priority").and_then(|text| string(text).parse().ok()).unwrap_or(0);
+        let mut demand = Demand { model, priority, unsplittable, features, previous_response, ..Demand::empty(route) };
         let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
         // A request that generates nothing needs no free KV cache, and has no prefix worth following.
         if !route.is_auxiliary() {

@@ -150,6 +150,10 @@ pub enum Input {
     End(u64),
     /// A request ends because its client has disconnected.
     Cancel(u64),
+    /// While the router has more requests than this, each new one sheds the least urgent of those that wait.
+    RequestLimit(usize),
+    /// The gateway has stopped listening, so the requests that it holds get an answer now.
+    Stop,
 }
 
 /// An output of the router: a step for the gateway to perform, or a request's routing record.
@@ -177,6 +181,7 @@ pub struct Router {
     rules: Rules,
     /// Bounded by the gateway's limits on connections and on the parts of a request.
     requests: BTreeMap<u64, CopyOnWrite<RequestState>>,
+    request_limit: Option<usize>,
     next_upkeep: Mono,
 }
 
@@ -221,7 +226,7 @@ impl Router {
 
     /// What to do about a request whose leg on `target` has no first byte yet. `sent` is the time at which the leg was
     /// sent, and whether the engine has to download media first.
-    pub(crate) fn remedy(&self, request: Option<u64>, target: &Target, sent: (Mono, bool)) -> Option<Remedy> {
+    pub fn remedy(&self, request: Option<u64>, target: &Target, sent: (Mono, bool)) -> Option<Remedy> {
         let loss = self.fleet.engines.loss(self.fleet.now, target.endpoint, target.rank.is_some(), sent);
         match request.and_then(|request| self.requests.get(&request)) {
             Some(state) => state.remedy(&self.fleet, target, loss),
@@ -231,13 +236,18 @@ impl Router {
     }
 
     /// Why a request's output cannot be trusted, if the output check has excluded what generates it.
-    pub(crate) fn wrong_output(&self, request: u64) -> Option<String> {
+    pub fn wrong_output(&self, request: u64) -> Option<String> {
         self.requests.get(&request)?.wrong_output(&self.fleet)
     }
 
     /// Whether the endpoint of a request's stream gives a reason to move it, after `silent_ms` without a byte.
-    pub(crate) fn needs_review(&self, request: u64, silent_ms: u64) -> bool {
+    pub fn needs_review(&self, request: u64, silent_ms: u64) -> bool {
         self.requests.get(&request).is_some_and(|state| state.needs_review(&self.fleet, silent_ms))
+    }
+
+    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
+    pub fn death(&self, target: &Target, silent_ms: u64) -> Option<String> {
+        self.fleet.engines.death(target.endpoint, target.rank.is_some(), silent_ms)
     }
 
     /// The engines to ask, in turn, for the text of the token ids of a request's stream.
@@ -249,20 +259,23 @@ impl Router {
     fn begin(&mut self, request: u64, state: Option<RequestState>) -> Option<Output> {
         let mut state = state?;
         state.number = request;
-        let step = state.begin(self.fleet.now, &mut self.fleet);
+        let step = state.begin(&mut self.fleet.dispatcher(None));
         let output = Output::Step { request, attempt: state.attempt_name().to_owned(), step };
         self.requests.insert(request, state.into());
+        if self.request_limit.is_some_and(|limit| self.requests.len() > limit) {
+            self.fleet.queue.shed_one();
+        }
         Some(output)
     }
 
-    fn end(&mut self, now: Mono, request: u64, is_cancelled: bool) -> Option<Output> {
+    fn end(&mut self, request: u64, is_cancelled: bool) -> Option<Output> {
         let mut state = self.requests.remove(&request)?;
         if is_cancelled {
-            state.cancel(now, &mut self.fleet);
+            state.cancel(&mut self.fleet.dispatcher(None));
         } else {
-            state.complete(&mut self.fleet);
+            state.complete(&mut self.fleet.dispatcher(None));
         }
-        state.end(&mut self.fleet);
+        state.end(&mut self.fleet.dispatcher(None));
         state.take_trace().map(|trace| Output::Routed(request, trace))
     }
 }
@@ -299,10 +312,14 @@ impl Core for Router {
             Input::MemberModels(models) => fleet.catalog.of_members = models,
             Input::Trial { endpoint, is_answered } => fleet.record_trial(now, endpoint, is_answered),
             Input::Checked { result, is_own } => fleet.record_check(&result, is_own),
-            Input::CheckNow { engine, is_quick } => fleet.order_checks(engine.as_ref(), is_quick),
+            Input::CheckNow { engine, is_quick } => {
+                fleet.update_checks(|checker| checker.order_checks(engine.as_ref(), is_quick))
+            }
             Input::Garbled(request) => {
                 if let Some((prefill, target)) = self.requests.get(&request).and_then(|state| state.legs()) {
-                    fleet.record_sign(Subject { prefill: prefill.map(|it| it.endpoint), target: target.endpoint });
+                    fleet.update_checks(|checker| {
+                        checker.record_sign(Subject { prefill: prefill.map(|it| it.endpoint), target: target.endpoint })
+                    });
                 }
             }
             Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
@@ -317,28 +334,28 @@ impl Core for Router {
             }
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    let step = state.advance(now, fleet, result);
+                    let step = state.advance(&mut fleet.dispatcher(None), result);
                     out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
                 }
             }
             Input::PrefillDone(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    state.finish_concurrent_prefill(now, fleet);
+                    state.finish_concurrent_prefill(&mut fleet.dispatcher(None));
                 }
             }
             Input::Invalid(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    state.mark_invalid(fleet);
+                    state.mark_invalid(&mut fleet.dispatcher(None));
                 }
             }
             Input::Broken(request, cause) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    state.mark_broken(now, fleet, cause);
+                    state.mark_broken(&mut fleet.dispatcher(None), cause);
                 }
             }
             Input::Review(request, progress) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    out.push(Output::Reviewed(request, state.review(now, fleet, request, progress)));
+                    out.push(Output::Reviewed(request, state.review(&mut fleet.dispatcher(None), request, progress)));
                 }
             }
             Input::Continue { request, name, demand, origin } => {
@@ -346,28 +363,29 @@ impl Core for Router {
                 out.extend(self.begin(request, state));
             }
             Input::Copy { request, name, origin } => {
-                let state = self.requests.get_mut(&origin).and_then(|origin| origin.copy(fleet, name));
+                let state =
+                    self.requests.get_mut(&origin).and_then(|origin| origin.copy(&mut fleet.dispatcher(None), name));
                 out.extend(self.begin(request, state));
             }
             Input::AbandonMove(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    state.abandon_move(now, fleet);
+                    state.abandon_move(&mut fleet.dispatcher(None));
                 }
             }
             Input::Evacuate(name) => fleet.evacuate(now, &name),
             Input::CacheFlushed(engine) => {
                 fleet.clear_prefixes(engine);
-                fleet.discard_failures(engine);
+                fleet.update_checks(|checker| checker.discard_failures(engine));
             }
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
-                    state.start_response(fleet);
+                    state.start_response(&mut fleet.dispatcher(None));
                     out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
                 }
             }
             Input::Usage(request, usage) => {
                 if let Some(state) = self.requests.get(&request) {
-                    state.record_usage(fleet, usage);
+                    state.record_usage(&mut fleet.dispatcher(None), usage);
                 }
             }
             Input::Stored(request, key) => {
@@ -377,8 +395,10 @@ impl Core for Router {
                     fleet.placement.record_response(now, (state.client(), key), target);
                 }
             }
-            Input::End(request) => out.extend(self.end(now, request, false)),
-            Input::Cancel(request) => out.extend(self.end(now, request, true)),
+            Input::RequestLimit(limit) => self.request_limit = Some(limit),
+            Input::Stop => fleet.queue.is_closed = true,
+            Input::End(request) => out.extend(self.end(request, false)),
+            Input::Cancel(request) => out.extend(self.end(request, true)),
         }
     }
 

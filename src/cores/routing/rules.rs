@@ -7,8 +7,6 @@ use crate::engines::{Feature, Features};
 
 /// The default of `gateway.wait`, as in other routers: half an hour.
 const DEFAULT_WAIT_MS: u64 = 1_800_000;
-/// With that default, a request that has already failed waits only this many milliseconds.
-const RECOVERY_WAIT_MS: u64 = 30_000;
 
 /// The load-balancing policy among the endpoints that can serve a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +34,17 @@ pub enum ResumeMode {
     All,
 }
 
+/// Where a backlog waits.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum QueueMode {
+    /// In the gateway, where classes and fairness apply.
+    #[default]
+    Gateway,
+    /// In the engines, unless a limit that the operator has set is reached.
+    Engine,
+}
+
 /// The settings of `[gateway]` that the router needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
@@ -60,7 +69,7 @@ pub struct Rules {
     pub decode_policy: Policy,
     /// When streams move.
     pub resume: ResumeMode,
-    /// The longest time that a new conversation waits so that those in progress stay cached, in milliseconds.
+    /// The longest time that a cold prompt waits so that young tokens stay cached, in milliseconds.
     #[serde(default)]
     pub new_conversation_wait_ms: u64,
     /// The weights of the cost function.
@@ -69,6 +78,12 @@ pub struct Rules {
     /// What is done about wrong output.
     #[serde(default)]
     pub output_check: CheckMode,
+    /// Where a backlog waits.
+    #[serde(default)]
+    pub queue: QueueMode,
+    /// Whether a request for a model of `gateway.models` waits while that has no engine.
+    #[serde(default)]
+    pub awaits_models: bool,
 }
 
 impl Default for Rules {
@@ -84,19 +99,16 @@ impl Default for Rules {
             prefill_policy: Policy::Seam,
             decode_policy: Policy::Seam,
             resume: ResumeMode::default(),
-            new_conversation_wait_ms: 30_000,
+            new_conversation_wait_ms: 120_000,
             weights: Weights::DEFAULT,
             output_check: CheckMode::default(),
+            queue: QueueMode::default(),
+            awaits_models: false,
         }
     }
 }
 
 impl Rules {
-    /// The time that a broken stream waits for capacity, and a retry for the retry budget, in milliseconds.
-    pub(super) fn recovery_wait_ms(&self) -> u64 {
-        if self.wait_ms == DEFAULT_WAIT_MS { RECOVERY_WAIT_MS } else { self.wait_ms }
-    }
-
     /// Whether a request for several choices is served as one request per choice, rather than by one engine.
     pub(crate) fn serves_in_parts(&self, fleet: &Fleet, demand: &Demand, parts: &Parts) -> bool {
         // Keep these on one engine: an engine that implements `best_of` or beam search ranks the choices against each

@@ -24,17 +24,17 @@ mod waiting;
 
 use serde::{Deserialize, Serialize};
 
-use super::fleet::{Admission, EndpointId, EngineId, Ticket, Turn};
+use super::fleet::{Admission, BreakerKey, Dispatcher, EndpointId, EngineId, PinnedPrompt, Ticket, WaitReason};
 use super::{
-    Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, RejectReason, Rejection, Rules,
+    Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, QueueMode, RejectReason, Rejection, Rules,
     ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
 };
 use crate::base::core::Mono;
-use blame::Suspicion;
+
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
 use retry::FailedLeg;
-pub(crate) use stalls::Remedy;
+pub use stalls::Remedy;
 pub(crate) use waiting::QUEUE_FULL;
 
 /// The most attempts kept in a request's record. One that waits for capacity may have many.
@@ -69,8 +69,10 @@ pub(crate) struct RequestState {
     /// The prefill/decode pairs that have failed the request, where either engine may be at fault.
     failed_pairs: Vec<(EngineId, EngineId)>,
     failures: u32,
-    /// The failures that count against engines until the fault is attributed.
-    suspicions: Vec<Suspicion>,
+    /// Excluded engines that come up after this time may be tried again.
+    failed_at: Mono,
+    /// The breakers that have counted its failures. They are at fault if another engine serves it.
+    suspects: Vec<BreakerKey>,
     /// The number of overload responses from engines.
     overloads: u32,
     /// An engine has responded that it does not have the model.
@@ -87,38 +89,25 @@ pub(crate) struct RequestState {
     /// The request's place while it is in the queue.
     ticket: Option<Ticket>,
     waiting_since: Option<Mono>,
-    /// The time since which the next attempt has waited for the retry budget.
-    throttled_since: Option<Mono>,
+    /// The reason for its present wait in the queue, and the start of that.
+    waited_for: Option<WaitReason>,
+    queued_at: Mono,
     /// The request has had its turn in the queue.
     was_admitted: bool,
     history: MoveHistory,
-    turn: Turn,
+    pinned: Option<PinnedPrompt>,
     deferral: Deferral,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Stage {
     New,
-    /// Holds `None` while no engine is known for the request.
-    Waiting(Option<NextAttempt>),
-    Placing {
-        prefill: Target,
-    },
-    Prefilling {
-        prefill: Target,
-        plan: DecodePlan,
-    },
-    Concurrent {
-        prefill: Target,
-        decode: Target,
-    },
-    Decoding {
-        prefill: Target,
-        decode: Target,
-    },
-    Aggregated {
-        target: Target,
-    },
+    Waiting(NextAttempt),
+    Placing { prefill: Target },
+    Prefilling { prefill: Target, plan: DecodePlan },
+    Concurrent { prefill: Target, decode: Target },
+    Decoding { prefill: Target, decode: Target },
+    Aggregated { target: Target },
     Done,
 }
 
@@ -133,11 +122,11 @@ enum Outcome {
     Broken,
 }
 
-/// A new conversation's wait for spare cache.
+/// A cold prompt's wait for room in a cache.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 enum Deferral {
     None,
-    /// The request waits in a lane of new conversations of about its size, where other requests pass it.
+    /// The request waits in a lane of cold prompts of about its size, where other requests pass it.
     Waiting,
     /// Its wait has reached the limit, so it goes ahead of all that have arrived since.
     Over,
@@ -154,23 +143,30 @@ enum DecodePlan {
     Router,
 }
 
-/// Describes a request's next attempt, for when it may start.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-struct NextAttempt {
-    split: bool,
-    /// The attempt needs a token from the retry budget.
-    is_retry: bool,
+/// The mode of a request's next attempt, for when it may start.
+#[derive(Clone, Copy, Debug, Hash, Serialize, Deserialize)]
+enum NextAttempt {
+    /// No engine is known for the request yet.
+    Undecided,
+    Split,
+    Aggregated,
 }
 
 impl NextAttempt {
-    const SPLIT: Self = Self { split: true, is_retry: false };
-    const AGGREGATED: Self = Self { split: false, is_retry: false };
+    fn split_if(split: bool) -> Self {
+        if split { Self::Split } else { Self::Aggregated }
+    }
 }
 
 impl RequestState {
     pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
         let mut excluded = Exclusions::default();
-        excluded.admission = if class.leaves > 0.0 { Admission::BelowReserve } else { Admission::Normal };
+        excluded.admission = match rules.queue {
+            _ if demand.route.only_tokenizes() => Admission::Exempt,
+            _ if class.leaves > 0.0 => Admission::BelowReserve,
+            QueueMode::Gateway => Admission::Normal,
+            QueueMode::Engine => Admission::InEngine,
+        };
         Self {
             number: 0,
             arrived: Mono(0),
@@ -190,7 +186,8 @@ impl RequestState {
             failed_decode: excluded,
             failed_pairs: Vec::new(),
             failures: 0,
-            suspicions: Vec::new(),
+            failed_at: Mono(u64::MAX),
+            suspects: Vec::new(),
             overloads: 0,
             is_model_missing: false,
             outcome: Outcome::Pending,
@@ -200,29 +197,32 @@ impl RequestState {
             aborted: None,
             ticket: None,
             waiting_since: None,
-            throttled_since: None,
+            waited_for: None,
+            queued_at: Mono(0),
             was_admitted: false,
             history: MoveHistory::default(),
-            turn: Turn::default(),
+            pinned: None,
             deferral: Deferral::None,
         }
     }
 
     /// Returns the first step.
-    pub(crate) fn begin(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
-        (fleet.now, self.arrived) = (now, now);
-        let step = self.classify(now, fleet);
+    pub(crate) fn begin(&mut self, fleet: &mut Dispatcher<'_>) -> Step {
+        self.arrived = fleet.now;
+        let step = self.classify(fleet);
         self.settle(fleet, step)
     }
 
     /// Decides whether the request is split, and starts its first attempt.
-    fn classify(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
+    fn classify(&mut self, fleet: &mut Dispatcher<'_>) -> Step {
         if !fleet.knows(&self.demand) {
-            let is_polling = self.rules.wait_ms > 0 && fleet.request_polls(self.arrived);
-            return if is_polling { self.wait(now, fleet, None) } else { self.reject_unknown(now, fleet) };
+            return match self.admit(fleet, None) {
+                Err(reason) => self.wait(fleet, NextAttempt::Undecided, reason),
+                Ok(_) => self.reject_unknown(fleet),
+            };
         }
         fleet.calibrate(&mut self.demand);
-        self.turn = fleet.arrive(&self.demand.blocks);
+        fleet.record_arrival(&self.demand.blocks);
         let is_short = self.demand.tokens < self.rules.local_below_tokens;
         self.is_pooled = fleet.engines.is_pool(&self.demand);
         if self.demand.unsplittable.is_none() {
@@ -235,12 +235,11 @@ impl RequestState {
             Some(_) => Some(NotSplit::CannotSplit),
             None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
         };
-        self.proceed(now, fleet, NextAttempt { split: self.not_split.is_none(), is_retry: false })
+        self.proceed(fleet, NextAttempt::split_if(self.not_split.is_none()))
     }
 
     /// Returns the step that follows from the result of the last one.
-    pub(crate) fn advance(&mut self, now: Mono, fleet: &mut Fleet, result: StepResult) -> Step {
-        fleet.now = now;
+    pub(crate) fn advance(&mut self, fleet: &mut Dispatcher<'_>, result: StepResult) -> Step {
         if matches!(result, StepResult::PrefillFailed(_) | StepResult::Failed(_) | StepResult::LeaseRefused(_)) {
             self.discard_prompt(fleet);
         }
@@ -248,42 +247,43 @@ impl RequestState {
             self.release_expectation(fleet);
         }
         let step = match (std::mem::replace(&mut self.stage, Stage::Done), result) {
-            (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(now, fleet, prefill, placed),
+            (Stage::Placing { prefill }, StepResult::Placed(placed)) => self.on_placed(fleet, prefill, placed),
             (Stage::Prefilling { prefill, plan }, StepResult::Prefilled(placed)) => {
                 fleet.finish_prompt(&prefill);
+                fleet.unpin(self.pinned.take(), true);
                 fleet.release_decode_claim(&prefill);
-                self.on_prefilled(now, fleet, prefill, plan, placed)
+                self.on_prefilled(fleet, prefill, plan, placed)
             }
             (Stage::Prefilling { prefill, .. }, StepResult::PrefillFailed(failure)) => {
                 fleet.release_prefill(&prefill);
-                self.fail(now, fleet, FailedLeg::Prefill { prefill: &prefill, decode: None }, &failure)
+                self.fail(fleet, FailedLeg::Prefill { prefill: &prefill, decode: None }, &failure)
             }
             (Stage::Decoding { prefill, decode }, StepResult::Failed(failure)) => {
                 fleet.release_response(&decode);
-                match self.redirect_kv(now, fleet, &prefill, &decode, &failure) {
+                match self.redirect_kv(fleet, &prefill, &decode, &failure) {
                     Some(step) => step,
-                    None => self.fail(now, fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure),
+                    None => self.fail(fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure),
                 }
             }
             (Stage::Concurrent { prefill, decode }, StepResult::PrefillFailed(failure)) => {
-                split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
-                self.fail(now, fleet, FailedLeg::Prefill { prefill: &prefill, decode: Some(&decode) }, &failure)
+                split::abort_concurrent(fleet, &prefill, &decode, &failure);
+                self.fail(fleet, FailedLeg::Prefill { prefill: &prefill, decode: Some(&decode) }, &failure)
             }
             (Stage::Concurrent { prefill, decode }, StepResult::Failed(failure)) => {
-                split::abort_concurrent(now, fleet, &prefill, &decode, &failure);
-                self.fail(now, fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure)
+                split::abort_concurrent(fleet, &prefill, &decode, &failure);
+                self.fail(fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure)
             }
             (Stage::Aggregated { target }, StepResult::Failed(failure)) => {
                 release_aggregated(fleet, &target);
-                self.fail(now, fleet, FailedLeg::Aggregated(&target), &failure)
+                self.fail(fleet, FailedLeg::Aggregated(&target), &failure)
             }
             (Stage::Aggregated { target }, StepResult::LeaseRefused(message)) => {
                 release_aggregated(fleet, &target);
-                fleet.back_off_for_leases(now, target.endpoint.engine);
+                fleet.back_off_for_leases(target.endpoint.engine);
                 self.update_attempt(|attempt| attempt.failed = Some(message));
-                self.proceed(now, fleet, NextAttempt::AGGREGATED)
+                self.proceed(fleet, NextAttempt::Aggregated)
             }
-            (Stage::Waiting(next), StepResult::Waited) => self.on_waited(now, fleet, next),
+            (Stage::Waiting(next), StepResult::Waited) => self.on_waited(fleet, next),
             (stage, result) => {
                 self.stage = stage;
                 self.end(fleet);
@@ -294,8 +294,10 @@ impl RequestState {
     }
 
     /// Records that the first bytes of the response have arrived.
-    pub(crate) fn start_response(&mut self, fleet: &mut Fleet) {
+    pub(crate) fn start_response(&mut self, fleet: &mut Dispatcher<'_>) {
         match &self.stage {
+            // An engine that can generate nothing may still reject requests, and count tokens.
+            _ if self.outcome == Outcome::Invalid || self.demand.route.only_tokenizes() => {}
             Stage::Decoding { prefill, decode } => fleet.record_success(decode, Some(prefill)),
             Stage::Aggregated { target } => fleet.finish_prompt(target),
             Stage::New
@@ -307,23 +309,33 @@ impl RequestState {
         }
         if self.outcome == Outcome::Pending {
             self.outcome = Outcome::Responding;
-            self.confirm_suspicions(fleet);
+            fleet.confirm(&std::mem::take(&mut self.suspects));
             if let Some(target) = self.responder() {
                 fleet.record_model(&self.demand, target);
             }
         }
-        // A stream may last for minutes, and its continuation would bring its own hashes.
+        // A continuation would bring its own hashes.
         self.demand.blocks = Blocks::default();
     }
 
     /// Records that an engine has rejected the request as invalid.
-    pub(super) fn mark_invalid(&mut self, fleet: &mut Fleet) {
+    pub(super) fn mark_invalid(&mut self, fleet: &mut Dispatcher<'_>) {
         self.outcome = Outcome::Invalid;
         self.discard_prompt(fleet);
+        // The gateway does not say which of two concurrent legs was rejected. The comparison with the peers shows that.
+        let (first, second) = match &self.stage {
+            Stage::Prefilling { prefill, .. } => (Some(prefill), None),
+            Stage::Concurrent { prefill, decode } => (Some(prefill), Some(decode)),
+            _ => (None, self.responder()),
+        };
+        for target in first.into_iter().chain(second) {
+            fleet.record_error(&self.demand, target, true);
+        }
     }
 
     /// Removes the prompt from the queue and the prefix index of an endpoint that did not compute it.
-    fn discard_prompt(&self, fleet: &mut Fleet) {
+    fn discard_prompt(&mut self, fleet: &mut Dispatcher<'_>) {
+        fleet.unpin(self.pinned.take(), false);
         match &self.stage {
             Stage::Prefilling { prefill: target, .. }
             | Stage::Concurrent { prefill: target, .. }
@@ -333,7 +345,7 @@ impl RequestState {
     }
 
     /// Records the prompt usage that the engine of the current leg reported.
-    pub(super) fn record_usage(&self, fleet: &mut Fleet, usage: Usage) {
+    pub(super) fn record_usage(&self, fleet: &mut Dispatcher<'_>, usage: Usage) {
         let computed_on = match &self.stage {
             Stage::Prefilling { prefill: target, .. } | Stage::Aggregated { target } => Some(target),
             // A decode engine counts what it has fetched as cached.
@@ -344,12 +356,11 @@ impl RequestState {
     }
 
     /// Releases all that the request holds. Calling it again has no effect.
-    pub(crate) fn end(&mut self, fleet: &mut Fleet) {
-        self.withdraw_suspicions(fleet);
+    pub(crate) fn end(&mut self, fleet: &mut Dispatcher<'_>) {
         self.release_claim(fleet);
         self.release_expectation(fleet);
         self.leave_queue(fleet, false);
-        fleet.end_turn(&mut self.turn, self.outcome == Outcome::Responding);
+        fleet.unpin(self.pinned.take(), self.outcome == Outcome::Responding);
         match std::mem::replace(&mut self.stage, Stage::Done) {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
@@ -421,41 +432,37 @@ impl RequestState {
 
     /// Why the request's output cannot be trusted, if that is so.
     pub(super) fn wrong_output(&self, fleet: &Fleet) -> Option<String> {
-        self.legs().and_then(|(prefill, target)| fleet.wrong_output(prefill, target))
+        self.legs().and_then(|(prefill, target)| fleet.checker().wrong_output(prefill, target))
     }
 
     /// Starts an attempt on one endpoint.
-    fn aggregate(&mut self, now: Mono, fleet: &mut Fleet, reason: NotSplit) -> Step {
+    fn aggregate(&mut self, fleet: &mut Dispatcher<'_>, reason: NotSplit) -> Step {
         self.not_split = Some(reason);
         if !self.rules.allows_aggregated(fleet, &self.demand) {
-            return match reason {
-                NotSplit::Short => self.split(now, fleet),
-                NotSplit::NoPrefill | NotSplit::NoPath if self.may_outwait(fleet) => {
-                    self.wait(now, fleet, Some(NextAttempt::SPLIT))
-                }
+            return match (reason, self.admit(fleet, None).err()) {
+                (NotSplit::Short, _) => self.split(fleet),
+                (NotSplit::NoPrefill | NotSplit::NoPath, Some(why)) => self.wait(fleet, NextAttempt::Split, why),
                 _ => self.reject_aggregated(fleet, reason),
             };
         }
-        let (choice, why) = match fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode)
-        {
-            Some(pick) if !pick.is_held => match self.admit_conversation(fleet, pick) {
-                Some(pick) => (pick.choice(&self.demand), pick.explain(&self.demand)),
-                None => return self.defer(now, fleet),
-            },
+        let best = fleet.placer().choose_aggregated(&self.demand, self.rules.policy, &self.failed_decode);
+        let (choice, why) = match self.admit(fleet, best) {
+            Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
             // Engines that serve only in pairs may still have capacity.
-            _ if reason == NotSplit::Short && fleet.engines.has_paired_only_decode(&self.demand) => {
-                return self.split(now, fleet);
+            _ if reason == NotSplit::Short
+                && self.local_costs.is_none()
+                && fleet.engines.has_paired_only_decode(&self.demand) =>
+            {
+                return self.split(fleet);
             }
-            pick => {
+            Ok(None) => return self.reject_no_engine(fleet),
+            Err(why) => {
                 let split = !self.is_pooled && self.demand.unsplittable.is_none() && reason != NotSplit::Short;
-                return match pick.is_some() || self.may_outwait(fleet) {
-                    true => self.wait(now, fleet, Some(NextAttempt { split, is_retry: false })),
-                    false => self.reject_no_engine(fleet),
-                };
+                return self.wait(fleet, NextAttempt::split_if(split), why);
             }
         };
+        self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
         fleet.reserve(&self.demand, &choice, None);
-        fleet.begin_turn(&mut self.turn, (&self.demand, self.class), &choice);
         let target = choice.target;
         let not_split = match reason {
             _ if self.is_pooled => "",
@@ -478,13 +485,6 @@ impl RequestState {
         });
         self.stage = Stage::Aggregated { target: target.clone() };
         Step::Aggregated { target }
-    }
-
-    /// Whether a request that finds no engine should wait: one that has not failed it is expected back or being polled.
-    fn may_outwait(&self, fleet: &mut Fleet) -> bool {
-        (!self.is_model_missing && self.rules.wait_ms > 0)
-            && (fleet.expects_engine(&self.demand, &self.failed_decode)
-                || self.failures == 0 && fleet.request_polls(self.arrived))
     }
 
     fn reject(&mut self, reason: RejectReason, message: String) -> Step {
@@ -510,7 +510,7 @@ impl RequestState {
     }
 }
 
-fn release_aggregated(fleet: &mut Fleet, target: &Target) {
+fn release_aggregated(fleet: &mut Dispatcher<'_>, target: &Target) {
     fleet.release_prompt(target);
     fleet.release_response(target);
 }

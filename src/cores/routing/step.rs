@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::demand::{Demand, Lookup};
 use super::{Attempt, NotSplit, ServingMode, Target};
 use crate::base::core::Mono;
 use crate::base::model::{DecisionId, LeaseId, NodeName};
@@ -165,6 +166,23 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// The cause of failure for an engine's HTTP status; `None` for a success, or if the client is at fault.
+    #[must_use]
+    pub fn of_status(status: u16, demand: &Demand) -> Option<Self> {
+        let Demand { route, previous_response, lookup, .. } = *demand;
+        // Only one engine has a stored response, and this gateway may not know which.
+        let may_be_elsewhere = route.is_auxiliary() || route.is_native() || previous_response.is_some();
+        Some(match status {
+            429 | 503 => Self::Overloaded,
+            404 if lookup == Lookup::Unknown => Self::NoModel,
+            404 | 405 if may_be_elsewhere => Self::Unsupported,
+            404 if lookup != Lookup::Listed => Self::NoModel,
+            // Engines do not redirect, but a proxy in front of one may.
+            300..400 | 500..600 => Self::ServerError,
+            _ => return None,
+        })
+    }
+
     /// The `reason` label of the retry counter.
     pub(crate) fn label(self) -> &'static str {
         match self {
@@ -235,6 +253,8 @@ pub enum RejectReason {
     WaitTimeout,
     /// Too many requests are waiting.
     QueueFull,
+    /// The request would have to wait in a gateway that is stopping.
+    Stopping,
     /// The request's deadline has passed.
     Deadline,
 }
@@ -255,6 +275,7 @@ impl RejectReason {
             Self::NoEngine => (503, "no_engine", RETRY),
             Self::NoPair => (503, "no_way", RETRY),
             Self::WaitTimeout | Self::QueueFull => (503, "engines_full", RETRY),
+            Self::Stopping => (503, "draining", RETRY),
             Self::Deadline => (504, "deadline_exceeded", None),
         }
     }

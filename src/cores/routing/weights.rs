@@ -1,7 +1,8 @@
 //! The weights of the cost function that an operator may set, as `[gateway.cost]`.
 //!
-//! `testbed/bench/tune` varies the defaults on modelled engines. That of `offload` is a ratio of times instead: PCIe
-//! loads a token of Llama 3.1 8B in about a seventh of the time in which an H100 computes it, and a load waits a step.
+//! `testbed/incidents/run tune` varies the defaults on modelled engines. That of `offload` is a ratio of times instead:
+//! PCIe loads a token of Llama 3.1 8B in about a seventh of the time in which an H100 computes it, and a load waits a
+//! step.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Weights {
     /// The extra cost of a computed token, relative to its time: it delays later prompts and is cached twice.
     pub cache_percent: u32,
-    /// The cost of a token that evicts one of a conversation in progress, relative to the time to compute it.
+    /// The cost of a token in a cache that is full of young ones, relative to the time to compute it.
     pub evict_percent: u32,
     /// The cost of loading an offloaded token, relative to the time to compute it. At most 100.
     pub offload_percent: u32,

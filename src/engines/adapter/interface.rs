@@ -36,6 +36,8 @@ pub(crate) struct Adapter {
     pub(crate) rank_selector: RankSelector,
     /// The routes on which the engine obeys `rank_selector`.
     pub(crate) rank_aware_routes: &'static [&'static str],
+    /// Further routes on which it obeys [`RankSelector::HEADER`], each with the oldest version that is known to.
+    pub(crate) rank_header_routes: &'static [(&'static str, Version)],
     /// The routes that `detect` reads.
     pub(crate) detect_routes: &'static [&'static str],
     /// Returns `None` unless the server is of this kind.
@@ -99,6 +101,21 @@ pub(crate) type RankMetrics = Vec<(u32, EngineMetrics)>;
 pub(crate) enum RankSelector {
     Header(&'static str),
     BodyField(&'static str),
+}
+
+impl RankSelector {
+    pub(crate) const HEADER: Self = Self::Header("x-data-parallel-rank");
+}
+
+impl Adapter {
+    /// How a request on this route selects a rank of an engine with these facts; `None` if it cannot.
+    pub(crate) fn rank_selector_on(&self, route: &str, facts: &Facts) -> Option<RankSelector> {
+        if self.rank_aware_routes.contains(&route) {
+            return Some(self.rank_selector);
+        }
+        let (_, oldest) = self.rank_header_routes.iter().find(|(known, _)| *known == route)?;
+        (Version::parse(facts.get("version")?)? >= *oldest).then_some(RankSelector::HEADER)
+    }
 }
 
 /// The disaggregation mode that an engine was started in.

@@ -20,8 +20,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     native_routes: &["/generate", "/inference/v1/generate"],
     flush_route: "/flush_cache",
     // Never used, because the engine reports no ranks.
-    rank_selector: RankSelector::Header("x-data-parallel-rank"),
+    rank_selector: RankSelector::HEADER,
     rank_aware_routes: &[],
+    rank_header_routes: &[],
     token_streams: TokenStreams {
         routes: &[],
         chat_ids_flag: None,

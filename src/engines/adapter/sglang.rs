@@ -25,6 +25,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     flush_route: "/flush_cache",
     rank_selector: RankSelector::BodyField("routed_dp_rank"),
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/generate"],
+    rank_header_routes: &[("/v1/responses", Version(1, 0, 1)), ("/v1/messages", Version(1, 0, 1))],
     token_streams: TokenStreams {
         // A streamed chat rejects `return_token_ids`, and has its ids only in a last event.
         routes: &["/v1/completions"],

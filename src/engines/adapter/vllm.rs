@@ -35,8 +35,9 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.
     flush_route: "/reset_prefix_cache",
     // The header takes the position among the ranks behind this port, while metrics have the global rank.
-    rank_selector: RankSelector::Header("x-data-parallel-rank"),
+    rank_selector: RankSelector::HEADER,
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
+    rank_header_routes: &[("/v1/responses", Version(0, 36, 0))],
     token_streams: TokenStreams {
         routes: &["/v1/chat/completions", "/v1/completions"],
         chat_ids_flag: Some((Version(0, 36, 0), "--enable-prompt-token-ids")),
@@ -149,6 +150,7 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
             let number = |label| series.label(label).and_then(|text| text.parse::<f64>().ok());
             let from_blocks = || Some(number("num_gpu_blocks")? * number("block_size")?);
             rank.metrics.kv_tokens = number("kv_cache_size_tokens").or_else(from_blocks).unwrap_or(0.0) as u64;
+            rank.metrics.hit_alignment = number("cache_hit_alignment_tokens").map(|tokens| tokens as u64);
         },
         // With several tiers, a prefix is a hit while the largest has it.
         "kv_offload_config_info" => |rank, series| {

@@ -10,14 +10,16 @@ use super::rank::Rank;
 use super::request::{Request, Route, count};
 use super::transfer::{Query, Source};
 use super::{Connector, Kind, Leg, Options, Role, field};
+use crate::engines::Version;
 
 /// The local rank that a request selects, which may be out of range. A header that is not a number is ignored.
 pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, options: &Options) -> Option<i64> {
     let header = || headers.get("x-data-parallel-rank")?.to_str().ok()?.trim().parse().ok();
     let number = |name| field(body, name).as_i64();
     let by_room = || Some(room(body).filter(|_| options.role == Role::Prefill)? as i64 % options.ranks as i64);
+    let version = options.version.as_deref().and_then(Version::parse);
     match options.kind {
-        Kind::Vllm if route == Route::Responses => None,
+        Kind::Vllm if route == Route::Responses && version < Some(Version(0, 36, 0)) => None,
         Kind::Vllm => header(),
         Kind::Sglang => header().or(number("routed_dp_rank")).or(number("data_parallel_rank")).or_else(by_room),
     }

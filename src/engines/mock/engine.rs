@@ -119,6 +119,13 @@ impl Engine {
         lock(&self.shared.log).legs(leg)
     }
 
+    /// The number of Seam's own requests received: output checks and trials. They come at any time, so `requests`,
+    /// `legs`, `newest` and `in_flight` leave them out. The metrics, `counters` and `kv` include them.
+    #[must_use]
+    pub fn trials(&self) -> u64 {
+        lock(&self.shared.log).trials
+    }
+
     /// The last 64 generation requests, oldest first.
     #[must_use]
     pub fn newest(&self) -> Vec<Seen> {

@@ -8,6 +8,7 @@ use hyper::http::request::Parts;
 use serde_json::Value;
 
 use super::Leg;
+use crate::engines::copy_prompt::REQUEST_ID_PREFIX;
 
 const MAX_REQUESTS: usize = 64;
 const MAX_BODY_BYTES: usize = 1 << 20;
@@ -36,16 +37,25 @@ impl Seen {
     }
 }
 
+/// Whether Seam has made this request up, as an output check or a trial.
+pub(super) fn is_trial(head: &Parts) -> bool {
+    head.headers.get("x-request-id").is_some_and(|id| id.as_bytes().starts_with(REQUEST_ID_PREFIX.as_bytes()))
+}
+
 #[derive(Default)]
 pub(super) struct RequestLog {
     by_path: BTreeMap<String, u64>,
     by_leg: [u64; 3],
+    pub(super) trials: u64,
     newest: VecDeque<Seen>,
 }
 
 impl RequestLog {
-    pub(super) fn count(&mut self, path: &str) {
-        if let Some(count) = self.by_path.get_mut(path) {
+    pub(super) fn count(&mut self, head: &Parts) {
+        let path = head.uri.path();
+        if is_trial(head) {
+            self.trials += 1;
+        } else if let Some(count) = self.by_path.get_mut(path) {
             *count += 1;
         } else if self.by_path.len() < MAX_PATHS {
             self.by_path.insert(path.to_owned(), 1);
@@ -53,6 +63,9 @@ impl RequestLog {
     }
 
     pub(super) fn record(&mut self, head: &Parts, body: &Bytes, leg: Leg, rank: Option<usize>) {
+        if is_trial(head) {
+            return;
+        }
         if let Some(count) = self.by_leg.get_mut(leg as usize) {
             *count += 1;
         }

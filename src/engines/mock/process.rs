@@ -103,6 +103,8 @@ pub(super) struct Process {
     pub(super) tasks: TaskTracker,
     pub(super) connections: Gauge,
     pub(super) in_flight: Gauge,
+    /// Output checks and trials, which `in_flight` leaves out.
+    pub(super) trials_in_flight: Gauge,
     /// Bytes of the bodies of all requests in flight.
     pub(super) body_bytes: Gauge,
     /// Calls in flight that release KV at other engines.
@@ -127,6 +129,7 @@ impl Process {
             tasks: TaskTracker::new(),
             connections: Gauge::default(),
             in_flight: Gauge::default(),
+            trials_in_flight: Gauge::default(),
             body_bytes: Gauge::default(),
             releases: Gauge::default(),
             constant_metrics: OnceLock::new(),

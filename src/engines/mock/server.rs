@@ -22,6 +22,7 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use super::connector::{Plan, named_rank, rejected_source};
 use super::error::{ApiError, SCHEMA_ERROR};
 use super::generation::Generation;
+use super::log::is_trial;
 use super::process::{Connection, Process, Shared};
 use super::rank::{GaugeGuard, Rank};
 use super::request::{Request, Route, flag};
@@ -120,7 +121,7 @@ async fn serve(connection: Arc<Connection>, stream: TcpStream, _counted: GaugeGu
 async fn handle(connection: &Arc<Connection>, request: hyper::Request<Incoming>) -> Response {
     let (shared, (head, body)) = (&connection.shared, request.into_parts());
     let path = head.uri.path();
-    lock(&shared.log).count(path);
+    lock(&shared.log).count(&head);
     let (body, body_bytes) = match read_body(&connection.process, body).await {
         Ok(read) => read,
         Err(error) => return error_response(&error),
@@ -180,7 +181,8 @@ async fn generate(
     body_bytes: GaugeGuard,
 ) -> Response {
     let (shared, process) = (&connection.shared, &connection.process);
-    let (options, in_flight) = (&shared.options, process.in_flight.add(1));
+    let options = &shared.options;
+    let in_flight = if is_trial(head) { &process.trials_in_flight } else { &process.in_flight }.add(1);
     let text = bytes.strip_prefix("\u{feff}".as_bytes()).filter(|_| options.kind == Kind::Vllm).unwrap_or(bytes);
     let body: Value = serde_json::from_slice(text).unwrap_or_default();
     let rank = process.pick_rank(named_rank(route, &head.headers, &body, options), options.kind);

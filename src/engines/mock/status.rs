@@ -47,7 +47,9 @@ fn get(connection: &Connection, path: &str) -> Option<Response> {
         }
         (_, "/v1/models") => models(connection),
         (Kind::Vllm, "/version") => json!({"version": options.version.as_deref().unwrap_or("0.32.0")}),
-        (Kind::Vllm, "/load") => json!({"server_load": connection.process.in_flight.get()}),
+        (Kind::Vllm, "/load") => {
+            json!({"server_load": connection.process.in_flight.get() + connection.process.trials_in_flight.get()})
+        }
         (Kind::Vllm, "/query") if options.vllm_connector() == Some(Connector::Mooncake) => {
             let ranks = connection.process.ranks.iter();
             ranks.map(|rank| (rank.global.to_string(), json!({"engine_id": rank.engine_id}))).collect()

@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 24] = [
+pub(super) const ADDED_KEYS: [&str; 25] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -9,6 +9,7 @@ pub(super) const ADDED_KEYS: [&str; 24] = [
     "gateway.retries",
     "gateway.resume",
     "gateway.output_check",
+    "gateway.queue",
     "gateway.allow_worker_changes",
     "gateway.models",
     "gateway.tenant_header",

@@ -16,7 +16,7 @@ use super::{
     Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, check, reader,
 };
 use crate::base::model::{RailName, Role};
-use crate::cores::routing::Rules;
+use crate::cores::routing::{QueueMode, Rules};
 use crate::engines::EngineKind;
 use crate::io::net::{Secrets, TlsError};
 
@@ -54,6 +54,8 @@ pub struct AgentConfig {
     /// Whether `gateway.local_below_tokens` is set. If it is not, the estimated cost decides whether a request is split
     /// into prefill and decode.
     pub(super) has_split_threshold: bool,
+    /// Whether `gateway.wait` is set.
+    pub(super) has_wait: bool,
     /// Whether `stuck_after` of `[engine]` is set.
     pub(crate) has_stuck_after: bool,
     /// Whether `decode.pool` is set. If it is not, the host's pool is named after its engine's model.
@@ -85,6 +87,7 @@ impl From<Config> for AgentConfig {
             max_sessions: base.decode.as_ref().map(|decode| decode.max_sessions),
             // A `Config` does not know which keys were set, so all keep their released meaning.
             has_split_threshold: true,
+            has_wait: true,
             has_stuck_after: true,
             has_pool: true,
             has_listed_rails: true,
@@ -165,6 +168,7 @@ impl AgentConfig {
             env_secrets,
             warnings,
             max_sessions: decode.max_sessions,
+            has_wait: document.has_key("gateway.wait"),
             has_split_threshold: document.has_key("gateway.local_below_tokens"),
             has_stuck_after: document.has_key("engine.stuck_after"),
             has_pool: document.has_key("decode.pool"),
@@ -245,6 +249,9 @@ impl AgentConfig {
                 if !self.has_split_threshold {
                     gateway.remove("local_below_tokens");
                 }
+                if !self.has_wait && !self.gateway_options.models.is_empty() {
+                    gateway.remove("wait");
+                }
             }
             if let Some(toml::Value::Table(tls)) = table.get_mut("tls") {
                 tls.extend(toml::Table::try_from(&self.tls_options).ok()?);
@@ -293,7 +300,11 @@ impl AgentConfig {
         let Some(gateway) = &self.base.gateway else { return defaults };
         let policy = options.policy.unwrap_or(defaults.policy);
         let wait_ms = u64::try_from(gateway.wait.as_millis()).unwrap_or(u64::MAX);
+        let queue = options.queue.unwrap_or_default();
+        let default_cache_wait_ms = if queue == QueueMode::Engine { 0 } else { defaults.new_conversation_wait_ms };
         Rules {
+            queue,
+            awaits_models: self.has_wait && !options.models.is_empty(),
             local: gateway.local,
             local_below_tokens: gateway.local_below_tokens,
             splits_by_cost: !self.has_split_threshold,
@@ -306,7 +317,7 @@ impl AgentConfig {
             resume: options.resume(),
             output_check: options.output_check.unwrap_or_default(),
             new_conversation_wait_ms: (options.new_conversation_wait)
-                .map_or(defaults.new_conversation_wait_ms, |Span(wait)| wait.as_millis() as u64),
+                .map_or(default_cache_wait_ms, |Span(wait)| wait.as_millis() as u64),
             weights: options.cost.unwrap_or_default().weights(),
         }
     }
@@ -381,6 +392,7 @@ impl AgentConfig {
         if new.gateway.is_some() {
             self.gateway_options.clone_from(&new.gateway_options);
             self.has_split_threshold = new.has_split_threshold;
+            self.has_wait = new.has_wait;
         }
         if self.has_role(Role::Decode) == new.has_role(Role::Decode) {
             self.max_sessions = new.max_sessions;

@@ -12,7 +12,7 @@ use super::discovery::DiscoveryConfig;
 use super::units::{Size, Span, duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
-use crate::cores::routing::{CheckMode, Policy, ResumeMode, Rules, Weights};
+use crate::cores::routing::{CheckMode, Policy, QueueMode, ResumeMode, Rules, Weights};
 
 /// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -82,6 +82,7 @@ pub(crate) struct GatewayOptions {
     pub(super) retries: Option<u32>,
     pub(super) resume: Option<ResumeMode>,
     pub(super) output_check: Option<CheckMode>,
+    pub(super) queue: Option<QueueMode>,
     /// Whether `POST` and `DELETE /workers` work without the API's token.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) allow_worker_changes: bool,

@@ -249,10 +249,16 @@ pub const DEFINITIONS: &[Definition] = &[
         "Attempts that failed before a response began, by cause: broken (connection failed), unable (engine error), busy (engine overloaded), absent (no such route), lost (request accepted but never answered), no_kv (prefill returned no KV), hidden (KV offered at an address that other hosts cannot reach), field_rejected (the engine rejected a field that the gateway added), wrong_output (the output check excluded its endpoint).",
     ),
     counter(
+        "seam_gateway_waits_total",
+        None,
+        &["reason"],
+        "Requests that had to wait in the gateway's queue, by reason: capacity (its engines were full), engine (they were paused, asleep or expected back), cache (it would have evicted prompts that are about to return).",
+    ),
+    counter(
         "seam_gateway_deferred_total",
         None,
         &[],
-        "Requests of new or evicted conversations that had to wait, because the conversations in progress filled the caches.",
+        "Requests with a cold prompt that had to wait for room in a KV cache.",
     ),
     counter(
         "seam_gateway_checks_total",
@@ -340,6 +346,19 @@ pub const DEFINITIONS: &[Definition] = &[
         "Those prompt tokens that were cached, by the engine's count or else by the gateway's estimate.",
     ),
     gauge("seam_gateway_model_waiting", None, &["model"], "Requests for each model that wait in the gateway's queue."),
+    gauge(
+        "seam_gateway_cache_lifetime_seconds",
+        None,
+        &["model"],
+        "The median time for which an unused prompt survives in the model's full KV caches. Absent while none is full.",
+    ),
+    gauge(
+        "seam_gateway_cache_recomputed_ratio",
+        None,
+        &["model"],
+        "The share of the model's recent prefill that only computed evicted tokens again.",
+    ),
+    gauge("seam_gateway_cache_waiting", None, &["model"], "Requests for each model that wait for room in a KV cache."),
     gauge(
         "seam_gateway_demand",
         None,

@@ -77,7 +77,12 @@ impl Metrics {
         self.registry.counter("seam_gateway_retries_total", vec![Label::new("reason", reason)]).increment(1);
     }
 
-    /// Counts new conversations that have waited for spare cache.
+    /// Counts requests that have begun to wait in the gateway's queue.
+    pub(crate) fn gateway_waited(&self, reason: &'static str, count: u64) {
+        self.registry.counter("seam_gateway_waits_total", vec![Label::new("reason", reason)]).increment(count);
+    }
+
+    /// Counts cold prompts that have waited for room in a cache.
     pub(crate) fn gateway_deferred(&self, count: u64) {
         self.registry.counter("seam_gateway_deferred_total", Vec::new()).increment(count);
     }

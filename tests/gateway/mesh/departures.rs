@@ -47,7 +47,8 @@ async fn an_engine_serves_without_its_agent_until_its_process_is_replaced() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_server_that_reuses_an_address_gets_neither_prompt_nor_key() {
     let mut mesh = Mesh::new();
-    let (gateway, key) = (mesh.gateway().await, mesh.dir.path().join("key"));
+    // The other server has the address from the start, and would get output checks while the agent vouches for it.
+    let (gateway, key) = (mesh.gateway_with("g0", NO_CHECKS_TOML).await, mesh.dir.path().join("key"));
     std::fs::write(&key, "engine-key").unwrap();
     let engine = mesh.engines.start(Options { api_key: Some("engine-key".to_owned()), ..options() });
     // The gateway reaches another server with the same model at the address that the agent advertises.

@@ -34,7 +34,6 @@ struct Watcher<'a> {
     guard: Option<Guard>,
     channel: Channel<'a>,
     last: EngineStatus,
-    former_agent: Option<NodeName>,
 }
 
 /// Watches an engine until it has been replaced, or has been removed and has finished its requests.
@@ -48,7 +47,6 @@ pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
         guard: engine.pod().map(|pod| Guard::new(pod.clone(), spec)),
         channel: direct.cores.shared_polls.join(key()),
         last: initial_status(spec),
-        former_agent: None,
     };
     let mut resolve_at = Instant::now();
     while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.is_finishing(&spec.name)) {
@@ -109,8 +107,9 @@ impl Watcher<'_> {
     /// Operators usually drain a host and then stop its agent, so an order that names the former agent still drains the
     /// engine. The generation is 0 because an engine is not a mesh member.
     fn is_drained(&self) -> bool {
+        let former_agent = self.direct.cores.router.read(|fleet, _| fleet.last_host_of(self.name()));
         let (book, now) = (self.direct.console.orders.book(), self.direct.cores.clock.now().mono);
-        self.former_agent.iter().chain([self.name()]).any(|host| book.drains(now, host, 0))
+        former_agent.iter().chain([self.name()]).any(|host| book.drains(now, host, 0))
     }
 
     /// Waits until the next poll is due, and checks the engine's health meanwhile. The last poll began at these times.
@@ -197,7 +196,7 @@ impl Watcher<'_> {
             }
             sleep(CHECK_INTERVAL).await;
         }
-        (self.poller, self.former_agent) = (Poller::new(spec), Some(host));
+        self.poller = Poller::new(spec);
         if let Some(guard) = &mut self.guard {
             guard.take_over(cores, spec);
         }

@@ -4,7 +4,7 @@
 //! Sampling makes the two engines' tokens differ, so the client can have only one's. The old engine's are therefore
 //! held back from the cut on, and passed on if the move is abandoned.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
@@ -90,8 +90,10 @@ impl ResumableStream {
             Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let (old_tokens, mut continuation) = (AtomicUsize::new(self.transcript.output_tokens()), None);
         let mut mismatch = None;
+        let has_begun = AtomicBool::new(false);
         let caught_up = async {
             let continuation: &mut Continuation = continuation.insert(started.await?);
+            has_begun.store(true, Ordering::Relaxed);
             let mut target = cut.tokens;
             loop {
                 continuation.reach(target).await.map_err(|unusable| {
@@ -109,11 +111,22 @@ impl ResumableStream {
                 }
             }
         };
+        let tokens_at_cut = old_tokens.load(Ordering::Relaxed);
+        let lateness = async {
+            // While a failed engine stays silent, giving up would only lose the continuation's place in the queue.
+            while granted.cause == MoveCause::Failure
+                && !has_begun.load(Ordering::Relaxed)
+                && old_tokens.load(Ordering::Relaxed) == tokens_at_cut
+            {
+                sleep(super::REVIEW_INTERVAL).await;
+            }
+            sleep(timeout_of(granted)).await;
+        };
         let (upstream, held) = (&mut self.upstream, &mut self.held);
         let result = tokio::select! {
             result = caught_up => result,
             () = hold(upstream, |read| held.push_back(read), &old_tokens) => Err("the response ended first".to_owned()),
-            () = sleep(timeout_of(granted)) => Err("the continuation did not catch up in time".to_owned()),
+            () = lateness => Err("the continuation did not catch up in time".to_owned()),
         };
         self.is_pinned |= mismatch.is_some_and(|why| !self.falls_back_to_text(why));
         if let (Err(why), Some(continuation)) = (&result, &continuation) {

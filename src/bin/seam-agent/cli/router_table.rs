@@ -178,9 +178,7 @@ pub(super) const TOPICS: &[Topic] = &[
             ("retry-backoff-multiplier", One),
             ("retry-jitter-factor", One),
         ],
-        action: ignore(
-            "Seam retries on another engine until the first token, within a retry budget (gateway.retries, default 2)",
-        ),
+        action: ignore("Seam retries on another engine until the first token (gateway.retries, default 2)"),
     },
     Topic {
         flags: &[("request-timeout-secs", One)],

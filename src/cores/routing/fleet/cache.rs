@@ -2,8 +2,9 @@
 //! count of cached tokens.
 
 use super::Endpoint;
+use crate::base::core::Mono;
 use crate::cores::routing::cost::Hits;
-use crate::cores::routing::prefix::{self, PrefixIndex};
+use crate::cores::routing::prefix::PrefixIndex;
 use crate::cores::routing::{Blocks, Demand};
 
 /// The number of unexpected hits that make the index grow.
@@ -29,6 +30,10 @@ impl Endpoint {
         if self.load.kv_tokens == 0 { u64::MAX } else { (tokens as f64 / self.token_ratio.unwrap_or(1.0)) as u64 }
     }
 
+    pub(super) fn is_index_full(&self) -> bool {
+        self.prefixes.tokens() >= self.index_capacity(self.cache_tokens()) / 10 * 9
+    }
+
     pub(super) fn remember_prompt(&mut self, blocks: &Blocks) {
         let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));
         if all > gpu {
@@ -41,6 +46,8 @@ impl Endpoint {
 
     pub(super) fn forget_prefixes(&mut self) {
         self.prefixes = self.prefixes.emptied().into();
+        self.young.expire(Mono(0), 0, 0);
+        self.young.running.clear();
         self.offload.in_gpu = None;
     }
 
@@ -49,11 +56,6 @@ impl Endpoint {
         let (gpu, all) = (self.index_capacity(self.load.kv_tokens), self.index_capacity(self.cache_tokens()));
         self.prefixes.merge_older(blocks, all);
         self.offload.in_gpu.iter_mut().for_each(|in_gpu| in_gpu.merge_older(blocks, gpu));
-    }
-
-    /// The cached tokens of a prompt of which only the blocks are known.
-    pub(super) fn estimated_hits(&self, blocks: &Blocks) -> u64 {
-        (prefix::tokens_of(self.prefixes.matching(blocks)) as f64 * self.token_ratio.unwrap_or(1.0)) as u64
     }
 
     /// The part of a prompt that is cached here.
@@ -82,8 +84,7 @@ impl Endpoint {
     /// Records that the engine had a prefix that the index does not list. If the index had to evict for lack of space,
     /// a cache of unknown size is larger than assumed.
     pub(super) fn record_unexpected_hit(&mut self) {
-        let is_full = self.prefixes.tokens() >= self.index_capacity(self.cache_tokens()) / 10 * 9;
-        self.offload.unexpected_hits += u8::from(is_full && self.offload.reported_tokens == Some(0));
+        self.offload.unexpected_hits += u8::from(self.is_index_full() && self.offload.reported_tokens == Some(0));
         if self.offload.unexpected_hits >= MIN_UNEXPECTED_HITS {
             let doubled = self.cache_tokens().saturating_mul(2).min(self.load.kv_tokens.saturating_mul(MAX_GROWTH));
             (self.offload.learned_tokens, self.offload.unexpected_hits) = (doubled, 0);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
 use super::median::lower_median;
-use super::{Endpoint, Fleet, Target};
+use super::{Dispatcher, Endpoint, Fleet, Target};
 use crate::base::core::Mono;
 use crate::cores::routing::{Demand, Usage};
 
@@ -16,39 +16,43 @@ const WEIGHT: f64 = 0.125;
 /// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not
 /// see.
 const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
-/// The shortest prefix whose absence counts as a cache miss. A shorter one may be missing only because the engine's
-/// blocks are larger.
+/// The shortest prefix whose absence counts as a cache miss. The estimate of a shorter one is too rough.
 const MIN_MISS_TOKENS: u64 = 512;
 
-impl Fleet {
-    /// Corrects a text prompt's token estimate by the ratio measured for its model. Calling it again has no effect.
-    pub(crate) fn calibrate(&self, demand: &mut Demand) {
-        if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
-            demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
-        }
-    }
-
+impl Dispatcher<'_> {
     /// Learns from reported usage. `computed_on` is the reporting endpoint, unless it fetched the KV cache from
     /// another.
     pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
         let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
         if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && RATIOS.contains(&sample) {
             let model = demand.model.as_deref().unwrap_or("");
-            match self.token_ratios.get_mut(model) {
+            match self.fleet.token_ratios.get_mut(model) {
                 Some(ratio) => *ratio += WEIGHT * (sample - *ratio),
-                None => _ = self.token_ratios.insert(model.to_owned(), sample),
+                None => _ = self.fleet.token_ratios.insert(model.to_owned(), sample),
             }
         }
         let Some((target, cached)) = computed_on.zip(usage.cached_tokens) else { return };
         // Scale to the engine's count, so that an error in the size estimate does not count as a miss.
         let expected =
             demand.tokens.saturating_sub(target.uncached_tokens) * usage.prompt_tokens / demand.tokens.max(1);
-        let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) else { return };
-        if let Some(last_use) = target.prefix_use.filter(|_| expected >= MIN_MISS_TOKENS) {
-            endpoint.record_expected_hit(last_use, cached >= expected / 2);
+        let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
+        // Only whole blocks hit, and speculative decoding computes the last of them again.
+        let block = endpoint.hit_alignment.or_else(|| target.engine.pairing.block_tokens()).unwrap_or(1).max(1);
+        let certain = (expected / block).saturating_sub(1) * block;
+        if let Some(last_use) = target.prefix_use.filter(|_| certain >= MIN_MISS_TOKENS) {
+            endpoint.record_expected_hit(last_use, cached >= certain / 2);
         }
         if cached >= expected + MIN_MISS_TOKENS.max(usage.prompt_tokens / 4) {
             endpoint.record_unexpected_hit();
+        }
+    }
+}
+
+impl Fleet {
+    /// Corrects a text prompt's token estimate by the ratio measured for its model. Calling it again has no effect.
+    pub(crate) fn calibrate(&self, demand: &mut Demand) {
+        if let Some(ratio) = self.token_ratios.get(demand.model.as_deref().unwrap_or("")).filter(|_| demand.is_text) {
+            demand.tokens = (demand.block_tokens as f64 * ratio).ceil() as u64;
         }
     }
 
@@ -59,24 +63,24 @@ impl Fleet {
         self.token_ratios = ratios;
     }
 
-    /// Sets each endpoint's time per prompt token: the median for its model, scaled if its own samples clearly differ.
+    /// Gives each endpoint the medians for its model: of the time per prompt token, and of the delay in a queue.
     pub(super) fn refresh_paces(&mut self, now: Mono) {
-        let mut by_model: BTreeMap<&str, (Vec<f64>, Vec<f64>)> = BTreeMap::new();
+        let mut by_model: BTreeMap<&str, [Vec<f64>; 3]> = BTreeMap::new();
         for (engine, model) in self.engines.iter().filter_map(|engine| Some((engine, engine.base_model()?))) {
-            let (means, current) = by_model.entry(model).or_default();
+            let [means, current, delays] = by_model.entry(model).or_default();
             means.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.mean_us()));
             current.extend(engine.endpoints.iter().filter_map(|rank| rank.pace.current_us(now)));
+            delays.extend(engine.endpoints.iter().map(|rank| rank.queue.own_delay_us as f64).filter(|us| *us > 0.0));
         }
-        let medians: BTreeMap<&str, _> = by_model
-            .into_iter()
-            .map(|(model, (means, now))| (model, (lower_median(means), lower_median(now))))
-            .collect();
+        let medians =
+            BTreeMap::from_iter(by_model.into_iter().map(|(model, values)| (model, values.map(lower_median))));
         let medians: Vec<_> = self.engines.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
         for (engine, medians) in self.engines.iter_mut().zip(medians) {
-            let (usual, current) = medians.unwrap_or_default();
-            for Endpoint { pace, prompts, .. } in &mut engine.endpoints {
+            let [usual, current, delay] = medians.unwrap_or_default();
+            for Endpoint { pace, prompts, queue, .. } in &mut engine.endpoints {
                 pace.refresh(now, usual, current);
                 prompts.expire(now, pace.own_us);
+                queue.usual_delay_us = delay.map(|us| us as u64);
             }
         }
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
-use crate::cores::routing::Demand;
+use crate::cores::routing::{Demand, Lookup};
 
 /// The time for which a model is expected back after its last engine was removed, in milliseconds. Covers a weekend.
 const DEPARTED_MS: u64 = 72 * 3_600_000;
@@ -18,8 +18,8 @@ pub(crate) struct Catalog {
     pub(crate) of_members: BTreeSet<String>,
     /// The time at which an engine with each model was last removed.
     departed: BTreeMap<String, Mono>,
-    /// The key of the base model of each adapter that was loaded on demand.
-    adapters: BTreeMap<String, u64>,
+    /// The unlisted names that have been served: adapters that were loaded on demand, and aliases.
+    served: BTreeMap<String, Lookup>,
     /// The number of entries dropped for lack of space since startup.
     dropped: u64,
 }
@@ -38,21 +38,20 @@ impl Catalog {
         }
     }
 
-    /// The key of the base model of an adapter that was loaded on demand.
-    pub(super) fn base_of_adapter(&self, adapter: &str) -> Option<u64> {
-        self.adapters.get(adapter).copied()
+    /// How an unlisted name was served.
+    pub(super) fn lookup(&self, name: &str) -> Option<Lookup> {
+        self.served.get(name).copied()
     }
 
-    pub(super) fn add_adapter(&mut self, adapter: &str, base: u64) {
-        if self.adapters.len() >= MAX_ADAPTERS {
-            self.dropped += u64::from(self.adapters.pop_first().is_some());
+    pub(super) fn add(&mut self, name: &str, lookup: Lookup) {
+        if self.served.insert(name.to_owned(), lookup).is_none() && self.served.len() > MAX_ADAPTERS {
+            self.dropped += u64::from(self.served.pop_first().is_some());
         }
-        self.adapters.insert(adapter.to_owned(), base);
     }
 
     /// Forgets the request's adapter, after no engine could load it.
-    pub(crate) fn forget_adapter(&mut self, demand: &Demand) {
-        demand.model.as_deref().and_then(|model| self.adapters.remove(model));
+    pub(crate) fn forget(&mut self, demand: &Demand) {
+        demand.model.as_deref().and_then(|model| self.served.remove(model));
     }
 
     pub(super) fn expire(&mut self, now: Mono) {

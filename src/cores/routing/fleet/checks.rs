@@ -13,9 +13,61 @@
 mod blame;
 mod control;
 mod evidence;
+mod inheritance;
 mod report;
 mod schedule;
 mod state;
 mod subjects;
 
-pub(super) use state::{Checks, Culprit, Standing};
+use state::Checker;
+pub(super) use state::{Checks, Culprit, SharedVerdict, Verdicts};
+
+use super::{EndpointId, Engine, Fleet};
+use crate::cores::routing::{CheckResult, Grade};
+
+impl Fleet {
+    /// The output check, for reading.
+    pub fn checker(&self) -> Checker<'_, &Checks> {
+        Checker { now: self.now, engines: &self.engines, paths: &self.health.paths, checks: &self.checks }
+    }
+
+    /// Gives the output check an input, and passes its verdicts on to health and placement.
+    pub(crate) fn update_checks(&mut self, input: impl FnOnce(&mut Checker<'_, &mut Checks>)) {
+        input(&mut Checker {
+            now: self.now,
+            engines: &self.engines,
+            paths: &self.health.paths,
+            checks: &mut self.checks,
+        });
+        if self.checks.verdicts != self.health.output {
+            for culprit in &self.checks.verdicts.excluded - &self.health.output.excluded {
+                self.checks.exclusions += 1;
+                self.forget_caches(culprit);
+            }
+            self.health.output = self.checks.verdicts.clone();
+        }
+    }
+
+    /// Records a check, which also shows whether its endpoints respond.
+    pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
+        self.update_checks(|checker| checker.record_check(result, is_own));
+        if let Some(subject) = self.checker().resolve(&result.subject)
+            && !matches!(result.grade, Grade::Failed | Grade::Rejected)
+        {
+            subject.endpoints().for_each(|id| self.record_trial(self.now, *id, result.grade != Grade::Timeout));
+        }
+    }
+
+    /// Forgets the prefixes and sessions on the endpoints whose caches a culprit may have spoilt.
+    fn forget_caches(&mut self, culprit: Culprit) {
+        let is_spoilt = |id: EndpointId| match culprit {
+            Culprit::Endpoint(own) | Culprit::Sender(own) | Culprit::Receiver(own) => id == own,
+            Culprit::Pair(_, decode) => id.engine == decode,
+        };
+        let spoilt = self.engines.iter().flat_map(Engine::ranks).map(|(id, _)| id).filter(|id| is_spoilt(*id));
+        for id in Vec::from_iter(spoilt) {
+            self.engines.endpoint_mut(id).into_iter().for_each(|rank| rank.forget_prefixes());
+        }
+        self.placement.affinity.forget_sessions(is_spoilt);
+    }
+}

@@ -22,12 +22,15 @@ pub(super) struct Backlog {
     pub(super) requests: u64,
     /// Their prompt tokens.
     pub(super) tokens: u64,
+    /// Those of the requests that wait for room in a cache.
+    pub(super) deferred: u64,
 }
 
 impl Backlog {
     pub(super) fn add(&mut self, other: Self) {
         self.requests = self.requests.saturating_add(other.requests);
         self.tokens = self.tokens.saturating_add(other.tokens);
+        self.deferred = self.deferred.saturating_add(other.deferred);
     }
 }
 

@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 
 use super::cache_misses::Misses;
 use super::engine_queue::EngineQueue;
-use super::health::{Silence, Speed};
+use super::health::{ErrorRate, Silence, Speed};
 use super::offload::Offload;
 use super::pace::Pace;
 use super::prompts::Prompts;
-use super::working_set::WorkingSet;
-use super::{Admission, EngineId, Standing};
+use super::young_tokens::YoungTokens;
+use super::{Admission, EngineId};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::copy_on_write::CopyOnWrite;
@@ -38,8 +38,11 @@ pub(super) struct Work {
     pub(super) responses: u32,
     /// Slots that cancelled requests still hold.
     pub(super) cancelled: u32,
-    /// The tokens of the conversations in progress.
-    pub(super) working_set_tokens: u32,
+    /// The tokens that must not be evicted, and the least urgency among their classes.
+    #[serde(rename = "working_set_tokens")]
+    pub(super) young_tokens: u32,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) least_urgency: Option<u8>,
 }
 
 impl Work {
@@ -49,7 +52,8 @@ impl Work {
             prefills: self.prefills.saturating_add(other.prefills),
             responses: self.responses.saturating_add(other.responses),
             cancelled: self.cancelled.saturating_add(other.cancelled),
-            working_set_tokens: self.working_set_tokens.saturating_add(other.working_set_tokens),
+            young_tokens: self.young_tokens.saturating_add(other.young_tokens),
+            least_urgency: self.least_urgency.into_iter().chain(other.least_urgency).min(),
         }
     }
 }
@@ -69,17 +73,19 @@ pub(crate) struct Endpoint {
     pub(super) nic_is_down: Option<bool>,
     /// The time since which the endpoint has reported no new tokens.
     pub(super) quiet_since: Option<Mono>,
-    /// The requests of all clients that wait in the endpoint for capacity.
-    queued: u32,
     pub(super) queue: EngineQueue,
     pub(super) silence: Silence,
-    pub(super) checks: Standing,
+    pub(super) error_rate: ErrorRate,
+    /// The last time that any gateway has sent it a client's request.
+    pub(super) served_at: Mono,
     /// The time since which the endpoint has reported no requests.
     pub(super) idle_since: Option<Mono>,
     /// The end of the backoff after an overload response or a refused lease.
     pub(super) backoff_until: Mono,
     /// The number of overload backoffs since the last success.
     pub(super) backoffs: u32,
+    /// The sequence number of the choice that caused the first of them.
+    pub(super) overloaded_by: u64,
     pub(super) prompts: Prompts,
     /// See [`Work`].
     pub(super) prefills: u32,
@@ -99,8 +105,9 @@ pub(crate) struct Endpoint {
     peer_work: Work,
     pub(super) prefixes: CopyOnWrite<PrefixIndex>,
     pub(super) misses: Misses,
+    pub(super) hit_alignment: Option<u64>,
     pub(super) offload: Offload,
-    pub(super) working_set: WorkingSet,
+    pub(super) young: CopyOnWrite<YoungTokens>,
     /// Model tokens per token of the prefix index; `None` until measured.
     pub(super) token_ratio: Option<f64>,
     pub(super) pace: Pace,
@@ -113,14 +120,19 @@ impl Endpoint {
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
         let RankStatus { state, mut load, queued, is_generating, offload_tokens, prefills, .. } = rank;
         self.offload.report(offload_tokens);
+        self.hit_alignment = rank.hit_alignment.or(self.hit_alignment);
         self.pace.report(now, prefills);
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
         // Engines write their gauges after each step, so an unchanged report is an old one.
         if is_generating || load != self.load {
-            self.queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
+            let queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
             let (unanswered, all) = (self.silence.unanswered(), u64::from(load.requests().max(1)));
-            let own_share = (u64::from(self.queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
-            let own = own_share.min(self.queued.min(unanswered).into()) as u32;
+            let own_share = (u64::from(queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
+            let own = own_share.min(queued.min(unanswered).into()) as u32;
+            // A wait for a place in the batch says nothing about the speed of prefill.
+            if own > 0 && self.responses > own {
+                self.prompts.spoil_runs();
+            }
             // A queue has not emptied just because a poll could not read it.
             if load.is_read || !self.queue.is_full {
                 self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
@@ -129,16 +141,15 @@ impl Endpoint {
         self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
-        if (self.state, state) == (State::Asleep, State::Up) {
-            self.checks.renew(now);
-        }
+
         (self.state, self.load) = (state, load);
     }
 
     /// Whether no session limit and no backoff keeps a request away.
     #[inline]
-    pub(super) fn has_slot(&self, now: Mono) -> bool {
-        self.backoff_until <= now && self.free_sessions() > 0
+    pub(super) fn has_slot(&self, now: Mono, admission: Admission) -> bool {
+        let is_unlimited = admission == Admission::Exempt || admission == Admission::InEngine && self.has_default_limit;
+        self.backoff_until <= now && (is_unlimited || self.free_sessions() > 0)
     }
 
     /// The further requests that may be sent before the endpoint has enough of them waiting.
@@ -148,8 +159,8 @@ impl Endpoint {
         match admission {
             Admission::Normal | Admission::Backlog => self.queue.openings(unanswered, admission),
             Admission::BelowReserve if self.load.is_read => self.queue.openings(unanswered, admission),
-            Admission::Spare if self.queued > 0 || !self.makes_progress() => 0,
-            Admission::BelowReserve | Admission::Granted | Admission::Spare => u32::MAX,
+
+            Admission::BelowReserve | Admission::Granted | Admission::InEngine | Admission::Exempt => u32::MAX,
         }
     }
 
@@ -164,8 +175,21 @@ impl Endpoint {
             prefills: self.prefills,
             responses: self.responses,
             cancelled: self.cancelled.len() as u32,
-            working_set_tokens: u32::try_from(self.working_set.tokens).unwrap_or(u32::MAX),
+            ..Work::default()
         }
+    }
+
+    /// What other gateways are told.
+    pub(super) fn shared_work(&self) -> Work {
+        let young_tokens = u32::try_from(self.young.tokens).unwrap_or(u32::MAX);
+        Work { young_tokens, least_urgency: self.young.by_urgency.keys().next().copied(), ..self.own_work() }
+    }
+
+    /// The young tokens of other gateways, unless some belong to a class that is less urgent than this.
+    #[inline]
+    pub(super) fn young_tokens_of_peers(&self, urgency: u8) -> u64 {
+        let Work { young_tokens, least_urgency, .. } = self.peer_work;
+        if least_urgency.is_some_and(|least| least < urgency) { 0 } else { young_tokens.into() }
     }
 
     /// The work of all gateways together.
@@ -199,25 +223,25 @@ impl Endpoint {
         demand: &Demand,
         leaves_session: bool,
     ) -> Quote<'a> {
-        let (pace_us, waiting) = (self.pace.own_us, self.queue.waiting(self.silence.unanswered()));
+        let pace_us = self.pace.own_us;
+        let backlog_us = self.queue.backlog_us(self.silence.unanswered()) as f64 * self.speed.slowdown();
         let queue_us = self.prompts.remaining_us(now, &self.pace).saturating_add(self.peer_tokens() * pace_us);
         Quote {
             weights,
             work,
-            // Slow start: double the queue time of a new endpoint. It has no load, and would otherwise get every
-            // request of a burst.
-            queue_us: queue_us.min(MAX_QUEUE_US) << u8::from(self.pace.is_warming_up()),
+            queue_us: queue_us.min(MAX_QUEUE_US),
             pace_us,
             usual_pace_us: self.pace.usual_us,
-            backlog_us: self.queue.delay_us.saturating_mul(waiting.into()).min(MAX_QUEUE_US),
+            backlog_us: (backlog_us as u64).min(MAX_QUEUE_US),
             responses: u64::from(self.batch_size()) + u64::from(self.expected) + 1,
             context_tokens: self.context_tokens(),
-            spare_tokens: self.spare_tokens(),
+            young_percent: (100.0 * self.young_share().min(2.0)) as u32,
             slowdown: self.speed.slowdown(),
             slow_us: self.speed.if_slow().map_or(0, |times| cost::slow_us(times, demand.max_output_tokens)),
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
+            is_wrong: false,
         }
     }
 
@@ -266,7 +290,7 @@ impl Endpoint {
     /// Clears what was learned about the endpoint, after its engine has restarted or lost its state.
     pub(super) fn reset(&mut self) {
         self.forget_prefixes();
-        (self.pace, self.offload) = Default::default();
+        (self.pace, self.offload, self.hit_alignment, self.error_rate) = Default::default();
         self.silence.clear();
     }
 

@@ -57,6 +57,8 @@ pub(super) enum OrphanState {
 pub(crate) struct Engine {
     pub(super) id: EngineId,
     pub(super) agent: Option<AgentWatch>,
+    /// The host of the last agent that has reported it.
+    pub(super) last_host: Option<NodeName>,
     /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
     /// agent does.
     pub(super) direct_name: Option<NodeName>,
@@ -80,6 +82,8 @@ pub(crate) struct Engine {
     pub(super) learned_until: Option<Mono>,
     /// The time at which the engine went down; `None` if it is not down, or is still finishing its requests.
     pub(super) down_since: Option<Mono>,
+    /// The time at which it last joined, restarted or woke up.
+    pub(super) up_since: Mono,
     /// See [`StatusUpdate::poll_began`](super::StatusUpdate::poll_began).
     pub(super) poll_began: Option<Mono>,
     /// As `poll_began`, or when an agent's report arrived.
@@ -152,6 +156,11 @@ impl Engine {
         self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
     }
 
+    /// Whether both have the same base model, and a role in common.
+    pub(super) fn is_peer_of(&self, other: &Self) -> bool {
+        self.base_model() == other.base_model() && self.status.roles.iter().any(|role| other.has_role(*role))
+    }
+
     /// Whether the engine's base model has this key.
     pub(super) fn has_base(&self, key: u64) -> bool {
         self.base_model().is_some_and(|own| key_of(own.as_bytes()) == key)
@@ -201,7 +210,8 @@ impl Engine {
     }
 
     pub(super) fn obeys_rank_on(&self, route: Route) -> bool {
-        let is_rank_aware = |kind: EngineKind| kind.adapter().rank_aware_routes.contains(&route.path());
+        let is_rank_aware =
+            |kind: EngineKind| kind.adapter().rank_selector_on(route.path(), &self.status.pairing.facts).is_some();
         // An agent of 0.2 reports no ranks, but the bootstrap server may list several.
         let has_one_rank = match &self.endpoints[..] {
             [only] => only.global_rank.is_some() || self.status.pairing.ranks.len() <= 1,

@@ -27,11 +27,18 @@ pub(super) struct EngineQueue {
     waiting: u32,
     /// The requests that may wait, beyond `MIN_WAITING`.
     allowance: u32,
+    /// The requests that it started between two polls before a long prompt held them up, or 0.
+    unhindered: u32,
     /// The endpoint has shown a queue, and has been kept supplied ever since.
     pub(super) is_full: bool,
     has_reached_limit: bool,
+    /// The last report showed no queue, or one that waits only for prompts to be computed, so the endpoint may have room for
+    /// many requests without any ending.
+    may_open: bool,
     /// The time by which each waiting request delays the next, beyond its prompt's, in microseconds.
-    pub(super) delay_us: u64,
+    pub(super) own_delay_us: u64,
+    /// The median of that among the endpoints with the same model that have a queue.
+    pub(super) usual_delay_us: Option<u64>,
 }
 
 impl EngineQueue {
@@ -42,17 +49,24 @@ impl EngineQueue {
             reported_at: now,
             given: queued,
             waiting: queued,
-            allowance: if queued > 0 { started } else { started.saturating_mul(GROWTH) },
+            allowance: if queued > 0 { started } else { started.max(self.unhindered).saturating_mul(GROWTH) },
+            unhindered: match (queued, overdue_ms) {
+                (0, _) => started,
+                (_, 0) => self.unhindered.max(started),
+                _ => 0,
+            },
             is_full: queued > 0 || self.is_full && self.has_reached_limit,
             has_reached_limit: false,
-            delay_us: (overdue_ms * 1_000).checked_div(queued.into()).unwrap_or(0),
+            may_open: queued == 0 || overdue_ms == 0,
+            usual_delay_us: self.usual_delay_us,
+            own_delay_us: (overdue_ms * 1_000).checked_div(queued.into()).unwrap_or(0),
         };
         self.has_reached_limit = queued >= self.limit();
     }
 
     pub(super) fn expire(&mut self, now: Mono) {
         if now.ms_since(self.reported_at) >= EXPIRY_MS {
-            *self = Self { reported_at: now, delay_us: self.delay_us, ..Self::default() };
+            *self = Self { reported_at: now, own_delay_us: self.own_delay_us, ..Self::default() };
         }
     }
 
@@ -63,6 +77,14 @@ impl EngineQueue {
 
     pub(super) fn record_ended(&mut self) {
         self.waiting = self.waiting.saturating_sub(1);
+    }
+
+    /// The time for which a further request would wait, in microseconds. An endpoint's own delay falls as it is sent more
+    /// requests, so ranking by that would send it yet more.
+    #[inline]
+    pub(super) fn backlog_us(&self, unanswered: u32) -> u64 {
+        let delay_us = self.usual_delay_us.filter(|_| self.own_delay_us > 0).unwrap_or(self.own_delay_us);
+        delay_us.saturating_mul(self.waiting(unanswered).into())
     }
 
     /// The requests that wait now. `unanswered` is the number of those in flight that have no first byte.
@@ -78,7 +100,7 @@ impl EngineQueue {
 
     /// Whether the endpoint has got all that a backlog would give it, and has not shown whether it is full.
     pub(super) fn has_unknown_capacity(&self, unanswered: u32) -> bool {
-        !self.is_full && self.openings(unanswered, Admission::Backlog) == 0
+        (!self.is_full || self.may_open) && self.openings(unanswered, Admission::Backlog) == 0
     }
 
     /// The further requests that may be sent. A class that leaves a reserve gets half the limit, so that more urgent

@@ -16,17 +16,23 @@ pub(crate) enum Admission {
     BelowReserve,
     /// It continues a stream, which has had its turn.
     Granted,
-    /// It is a copy, and needs an endpoint that makes progress and has no waiters.
-    Spare,
+    /// It waits inside the engine, unless the operator's limit on sessions is reached.
+    InEngine,
+    /// It needs no GPU, so no limit on sessions applies.
+    Exempt,
 }
 
 /// The engines and individual ranks that a request must avoid. There are few: one for each failed attempt.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Exclusions {
-    failed: Vec<(EngineId, Option<u16>)>,
+    pub(super) failed: Vec<(EngineId, Option<u16>)>,
     /// An attempt has failed, so the next one also avoids endpoints that have just failed other requests.
     pub(crate) is_retry: bool,
+    /// The request is a copy, which is of use only on a healthy endpoint that makes progress.
+    pub(crate) is_copy: bool,
     pub(crate) admission: Admission,
+    /// An endpoint counts as full if the prompt would evict young tokens of a class that is this urgent.
+    pub(crate) needs_room_for: Option<u8>,
 }
 
 impl Exclusions {

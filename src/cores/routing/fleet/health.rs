@@ -1,10 +1,12 @@
 //! Health: takes the evidence about engines, and gives one [`Verdict`] for each endpoint and pair.
 //!
-//! The evidence is the watchers' reports, the outcomes of legs (breaker.rs), the time that requests go unanswered
-//! (silence.rs), the times of tokens (speed.rs) and of KV transfers (paths.rs), and the output check (../checks.rs).
-//! Slowness is no verdict: placement reads it as a cost.
+//! The evidence is the watchers' reports, the outcomes of legs (breaker.rs and outliers.rs), the time that requests go
+//! unanswered (silence.rs), the times of tokens (speed.rs) and of KV transfers (paths.rs), and the output check
+//! (../checks.rs). Slowness is no verdict: placement reads it as a cost.
 
 mod breaker;
+mod error_rate;
+mod outliers;
 mod paths;
 mod poison;
 mod silence;
@@ -12,19 +14,21 @@ mod speed;
 mod stalls;
 mod verdict;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::target::Purpose;
-use super::{Culprit, Endpoint, EndpointId, Engine, EngineId, Engines, Exclusions, Target};
+use super::{Culprit, Endpoint, EndpointId, Engine, EngineId, Engines, Exclusions, Target, Verdicts};
 use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
-use crate::cores::routing::Cause;
+
 use crate::engines::State;
-pub(crate) use breaker::Charge;
+pub(crate) use breaker::Key as BreakerKey;
 use breaker::{Breakers, Key};
-use paths::Paths;
+pub(super) use error_rate::ErrorRate;
+use outliers::Outliers;
+pub(super) use paths::Paths;
 use poison::{Failure, Poison};
 pub(super) use silence::Silence;
 pub(super) use speed::Speed;
@@ -38,13 +42,13 @@ pub(crate) const ABORT_SETTLES_MS: u64 = 1_500;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Health {
     pub(crate) thresholds: Thresholds,
-    breakers: Breakers,
+    pub(super) breakers: Breakers,
+    pub(super) outliers: Outliers,
     pub(super) paths: Paths,
     pub(crate) poison: Poison,
-    /// What the output check has excluded.
-    pub(super) wrong: BTreeSet<Culprit>,
+    pub(super) output: Verdicts,
     /// The time at which each engine has last aborted a request, if that was recently.
-    aborts: BTreeMap<EngineId, Mono>,
+    pub(super) aborts: BTreeMap<EngineId, Mono>,
     refreshed_at: Mono,
 }
 
@@ -60,14 +64,15 @@ impl Health {
     pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
         match rank.state {
             State::Asleep => Verdict::Out(Problem::Asleep),
-            _ if self.is_wrong(Culprit::Endpoint(id)) => Verdict::Out(Problem::Wrong),
+            _ if self.output.excludes(Culprit::Endpoint(id)) => Verdict::Out(Problem::Wrong),
             State::Dead => Verdict::LastResort(Problem::Dead),
             State::Stuck => Verdict::LastResort(Problem::Stuck),
             _ if rank.silence.is_silent() => Verdict::LastResort(Problem::Silent),
             State::Up | State::Unknown if self.breakers.is_open(now, Key::Rank(id)) => {
                 Verdict::LastResort(Problem::Ejected)
             }
-            State::Up | State::Unknown => Problem::Unchecked.last_resort_if(rank.checks.held_until > now),
+            State::Up | State::Unknown if self.outliers.sits_out(id) => Verdict::LastResort(Problem::Outlier),
+            State::Up | State::Unknown => Problem::Unchecked.last_resort_if(self.output.unchecked.contains_key(&id)),
         }
     }
 
@@ -75,21 +80,31 @@ impl Health {
     #[inline]
     pub(super) fn of_leg(&self, now: Mono, rank @ (id, _): (EndpointId, &Endpoint), purpose: Purpose) -> Verdict {
         match purpose {
-            Purpose::Prefill if self.is_wrong(Culprit::Sender(id)) => Verdict::Out(Problem::Wrong),
-            Purpose::Decode { .. } if self.is_wrong(Culprit::Receiver(id)) => Verdict::Out(Problem::Wrong),
+            Purpose::Prefill if self.output.excludes(Culprit::Sender(id)) => Verdict::Out(Problem::Wrong),
+            Purpose::Decode { .. } if self.output.excludes(Culprit::Receiver(id)) => Verdict::Out(Problem::Wrong),
             _ => self.of_rank(now, rank),
         }
     }
 
+    /// Whether a leg would run on something that gives wrong output and is not excluded.
     #[inline]
-    pub(super) fn is_wrong(&self, culprit: Culprit) -> bool {
-        !self.wrong.is_empty() && self.wrong.contains(&culprit)
+    pub(super) fn is_wrong_in_service(&self, id: EndpointId, purpose: Purpose) -> bool {
+        let is_wrong = |culprit| self.output.in_service.contains(&culprit);
+        !self.output.in_service.is_empty()
+            && match purpose {
+                _ if is_wrong(Culprit::Endpoint(id)) => true,
+                Purpose::Prefill => is_wrong(Culprit::Sender(id)),
+                Purpose::Decode { prefill } => {
+                    is_wrong(Culprit::Receiver(id)) || is_wrong(Culprit::Pair(prefill, id.engine))
+                }
+                Purpose::Aggregated => false,
+            }
     }
 
     /// The verdict on KV transfers between two engines.
     #[inline]
     pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> Verdict {
-        match self.is_wrong(Culprit::Pair(prefill, decode)) {
+        match self.output.excludes(Culprit::Pair(prefill, decode)) {
             true => Verdict::Out(Problem::Wrong),
             false => self.of_breaker(now, Key::Pair { prefill, decode }),
         }
@@ -106,7 +121,7 @@ impl Health {
 
     /// Whether some pair is ejected, slow or wrong.
     pub(super) fn has_bad_pairs(&self) -> bool {
-        self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs() || !self.wrong.is_empty()
+        self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs() || !self.output.excluded.is_empty()
     }
 
     /// The prefill and the decode engine of each pair whose circuit breaker is open.
@@ -119,42 +134,13 @@ impl Health {
         Key::all(id, source).any(|key| self.breakers.has_errors(key))
     }
 
-    /// Whether the target or its pair has failed a request that was served elsewhere, and has served none since.
-    pub(crate) fn is_known_broken(&self, target: &Target, source: Option<&Target>) -> bool {
-        Key::of_leg(target, source).any(|key| self.breakers.is_confirmed(key))
-    }
-
-    /// Whether the target or its pair is ejected, and a trial request has been admitted.
-    pub(crate) fn is_on_trial(&self, target: &Target, source: Option<&Target>) -> bool {
-        Key::of_leg(target, source).any(|key| self.breakers.has_trial(key))
-    }
-
     /// Records that a leg is sent. `source` is the prefill endpoint of a decode leg, here and below.
     pub(super) fn record_start(&mut self, now: Mono, target: &Target, source: Option<&Target>) {
         Key::of_leg(target, source).for_each(|key| self.breakers.start_request(now, key));
     }
 
     pub(super) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
-        Key::of_leg(target, source).for_each(|key| self.breakers.close(key));
-    }
-
-    /// Counts a failure that the request may have caused. Settle it with [`confirm`](Self::confirm) or
-    /// [`withdraw`](Self::withdraw).
-    pub(crate) fn charge(&mut self, now: Mono, target: &Target, source: Option<&Target>, cause: Cause) -> Vec<Charge> {
-        self.breakers.charge(now, target, source, cause)
-    }
-
-    pub(super) fn confirm(&mut self, now: Mono, charges: &[Charge]) {
-        charges.iter().for_each(|charge| self.breakers.confirm(now, *charge));
-    }
-
-    pub(crate) fn withdraw(&mut self, now: Mono, charges: &[Charge]) {
-        charges.iter().for_each(|charge| self.breakers.withdraw(now, *charge));
-    }
-
-    /// Opens the breaker of an engine that could not be reached.
-    pub(super) fn eject(&mut self, now: Mono, engine: EngineId) {
-        self.breakers.open(now, Key::Engine(engine));
+        Key::of_leg(target, source).for_each(|key| self.breakers.close(key, target.choice));
     }
 
     /// Records that the request with this fingerprint has failed on `engine`, for the detection of poison requests.
@@ -169,10 +155,6 @@ impl Health {
         self.poison.record(fingerprint, Failure { engine, at: now, choices, is_crash, until }, has_recovered);
     }
 
-    pub(crate) fn record_abort(&mut self, now: Mono, engine: EngineId) {
-        self.aborts.insert(engine, now);
-    }
-
     /// Excludes the engines that have just aborted requests, probably on the same order.
     pub(crate) fn exclude_aborting(&self, from: &mut Exclusions) {
         self.aborts.keys().for_each(|engine| from.add_engine(*engine));
@@ -181,6 +163,7 @@ impl Health {
     /// Closes the breakers of an engine that has recovered or is gone.
     pub(super) fn close_breakers(&mut self, engine: EngineId) {
         self.breakers.forget(engine);
+        self.outliers.forget(engine);
     }
 
     pub(super) fn has_recent_aborts(&self) -> bool {
@@ -193,6 +176,7 @@ impl Health {
         self.poison.expire(now);
         self.paths.refresh(now, &self.thresholds);
         speed::compare(engines, &self.thresholds);
+        self.outliers.decay(engines, now, self.refreshed_at);
         silence::compare(engines, now, std::mem::replace(&mut self.refreshed_at, now));
     }
 

@@ -42,7 +42,7 @@ pub struct StatusUpdate {
 
 impl Fleet {
     pub(crate) fn update(&mut self, now: Mono, mut update: StatusUpdate) {
-        self.first_status_at.get_or_insert(now);
+        let started_at = *self.first_status_at.get_or_insert(now);
         self.qualify_name(&mut update);
         update.status.draining |= self.is_unready_pod(&update.address);
         let id = match update.agent.clone() {
@@ -66,8 +66,11 @@ impl Fleet {
             let has_other_model =
                 status.models.first().map(|it| &it.id) != engine.status.models.first().map(|it| &it.id);
             let is_back = has_recovered && !engine.status.is_late;
+            let has_woken = |(old, new): (&Endpoint, &RankStatus)| old.state == State::Asleep && new.state == State::Up;
+            let is_back = is_back || engine.endpoints.iter().zip(&status.ranks).any(has_woken);
             if status.state == State::Up && (is_back || is_replaced || has_other_model) {
                 is_renewed = true;
+                engine.up_since = now;
             }
             if has_lost_state || is_replaced {
                 engine.endpoints.iter_mut().for_each(Endpoint::reset);
@@ -91,7 +94,7 @@ impl Fleet {
             self.free_cancelled_slots(|at, prefill| prefill == id && now.ms_since(at) >= CANCEL_NOTICED_MS);
         }
         if is_renewed {
-            self.renew_checks(id);
+            self.update_checks(|checker| checker.renew(id, started_at));
         }
         self.health.on_status(&mut self.engines);
     }
@@ -100,7 +103,7 @@ impl Fleet {
     /// configured from one template.
     fn qualify_name(&self, update: &mut StatusUpdate) {
         let Some(host) = update.agent.as_ref().filter(|host| **host != update.name) else { return };
-        let agent_of = |name| self.engines.by_id(*self.by_agent_name.get(name)?)?.agent.as_ref();
+        let agent_of = |name| self.engines.by_id(*self.engines.by_agent_name.get(name)?)?.agent.as_ref();
         let qualified = NodeName::sanitized(&format!("{host}-{}", update.name));
         let is_taken = agent_of(&update.name).is_some_and(|agent| agent.host != *host && agent.orphan.is_none());
         if is_taken || agent_of(&qualified).is_some_and(|agent| agent.host == *host) {
@@ -124,7 +127,7 @@ impl Fleet {
 
     /// Finds or adds the engine that an agent reports. Returns `None` if the report is to be ignored.
     fn admit_agent(&mut self, now: Mono, host: NodeName, update: &StatusUpdate) -> Option<EngineId> {
-        let known = self.by_agent_name.get(&update.name).and_then(|id| self.engines.by_id(*id));
+        let known = self.engines.by_agent_name.get(&update.name).and_then(|id| self.engines.by_id(*id));
         // A restarted agent that has not polled yet cannot confirm that the orphan is still the same process.
         if update.status.state == State::Unknown && known.is_some_and(|engine| engine.orphan().is_some()) {
             return None;
@@ -141,23 +144,24 @@ impl Fleet {
             (Some(_), _) if update.status.state == State::Unknown => return None,
             (Some(direct), duplicate) => {
                 self.drop_engines(|engine| Some(engine.id) == duplicate);
-                self.by_agent_name.retain(|_, id| *id != direct);
+                self.engines.by_agent_name.retain(|_, id| *id != direct);
                 direct
             }
             (None, Some(known)) => known,
             (None, None) => self.add_engine(&update.name),
         };
         self.unreported_hosts.remove(&host);
-        self.by_agent_name.insert(update.name.clone(), id);
+        self.engines.by_agent_name.insert(update.name.clone(), id);
         let name = update.name.clone();
-        self.engines.by_id_mut(id)?.agent =
-            Some(AgentWatch { host, name, confirmed_at: now, orphan: None, silent_until: None });
+        let engine = self.engines.by_id_mut(id)?;
+        engine.last_host = Some(host.clone());
+        engine.agent = Some(AgentWatch { host, name, confirmed_at: now, orphan: None, silent_until: None });
         Some(id)
     }
 
     /// Finds or adds an engine that the gateway polls itself. Returns `None` while an agent watches it.
     fn admit_direct(&mut self, update: &StatusUpdate) -> Option<EngineId> {
-        let known = self.by_direct_name.get(&update.name).and_then(|id| self.engines.by_id(*id));
+        let known = self.engines.by_direct_name.get(&update.name).and_then(|id| self.engines.by_id(*id));
         let may_match = known.is_none_or(|engine| engine.agent.is_none() && engine.address != update.address);
         let known = known.map(|engine| engine.id);
         let is_match =
@@ -171,7 +175,7 @@ impl Fleet {
             (None, Some(known)) => known,
             (None, None) => self.add_engine(&update.name),
         };
-        self.by_direct_name.insert(update.name.clone(), id);
+        self.engines.by_direct_name.insert(update.name.clone(), id);
         let engine = self.engines.by_id_mut(id)?;
         (engine.direct_name, engine.may_return) = (Some(update.name.clone()), false);
         if engine.live_agent().is_some() {
@@ -181,7 +185,7 @@ impl Fleet {
             // Only the address is known to be the same, so the orphan's status and key must not carry over.
             engine.status = EngineStatus::default();
             engine.endpoints.iter_mut().for_each(Endpoint::reset);
-            self.by_agent_name.remove(&gone.name);
+            self.engines.by_agent_name.remove(&gone.name);
         }
         Some(id)
     }
@@ -192,6 +196,7 @@ impl Fleet {
         self.engines.push(Engine {
             id,
             agent: None,
+            last_host: None,
             direct_name: None,
             may_return: false,
             address: Address::default(),
@@ -204,6 +209,7 @@ impl Fleet {
             unsplittable: Features::default(),
             learned_until: None,
             down_since: None,
+            up_since: Mono(0),
             poll_began: None,
             evacuated_at: None,
             choices_at_status: 0,
@@ -218,11 +224,11 @@ impl Fleet {
             for model in status.models.into_iter().filter(|model| model.parent.is_none()) {
                 self.catalog.depart(self.now, model.id);
             }
-            self.by_agent_name.retain(|_, known| *known != id);
-            self.by_direct_name.retain(|_, known| *known != id);
+            self.engines.by_agent_name.retain(|_, known| *known != id);
+            self.engines.by_direct_name.retain(|_, known| *known != id);
             self.health.close_breakers(id);
             self.health.paths.forget(id);
-            self.forget_pair_checks(id);
+
             self.find_unreported_hosts();
         }
     }
@@ -230,7 +236,7 @@ impl Fleet {
     /// Removes an engine that the gateway polls directly. Unless an agent also reports it, the engine gets no new
     /// requests, and is dropped when those in flight have finished.
     pub(crate) fn remove_direct(&mut self, name: &NodeName) {
-        if let Some(engine) = self.by_direct_name.remove(name).and_then(|id| self.engines.by_id_mut(id)) {
+        if let Some(engine) = self.engines.by_direct_name.remove(name).and_then(|id| self.engines.by_id_mut(id)) {
             engine.direct_name = None;
             engine.may_return = engine.address.sockets().any(|socket| self.unready_pods.contains(&socket));
         }
@@ -262,11 +268,11 @@ impl Fleet {
         self.health.refresh(now, &mut self.engines);
         self.refresh_paces(now);
         self.expire_token_ratios();
-        self.expire_conversations(now);
+        self.refresh_protection(now);
         self.engines.endpoints_mut().for_each(|endpoint| endpoint.queue.expire(now));
         self.catalog.expire(now);
         self.expire_moves(now);
-        self.expire_checks();
+        self.update_checks(|checker| checker.expire());
         for engine in self.engines.iter_mut().filter(|engine| engine.learned_until.is_some()) {
             engine.refresh_limits(now);
         }
@@ -295,32 +301,39 @@ impl Fleet {
     /// Whether the engine with this name has been sent a request since its last status, or has one of any gateway.
     pub(crate) fn has_work_since_status(&self, name: &NodeName) -> bool {
         let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
-        self.named(name)
+        self.engines
+            .named(name)
             .is_some_and(|it| it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank)))
     }
 
     /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
     /// room for, or some engine has aborted requests, which an operator's pause of all engines may cause.
-    pub(crate) fn needs_poll(&self, name: &NodeName) -> bool {
+    pub fn needs_poll(&self, name: &NodeName) -> bool {
         let is_untried =
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
-        self.health.has_recent_aborts() || self.named(name).is_some_and(|it| it.endpoints.iter().any(is_untried))
+        self.health.has_recent_aborts()
+            || self.engines.named(name).is_some_and(|it| it.endpoints.iter().any(is_untried))
     }
 
     /// When the last status of the engine with this name was read.
     pub(crate) fn polled_at(&self, name: &NodeName) -> Option<Mono> {
-        self.named(name).map(|engine| engine.polled_at)
+        self.engines.named(name).map(|engine| engine.polled_at)
     }
 
     /// Whether no agent reports the engine that was configured with this name, and it is not ejected.
     pub(crate) fn is_direct_and_reachable(&self, name: &NodeName) -> bool {
-        let engine = self.by_direct_name.get(name).and_then(|id| self.engines.by_id(*id));
+        let engine = self.engines.by_direct_name.get(name).and_then(|id| self.engines.by_id(*id));
         engine.is_some_and(|engine| engine.live_agent().is_none() && !self.health.is_ejected(self.now, engine.id))
     }
 
     /// The host whose agent has taken over the engine that was configured with this name.
     pub(crate) fn agent_of_direct(&self, name: &NodeName) -> Option<&NodeName> {
-        self.engines.by_id(*self.by_direct_name.get(name)?)?.live_agent()
+        self.engines.by_id(*self.engines.by_direct_name.get(name)?)?.live_agent()
+    }
+
+    /// The host whose agent has last reported the engine with this name.
+    pub(crate) fn last_host_of(&self, name: &NodeName) -> Option<NodeName> {
+        self.engines.named(name)?.last_host.clone()
     }
 }
 

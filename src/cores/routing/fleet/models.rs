@@ -3,10 +3,25 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::{Contact, EngineId, Fleet, Target};
+use super::{Contact, Dispatcher, EngineId, Fleet, Target};
 use crate::cores::routing::demand::key_of;
 use crate::cores::routing::{Demand, Lookup};
 use crate::engines::Model;
+
+impl Dispatcher<'_> {
+    /// Records that `target` has begun to serve a request, in case no engine lists its model.
+    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
+        let base = || Some(key_of(self.fleet.engines.by_id(target.endpoint.engine)?.base_model()?.as_bytes()));
+        let lookup = match demand.lookup {
+            Lookup::Unknown => base().map(Lookup::OnDemand),
+            alias @ Lookup::Alias(_) => Some(alias),
+            Lookup::Listed | Lookup::OnDemand(_) => None,
+        };
+        if let Some((model, lookup)) = demand.model.as_deref().zip(lookup) {
+            self.fleet.catalog.add(model, lookup);
+        }
+    }
+}
 
 impl Fleet {
     /// Every model of every engine, once each and with its longest context. Base models come before adapters, because
@@ -39,28 +54,31 @@ impl Fleet {
     }
 
     /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
-    pub(crate) fn prepare(&self, demand: &mut Demand) -> bool {
+    pub fn prepare(&self, demand: &mut Demand) -> bool {
         self.calibrate(demand);
         let Some(model) = demand.model.as_deref() else { return false };
         let is_served = |base: &u64| self.engines.iter().any(|engine| engine.has_base(*base));
-        demand.lookup = match self.catalog.base_of_adapter(model).filter(is_served) {
-            Some(base) => Lookup::OnDemand(base),
-            None if self.has_model(model) => Lookup::Listed,
-            None if self.engines_with_hidden_models().next().is_some() => Lookup::Unknown,
-            None if self.catalog.expects(model) => Lookup::Listed,
+        demand.lookup = match self.catalog.lookup(model) {
+            Some(Lookup::OnDemand(base)) if is_served(&base) => Lookup::OnDemand(base),
+            _ if self.has_model(model) => Lookup::Listed,
+            _ if self.engines_with_hidden_models().next().is_some() => Lookup::Unknown,
+            _ if self.catalog.expects(model) => Lookup::Listed,
             // The engine with this model may not have reported yet.
             None if self.is_starting(self.now) => return false,
-            None => self.only_base_model(model).map_or(Lookup::Unknown, Lookup::Alias),
+            known => self
+                .only_base_model(model, matches!(known, Some(Lookup::Alias(_))))
+                .map_or(Lookup::Unknown, Lookup::Alias),
         };
         matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
     }
 
     /// The key of the base model that all engines have, if some of them would serve it under the unlisted `name`. An
-    /// engine whose models are not known yet may have another.
-    fn only_base_model(&self, name: &str) -> Option<u64> {
-        let engines = || self.engines.iter().filter(|engine| !engine.is_removed());
+    /// engine whose models are not known yet may have another, but takes nothing from a name that `was_served`.
+    fn only_base_model(&self, name: &str, was_served: bool) -> Option<u64> {
+        let engines = || self.engines.iter().filter(|it| !it.is_removed() && (it.has_any_model() || !was_served));
         let base = engines().find(|engine| !engine.checks_name(name))?.base_model()?;
-        let is_only = engines().all(|engine| engine.base_model() == Some(base)) && self.unreported_hosts.is_empty();
+        let is_only = engines().all(|engine| engine.base_model() == Some(base))
+            && (was_served || self.unreported_hosts.is_empty());
         is_only.then(|| key_of(base.as_bytes()))
     }
 
@@ -84,17 +102,6 @@ impl Fleet {
             .into_iter()
             .flat_map(|engine| &mut engine.endpoints)
             .for_each(|it| it.forget_prefixes());
-    }
-
-    /// Records that `target` has loaded an unlisted model on demand, because it has begun to serve the request.
-    pub(crate) fn record_model(&mut self, demand: &Demand, target: &Target) {
-        if demand.lookup != Lookup::Unknown {
-            return;
-        }
-        let base = self.engines.by_id(target.endpoint.engine).and_then(|engine| engine.base_model());
-        if let Some((model, base)) = demand.model.as_deref().zip(base.map(|base| key_of(base.as_bytes()))) {
-            self.catalog.add_adapter(model, base);
-        }
     }
 
     /// The engine of `target`, and all that are known to have the same base model.

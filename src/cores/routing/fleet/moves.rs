@@ -66,6 +66,9 @@ pub(crate) struct Offer {
     pub(crate) is_fast: bool,
     /// The endpoint that computes the prompt has a prefix cache.
     pub(crate) keeps_prompts: bool,
+    /// The request would have to wait for capacity.
+    pub(crate) is_held: bool,
+    pub(crate) makes_progress: bool,
 }
 
 /// How the engines of a model can continue a chat.
@@ -93,12 +96,12 @@ impl Fleet {
         let slow = own.and_then(|rank| rank.speed.if_slow());
         // One long step is no stall, although a stream that gets several tokens at once may be silent for longer.
         let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| self.now.ms_since(since) >= STALL_MS / 2);
-        let is_awake = |it: &&Endpoint| it.state == State::Up || engine.status.is_paused;
+
         match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
             Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
             _ if engine.status.draining && engine.evacuated_at.is_some() => Some(Trouble::Evacuated),
             _ if is_stopping => Some(Trouble::Stopping),
-            _ if silent_ms >= STALL_MS && own.filter(is_awake).is_some_and(has_stopped) => Some(Trouble::Stalled),
+            _ if silent_ms >= STALL_MS && own.is_some_and(has_stopped) => Some(Trouble::Stalled),
             _ => slow.map(|(own_ms, usual_ms)| Trouble::Slow { own_ms, usual_ms }).or_else(|| {
                 (engine.status.draining || engine.is_removed()).then_some(Trouble::Draining(rank.load.token_time_ms))
             }),
@@ -122,7 +125,7 @@ impl Fleet {
 
     /// Marks the engine with this name, or those of the host with this name, for evacuation while they are drained.
     pub(crate) fn evacuate(&mut self, now: Mono, name: &NodeName) {
-        let id = self.id_of(name);
+        let id = self.engines.id_of(name);
         let is_meant = |engine: &&mut Engine| Some(engine.id) == id || engine.live_agent() == Some(name);
         self.engines.iter_mut().filter(is_meant).for_each(|engine| engine.evacuated_at = Some(now));
     }
@@ -195,14 +198,13 @@ impl Fleet {
         Some((ms.max(MIN_MOVE_MS), Allowance { prefill_ms: ALLOWANCE_MS * computing.len() as u64, sessions }))
     }
 
-    /// The best place for a continuation or a copy. `None` if the request would have to
-    /// wait, or get no decode endpoint that is healthy.
+    /// The best place for a continuation or a copy. `None` if the request would get no healthy decode endpoint.
     pub(crate) fn offer(&self, demand: &Demand, may_aggregate: bool, excluded: &Exclusions) -> Option<Offer> {
         let (placer, policy) = (self.placer(), Policy::Seam);
-        let is_good = |pick: &Pick<'_>| !pick.is_held && !pick.verdict.is_failing();
+        let is_good = |pick: &Pick<'_>| !pick.verdict.is_failing();
         let split = placer.choose_prefill(demand, policy, excluded).filter(is_good).and_then(|prefill| {
             let search = DecodeSearch { demand, prefill: prefill.engine.id, policy, excluded, scope: Scope::Any };
-            Some((SPLIT_US + prefill.cost.delay_us(), placer.choose_decode(search)?))
+            Some((SPLIT_US + prefill.cost.delay_us(), placer.best_decode(search)?))
         });
         let aggregated = || may_aggregate.then(|| placer.choose_aggregated(demand, policy, excluded))?;
         let (prefill_us, pick) = split.or_else(|| Some((0, aggregated()?)))?;
@@ -212,6 +214,8 @@ impl Fleet {
             token_ms: pick.endpoint.load.token_time_ms,
             is_fast: is_open && pick.verdict == Verdict::Usable && !pick.cost.has_penalty(),
             keeps_prompts: prefill_us > 0 || pick.engine.keeps_prompts(),
+            is_held: pick.is_held,
+            makes_progress: pick.endpoint.makes_progress(),
         })
     }
 }

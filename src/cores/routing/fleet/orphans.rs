@@ -59,11 +59,11 @@ impl Fleet {
     /// Records that an agent is gone. The gateway takes over polling the agent's engines that are in its own
     /// configuration; the others become orphans.
     pub(crate) fn mark_agent_gone(&mut self, now: Mono, host: &NodeName) {
-        for engine in self.engines.iter_mut().filter(|engine| engine.live_agent() == Some(host)) {
+        for engine in self.engines.all.iter_mut().filter(|engine| engine.live_agent() == Some(host)) {
             if engine.direct_name.is_none() && !engine.status.models.is_empty() {
                 engine.become_orphan(now);
             } else if let Some(agent) = engine.agent.take() {
-                self.by_agent_name.remove(&agent.name);
+                self.engines.by_agent_name.remove(&agent.name);
                 engine.is_blamed = false;
             }
             engine.refresh_contact(engine.contact.credentials.clone());
@@ -76,7 +76,7 @@ impl Fleet {
     /// gone.
     pub(crate) fn mark_agent_left(&mut self, now: Mono, host: &NodeName) {
         self.mark_agent_gone(now, host);
-        let agents = self.engines.iter_mut().filter_map(|engine| engine.agent.as_mut());
+        let agents = self.engines.all.iter_mut().filter_map(|engine| engine.agent.as_mut());
         for orphan in agents.filter(|agent| agent.host == *host).filter_map(|agent| agent.orphan.as_mut()) {
             orphan.has_left = true;
         }
@@ -86,7 +86,7 @@ impl Fleet {
     /// Returns the process identity to verify before sending a request to an engine whose agent has stopped reporting.
     /// `None` if the last report is recent, or if nothing identifies the process.
     pub(crate) fn unconfirmed_process(&self, now: Mono, name: &NodeName) -> Option<(EngineId, Incarnation)> {
-        let engine = self.named(name).filter(|engine| !engine.status.incarnation.is_unknown())?;
+        let engine = self.engines.named(name).filter(|engine| !engine.status.incarnation.is_unknown())?;
         let is_stale = now.ms_since(engine.agent.as_ref()?.confirmed_at) > REPORT_VALID_MS;
         is_stale.then_some((engine.id, engine.status.incarnation))
     }
@@ -156,7 +156,8 @@ impl Fleet {
     /// no checks.
     pub(crate) fn trust_orphan(&mut self, name: &NodeName) {
         let now = self.now;
-        if let Some(engine) = self.id_of(name).and_then(|id| self.engines.by_id_mut(id)).filter(|it| it.is_awaited(now))
+        if let Some(engine) =
+            self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)).filter(|it| it.is_awaited(now))
         {
             engine.set_orphan_state(OrphanState::Proven { until: Mono(u64::MAX) });
         }
@@ -174,7 +175,7 @@ impl Fleet {
     /// requests.
     pub(super) fn expire_orphans(&mut self, now: Mono) {
         let mut excess = self.engines.iter().filter_map(Engine::orphan).count().saturating_sub(MAX_ORPHANS);
-        for engine in self.engines.iter_mut() {
+        for engine in self.engines.all.iter_mut() {
             match engine.orphan().map(|orphan| &orphan.standing) {
                 None => continue,
                 Some(&OrphanState::Proven { until }) if until <= now => {
@@ -189,7 +190,7 @@ impl Fleet {
                 && (has_left || excess > 0 || now.ms_since(since) >= LISTED_MS)
                 && let Some(agent) = engine.agent.take()
             {
-                self.by_agent_name.remove(&agent.name);
+                self.engines.by_agent_name.remove(&agent.name);
                 excess = excess.saturating_sub(1);
             }
         }

@@ -1,10 +1,10 @@
 //! Passes the outcome of each leg to health, and to the backoffs and pauses of the engine that it concerns.
 
-use super::{Charge, EndpointId, EngineId, Fleet, Target};
+use super::{BreakerKey, Dispatcher, EndpointId, EngineId, Fleet, Target};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::health::Handover;
-use crate::cores::routing::Demand;
+use crate::cores::routing::{Cause, Demand};
 use crate::engines::{Features, State};
 
 /// The first backoff of an overloaded endpoint, in milliseconds.
@@ -20,38 +20,66 @@ const NO_KV_ON_ROUTE_MS: u64 = 600_000;
 /// The time for which an agent that timed out is not asked for placements, in milliseconds.
 const SILENT_AGENT_MS: u64 = 3_000;
 
-impl Fleet {
+impl Dispatcher<'_> {
     /// Records that a leg has succeeded; `source` is the prefill endpoint of a decode leg.
     pub(crate) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
-        if let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) {
-            endpoint.silence.record_response(self.now, target.choice);
-            endpoint.backoffs = 0;
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.silence.record_response(self.fleet.now, target.choice);
+            if target.choice > endpoint.overloaded_by {
+                endpoint.backoffs = 0;
+            }
         }
-        self.health.record_success(target, source);
+        self.fleet.health.record_success(target, source);
     }
 
     /// Counts a client disconnect against the endpoint, if the request was overdue.
-    pub(crate) fn record_abandoned(&mut self, now: Mono, target: &Target) {
-        if let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) {
-            endpoint.silence.record_abandoned(now, target.choice);
+    pub(crate) fn record_abandoned(&mut self, target: &Target) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.silence.record_abandoned(self.fleet.now, target.choice);
         }
     }
 
-    /// Replays a trial request that Seam 0.3 sent to a silent or slow endpoint.
-    pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
-        if let Some(endpoint) = self.engines.endpoint_mut(id) {
-            endpoint.silence.record_check(now, has_succeeded);
+    /// Counts a failure. `is_certain` means that the request did not cause it. Otherwise, call
+    /// [`confirm`](Self::confirm) with the returned keys once another engine has served the request.
+    pub(crate) fn charge(
+        &mut self,
+        (target, source): (&Target, Option<&Target>),
+        cause: Cause,
+        is_certain: bool,
+    ) -> Vec<BreakerKey> {
+        self.fleet.health.breakers.charge(self.fleet.now, target, source, cause, is_certain)
+    }
+
+    pub(crate) fn record_abort(&mut self, engine: EngineId) {
+        self.fleet.health.aborts.insert(engine, self.fleet.now);
+        self.fleet.update_checks(|checker| checker.discard_failures(engine));
+    }
+
+    /// Clears a request that was served of suspected crashes.
+    pub(crate) fn record_completion(&mut self, demand: &Demand) {
+        self.fleet.health.poison.clear(demand.fingerprint);
+    }
+
+    pub(crate) fn record_missing_model(&mut self, demand: &Demand) {
+        self.fleet.catalog.forget(demand);
+    }
+
+    /// Confirms that these were at fault, because another engine has served the request.
+    pub(crate) fn confirm(&mut self, suspects: &[BreakerKey]) {
+        for key in suspects {
+            self.fleet.health.breakers.confirm(self.fleet.now, *key);
+            self.fleet.abandon_if_orphan(key.engine());
         }
     }
 
-    pub(crate) fn record_token_time(&mut self, id: EndpointId, ms: f64) {
-        self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
-    }
-
-    /// Confirms that `engine` was at fault, because another engine has served the request.
-    pub(crate) fn confirm(&mut self, charges: &[Charge], engine: EngineId) {
-        self.health.confirm(self.now, charges);
-        self.abandon_if_orphan(engine);
+    /// Counts an error response, regardless of its cause. `is_final` means that it is not retried. Returns whether the
+    /// endpoint has a higher error rate than its peers.
+    pub(crate) fn record_error(&mut self, demand: &Demand, target: &Target, is_final: bool) -> bool {
+        let is_outlier = self.fleet.health.outliers.record_error(&mut self.fleet.engines, target.endpoint, is_final);
+        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| is_outlier && is_final) {
+            self.fleet.placement.affinity.sever(self.fleet.now, demand, (target.endpoint, rank));
+        }
+        is_outlier
     }
 
     /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
@@ -62,15 +90,93 @@ impl Fleet {
         (target, is_crash): (&Target, bool),
         partner: Option<&Target>,
     ) {
-        if !self.health.poison.admit(fingerprint, target.choice) {
+        if !self.fleet.health.poison.admit(fingerprint, target.choice) {
             return;
         }
         for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
-            let (engine, choices) = (target.endpoint.engine, self.placement.choices);
-            let status = self.engines.by_id(engine).map(|engine| &engine.status);
-            let is_crash = is_crash || status.is_some_and(|it| it.is_crashed() || it.state == State::Stuck);
-            self.health.record_crash(self.now, (fingerprint, until, choices), (engine, is_crash));
+            let (engine, choices) = (target.endpoint.engine, self.fleet.placement.choices);
+            let status = self.fleet.engines.by_id(engine).map(|engine| &engine.status);
+            let is_crash =
+                is_crash || status.is_some_and(|it| it.is_crashed() && !it.is_paused || it.state == State::Stuck);
+            self.fleet.health.record_crash(self.fleet.now, (fingerprint, until, choices), (engine, is_crash));
         }
+    }
+
+    /// Opens the breaker of an engine that could not be reached.
+    pub(crate) fn eject_engine(&mut self, target: &Target) {
+        self.charge((target, None), Cause::Connect, true);
+        self.fleet.abandon_if_orphan(target.endpoint.engine);
+    }
+
+    /// Backs off briefly from an engine whose request got no lease.
+    pub(crate) fn back_off_for_leases(&mut self, engine: EngineId) {
+        let endpoints = self.fleet.engines.by_id_mut(engine).into_iter().flat_map(|engine| &mut engine.endpoints);
+        endpoints.for_each(|endpoint| {
+            endpoint.backoff_until = endpoint.backoff_until.max(self.fleet.now.plus_ms(BACKOFF_MS))
+        });
+    }
+
+    /// Backs off exponentially from an endpoint that returned 429 or 503, or from all ranks if the request selected
+    /// none.
+    pub(crate) fn mark_overloaded(&mut self, target: &Target) {
+        let Some(engine) = self.fleet.engines.by_id_mut(target.endpoint.engine) else { return };
+        for (rank, endpoint) in (0..).zip(&mut engine.endpoints) {
+            if (rank == target.endpoint.rank || target.rank.is_none()) && endpoint.backoff_until <= self.fleet.now {
+                endpoint.backoff_until = self.fleet.now.plus_ms(BACKOFF_MS << endpoint.backoffs.min(MAX_DOUBLINGS));
+                if endpoint.backoffs == 0 {
+                    endpoint.overloaded_by = target.choice;
+                }
+                endpoint.backoffs = endpoint.backoffs.saturating_add(1);
+            }
+        }
+    }
+
+    /// Suspends prefill legs on an engine that returned no usable KV cache. `demand` is set if the request's route may
+    /// be the cause: engines added KV transfer to some routes later than to others.
+    pub(crate) fn mark_no_kv(&mut self, prefill: &Target, demand: Option<&Demand>) {
+        let Some(engine) = self.fleet.engines.by_id_mut(prefill.endpoint.engine) else { return };
+        match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {
+            Some(route) => {
+                engine.unsplittable = engine.unsplittable.union(route);
+                engine.learned_until = Some(self.fleet.now.plus_ms(NO_KV_ON_ROUTE_MS));
+            }
+            None => engine.no_kv_until = Some(self.fleet.now.plus_ms(NO_KV_MS)),
+        }
+    }
+
+    pub(crate) fn mark_agent_silent(&mut self, target: &Target) {
+        if let Some(agent) =
+            self.fleet.engines.by_id_mut(target.endpoint.engine).and_then(|engine| engine.agent.as_mut())
+        {
+            agent.silent_until = Some(self.fleet.now.plus_ms(SILENT_AGENT_MS));
+        }
+    }
+}
+
+impl Fleet {
+    /// Records whether an endpoint has answered a request of the gateway's own in time.
+    pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
+        if let Some(endpoint) = self.engines.endpoint_mut(id) {
+            endpoint.silence.record_check(now, has_succeeded);
+        }
+    }
+
+    pub(crate) fn record_token_time(&mut self, id: EndpointId, ms: f64) {
+        self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
+    }
+
+    /// The first of two engines that have crashed under the request with this fingerprint, if the request has run on the
+    /// second for as long as the first took to restart. It may only have waited there, unless the metrics showed no queue.
+    pub(crate) fn restarted_after(&self, fingerprint: u64) -> Option<EngineId> {
+        let mut crashes =
+            self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));
+        let ((first, crashed_at), (second, _)) = (crashes.next()?, crashes.next()?);
+        let has_run = second
+            .endpoints
+            .iter()
+            .all(|rank| rank.load.is_read && rank.load.waiting == 0 && rank.quiet_since.is_none());
+        let has_third = self.engines.peers_of(first).any(|peer| peer.id != second.id);
+        (has_run && has_third && first.is_serving() && first.up_since > crashed_at).then_some(first.id)
     }
 
     /// Records a KV transfer: updates the pair's cost, and checks its path for slowness.
@@ -81,55 +187,12 @@ impl Fleet {
         sample: &Handover,
         peer: Option<&NodeName>,
     ) {
-        let Some((prefill, decode)) = self.named(names.0).zip(self.named(names.1)) else { return };
+        let Some((prefill, decode)) = self.engines.named(names.0).zip(self.engines.named(names.1)) else { return };
         let tokens = sample.bytes.checked_div(decode.status.load.bytes_per_token).unwrap_or(0);
         let (pair, has_agents) = ((prefill.id, decode.id), prefill.live_agent().and(decode.live_agent()).is_some());
         if self.health.paths.admit(self.now, pair, peer) {
             self.health.paths.record_cost(self.now, pair, sample, tokens);
             self.health.paths.assess(self.now, (pair, has_agents), sample, &self.health.thresholds);
-        }
-    }
-
-    /// Opens the breaker of an engine that could not be reached.
-    pub(crate) fn eject_engine(&mut self, now: Mono, target: &Target) {
-        self.health.eject(now, target.endpoint.engine);
-        self.abandon_if_orphan(target.endpoint.engine);
-    }
-
-    /// Backs off briefly from an engine whose request got no lease.
-    pub(crate) fn back_off_for_leases(&mut self, now: Mono, engine: EngineId) {
-        let endpoints = self.engines.by_id_mut(engine).into_iter().flat_map(|engine| &mut engine.endpoints);
-        endpoints.for_each(|endpoint| endpoint.backoff_until = endpoint.backoff_until.max(now.plus_ms(BACKOFF_MS)));
-    }
-
-    /// Backs off exponentially from an endpoint that returned 429 or 503, or from all ranks if the request selected
-    /// none.
-    pub(crate) fn mark_overloaded(&mut self, now: Mono, target: &Target) {
-        let Some(engine) = self.engines.by_id_mut(target.endpoint.engine) else { return };
-        for (rank, endpoint) in (0..).zip(&mut engine.endpoints) {
-            if (rank == target.endpoint.rank || target.rank.is_none()) && endpoint.backoff_until <= now {
-                endpoint.backoff_until = now.plus_ms(BACKOFF_MS << endpoint.backoffs.min(MAX_DOUBLINGS));
-                endpoint.backoffs = endpoint.backoffs.saturating_add(1);
-            }
-        }
-    }
-
-    /// Suspends prefill legs on an engine that returned no usable KV cache. `demand` is set if the request's route may
-    /// be the cause: engines added KV transfer to some routes later than to others.
-    pub(crate) fn mark_no_kv(&mut self, now: Mono, prefill: &Target, demand: Option<&Demand>) {
-        let Some(engine) = self.engines.by_id_mut(prefill.endpoint.engine) else { return };
-        match demand.map(|demand| demand.features.intersection(Features::ROUTES)).filter(|it| it.first().is_some()) {
-            Some(route) => {
-                engine.unsplittable = engine.unsplittable.union(route);
-                engine.learned_until = Some(now.plus_ms(NO_KV_ON_ROUTE_MS));
-            }
-            None => engine.no_kv_until = Some(now.plus_ms(NO_KV_MS)),
-        }
-    }
-
-    pub(crate) fn mark_agent_silent(&mut self, now: Mono, target: &Target) {
-        if let Some(agent) = self.engines.by_id_mut(target.endpoint.engine).and_then(|engine| engine.agent.as_mut()) {
-            agent.silent_until = Some(now.plus_ms(SILENT_AGENT_MS));
         }
     }
 }

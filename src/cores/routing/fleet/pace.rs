@@ -27,8 +27,6 @@ const COMPARABLE_TOKENS: u64 = 2_048;
 /// The smallest speed ratio between endpoints that counts as real. Less is noise, because attention makes the tokens of
 /// long prompts slower.
 const MIN_RATIO: f64 = 1.5;
-/// The length of slow start: the prompts that a new endpoint computes before its queue counts at the normal weight.
-const WARM_UP_PROMPTS: u8 = 4;
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Sample {
@@ -54,7 +52,6 @@ pub(super) struct Pace {
     timed_at: Option<Mono>,
     /// The engine's totals in its last report.
     reported: Option<Prefills>,
-    prompts: u8,
     /// The fixed part of a prompt's time, in microseconds.
     pub(super) fixed_us: u64,
     /// The endpoint's time per prompt token, in microseconds.
@@ -67,14 +64,13 @@ impl Default for Pace {
     fn default() -> Self {
         let (samples, short_samples, timed_at, reported) = Default::default();
         let (own_us, usual_us) = (DEFAULT_US, DEFAULT_US);
-        Self { samples, short_samples, timed_at, reported, prompts: 0, fixed_us: 0, own_us, usual_us }
+        Self { samples, short_samples, timed_at, reported, fixed_us: 0, own_us, usual_us }
     }
 }
 
 impl Pace {
     /// Records a computed prompt; `run` is set if the gateway could time it.
     pub(super) fn record(&mut self, now: Mono, run: Option<Run>) {
-        self.prompts = self.prompts.saturating_add(1);
         if let Some(Run { since, tokens }) = run.filter(|run| run.since < now) {
             self.timed_at = Some(now);
             self.add(Sample { at: now, tokens, ms: now.ms_since(since) });
@@ -112,12 +108,6 @@ impl Pace {
         let ratio = self.current_us(now).zip(current_us).map(|(own, median)| own / median);
         let ratio = ratio.filter(|ratio| !(1.0 / MIN_RATIO..=MIN_RATIO).contains(ratio)).unwrap_or(1.0);
         [self.own_us, self.usual_us] = [usual * ratio, usual].map(|us| us.round().clamp(1.0, MAX_US) as u64);
-    }
-
-    /// Whether the endpoint is in slow start. An engine that has just started is slower than it will be, by an unknown
-    /// factor.
-    pub(super) fn is_warming_up(&self) -> bool {
-        self.prompts < WARM_UP_PROMPTS
     }
 
     fn fresh(&self, now: Mono) -> impl Iterator<Item = &Sample> {

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::checks::SharedVerdict;
 use super::demand_meter::Backlogs;
 use super::endpoint::Work;
 use super::placement::RecentPrompts;
 use super::{Endpoint, EndpointId, Fleet};
 use crate::base::model::{NodeName, Role};
 use crate::cores::health::Handover;
+use crate::cores::routing::prefix::samples;
 use crate::cores::routing::{Blocks, CheckMode, PREFIX_HASH_VERSION, SharedCheck};
 
 /// A timed KV transfer: the names of its prefill and its decode engine, and its duration and size.
@@ -44,6 +46,9 @@ pub struct PeerUpdate {
     /// The checks since the last update. They reach the router as inputs of their own, without their texts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) checks: Vec<SharedCheck>,
+    /// All that has failed the output check, for a gateway that has joined since.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    verdicts: Vec<SharedVerdict>,
 }
 
 /// The released type is `Eq`. Its floats come from clocks and from JSON, so none is NaN.
@@ -72,23 +77,24 @@ impl PeerUpdate {
 
 impl Fleet {
     /// The next update for a peer, and the number of prompts that it has missed. `cursor` starts as `None`.
-    pub(crate) fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {
+    pub fn peer_update(&self, cursor: &mut Option<usize>) -> (PeerUpdate, usize) {
         let RecentPrompts { prompts, dropped, .. } = &self.placement.recent_prompts;
         let total = dropped + prompts.len();
         let known = cursor.replace(total).unwrap_or(total);
         let new = prompts.iter().skip(known.saturating_sub(*dropped));
         let (sent, sent_ranks) = new.map(|(engine, rank, blocks)| ((engine.clone(), blocks.clone()), *rank)).unzip();
-        let check_ticket = (self.checks.mode != CheckMode::Off).then_some(self.placement.seed);
+        let check_ticket = (self.checks.mode != CheckMode::Off).then_some(self.checks.ticket);
         let mut update = PeerUpdate {
             sent,
             hash_version: PREFIX_HASH_VERSION,
             sent_ranks,
             check_ticket,
+            verdicts: self.checker().shared_verdicts(),
             backlogs: self.demand.backlogs.clone(),
             ..PeerUpdate::default()
         };
         for engine in self.engines.iter() {
-            let ranks = engine.endpoints.iter().map(Endpoint::own_work);
+            let ranks = engine.endpoints.iter().map(Endpoint::shared_work);
             let total = ranks.clone().fold(Work::default(), |total, work| total.plus(&work));
             if total != Work::default() {
                 update.work.insert(engine.contact.name.clone(), total);
@@ -102,19 +108,20 @@ impl Fleet {
 
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
-        self.checks.set_peer(gateway, update.check_ticket);
+        self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
         for (prefill, decode, sample) in update.transfers.iter().filter(|(.., sample)| sample.is_valid()) {
             self.record_transfer((prefill, decode), sample, Some(gateway));
         }
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
-            let Some(engine) = self.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
+            let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.
             let rank = update.sent_ranks.get(at).copied().or((engine.endpoints.len() == 1).then_some(0));
             if let Some(endpoint) = rank.and_then(|rank| engine.endpoints.get_mut(usize::from(rank))) {
-                let cached_tokens = endpoint.estimated_hits(blocks);
+                // The peer counts these tokens from now on.
+                samples(blocks).for_each(|(block, _)| endpoint.young.forget_if_idle(block));
                 endpoint.remember_prompt(blocks);
-                endpoint.checks.served_at = self.now;
-                self.follow_turn(blocks, cached_tokens);
+                endpoint.served_at = self.now;
+                self.dispatcher(None).record_arrival(blocks);
             }
         }
         for engine in self.engines.iter_mut() {
@@ -130,10 +137,11 @@ impl Fleet {
                     prefills: share(total.prefills),
                     responses: share(total.responses),
                     cancelled: share(total.cancelled),
-                    working_set_tokens: share(total.working_set_tokens),
+                    young_tokens: share(total.young_tokens),
+                    ..total
                 });
                 if work.responses > 0 || work.prefills > 0 {
-                    endpoint.checks.served_at = self.now;
+                    endpoint.served_at = self.now;
                 }
                 endpoint.set_peer_work(gateway, work);
             }
@@ -142,14 +150,14 @@ impl Fleet {
 
     /// The prefix index of one endpoint, for a gateway that has just started: each block with its tokens.
     pub(crate) fn prefixes(&self, engine: &NodeName, rank: u16) -> Vec<(u64, u64)> {
-        let endpoint = self.named(engine).and_then(|engine| engine.endpoints.get(usize::from(rank)));
+        let endpoint = self.engines.named(engine).and_then(|engine| engine.endpoints.get(usize::from(rank)));
         endpoint.map(|endpoint| endpoint.prefixes.entries().collect()).unwrap_or_default()
     }
 
     /// Merges another gateway's [`prefixes`](Self::prefixes).
     pub(crate) fn inherit_prefixes(&mut self, engine: &NodeName, rank: u16, blocks: &[(u64, u64)]) {
         if let Some(endpoint) =
-            self.id_of(engine).and_then(|engine| self.engines.endpoint_mut(EndpointId { engine, rank }))
+            self.engines.id_of(engine).and_then(|engine| self.engines.endpoint_mut(EndpointId { engine, rank }))
         {
             endpoint.inherit_prefixes(blocks);
         }

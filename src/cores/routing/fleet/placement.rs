@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::{Engines, Health, Target};
 use crate::base::core::Mono;
 use crate::cores::routing::{Demand, Weights};
-use affinity::{Affinity, PrefixUse};
+use affinity::Affinity;
+pub(super) use affinity::PrefixUse;
 pub(crate) use choice::{DecodeSearch, Scope};
 pub(crate) use pick::{Choice, Pick};
 pub(super) use recent_prompts::RecentPrompts;
@@ -33,7 +34,7 @@ impl History {
         self.affinity.move_session(now, demand, choice.purpose, choice.target.endpoint);
         self.record_prefix_use(now, choice.prefix_use);
         if choice.remembers_prompt {
-            self.recent_prompts.push(&choice.target, &demand.blocks);
+            self.recent_prompts.push(&choice.target.engine.name, choice.target.endpoint.rank, &demand.blocks);
         }
         self.choices = choice.target.choice;
     }

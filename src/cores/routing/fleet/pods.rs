@@ -11,7 +11,7 @@ use crate::engines::EngineStatus;
 impl Fleet {
     /// Drains the engines at these addresses. An engine that leaves the set gets requests again after its next status.
     pub(crate) fn set_unready_pods(&mut self, sockets: BTreeSet<SocketAddr>) {
-        for engine in self.engines.iter_mut() {
+        for engine in self.engines.all.iter_mut() {
             engine.status.draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
         }
         self.unready_pods = sockets;
@@ -23,16 +23,16 @@ impl Fleet {
 
     /// The last status of the engine that the gateway lists under this name, whoever has reported it.
     pub(crate) fn status_of_direct(&self, name: &NodeName) -> Option<&EngineStatus> {
-        Some(&self.engines.by_id(*self.by_direct_name.get(name)?)?.status)
+        Some(&self.engines.by_id(*self.engines.by_direct_name.get(name)?)?.status)
     }
 
     /// Lets the engine at `socket` finish its requests, and keeps the next pod at that address from inheriting its
     /// state. If an agent still reports the address, it counts as a new engine.
     pub(crate) fn retire_pod(&mut self, socket: SocketAddr) {
-        let unlisted = self.engines.iter_mut().filter(|engine| engine.direct_name.is_none());
+        let unlisted = self.engines.all.iter_mut().filter(|engine| engine.direct_name.is_none());
         for engine in unlisted.filter(|engine| engine.address.sockets().any(|own| own == socket)) {
             (engine.agent, engine.address, engine.may_return) = (None, Address::default(), false);
-            self.by_agent_name.retain(|_, id| *id != engine.id);
+            self.engines.by_agent_name.retain(|_, id| *id != engine.id);
         }
     }
 }

@@ -77,7 +77,8 @@ impl Prompts {
         self.queue.binary_search_by_key(&id, |(prompt, _)| prompt.id).ok()
     }
 
-    fn spoil_runs(&mut self) {
+    /// Keeps the prompts that are queued now from being timed.
+    pub(super) fn spoil_runs(&mut self) {
         self.last_unmeasured = self.queue.back().map_or(self.last_unmeasured, |(last, _)| last.id);
     }
 

@@ -1,10 +1,17 @@
 //! Whether engines can serve now or soon: the gateway's readiness check, and the wait of a request that finds none.
 
-use super::{Engine, Exclusions, Fleet};
+use super::{Dispatcher, Engine, Exclusions, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::Role;
 use crate::cores::routing::Demand;
 use crate::engines::State;
+
+impl Dispatcher<'_> {
+    /// Asks for the [`wanted_polls`](Self::wanted_polls).
+    pub(crate) fn request_polls(&mut self, arrived: Mono) {
+        self.fleet.polls_wanted_at = self.fleet.polls_wanted_at.max(self.wanted_polls(arrived).unwrap_or(Mono(0)));
+    }
+}
 
 impl Fleet {
     /// Whether some request would be routed, now or after waiting. `is_local_allowed` is `gateway.local`.
@@ -39,15 +46,13 @@ impl Fleet {
         engines.any(|it| (it.is_resting() || it.is_awaited(self.now)) && it.serves(demand))
     }
 
-    /// Asks for a poll of the engines that are down, unless one has begun since then and since a request arrived.
-    /// Returns whether there are any.
-    pub(crate) fn request_polls(&mut self, arrived: Mono) -> bool {
+    /// The time after which the engines that are down need another poll before a request is refused; `None` if each has
+    /// had one since it went down, and since the request arrived.
+    pub(crate) fn wanted_polls(&self, arrived: Mono) -> Option<Mono> {
         let is_down = |it: &&Engine| matches!(it.status.state, State::Dead | State::Unknown) && it.is_watched();
         let due = |it: &Engine| {
             Some(arrived.max(it.down_since.unwrap_or(arrived))).filter(|due| it.poll_began.is_some_and(|at| at < *due))
         };
-        let wanted_at = self.engines.iter().filter(is_down).filter_map(due).max();
-        self.polls_wanted_at = self.polls_wanted_at.max(wanted_at.unwrap_or(Mono(0)));
-        wanted_at.is_some()
+        self.engines.iter().filter(is_down).filter_map(due).max()
     }
 }

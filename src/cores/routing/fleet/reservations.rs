@@ -1,25 +1,27 @@
 //! Counts each request on its endpoints from the moment that they are chosen, long before a poll would show it.
 
+use super::placement::PrefixUse;
 use super::prompts::Prompt;
 use super::target::Purpose;
-use super::{Choice, EndpointId, Fleet, Target};
-use crate::base::core::Mono;
+use super::{Choice, Dispatcher, EndpointId, Target};
+
 use crate::cores::routing::Demand;
 
 /// A request is overdue after this many times the expected time to compute its prompt and those queued before it.
 const PROMPT_FACTOR: u64 = 3;
 
-impl Fleet {
+impl Dispatcher<'_> {
     /// Counts a leg on its endpoint; `source` is the prefill endpoint of a decode leg. Release its prompt, and then its
     /// response or its claim on a decode endpoint.
     pub(crate) fn reserve(&mut self, demand: &Demand, choice: &Choice, source: Option<&Target>) {
-        let (now, Choice { target, purpose, remembers_prompt, .. }) = (self.now, choice);
-        self.health.record_start(now, target, source);
-        self.placement.record(now, demand, choice);
-        let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) else { return };
+        let (now, Choice { target, purpose, remembers_prompt, .. }) = (self.fleet.now, choice);
+        self.fleet.health.record_start(now, target, source);
+        self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
+        self.fleet.placement.record(now, demand, choice);
+        let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;
         endpoint.queue.record_sent();
-        (endpoint.last_chosen, endpoint.checks.served_at) = (target.choice, now);
+        (endpoint.last_chosen, endpoint.served_at) = (target.choice, now);
         let (index_uses, mut new_blocks) = (endpoint.prefixes.use_count(), 0);
         if *remembers_prompt {
             if demand.is_text {
@@ -44,10 +46,14 @@ impl Fleet {
         }
     }
 
+    pub(crate) fn record_prefix_use(&mut self, prefix_use: Option<PrefixUse>) {
+        self.fleet.placement.record_prefix_use(self.fleet.now, prefix_use);
+    }
+
     /// Counts a request where an agent will probably place it, so that the next one does not see the same costs; or
     /// stops counting it.
     pub(crate) fn expect_decode(&mut self, id: EndpointId, change: i32) {
-        if let Some(endpoint) = self.engines.endpoint_mut(id) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(id) {
             endpoint.expected = endpoint.expected.saturating_add_signed(change);
         }
     }
@@ -61,8 +67,8 @@ impl Fleet {
     /// Records that a prompt has been computed, and samples the endpoint's prefill speed.
     pub(crate) fn finish_prompt(&mut self, target: &Target) {
         self.record_success(target, None);
-        let now = self.now;
-        if let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) {
+        let now = self.fleet.now;
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             let run = endpoint.prompts.finish(now, target.choice);
             endpoint.pace.record(now, run);
         }
@@ -70,8 +76,8 @@ impl Fleet {
 
     /// Releases a prompt that is not awaited any more. Calling it again has no effect.
     pub(crate) fn release_prompt(&mut self, target: &Target) {
-        let now = self.now;
-        if let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) {
+        let now = self.fleet.now;
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.prompts.cancel(now, target.choice);
             endpoint.silence.release(target.choice);
         }
@@ -79,8 +85,8 @@ impl Fleet {
 
     /// Releases a prompt that the engine has not begun, and removes its new blocks from the prefix index.
     pub(crate) fn discard_prompt(&mut self, target: &Target) {
-        let now = self.now;
-        if let Some(endpoint) = self.engines.endpoint_mut(target.endpoint)
+        let now = self.fleet.now;
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint)
             && let Some(Prompt { index_uses, new_blocks, .. }) = endpoint.prompts.cancel(now, target.choice)
         {
             endpoint.prefixes.undo(index_uses, new_blocks);
@@ -90,13 +96,13 @@ impl Fleet {
 
     /// Stops counting a prefill leg's request as one that will need a decode endpoint.
     pub(crate) fn release_decode_claim(&mut self, prefill: &Target) {
-        if let Some(endpoint) = self.engines.endpoint_mut(prefill.endpoint) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(prefill.endpoint) {
             endpoint.prefills = endpoint.prefills.saturating_sub(1);
         }
     }
 
     pub(crate) fn release_response(&mut self, target: &Target) {
-        if let Some(endpoint) = self.engines.endpoint_mut(target.endpoint) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.silence.release(target.choice);
             endpoint.responses = endpoint.responses.saturating_sub(1);
             endpoint.queue.record_ended();
@@ -106,12 +112,12 @@ impl Fleet {
 
     /// Records a request cancelled while its KV cache may have been in transit. With some connectors its slot stays
     /// taken.
-    pub(crate) fn hold_cancelled_slot(&mut self, now: Mono, prefill: &Target, decode: &Target) {
+    pub(crate) fn hold_cancelled_slot(&mut self, prefill: &Target, decode: &Target) {
         if prefill.engine.pairing.connector.protocol().holds_cancelled_slots
-            && let Some(endpoint) = self.engines.endpoint_mut(decode.endpoint)
+            && let Some(endpoint) = self.fleet.engines.endpoint_mut(decode.endpoint)
             && endpoint.cancelled.len() < endpoint.load.max_sessions as usize
         {
-            endpoint.cancelled.push((now, prefill.endpoint.engine));
+            endpoint.cancelled.push((self.fleet.now, prefill.endpoint.engine));
         }
     }
 }

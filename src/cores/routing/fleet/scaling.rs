@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::demand_meter::{Backlog, Backlogs};
-use super::{Admission, Endpoint, EndpointId, Engine, EngineRole, Fleet};
+use super::{Admission, Dispatcher, Endpoint, EndpointId, Engine, EngineRole, Fleet};
 use crate::base::core::Mono;
 use crate::engines::State;
 
@@ -20,19 +20,21 @@ const PLATEAU_MS: u64 = 2_000;
 /// The smallest batch that can count as a plateau. Smaller ones often keep their size by chance.
 const MIN_PLATEAU: u32 = 8;
 
+impl Dispatcher<'_> {
+    /// Counts a request that was rejected on arrival as demand, unless its model is unknown.
+    #[cold]
+    pub(crate) fn record_rejection(&mut self, model: Option<&str>) {
+        let expected = model.filter(|model| self.fleet.catalog.expects(model));
+        if let Some(model) = self.base_model_of(model).or(expected).map(str::to_owned) {
+            self.fleet.demand.rejected.insert(model, self.fleet.now);
+        }
+    }
+}
+
 impl Fleet {
     /// The smoothed demand for each base model and role, in engines.
     pub(crate) fn demand(&self) -> impl Iterator<Item = (&str, EngineRole, f64)> {
         self.demand.averages.iter().map(|((model, role), engines)| (model.as_str(), *role, *engines))
-    }
-
-    /// Counts a request that was rejected on arrival as demand, unless its model is unknown.
-    #[cold]
-    pub(crate) fn record_rejection(&mut self, now: Mono, model: Option<&str>) {
-        let expected = model.filter(|model| self.catalog.expects(model));
-        if let Some(model) = self.base_model_of(model).or(expected).map(str::to_owned) {
-            self.demand.rejected.insert(model, now);
-        }
     }
 
     /// Samples the demand. Call this a few times a second, at times that do not depend on requests.
@@ -128,6 +130,7 @@ impl Pool {
     fn needed_for(&self, role: EngineRole, backlog: Backlog) -> f64 {
         let (requests, tokens) = (backlog.requests as f64, backlog.tokens as f64);
         let pools = match role {
+            EngineRole::Prefill if backlog.deferred > backlog.requests / 2 => ratio(tokens, self.kv_tokens),
             EngineRole::Prefill => ratio(tokens, self.tokens_per_us * BACKLOG_HORIZON_US),
             EngineRole::Decode | EngineRole::Both => ratio(requests, self.sessions).max(ratio(tokens, self.kv_tokens)),
         };
@@ -153,7 +156,7 @@ impl Deployment<'_> {
                     EngineRole::Decode => rank.decode_use(sessions, held),
                     EngineRole::Both => rank.decode_use(sessions, 0.0).max(rank.prefill_use()),
                 };
-                pool.used += used / engine.endpoints.len() as f64;
+                pool.used += used.max(rank.young_share()) / engine.endpoints.len() as f64;
                 pool.sessions += sessions;
                 pool.kv_tokens += rank.load.kv_tokens as f64;
                 pool.tokens_per_us += ratio(1.0, rank.pace.own_us as f64);
@@ -199,8 +202,9 @@ impl Deployment<'_> {
     fn awaited_role(&self, now: Mono, held: f64) -> EngineRole {
         let available = |role| self.with_role(role).filter(|engine| engine.is_serving());
         let mut prefills = available(EngineRole::Prefill).flat_map(|engine| &engine.endpoints).peekable();
-        let is_full = |rank: &Endpoint| !rank.has_slot(now) || rank.openings(Admission::Normal) == 0;
-        if prefills.peek().is_some() && (held > 0.5 || prefills.all(is_full)) {
+        let is_full = |rank: &Endpoint| !rank.has_slot(now, Admission::Normal) || rank.openings(Admission::Normal) == 0;
+        let lacks_cache = self.backlog.is_some_and(|it| it.deferred > it.requests / 2);
+        if prefills.peek().is_some() && (lacks_cache || held > 0.5 || prefills.all(is_full)) {
             EngineRole::Prefill
         } else if available(EngineRole::Decode).next().is_some() || self.with_role(EngineRole::Both).next().is_none() {
             EngineRole::Decode

@@ -1,12 +1,15 @@
 //! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Engine, EngineId, EngineRole, Fleet, Problem, Verdict};
+use super::median::lower_median;
+use super::{Engine, EngineId, EngineRole, Fleet, Problem, Verdict, WaitReason};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, coded};
+use crate::cores::routing::EndpointName;
+use crate::cores::routing::demand::hash_of;
 use crate::engines::State;
 
 /// One engine that a gateway routes to.
@@ -82,6 +85,17 @@ pub struct RankView {
     pub token_time_ms: Option<f64>,
 }
 
+/// Shows whether KV memory limits a model.
+#[derive(Debug, PartialEq)]
+pub(crate) struct CacheView {
+    pub(crate) model: String,
+    /// The median age of what the full caches evict next.
+    pub(crate) lifetime_s: Option<f64>,
+    /// The share of the recent prefill that has only computed evicted tokens again.
+    pub(crate) recomputed_share: f64,
+    pub(crate) waiting: u64,
+}
+
 impl EngineView {
     /// The state in one word for operators, which is more exact than `state`.
     #[must_use]
@@ -115,7 +129,7 @@ impl RankView {
 
 impl Fleet {
     /// All engines, in the order in which they became known.
-    pub(crate) fn views(&self, now: Mono) -> Vec<EngineView> {
+    pub fn views(&self, now: Mono) -> Vec<EngineView> {
         self.engines.iter().filter(|engine| engine.is_listed()).map(|engine| self.view(now, engine)).collect()
     }
 
@@ -153,14 +167,53 @@ impl Fleet {
         self.placement.affinity.dropped()
     }
 
-    /// The number of conversations that were not remembered for lack of space since startup.
-    pub(crate) fn forgotten_conversations(&self) -> u64 {
-        self.conversations.dropped + self.conversations.known.dropped_early()
+    /// The number of sampled blocks that were forgotten for lack of space since startup.
+    pub(crate) fn forgotten_blocks(&self) -> u64 {
+        self.protection.dropped
     }
 
-    /// The number of requests that have waited since startup so that the conversations in progress stay cached.
-    pub(crate) fn deferred_requests(&self) -> u64 {
-        self.conversations.deferred
+    /// The caches of each base model that has had prompts.
+    pub(crate) fn cache_views(&self) -> Vec<CacheView> {
+        let view = |model: &str| {
+            let reuse = self.protection.models.get(&hash_of(Some(model)))?;
+            let ranks = self.engines.iter().filter(|it| it.base_model() == Some(model)).flat_map(|it| &it.endpoints);
+            let oldest = ranks.filter(|rank| rank.is_index_full()).filter_map(|rank| {
+                let is_overcommitted = rank.young.tokens > rank.cache_tokens();
+                rank.prefixes
+                    .oldest()
+                    .find_map(|block| self.protection.last_uses.get(block)?.idle_since)
+                    .or(is_overcommitted.then_some(self.now))
+            });
+
+            Some(CacheView {
+                model: model.to_owned(),
+                lifetime_s: lower_median(oldest.map(|since| self.now.ms_since(since) as f64 / 1e3).collect()),
+                recomputed_share: reuse.recomputed_share(self.now),
+                waiting: self.demand.backlogs.get(model).map_or(0, |backlog| backlog.deferred),
+            })
+        };
+        BTreeSet::from_iter(self.engines.iter().filter_map(Engine::base_model)).into_iter().filter_map(view).collect()
+    }
+
+    /// The number of requests that have waited for this reason since startup.
+    pub fn waits(&self, reason: WaitReason) -> u64 {
+        self.queue.waits.get(&reason).copied().unwrap_or(0)
+    }
+
+    /// Each endpoint that returns errors for what its peers serve: its engine, and a sentence with the numbers.
+    pub(crate) fn outliers(&self) -> impl Iterator<Item = (EngineId, String)> {
+        let ranks =
+            self.engines.iter().filter(|it| it.is_serving()).flat_map(|it| it.ranks().map(move |rank| (it, rank)));
+        ranks.filter_map(|(engine, (id, rank))| {
+            let peers = self.engines.outlier_against(id).filter(|peers| peers.attempts - peers.errors >= 1.0)?;
+            let [own, usual] = [rank.error_rate, peers].map(|rate| 100.0 * rate.share());
+            let rank = rank.global_rank.filter(|_| engine.endpoints.len() > 1);
+            let name = EndpointName { engine: engine.contact.name.clone(), rank };
+            Some((
+                engine.id,
+                format!("{name} has failed {own:.0} % of its recent requests, and its peers {usual:.0} %"),
+            ))
+        })
     }
 
     /// The number of models evicted for lack of space since startup.

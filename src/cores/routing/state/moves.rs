@@ -9,7 +9,7 @@ use super::{Outcome, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::cost::EXPECTED_TOKENS;
 use crate::cores::routing::demand::hash_of;
-use crate::cores::routing::fleet::{Admission, Claim, Offer, SuspectedFailure, Trouble};
+use crate::cores::routing::fleet::{Admission, Claim, Dispatcher, Offer, SuspectedFailure, Trouble};
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, ResumeMode, Target};
 
 /// A request that was on this many engines as they failed may be the cause.
@@ -17,9 +17,8 @@ const MAX_ENGINE_FAILURES: usize = 2;
 const MAX_MOVES: u8 = 8;
 /// A request that is slow on this many endpoints is slow by itself.
 const MAX_MOVES_FOR_SPEED: u8 = 2;
-/// A move for speed must save this many times its delay, and at least `MIN_GAIN_MS`.
+/// A move for speed must save this many times its delay.
 const GAIN_FACTOR: f64 = 2.0;
-const MIN_GAIN_MS: f64 = 300.0;
 /// A drain that is not urgent waits for streams that end within this many milliseconds.
 const DRAIN_PATIENCE_MS: f64 = 10_000.0;
 /// A continuation with a longer delay first warms its caches while the stream goes on, in milliseconds.
@@ -102,7 +101,7 @@ pub(super) struct MoveHistory {
     engine_failures: u8,
     /// The endpoints that the stream left before it broke; at most one for each move.
     suspected: Vec<SuspectedFailure>,
-    /// This request is a copy, or continues a stream that still flows, so it does not wait for capacity.
+    /// This request continues a stream that still flows, so it does not wait for capacity.
     pub(super) is_optional: bool,
     /// The cause with which this request's stream broke.
     pub(super) broken_by: Option<Cause>,
@@ -114,10 +113,6 @@ pub(super) struct MoveHistory {
 }
 
 impl MoveHistory {
-    pub(super) fn of_copy() -> Self {
-        Self { is_optional: true, ..Self::default() }
-    }
-
     pub(super) fn is_continuation(&self) -> bool {
         self.moves > 0
     }
@@ -136,7 +131,7 @@ impl RequestState {
     }
 
     /// Decides whether the stream of the request with this number moves now.
-    pub(crate) fn review(&mut self, now: Mono, fleet: &mut Fleet, number: u64, progress: Progress) -> Verdict {
+    pub(crate) fn review(&mut self, fleet: &mut Dispatcher<'_>, number: u64, progress: Progress) -> Verdict {
         self.release_claim(fleet);
         let is_broken = self.outcome == Outcome::Broken;
         let refuse = |why| if is_broken { Verdict::Refuse(why) } else { Verdict::Stay };
@@ -151,10 +146,9 @@ impl RequestState {
             Some(false) => return refuse("no other engine is running"),
             None => return Verdict::Wait,
         }
-        let Some((prefill_ms, allowance)) = fleet.move_allowance(now, &demand, &excluded) else {
-            let may_recover = is_broken
-                && progress.silent_ms < self.rules.recovery_wait_ms()
-                && fleet.expects_engine(&demand, &excluded);
+        let Some((prefill_ms, allowance)) = fleet.move_allowance(fleet.now, &demand, &excluded) else {
+            let may_recover =
+                is_broken && progress.silent_ms < self.rules.wait_ms && fleet.expects_engine(&demand, &excluded);
             return if may_recover { Verdict::Wait } else { refuse(Verdict::NO_ENGINE) };
         };
         let granted = match is_broken {
@@ -174,7 +168,8 @@ impl RequestState {
         let is_optional = granted.cause != MoveCause::Failure;
         let claim = Claim::new(hash_of(&demand.model), is_optional, self.class.urgency, number);
         self.history.claim = Some(claim);
-        if !fleet.move_budget.claim(now, claim, prefill_ms, allowance) {
+        let now = fleet.now;
+        if !fleet.move_budget_mut().claim(now, claim, prefill_ms, allowance) {
             return Verdict::Wait;
         }
         self.history.granted = Some(granted.cause);
@@ -190,6 +185,7 @@ impl RequestState {
             _ if cause != MoveCause::Failure => {}
             Some(Cause::Lost | Cause::Aborted | Cause::Unsupported) => {}
             Some(_) => return (engine_failures + 1, suspected),
+            None if self.responder().is_some_and(|origin| fleet.engines.is_resting(origin)) => {}
             None => suspected.extend(self.responder().map(|origin| fleet.suspected_failure(origin))),
         }
         (*engine_failures, suspected)
@@ -199,11 +195,12 @@ impl RequestState {
     fn weigh(&self, fleet: &Fleet, (demand, excluded): (&Demand, &Exclusions), progress: Progress) -> Option<Move> {
         let origin = self.responder().filter(|_| self.needs_review(fleet, progress.silent_ms))?;
         let may_aggregate = self.rules.allows_aggregated(fleet, demand);
-        let Offer { delay_ms, token_ms, is_fast, keeps_prompts } = fleet.offer(demand, may_aggregate, excluded)?;
+        let Offer { delay_ms, token_ms, is_fast, keeps_prompts, is_held, .. } =
+            fleet.offer(demand, may_aggregate, excluded)?;
         // A stream is expected to have as many tokens ahead as behind it.
         let expected = progress.output_tokens.max(EXPECTED_TOKENS);
         let ahead = progress.remaining_tokens.map_or(expected, |remaining| remaining.min(expected)) as f64;
-        let pays = |gain_ms: f64, least_ms: f64| is_fast && gain_ms >= least_ms.max(GAIN_FACTOR * delay_ms as f64);
+        let pays = |gain_ms: &f64| is_fast && *gain_ms > GAIN_FACTOR * delay_ms as f64;
         let (cause, why) = match fleet.trouble(origin, progress.silent_ms)? {
             Trouble::Down(state) => (MoveCause::Failure, format!("{origin} is {}", state.as_str())),
             Trouble::Unwatched => (MoveCause::Failure, format!("{origin} is silent, and has lost its agent")),
@@ -213,18 +210,19 @@ impl RequestState {
             Trouble::Evacuated => (MoveCause::Drain, format!("{origin} is drained with --now")),
             Trouble::Stopping => (MoveCause::Drain, format!("{origin} is stopping")),
             Trouble::Draining(own_ms) => {
-                let left_ms = Some(ahead * own_ms.or(token_ms)?).filter(|ms| pays(*ms, DRAIN_PATIENCE_MS))?;
+                let left_ms = Some(ahead * own_ms.or(token_ms)?).filter(|ms| pays(ms) && *ms >= DRAIN_PATIENCE_MS)?;
                 (MoveCause::Drain, format!("{origin} is drained, and would need about {:.0} s more", left_ms / 1e3))
             }
             Trouble::Slow { own_ms, usual_ms } => {
                 let other_ms = token_ms.unwrap_or(usual_ms);
-                let gain_ms = Some(ahead * (own_ms - other_ms)).filter(|ms| pays(*ms, MIN_GAIN_MS))?;
+                let gain_ms = Some(ahead * (own_ms - other_ms)).filter(pays)?;
                 let times = format!("{own_ms:.0} ms per token, against {other_ms:.0} elsewhere");
                 (MoveCause::Slow, format!("{origin} takes {times}; expected gain {gain_ms:.0} ms, cost {delay_ms} ms"))
             }
         };
         let needs_warm_up = cause != MoveCause::Failure && keeps_prompts && delay_ms > MAX_PAUSE_MS;
-        Some(Move { cause, why, delay_ms, needs_warm_up })
+        // A stream that has stopped loses nothing by waiting for capacity.
+        (!is_held || cause == MoveCause::Failure).then_some(Move { cause, why, delay_ms, needs_warm_up })
     }
 
     /// The endpoints that must not continue this request's stream.
@@ -249,7 +247,7 @@ impl RequestState {
             moves: self.history.moves + 1,
             engine_failures,
             suspected,
-            is_optional: self.outcome != Outcome::Broken,
+            is_optional: cause != MoveCause::Failure,
             ..MoveHistory::default()
         };
         Some(Self {
@@ -262,16 +260,16 @@ impl RequestState {
     }
 
     /// Records that the stream stays after a granted move.
-    pub(crate) fn abandon_move(&mut self, now: Mono, fleet: &mut Fleet) {
+    pub(crate) fn abandon_move(&mut self, fleet: &mut Dispatcher<'_>) {
         self.release_claim(fleet);
         let history = &mut self.history;
-        history.not_before = now.plus_ms(BACKOFF_MS << history.abandoned);
+        history.not_before = fleet.now.plus_ms(BACKOFF_MS << history.abandoned);
         (history.abandoned, history.granted) = ((history.abandoned + 1).min(MAX_DOUBLINGS), None);
     }
 
-    pub(super) fn release_claim(&mut self, fleet: &mut Fleet) {
+    pub(super) fn release_claim(&mut self, fleet: &mut Dispatcher<'_>) {
         if let Some(claim) = self.history.claim.take() {
-            fleet.move_budget.release(claim);
+            fleet.move_budget_mut().release(claim);
         }
     }
 

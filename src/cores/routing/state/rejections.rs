@@ -1,17 +1,17 @@
 //! The errors of requests that no engine can serve.
 
 use super::{NO_PARTNER, RequestState};
-use crate::base::core::Mono;
+
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
 
 impl RequestState {
     /// Rejects a request for which no known engine has both the model and the route.
-    pub(super) fn reject_unknown(&mut self, now: Mono, fleet: &Fleet) -> Step {
+    pub(super) fn reject_unknown(&mut self, fleet: &Fleet) -> Step {
         if let Some(model) = self.demand.model.as_ref().filter(|it| fleet.catalog.expects(it) && !fleet.has_model(it)) {
             let message = format!("the model `{model}` is still loading, or has no engine at present; retry later");
             return self.reject(RejectReason::ModelUnavailable, message);
         }
-        if fleet.models().is_empty() || fleet.is_starting(now) {
+        if fleet.models().is_empty() || fleet.is_starting(fleet.now) {
             return self.reject_no_engine(fleet);
         }
         match &self.demand.model {

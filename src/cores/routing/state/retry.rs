@@ -1,14 +1,10 @@
-//! Decides whether a failed leg is retried, and which endpoints the retry must avoid. The limit on the retries of all
-//! requests together is in `fleet/retry_budget.rs`, and `waiting.rs` spends it.
+//! Decides whether a failed leg is retried, and which endpoints the retry must avoid.
 
+use super::blame::NEXT_POLL_MS;
 use super::{NextAttempt, RequestState};
-use crate::base::core::Mono;
-use crate::cores::routing::fleet::{EngineId, Scope};
-use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, Policy, RejectReason, Step, Target};
 
-/// After a request has caused server errors itself, further server errors are suspected to have the same cause for this
-/// many milliseconds. Exceeds the retry budget's window.
-const FAULTY_REQUESTS_MS: u64 = 30_000;
+use crate::cores::routing::fleet::{BreakerKey, Dispatcher, EngineId, Scope};
+use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, Policy, RejectReason, Step, Target};
 
 /// The leg that failed, with its endpoints.
 #[derive(Clone, Copy)]
@@ -54,33 +50,39 @@ impl<'a> FailedLeg<'a> {
 
 impl RequestState {
     /// Records a failure, and retries elsewhere while retries are left.
-    pub(super) fn fail(&mut self, now: Mono, fleet: &mut Fleet, leg: FailedLeg<'_>, failure: &Failure) -> Step {
+    pub(super) fn fail(&mut self, fleet: &mut Dispatcher<'_>, leg: FailedLeg<'_>, failure: &Failure) -> Step {
         let (target, source) = (leg.target(), leg.source());
         let (is_prefill, mut split) =
             (matches!(leg, FailedLeg::Prefill { .. }), !matches!(leg, FailedLeg::Aggregated(_)));
         if let (Cause::KvUnreachable, Some(prefill)) = (failure.cause, source) {
             // Neither the decode engine nor the request is at fault.
             self.update_attempt(|attempt| attempt.failed = Some(failure.detail.clone()));
-            fleet.mark_no_kv(now, prefill, None);
-            return self.proceed(now, fleet, NextAttempt::SPLIT);
+            fleet.mark_no_kv(prefill, None);
+            return self.proceed(fleet, NextAttempt::Split);
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
-        let was_trial = fleet.health.is_on_trial(target, source);
+        self.failed_at = fleet.now;
+
         // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
         let (is_retry, is_rank_fault) = match failure.cause {
             Cause::Overloaded => {
-                fleet.mark_overloaded(now, target);
+                fleet.mark_overloaded(target);
                 self.overloads += 1;
+                fleet.record_error(&self.demand, target, self.overloads > self.rules.retries);
                 if self.overloads > self.rules.retries {
                     let message = format!("engines were overloaded on {} attempts; retry later", self.overloads);
                     return self.reject(RejectReason::EnginesFailed, message);
                 }
-                return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
+                return self.proceed(fleet, NextAttempt::split_if(split));
+            }
+            // Neither the engine nor the request has failed, and the engine's state keeps the request away.
+            Cause::Lost if fleet.engines.is_resting(target) && self.is_copy() => {
+                return self.proceed(fleet, NextAttempt::split_if(split));
             }
             Cause::StaleConnection => {
-                self.suspect_crash(now, fleet, leg, failure.cause);
-                return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
+                self.suspect_crash(fleet, leg, failure.cause);
+                return self.proceed(fleet, NextAttempt::split_if(split));
             }
             // Placement avoids whichever part is wrong, and the retry adds no load that the others would not get anyway.
             Cause::WrongOutput if self.failures < self.rules.retries => {
@@ -91,7 +93,7 @@ impl RequestState {
                     self.failed_decode = others;
                 }
                 self.failures += 1;
-                return self.proceed(now, fleet, NextAttempt { split, is_retry: false });
+                return self.proceed(fleet, NextAttempt::split_if(split));
             }
             Cause::WrongOutput => return self.reject(RejectReason::EnginesFailed, failure.detail.clone()),
             // Every other prefill engine would return the same error.
@@ -100,7 +102,7 @@ impl RequestState {
                     format!("the request failed on {target}, and no engine may serve it aggregated: {failure}");
                 return self.reject(RejectReason::EnginesFailed, message);
             }
-            Cause::Unsupported if is_prefill => return self.aggregate(now, fleet, NotSplit::NoPrefill),
+            Cause::Unsupported if is_prefill => return self.aggregate(fleet, NotSplit::NoPrefill),
             Cause::Unsupported => (false, false),
             Cause::NoModel => {
                 self.is_model_missing = true;
@@ -117,41 +119,39 @@ impl RequestState {
                 (false, false)
             }
             Cause::NoKv | Cause::KvUnreachable => {
-                fleet.mark_no_kv(now, target, Some(&self.demand));
+                fleet.mark_no_kv(target, Some(&self.demand));
                 (false, false)
             }
-            // A failed connect has cost no engine any work, so it does not use the retry budget.
             Cause::Connect => {
-                fleet.eject_engine(now, target);
-                (source.is_some(), false)
+                fleet.eject_engine(target);
+                (true, false)
             }
             Cause::Aborted => {
                 self.mark_aborted(fleet, target);
                 (true, false)
             }
             Cause::ServerError | Cause::Lost | Cause::Disconnected => {
-                self.suspect_crash(now, fleet, leg, failure.cause);
-                let repeated = self.repeats_error(fleet, leg, failure);
-                self.suspect(now, fleet, leg, failure);
-                match repeated {
-                    // Both decode engines may have failed to fetch from their common prefill engine.
-                    Some(first) if first.shares_source(leg) && self.rules.allows_aggregated(fleet, &self.demand) => {
-                        split = false;
-                    }
-                    Some(_) => {
-                        fleet.faulty_requests_until = now.plus_ms(FAULTY_REQUESTS_MS);
-                        let message = format!(
-                            "the request failed with the same error on two engines, last on {target}: {failure}"
-                        );
-                        return self.reject(RejectReason::EnginesFailed, message);
-                    }
-                    None => {}
-                }
+                self.suspect_crash(fleet, leg, failure.cause);
+                // Two decode engines may both have failed to fetch from their common prefill engine.
+                let is_same_source =
+                    |key: &BreakerKey| key.source().is_some_and(|it| Some(it) == source.map(|it| it.endpoint.engine));
+                split &=
+                    !(self.suspects.iter().any(is_same_source) && self.rules.allows_aggregated(fleet, &self.demand));
+                self.suspect(fleet, leg, failure);
                 (true, failure.cause != Cause::Disconnected)
             }
         };
-        self.exclude(fleet, leg, failure.cause, is_rank_fault);
-        self.failures += u32::from(is_retry || failure.cause == Cause::Connect);
+        let is_only_engine = fleet.engines.peer_count(target) == 0;
+        match failure.cause {
+            // The request will wait for this engine's next process.
+            Cause::Connect | Cause::Disconnected if is_only_engine && self.awaits_model(fleet) => {
+                self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+            }
+            // Its only chance is that the error does not recur.
+            Cause::ServerError if is_only_engine && !self.has_other_route(fleet, leg) => {}
+            cause => self.exclude(fleet, leg, cause, is_rank_fault),
+        }
+        self.failures += u32::from(is_retry);
         let is_last_decode = || {
             !self.rules.allows_aggregated(fleet, &self.demand)
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
@@ -163,8 +163,18 @@ impl RequestState {
             };
             return self.reject(RejectReason::EnginesFailed, message);
         }
-        // Trials skip the retry budget: the circuit breaker already limits them, and their clients should not wait.
-        self.proceed(now, fleet, NextAttempt { split, is_retry: is_retry && !was_trial })
+        self.proceed(fleet, NextAttempt::split_if(split))
+    }
+
+    /// Whether a request that has failed on the only engine for its leg can try another rank, pair or mode.
+    fn has_other_route(&self, fleet: &Fleet, leg: FailedLeg<'_>) -> bool {
+        leg.target().has_siblings()
+            || fleet.expects_engine(&self.demand, &self.failed_decode)
+            || match leg {
+                FailedLeg::Prefill { .. } => self.rules.allows_aggregated(fleet, &self.demand),
+                FailedLeg::Decode { .. } => true,
+                FailedLeg::Aggregated(_) => !self.is_pooled,
+            }
     }
 
     /// Excludes the failed endpoints or pair from later attempts.
@@ -200,8 +210,7 @@ impl RequestState {
     /// Sends the KV cache to another decode engine after a connect failure, which leaves the cache unfetched.
     pub(super) fn redirect_kv(
         &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
+        fleet: &mut Dispatcher<'_>,
         prefill: &Target,
         decode: &Target,
         failure: &Failure,
@@ -212,7 +221,7 @@ impl RequestState {
         }
         self.failed_decode.add_engine(decode.endpoint.engine);
         let choice = self.choose_decode(fleet, prefill, (Scope::Any, "")).ok()?;
-        fleet.eject_engine(now, decode);
+        fleet.eject_engine(decode);
         self.failures += 1;
         self.update_attempt(|attempt| attempt.failed = Some(format!("{decode}: {failure}")));
         self.start_attempt();

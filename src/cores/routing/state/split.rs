@@ -1,8 +1,10 @@
 //! Attempts with two legs: the choice of the prefill endpoint, and then of the decode endpoint.
 
 use super::{DecodePlan, NextAttempt, RequestState, Stage};
-use crate::base::core::Mono;
-use crate::cores::routing::fleet::{BACKOFF_MS, Choice, DecodeSearch, EngineId, Scope, Verdict};
+
+use crate::cores::routing::fleet::{
+    BACKOFF_MS, Choice, DecodeSearch, Dispatcher, EngineId, Scope, Verdict, WaitReason,
+};
 use crate::cores::routing::{
     Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
 };
@@ -23,15 +25,15 @@ pub(super) struct DecodeChoice {
 
 impl RequestState {
     /// Starts an attempt on two endpoints.
-    pub(super) fn split(&mut self, now: Mono, fleet: &mut Fleet) -> Step {
+    pub(super) fn split(&mut self, fleet: &mut Dispatcher<'_>) -> Step {
         if fleet.engines.has_only_unpaired_prefill(&self.demand) {
-            return self.aggregate(now, fleet, NotSplit::NoPath);
+            return self.aggregate(fleet, NotSplit::NoPath);
         }
         let local = self.may_stay_local(fleet).then(|| fleet.placer().prefers_local(&self.demand, &self.failed_decode));
         if let Some((costs, prefix_use)) = local.flatten() {
             self.local_costs = Some(costs);
-            fleet.placement.record_prefix_use(now, prefix_use);
-            return self.aggregate(now, fleet, NotSplit::Short);
+            fleet.record_prefix_use(prefix_use);
+            return self.aggregate(fleet, NotSplit::Short);
         }
         let mut excluded = self.failed_prefill.clone();
         if self.failures > 0 {
@@ -40,18 +42,19 @@ impl RequestState {
         }
         let (choice, why) = match fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded) {
             Some(pick) if self.prefers_aggregated(fleet, pick.verdict, pick.is_held) => {
-                return self.aggregate(
-                    now,
-                    fleet,
-                    if pick.is_own_fault() { NotSplit::NoPrefill } else { NotSplit::NoPath },
-                );
+                return self.aggregate(fleet, if pick.is_own_fault() { NotSplit::NoPrefill } else { NotSplit::NoPath });
             }
-            Some(pick) if pick.is_held => return self.wait(now, fleet, Some(NextAttempt::SPLIT)),
-            Some(pick) => (pick.choice(&self.demand), pick.explain(&self.demand)),
-            None => return self.aggregate(now, fleet, NotSplit::NoPrefill),
+            best => match best.map_or(Ok(None), |best| self.admit(fleet, Some(best))) {
+                Ok(Some(pick)) => (pick.choice(&self.demand), pick.explain(&self.demand)),
+                Ok(None) => return self.aggregate(fleet, NotSplit::NoPrefill),
+                Err(WaitReason::Cache) if self.prefers_aggregated(fleet, Verdict::Usable, true) => {
+                    return self.aggregate(fleet, NotSplit::NoPrefill);
+                }
+                Err(why) => return self.wait(fleet, NextAttempt::Split, why),
+            },
         };
+        self.pinned = fleet.pin(&self.demand, self.class.urgency, &choice);
         fleet.reserve(&self.demand, &choice, None);
-        fleet.begin_turn(&mut self.turn, (&self.demand, self.class), &choice);
         let prefill = choice.target;
         self.not_split = None;
         self.start_attempt();
@@ -59,7 +62,7 @@ impl RequestState {
             (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why)
         });
         let Some(query) = self.ask_agent(fleet, &prefill) else {
-            return self.split_without_agent(now, fleet, prefill, (Scope::Any, ""));
+            return self.split_without_agent(fleet, prefill, (Scope::Any, ""));
         };
         // Do not compute a prompt that no decode host may take.
         let is_concurrent = prefill.engine.pairing.connector.is_concurrent();
@@ -84,7 +87,7 @@ impl RequestState {
 
     /// The query for the agent of `prefill`, if that chooses the decode host. The request then counts where it is
     /// cheapest until the agent's choice is used.
-    fn ask_agent(&mut self, fleet: &mut Fleet, prefill: &Target) -> Option<PlacementQuery> {
+    fn ask_agent(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target) -> Option<PlacementQuery> {
         prefill.engine.agent.as_ref().filter(|_| self.rules.decode_policy == Policy::Seam)?;
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
         let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Any);
@@ -96,7 +99,7 @@ impl RequestState {
         Some(query)
     }
 
-    pub(super) fn release_expectation(&mut self, fleet: &mut Fleet) {
+    pub(super) fn release_expectation(&mut self, fleet: &mut Dispatcher<'_>) {
         self.expected_on.take().into_iter().for_each(|id| fleet.expect_decode(id, -1));
     }
 
@@ -117,8 +120,7 @@ impl RequestState {
 
     pub(super) fn on_placed(
         &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
+        fleet: &mut Dispatcher<'_>,
         prefill: Target,
         placed: Result<Placement, NoPlacement>,
     ) -> Step {
@@ -126,25 +128,24 @@ impl RequestState {
             Ok(placement) if prefill.engine.pairing.connector.is_concurrent() => {
                 self.release_expectation(fleet);
                 let choice = self.choose_on_host(fleet, &prefill, placement);
-                self.start_concurrent(now, fleet, prefill, choice)
+                self.start_concurrent(fleet, prefill, choice)
             }
             Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
             Err(refusal) => {
-                let (scope, message) = fallback(now, fleet, &prefill, refusal);
-                self.split_without_agent(now, fleet, prefill, (scope, &message))
+                let (scope, message) = fallback(fleet, &prefill, refusal);
+                self.split_without_agent(fleet, prefill, (scope, &message))
             }
         }
     }
 
     pub(super) fn on_prefilled(
         &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
+        fleet: &mut Dispatcher<'_>,
         prefill: Target,
         plan: DecodePlan,
         placed: Option<Result<Placement, NoPlacement>>,
     ) -> Step {
-        if let Some(rejection) = self.reject_if_late(now) {
+        if let Some(rejection) = self.reject_if_late(fleet.now) {
             return rejection;
         }
         let choice = match (plan, placed.unwrap_or(Err(NoPlacement::Silent))) {
@@ -152,37 +153,37 @@ impl RequestState {
                 self.choose_on_host(fleet, &prefill, placement)
             }
             (DecodePlan::Agent, Err(refusal)) => {
-                let (scope, message) = fallback(now, fleet, &prefill, refusal);
+                let (scope, message) = fallback(fleet, &prefill, refusal);
                 self.choose_decode(fleet, &prefill, (scope, &message))
             }
             (DecodePlan::Router, _) => self.choose_decode(fleet, &prefill, (Scope::Any, "")),
         };
         match choice {
             Ok(choice) => self.decode(fleet, prefill, choice),
-            Err(message) => self.on_no_decode(now, fleet, &prefill, message),
+            Err(message) => self.on_no_decode(fleet, &prefill, message),
         }
     }
 
     /// Records that the prefill leg of a concurrent attempt has succeeded.
-    pub(crate) fn finish_concurrent_prefill(&mut self, now: Mono, fleet: &mut Fleet) {
+    pub(crate) fn finish_concurrent_prefill(&mut self, fleet: &mut Dispatcher<'_>) {
         if let Stage::Concurrent { prefill, decode } = &self.stage {
-            fleet.now = now;
             fleet.finish_prompt(prefill);
+            fleet.unpin(self.pinned.take(), true);
             self.stage = Stage::Decoding { prefill: prefill.clone(), decode: decode.clone() };
         }
     }
 
     /// Records that the client has disconnected. Call this before [`end`](Self::end).
-    pub(crate) fn cancel(&self, now: Mono, fleet: &mut Fleet) {
+    pub(crate) fn cancel(&self, fleet: &mut Dispatcher<'_>) {
         match &self.stage {
             Stage::Concurrent { prefill, decode } => {
-                fleet.hold_cancelled_slot(now, prefill, decode);
-                fleet.record_abandoned(now, prefill);
-                fleet.record_abandoned(now, decode);
+                fleet.hold_cancelled_slot(prefill, decode);
+                fleet.record_abandoned(prefill);
+                fleet.record_abandoned(decode);
             }
             Stage::Prefilling { prefill: target, .. }
             | Stage::Decoding { decode: target, .. }
-            | Stage::Aggregated { target } => fleet.record_abandoned(now, target),
+            | Stage::Aggregated { target } => fleet.record_abandoned(target),
             Stage::New | Stage::Waiting(_) | Stage::Placing { .. } | Stage::Done => {}
         }
     }
@@ -190,8 +191,7 @@ impl RequestState {
     /// Continues an attempt whose decode endpoint the router chooses. `context` says why no agent does.
     fn split_without_agent(
         &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
+        fleet: &mut Dispatcher<'_>,
         prefill: Target,
         (scope, context): (Scope<'_>, &str),
     ) -> Step {
@@ -211,7 +211,7 @@ impl RequestState {
             }
         }
         let choice = self.choose_decode(fleet, &prefill, (scope, context));
-        self.start_concurrent(now, fleet, prefill, choice)
+        self.start_concurrent(fleet, prefill, choice)
     }
 
     fn prefill(&mut self, prefill: Target, plan: DecodePlan, query: Option<PlacementQuery>) -> Step {
@@ -222,8 +222,7 @@ impl RequestState {
     /// Sends both legs, or gives the prefill endpoint back if there is no decode endpoint.
     fn start_concurrent(
         &mut self,
-        now: Mono,
-        fleet: &mut Fleet,
+        fleet: &mut Dispatcher<'_>,
         prefill: Target,
         choice: Result<DecodeChoice, String>,
     ) -> Step {
@@ -236,19 +235,20 @@ impl RequestState {
             }
             Err(message) => {
                 fleet.discard_prompt(&prefill);
+                fleet.unpin(self.pinned.take(), false);
                 fleet.release_decode_claim(&prefill);
-                self.on_no_decode(now, fleet, &prefill, message)
+                self.on_no_decode(fleet, &prefill, message)
             }
         }
     }
 
-    pub(super) fn decode(&mut self, fleet: &mut Fleet, prefill: Target, choice: DecodeChoice) -> Step {
+    pub(super) fn decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, choice: DecodeChoice) -> Step {
         let (decode, is_placed) = self.reserve_decode(fleet, &prefill, choice);
         self.stage = Stage::Decoding { prefill: prefill.clone(), decode: decode.clone() };
         Step::Decode { prefill, decode, is_placed }
     }
 
-    fn reserve_decode(&mut self, fleet: &mut Fleet, prefill: &Target, choice: DecodeChoice) -> (Target, bool) {
+    fn reserve_decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, choice: DecodeChoice) -> (Target, bool) {
         let DecodeChoice { choice, why, placement } = choice;
         fleet.reserve(&self.demand, &choice, Some(prefill));
         let (target, is_placed) = (choice.target, placement.is_some());
@@ -302,41 +302,44 @@ impl RequestState {
     }
 
     /// Waits or falls back to aggregated serving when the decode endpoints are all full, or none can be reached.
-    fn on_no_decode(&mut self, now: Mono, fleet: &mut Fleet, prefill: &Target, message: String) -> Step {
+    fn on_no_decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, message: String) -> Step {
         self.update_attempt(|attempt| attempt.failed = Some(message));
         let is_short_of_leases = fleet.engines.is_short_of_leases(&self.demand);
         if is_short_of_leases {
-            fleet.back_off_for_leases(now, prefill.endpoint.engine);
+            fleet.back_off_for_leases(prefill.endpoint.engine);
         }
-        if is_short_of_leases || fleet.placer().is_decode_full(&self.demand, self.failed_decode.admission) {
+        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let best = fleet.placer().best_decode(self.decode_search(prefill.endpoint.engine, &excluded, Scope::Any));
+        let is_best_full = best.is_some_and(|best| best.is_held && !best.verdict.is_failing() && excluded.is_retry);
+        if is_short_of_leases || is_best_full || fleet.placer().is_decode_full(&self.demand, excluded.admission) {
             self.unplaced = 0;
-            return self.wait(now, fleet, Some(NextAttempt::SPLIT));
+            return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
         }
         self.unplaced += 1;
         match self.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
-            true => self.aggregate(now, fleet, NotSplit::NoPath),
-            false => self.pause(now, fleet, NextAttempt::SPLIT, now.plus_ms(BACKOFF_MS)),
+            true => self.aggregate(fleet, NotSplit::NoPath),
+            false => self.pause(fleet, NextAttempt::Split, fleet.now.plus_ms(BACKOFF_MS)),
         }
     }
 }
 
 /// The decode engines that the router may choose from after an agent chose none, and the reason.
-fn fallback(now: Mono, fleet: &mut Fleet, prefill: &Target, refusal: NoPlacement) -> (Scope<'static>, String) {
+fn fallback(fleet: &mut Dispatcher<'_>, prefill: &Target, refusal: NoPlacement) -> (Scope<'static>, String) {
     match refusal {
         NoPlacement::Refused(message) => (Scope::WithoutAgent, message),
         NoPlacement::Silent => {
-            fleet.mark_agent_silent(now, prefill);
+            fleet.mark_agent_silent(prefill);
             (Scope::Any, format!("the agent of {} did not respond", prefill.engine.name))
         }
     }
 }
 
 /// Releases both concurrent legs after one has failed and the gateway has closed the other.
-pub(super) fn abort_concurrent(now: Mono, fleet: &mut Fleet, prefill: &Target, decode: &Target, failure: &Failure) {
+pub(super) fn abort_concurrent(fleet: &mut Dispatcher<'_>, prefill: &Target, decode: &Target, failure: &Failure) {
     fleet.release_prompt(prefill);
     fleet.release_response(decode);
     // After an error response or a failed connect, no transfer is in progress.
     if matches!(failure.cause, Cause::Disconnected | Cause::Lost | Cause::WrongOutput) {
-        fleet.hold_cancelled_slot(now, prefill, decode);
+        fleet.hold_cancelled_slot(prefill, decode);
     }
 }

@@ -4,13 +4,13 @@
 //! tried elsewhere only if a healthy endpoint can take it. Otherwise it stays, or its client gets the aborted response.
 
 use super::retry::FailedLeg;
-use super::{MoveHistory, RequestState, Stage};
-use crate::cores::routing::fleet::{ABORT_SETTLES_MS, Admission};
+use super::{RequestState, Stage};
+use crate::cores::routing::fleet::{ABORT_SETTLES_MS, Dispatcher};
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, Route, Rules, Target};
 
 /// What to do about a leg that shows no progress. Holds the sign of that.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Remedy {
+pub enum Remedy {
     /// Begin a copy, unless one is running. Whichever responds first is served, and the other is cancelled.
     Copy(String),
     /// Close the leg, and report it as lost.
@@ -27,21 +27,26 @@ impl RequestState {
         if let Some(why) = self.wrong_output(fleet).filter(|_| is_responder) {
             return Some(Remedy::Discard(why));
         }
+        let is_ignored = || fleet.engines.is_ignored(fleet.now, target).then_some("the engine answers no requests");
+        let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
         // Nothing is lost with a copy or an optional move, because the original is still running.
-        if loss.is_some() && (self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint)) {
+        if loss.is_some()
+            && (self.is_copy() || self.history.is_optional || fleet.engines.gives_up_requests(target.endpoint))
+        {
             return loss.map(Remedy::Abandon);
         }
         let can_go_elsewhere = || {
             let may_aggregate = self.rules.allows_aggregated(fleet, &self.demand);
             self.failures < self.rules.retries
                 && self.demand.previous_response.is_none()
-                && fleet.retry_budget.check(fleet.now).is_ok()
-                && fleet.offer(&self.demand, may_aggregate, &self.without(target)).is_some()
+                && fleet
+                    .offer(&self.demand, may_aggregate, &self.without(fleet, target))
+                    .is_some_and(|offer| offer.makes_progress)
         };
         if self.stalled_leg().is_none() {
             return loss.filter(|_| can_go_elsewhere()).map(Remedy::Abandon);
         }
-        let is_ignored = || fleet.engines.is_ignored(fleet.now, target).then_some("the engine answers no requests");
+
         loss.as_deref()
             .or_else(is_ignored)
             .filter(|_| can_go_elsewhere())
@@ -57,32 +62,36 @@ impl RequestState {
             Stage::Decoding { prefill, decode } => FailedLeg::Decode { prefill, decode },
             _ => return None,
         };
-        let is_original = !self.history.is_continuation() && !self.history.is_optional;
+        let is_original = !self.history.is_continuation() && !self.is_copy();
         (is_original && leg.partner().is_none() && self.demand.route != Route::Responses).then_some(leg)
     }
 
-    fn without(&self, target: &Target) -> Exclusions {
+    pub(super) fn is_copy(&self) -> bool {
+        self.failed_decode.is_copy
+    }
+
+    fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
         let mut excluded = self.failed_decode.clone();
+        fleet.engines.readmit_restarted(self.failed_at, &mut excluded);
         excluded.add(target, true);
-        (excluded.is_retry, excluded.admission) = (true, Admission::Spare);
+        excluded.is_retry = true;
+        excluded.is_copy = true;
         excluded
     }
 
-    /// The state of a copy of this request. It counts as one of its retries, and is never retried or queued itself.
-    pub(crate) fn copy(&mut self, fleet: &mut Fleet, name: String) -> Option<Self> {
+    /// The state of a copy of this request. It counts as one of its retries, and has none of its own.
+    pub(crate) fn copy(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let target = self.stalled_leg()?.target().clone();
-        fleet.retry_budget.withdraw(fleet.now).ok()?;
+
         self.failures += 1;
-        self.suspect_crash(fleet.now, fleet, FailedLeg::Aggregated(&target), Cause::Lost);
-        let (excluded, rules) = (self.without(&target), Rules { retries: 0, ..self.rules });
-        let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
-        (copy.failed_prefill, copy.failed_decode, copy.history) = (excluded.clone(), excluded, MoveHistory::of_copy());
-        Some(copy)
+        self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
+        let excluded = self.without(fleet, &target);
+        let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
+        Some(Self { failed_prefill: excluded.clone(), failed_decode: excluded, was_admitted: true, ..copy })
     }
 
-    pub(super) fn mark_aborted(&mut self, fleet: &mut Fleet, target: &Target) {
-        fleet.health.record_abort(fleet.now, target.endpoint.engine);
-        fleet.discard_failures(target.endpoint.engine);
+    pub(super) fn mark_aborted(&mut self, fleet: &mut Dispatcher<'_>, target: &Target) {
+        fleet.record_abort(target.endpoint.engine);
         self.aborted = Some((target.clone(), fleet.now));
     }
 

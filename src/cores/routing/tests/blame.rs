@@ -6,7 +6,7 @@ use super::*;
 fn serve(gateway: &mut Gateway, failing: &[&str]) -> (String, usize) {
     let (request, mut step) = gateway.begin_as(&short(), Class::FIRST, None);
     while failing.iter().any(|engine| step == format!("aggregated {engine}")) {
-        step = gateway.next(request, server_error(1));
+        step = gateway.fail_with_500(request);
     }
     if step.starts_with("aggregated") {
         gateway.send(Input::FirstByte(request));
@@ -14,24 +14,43 @@ fn serve(gateway: &mut Gateway, failing: &[&str]) -> (String, usize) {
     (step, gateway.end(request).attempts.len())
 }
 
+impl Gateway {
+    /// Reports a 500, and lets any wait for the next poll pass.
+    fn fail_with_500(&mut self, request: u64) -> String {
+        let step = self.next(request, server_error(1));
+        if step == "wait" { self.after(750).next(request, StepResult::Waited) } else { step }
+    }
+}
+
 const ALL: [&str; 3] = ["w0", "w1", "w2"];
 
 #[test]
-fn requests_that_fail_everywhere_get_their_error_at_once_and_eject_nothing() {
+fn requests_that_fail_everywhere_eject_nothing() {
     let mut gateway = pool_of_three();
-    let outcomes = Vec::from_iter((0..40).map(|_| serve(gateway.after(100), &ALL)));
-    assert!(outcomes.iter().all(|(step, attempts)| step == "502 engines_failed" && *attempts <= 2), "{outcomes:?}");
-    assert_eq!(outcomes.iter().map(|(_, attempts)| attempts).sum::<usize>(), 45, "retries stay within their budgets");
-    assert_eq!(gateway.conditions(), ["up"; 3]);
-    let request = gateway.begin_as(&long('a'), Class::FIRST, None).0;
-    assert!(gateway.next(request, failed(Cause::Disconnected)).starts_with("aggregated"), "others keep their retries");
+    for _ in 0..40 {
+        assert_eq!(serve(gateway.after(100), &ALL), ("502 engines_failed".to_owned(), 3));
+        assert_eq!(gateway.conditions(), ["up"; 3]);
+    }
+    assert_eq!(gateway.fleet().outliers().count(), 0);
 }
 
 #[test]
-fn different_errors_are_no_evidence_against_the_request() {
-    let mut gateway = pool_of_three();
-    let request = gateway.begin(&short(), "aggregated w0");
-    assert_eq!([1, 2].map(|error| gateway.next(request, server_error(error))), ["aggregated w1", "aggregated w2"]);
+fn a_third_engine_is_tried_only_after_a_poll_has_shown_that_the_first_two_have_not_crashed() {
+    for (state, expected) in [(State::Up, "aggregated w2"), (State::Dead, "502 engines_failed")] {
+        let mut gateway = pool_of_three();
+        let request = gateway.begin(&short(), "aggregated w0");
+        for (engine, next) in [("w0", "aggregated w1"), ("w1", "wait")] {
+            assert_eq!(gateway.next(request, server_error(1)), next);
+            gateway.change(engine, |status| status.state = state);
+        }
+        assert_eq!(gateway.after(750).next(request, StepResult::Waited), expected);
+    }
+}
+
+#[test]
+fn the_only_engine_gets_the_retries_itself() {
+    let mut gateway = Gateway::direct([("w0", EngineStatus { is_pooled: true, ..worker() })]);
+    assert_eq!(serve(&mut gateway, &ALL), ("502 engines_failed".to_owned(), 3));
 }
 
 #[test]
@@ -39,20 +58,59 @@ fn engines_that_fail_what_others_serve_are_ejected() {
     let mut gateway = pool_of_three();
     let steps =
         Vec::from_iter((0..7).map(|_| serve(gateway.after(if gateway.now == NOW { 1 } else { 10_000 }), &ALL[..2]).0));
-    assert_eq!(steps[0], "502 engines_failed", "the first request cannot tell who is at fault");
-    assert!(steps[1..].iter().all(|step| step == "aggregated w2"), "{steps:?}");
+    assert!(steps.iter().all(|step| step == "aggregated w2"), "{steps:?}");
     assert!(gateway.conditions()[..2].contains(&"ejected"));
 }
 
 #[test]
-fn unconfirmed_errors_refuse_no_request_and_are_withdrawn() {
+fn an_engine_that_drains_stays_ejected_while_it_finishes_its_old_requests() {
     let mut gateway = pool();
-    let requests = [(); 8].map(|()| gateway.begin_as(&short(), Class::FIRST, None).0);
-    requests.iter().for_each(|request| _ = gateway.next(*request, server_error(1)));
-    assert_eq!(gateway.conditions(), ["ejected", "ejected"]);
-    assert!(gateway.route(&long('a')).starts_with("aggregated"));
-    requests.iter().for_each(|request| _ = gateway.end(*request));
-    assert_eq!(gateway.conditions(), ["up", "up"]);
+    let old = gateway.begin(&short(), "aggregated w0");
+    gateway.begin(&short(), "aggregated w1");
+    (0..3).for_each(|_| assert_eq!(serve(&mut gateway, &ALL[..1]).1, 2));
+    gateway.send(Input::FirstByte(old));
+    assert_eq!(gateway.conditions(), ["ejected", "up"]);
+}
+
+/// Begins requests that stay in flight unless one of `rejecting` gets them, and returns the number that were rejected.
+fn rejected(gateway: &mut Gateway, demand: &Demand, count: usize, rejecting: &[&str]) -> usize {
+    let mut rejected = 0;
+    for _ in 0..count {
+        let (request, step) = gateway.after(100).begin_as(demand, Class::FIRST, None);
+        if rejecting.iter().any(|engine| step.ends_with(engine)) {
+            gateway.send(Input::Invalid(request));
+            gateway.send(Input::FirstByte(request));
+            gateway.end(request);
+            rejected += 1;
+        } else {
+            gateway.send(Input::FirstByte(request));
+        }
+    }
+    rejected
+}
+
+#[test]
+fn an_engine_that_rejects_what_its_peers_serve_gets_less_than_its_share_and_is_reported() {
+    for demand in [short(), long('a'), Demand { session: Some(1), ..short() }] {
+        let mut gateway = pool_of_three();
+        assert_eq!(gateway.serve(&demand, 10), "aggregated w0");
+        let count = rejected(&mut gateway, &demand, 90, &["w0"]);
+        assert!(count < 30, "{count} of 90 were rejected");
+        let notes = Vec::from_iter(gateway.fleet().outliers().map(|(_, note)| note));
+        assert!(notes.len() == 1 && notes[0].starts_with("w0 has failed 9"), "{notes:?}");
+        assert_eq!(gateway.conditions(), ["up"; 3], "a 4xx ejects nothing");
+    }
+}
+
+#[test]
+fn invalid_requests_drive_no_other_conversation_off_its_cache() {
+    let mut gateway = pool();
+    let served = ['a', 'b', 'c'].map(|letter| gateway.serve(&long(letter), 10));
+    assert_eq!(served, ["aggregated w0", "aggregated w1", "aggregated w0"]);
+    for _ in 0..20 {
+        rejected(&mut gateway, &long('a'), 5, &ALL);
+        assert_eq!(['b', 'c'].map(|letter| gateway.serve(&long(letter), 10)), served[1..]);
+    }
 }
 
 #[test]
@@ -61,15 +119,15 @@ fn two_decode_engines_that_fail_alike_may_share_a_broken_prefill_engine() {
     let request = gateway.begin(&long('a'), "prefill p0");
     for next in ["prefill p0", "aggregated d2"] {
         gateway.next(request, prefilled());
-        assert_eq!(gateway.next(request, server_error(1)), next);
+        assert_eq!(gateway.fail_with_500(request), next);
     }
     let mut gateway = Gateway::direct(two_pairs());
     let request = gateway.begin(&long('a'), "prefill p0");
-    for next in ["prefill p1", "502 engines_failed"] {
+    for next in ["prefill p1", "aggregated p0"] {
         gateway.next(request, prefilled());
         assert_eq!(gateway.next(request, server_error(1)), next);
     }
-    assert_eq!(gateway.end(request).mode, ServingMode::Split);
+    assert_eq!(gateway.next(request, server_error(1)), "502 engines_failed");
 }
 
 #[test]

@@ -86,8 +86,11 @@ impl Lab {
                 (self.oracle)(&spell(legs), kind)
             };
             let (grade, seed) = (ask(&legs), self.gateways[0].now.0);
-            let control =
-                self.gateways[owner].fleet().control_for((legs.ids(), kind), seed).filter(|_| grade == Grade::Wrong);
+            let control = self.gateways[owner]
+                .fleet()
+                .checker()
+                .control_for((legs.ids(), kind), seed)
+                .filter(|_| grade == Grade::Wrong);
             let control = control.map(|legs| (legs.names(), ask(&legs)));
             let result = CheckResult { subject: legs.names(), kind, grade, control, took_ms: STEP_MS };
             for (at, gateway) in self.gateways.iter_mut().enumerate() {
@@ -101,7 +104,8 @@ impl Lab {
                 gateway.send(peer_input(json!({"work": BTreeMap::from_iter(work)})));
                 gateway.send(peer_input(json!({})));
             }
-            self.running.extend(gateway.fleet().due_checks(gateway.now, &[]).into_iter().map(|check| (at, check)));
+            self.running
+                .extend(gateway.fleet().checker().due_checks(gateway.now, &[]).into_iter().map(|check| (at, check)));
         }
     }
 
@@ -114,11 +118,11 @@ impl Lab {
     fn findings(&self) -> Vec<String> {
         let describe =
             |it: &Finding| it.headline() + &it.not_excluded.map(|why| format!(" ({why})")).unwrap_or_default();
-        self.gateways.last().unwrap().fleet().findings().iter().map(describe).collect()
+        self.gateways.last().unwrap().fleet().checker().findings().iter().map(describe).collect()
     }
 
     fn report(&self) -> CheckReport {
-        self.gateways[0].fleet().check_report(self.gateways[0].now, None)
+        self.gateways[0].fleet().checker().check_report(self.gateways[0].now, None)
     }
 
     fn count(&self, subject: &str) -> usize {

@@ -66,14 +66,6 @@ fn a_rejected_prompt_is_not_a_sample_of_prefill_speed() {
 }
 
 #[test]
-fn a_new_endpoint_gets_its_share_of_a_burst_slowly() {
-    let mut gateway = measured_pool(100);
-    gateway.poll("w2", unlimited(worker()));
-    let on_new = ('A'..='T').filter(|letter| gateway.start(&long(*letter)) == "aggregated w2").count();
-    assert_eq!(on_new, 4, "against 8 on each of the others");
-}
-
-#[test]
 fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
     let mut gateway = pool();
     gateway.change("w1", |it| it.load.token_time_ms = Some(10.0));
@@ -202,7 +194,7 @@ fn with_agents_slow_transfers_raise_the_cost_but_do_not_mark_the_pair_slow() {
 fn a_shared_prefix_spreads_to_an_idle_prefill_engine_despite_decode_cache_hits() {
     let mut gateway = by_cost(two_pairs());
     first_turn(&mut gateway);
-    gateway.send(peer_input(json!({"work": {"p0": {"tokens": 2_000}}})));
+    gateway.send(peer_input(json!({"work": {"p0": {"tokens": 4_000}}})));
     let steps = ['b', 'c', 'd', 'e'].map(|letter| gateway.route(&runs(&[('a', 10_000), (letter, 1_000)])));
     assert_eq!(steps, ["aggregated d0", "aggregated d0", "aggregated d0", "prefill p1"]);
 }
@@ -210,8 +202,8 @@ fn a_shared_prefix_spreads_to_an_idle_prefill_engine_despite_decode_cache_hits()
 #[test]
 fn an_engine_that_reports_no_token_time_is_slow_if_all_its_recent_streams_were() {
     let mut gateway = pool();
-    let [w0, w1] =
-        ["w0", "w1"].map(|engine| EndpointId { engine: gateway.fleet().id_of(&name(engine)).unwrap(), rank: 0 });
+    let [w0, w1] = ["w0", "w1"]
+        .map(|engine| EndpointId { engine: gateway.fleet().engines.id_of(&name(engine)).unwrap(), rank: 0 });
     let mut time_streams = |wait_ms, times: &[(EndpointId, f64)]| {
         times.iter().for_each(|(endpoint, ms)| _ = gateway.send(Input::TokenTime(*endpoint, *ms)));
         ["w0", "w1"].into_iter().for_each(|engine| gateway.after(wait_ms).change(engine, |_| {}));

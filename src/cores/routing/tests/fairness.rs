@@ -77,7 +77,11 @@ fn a_session_is_free_when_its_response_ends_without_waiting_for_a_poll() {
     gateway.at(70).end(running);
     assert_eq!(gateway.next(waiting, StepResult::Waited), "aggregated w0");
     assert_eq!(gateway.start(&short()), "wait");
-    assert!(gateway.end(waiting).attempts[0].decode_why.ends_with("after 70 ms in the gateway's queue"));
+    assert!(
+        gateway.end(waiting).attempts[0]
+            .decode_why
+            .ends_with("after 70 ms in the gateway's queue, because its engines were full")
+    );
 }
 
 #[test]

@@ -194,7 +194,7 @@ fn a_slow_engine_works_once_the_wait_on_the_other_is_worse() {
     (0..12).for_each(|_| _ = gateway.begin(&demand, "aggregated fast"));
     for (ms, expected) in [(1_000, "aggregated fast"), (3_000, "aggregated weak")] {
         gateway.at(ms).report_load("fast", 8, 4);
-        assert_eq!(gateway.clone().route(&demand), expected, "after {ms} ms");
+        assert_eq!(gateway.clone().after(250).route(&demand), expected, "after {ms} ms");
     }
 }
 
@@ -219,4 +219,19 @@ fn a_burst_through_an_agent_sees_the_requests_that_are_being_placed() {
         gateway.query(request).unwrap().costs.iter().min_by_key(|(_, ms)| *ms).unwrap().0.to_string()
     });
     assert_eq!(Vec::from_iter(cheapest), ["d0", "d1", "d0", "d1", "d0", "d1"]);
+}
+
+#[test]
+fn an_engine_that_a_long_prompt_has_held_up_is_polled_early_and_refilled_at_its_former_rate() {
+    let mut gateway = reporting(["w0"]);
+    (0..30).for_each(|_| _ = gateway.start(&short()));
+    gateway.after(500).report_load("w0", 30, 0);
+    for demand in [runs(&[('a', 60_000)]), short(), short()] {
+        gateway.begin(&demand, "aggregated w0");
+    }
+    (0..2).for_each(|_| gateway.after(500).report_load("w0", 31, 2));
+    (0..200).for_each(|_| _ = gateway.begin(&short(), "wait"));
+    assert!(gateway.fleet().needs_poll(&name("w0")));
+    gateway.after(500).report_load("w0", 33, 0);
+    assert_eq!(gateway.hand_off().len(), 122);
 }

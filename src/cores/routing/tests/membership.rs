@@ -208,7 +208,10 @@ fn an_engine_that_its_restarted_agent_renames_counts_once() {
     for status in [EngineStatus::default(), decode()] {
         gateway.send(status_input(Some("d0"), "d0-8000", "d0", status));
     }
-    assert_eq!((gateway.engine_names(), gateway.fleet().id_of(&name("d0"))), (vec!["d0-8000".to_owned()], None));
+    assert_eq!(
+        (gateway.engine_names(), gateway.fleet().engines.id_of(&name("d0"))),
+        (vec!["d0-8000".to_owned()], None)
+    );
 }
 
 #[test]

@@ -76,3 +76,15 @@ fn a_few_long_contexts_cost_more_than_more_short_ones() {
     let mut gateway = Gateway::direct([("w0", busy(2, 200_000)), ("w1", busy(12, 12_000))]);
     assert_eq!(gateway.route(&short()), "aggregated w1");
 }
+
+#[test]
+fn a_prefix_that_is_shorter_than_the_engines_blocks_is_no_miss() {
+    for (block_size, hit_alignment, is_kept) in [("784", None, true), ("16", Some(1_536), true), ("16", None, false)] {
+        let mut status = offloading(None);
+        status.pairing.facts.insert("block_size".to_owned(), block_size.to_owned());
+        status.ranks[0].hit_alignment = hit_alignment;
+        let mut gateway = Gateway::direct([("w0", status)]);
+        "abbbb".chars().for_each(|letter| _ = serve(&mut gateway, letter, 0));
+        assert_eq!(is_listed(&gateway, 'a'), is_kept, "{block_size}, {hit_alignment:?}");
+    }
+}

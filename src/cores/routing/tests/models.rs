@@ -52,3 +52,12 @@ fn an_engine_that_serves_any_name_gets_unknown_names_only_in_a_pool_of_one_model
     assert_eq!(gateway.route(&named(&gateway, "alias")), "404 model_not_found");
     assert_eq!(gateway.route(&named(&gateway, "default")), "concurrent p0 and d0");
 }
+
+#[test]
+fn an_engine_that_is_loading_takes_nothing_from_an_alias_that_was_served() {
+    let mut gateway = Gateway::direct([("w0", sglang(worker()))]);
+    assert_eq!(gateway.serve(&named(&gateway, "alias"), 10), "aggregated w0");
+    gateway.after(20_000).poll("w1", EngineStatus { state: State::Dead, ..EngineStatus::default() });
+    assert_eq!(gateway.route(&named(&gateway, "alias")), "aggregated w0");
+    assert_eq!(gateway.route(&named(&gateway, "other")), "404 model_not_found", "the new engine may have it");
+}

@@ -351,8 +351,8 @@ fn a_slow_stream_moves_only_if_the_gain_clearly_exceeds_the_cost() {
     let granted = Move { cause: MoveCause::Slow, why, delay_ms: 20, needs_warm_up: false };
     assert_eq!(gateway.review(request, PROGRESS), Verdict::Move(granted));
     for (progress, is_granted) in [
-        (Progress { remaining_tokens: Some(7), ..PROGRESS }, false),
-        (Progress { remaining_tokens: Some(8), ..PROGRESS }, true),
+        (Progress { remaining_tokens: Some(1), ..PROGRESS }, false),
+        (Progress { remaining_tokens: Some(2), ..PROGRESS }, true),
         (Progress { tokens: 50_000, ..PROGRESS }, true),
         (Progress { tokens: 60_000, ..PROGRESS }, false),
         (Progress { tokens: 60_000, output_tokens: 1_000, ..PROGRESS }, true),

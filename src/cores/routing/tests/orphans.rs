@@ -16,7 +16,7 @@ fn shown(incarnation: Incarnation, models: &[&str]) -> Proof {
 
 impl Gateway {
     fn check(&mut self, engine: &str, proof: Proof) -> &mut Self {
-        let id = self.fleet().id_of(&name(engine)).unwrap();
+        let id = self.fleet().engines.id_of(&name(engine)).unwrap();
         self.send(Input::Proof(id, proof));
         self
     }
@@ -37,7 +37,7 @@ fn orphaned(how: fn(NodeName) -> Input) -> Gateway {
 fn a_report_or_a_check_confirms_the_process_for_a_second_and_a_half() {
     let mut gateway = Gateway::with_agents([("d0", known(decode())), ("d1", decode())]);
     let unconfirmed = |gateway: &Gateway, engine| gateway.fleet().unconfirmed_process(gateway.now, &name(engine));
-    let id = gateway.fleet().id_of(&name("d0")).unwrap();
+    let id = gateway.fleet().engines.id_of(&name("d0")).unwrap();
     assert_eq!(unconfirmed(gateway.at(1_500), "d0"), None);
     assert_eq!(unconfirmed(gateway.at(1_501), "d0"), Some((id, PROCESS)));
     assert_eq!(unconfirmed(&gateway, "d1"), None, "nothing identifies its process");
@@ -51,7 +51,7 @@ fn a_report_or_a_check_confirms_the_process_for_a_second_and_a_half() {
 #[test]
 fn a_replaced_process_gets_no_requests_until_an_agent_reports_it() {
     let mut gateway = Gateway::with_agents([("d0", known(decode()))]);
-    let id = gateway.fleet().id_of(&name("d0")).unwrap();
+    let id = gateway.fleet().engines.id_of(&name("d0")).unwrap();
     gateway.send(Input::ProcessFound(id, Incarnation { start: 8, tokens: 0 }));
     assert_eq!(gateway.route(&short()), "503 no_engine");
     let mut orphaned = gateway.clone();

@@ -49,7 +49,7 @@ fn a_gateway_without_ranks_reads_each_engines_total() {
     gateway.start(&long('a'));
     gateway.start(&long('b'));
     let update = update_of(&gateway);
-    let work = json!({"tokens": 2_000, "computing": 0, "answering": 2, "cancelled": 0, "working_set_tokens": 2_000});
+    let work = json!({"tokens": 2_000, "computing": 0, "answering": 2, "cancelled": 0, "working_set_tokens": 2_048, "least_urgency": 100});
     assert_eq!(update["work"], json!({"w0": work}));
     assert_eq!(update["sent"], json!([["w0", long('a').blocks], ["w0", long('b').blocks]]));
 }

@@ -80,3 +80,17 @@ fn a_request_that_hangs_two_engines_is_refused_but_not_one_that_they_abort() {
         assert_eq!(steps, ["aggregated w1", expected]);
     }
 }
+
+#[test]
+fn a_request_that_meets_two_restarts_goes_back_to_the_first_engine_and_to_no_third() {
+    let mut status = EngineStatus { is_pooled: true, ..worker() };
+    status.load.is_read = true;
+    let mut gateway = Gateway::direct(["w0", "w1", "w2"].map(|it| (it, status.clone())))
+        .with_rules(Rules { retries: 9, ..Rules::default() });
+    let request = gateway.begin(&long('a'), "aggregated w0");
+    for (crashed, next) in [("w0", "aggregated w1"), ("w1", "aggregated w0"), ("w0", "502 engines_failed")] {
+        assert_eq!(gateway.next(request, failed(Cause::Disconnected)), next);
+        kill(gateway.after(500), crashed);
+        gateway.after(5_000).change(crashed, |status| status.state = State::Up);
+    }
+}

@@ -208,3 +208,20 @@ fn a_finished_turn_that_the_last_poll_counted_does_not_drive_the_next_one_away()
     gateway.end(request);
     assert_eq!(gateway.route(&turn), "aggregated a rank 0");
 }
+
+#[test]
+fn responses_and_messages_select_a_rank_from_the_version_that_obeys() {
+    for (kind, version, route, is_selected) in [
+        ("vllm", "0.32.0", Route::Responses, false),
+        ("vllm", "0.36.0", Route::Responses, true),
+        ("sglang", "0.5.23", Route::Messages, false),
+        ("sglang", "1.0.1", Route::Messages, true),
+        ("sglang", "1.0.1", Route::Responses, true),
+    ] {
+        let mut status = ranked(EngineStatus { kind: kind.to_owned(), is_pooled: true, ..worker() }, 0..2);
+        status.pairing.facts.insert("version".to_owned(), version.to_owned());
+        let mut gateway = Gateway::direct([("w0", status)]);
+        let (request, _) = gateway.begin_as(&Demand { route, ..long('a') }, Class::FIRST, None);
+        assert_eq!(gateway.target(request).rank.is_some(), is_selected, "{kind} {version} {route:?}");
+    }
+}

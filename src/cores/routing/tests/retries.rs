@@ -60,7 +60,7 @@ fn an_unreachable_kv_cache_counts_against_the_prefill_engine() {
 }
 
 #[test]
-fn a_failed_connect_redirects_the_kv_cache_without_using_the_retry_budget() {
+fn a_failed_connect_redirects_the_kv_cache() {
     let mut gateway = mesh();
     for _ in 0..20 {
         let request = gateway.begin(&long('a'), "prefill p0");
@@ -72,14 +72,14 @@ fn a_failed_connect_redirects_the_kv_cache_without_using_the_retry_budget() {
 }
 
 #[test]
-fn a_retry_beyond_the_budget_waits() {
-    let mut gateway = mesh();
-    let requests = [(); 4].map(|()| gateway.begin_as(&short(), Class::FIRST, None).0);
-    let waits = requests.map(|request| gateway.next(request, failed(Cause::ServerError)) == "wait");
-    assert_eq!(waits, [false, false, false, true]);
-    assert_eq!(gateway.at(10_000).next(requests[3], StepResult::Waited), "aggregated d0");
-    let failure = gateway.end(requests[3]).attempts[0].failed.clone().unwrap();
-    assert!(failure.ends_with("; the retry waited 10000 ms for the retry budget"), "{failure}");
+fn retries_start_at_once_while_there_is_capacity_and_wait_beyond_it() {
+    let mut gateway = Gateway::direct([("w0", unlimited(worker()))]);
+    let requests = [(); 6].map(|()| gateway.begin(&short(), "aggregated w0"));
+    gateway.poll("w1", worker());
+    let waits = requests.map(|request| gateway.next(request, failed(Cause::Disconnected)) == "wait");
+    assert_eq!(waits, [false, false, false, false, true, true]);
+    gateway.end(requests[0]);
+    assert_eq!(gateway.hand_off(), [requests[4]]);
 }
 
 #[test]

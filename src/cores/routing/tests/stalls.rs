@@ -34,13 +34,13 @@ impl Gateway {
 }
 
 #[test]
-fn a_stalled_request_is_copied_only_to_an_endpoint_that_makes_progress_and_has_no_waiters() {
+fn a_stalled_request_is_copied_only_to_an_endpoint_that_makes_progress() {
     type Change = fn(&mut EngineStatus);
     let changes: [(Change, _); 5] = [
         (|_| {}, "copy"),
         (|it| (it.ranks[0].load.running, it.ranks[0].is_generating) = (3, true), "copy"),
         (|it| it.ranks[0].load.running = 3, "stay"),
-        (|it| (it.ranks[0].load.waiting, it.ranks[0].is_generating) = (1, true), "stay"),
+        (|it| (it.ranks[0].load.waiting, it.ranks[0].is_generating) = (1, true), "copy"),
         (|it| it.state = State::Stuck, "stay"),
     ];
     for (number, (change, expected)) in changes.into_iter().enumerate() {
@@ -55,18 +55,21 @@ fn a_stalled_request_is_copied_only_to_an_endpoint_that_makes_progress_and_has_n
 }
 
 #[test]
-fn copies_use_the_retry_budget() {
-    let mut gateway = two();
-    gateway.change("w1", |status| (status.draining, status.ranks[0].is_generating) = (true, true));
-    let requests = ['a', 'b', 'c', 'd'].map(|letter| gateway.begin(&long(letter), "aggregated w0"));
-    gateway.change("w1", |status| status.draining = false);
+fn a_copy_waits_for_a_full_engine_ahead_of_newer_requests() {
+    let mut status = by_default(worker());
+    status.ranks[0].load.max_sessions = 1;
+    status.ranks[0].is_generating = true;
+    let mut gateway = Gateway::direct([("w0", status.clone()), ("w1", status)]);
+    let [stalled, running, newer, _] =
+        ["aggregated w0", "aggregated w1", "wait", "wait"].map(|step| gateway.begin(&short(), step));
+    gateway.end(running);
+    assert_eq!(gateway.hand_off(), [newer]);
     gateway.hang("w0");
-    let remedies = requests.map(|request| {
-        let remedy = gateway.remedy(request, &gateway.target(request));
-        assert!(remedy == "stay" || gateway.copy(request).1 == "aggregated w1");
-        remedy
-    });
-    assert_eq!(remedies, ["copy", "copy", "copy", "stay"]);
+    assert_eq!(gateway.remedy(stalled, &gateway.target(stalled)), "copy");
+    let (copy, step) = gateway.copy(stalled);
+    assert_eq!(step, "wait");
+    gateway.end(newer);
+    assert_eq!(gateway.hand_off(), [copy]);
 }
 
 #[test]

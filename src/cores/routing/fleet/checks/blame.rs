@@ -2,15 +2,19 @@
 //! spare.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
 
-use super::state::{Blame, Case, Conviction, Culprit, PassRate};
-use crate::cores::routing::fleet::{EndpointId, Engine, Fleet, Target};
+use super::state::{Blame, Case, Checker, Checks, Conviction, Culprit, PassRate};
+use crate::cores::routing::fleet::{EndpointId, Engine, Target};
 use crate::cores::routing::{CheckMode, NotExcluded, Subject};
 use crate::engines::copy_prompt::PromptKind;
 
-impl Fleet {
+impl<C: Deref<Target = Checks>> Checker<'_, C> {
     /// Derives the culprits, the exclusions and the findings from the cases.
-    pub(super) fn assign_blame(&mut self) {
+    pub(super) fn assign_blame(&mut self)
+    where
+        C: DerefMut,
+    {
         let (mut excluded, mut blames) = (BTreeSet::new(), Vec::new());
         for (conviction, culprit) in self.find_culprits() {
             if self.is_being_narrowed(conviction.subject, culprit) {
@@ -21,11 +25,10 @@ impl Fleet {
             excluded.retain(|it| *it != culprit || not_excluded.is_none());
             blames.push(Blame { conviction, culprit, not_excluded });
         }
-        for culprit in &excluded - &self.health.wrong {
-            self.checks.exclusions += 1;
-            self.forget_caches(culprit);
-        }
-        self.health.wrong = excluded;
+
+        self.checks.verdicts.excluded = excluded;
+        let in_service = blames.iter().filter(|blame| blame.not_excluded == Some(NotExcluded::TooMany));
+        self.checks.verdicts.in_service = in_service.map(|blame| blame.culprit).collect();
         self.checks.culprits = blames.iter().map(|blame| blame.culprit).collect();
         self.update_findings(&blames);
     }
@@ -81,8 +84,9 @@ impl Fleet {
 
     /// Whether one side of an endpoint is at fault, given the partners with which it has `failed`.
     fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
-        let Some((engine, standing)) = self.engines.by_id(id.engine).zip(self.standing(id)) else { return false };
-        let passed_at = if is_prefill { standing.sent_at } else { standing.received_at };
+        let Some(engine) = self.engines.by_id(id.engine) else { return false };
+        let state = self.checks.of(id);
+        let passed_at = if is_prefill { state.sent_at } else { state.received_at };
         let has_passed = |(_, it): &(_, &Conviction)| passed_at[it.kind] > it.at;
         if self.checks.culprits.contains(&if is_prefill { Culprit::Sender(id) } else { Culprit::Receiver(id) }) {
             // While a mended side's cases end one by one, the others are no faults of pairs.
@@ -117,7 +121,7 @@ impl Fleet {
         let model = engines().find_map(Engine::base_model).unwrap_or_default();
         // A pass rate near the limit must not let a wrong endpoint in and out.
         let rate = self.rate_of(conviction);
-        let is_reliable = rate.is_reliable() || self.health.is_wrong(culprit) && !rate.is_hopeless();
+        let is_reliable = rate.is_reliable() || self.checks.verdicts.excludes(culprit) && !rate.is_hopeless();
         if self.checks.mode != CheckMode::Enforce {
             Some(NotExcluded::Observing)
         } else if engines().any(|engine| engine.status.is_balancer) {
@@ -149,26 +153,13 @@ impl Fleet {
         2 * usable.sum::<usize>() >= engines().map(|engine| engine.endpoints.len()).sum()
     }
 
-    /// Forgets the prefixes and sessions on the endpoints whose caches a culprit may have spoilt.
-    fn forget_caches(&mut self, culprit: Culprit) {
-        let is_spoilt = |id: EndpointId| match culprit {
-            Culprit::Endpoint(own) | Culprit::Sender(own) | Culprit::Receiver(own) => id == own,
-            Culprit::Pair(_, decode) => id.engine == decode,
-        };
-        let spoilt = self.engines.iter().flat_map(Engine::ranks).map(|(id, _)| id).filter(|id| is_spoilt(*id));
-        for id in Vec::from_iter(spoilt) {
-            self.engines.endpoint_mut(id).into_iter().for_each(|rank| rank.forget_prefixes());
-        }
-        self.placement.affinity.forget_sessions(is_spoilt);
-    }
-
     /// What is wrong with a request on these endpoints, if one of them or their pair is excluded.
     pub(crate) fn wrong_output(&self, prefill: Option<&Target>, target: &Target) -> Option<String> {
         // A request that selected none of several ranks may be on any of them, so it counts only if all are wrong.
         let ranks = self.engines.by_id(target.endpoint.engine)?.ranks().map(|(id, _)| id);
         let mut culprits = ranks.filter(|id| *id == target.endpoint || target.rank.is_none()).map(|id| {
             let subject = Subject { prefill: prefill.map(|it| it.endpoint), target: id };
-            Culprit::all_of(subject).find(|it| self.health.wrong.contains(it))
+            Culprit::all_of(subject).find(|it| self.checks.verdicts.excluded.contains(it))
         });
         let culprit = culprits.next()?.filter(|_| culprits.all(|other| other.is_some()))?;
         let name = |id| self.engines.by_id(id).map_or("", |engine| engine.contact.name.as_str());

@@ -4,16 +4,18 @@ use std::hash::BuildHasher;
 
 use foldhash::quality::FixedState;
 
-use super::state::Culprit;
-use crate::cores::routing::fleet::{EndpointId, Engine, Fleet, Target};
+use super::state::{Checker, Checks, Culprit};
+use crate::cores::routing::fleet::{EndpointId, Engine, Target};
 use crate::cores::routing::{CheckMode, Grade, Subject};
 use crate::engines::copy_prompt::PromptKind;
 
-impl Fleet {
+impl Checker<'_, &Checks> {
     /// The peer that is likeliest to be healthy. `seed` spreads the controls over those that are equally likely.
     /// What is excluded already needs none.
-    pub(crate) fn control_for(&self, (failed, kind): (Subject, PromptKind), seed: u64) -> Option<Subject<Target>> {
-        if Culprit::all_of(failed).any(|culprit| self.health.is_wrong(culprit)) && self.is_convicted(failed, kind) {
+    pub fn control_for(&self, (failed, kind): (Subject, PromptKind), seed: u64) -> Option<Subject<Target>> {
+        if Culprit::all_of(failed).any(|culprit| self.checks.verdicts.excludes(culprit))
+            && self.checks.is_convicted(failed, kind)
+        {
             return None;
         }
         let model = self.engines.by_id(failed.target.engine)?.base_model();
@@ -25,8 +27,9 @@ impl Fleet {
         let best = |engines: &mut dyn Iterator<Item = &Engine>, avoided: Option<EndpointId>| {
             let ranks = engines.flat_map(Engine::ranks_up);
             let ranks = ranks.filter(|(id, rank)| !rank.silence.is_silent() && !self.checks.is_wrong(*id));
-            let ranked = ranks.map(|(id, rank)| {
-                let (grade, is_involved) = (rank.checks.grade(), failed.endpoints().any(|it| it.engine == id.engine));
+            let ranked = ranks.map(|(id, _)| {
+                let (grade, is_involved) =
+                    (self.checks.of(id).grade(), failed.endpoints().any(|it| it.engine == id.engine));
                 let doubts =
                     (Some(id) == avoided, grade == Some(Grade::Wrong), grade != Some(Grade::Right), is_involved);
                 (doubts, FixedState::with_seed(seed).hash_one((id.engine, id.rank)), id)

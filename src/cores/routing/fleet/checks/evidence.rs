@@ -1,9 +1,9 @@
 //! Turns the results of checks into cases, convictions and acquittals.
 
-use super::state::{Case, Culprit, FAILURES_TO_CONVICT};
+use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
-use crate::cores::routing::fleet::{EndpointId, Engine, EngineId, Fleet};
+use crate::cores::routing::fleet::{EndpointId, Engine, EngineId};
 use crate::cores::routing::{CheckMode, CheckResult, Grade, Subject};
 use crate::engines::State;
 use crate::engines::copy_prompt::PromptKind;
@@ -35,7 +35,7 @@ struct Outcome {
     is_own: bool,
 }
 
-impl Fleet {
+impl Checker<'_, &mut Checks> {
     /// Records a check that this gateway has made, if `is_own`, or another.
     pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
         let (kind, began) = (result.kind, Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000))));
@@ -47,8 +47,8 @@ impl Fleet {
         let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right);
         let own =
             outcome((&result.subject, result.grade)).map(|own| Outcome { is_confirmed, is_control: false, ..own });
-        let tally = |fleet: &Self| {
-            (fleet.checks.cases.len(), fleet.checks.cases.values().filter(|case| case.conviction.is_some()).count())
+        let tally = |checker: &Self| {
+            (checker.checks.cases.len(), checker.checks.cases.values().filter(|case| case.conviction.is_some()).count())
         };
         let before = tally(self);
         for outcome in control.into_iter().chain(own) {
@@ -69,7 +69,7 @@ impl Fleet {
     fn is_unchanged_since(&self, subject: Subject, since: Mono) -> bool {
         subject.endpoints().all(|id| {
             let rank = self.engines.endpoint(*id).filter(|_| self.engines.by_id(id.engine).is_some_and(Engine::is_up));
-            rank.is_some_and(|rank| rank.state == State::Up && rank.checks.renewed_at <= since)
+            rank.is_some_and(|rank| rank.state == State::Up && self.checks.of(*id).renewed_at <= since)
         })
     }
 
@@ -84,42 +84,39 @@ impl Fleet {
         }
         for &id in subject.endpoints() {
             let stands_alone = self.engines.by_id(id.engine).is_some_and(|engine| engine.status.serves_aggregated());
-            let Some(rank) = self.engines.endpoint_mut(id) else { continue };
-            match grade {
-                Grade::Right | Grade::Wrong => rank.silence.record_check(now, true),
-                Grade::Timeout => rank.silence.record_check(now, false),
-                Grade::Failed | Grade::Rejected => {}
-            }
+            let Some(rank) = self.engines.endpoint(id) else { continue };
             let round_ms = rank.earning_ms(PromptKind::Cached) + rank.earning_ms(PromptKind::Long);
-            let (standing, is_sender) = (&mut rank.checks, subject.prefill == Some(id));
+            let (state, is_sender) = (self.checks.endpoints.entry(id).or_default(), subject.prefill == Some(id));
             if subject.prefill.is_some() {
-                let passed_at = if is_sender { &mut standing.sent_at } else { &mut standing.received_at };
+                let passed_at = if is_sender { &mut state.sent_at } else { &mut state.received_at };
                 passed_at[kind] = if is_right { now } else { passed_at[kind] };
-                standing.paired_at = began;
-                standing.timed_at = if is_sender && kind == PromptKind::Long { began } else { standing.timed_at };
+                state.paired_at = began;
+                state.timed_at = if is_sender && kind == PromptKind::Long { began } else { state.timed_at };
                 if stands_alone {
                     continue;
                 }
             }
-            standing.passed_at[kind] = if is_right { now } else { standing.passed_at[kind] };
+            state.passed_at[kind] = if is_right { now } else { state.passed_at[kind] };
             if kind == PromptKind::Short {
-                standing.last = Some((began, grade));
-                standing.held_until = if grade == Grade::Wrong { standing.held_until } else { Mono(0) };
+                state.last = Some((began, grade));
+                if grade != Grade::Wrong {
+                    self.checks.verdicts.unchecked.remove(&id);
+                }
             }
-            (standing.extra, standing.extra_at) = match (kind, standing.extra) {
-                (PromptKind::Short, None) if is_right && !is_control && standing.extra_at <= now => {
+            (state.extra, state.extra_at) = match (kind, state.extra) {
+                (PromptKind::Short, None) if is_right && !is_control && state.extra_at <= now => {
                     (Some(PromptKind::Cached), now)
                 }
                 (PromptKind::Cached, Some(PromptKind::Cached)) => (Some(PromptKind::Long), now),
                 (PromptKind::Long, Some(PromptKind::Long)) => (None, now.plus_ms(round_ms.max(EXTRA_INTERVAL_MS))),
-                (_, extra) => (extra, standing.extra_at),
+                (_, extra) => (extra, state.extra_at),
             };
         }
     }
 
     fn judge(&mut self, model: &str, outcome @ Outcome { subject, kind, grade, began, is_own, .. }: Outcome) {
         // The checks of a case overlap, and a pass among them outweighs the others.
-        if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.is_convicted(subject, kind) {
+        if grade == Grade::Wrong && began < self.last_pass(subject, kind) && !self.checks.is_convicted(subject, kind) {
             self.checks.models.entry(model.to_owned()).or_default().rates[kind].prompts += 1;
             return;
         }
@@ -146,8 +143,6 @@ impl Fleet {
                     None => case.failures == 0,
                 };
                 case.filter(|case| !is_void(case)).map(|case| Case {
-                    // An engine may have been paused, without showing it.
-                    confirmed: if grade == Grade::Timeout { 0 } else { case.confirmed },
                     fruitless: case.fruitless.saturating_add(UNGRADED_WEIGHT),
                     passes: 0,
                     ..case
@@ -164,10 +159,6 @@ impl Fleet {
         } else if is_first_failure && subject.prefill.is_some() {
             subject.endpoints().for_each(|id| self.suspect_alone(*id, kind, is_own));
         }
-    }
-
-    pub(super) fn is_convicted(&self, subject: Subject, kind: PromptKind) -> bool {
-        self.checks.cases.get(&(subject, kind)).is_some_and(|case| case.conviction.is_some())
     }
 
     /// Returns the case if it stays open.
@@ -216,7 +207,7 @@ impl Fleet {
     }
 
     /// Has a subject checked at once, unless it has a case already. If not `is_own`, another gateway goes first.
-    fn open_case(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
+    pub(super) fn open_case(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
         let engine = self.engines.by_id(subject.target.engine).filter(|engine| engine.has_one_model());
         let Some(model) = engine.and_then(Engine::base_model) else { return };
         let checks = &mut self.checks;
@@ -236,8 +227,8 @@ impl Fleet {
 
     /// After a conviction, opens the cases that show how far the fault reaches.
     fn suspect_neighbours(&mut self, subject: Subject, kind: PromptKind, is_own: bool) {
-        let siblings = |fleet: &Self, id: EndpointId| -> Vec<EndpointId> {
-            let ranks = fleet.engines.by_id(id.engine).into_iter().flat_map(Engine::ranks_up);
+        let siblings = |checker: &Self, id: EndpointId| -> Vec<EndpointId> {
+            let ranks = checker.engines.by_id(id.engine).into_iter().flat_map(Engine::ranks_up);
             ranks.map(|(other, _)| other).filter(|other| *other != id).collect()
         };
         let Subject { prefill: Some(from), target: to } = subject else {
@@ -270,50 +261,57 @@ impl Fleet {
     pub(crate) fn record_sign(&mut self, subject: Subject) {
         let model = self.engines.by_id(subject.target.engine).and_then(Engine::base_model).unwrap_or_default();
         let is_graded = self.checks.mode != CheckMode::Off && self.checks.rate(model, PromptKind::Short).passed > 0;
-        let Some(rank) = self.engines.endpoint_mut(subject.target).filter(|_| is_graded) else { return };
-        if rank.checks.sign_at == Mono(0) || self.now.ms_since(rank.checks.sign_at) >= SIGN_INTERVAL_MS {
-            rank.checks.sign_at = self.now;
+        let sign_at = &mut self.checks.of_mut(subject.target).sign_at;
+        if is_graded && (*sign_at == Mono(0) || self.now.ms_since(*sign_at) >= SIGN_INTERVAL_MS) {
+            *sign_at = self.now;
             self.open_case(subject, PromptKind::Short, true);
         }
     }
 
     /// Asks for checks of the engine with this name, or of all.
     pub(crate) fn order_checks(&mut self, name: Option<&NodeName>, is_quick: bool) {
-        let (now, id) = (self.now, name.map(|name| self.id_of(name)));
-        let engines = self.engines.iter_mut().filter(|engine| id.is_none_or(|id| id == Some(engine.id)));
-        for standing in engines.flat_map(|engine| &mut engine.endpoints).map(|rank| &mut rank.checks) {
-            (standing.asked_at, standing.ordered_at) = (now, now);
+        let (now, id) = (self.now, name.map(|name| self.engines.id_of(name)));
+        let engines = self.engines.iter().filter(|engine| id.is_none_or(|id| id == Some(engine.id)));
+        for (id, _) in engines.flat_map(Engine::ranks) {
+            let state = self.checks.of_mut(id);
+            (state.asked_at, state.ordered_at) = (now, now);
             if !is_quick {
-                (standing.long_ordered_at, standing.extra, standing.extra_at) = (now, None, now);
+                (state.long_ordered_at, state.extra, state.extra_at) = (now, None, now);
             }
         }
     }
 
     /// Records that an engine has joined, restarted or woken up. Requests prefer others until its first check, except
     /// while the gateway starts: all of them would then go to the engine that passes first.
-    pub(crate) fn renew_checks(&mut self, id: EngineId) {
-        let (now, is_settled) = (self.now, self.first_status_at.is_some_and(|at| self.now.ms_since(at) >= HOLD_MS));
-        let Some(engine) = self.engines.by_id_mut(id) else { return };
+    pub(crate) fn renew(&mut self, id: EngineId, started_at: Mono) {
+        let is_settled = self.now.ms_since(started_at) >= HOLD_MS;
+        let Some(engine) = self.engines.by_id(id) else { return };
         let record = engine.base_model().and_then(|model| self.checks.models.get_mut(model));
         let has_passed = record.as_ref().is_some_and(|record| record.rates[PromptKind::Short].passed > 0);
         record.into_iter().for_each(|record| record.failures = 0);
         let is_held = is_settled && has_passed && self.checks.mode == CheckMode::Enforce;
-        for standing in engine.endpoints.iter_mut().map(|rank| &mut rank.checks) {
-            standing.renew(now);
-            standing.held_until = if is_held { now.plus_ms(HOLD_MS) } else { Mono(0) };
+        for (id, _) in engine.ranks() {
+            self.checks.of_mut(id).renew(self.now);
+            self.checks.verdicts.unchecked.extend(is_held.then(|| (id, self.now.plus_ms(HOLD_MS))));
         }
+        self.inherit_verdicts();
     }
 
     /// Records a sign that an engine's weights are being updated, so that its earlier failures no longer count.
     pub(crate) fn discard_failures(&mut self, id: EngineId) {
-        let ranks = self.engines.by_id_mut(id).into_iter().flat_map(|engine| &mut engine.endpoints);
-        ranks.for_each(|rank| rank.checks.renewed_at = self.now);
+        let ranks = self.engines.by_id(id).into_iter().flat_map(Engine::ranks);
+        ranks.for_each(|(id, _)| self.checks.of_mut(id).renewed_at = self.now);
     }
 
     /// Forgets what concerns engines and models that are gone.
-    pub(crate) fn expire_checks(&mut self) {
+    pub(crate) fn expire(&mut self) {
         let Self { now, engines, checks, .. } = self;
         let is_on = checks.mode != CheckMode::Off;
+        checks.verdicts.unchecked.retain(|_, until| *until > *now);
+        if checks.endpoints.keys().any(|id| engines.endpoint(*id).is_none()) {
+            checks.endpoints.retain(|id, _| engines.endpoint(*id).is_some());
+            checks.pairs.retain(|(prefill, decode), _| engines.by_id(*prefill).and(engines.by_id(*decode)).is_some());
+        }
         checks.cases.retain(|(subject, _), case| {
             let is_there = |id: &EndpointId| {
                 let engine = engines.by_id(id.engine).filter(|it| !it.is_removed() && engines.endpoint(*id).is_some());
@@ -330,9 +328,5 @@ impl Fleet {
         }
         checks.models.retain(|_, record| is_on && now.ms_since(record.listed_at) < EXPIRY_MS);
         self.assign_blame();
-    }
-
-    pub(crate) fn forget_pair_checks(&mut self, id: EngineId) {
-        self.checks.pairs.retain(|(prefill, decode), _| *prefill != id && *decode != id);
     }
 }

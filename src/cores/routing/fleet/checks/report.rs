@@ -1,9 +1,11 @@
 //! Turns blame into findings for operators, and reports the state of the output check.
 
-use super::state::{Blame, Conviction, Culprit, FAILURES_TO_CONVICT, ModelRecord};
+use std::ops::{Deref, DerefMut};
+
+use super::state::{Blame, Checker, Checks, Conviction, Culprit, FAILURES_TO_CONVICT, ModelRecord};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
-use crate::cores::routing::fleet::{EndpointId, Engine, Fleet};
+use crate::cores::routing::fleet::{EndpointId, Engine};
 use crate::cores::routing::{CheckReport, Finding, Grade, LastResult, ModelResults, NotExcluded, Part};
 use crate::engines::copy_prompt::PromptKind;
 
@@ -12,8 +14,11 @@ const MAX_PAST_FINDINGS: usize = 256;
 /// A model that has never passed counts as impossible to check after this many failures.
 const FAILURES_TO_SAY_SO: u32 = 2;
 
-impl Fleet {
-    pub(super) fn update_findings(&mut self, blames: &[Blame]) {
+impl<C: Deref<Target = Checks>> Checker<'_, C> {
+    pub(super) fn update_findings(&mut self, blames: &[Blame])
+    where
+        C: DerefMut,
+    {
         let mut findings = Vec::<Finding>::new();
         for finding in blames.iter().filter_map(|blame| self.finding(blame)) {
             match findings.iter_mut().find(|it| it.is_like(&finding) && it.not_excluded == finding.not_excluded) {
@@ -22,12 +27,12 @@ impl Fleet {
             }
         }
         for finding in &mut findings {
-            let count = self.named(&finding.engine).map_or(0, |engine| engine.endpoints.len());
+            let count = self.engines.named(&finding.engine).map_or(0, |engine| engine.endpoints.len());
             finding.ranks.sort_unstable();
             finding.ranks.truncate(if finding.ranks.len() == count { 0 } else { count });
         }
         findings.extend(self.checks.models.iter().filter_map(|(model, record)| self.model_finding(model, record)));
-        let checks = &mut self.checks;
+        let checks = &mut *self.checks;
         for old in std::mem::take(&mut checks.findings) {
             match findings.iter_mut().find(|new| new.is_like(&old)) {
                 Some(new) => (new.since_ms, new.last_pass_ms) = (old.since_ms, old.last_pass_ms.min(new.last_pass_ms)),
@@ -77,7 +82,7 @@ impl Fleet {
         let is_reliable = record.rates[PromptKind::Short].is_reliable();
         let subject = record.last_failure.filter(|_| is_reliable && record.failures >= FAILURES_TO_CONVICT)?;
         let engines = self.engines.iter().filter(|engine| self.model_to_check(engine) == Some(model));
-        if engines.flat_map(Engine::ranks_up).any(|(_, rank)| rank.checks.grade() == Some(Grade::Right)) {
+        if engines.flat_map(Engine::ranks_up).any(|(id, _)| self.checks.of(id).grade() == Some(Grade::Right)) {
             return None;
         }
         let conviction = Conviction { at: self.now, last_pass: record.passed_at, subject, kind: PromptKind::Short };
@@ -109,24 +114,31 @@ impl Fleet {
             let (model, cannot_be_checked) = (model.clone(), why.map(str::to_owned));
             ModelResults { model, prompts: rate.prompts, passed: rate.passed, cannot_be_checked }
         };
-        self.checks.models.iter().filter(|(model, _)| self.has_model(model)).map(results).collect()
+        self.checks
+            .models
+            .iter()
+            .filter(|(model, _)| self.engines.iter().any(|it| it.has_model(Some(model))))
+            .map(results)
+            .collect()
     }
 
     fn has_checked_all(&self, model: &str) -> bool {
         let engines = self.engines.iter().filter(|engine| self.model_to_check(engine) == Some(model));
-        engines.flat_map(Engine::ranks_up).all(|(_, rank)| rank.checks.last.is_some())
+        engines.flat_map(Engine::ranks_up).all(|(id, _)| self.checks.of(id).last.is_some())
     }
+}
 
+impl Checker<'_, &Checks> {
     /// The report, without texts and requests. With an `engine`, only its checks count as pending.
     pub(crate) fn check_report(&self, now: Mono, engine: Option<&NodeName>) -> CheckReport {
         let mut results = Vec::new();
         for engine in self.engines.iter().filter(|engine| engine.is_listed()) {
             let (name, is_checked) = (&engine.contact.name, self.model_to_check(engine).is_some());
-            results.extend(engine.ranks().map(|(id, rank)| LastResult {
+            results.extend(engine.ranks().map(|(id, _)| LastResult {
                 engine: name.clone(),
                 rank: (engine.endpoints.len() > 1).then(|| self.global_rank(id)),
                 decode: None,
-                grade: rank.checks.grade().filter(|_| is_checked && engine.has_one_model()),
+                grade: self.checks.of(id).grade().filter(|_| is_checked && engine.has_one_model()),
             }));
             results.extend(self.check_partners(engine, true).filter(|_| is_checked).map(|decode| LastResult {
                 engine: name.clone(),
@@ -134,14 +146,15 @@ impl Fleet {
                 decode: Some(decode.contact.name.clone()),
                 grade: self.checks.pairs.get(&(engine.id, decode.id)).and_then(|pair| {
                     // A pair is not checked while one of its engines is wrong.
-                    let asked_at = engine.latest(|it| it.asked_at).max(decode.latest(|it| it.asked_at));
+                    let asked_at =
+                        self.checks.latest(engine, |it| it.asked_at).max(self.checks.latest(decode, |it| it.asked_at));
                     pair.grade.filter(|_| pair.began_at[PromptKind::Short] >= asked_at)
                 }),
             }));
         }
         CheckReport {
             mode: self.checks.mode,
-            is_pending: self.has_pending_checks(now, engine.and_then(|name| self.id_of(name))),
+            is_pending: self.has_pending_checks(now, engine.and_then(|name| self.engines.id_of(name))),
             findings: self.findings().iter().chain(self.checks.past_findings.iter().rev()).cloned().collect(),
             results,
             models: self.model_results(),

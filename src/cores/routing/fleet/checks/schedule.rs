@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 
-use super::state::{Case, Culprit, FAILURES_TO_CONVICT, PairRecord};
+use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT, PairRecord};
 use crate::base::core::Mono;
 use crate::base::model::Role;
-use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId, Fleet};
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId};
 use crate::cores::routing::{Check, CheckMode, Grade, Subject};
+use crate::engines::State;
 use crate::engines::copy_prompt::PromptKind;
 
 /// The interval between the short checks of an endpoint or pair that serves traffic, in milliseconds.
@@ -34,6 +35,10 @@ const AWAITED_MS: u64 = 120_000;
 /// a few at a time if they are long.
 const FAILURES_TO_HURRY: u32 = 2;
 const MAX_PARALLEL_LONG: u32 = 4;
+/// The timeout of one prompt, which is shorter than the time after which a silent endpoint gets requests again.
+const TIMEOUT_MS: u64 = 15_000;
+/// A prompt that waits behind other requests gets up to this much longer.
+const MAX_EXTENSION_MS: u64 = 300_000;
 /// The limit on a gateway's checks in flight.
 const MAX_CHECKS: usize = 256;
 
@@ -62,7 +67,7 @@ enum Wanted {
 
 /// One pass over the fleet.
 struct Planner<'a> {
-    fleet: &'a Fleet,
+    checker: &'a Checker<'a, &'a Checks>,
     now: Mono,
     /// The time by which this gateway lets the others go first.
     delay_ms: u64,
@@ -75,16 +80,33 @@ struct Planner<'a> {
     due: Vec<Check>,
 }
 
-impl Fleet {
+impl Checker<'_, &Checks> {
     /// The checks to begin now, besides those that are `running`. A check stays due until its result is recorded.
-    pub(crate) fn due_checks(&self, now: Mono, running: &[Subject]) -> Vec<Check> {
-        let ahead = self.checks.peers.values().filter(|ticket| **ticket < self.placement.seed).count() as u64;
+    pub fn due_checks(&self, now: Mono, running: &[Subject]) -> Vec<Check> {
+        let ahead = self.checks.peers.values().filter(|(ticket, _)| *ticket < self.checks.ticket).count() as u64;
         self.plan(
             now,
             running,
             ahead.checked_sub(1).map_or(0, |further| FOLLOWER_DELAY_MS + 1_000 * further),
             Wanted::All,
         )
+    }
+
+    /// Whether to give up a prompt that has had no response for this many milliseconds.
+    pub fn is_check_late(&self, subject: Subject, waited_ms: u64) -> bool {
+        let extension_ms = |rank: &Endpoint| match rank.load.is_read {
+            _ if rank.requests() <= 1 || rank.state != State::Up || rank.silence.is_silent() => 0,
+            true => MAX_EXTENSION_MS,
+            false => rank.silence.answer_ms().min(MAX_EXTENSION_MS),
+        };
+        let ranks = subject.endpoints().filter_map(|id| self.engines.endpoint(*id));
+        waited_ms >= TIMEOUT_MS + ranks.map(extension_ms).max().unwrap_or(0)
+    }
+
+    /// Whether a prompt would have to wait for a place in the batch.
+    fn is_full(&self, subject: Subject) -> bool {
+        let is_full = |rank: &Endpoint| rank.load.waiting > 0 || rank.free_sessions() == 0;
+        self.engines.endpoint(subject.target).is_some_and(is_full)
     }
 
     /// Whether any gateway has a check to make that is not routine, for this engine or for any.
@@ -94,8 +116,16 @@ impl Fleet {
 
     fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
         let (free, due) = (if matches!(wanted, Wanted::All) { MAX_CHECKS } else { 1 }, Vec::new());
-        let mut planner =
-            Planner { fleet: self, now, delay_ms, wanted, running: BTreeMap::new(), busy: BTreeMap::new(), free, due };
+        let mut planner = Planner {
+            checker: self,
+            now,
+            delay_ms,
+            wanted,
+            running: BTreeMap::new(),
+            busy: BTreeMap::new(),
+            free,
+            due,
+        };
         running.iter().for_each(|subject| planner.occupy(*subject));
         let is_on = self.checks.mode != CheckMode::Off;
         for (&(subject, kind), case) in &self.checks.cases {
@@ -111,7 +141,7 @@ impl Fleet {
         }
         // These take longest, and find least.
         for (engine, _) in engines().filter(|(engine, _)| is_on && engine.has_one_model()) {
-            engine.ranks_up().for_each(|rank| planner.plan_extra(engine, rank));
+            engine.ranks_up().for_each(|(id, _)| planner.plan_extra(engine, id));
         }
         planner.due
     }
@@ -125,20 +155,23 @@ impl Planner<'_> {
     }
 
     fn add(&mut self, subject: Subject, kind: PromptKind, is_routine: bool) -> Option<()> {
-        let engines = &self.fleet.engines;
+        let engines = &self.checker.engines;
         let is_wanted = match self.wanted {
             Wanted::All => true,
             Wanted::Pending(engine) => {
                 !is_routine && subject.endpoints().any(|id| engine.is_none_or(|it| it == id.engine))
             }
         };
-        let legs = (is_wanted && self.free > 0).then(|| self.fleet.legs(subject))??;
+        let legs = (is_wanted && self.free > 0).then(|| self.checker.legs(subject))??;
         let model = engines.by_id(subject.target.engine)?.base_model()?;
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
-        let case = self.fleet.checks.cases.get(&(subject, kind));
-        let is_failure_likely = case.is_some_and(|case| case.confirmed > 0 && case.conviction.is_none());
+        let case = self.checker.checks.cases.get(&(subject, kind));
+        // In a full engine each prompt waits its turn, so the control does not wait for the result.
+        let is_failure_likely = case.map_or(kind == PromptKind::Short && self.checker.is_full(subject), |case| {
+            case.conviction.is_none() && (case.confirmed > 0 || self.checker.is_full(subject))
+        });
         self.due.push(Check { legs, model: model.to_owned(), kind, context_tokens, is_failure_likely });
         self.occupy(subject);
         Some(())
@@ -159,14 +192,14 @@ impl Planner<'_> {
     }
 
     fn plan_case(&mut self, subject: Subject, kind: PromptKind, case: &Case) {
-        let (fleet, checks) = (self.fleet, &self.fleet.checks);
+        let (checker, checks) = (self.checker, self.checker.checks);
         // A fault of one endpoint explains its split checks too, so that question comes first.
         let is_in_doubt = |id: &EndpointId| checks.has_active_case(Subject::aggregated(*id));
         let must_wait = subject.prefill.is_some() && subject.endpoints().any(is_in_doubt);
         if must_wait || !case.is_active(checks.rate(&case.model, kind)) {
             return;
         }
-        let asked = (fleet.latest(subject, |it| it.asked_at), fleet.latest(subject, |it| it.ordered_at));
+        let asked = (checker.latest(subject, |it| it.asked_at), checker.latest(subject, |it| it.ordered_at));
         let is_waiting = case.conviction.is_some() && case.passes == 0 && !self.is_asked(case.checked_at, asked);
         let backoff_ms =
             if is_waiting { (AVOIDED_INTERVAL_MS << case.fruitless.min(8)).min(MAX_RECHECK_MS) } else { 0 };
@@ -179,7 +212,8 @@ impl Planner<'_> {
         // No more checks run than a conviction needs, so that none which would have passed is left out.
         let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
         let most = if kind == PromptKind::Long { MAX_PARALLEL_LONG } else { FAILURES_TO_CONVICT };
-        let is_hurried = case.confirmed >= FAILURES_TO_HURRY && case.conviction.is_none();
+        let is_hurried =
+            case.confirmed + u32::from(checker.is_full(subject)) >= FAILURES_TO_HURRY && case.conviction.is_none();
         let wanted = if is_hurried { needed.clamp(1, most) } else { 1 };
         for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
             self.add(subject, kind, is_waiting);
@@ -188,17 +222,17 @@ impl Planner<'_> {
 
     /// `model` is `None` if the engine's output is not graded.
     fn plan_endpoint(&mut self, engine: &Engine, model: Option<&str>, (id, rank): (EndpointId, &Endpoint)) {
-        let standing = &rank.checks;
+        let state = self.checker.checks.of(id);
         if self.free == 0 || self.busy.contains_key(&id) {
             return;
         }
-        let checked_at = standing.last.map_or(Mono(0), |(at, _)| at);
+        let checked_at = state.last.map_or(Mono(0), |(at, _)| at);
         let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0;
         let is_due = |model| {
             rank.has_served_since(checked_at)
-                && self.has_come_for_routine(checked_at.plus_ms(self.interval_ms(model, rank)))
+                && self.has_come_for_routine(checked_at.plus_ms(self.interval_ms(model, id)))
         };
-        let is_asked = self.is_asked(checked_at, (standing.asked_at.max(Mono(1)), standing.ordered_at));
+        let is_asked = self.is_asked(checked_at, (state.asked_at.max(Mono(1)), state.ordered_at));
         if model.is_some() && is_asked {
             self.add_endpoint((engine, id), PromptKind::Short, false);
         } else if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) || model.is_some_and(is_due) {
@@ -207,12 +241,12 @@ impl Planner<'_> {
     }
 
     /// Plans the cached or the long prompt that follows a short one.
-    fn plan_extra(&mut self, engine: &Engine, (id, rank): (EndpointId, &Endpoint)) {
-        let standing = &rank.checks;
-        let Some(kind) = standing.extra.filter(|_| self.free > 0 && !self.busy.contains_key(&id)) else { return };
-        let is_awaited = self.now.ms_since(standing.long_ordered_at.max(standing.renewed_at)) < AWAITED_MS;
-        let is_ordered = is_awaited && standing.long_ordered_at > standing.renewed_at;
-        if is_ordered || self.has_come_for_routine(standing.extra_at) {
+    fn plan_extra(&mut self, engine: &Engine, id: EndpointId) {
+        let state = self.checker.checks.of(id);
+        let Some(kind) = state.extra.filter(|_| self.free > 0 && !self.busy.contains_key(&id)) else { return };
+        let is_awaited = self.now.ms_since(state.long_ordered_at.max(state.renewed_at)) < AWAITED_MS;
+        let is_ordered = is_awaited && state.long_ordered_at > state.renewed_at;
+        if is_ordered || self.has_come_for_routine(state.extra_at) {
             self.add_endpoint((engine, id), kind, !is_awaited);
         }
     }
@@ -222,18 +256,18 @@ impl Planner<'_> {
             true => Some(Subject::aggregated(id)),
             false => self.with_partner(engine, id),
         };
-        if let Some(subject) = subject.filter(|subject| !self.fleet.checks.is_followed_up(*subject, kind)) {
+        if let Some(subject) = subject.filter(|subject| !self.checker.checks.is_followed_up(*subject, kind)) {
             self.add(subject, kind, is_routine);
         }
     }
 
     /// The interval between the routine checks of an endpoint.
-    fn interval_ms(&self, model: &str, rank: &Endpoint) -> u64 {
-        let (standing, rate) = (&rank.checks, self.fleet.checks.rate(model, PromptKind::Short));
-        let Some((checked_at, grade)) = standing.last else { return 0 };
-        let since_asked_ms = checked_at.ms_since(standing.asked_at);
+    fn interval_ms(&self, model: &str, id: EndpointId) -> u64 {
+        let (state, rate) = (self.checker.checks.of(id), self.checker.checks.rate(model, PromptKind::Short));
+        let Some((checked_at, grade)) = state.last else { return 0 };
+        let since_asked_ms = checked_at.ms_since(state.asked_at);
         // Waiting as long again as the endpoint has not passed is an exponential backoff.
-        let backoff_ms = since_asked_ms.min(checked_at.ms_since(standing.passed_at[PromptKind::Short]));
+        let backoff_ms = since_asked_ms.min(checked_at.ms_since(state.passed_at[PromptKind::Short]));
         match grade {
             Grade::Wrong if rate.passed > 0 => INTERVAL_MS,
             Grade::Wrong | Grade::Rejected => backoff_ms.clamp(INTERVAL_MS, MAX_BACKOFF_MS),
@@ -245,31 +279,32 @@ impl Planner<'_> {
     /// A split check for an endpoint that serves only in pairs, with the healthy partner that has waited longest.
     /// An idle partner is left alone if there is another.
     fn with_partner(&self, engine: &Engine, id: EndpointId) -> Option<Subject> {
-        let (checks, is_prefill) = (&self.fleet.checks, engine.has_role(Role::Prefill));
+        let (checks, is_prefill) = (self.checker.checks, engine.has_role(Role::Prefill));
         let join = |other| if is_prefill { Subject::split(id, other) } else { Subject::split(other, id) };
-        let others = self.fleet.check_partners(engine, is_prefill).flat_map(Engine::ranks_up);
+        let others = self.checker.check_partners(engine, is_prefill).flat_map(Engine::ranks_up);
         let others = others.filter(|(other, rank)| {
             let is_explained = Culprit::all_of(join(*other)).any(|it| checks.culprits.contains(&it));
             !self.busy.contains_key(other) && !rank.silence.is_silent() && !is_explained
         });
         others
-            .min_by_key(|(_, rank)| (!rank.has_served_since(rank.checks.paired_at), rank.checks.paired_at))
+            .min_by_key(|(id, rank)| (!rank.has_served_since(checks.of(*id).paired_at), checks.of(*id).paired_at))
             .map(|(other, _)| join(other))
     }
 
     /// Plans at most one check for a pair of this prefill engine.
     fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
-        let (fleet, checks, paths) = (self.fleet, &self.fleet.checks, &self.fleet.health.paths);
+        let (checker, checks, paths) = (self.checker, self.checker.checks, self.checker.paths);
         let Some((from, rank)) = self.next_rank(prefill).filter(|_| self.free > 0) else { return };
         let (is_graded, timed_at) =
-            (checks.rate(model, PromptKind::Short).passed > 0, prefill.latest(|it| it.timed_at));
-        let partners = Vec::from_iter(fleet.check_partners(prefill, true));
+            (checks.rate(model, PromptKind::Short).passed > 0, checks.latest(prefill, |it| it.timed_at));
+        let partners = Vec::from_iter(checker.check_partners(prefill, true));
         let turn_ms = (PAIR_ROUND_MS / partners.len().max(1) as u64).max(rank.earning_ms(PromptKind::Short));
-        let turn_at = prefill.latest(|it| it.paired_at).plus_ms(turn_ms.min(MAX_PAIR_INTERVAL_MS));
+        let turn_at = checks.latest(prefill, |it| it.paired_at).plus_ms(turn_ms.min(MAX_PAIR_INTERVAL_MS));
         let may_check = is_graded && self.has_come_for_routine(turn_at);
         let may_time = self.has_come_for_routine(timed_at.plus_ms(rank.earning_ms(PromptKind::Long).max(INTERVAL_MS)));
         let may_time_slow = self.has_come(timed_at.plus_ms(SLOW_PAIR_INTERVAL_MS));
-        let asked = |engine: &Engine| (engine.latest(|it| it.asked_at), engine.latest(|it| it.ordered_at));
+        let asked =
+            |engine: &Engine| (checks.latest(engine, |it| it.asked_at), checks.latest(engine, |it| it.ordered_at));
         let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
         for decode in partners {
             let PairRecord { began_at, .. } = checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
@@ -286,7 +321,9 @@ impl Planner<'_> {
             let is_stale = self.has_come_for_routine(short_at.plus_ms(INTERVAL_MS));
             let (reason, kind) = if is_graded && self.is_asked(short_at, asked) {
                 (Reason::Asked, PromptKind::Short)
-            } else if is_graded && [prefill, decode].iter().any(|it| long_at < it.latest(|it| it.long_ordered_at)) {
+            } else if is_graded
+                && [prefill, decode].iter().any(|it| long_at < checks.latest(it, |it| it.long_ordered_at))
+            {
                 (Reason::Asked, PromptKind::Long)
             } else if may_time_slow && is_slow && is_in_use(long_at) {
                 (Reason::Slow, PromptKind::Long)
@@ -303,7 +340,7 @@ impl Planner<'_> {
                 continue;
             }
             let subject = self.next_rank(decode).map(|(to, _)| Subject::split(from, to));
-            let is_excluded = fleet.health.is_wrong(Culprit::Pair(prefill.id, decode.id));
+            let is_excluded = checker.checks.verdicts.excludes(Culprit::Pair(prefill.id, decode.id));
             if let Some(subject) = subject.filter(|subject| !is_excluded && !checks.is_followed_up(*subject, kind)) {
                 best = Some((key, subject));
             }
@@ -316,10 +353,14 @@ impl Planner<'_> {
     /// The rank whose turn it is to take part in a pair's check; `None` while the engine has a split check.
     fn next_rank<'e>(&self, engine: &'e Engine) -> Option<(EndpointId, &'e Endpoint)> {
         let is_fit = |(id, rank): &(EndpointId, &Endpoint)| {
-            let is_in_doubt = self.fleet.checks.has_active_case(Subject::aggregated(*id));
+            let is_in_doubt = self.checker.checks.has_active_case(Subject::aggregated(*id));
             !self.busy.contains_key(id) && !rank.silence.is_silent() && !is_in_doubt
         };
         let has_split_check = engine.ranks().any(|(id, _)| self.busy.get(&id) == Some(&true));
-        engine.ranks_up().filter(is_fit).min_by_key(|(_, rank)| rank.checks.paired_at).filter(|_| !has_split_check)
+        engine
+            .ranks_up()
+            .filter(is_fit)
+            .min_by_key(|(id, _)| self.checker.checks.of(*id).paired_at)
+            .filter(|_| !has_split_check)
     }
 }

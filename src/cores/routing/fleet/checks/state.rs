@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
-use crate::cores::routing::fleet::{EndpointId, EngineId};
-use crate::cores::routing::{CheckMode, Finding, Grade, NotExcluded, Subject};
+use crate::cores::routing::fleet::health::Paths;
+use crate::cores::routing::fleet::{EndpointId, Engine, EngineId, Engines};
+use crate::cores::routing::{CheckMode, Finding, Grade, NamedSubject, NotExcluded, Subject};
 use crate::engines::copy_prompt::PromptKind;
 
 /// The confirmed failures in a row that convict. If healthy endpoints fail one prompt in five, a check leads there with
@@ -51,7 +52,7 @@ impl<T> std::ops::IndexMut<PromptKind> for ByKind<T> {
 
 /// The checks of one endpoint. A time of zero means never.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Standing {
+pub(crate) struct CheckState {
     /// The weights may have changed at this time, so failures before it do not count.
     pub(crate) renewed_at: Mono,
     /// The endpoint and its pairs need a check that begins after this time: that of its renewal, or of an order.
@@ -59,10 +60,6 @@ pub(crate) struct Standing {
     /// The time of an operator's last order, and of the last one that included long prompts.
     pub(super) ordered_at: Mono,
     pub(super) long_ordered_at: Mono,
-    /// Until this time or its first check, requests prefer other endpoints.
-    pub(crate) held_until: Mono,
-    /// The last time that any gateway has sent it a client's request.
-    pub(crate) served_at: Mono,
     /// The last time that a client's response has started a check.
     pub(super) sign_at: Mono,
     /// The start and the outcome of its last short check.
@@ -79,7 +76,7 @@ pub(crate) struct Standing {
     pub(super) received_at: ByKind,
 }
 
-impl Standing {
+impl CheckState {
     /// Records that the endpoint has joined, restarted or woken up.
     pub(crate) fn renew(&mut self, now: Mono) {
         (self.renewed_at, self.asked_at, self.last) = (now, now, None);
@@ -100,7 +97,7 @@ pub(super) struct PairRecord {
 
 /// How often the healthy endpoints of a model pass one kind of prompt. An endpoint's failures are added at its next
 /// pass, which shows that it is healthy.
-#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PassRate {
     pub(super) passed: u32,
     pub(super) prompts: u32,
@@ -204,9 +201,51 @@ pub(super) struct Blame {
     pub(super) not_excluded: Option<NotExcluded>,
 }
 
-/// The state of the output check, apart from each endpoint's [`Standing`].
+/// An endpoint or pair that has failed the output check.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SharedVerdict {
+    pub(super) subject: NamedSubject,
+    /// Identifies the engine's process, because two gateways may know different engines by one name.
+    pub(super) process: u64,
+    pub(super) kind: PromptKind,
+    /// Whether a verdict excludes depends on how well the model passes.
+    pub(super) rate: PassRate,
+}
+
+/// What the output check tells health.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Verdicts {
+    pub(crate) excluded: BTreeSet<Culprit>,
+    /// What is wrong, and cannot be excluded because too few endpoints would be left.
+    pub(crate) in_service: BTreeSet<Culprit>,
+    /// Requests prefer others to each of these endpoints, until this time or its first check.
+    pub(crate) unchecked: BTreeMap<EndpointId, Mono>,
+}
+
+impl Verdicts {
+    #[inline]
+    pub(crate) fn excludes(&self, culprit: Culprit) -> bool {
+        !self.excluded.is_empty() && self.excluded.contains(&culprit)
+    }
+}
+
+/// The output check with all that it reads. It can change only its own state, and only if `C` is `&mut Checks`.
+pub struct Checker<'a, C> {
+    pub(super) now: Mono,
+    pub(super) engines: &'a Engines,
+    pub(super) paths: &'a Paths,
+    pub(super) checks: C,
+}
+
+/// The state of the output check.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Checks {
+pub struct Checks {
+    /// The gateway with the lowest ticket checks first.
+    pub(crate) ticket: u64,
+    pub(super) verdicts: Verdicts,
+    pub(super) endpoints: BTreeMap<EndpointId, CheckState>,
+    /// The state of an endpoint that has none yet.
+    blank: CheckState,
     pub(crate) mode: CheckMode,
     /// `gateway.local`.
     pub(crate) may_aggregate: bool,
@@ -215,20 +254,38 @@ pub(crate) struct Checks {
     pub(super) cases: BTreeMap<(Subject, PromptKind), Case>,
     pub(super) pairs: BTreeMap<(EngineId, EngineId), PairRecord>,
     pub(super) models: BTreeMap<String, ModelRecord>,
-    /// All that is wrong. [`Health`](crate::cores::routing::fleet::Health) has the part that is excluded.
+    /// All that is wrong.
     pub(super) culprits: BTreeSet<Culprit>,
     pub(super) findings: Vec<Finding>,
     /// The findings that have ended, oldest first.
     pub(super) past_findings: Vec<Finding>,
     /// Rises whenever something is newly excluded.
     pub(crate) exclusions: u64,
-    /// The ticket of each other gateway that checks output. The lowest ticket checks first.
-    pub(super) peers: BTreeMap<NodeName, u64>,
+    /// The ticket and the verdicts of each other gateway that checks output.
+    pub(super) peers: BTreeMap<NodeName, (u64, Vec<SharedVerdict>)>,
     /// The cases and findings that were dropped for lack of space.
     pub(crate) dropped: u64,
 }
 
 impl Checks {
+    pub(super) fn of(&self, id: EndpointId) -> &CheckState {
+        self.endpoints.get(&id).unwrap_or(&self.blank)
+    }
+
+    pub(super) fn of_mut(&mut self, id: EndpointId) -> &mut CheckState {
+        self.endpoints.entry(id).or_default()
+    }
+
+    /// The latest of these times among an engine's ranks.
+    pub(super) fn latest(&self, engine: &Engine, time: impl Fn(&CheckState) -> Mono) -> Mono {
+        let [first, last] = [0, u16::MAX].map(|rank| EndpointId { engine: engine.id, rank });
+        self.endpoints.range(first..=last).map(|(_, it)| time(it)).max().unwrap_or(Mono(0))
+    }
+
+    pub(super) fn is_convicted(&self, subject: Subject, kind: PromptKind) -> bool {
+        self.cases.get(&(subject, kind)).is_some_and(|case| case.conviction.is_some())
+    }
+
     pub(super) fn rate(&self, model: &str, kind: PromptKind) -> PassRate {
         self.models.get(model).map(|record| record.rates[kind]).unwrap_or_default()
     }
@@ -245,13 +302,5 @@ impl Checks {
     /// Whether the endpoint is to blame, alone or in its KV transfers.
     pub(crate) fn is_wrong(&self, id: EndpointId) -> bool {
         [Culprit::Endpoint(id), Culprit::Sender(id), Culprit::Receiver(id)].iter().any(|it| self.culprits.contains(it))
-    }
-
-    pub(crate) fn set_peer(&mut self, gateway: &NodeName, ticket: Option<u64>) {
-        match ticket {
-            Some(ticket) if self.peers.get(gateway) != Some(&ticket) => _ = self.peers.insert(gateway.clone(), ticket),
-            Some(_) => {}
-            None => _ = self.peers.remove(gateway),
-        }
     }
 }

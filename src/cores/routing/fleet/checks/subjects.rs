@@ -1,9 +1,11 @@
 //! Which endpoints and pairs can be checked now, and how to reach them.
 
-use super::state::Standing;
+use std::ops::Deref;
+
+use super::state::{CheckState, Checker, Checks};
 use crate::base::core::Mono;
 use crate::base::model::Role;
-use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Fleet, Target};
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Target};
 use crate::cores::routing::{NamedSubject, Route, Subject};
 use crate::engines::connector::Rank;
 use crate::engines::copy_prompt::PromptKind;
@@ -29,11 +31,6 @@ impl Engine {
             || self.status.models.iter().filter(|model| model.parent.is_none()).count() == 1
     }
 
-    /// The latest of these times among its ranks.
-    pub(super) fn latest(&self, time: impl Fn(&Standing) -> Mono) -> Mono {
-        self.endpoints.iter().map(|rank| time(&rank.checks)).max().unwrap_or(Mono(0))
-    }
-
     pub(super) fn ranks_up(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> {
         self.ranks().filter(|(_, rank)| rank.state == State::Up)
     }
@@ -42,21 +39,21 @@ impl Engine {
 impl Endpoint {
     /// Whether it has had a client's request since this time. Checks do not count, or they would keep each other going.
     pub(super) fn has_served_since(&self, since: Mono) -> bool {
-        self.checks.served_at > since || self.responses > 0
+        self.served_at > since || self.responses > 0
     }
 }
 
-impl Fleet {
+impl<C: Deref<Target = Checks>> Checker<'_, C> {
     /// The model to ask an engine for; `None` if it is not to be sent a check now.
     pub(super) fn model_to_check<'a>(&self, engine: &'a Engine) -> Option<&'a str> {
         let is_ordered = || {
-            let at = engine.latest(|it| it.ordered_at);
+            let at = self.checks.latest(engine, |it| it.ordered_at);
             at > Mono(0) && self.now.ms_since(at) < ORDER_HOLDS_MS
         };
         let is_reachable = engine.is_up()
             && engine.is_watched()
             && engine.obeys_rank_on(Route::Completions)
-            && self.id_of(&engine.contact.name) == Some(engine.id);
+            && self.engines.id_of(&engine.contact.name) == Some(engine.id);
         engine.base_model().filter(|_| is_reachable && (!engine.status.draining || is_ordered()))
     }
 
@@ -74,23 +71,18 @@ impl Fleet {
         })
     }
 
-    pub(super) fn standing(&self, id: EndpointId) -> Option<&Standing> {
-        Some(&self.engines.endpoint(id)?.checks)
-    }
-
     /// The latest of these times among the endpoints of a subject.
-    pub(super) fn latest(&self, subject: Subject, time: impl Fn(&Standing) -> Mono) -> Mono {
-        subject.endpoints().filter_map(|id| self.standing(*id)).map(time).max().unwrap_or(Mono(0))
+    pub(super) fn latest(&self, subject: Subject, time: impl Fn(&CheckState) -> Mono) -> Mono {
+        subject.endpoints().map(|id| time(self.checks.of(*id))).max().unwrap_or(Mono(0))
     }
 
     /// The latest time at which a subject can last have passed this kind of prompt; zero if it never has.
     pub(super) fn last_pass(&self, subject: Subject, kind: PromptKind) -> Mono {
-        let of = |id, time: &dyn Fn(&Standing) -> Mono| self.standing(id).map_or(Mono(0), time);
-        let Some(prefill) = subject.prefill else { return of(subject.target, &|it| it.passed_at[kind]) };
+        let Some(prefill) = subject.prefill else { return self.checks.of(subject.target).passed_at[kind] };
         let pair = self.checks.pairs.get(&(prefill.engine, subject.target.engine));
         (pair.map_or(Mono(0), |pair| pair.passed_at[kind]))
-            .min(of(prefill, &|it| it.sent_at[kind]))
-            .min(of(subject.target, &|it| it.received_at[kind]))
+            .min(self.checks.of(prefill).sent_at[kind])
+            .min(self.checks.of(subject.target).received_at[kind])
     }
 
     /// Where to send a check; `None` if one of the endpoints cannot take one now.
@@ -112,7 +104,7 @@ impl Fleet {
     }
 
     pub(super) fn resolve(&self, subject: &NamedSubject) -> Option<Subject> {
-        subject.try_map(|(name, rank)| Some(EndpointId { engine: self.id_of(name)?, rank: *rank }))
+        subject.try_map(|(name, rank)| Some(EndpointId { engine: self.engines.id_of(name)?, rank: *rank }))
     }
 
     pub(super) fn name(&self, subject: Subject) -> Option<NamedSubject> {

@@ -18,7 +18,7 @@ const MAX_BREAKERS: usize = 4_096;
 
 /// The engine, rank or pair that a breaker protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) enum Key {
+pub(crate) enum Key {
     Engine(EngineId),
     Rank(EndpointId),
     /// The KV transfer between two engines, which may both work well with others. The last variant, so that pairs sort
@@ -36,27 +36,45 @@ impl Key {
         [Self::Engine(id.engine), Self::Rank(id)].into_iter().chain(pair)
     }
 
+    /// The engine that the leg was sent to.
+    pub(crate) fn engine(self) -> EngineId {
+        let (Self::Engine(engine) | Self::Rank(EndpointId { engine, .. }) | Self::Pair { decode: engine, .. }) = self;
+        engine
+    }
+
+    pub(crate) fn source(self) -> Option<EngineId> {
+        if let Self::Pair { prefill, .. } = self { Some(prefill) } else { None }
+    }
+
     pub(super) fn of_leg(target: &Target, source: Option<&Target>) -> impl Iterator<Item = Self> {
         Self::all(target.endpoint, source.map(|prefill| prefill.endpoint.engine))
     }
 }
 
-/// A breaker, and the errors that one failure has added to it.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Charge(Key, u32);
-
 /// One breaker for each key that has failed and not succeeded since.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct Breakers(BTreeMap<Key, Breaker>);
+pub(crate) struct Breakers(BTreeMap<Key, Breaker>);
 
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Breaker {
+    /// The sequence number of the choice whose attempt failed first.
+    first_failure: u64,
     times_opened: u32,
     open_until: Mono,
     has_trial: bool,
     errors: u32,
-    /// The fault is confirmed: a request that failed here was then served elsewhere, or could not even connect.
+    /// The fault is confirmed: a request that failed here was then served elsewhere, or cannot have been the cause.
     is_confirmed: bool,
+}
+
+impl Breaker {
+    fn open(&mut self, now: Mono) {
+        // All requests that were in flight fail together, and count as one failure.
+        if std::mem::take(&mut self.has_trial) || self.open_until <= now {
+            self.open_until = now.plus_ms((OPEN_MS << self.times_opened.min(16)).min(MAX_OPEN_MS));
+            self.times_opened = self.times_opened.saturating_add(1);
+        }
+    }
 }
 
 impl Breakers {
@@ -67,14 +85,6 @@ impl Breakers {
 
     pub(super) fn has_errors(&self, key: Key) -> bool {
         self.0.contains_key(&key)
-    }
-
-    pub(super) fn is_confirmed(&self, key: Key) -> bool {
-        self.0.get(&key).is_some_and(|breaker| breaker.is_confirmed)
-    }
-
-    pub(super) fn has_trial(&self, key: Key) -> bool {
-        self.0.get(&key).is_some_and(|breaker| breaker.has_trial)
     }
 
     pub(super) fn has_pairs(&self) -> bool {
@@ -96,115 +106,73 @@ impl Breakers {
         }
     }
 
-    /// Opens a breaker at once, for a failure that cannot be the request's fault.
-    pub(super) fn open(&mut self, now: Mono, key: Key) {
-        let breaker = self.entry(now, key);
-        (breaker.errors, breaker.is_confirmed) = (breaker.errors.max(MAX_ERRORS), true);
-        self.open_shared_engine(now, key);
-        self.open_one(now, key);
-    }
-
-    /// If `key` is a pair that shares an engine with another failing pair, opens that engine's breaker: it is the
-    /// likelier cause.
-    fn open_shared_engine(&mut self, now: Mono, key: Key) {
-        if let Key::Pair { prefill, decode } = key {
-            let mut opened = self.0.iter().filter(|(_, breaker)| breaker.times_opened > 0);
-            let shared = opened.find_map(|(other, _)| match *other {
-                Key::Pair { prefill: p, decode: d } if p != prefill && d == decode => Some(decode),
-                Key::Pair { prefill: p, decode: d } if p == prefill && d != decode => Some(prefill),
-                Key::Pair { .. } | Key::Engine(_) | Key::Rank(_) => None,
-            });
-            if let Some(engine) = shared {
-                self.open_one(now, Key::Engine(engine));
-            }
-        }
-    }
-
-    /// Counts a failure that may be the request's fault against the smallest thing that explains it.
-    pub(super) fn charge(&mut self, now: Mono, target: &Target, source: Option<&Target>, cause: Cause) -> Vec<Charge> {
+    /// Counts a failure against the smallest things that explain it, and returns those. `is_certain` says that it is not
+    /// the request's fault.
+    pub(crate) fn charge(
+        &mut self,
+        now: Mono,
+        target: &Target,
+        source: Option<&Target>,
+        cause: Cause,
+        is_certain: bool,
+    ) -> Vec<Key> {
         let decode = target.endpoint.engine;
         let own = if target.has_siblings() { Key::Rank(target.endpoint) } else { Key::Engine(decode) };
-        let charges = match (cause, source.map(|it| Key::Pair { prefill: it.endpoint.engine, decode })) {
-            (Cause::Disconnected, _) => vec![Charge(Key::Engine(decode), MAX_ERRORS)],
-            (Cause::Lost, _) => vec![Charge(own, MAX_ERRORS)],
-            (_, Some(pair)) if !target.has_siblings() => vec![Charge(pair, 1)],
+        let (keys, errors) = match (cause, source.map(|it| Key::Pair { prefill: it.endpoint.engine, decode })) {
+            (Cause::Connect | Cause::Disconnected, _) => (vec![Key::Engine(decode)], MAX_ERRORS),
+            (Cause::Lost, _) => (vec![own], MAX_ERRORS),
+            (_, Some(pair)) if !target.has_siblings() => (vec![pair], 1),
             // Only a rank's first error also counts against the pair, because the pair is at fault only if several
             // ranks fail.
-            (_, Some(pair)) if !self.has_errors(own) => vec![Charge(pair, 1), Charge(own, 1)],
-            _ => vec![Charge(own, 1)],
+            (_, Some(pair)) if !self.has_errors(own) => (vec![pair, own], 1),
+            _ => (vec![own], 1),
         };
-        charges.iter().for_each(|charge| self.count_errors(now, *charge));
-        charges
-    }
-
-    fn count_errors(&mut self, now: Mono, Charge(key, count): Charge) {
-        let breaker = self.entry(now, key);
-        breaker.errors = breaker.errors.saturating_add(count);
-        if breaker.errors >= MAX_ERRORS {
-            self.open_one(now, key);
+        for key in &keys {
+            let breaker = self.entry(*key, target.choice);
+            breaker.errors = breaker.errors.saturating_add(errors);
+            if is_certain || breaker.is_confirmed {
+                self.trip(now, *key);
+            }
         }
+        keys
     }
 
     /// Confirms that the counted errors were not the request's fault.
-    pub(super) fn confirm(&mut self, now: Mono, Charge(key, _): Charge) {
+    pub(crate) fn confirm(&mut self, now: Mono, key: Key) {
+        if self.0.get(&key).is_some_and(|breaker| !breaker.is_confirmed) {
+            self.trip(now, key);
+        }
+    }
+
+    /// Opens a breaker whose errors are its own fault, if there are enough of them.
+    fn trip(&mut self, now: Mono, key: Key) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.is_confirmed = true;
-        match (breaker.errors >= MAX_ERRORS, breaker.times_opened) {
-            (false, _) => {}
-            (true, 0) => self.open(now, key),
-            (true, _) => self.open_shared_engine(now, key),
+        if breaker.errors >= MAX_ERRORS {
+            breaker.open(now);
         }
     }
 
-    /// Withdraws errors that may have been the request's fault. The entry stays until a success, so that retries prefer
-    /// other endpoints.
-    pub(super) fn withdraw(&mut self, now: Mono, Charge(key, count): Charge) {
-        let Some(breaker) = self.0.get_mut(&key) else { return };
-        breaker.errors = breaker.errors.saturating_sub(count);
-        if breaker.errors < MAX_ERRORS {
-            (breaker.times_opened, breaker.open_until, breaker.has_trial) = (0, now, false);
-        } else if breaker.is_confirmed && breaker.times_opened > 1 {
-            // The trial request was itself faulty, so allow the next trial at once.
-            (breaker.times_opened, breaker.open_until) = (breaker.times_opened - 1, now);
-        }
-    }
-
-    fn entry(&mut self, now: Mono, key: Key) -> &mut Breaker {
+    fn entry(&mut self, key: Key, first_failure: u64) -> &mut Breaker {
         if self.0.len() >= MAX_BREAKERS && !self.0.contains_key(&key) {
             let first_due = self.0.iter().min_by_key(|(_, breaker)| breaker.open_until).map(|(key, _)| *key);
             first_due.and_then(|key| self.0.remove(&key));
         }
-        self.0.entry(key).or_insert(Breaker {
-            times_opened: 0,
-            open_until: now,
-            has_trial: false,
-            errors: 0,
-            is_confirmed: false,
-        })
+        self.0.entry(key).or_insert(Breaker { first_failure, ..Breaker::default() })
     }
 
-    fn open_one(&mut self, now: Mono, key: Key) {
-        let breaker = self.entry(now, key);
-        let was_trial = std::mem::take(&mut breaker.has_trial);
-        if breaker.open_until > now && !was_trial {
-            // All requests that were in flight fail together, and count as one failure.
-            return;
-        }
-        breaker.open_until = now.plus_ms((OPEN_MS << breaker.times_opened.min(16)).min(MAX_OPEN_MS));
-        breaker.times_opened = breaker.times_opened.saturating_add(1);
-    }
-
+    /// Closes a breaker after the attempt with this sequence number has succeeded. One from before the failures proves
+    /// nothing: an engine that drains finishes its old requests, and fails all new ones.
     #[inline]
-    pub(super) fn close(&mut self, key: Key) {
-        self.0.remove(&key);
+    pub(super) fn close(&mut self, key: Key, choice: u64) {
+        if self.0.get(&key).is_some_and(|breaker| breaker.first_failure < choice) {
+            self.0.remove(&key);
+        }
     }
 
     /// Closes all breakers that involve an engine, because it has restarted or is gone.
     pub(super) fn forget(&mut self, id: EngineId) {
-        self.0.retain(|key, _| match *key {
-            Key::Engine(engine) | Key::Rank(EndpointId { engine, .. }) => engine != id,
-            Key::Pair { prefill, decode } => prefill != id && decode != id,
-        });
+        self.0.retain(|key, _| key.engine() != id && key.source() != Some(id));
     }
 }
 
@@ -213,6 +181,17 @@ mod tests {
     use super::*;
 
     const ENGINE: Key = Key::Engine(EngineId(1));
+
+    impl Breakers {
+        fn fail(&mut self, now: Mono, key: Key, errors: u32) {
+            self.entry(key, 1).errors += errors;
+            self.trip(now, key);
+        }
+
+        fn open(&mut self, now: Mono, key: Key) {
+            self.fail(now, key, MAX_ERRORS);
+        }
+    }
 
     fn at(ms: u64) -> Mono {
         Mono(0).plus_ms(ms)
@@ -239,7 +218,7 @@ mod tests {
             breakers.start_request(now, ENGINE);
             assert!(breakers.is_open(now, ENGINE), "others wait for the trial");
         }
-        breakers.close(ENGINE);
+        breakers.close(ENGINE, 2);
         assert!(breakers.0.is_empty());
     }
 
@@ -247,29 +226,14 @@ mod tests {
     fn only_three_errors_in_a_row_open_a_breaker() {
         let mut breakers = Breakers::default();
         for _ in 0..2 {
-            breakers.count_errors(at(0), Charge(ENGINE, 1));
+            breakers.fail(at(0), ENGINE, 1);
             breakers.start_request(at(0), ENGINE);
             assert!(!breakers.is_open(at(0), ENGINE));
         }
-        breakers.close(ENGINE);
+        breakers.close(ENGINE, 2);
         for is_open in [false, false, true] {
-            breakers.count_errors(at(0), Charge(ENGINE, 1));
+            breakers.fail(at(0), ENGINE, 1);
             assert_eq!(breakers.is_open(at(0), ENGINE), is_open);
         }
-    }
-
-    #[test]
-    fn an_engine_is_ejected_once_two_of_its_pairs_fail() {
-        let [p0, p1, d0, d1] = [1, 2, 3, 4].map(EngineId);
-        let pair = |prefill, decode| Key::Pair { prefill, decode };
-        let keys = [pair(p0, d0), pair(p0, d1), Key::Engine(p0), Key::Engine(d0)];
-        let mut breakers = Breakers::default();
-        breakers.open(at(0), pair(p0, d0));
-        assert_eq!(keys.map(|key| breakers.is_open(at(1), key)), [true, false, false, false]);
-        breakers.open(at(0), pair(p1, d0));
-        assert_eq!(keys.map(|key| breakers.is_open(at(1), key)), [true, false, false, true]);
-        assert!(breakers.has_pairs());
-        breakers.forget(d0);
-        assert!(breakers.0.is_empty());
     }
 }

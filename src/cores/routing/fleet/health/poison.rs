@@ -43,6 +43,12 @@ impl Poison {
         crashes.clone().nth(MAX_CRASHES - 1).and(crashes.map(|crash| crash.until).max())
     }
 
+    /// The engine and the time of each crash of a request that has not had more than the limit.
+    pub(crate) fn crashes(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
+        let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.len() <= MAX_CRASHES);
+        failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))
+    }
+
     /// Whether to record a failure of the request that was routed as choice number `choice`. Counts it as dropped if
     /// the table is full.
     pub(crate) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {

@@ -40,6 +40,7 @@ pub(crate) struct Silence {
     abandoned: u8,
     /// The sequence number of the newest request that the endpoint has responded to.
     last_answered: u64,
+    answered_at: Mono,
     /// The EWMA of the endpoint's time to first byte, in milliseconds.
     answer_ms: Option<f64>,
     /// The endpoint gets no requests until this time.
@@ -54,6 +55,11 @@ impl Silence {
 
     pub(crate) fn expect(&mut self, now: Mono, choice: u64, within_ms: u64) {
         self.awaited.push_back(Awaited { choice, sent: now, due: now.plus_ms(within_ms) });
+    }
+
+    /// The endpoint's usual time to first byte, in milliseconds; 0 if unknown.
+    pub(crate) fn answer_ms(&self) -> u64 {
+        self.answer_ms.unwrap_or(0.0) as u64
     }
 
     /// The number of requests that have no first byte yet.
@@ -82,6 +88,7 @@ impl Silence {
             self.answer_ms = Some(self.answer_ms.map_or(ms, |mean| mean + WEIGHT * (ms - mean)));
         }
         self.last_answered = self.last_answered.max(choice);
+        self.answered_at = now;
         self.clear();
     }
 
@@ -130,6 +137,11 @@ impl Silence {
             self.clear();
         } else if let Some(until) = &mut self.until {
             *until = now.plus_ms(RETEST_MS);
+        } else {
+            // Without metrics, nothing else shows that the endpoint has stopped.
+            self.abandoned = MAX_ABANDONED;
+            let since = self.awaited.front().map_or(now, |oldest| oldest.due.max(self.answered_at));
+            self.overdue_ms = self.overdue_ms.max(now.ms_since(since));
         }
     }
 }

@@ -75,7 +75,7 @@ impl Engines {
 
     /// Whether an endpoint has lost a request by hanging, as opposed to aborting it or going to sleep.
     pub(crate) fn has_hung(&self, now: Mono, target: &Target) -> bool {
-        let Some(engine) = self.by_id(target.endpoint.engine) else { return false };
+        let Some(engine) = self.by_id(target.endpoint.engine).filter(|it| !it.is_resting()) else { return false };
         let has_stopped = |rank: &Endpoint| {
             rank.state == State::Stuck || rank.idle_since.is_some_and(|since| now.ms_since(since) >= MIN_LOST_AFTER_MS)
         };

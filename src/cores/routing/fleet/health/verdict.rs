@@ -14,13 +14,15 @@ pub(crate) enum Verdict {
     Out(Problem),
 }
 
-/// The cause of a verdict, from least to most severe. The first six are no faults of the endpoint itself.
+/// The cause of a verdict, from least to most severe. Those before `Ejected` do not show that it is broken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Problem {
     /// It has just joined or woken up, and its output has not been checked yet.
     Unchecked,
     /// The request is being retried, and the endpoint's last request has failed too.
     FailedOthers,
+    /// It returns more errors than its peers, and has had its share of the attempts.
+    Outlier,
     /// The engine picks the rank on this route, and one of its ranks is down or wrong.
     SickRank,
     /// Several ranks of the engine have failed this request, so the fault is probably the engine's.
@@ -56,6 +58,7 @@ impl Verdict {
     pub(crate) fn fault(self) -> Option<&'static str> {
         let (Self::LastResort(problem) | Self::Out(problem)) = self else { return None };
         match problem {
+            Problem::Outlier => Some("more errors than its peers"),
             Problem::Ejected => Some("ejected"),
             Problem::Silent => Some("silent"),
             Problem::Stuck => Some("stuck"),

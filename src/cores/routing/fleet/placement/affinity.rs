@@ -5,6 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::base::core::Mono;
 use crate::cores::routing::Demand;
+use crate::cores::routing::demand::hash_of;
+use crate::cores::routing::fleet::Endpoint;
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{EndpointId, EngineId};
 use crate::cores::routing::recent::Recent;
@@ -24,6 +26,14 @@ pub(crate) struct Affinity {
     /// For each prefix, by its last block: the total extra wait of its requests, compared with the least loaded
     /// endpoint, in microseconds.
     waited_us: Recent<u64>,
+    /// The cached prefixes whose requests an outlier has failed, by [`prefix_key`].
+    severed: Recent<()>,
+}
+
+/// Identifies the longest prefix of a prompt on one endpoint; `None` if it has none cached.
+fn prefix_key(demand: &Demand, (id, rank): (EndpointId, &Endpoint)) -> Option<u64> {
+    let last_block = demand.blocks.get(rank.prefixes.matching(&demand.blocks).checked_sub(1)?)?;
+    Some(hash_of((id.engine, id.rank, last_block)))
 }
 
 impl Affinity {
@@ -37,6 +47,18 @@ impl Affinity {
         let mut session = self.sessions.get(key).unwrap_or_default();
         *if purpose == Purpose::Prefill { &mut session.prefill } else { &mut session.response } = Some(endpoint);
         self.sessions.insert_for(demand.client, now, key, session);
+    }
+
+    /// Ends the affinity of a request's session and cached prefix to an outlier that has failed it.
+    pub(crate) fn sever(&mut self, now: Mono, demand: &Demand, rank: (EndpointId, &Endpoint)) {
+        demand.session.into_iter().for_each(|key| self.sessions.remove(key));
+        prefix_key(demand, rank).into_iter().for_each(|key| self.severed.insert(now, key, ()));
+    }
+
+    /// Whether an endpoint has served the request's session or prefix, and has not failed it since.
+    pub(super) fn has_served(&self, demand: &Demand, purpose: Purpose, rank: (EndpointId, &Endpoint)) -> bool {
+        self.session_endpoint(demand, purpose) == Some(rank.0)
+            || prefix_key(demand, rank).is_some_and(|key| self.severed.get(key).is_none())
     }
 
     pub(crate) fn forget_sessions(&mut self, is_forgotten: impl Fn(EndpointId) -> bool) {

@@ -68,7 +68,7 @@ impl<'a> Placer<'a> {
             };
             Some(Candidate { engine, verdict, has_slow_path, is_stranded, is_leased: false })
         });
-        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded, needs_spare_cache: false }, candidates)
+        self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
     }
 
     /// The best verdict among these decode engines, and whether the running prefills will fill all with that verdict.
@@ -78,8 +78,6 @@ impl<'a> Placer<'a> {
         demand: &Demand,
         admission: Admission,
     ) -> (Verdict, bool) {
-        // The prefill endpoints already pace a backlog.
-        let admission = if admission == Admission::Backlog { Admission::Normal } else { admission };
         let (claimed, mut best, mut free) =
             (self.engines.claimed_sessions(demand), Verdict::Out(Problem::Withdrawn), 0);
         for (engine, (id, rank)) in decodes.flat_map(|engine| engine.ranks().map(move |rank| (engine, rank))) {
@@ -89,7 +87,7 @@ impl<'a> Placer<'a> {
                 Purpose::ANY_DECODE,
             ));
             (best, free) = if verdict < best { (verdict, 0_u32) } else { (best, free) };
-            if verdict == best && rank.has_slot(self.now) {
+            if verdict == best && rank.has_slot(self.now, admission) {
                 // An agent that is short of KV memory may refuse the lease, so it is asked for one at a time.
                 let leases = if rank.is_short_of_leases(demand) { 1 } else { rank.free_sessions() };
                 free = free.saturating_add(rank.openings(admission).min(leases));
@@ -126,10 +124,15 @@ impl<'a> Placer<'a> {
 
     /// Chooses a decode endpoint. The prompt may be computed already, so a full one will do.
     pub(crate) fn choose_decode(self, search: DecodeSearch<'_>) -> Option<Pick<'a>> {
-        let pick = self.best(search.into(), self.decode_candidates(search)?)?;
+        let pick = self.best_decode(search)?;
         // An engine that serves only in pairs would queue without limit, and block its prefill engine too.
         let is_leased = matches!(search.scope, Scope::Host(_));
         (is_leased || pick.engine.status.serves_aggregated() || pick.endpoint.free_sessions() > 0).then_some(pick)
+    }
+
+    /// The best decode endpoint, even if it has no free session.
+    pub(crate) fn best_decode(self, search: DecodeSearch<'_>) -> Option<Pick<'a>> {
+        self.best(search.into(), self.decode_candidates(search)?)
     }
 
     fn decode_candidates(self, search: DecodeSearch<'_>) -> Option<impl Iterator<Item = Candidate<'a>> + Clone> {
@@ -156,19 +159,17 @@ impl<'a> Placer<'a> {
     /// For the agent of the prefill engine: the cost in milliseconds of each endpoint that has an agent, a free slot,
     /// and a verdict as good as `best`.
     pub(crate) fn host_costs(self, search: DecodeSearch<'_>, best: Verdict) -> Vec<(NodeName, u32)> {
-        let (demand, admission) = (search.demand, search.excluded.admission);
+        let (demand, is_copy) = (search.demand, search.excluded.is_copy);
         let session = self.session_endpoint(demand, Purpose::Decode { prefill: search.prefill });
         let host_cost = |candidate: Candidate<'_>| {
             let host = candidate.engine.live_agent().filter(|_| self.judge_engine(search.into(), candidate) <= best)?;
             let ranks = candidate.engine.ranks().filter(|&(id, rank)| {
                 self.judge_rank(search.into(), (id, rank)) <= best
                     && !rank.is_unavailable_to_agents(self.now)
-                    && (admission != Admission::Spare || rank.openings(admission) > 0)
+                    && (!is_copy || rank.makes_progress())
             });
             let costs = ranks.map(|(id, rank)| {
-                let terms = self.terms(search.into(), candidate);
-                let quote =
-                    rank.quote((self.now, self.weights), terms, demand, session.is_some_and(|session| session != id));
+                let quote = self.quote(search.into(), self.terms(search.into(), candidate), (id, rank), session);
                 quote.cost(demand.tokens, rank.hits(demand)).total_us()
             });
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
@@ -182,23 +183,7 @@ impl<'a> Placer<'a> {
     /// Chooses an endpoint for an aggregated request. The engine with the request's previous response, unless it is out,
     /// is the only candidate.
     pub(crate) fn choose_aggregated(self, demand: &Demand, policy: Policy, excluded: &Exclusions) -> Option<Pick<'a>> {
-        self.search_aggregated(Search {
-            purpose: Purpose::Aggregated,
-            policy,
-            demand,
-            excluded,
-            needs_spare_cache: false,
-        })
-    }
-
-    /// Like [`choose_aggregated`](Self::choose_aggregated), but the pick is held unless an endpoint admits the
-    /// request as a new conversation.
-    pub(crate) fn choose_with_spare_cache(self, demand: &Demand, excluded: &Exclusions) -> Option<Pick<'a>> {
-        let (purpose, policy) = (Purpose::Aggregated, Policy::Seam);
-        self.search_aggregated(Search { purpose, policy, demand, excluded, needs_spare_cache: true })
-    }
-
-    fn search_aggregated(self, search @ Search { demand, .. }: Search<'_>) -> Option<Pick<'a>> {
+        let search = Search { purpose: Purpose::Aggregated, policy, demand, excluded };
         let context = self.engines.needed_context(demand);
         let fits = move |engine: &&Engine| engine.serves(demand) && engine.can_aggregate(demand, context);
         let storing = self.history.affinity.storing_engine(demand).and_then(|id| self.engines.by_id(id)).filter(fits);
@@ -238,6 +223,6 @@ impl<'a> Placer<'a> {
 
 impl<'a> From<DecodeSearch<'a>> for Search<'a> {
     fn from(DecodeSearch { demand, prefill, policy, excluded, .. }: DecodeSearch<'a>) -> Self {
-        Self { purpose: Purpose::Decode { prefill }, policy, demand, excluded, needs_spare_cache: false }
+        Self { purpose: Purpose::Decode { prefill }, policy, demand, excluded }
     }
 }

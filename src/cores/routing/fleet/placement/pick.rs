@@ -28,7 +28,7 @@ pub(crate) struct Pick<'a> {
     pub(crate) endpoint: &'a Endpoint,
     pub(crate) id: EndpointId,
     pub(super) purpose: Purpose,
-    pub(super) policy: Policy,
+    pub(crate) policy: Policy,
     pub(crate) verdict: Verdict,
     /// All endpoints with this verdict are full, so the request should wait.
     pub(crate) is_held: bool,
@@ -64,9 +64,8 @@ impl Pick<'_> {
         demand.tokens - self.cached_tokens
     }
 
-    /// Whether a new conversation may start on the endpoint.
-    pub(crate) fn admits_conversation(&self, demand: &Demand) -> bool {
-        self.endpoint.admits_conversation(demand)
+    pub(crate) fn is_prefill(&self) -> bool {
+        self.purpose == Purpose::Prefill
     }
 
     /// Whether the endpoint itself is failing, as opposed to its partners.

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use serde::{Deserialize, Serialize};
 
 use crate::base::model::NodeName;
-use crate::cores::routing::{Blocks, Target};
+use crate::cores::routing::Blocks;
 
 /// The limit on prompt blocks kept for peers, and so on those in one update: at least 4 million tokens.
 const MAX_BLOCKS: usize = 65_536;
@@ -22,9 +22,9 @@ pub(crate) struct RecentPrompts {
 }
 
 impl RecentPrompts {
-    pub(super) fn push(&mut self, target: &Target, blocks: &Blocks) {
+    pub(crate) fn push(&mut self, engine: &NodeName, rank: u16, blocks: &Blocks) {
         self.blocks += blocks.len();
-        self.prompts.push_back((target.engine.name.clone(), target.endpoint.rank, blocks.clone()));
+        self.prompts.push_back((engine.clone(), rank, blocks.clone()));
         while (self.blocks > MAX_BLOCKS || self.prompts.len() > MAX_PROMPTS)
             && let Some((.., oldest)) = self.prompts.pop_front()
         {

@@ -9,6 +9,7 @@ use crate::base::model::Role;
 use crate::cores::routing::cost::{Cost, Hits, Quote, Work};
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
+
 use crate::cores::routing::{Demand, Policy};
 
 /// The parameters of one search.
@@ -18,8 +19,6 @@ pub(super) struct Search<'a> {
     pub(super) policy: Policy,
     pub(super) demand: &'a Demand,
     pub(super) excluded: &'a Exclusions,
-    /// An endpoint counts as full unless it admits the request as a new conversation.
-    pub(super) needs_spare_cache: bool,
 }
 
 /// An engine that could serve a leg, with what is known about the engines that it would be paired with.
@@ -75,9 +74,9 @@ impl<'a> Placer<'a> {
         let mut found = self.scan(search, (0, may_join_queue), engines.clone())?;
         // In a large fleet some costly endpoint is always open. If that let every request join a full one, the backlog
         // would wait inside the engines, where classes and fairness do not apply. Only a better cache or health is worth
-        // that. A decode leg has been admitted already.
+        // that.
         let is_decode = matches!(search.purpose, Purpose::Decode { .. });
-        if found.is_over_limit && !found.pick.is_in_session && !is_decode {
+        if found.is_over_limit && !found.pick.is_in_session {
             let open = self.scan(search, (0, false), engines.clone())?;
             let (other, full) = (&open.pick, &found.pick);
             if other.cached_tokens >= full.cached_tokens && other.cost.fault_us() <= full.cost.fault_us() {
@@ -94,7 +93,13 @@ impl<'a> Placer<'a> {
                 return Some(Pick { prefix_use: Some(PrefixUse::Spread { last_block }), ..other });
             }
         }
-        pick.prefix_use = (us > 0).then_some(PrefixUse::Waited { last_block, us });
+        // Turns that add no block have the same prefix, but a second copy is of no use to one conversation.
+        let blocks = &search.demand.blocks;
+        let is_unshared = || {
+            (search.purpose == Purpose::Aggregated && blocks.last() == Some(&last_block))
+                && pick.endpoint.young.running.iter().all(|other| other.get(blocks.len() - 1) != blocks.last())
+        };
+        pick.prefix_use = (us > 0 && !is_unshared()).then_some(PrefixUse::Waited { last_block, us });
         Some(pick)
     }
 
@@ -126,9 +131,12 @@ impl<'a> Placer<'a> {
     /// The verdict on a rank for one request, apart from that on its engine.
     #[inline]
     pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
-        let Search { purpose, excluded, .. } = search;
+        let Search { purpose, demand, excluded, .. } = search;
+        let is_at_home = || !excluded.is_retry && self.history.affinity.has_served(demand, purpose, (id, rank));
         match self.health.of_leg(self.now, (id, rank), purpose) {
             _ if excluded.covers_rank(id) => Verdict::Out(Problem::Withdrawn),
+            // The errors may all be one client's, which must not drive the others off their caches.
+            Verdict::LastResort(Problem::Outlier) if is_at_home() => Verdict::Usable,
             Verdict::Usable if rank.nic_is_down == Some(true) && purpose != Purpose::Aggregated => {
                 Verdict::LastResort(Problem::DeadNic)
             }
@@ -147,7 +155,7 @@ impl<'a> Placer<'a> {
         (free_tokens, may_join_queue): (u64, bool),
         engines: impl Iterator<Item = Candidate<'a>>,
     ) -> Option<Scan<'a>> {
-        let Search { purpose, policy, demand, excluded, needs_spare_cache } = search;
+        let Search { purpose, policy, demand, excluded } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
         let (mut leader, mut candidates, mut best_open) = (None::<Leader<'a>>, 0, Verdict::Out(Problem::Withdrawn));
         let mut best_unlimited = best_open;
@@ -162,8 +170,9 @@ impl<'a> Placer<'a> {
                     verdict => verdict,
                 };
                 let has_slot = !candidate.is_stranded
-                    && endpoint.has_slot(self.now)
-                    && (!needs_spare_cache || endpoint.admits_conversation(demand));
+                    && (!excluded.is_copy || endpoint.makes_progress())
+                    && endpoint.has_slot(self.now, excluded.admission)
+                    && excluded.needs_room_for.is_none_or(|urgency| endpoint.has_room(demand, urgency));
                 let openings = if has_slot { endpoint.openings(excluded.admission) } else { 0 };
                 let is_open = openings > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
@@ -181,8 +190,7 @@ impl<'a> Placer<'a> {
                 }
                 let score = match policy {
                     Policy::Seam => {
-                        let quote =
-                            endpoint.quote((self.now, self.weights), terms, demand, session.is_some_and(|it| it != id));
+                        let quote = self.quote(search, terms, (id, endpoint), session);
                         let cold = quote.cost(demand.tokens, Hits { tokens: free_tokens, offloaded: 0 });
                         least_load_us = least_load_us.min(cold.handicap_us());
                         match obeys_rank {
@@ -207,12 +215,7 @@ impl<'a> Placer<'a> {
         let uses_cache = is_adaptive && candidate.engine.obeys_rank(demand);
         let blocks = if uses_cache { endpoint.prefixes.matching(&demand.blocks) } else { 0 };
         let hits = endpoint.hits_of_blocks(demand, blocks);
-        let quote = endpoint.quote(
-            (self.now, self.weights),
-            self.terms(search, candidate),
-            demand,
-            session.is_some_and(|it| it != id),
-        );
+        let quote = self.quote(search, self.terms(search, candidate), (id, endpoint), session);
         let pick = Pick {
             placer: self,
             engine: candidate.engine,
@@ -231,6 +234,18 @@ impl<'a> Placer<'a> {
         };
         let is_over_limit = !pick.is_held && best_unlimited != verdict && endpoint.openings(excluded.admission) == 0;
         Some(Scan { pick, least_load_us, is_over_limit })
+    }
+
+    #[inline]
+    pub(super) fn quote(
+        self,
+        search: Search<'_>,
+        terms: (Work, u64),
+        (id, rank): (EndpointId, &Endpoint),
+        session: Option<EndpointId>,
+    ) -> Quote<'a> {
+        let quote = rank.quote((self.now, self.weights), terms, search.demand, session.is_some_and(|it| it != id));
+        Quote { is_wrong: self.health.is_wrong_in_service(id, search.purpose), ..quote }
     }
 
     /// The endpoint of the request's session, while it exists.

@@ -141,3 +141,33 @@ fn a_new_engine_waits_for_its_first_check_unless_it_is_alone() {
 
     assert_eq!(steps(lab.run(2 * STEP_MS), &short()).len(), 2);
 }
+
+#[test]
+fn a_wrong_endpoint_that_cannot_be_excluded_takes_only_the_overflow() {
+    let mut lab = Lab::healthy(Gateway::direct(["w0", "w1", "w2"].map(|engine| (engine, worker()))));
+    assert_eq!(lab.spoil(|it| it != "w2").run(45_000).findings().len(), 2);
+    let on_healthy = [(); 5]
+        .map(|()| lab.gateway().start(&short()))
+        .map(|step| step.strip_prefix("aggregated ").map(|it| it == "w2"));
+    assert_eq!(on_healthy, [true, true, true, true, false].map(Some));
+}
+
+#[test]
+fn a_new_gateway_inherits_a_verdict_unless_it_knows_better() {
+    let mut lab = Lab::healthy(pool_of(2));
+    let (update, _) = lab.spoil(|it| it == "w0").run(45_000).gateway().fleet().peer_update(&mut None);
+    let mut early = Gateway::empty();
+    early.send(peer_input(json!(update)));
+    ["w0", "w1"].into_iter().for_each(|engine| early.poll(engine, pooled()));
+    assert_eq!(early.route(&short()), "aggregated w1", "the verdict came before the engines");
+
+    let mut has_another_engine = pool_of(2);
+    has_another_engine.change("w0", |status| status.incarnation.start = 7);
+    let has_seen_it_pass = Lab::healthy(pool_of(2)).gateways.remove(0);
+    for (mut gateway, expected) in
+        [(pool_of(2), "aggregated w1"), (has_another_engine, "aggregated w0"), (has_seen_it_pass, "aggregated w0")]
+    {
+        gateway.send(peer_input(json!(update)));
+        assert_eq!(gateway.route(&short()), expected);
+    }
+}

@@ -65,7 +65,7 @@ fn failures_from_before_a_pause_or_a_weight_update_do_not_count() {
         gateway.change("w0", |status| (status.state, status.is_paused) = (State::Up, false));
     };
     let flush = |gateway: &mut Gateway| {
-        let id = gateway.fleet().id_of(&name("w0")).unwrap();
+        let id = gateway.fleet().engines.id_of(&name("w0")).unwrap();
         gateway.send(Input::CacheFlushed(id));
     };
     for interrupt in [pause, flush] {
