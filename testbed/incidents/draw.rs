@@ -1,0 +1,128 @@
+//! Draws an incident from a seed. Each seed first draws the few kinds of fault that take part (swarm testing), because
+//! rare combinations would drown if all were always on.
+
+use crate::dice::Dice;
+use crate::incident::{Arrivals, Fault, FaultKind, Incident, Period, Pool, Server, Setting};
+use crate::traffic::request_count;
+
+const MAX_ENDPOINTS: usize = 64;
+/// A pool that would get more requests gets longer answers instead, which keeps its load and bounds the time of a play.
+const MAX_REQUESTS: u64 = 2_000;
+
+pub(crate) fn draw(seed: u64) -> Incident {
+    let dice = &mut Dice::new(seed, 0);
+    let count = dice.vary(1, 20, &[2, 2, 3]);
+    let pools: Vec<Pool> = (0..count).map(|_| pool(dice, MAX_ENDPOINTS / count)).collect();
+    let gateways = (0..dice.vary(0, 25, &[1, 1, 2])).map(|_| gateway(dice)).collect();
+    let kinds: Vec<FaultKind> = (0..dice.pick(&[1, 1, 2, 3])).map(|_| fault_kind(dice)).collect();
+    let mut faults = Vec::new();
+    for _ in 0..dice.pick(&[0, 1, 1, 1, 2, 2, 3, 4]) {
+        let number = dice.index(count);
+        let kind = dice.pick(&kinds);
+        faults.extend(outbreak(dice, kind, number, &pools[number]));
+    }
+    let all = [
+        Setting::NoRetries,
+        Setting::MaxSessions,
+        Setting::Reserve,
+        Setting::StuckAfter,
+        Setting::AlwaysSplit,
+        Setting::EngineQueue,
+    ];
+    let settings = all.into_iter().filter(|_| dice.chance(10)).collect();
+    Incident { seed, settings, gateways, pools, faults }
+}
+
+fn pool(dice: &mut Dice, max_endpoints: usize) -> Pool {
+    let server = dice.vary(Server::Vllm, 40, &[Server::Sglang, Server::Sglang, Server::Plain]);
+    let is_plain = server == Server::Plain;
+    let ranks = dice.vary(1, if is_plain { 0 } else { 15 }, &[2, 2, 4, 8]);
+    let prefills = dice.vary(0, if is_plain { 0 } else { 25 }, &[1, 2, 2, 3]).min(max_endpoints / ranks / 2);
+    let few = dice.pick(&[1, 2, 2, 3, 3, 4, 4, 6, 8]);
+    let mut pool = Pool {
+        server,
+        engines: dice.vary(few, 3, &[16, 16, 32, 64]).min(max_endpoints / ranks - prefills),
+        prefills,
+        ranks,
+        slots: dice.pick(&[4, 4, 8, 8, 16, 32, 256]),
+        kv_tokens: dice.vary(1 << 20, 15, &[1 << 17]),
+        unlike: dice.chance(20),
+        poll_ms: dice.vary(500, if is_plain { 0 } else { 20 }, &[1_000, 2_000, 4_500]),
+        load: dice.pick(&[2, 10, 25, 25, 50, 50, 80, 110, 200]),
+        arrivals: dice.vary(Arrivals::Steady, 35, &[Arrivals::Bursts, Arrivals::Lull]),
+        prompt_tokens: dice.pick(&[50, 400, 400, 1_000, 4_000]),
+        output_tokens: dice.pick(&[40, 200, 200, 200, 500, 500, 1_200, 3_000]),
+        turns: dice.vary(1, 25, &[3, 6]),
+        clients: dice.vary(1, 30, &[2, 10]),
+        streamed: dice.pick(&[0, 50, 100]),
+        batch: dice.vary(0, 15, &[30, 70]),
+        adapter: dice.vary(0, 10, &[50]),
+        leaving: dice.vary(0, 15, &[5, 30]),
+        invalid: dice.vary(0, 10, &[5, 40]),
+        faulty: dice.vary(0, 10, &[2, 20]),
+        poison_s: dice.chance(4).then(|| dice.within(10..80)),
+        long_prompt_s: dice.chance(10).then(|| dice.within(10..80)),
+        ..Pool::default()
+    };
+    while request_count(&pool) > MAX_REQUESTS {
+        if pool.output_tokens < 3_000 { pool.output_tokens *= 2 } else { pool.slots /= 2 }
+    }
+    pool
+}
+
+fn gateway(dice: &mut Dice) -> Period {
+    let from_s = if dice.chance(50) { dice.within(10..110) } else { 0 };
+    Period { from_s, to_s: dice.chance(25).then(|| from_s + dice.within(20..60)) }
+}
+
+fn fault_kind(dice: &mut Dice) -> FaultKind {
+    use FaultKind::*;
+    let slow = Slow(dice.pick(&[2, 4, 10]));
+    dice.pick(&[
+        Crash,
+        Crash,
+        Drain,
+        Drain,
+        Hang,
+        Stall,
+        slow,
+        Sleep,
+        Pause,
+        Abort,
+        Status(400),
+        Status(429),
+        Status(500),
+        Status(503),
+        Flaky(30),
+        Garbage,
+        Wrong(100),
+        Wrong(50),
+        BrokenPair,
+        CorruptPair,
+        LateMetrics,
+        LatePolls,
+        FrozenMetrics,
+        PhantomLoad,
+        Unlisted,
+    ])
+}
+
+/// One kind of fault on one engine, on several at once, or on several in turn, as in a rolling restart.
+fn outbreak(dice: &mut Dice, kind: FaultKind, number: usize, pool: &Pool) -> Vec<Fault> {
+    use FaultKind::*;
+    let size = pool.size();
+    let count = dice.vary(1, 40, &[2, size.div_ceil(2), size / 2, size]).clamp(1, size);
+    let lasts_s = dice.within(3..45);
+    let heals = dice.chance(60) || count == size;
+    let gap_s = dice.pick(&[0, 0, 3, lasts_s + 2]);
+    let first_s = if dice.chance(10) { 0 } else { dice.within(5..70) };
+    let first = dice.index(size);
+    let fits_rank = matches!(kind, Stall | Slow(_) | Garbage | Wrong(_) | Status(500) | Flaky(_)) && pool.ranks > 1;
+    let rank = (fits_rank && dice.chance(60)).then(|| dice.index(pool.ranks));
+    let fault = |turn: usize| {
+        let from_s = first_s + turn as u64 * gap_s;
+        let to_s = (heals || kind == Abort).then_some(from_s + lasts_s);
+        Fault { kind, pool: number, engine: (first + turn) % size, rank, from_s, to_s }
+    };
+    (0..count).map(fault).filter(|fault| fault.from_s < 110).collect()
+}

@@ -1,0 +1,181 @@
+//! Polls the engines, and derives their status with the real tracker. The first gateway polls for all, as in a mesh.
+
+use seam::model::{NodeName, Role};
+use seam::unstable::engines::{Condition, Connector, EngineStatus, Health, Limits, Model, Poll, State, StatusTracker};
+use seam::unstable::routing::{Address, Input, StatusUpdate};
+
+use super::{Owner, Seam, Timer, clock, mono};
+use crate::incident::{FaultKind, Server, Setting};
+use crate::traffic::Request;
+use crate::world::{Call, CallId, MS, Time, World};
+
+const INTERVAL: Time = 500 * MS;
+const MIN_INTERVAL: Time = 50 * MS;
+const TIMEOUT: Time = 1_400 * MS;
+const DEFAULT_SESSIONS_PER_RANK: usize = 1_024;
+
+pub(super) struct Watcher {
+    name: NodeName,
+    tracker: StatusTracker,
+    has_served: bool,
+    process: u64,
+    poll_began: Time,
+    /// `None` during a poll.
+    next_at: Option<Time>,
+    trial: Option<CallId>,
+    /// `None` while the gateways do not list the engine.
+    pub(super) last: Option<Box<StatusUpdate>>,
+}
+
+pub(super) fn model_name(pool: usize, is_adapter: bool) -> String {
+    format!("{}-{pool}", if is_adapter { "adapter" } else { "model" })
+}
+
+impl Watcher {
+    pub(super) fn new(world: &World<'_>, number: usize) -> Self {
+        let engine = &world.engines[number];
+        let (kind, connector) = match engine.server {
+            Server::Vllm => ("vllm", Connector::default()),
+            Server::Sglang => ("sglang", Connector::Sglang),
+            Server::Plain => ("openai", Connector::default()),
+        };
+        let mut status = EngineStatus {
+            kind: kind.to_owned(),
+            url: number.to_string(),
+            roles: vec![if engine.is_prefill { Role::Prefill } else { Role::Decode }],
+            is_pooled: world.incident.pools[engine.pool].prefills == 0,
+            has_default_limit: !world.incident.has(Setting::MaxSessions),
+            has_default_timeout: !world.incident.has(Setting::StuckAfter),
+            ..EngineStatus::default()
+        };
+        status.pairing.connector = connector;
+        Self {
+            name: format!("e{number}").parse().unwrap(),
+            tracker: StatusTracker::new(status),
+            has_served: false,
+            process: 0,
+            poll_began: 0,
+            next_at: None,
+            trial: None,
+            last: None,
+        }
+    }
+
+    fn state(&self) -> State {
+        self.last.as_ref().map_or(State::Unknown, |last| last.status.state)
+    }
+
+    fn poll(&mut self, world: &World<'_>, number: usize) -> EngineStatus {
+        let engine = &world.engines[number];
+        let pool = &world.incident.pools[engine.pool];
+        let health = engine.health();
+        let ranks = if matches!(health, Health::Late(_)) { Vec::new() } else { engine.metrics() };
+        let is_unavailable = engine.process.is_some() && matches!(health, Health::Broken(_));
+        let is_paused = !ranks.is_empty() && (is_unavailable || engine.has(FaultKind::Pause));
+        self.process = engine.process.filter(|_| !ranks.is_empty()).unwrap_or(self.process);
+        let models = (health == Health::Well && self.state() != State::Up).then(|| {
+            let base = Model { id: model_name(engine.pool, false), ..Model::default() };
+            let adapter =
+                Model { id: model_name(engine.pool, true), parent: Some(base.id.clone()), ..Model::default() };
+            [base].into_iter().chain((pool.adapter > 0).then_some(adapter)).collect()
+        });
+        let knows_limit = world.incident.has(Setting::MaxSessions) || engine.server == Server::Sglang;
+        let sessions = pool.ranks * if knows_limit { pool.slots } else { DEFAULT_SESSIONS_PER_RANK };
+        let max_sessions = if engine.is_prefill { 0 } else { sessions as u32 };
+        let limits = Limits { stuck_after_ms: 30_000, bytes_per_token: 1 << 17, max_sessions };
+        let mut status = self.tracker.update(clock(world.now), limits, Poll { health, ranks, models }).clone();
+        status.aggregated_only = status.is_pooled;
+        status.incarnation.start = self.process;
+        let condition = Condition { is_reachable: is_unavailable, is_unavailable, is_paused, is_balancer: false };
+        condition.add_to(&mut status, &mut self.has_served);
+        status
+    }
+}
+
+impl Seam {
+    pub(super) fn watch_at(&mut self, world: &mut World<'_>, time: Time, engine: usize) {
+        self.watchers[engine].next_at = Some(time.max(world.now));
+        self.at(world, time, Timer::Watch(engine));
+    }
+
+    /// Checks an engine's health, and polls it if that has changed, a poll is due, or the router wants one.
+    pub(super) fn watch(&mut self, world: &mut World<'_>, number: usize) {
+        let watcher = &mut self.watchers[number];
+        if watcher.next_at.take_if(|at| *at == world.now).is_none() {
+            return;
+        }
+        let engine = &world.engines[number];
+        let is_unchanged =
+            watcher.state() == State::Up && engine.health() == Health::Well && !engine.has(FaultKind::Unlisted);
+        let is_due = world.now >= watcher.poll_began + world.incident.pools[engine.pool].poll_ms * MS;
+        if is_unchanged && !is_due && !self.gateways[0].router.fleet().needs_poll(&watcher.name) {
+            return self.watch_at(world, world.now + INTERVAL, number);
+        }
+        watcher.poll_began = world.now;
+        if matches!(engine.health(), Health::Late(_)) || engine.has(FaultKind::LateMetrics) {
+            self.at(world, world.now + TIMEOUT, Timer::PollTimesOut(number));
+        } else {
+            self.end_poll(world, number);
+        }
+    }
+
+    pub(super) fn end_poll(&mut self, world: &mut World<'_>, number: usize) {
+        let watcher = &mut self.watchers[number];
+        let status = watcher.poll(world, number);
+        let (name, began, before, state) = (watcher.name.clone(), watcher.poll_began, watcher.state(), status.state);
+        let input = if !world.engines[number].has(FaultKind::Unlisted) {
+            let address = Address { host: name.to_string(), ..Address::default() };
+            let update = StatusUpdate {
+                name,
+                agent: None,
+                address,
+                status,
+                poll_began: Some(mono(began)),
+                credentials: Default::default(),
+            };
+            Input::Status(watcher.last.insert(Box::new(update)).clone())
+        } else if watcher.last.take().is_some() {
+            Input::EngineRemoved(name)
+        } else {
+            Input::StatusOfRemoved(name, Box::new(status))
+        };
+        if before != self.watchers[number].state() {
+            self.trace(world.now, || format!("e{number} is {}", self.watchers[number].state().as_str()));
+        }
+        for gateway in self.running().into_iter().skip(1) {
+            self.step(world.now, gateway, input.clone());
+        }
+        self.step(world.now, 0, input);
+        self.try_if_stuck(world, number, state);
+        self.watch_at(world, began + INTERVAL, number);
+    }
+
+    /// Brings the polls of engines that are down forward, if a request waits for them.
+    pub(super) fn hurry_polls(&mut self, world: &mut World<'_>, gateway: usize) {
+        let wanted_at = self.gateways[gateway].router.fleet().polls_wanted_at;
+        for number in 0..self.watchers.len() {
+            let watcher = &self.watchers[number];
+            let at = world.now.max(watcher.poll_began + MIN_INTERVAL);
+            if mono(watcher.poll_began) < wanted_at && watcher.state() == State::Dead && watcher.next_at > Some(at) {
+                self.watch_at(world, at, number);
+            }
+        }
+    }
+
+    fn try_if_stuck(&mut self, world: &mut World<'_>, engine: usize, state: State) {
+        let watcher = &mut self.watchers[engine];
+        let pool = &world.incident.pools[world.engines[engine].pool];
+        let serves_aggregated = pool.prefills == 0 || pool.server == Server::Vllm;
+        if let Some(call) = watcher.trial.take_if(|call| !world.calls[*call].is_open || state == State::Dead) {
+            watcher.tracker.end_trial(world.calls[call].generated > 0);
+            world.close(call);
+        } else if watcher.trial.is_none()
+            && serves_aggregated
+            && let Some(rank) = watcher.tracker.begin_trial()
+        {
+            let body = Request { conversation: u64::MAX, prompt: 8, output: 1, ..Request::default() };
+            let call = self.send(world, Owner::Trial, Call { engine, rank: Some(rank), body, ..Call::default() });
+            self.watchers[engine].trial = Some(call);
+        }
+    }
+}

@@ -1,0 +1,179 @@
+//! A deterministic simulator of incidents, which plays each through Seam's real router and through a plain proxy.
+//! `README.md` beside this file describes it.
+#![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "test code fails by panicking")]
+
+mod agents;
+mod causes;
+mod dice;
+mod draw;
+mod engine;
+mod gateway;
+mod incident;
+mod judge;
+mod observer;
+mod play;
+mod proxy;
+mod scheduler;
+mod shrink;
+mod traffic;
+mod tune;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::process::ExitCode;
+
+use incident::Incident;
+use judge::{Loss, Tally, judge};
+
+/// Each line has a seed, a way in which Seam loses it, and the cause.
+const KNOWN_LOSSES: &str = include_str!("known-losses.txt");
+
+const USAGE: &str = "\
+usage: testbed/incidents/run search FROM..TO   plays these seeds, and lists the incidents that Seam loses
+       testbed/incidents/run play INCIDENT     prints an incident and its judgement
+       testbed/incidents/run trace INCIDENT    also prints each of Seam's decisions
+       testbed/incidents/run shrink INCIDENT   prints the simplest incident that is lost in the same way
+       testbed/incidents/run export INCIDENT   prints an incident with all its requests, as `live` reads it
+       testbed/incidents/run tune SEEDS        varies the weights of [gateway.cost], on this many seeds
+       testbed/incidents/run agents TRACE [NAME=NUMBER]...
+                                               races recorded coding agents; README.md lists the names
+An INCIDENT is a seed, or a file as `shrink` prints it. The status is 1 if Seam loses; `search` allows the losses
+in known-losses.txt.";
+
+fn main() -> ExitCode {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    match run(&arguments.iter().map(String::as_str).collect::<Vec<_>>()) {
+        Ok(has_passed) => ExitCode::from(u8::from(!has_passed)),
+        Err(message) => {
+            eprintln!("{message}");
+            ExitCode::from(2)
+        }
+    }
+}
+
+fn run(arguments: &[&str]) -> Result<bool, String> {
+    match *arguments {
+        ["search", seeds] => return Ok(search(parse_seeds(seeds)?).is_empty()),
+        ["play", name] => return Ok(report(&load(name)?, false)),
+        ["trace", name] => return Ok(report(&load(name)?, true)),
+        ["shrink", name] => {
+            let incident = load(name)?;
+            let loss = judge(&incident, false).losses.into_keys().next().ok_or(format!("Seam does not lose {name}"))?;
+            report(&shrink::shrink(incident, loss), false);
+        }
+        ["export", name] => {
+            let incident = load(name)?;
+            println!("{}", serde_json::json!({"incident": incident, "requests": traffic::requests(&incident)}));
+        }
+        ["tune", seeds] => tune::run(seeds.parse().map_err(|_| format!("SEEDS: found '{seeds}', allowed a number"))?),
+        ["agents", trace, ref options @ ..] => agents::run(trace, options)?,
+        ["-h" | "--help"] => println!("{USAGE}"),
+        _ => return Err(USAGE.to_owned()),
+    }
+    Ok(true)
+}
+
+fn parse_seeds(text: &str) -> Result<Range<u64>, String> {
+    let range = text.split_once("..").and_then(|(from, to)| Some(from.parse().ok()?..to.parse().ok()?));
+    range.filter(|range| !range.is_empty()).ok_or(format!("seeds: found '{text}', allowed a range such as 0..1000"))
+}
+
+fn load(name: &str) -> Result<Incident, String> {
+    if let Ok(seed) = name.parse() {
+        return Ok(draw::draw(seed));
+    }
+    let text = std::fs::read_to_string(name).map_err(|error| format!("{name}: {error}"))?;
+    let incident: Incident =
+        serde_json::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| format!("{name}: {error}"))?;
+    incident.validate().map_err(|error| format!("{name}: {error}"))?;
+    Ok(incident)
+}
+
+/// The judgement goes to stderr, so that the incident can be saved to a file.
+fn report(incident: &Incident, is_tracing: bool) -> bool {
+    let judgement = judge(incident, is_tracing);
+    println!("{incident}");
+    eprintln!("Seam:  {}\nproxy: {}", judgement.seam, judgement.proxy);
+    judgement.losses.iter().for_each(|(loss, detail)| eprintln!("lost: {loss:?}: {detail}"));
+    judgement.losses.is_empty()
+}
+
+/// Returns the losses that are not known.
+fn search(seeds: Range<u64>) -> Vec<(u64, Loss)> {
+    let mut unknown = Vec::new();
+    let mut counts = BTreeMap::<Loss, usize>::new();
+    let (mut seam, mut proxy, mut won, mut lost) = (Tally::default(), Tally::default(), 0, 0);
+    for seed in seeds.clone() {
+        let judgement = judge(&draw::draw(seed), false);
+        seam.add(&judgement.seam);
+        proxy.add(&judgement.proxy);
+        won += usize::from(judgement.is_won && judgement.losses.is_empty());
+        lost += usize::from(!judgement.losses.is_empty());
+        for (loss, detail) in judgement.losses {
+            let name = format!("{seed} {loss:?}: ");
+            match KNOWN_LOSSES.lines().find_map(|line| line.strip_prefix(&name)) {
+                Some(cause) => println!("{name}{detail} (known: {cause})"),
+                None => {
+                    println!("{name}{detail} (probably: {})", judgement.causes.get(&loss).unwrap_or(&"unknown"));
+                    unknown.push((seed, loss));
+                }
+            }
+            *counts.entry(loss).or_default() += 1;
+        }
+    }
+    println!("Of {} incidents, Seam won {won} and lost {lost}: {counts:?}", seeds.count());
+    println!("Seam:  {seam}\nproxy: {proxy}");
+    println!(
+        "The requests that both served took {:.3} times as long through Seam.",
+        seam.time as f64 / proxy.time as f64
+    );
+    unknown
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn seam_loses_none_of_the_first_seeds() {
+        assert_eq!(search(0..20), []);
+    }
+
+    #[test]
+    fn seam_loses_none_of_the_shrunk_incidents() {
+        let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testbed/incidents/cases")).unwrap();
+        for path in folder.map(|entry| entry.unwrap().path()) {
+            assert_eq!(judge(&load(path.to_str().unwrap()).unwrap(), false).losses, BTreeMap::new(), "{path:?}");
+        }
+    }
+
+    #[test]
+    fn an_incident_reads_back_from_its_text() {
+        for incident in (0..200).map(draw::draw) {
+            assert_eq!(incident.validate(), Ok(()));
+            assert_eq!(serde_json::from_str::<Incident>(&incident.to_string()).unwrap(), incident);
+        }
+    }
+
+    #[test]
+    fn an_incident_that_cannot_be_played_is_rejected() {
+        for (text, field) in [
+            ("{}", "pools:"),
+            (r#"{"pools":[{"slowness":0}]}"#, "pools[0].slowness:"),
+            (r#"{"pools":[{"load":0}]}"#, "pools[0].load:"),
+            (r#"{"pools":[{}],"faults":[{"from_s":50,"to_s":10}]}"#, "faults[0].to_s:"),
+            (r#"{"pools":[{"streamed":500}]}"#, "pools[0].streamed:"),
+            (r#"{"pools":[{}],"faults":[{"kind":{"status":9}}]}"#, "faults[0].kind:"),
+        ] {
+            let error = serde_json::from_str::<Incident>(text).unwrap().validate().unwrap_err();
+            assert!(error.starts_with(field), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_seed_always_plays_alike() {
+        let [first, second] = [(); 2].map(|()| format!("{:?}", judge(&draw::draw(117), false)));
+        assert_eq!(first, second);
+    }
+}
