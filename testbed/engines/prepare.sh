@@ -15,14 +15,8 @@ release=older
 [ -z "${newest:-}" ] || release=${SEAM_ENGINE_RELEASE:-newest}
 case $release in
 newest | older) ;;
-by-commit)
-    # The parity of the hash, since every shallow clone has the same number of commits.
-    commit=$(git -C "$here" rev-parse HEAD 2>/dev/null) || commit=0
-    if ((16#${commit: -1} % 2)); then release=older; else release=newest; fi
-    echo "this commit runs with SEAM_ENGINE_RELEASE=$release"
-    ;;
 *)
-    echo "SEAM_ENGINE_RELEASE: found '$release', allowed newest, older or by-commit" >&2
+    echo "SEAM_ENGINE_RELEASE: found '$release', allowed newest or older" >&2
     exit 2
     ;;
 esac

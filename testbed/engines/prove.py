@@ -183,6 +183,7 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
     print(f"\n{check_gateway(cluster, direct, wanted[: len(prompts)], expected)}")
 
     heading("With agents")
+    # As with NO_CHECKS, the engines' counters must show only this test's requests.
     cluster.start_agents(more='output_check = "off"\n')
     [meshed] = cluster.gateways
     print(f"\n{check_gateway(cluster, meshed, wanted, expected)}")

@@ -143,7 +143,7 @@ def serving(program: str, *flags: str) -> Iterator[str]:
 
 
 def gateway_flags(engine: str, *settings: str) -> list[str]:
-    always = f"api.bind={HOST}:0", f"gateway.keep_alive={KEEP_ALIVE_MS}ms", "gateway.output_check=off"
+    always = f"api.bind={HOST}:0", f"gateway.keep_alive={KEEP_ALIVE_MS}ms"
     return ["--worker-urls", engine, *(f"--set={setting}" for setting in (*always, *settings))]
 
 

@@ -1,6 +1,7 @@
 """Sends one chat request, and checks that its response is complete."""
 
 import json
+import threading
 import time
 import urllib.error
 import urllib.request
@@ -12,6 +13,8 @@ from typing import Any
 from lib.loopback import open_url
 from model import MODEL
 
+TOOLS = [{"type": "function", "function": {"name": "look", "parameters": {"type": "object", "properties": {}}}}]
+
 
 @dataclass(frozen=True)
 class Request:
@@ -20,6 +23,7 @@ class Request:
     stream: bool
     finish_reason: str = "length"
     """The expected one. With "abort", the response must have some of its tokens, and otherwise all."""
+    has_tools: bool = False
 
 
 @dataclass(frozen=True)
@@ -29,7 +33,8 @@ class Outcome:
     error: str | None = None
 
 
-def send(url: str, request: Request, request_id: str) -> Outcome:
+def send(url: str, request: Request, request_id: str, has_begun: threading.Event | None = None) -> Outcome:
+    """Sets `has_begun` at the first byte of the response's body."""
     body = {
         "model": MODEL,
         "messages": [{"role": "user", "content": request.prompt}],
@@ -38,10 +43,14 @@ def send(url: str, request: Request, request_id: str) -> Outcome:
     }
     if request.stream:
         body["stream_options"] = {"include_usage": True}
+    if request.has_tools:
+        body["tools"] = TOOLS
     headers = {"content-type": "application/json", "x-request-id": request_id}
     post = urllib.request.Request(f"{url}/v1/chat/completions", json.dumps(body).encode(), headers)
     try:
         with open_url(post) as reply:
+            if has_begun and reply.peek(1):
+                has_begun.set()
             tokens = _count_tokens(request, _read_events(reply) if request.stream else [json.load(reply)])
         return Outcome(time.monotonic(), tokens)
     except urllib.error.HTTPError as error:

@@ -63,16 +63,6 @@ TRAFFIC = {
     "tight": replace(CHAT, document_tokens=2250, seconds=14),
     "full": replace(CHAT, document_tokens=3000, seconds=16),
     "sustained": replace(CHAT, document_tokens=3000, seconds=40),
-    # Few, long conversations with a long system prompt, whose turns are the results of tools.
-    "agents": Traffic(
-        requests_per_s=12,
-        seconds=15,
-        system_tokens=6000,
-        document_tokens=4000,
-        turns=(14, 4),
-        pause_s=(0.25, 0.15),
-        sizes=(Size((200, 100), (60, 30), 0.7), Size((1500, 500), (100, 40), 0.3)),
-    ),
 }
 
 

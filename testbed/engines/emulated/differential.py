@@ -1,6 +1,7 @@
 """Plays the same seeded scenarios through a bare round-robin proxy and through Seam's defaults, on real vLLM.
 
-A scenario passes if Seam serves every request that the proxy serves.
+A scenario passes if Seam serves every request that the proxy serves. With a misconfigured engine, Seam may fail
+about as many as the proxy.
 """
 
 import argparse
@@ -19,12 +20,12 @@ import fleet
 import gateway
 import proxy
 from fleet import Engine
-from scenarios import ENGINE_FLAGS, KV_TOKENS, SCENARIOS, Scenario
+from scenarios import ENGINE_FLAGS, KV_TOKENS, SCENARIOS, Scenario, SharedScenario
 from side import Side, request_id
 
 MIN_RATIO = 0.95
 PREEMPTIONS = "num_preemptions_total"
-ROW = "| {:13} | {:>4} | {:>12} | {:>11} | {:>15} | {:>14} | {:>5} | {:6} |"
+ROW = "| {:15} | {:>4} | {:>12} | {:>11} | {:>15} | {:>14} | {:>5} | {:6} |"
 COLUMNS = ("scenario", "sent", "proxy served", "Seam served", "proxy, tokens/s", "Seam, tokens/s", "ratio", "result")
 
 
@@ -59,6 +60,11 @@ def play(scenario: Scenario, side: Side) -> Result:
     except RuntimeError as error:
         interrupted = str(error)
         side.wait_for_responses(0)
+    return summarize(side, before, interrupted)
+
+
+def summarize(side: Side, before: Sequence[float], interrupted: str | None = None) -> Result:
+    """`before` has each engine's count of preemptions at the start."""
     outcomes = side.outcomes.values()
     return Result(
         sent=len(outcomes),
@@ -84,13 +90,46 @@ def find_faults(scenario: Scenario, baseline: Result, seam: Result) -> list[str]
     return faults
 
 
+def find_shared_faults(scenario: SharedScenario, baseline: Result, seam: Result) -> list[str]:
+    faults = []
+    statuses = {error.partition(":")[0] for error in baseline.errors.values()}
+    if not baseline.served or statuses != {str(scenario.status)}:
+        errors = Counter(baseline.errors.values())
+        faults.append(f"the proxy must get {scenario.status} for some requests and serve the rest; got {dict(errors)}")
+    allowed = 0 if scenario.margin is None else len(baseline.errors) + scenario.margin
+    if len(seam.errors) > allowed:
+        first = request_id(min(seam.errors))
+        faults.append(f"Seam failed {len(seam.errors)} requests, allowed {allowed}")
+        faults += [f"{count} with {error}" for error, count in Counter(seam.errors.values()).most_common(5)]
+        faults.append(f"{first}: {gateway.explanation(first)}")
+    return faults
+
+
+def compare_shared(
+    scenario: SharedScenario, seed: str, args: argparse.Namespace, engines: Sequence[Engine], log: Path
+) -> tuple[Result, Result, list[str]]:
+    scenario.prepare(engines)
+    workers = [engine.url for engine in engines]
+    before = [engine.metric(PREEMPTIONS) for engine in engines]
+    with proxy.serving(workers) as bare, gateway.serving(args.programs, workers, log) as url:
+        sides = Side(bare.url, engines, None, seed), Side(url, engines, None, seed)
+        scenario.play(*sides)
+        baseline, seam = (summarize(side, before) for side in sides)
+        faults = find_shared_faults(scenario, baseline, seam)
+        if scenario.reported_error:
+            faults += gateway.status_faults(args.programs, workers[-1], scenario.reported_error)
+        return baseline, seam, faults + gateway.check_faults(not args.benchmark)
+
+
 def compare(
     name: str, args: argparse.Namespace, engines: Sequence[Engine], log: Path
 ) -> tuple[Result, Result, list[str]]:
-    """Plays both sides at the same time, each on two engines. Returns the proxy's result, Seam's, and the faults."""
+    """Plays both sides, by default at once on two engines each. Returns the proxy's result, Seam's and the faults."""
     scenario = SCENARIOS[name]
     for engine in engines:
         engine.reset()
+    if isinstance(scenario, SharedScenario):
+        return compare_shared(scenario, f"{name} {args.seed}", args, engines[: scenario.engines], log)
     with ExitStack() as stack:
         fronts = []
         for own, is_seam in (engines[:2], False), (engines[2:], True):
@@ -141,10 +180,13 @@ def main() -> int:
             log = (args.logs or state) / f"seam-{name}.log"
             log.unlink(missing_ok=True)
             baseline, seam, faults = compare(name, args, engines, log)
-            ratio = seam.tokens_per_s / baseline.tokens_per_s if baseline.tokens else math.nan
+            is_comparable = baseline.tokens and isinstance(SCENARIOS[name], Scenario)
+            ratio = seam.tokens_per_s / baseline.tokens_per_s if is_comparable else math.nan
             if args.benchmark and ratio < MIN_RATIO:
                 faults.append(f"Seam's throughput is {ratio:.3f} of the proxy's, below {MIN_RATIO}")
             speeds = f"{baseline.tokens_per_s:.0f}", f"{seam.tokens_per_s:.0f}", f"{ratio:.2f}"
+            if not is_comparable:
+                speeds = "-", "-", "-"
             verdict = "FAILED" if faults else "passed"
             print(ROW.format(name, baseline.sent, baseline.served, seam.served, *speeds, verdict), flush=True)
             if faults:

@@ -12,12 +12,12 @@ import sys
 import tempfile
 import urllib.request
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from lib.loopback import HOST, get, metric, open_url
 from lib.processes import Process, wait_until
-from model import KV_BYTES_PER_TOKEN, MODEL, write_model
+from model import CONTEXT, KV_BYTES_PER_TOKEN, MODEL, write_model
 
 PORTS = (8001, 8002, 8003, 8004)
 # Engines are this many times slower than an H100, so that two CPUs can keep up with four of them.
@@ -58,24 +58,27 @@ CONNECTORS = {
 
 
 class Engine:
-    def __init__(self, port: int, state: Path, flags: Sequence[str]) -> None:
+    def __init__(self, port: int, state: Path, launcher: Path, flags: Sequence[str]) -> None:
         self.url = f"http://{HOST}:{port}"
         self._nixl_port = port + 1000
         self.log = state / f"engine-{port}.log"
         self._state = state
+        self._launcher_path = launcher
         self._factor = state / f"engine-{port}.factor"
         self._flags = [*FLAGS, "--port", str(port), *flags]
+        self.extra_flags: Sequence[str] = ()
         self._launcher: socket.socket | None = None
         self.set_factor(DILATION)
 
-    def start(self) -> None:
+    def start(self, extra_flags: Sequence[str] = ()) -> None:
+        self.extra_flags = extra_flags
         # A killed engine leaves its ZeroMQ sockets behind, so they go into the state directory.
         environment = {"TIMED_GPU_FACTOR": str(self._factor), "VLLM_RPC_BASE_PATH": str(self._state)}
         environment |= {"VLLM_NIXL_SIDE_CHANNEL_HOST": HOST, "VLLM_NIXL_SIDE_CHANNEL_PORT": str(self._nixl_port)}
-        launch = {"flags": self._flags, "log": str(self.log), "environment": environment}
+        launch = {"flags": [*self._flags, *extra_flags], "log": str(self.log), "environment": environment}
         self._launcher = socket.socket(socket.AF_UNIX)
-        self._launcher.connect(str(self._state / "launcher"))
-        self._launcher.sendall(json.dumps(launch).encode() + b"\n")
+        self._launcher.connect(str(self._launcher_path))
+        self._launcher.sendall(json.dumps(launch | {"client": os.getpid()}).encode() + b"\n")
 
     def wait_until_healthy(self) -> None:
         def is_healthy() -> bool:
@@ -84,6 +87,11 @@ class Engine:
             return get(f"{self.url}/health") is not None
 
         wait_until(is_healthy, START_TIMEOUT_S, f"the engine at {self.url} is healthy")
+
+    def terminate(self) -> None:
+        """Sends SIGTERM to its API server, as Kubernetes does, and does not wait."""
+        assert self._launcher
+        self._launcher.sendall(bytes([signal.SIGTERM]))
 
     def kill(self) -> None:
         """Kills its processes with SIGKILL, and waits until they are gone."""
@@ -128,34 +136,57 @@ class Engine:
 
 @contextmanager
 def running(
-    installed: Path, kv_tokens: int, flags: Sequence[str] = (), connector: str = "", ports: Sequence[int] = PORTS
+    installed: Path,
+    kv_tokens: int,
+    flags: Sequence[str] = (),
+    connector: str = "",
+    ports: Sequence[int] = PORTS,
+    context: int = CONTEXT,
+    launcher: Path | None = None,
 ) -> Iterator[tuple[Path, list[Engine]]]:
     """Yields a temporary directory that has the model's folder, and healthy engines. A failure exits the program."""
+    with ExitStack() as stack:
+        launcher = launcher or stack.enter_context(launching(installed))
+        state = stack.enter_context(_state())
+        write_model(state / MODEL, installed, context)
+        flags = ["--model", str(state / MODEL), "--kv-cache-memory-bytes", str(kv_tokens * KV_BYTES_PER_TOKEN), *flags]
+        flags += ["--distributed-executor-backend", *CONNECTORS[connector]]
+        engines = [Engine(port, state, launcher, flags) for port in ports]
+        # On a new machine, the first engine fills vLLM's cache of model classes, which each would otherwise do.
+        for group in engines[:1], engines[1:]:
+            for engine in group:
+                stack.callback(engine.kill)
+                engine.start()
+            for engine in group:
+                engine.wait_until_healthy()
+        yield state, engines
+
+
+@contextmanager
+def launching(installed: Path, flags: Sequence[str] = ()) -> Iterator[Path]:
+    """Yields the socket of launcher.py. Fleets that share it also share the memory of vLLM's modules."""
+    with _state() as state:
+        path = state / "launcher"
+        command: list[str | Path] = [installed / "bin/python", Path(__file__).with_name("launcher.py"), path, *flags]
+        launcher = Process("the launcher", command, state / "launcher.log", os.environ | ENVIRONMENT, own_session=False)
+        try:
+            wait_until(path.exists, START_TIMEOUT_S, "vLLM is imported", [launcher])
+            yield path
+        finally:
+            launcher.kill()
+
+
+@contextmanager
+def _state() -> Iterator[Path]:
+    """Yields a temporary directory. A failure prints the logs in it, and exits the program."""
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="seam-emulated-") as folder:
         state = Path(folder)
-        write_model(state / MODEL, installed)
-        flags = ["--model", str(state / MODEL), "--kv-cache-memory-bytes", str(kv_tokens * KV_BYTES_PER_TOKEN), *flags]
-        flags += ["--distributed-executor-backend", *CONNECTORS[connector]]
-        engines = [Engine(port, state, flags) for port in ports]
-        command = [installed / "bin/python", Path(__file__).with_name("launcher.py"), state / "launcher"]
-        launcher = Process("the launcher", command, state / "launcher.log", os.environ | ENVIRONMENT, own_session=False)
         try:
-            wait_until((state / "launcher").exists, START_TIMEOUT_S, "vLLM is imported", [launcher])
-            # On a new machine, the first engine fills vLLM's cache of model classes, which each would otherwise do.
-            for group in engines[:1], engines[1:]:
-                for engine in group:
-                    engine.start()
-                for engine in group:
-                    engine.wait_until_healthy()
-            yield state, engines
+            yield state
         except KeyboardInterrupt:
             sys.exit(130)
         except (RuntimeError, OSError) as error:
             for log in sorted(state.glob("*.log")):
                 print(f"--- {log.name}", *log.read_text(errors="replace").splitlines()[-25:], sep="\n", file=sys.stderr)
             sys.exit(f"FAILED: {error}")
-        finally:
-            launcher.kill()
-            for engine in engines:
-                engine.kill()

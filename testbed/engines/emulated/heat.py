@@ -3,25 +3,21 @@
 import re
 import shutil
 import threading
-import time
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from pathlib import Path
 from typing import Any
 
 import conversations
+import cpu
 import gateway
 import loads
 import routers
 from fleet import Engine
-from lib.loopback import get, metric
+from lib.loopback import metric
 from model import MODEL
 from shapes import DILATION, SHAPES
 
-SAMPLE_S = 0.5
-# The machine's load is that of its busiest period of this many samples.
-BUSIEST_SAMPLES = 20
 COUNTERS = ("prompt_tokens", "prompt_tokens_cached", "num_preemptions", "request_success")
 
 
@@ -32,18 +28,10 @@ class Heat:
     seed: int
 
 
-@dataclass(frozen=True)
-class CpuSample:
-    at_s: float
-    idle_ticks: int
-    all_ticks: int
-
-
 def run(heat: Heat, engines: Sequence[Engine], state: Path, programs: Path, out: Path) -> dict[str, Any]:
     """Returns the heat's figures. Logs and aiperf's records go into a folder in `out`, which is emptied first."""
-    shape, folder = SHAPES[heat.shape], out / re.sub(r"[^\w.=-]+", "_", f"{heat.shape}-{heat.router}-{heat.seed}")
-    shutil.rmtree(folder, ignore_errors=True)
-    folder.mkdir()
+    shape = SHAPES[heat.shape]
+    folder = empty_folder(out, f"{heat.shape}-{heat.router}-{heat.seed}")
 
     def set_slowness(factors: Sequence[float] | None) -> None:
         for engine, factor in zip(engines, factors or ()):
@@ -58,7 +46,7 @@ def run(heat: Heat, engines: Sequence[Engine], state: Path, programs: Path, out:
     with routers.serving(heat.router, shape, engines, programs, state, folder) as (url, processes):
         before, cpu_before_s = _counters(engines), sum(process.cpu_s() for process in processes)
         try:
-            with _sampling_cpu() as samples:
+            with cpu.sampling() as samples:
                 loads.send(url, shape, dataset, state / MODEL, folder, fault.start)
         finally:
             fault.cancel()
@@ -68,44 +56,26 @@ def run(heat: Heat, engines: Sequence[Engine], state: Path, programs: Path, out:
         start_s, end_s = loads.span_s(served)
         router_cpu_s = sum(process.cpu_s() for process in processes) - cpu_before_s
         figures = asdict(heat) | {
+            "vllm": engines[0].version(),
             "failed": requests - len(served),
             "hit_percent": round(100 * sum(gained["prompt_tokens_cached"]) / max(1, sum(gained["prompt_tokens"])), 1),
             "preempted": sum(gained["num_preemptions"]),
             "by_engine": gained["request_success"],
-            "cpu_percent": _busiest_percent([it for it in samples if start_s <= it.at_s <= end_s]),
+            "cpu_percent": cpu.busiest_percent([it for it in samples if start_s <= it.at_s <= end_s]),
             "router_cpu_percent": round(100 * router_cpu_s / (end_s - start_s), 1),
         }
-        if routers.kind(heat.router) == "seam":
-            (folder / "metrics.txt").write_text(get(f"{gateway.API}/metrics") or "")
-            texts = (gateway.explanation(record["metadata"]["x_request_id"]) for record in served)
-            (folder / "explained.jsonl").write_text("".join(f"{text}\n" for text in texts if text))
+        if routers.program(heat.router) == "seam":
+            gateway.save_records(folder, (record["metadata"]["x_request_id"] for record in served))
             figures["moved"] = metric(gateway.API, "seam_gateway_moves_total", 'result="moved"')
         return figures | loads.summarize(served)
 
 
+def empty_folder(out: Path, name: str) -> Path:
+    folder = out / re.sub(r"[^\w.=-]+", "_", name)
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir()
+    return folder
+
+
 def _counters(engines: Sequence[Engine]) -> dict[str, list[float]]:
     return {name: [engine.metric(f"{name}_total") for engine in engines] for name in COUNTERS}
-
-
-@contextmanager
-def _sampling_cpu() -> Iterator[list[CpuSample]]:
-    samples: list[CpuSample] = []
-    done = threading.Event()
-
-    def sample() -> None:
-        while not done.wait(SAMPLE_S):
-            ticks = [int(field) for field in Path("/proc/stat").read_text().split()[1:9]]
-            samples.append(CpuSample(time.time(), ticks[3] + ticks[4], sum(ticks)))
-
-    sampler = threading.Thread(target=sample)
-    sampler.start()
-    try:
-        yield samples
-    finally:
-        done.set()
-        sampler.join()
-
-
-def _busiest_percent(samples: list[CpuSample]) -> int:
-    periods = zip(samples, samples[min(BUSIEST_SAMPLES, len(samples) - 1) :])
-    return round(100 - 100 * min((b.idle_ticks - a.idle_ticks) / max(1, b.all_ticks - a.all_ticks) for a, b in periods))

@@ -18,7 +18,6 @@ CONFIG = {
     "num_attention_heads": 32,
     "num_key_value_heads": 8,
     "head_dim": 128,
-    "max_position_embeddings": CONTEXT,
     "vocab_size": 50257,
     "bos_token_id": 50256,
     "eos_token_id": 50256,
@@ -26,14 +25,14 @@ CONFIG = {
 TEMPLATE = "{% for m in messages %}<{{ m['role'] }}>{{ m['content'] }}<|endoftext|>{% endfor %}<assistant>"
 
 
-def write_model(folder: Path, installed: Path) -> None:
+def write_model(folder: Path, installed: Path, context: int = CONTEXT) -> None:
     """`installed` is the directory of `testbed/engines/install`, which has the tokenizer."""
     folder.mkdir()
     for name in "vocab.json", "merges.txt", "tokenizer.json":
         shutil.copy(installed / "model/distilgpt2" / name, folder)
-    tokenizer = {"tokenizer_class": "GPT2Tokenizer", "model_max_length": CONTEXT, "chat_template": TEMPLATE}
+    tokenizer = {"tokenizer_class": "GPT2Tokenizer", "model_max_length": context, "chat_template": TEMPLATE}
     (folder / "tokenizer_config.json").write_text(json.dumps(tokenizer))
-    (folder / "config.json").write_text(json.dumps(CONFIG))
+    (folder / "config.json").write_text(json.dumps(CONFIG | {"max_position_embeddings": context}))
 
 
 def words(folder: Path) -> dict[str, int]:

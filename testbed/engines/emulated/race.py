@@ -1,7 +1,7 @@
-"""Races routers in front of four real vLLM engines, with load from aiperf.
+"""Races routers in front of four real vLLM engines.
 
-It runs a heat for each shape, seed and router, one at a time. Each appends a line to OUT/heats.jsonl, and from all of
-that file's lines it then writes OUT/tables.md and OUT/race.svg.
+It runs a heat for each shape, seed and router. Each appends a line to OUT/heats.jsonl, and from all of that file's
+lines it then writes OUT/tables.md and OUT/race.svg. The shape `agents` has OUT/agents.jsonl, .md and .svg instead.
 """
 
 import argparse
@@ -9,18 +9,28 @@ import itertools
 import json
 from pathlib import Path
 
+import agent_heat
+import agent_jobs
+import agent_report
 import fleet
 import heat
 import loads
+import recordings
 import report
 import routers
 from shapes import KV_TOKENS, SHAPES
 
 
+def positive(text: str) -> int:
+    if (number := int(text)) < 1:
+        raise argparse.ArgumentTypeError(f"found {number}, allowed 1 or more")
+    return number
+
+
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="race", description=__doc__)
     parser.add_argument("out", type=Path, metavar="OUT", help="the directory for results and logs")
-    parser.add_argument("--shape", nargs="+", choices=SHAPES, default=["full"], help="(default: full)")
+    parser.add_argument("--shape", nargs="+", choices=[*SHAPES, "agents"], default=["full"], help="(default: full)")
     parser.add_argument("--seed", nargs="+", type=int, default=[1], help="(default: 1)")
     names = ", ".join(routers.ROUTERS)
     parser.add_argument(
@@ -30,6 +40,16 @@ def parse_arguments() -> argparse.Namespace:
         help=f"of {names} (default: seam smg); flags may follow a name, as in 'seam --set gateway.cost.evict=0'",
     )
     parser.add_argument("--report", action="store_true", help="write the tables and the chart again, and run nothing")
+    agents = parser.add_argument_group("the shape agents")
+    agents.add_argument("--agents", nargs="+", type=positive, default=[44], help="a heat for each number (default: 44)")
+    agents.add_argument("--jobs", type=positive, default=1, help="heats at the same time (default: 1)")
+    agents.add_argument("--seconds", type=positive, default=agent_heat.SECONDS, help="of a heat (default: %(default)s)")
+    agents.add_argument(
+        "--trace",
+        type=Path,
+        default=loads.trace_path().with_name(recordings.TRACE),
+        help=f"the recordings (default: {recordings.TRACE} in SEAM_TRACE_DIR)",
+    )
     parser.add_argument("--installed", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--programs", type=Path, required=True, help=argparse.SUPPRESS)
     # The network namespace reaches no package index, so the script first runs outside it with this flag.
@@ -40,11 +60,16 @@ def parse_arguments() -> argparse.Namespace:
             parser.error(f"--routers: found '{router}', allowed {names}")
     if "trace" in args.shape and not loads.trace_path().is_file():
         parser.error(f"--shape trace: set SEAM_TRACE_DIR to a directory that has {loads.TRACE}")
+    if "agents" in args.shape and not args.report and not args.trace.is_file():
+        parser.error(f"--shape agents: {args.trace} does not exist; set SEAM_TRACE_DIR or --trace")
+    if args.jobs > 1 and "agents" not in args.shape:
+        parser.error("--jobs: only heats of the shape agents can run at the same time")
     return args
 
 
 def run_heats(args: argparse.Namespace, results: Path) -> None:
-    for connector, names in itertools.groupby(args.shape, lambda name: SHAPES[name].connector):
+    shapes = [name for name in args.shape if name in SHAPES]
+    for connector, names in itertools.groupby(shapes, lambda name: SHAPES[name].connector):
         with fleet.running(args.installed, KV_TOKENS, connector=connector) as (state, engines):
             for shape, seed, router in itertools.product(names, args.seed, args.routers):
                 if not routers.can_run(router, SHAPES[shape]):
@@ -56,22 +81,43 @@ def run_heats(args: argparse.Namespace, results: Path) -> None:
                     print(json.dumps(figures, separators=(",", ":")), file=file)
 
 
+def run_agents(args: argparse.Namespace, results: Path) -> bool:
+    heats = [
+        agent_heat.Heat(agents, router, seed, args.seconds, args.trace)
+        for seed, agents, router in itertools.product(args.seed, args.agents, args.routers)
+    ]
+    return agent_jobs.run(heats, args.jobs, args.installed, args.programs, results)
+
+
+def write_reports(out: Path) -> None:
+    writers = {out / "heats.jsonl": report.write, out / "agents.jsonl": agent_report.write}
+    if not any(results.exists() for results in writers):
+        raise SystemExit(f"{out} has neither heats.jsonl nor agents.jsonl")
+    for results, write in writers.items():
+        if results.exists():
+            write([json.loads(line) for line in results.read_text().splitlines()], out)
+    print(f"wrote the tables and charts in {out}")
+
+
 def main() -> None:
     args = parse_arguments()
-    results = args.out.resolve() / "heats.jsonl"
+    out = args.out.resolve()
     if args.install_only:
         if not args.report:
-            loads.aiperf()
+            if args.shape != ["agents"]:
+                loads.aiperf()
             for router in args.routers:
                 routers.install(router)
         return
+    is_complete = True
     if not args.report:
-        results.parent.mkdir(parents=True, exist_ok=True)
-        run_heats(args, results)
-    if not results.exists():
-        raise SystemExit(f"{results} does not exist")
-    report.write([json.loads(line) for line in results.read_text().splitlines()], results.parent)
-    print(f"wrote {results.with_name('tables.md')}")
+        out.mkdir(parents=True, exist_ok=True)
+        run_heats(args, out / "heats.jsonl")
+        if "agents" in args.shape:
+            is_complete = run_agents(args, out / "agents.jsonl")
+    write_reports(out)
+    if not is_complete:
+        raise SystemExit("FAILED: some heats could not be run")
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ from typing import Any
 
 from lib import bar_chart
 from lib.stats import quantile
-from routers import RULES, kind
+from routers import RULES, program
 from shapes import MAIN, SHAPES
 
 MAX_CPU_PERCENT = 75
@@ -27,12 +27,16 @@ class Figure:
     key: str
     summary: Callable[[list[float]], float] = fmean
     is_cost: bool = True
+    digits: int = 0
 
     def of(self, heats: list[Any]) -> float:
         """Pools the requests of all heats. NaN if they have no such figure."""
         lists = (heat[self.key] if isinstance(heat[self.key], list) else [heat[self.key]] for heat in heats)
         values = [value for each in lists for value in each]
         return self.summary(values) if values else math.nan
+
+    def cell(self, heats: list[Any]) -> str:
+        return "" if math.isnan(value := self.of(heats)) else f"{value:,.{self.digits}f}"
 
 
 FIRST_MEAN = Figure("first token, mean", "first_ms")
@@ -68,6 +72,7 @@ class Comparison:
     log_ratios: list[float]
     """One for each seed."""
     remarks: str
+    digits: int
 
     @property
     def ratio(self) -> float:
@@ -78,26 +83,25 @@ class Comparison:
         if count > 1:
             error = math.exp(T_95[min(count - 1, len(T_95)) - 1] * stdev(self.log_ratios) / math.sqrt(count))
             interval = f" ({self.ratio / error:.2f} to {self.ratio * error:.2f})"
-        return (
-            f"{self.ours:,.0f} / {self.theirs:,.0f} {_label(self.rival)}: **{self.ratio:.2f}**{interval}{self.remarks}"
-        )
+        both = f"{self.ours:,.{self.digits}f} / {self.theirs:,.{self.digits}f}"
+        return f"{both} {label(self.rival)}: **{self.ratio:.2f}**{interval}{self.remarks}"
 
 
-def _label(router: str) -> str:
+def label(router: str) -> str:
     return f"{router}'s rule" if router in RULES else router
 
 
-def _compare(figure: Figure, routers: dict[str, dict[int, Any]]) -> Comparison | None:
+def compare(figure: Figure, routers: dict[str, dict[int, Any]], seam: str = "seam") -> Comparison | None:
     """Compares Seam with the rival that is best at this figure, among those that share the most seeds with it."""
-    ours, found = routers.get("seam", {}), []
+    ours, found = routers.get(seam, {}), []
     for rival, theirs in routers.items():
         seeds = [seed for seed in ours if seed in theirs]
         own, other = [ours[seed] for seed in seeds], [theirs[seed] for seed in seeds]
-        if kind(rival) == "seam" or math.isnan(figure.of(own)):
+        if program(rival) == "seam" or math.isnan(figure.of(own)):
             continue
         logs = [math.log(figure.of([a]) / figure.of([b])) for a, b in zip(own, other)]
         remarks = " †" * any(map(_is_short_of_cpu, own + other)) + " ‡" * any(heat["failed"] for heat in own + other)
-        found.append(Comparison(rival, figure.of(own), figure.of(other), logs, remarks))
+        found.append(Comparison(rival, figure.of(own), figure.of(other), logs, remarks, figure.digits))
     return max(found, key=lambda it: (len(it.log_ratios), it.ratio ** (1 if figure.is_cost else -1)), default=None)
 
 
@@ -105,12 +109,12 @@ def _is_short_of_cpu(heat: Any) -> bool:
     return bool(max(heat["cpu_percent"], heat["router_cpu_percent"]) > MAX_CPU_PERCENT)
 
 
-def _table(header: list[str], rows: list[list[str]]) -> str:
+def table(header: list[str], rows: list[list[str]]) -> str:
     return "".join(f"| {' | '.join(row)} |\n" for row in [header, ["---"] * len(header), *rows])
 
 
 def _cells(heats: list[Any]) -> list[str]:
-    return ["" if math.isnan(value := figure.of(heats)) else f"{value:,.0f}" for figure in DETAILS]
+    return [figure.cell(heats) for figure in DETAILS]
 
 
 def line(heat: Any) -> str:
@@ -124,30 +128,30 @@ def write(heats: list[Any], out: Path) -> None:
     for heat in heats:
         shapes[heat["shape"]].setdefault(heat["router"], {})[heat["seed"]] = heat
     shapes = {name: routers for name, routers in shapes.items() if routers}
-    best = [[name, *(str(_compare(figure, routers) or "") for figure in FIGURES)] for name, routers in shapes.items()]
+    best = [[name, *(str(compare(figure, routers) or "") for figure in FIGURES)] for name, routers in shapes.items()]
     parts = [
         "# The race on real vLLM\n",
         "Times are in milliseconds, over the requests of all seeds. The GPU is emulated.\n",
         "## Against the best rival\n",
         LEGEND,
-        _table(["shape", *(figure.title for figure in FIGURES)], best),
+        table(["shape", *(figure.title for figure in FIGURES)], best),
     ]
     for name, routers in shapes.items():
         groups = list(routers.items())
         # Routers that were only screened are comparable with the others on the first seed.
         first = min(seed for seeds in routers.values() for seed in seeds)
         groups += [(router, {first: seeds[first]}) for router, seeds in groups if len(seeds) > 1 and first in seeds]
-        groups.sort(key=lambda group: (-len(group[1]), sorted(group[1]), kind(group[0]) != "seam", group[0]))
-        rows = [[_label(it), " ".join(map(str, sorted(seeds))), *_cells([*seeds.values()])] for it, seeds in groups]
+        groups.sort(key=lambda group: (-len(group[1]), sorted(group[1]), program(group[0]) != "seam", group[0]))
+        rows = [[label(it), " ".join(map(str, sorted(seeds))), *_cells([*seeds.values()])] for it, seeds in groups]
         parts += [
             f"## {name}: {SHAPES[name].title}\n",
-            _table(["router", "seeds", *(it.title for it in DETAILS)], rows),
+            table(["router", "seeds", *(it.title for it in DETAILS)], rows),
         ]
     (out / "tables.md").write_text("\n".join(parts), encoding="utf-8")
 
-    firsts = [(name, it) for name in MAIN if (it := _compare(FIRST_MEAN, shapes.get(name, {})))]
+    firsts = [(name, it) for name in MAIN if (it := compare(FIRST_MEAN, shapes.get(name, {})))]
     if bars := [
-        bar_chart.Row(MAIN[name].title, it.ours, it.theirs, _label(it.rival) + it.remarks) for name, it in firsts
+        bar_chart.Row(MAIN[name].title, it.ours, it.theirs, label(it.rival) + it.remarks) for name, it in firsts
     ]:
         subtitle = "Real vLLM with an emulated GPU, and load from aiperf. Shorter is better."
         note = "A rule is our implementation of a published one." * any(it.rival in RULES for _, it in firsts)

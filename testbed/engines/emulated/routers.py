@@ -13,15 +13,22 @@ from fleet import Engine
 from lib.loopback import HOST, call, get
 from lib.processes import Process, wait_until
 from lib.venvs import pinned_program
-from shapes import Shape
+from shapes import AGENTS, Shape
 
 PORT = 30000
 VERSIONS = {"vllm-router": "0.1.17", "smg": "1.13.0", "sglang-router": "0.3.2"}
 RULES = ("lmetric", "dynamo", "llm-d")
-ROUTERS = ("seam", *VERSIONS, *RULES)
-# README.md says how the threshold was chosen.
+# Variants of a program whose clients send more headers.
+VARIANTS = {"seam-keys": "seam", "smg-sticky": "smg"}
+HEADERS = {
+    "seam-keys": {"authorization": "Bearer agent-{agent}"},
+    "smg-sticky": {"x-smg-routing-key": "{conversation}"},
+}
+ROUTERS = ("seam", *VERSIONS, *VARIANTS, *RULES)
 COMMON = f"--host {HOST} --prometheus-host {HOST} --worker-startup-check-interval 1 --log-level error"
-COMMON += " --policy cache_aware --balance-abs-threshold 8"
+# README.md says how the threshold was chosen.
+CACHE_AWARE = "--policy cache_aware --balance-abs-threshold 8"
+STICKY = "--policy manual --assignment-mode min_group"
 SMG = "--disable-tokenizer-autoload --load-monitor-interval 1"
 
 
@@ -30,13 +37,19 @@ def kind(router: str) -> str:
     return router.partition(" ")[0]
 
 
+def program(router: str) -> str:
+    return VARIANTS.get(kind(router), kind(router))
+
+
 def can_run(router: str, shape: Shape) -> bool:
     """sglang-router speaks only SGLang's protocol for prefill and decode, and the rules choose a single engine."""
+    if kind(router) in VARIANTS:
+        return shape is AGENTS
     return shape.connector != "nixl" or kind(router) in ("seam", "smg", "vllm-router")
 
 
 def install(router: str) -> Path | None:
-    name = kind(router)
+    name = program(router)
     return pinned_program(name, VERSIONS[name]) if name in VERSIONS else None
 
 
@@ -49,7 +62,7 @@ def serving(
     with ExitStack() as stack:
         processes, urls = [], [f"http://{HOST}:{PORT + number}" for number in range(shape.gateways)]
         for number, url in enumerate(urls):
-            command = [*_command(router, number, roles, engines, programs), *router.split()[1:]]
+            command = [*_command(router, shape, number, roles, engines, programs), *router.split()[1:]]
             if kind(router) == "seam" and shape.gateways > 1:
                 command += _mesh_flags(number, programs, state)
             # In `state` the model's name is a folder, which keeps a router from trying to download a tokenizer.
@@ -62,10 +75,13 @@ def serving(
         yield stack.enter_context(proxy.serving(urls)).url if len(urls) > 1 else urls[0], processes
 
 
-def _command(router: str, number: int, roles: list[str], engines: Sequence[Engine], programs: Path) -> list[str]:
-    name, port, urls = kind(router), str(PORT + number), [engine.url for engine in engines]
+def _command(
+    router: str, shape: Shape, number: int, roles: list[str], engines: Sequence[Engine], programs: Path
+) -> list[str]:
+    name, port, urls = program(router), str(PORT + number), [engine.url for engine in engines]
     if name in RULES:
-        return [sys.executable, str(Path(__file__).with_name("rules.py")), name, port, *urls]
+        sizes = [str(shape.kv_tokens), str(shape.block_tokens)]
+        return [sys.executable, str(Path(__file__).with_name("rules.py")), name, port, *sizes, *urls]
     workers = [word for role, url in zip(roles, urls) for word in (f"--{role}", url)] or ["--worker-urls", *urls]
     if name == "seam":
         return [str(programs.resolve() / "seam-agent"), "--port", port, *workers]
@@ -78,6 +94,7 @@ def _command(router: str, number: int, roles: list[str], engines: Sequence[Engin
         str(install(router)),
         *flags[name],
         *COMMON.split(),
+        *(STICKY if kind(router) == "smg-sticky" else CACHE_AWARE).split(),
         "--port",
         port,
         "--prometheus-port",

@@ -1,18 +1,22 @@
-"""The scenarios of the differential test. Each runs once for each side, on that side's two engines.
+"""The scenarios of the differential test. Most run once for each side, on that side's two engines.
 
 The timer gives every duration a lower bound, so a busy machine cannot make a scenario easier.
 """
 
+import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from fleet import DILATION
-from side import Side
+import chat
+from fleet import DILATION, Engine
+from lib.processes import wait_until
+from side import TIMEOUT_S, Side
 
 # A small engine, which a few hundred requests overload.
 KV_TOKENS = 16384
-ENGINE_FLAGS = ("--max-model-len", "16000", "--max-num-seqs", "16")
+ENGINE_FLAGS = ("--max-model-len", "16000", "--max-num-seqs", "16", "--shutdown-timeout", "600")
+TOOL_FLAGS = ("--enable-auto-tool-choice", "--tool-call-parser", "hermes")
 # Seam's `engine.stuck_after` is 30 s by default. The rest leaves time for its polls and periodic checks to act on it.
 OUTAGE_S = 40
 # A step takes 0.3 s, so that requests are still running when a fault comes.
@@ -108,6 +112,60 @@ def balancer(side: Side) -> None:
     side.send(16)
 
 
+def rolling_restart(baseline: Side, seam: Side) -> None:
+    """Two of four engines drain, and restart with new flags. The proxy loses what it sends to them."""
+
+    def send_to_both() -> None:
+        for side in baseline, seam:
+            side.send(8, output=(10, 20))
+        for side in baseline, seam:
+            side.wait_for_responses()
+
+    send_to_both()
+    for engine in seam.engines[:2]:
+        _begin_drain(engine)
+    # The proxy's requests load the healthy engines, so that both draining ones look better. Seam's come one by one,
+    # because a burst of errors would eject an engine before any request had failed on both.
+    for side, rate in (baseline, 48), (seam, 5):
+        side.send(32, output=(100, 120), rate=rate)
+        time.sleep(1)
+    for side in baseline, seam:
+        side.wait_for_responses()
+    _restart_with_tools(seam.engines[:2])
+    send_to_both()
+
+
+def _begin_drain(engine: Engine) -> None:
+    """Returns once the engine rejects requests. One long answer keeps it draining until it is killed."""
+    long, probe = chat.Request("Hello", 15000, stream=True), chat.Request("Hello", 1, stream=False)
+    has_begun = threading.Event()
+    threading.Thread(target=chat.send, args=[engine.url, long, "long", has_begun], daemon=True).start()
+    wait_until(has_begun.is_set, TIMEOUT_S, f"{engine.url} generates")
+    engine.terminate()
+    wait_until(lambda: bool(chat.send(engine.url, probe, "probe").error), TIMEOUT_S, f"{engine.url} drains")
+
+
+def _restart_with_tools(engines: Sequence[Engine]) -> None:
+    for engine in engines:
+        engine.kill()
+        engine.start(TOOL_FLAGS)
+    for engine in engines:
+        engine.wait_until_healthy()
+
+
+def enable_tools(engines: Sequence[Engine]) -> None:
+    """Leaves only the last engine without tools. After `rolling_restart`, that is already so."""
+    _restart_with_tools([engine for engine in engines[:-1] if engine.extra_flags != TOOL_FLAGS])
+
+
+def misconfigured(baseline: Side, seam: Side) -> None:
+    """The last of three engines returns 400 for chats with tools, so it always looks idle."""
+    # In turn, or the proxy's requests would load only the other engines. Its share does not depend on the rate.
+    for side, rate in (baseline, 48), (seam, 10):
+        side.send(90, output=(30, 40), rate=rate, has_tools=True)
+        side.wait_for_responses()
+
+
 @dataclass(frozen=True)
 class Scenario:
     play: Callable[[Side], None]
@@ -116,7 +174,24 @@ class Scenario:
     proxy_serves_all: bool = True
 
 
-SCENARIOS = {
+@dataclass(frozen=True)
+class SharedScenario:
+    """A scenario that needs more than two engines. The routers share them, so their speeds are not compared."""
+
+    play: Callable[[Side, Side], None]
+    """Takes the proxy's side and Seam's."""
+    engines: int
+    status: int
+    """That of the faulty engines' responses. The proxy must get it, and no other error."""
+    prepare: Callable[[Sequence[Engine]], None] = lambda _: None
+    """Runs before the routers start."""
+    margin: int | None = None
+    """Seam may fail this many requests more than the proxy. Without a margin it may fail none."""
+    reported_error: str | None = None
+    """Afterwards `seamctl status` must name the last engine, with this part of its error."""
+
+
+SCENARIOS: dict[str, Scenario | SharedScenario] = {
     "document": Scenario(document),
     "batch": Scenario(batch),
     "tiny-cache": Scenario(tiny_cache),
@@ -126,4 +201,8 @@ SCENARIOS = {
     "restart": Scenario(restart, proxy_serves_all=False),
     "unlike-speeds": Scenario(unlike_speeds),
     "balancer": Scenario(balancer, has_balancer=True),
+    "rolling-restart": SharedScenario(rolling_restart, engines=4, status=500),
+    "misconfigured": SharedScenario(
+        misconfigured, engines=3, status=400, prepare=enable_tools, margin=9, reported_error="tool choice"
+    ),
 }

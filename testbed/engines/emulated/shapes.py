@@ -12,7 +12,7 @@ KV_TOKENS = 65536
 class Shape:
     title: str
     traffic: str = "chat"
-    """A key of `conversations.TRAFFIC`, or "trace"."""
+    """A key of `conversations.TRAFFIC`, "trace" or "agents"."""
     is_streamed: bool = True
     connector: str = ""
     """With "nixl", two engines prefill and two decode. With "offload", each has four times its cache in CPU memory."""
@@ -20,8 +20,12 @@ class Shape:
     later_slowness: tuple[float, ...] | None = None
     """It applies after a third of the time in which conversations start."""
     gateways: int = 1
+    kv_tokens: int = KV_TOKENS
+    block_tokens: int = 16
 
 
+# Its times are not dilated, and its caches are about those of an H200. The other shapes get their load from aiperf.
+AGENTS = Shape("Coding agents", "agents", kv_tokens=900_000, block_tokens=64)
 MAIN = {
     "chat": Shape("Multi-turn chat"),
     "tight": Shape("Chat with tight caches", "tight"),
@@ -31,7 +35,6 @@ MAIN = {
 }
 SHAPES = MAIN | {
     "unstreamed": Shape("Chat, not streamed", is_streamed=False),
-    "agents": Shape("Coding agents", "agents"),
     "trace": Shape("Mooncake trace", "trace"),
     "unlike": Shape("Unlike GPUs", slowness=(0.75, 0.75, 1.5, 1.5)),
     "gateways": Shape("Two gateways, in overload", "full", gateways=2),

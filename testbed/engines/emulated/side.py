@@ -44,6 +44,7 @@ class Side:
         prefix: str = "",
         rate: float | None = None,
         finish_reason: str = "length",
+        has_tools: bool = False,
     ) -> None:
         """Starts requests, of which half are streamed: at once, or as a Poisson process with `rate` a second.
 
@@ -55,7 +56,7 @@ class Side:
         delay_s = 0.0
         for stream in streamed:
             text = prefix + self.text(self.draw.randint(*prompt))
-            self.requests.append(Request(text, self.draw.randint(*output), stream, finish_reason))
+            self.requests.append(Request(text, self.draw.randint(*output), stream, finish_reason, has_tools))
             delay_s += self.draw.expovariate(rate) if rate else 0
             client = threading.Timer(delay_s, self._run_client, [len(self.requests) - 1])
             client.daemon = True

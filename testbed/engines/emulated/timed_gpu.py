@@ -95,7 +95,7 @@ class TimedGpu(Executor):  # type: ignore[misc]
         ids = list(scheduled.num_scheduled_tokens)
         indices = {"req_id_to_index": {id: at for at, id in enumerate(ids)}} if OUTPUT_HAS_INDICES else {}
         output = ModelRunnerOutput(req_ids=ids, sampled_token_ids=sampled, **indices)
-        self.busy_until = max(self.busy_until, time.monotonic()) + seconds * float(self.factor.read_text())
+        self.busy_until = max(self.busy_until, time.monotonic()) + seconds * float(self.factor.read_bytes())
         self.step = Step(output, self.busy_until)
         return self.sample_tokens(None, non_block)
 
