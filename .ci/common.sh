@@ -17,12 +17,25 @@ for folder in shared/traces ../shared/traces; do
     fi
 done
 
+failed_steps=0
+trap '((failed_steps == 0)) || exit 1' EXIT
+
 # Runs a command under a heading, and prints how long it took. Arguments: the heading, then the command.
+# If it fails, the stage continues, and fails at its end.
 step() {
-    local began=$SECONDS
+    local began=$SECONDS status
     echo "-- $1"
-    "${@:2}"
+    # Testing the status with || would turn off -e inside a function.
+    set +e
+    (set -e && "${@:2}")
+    status=$?
+    set -e
     echo "-- $1: $((SECONDS - began)) s"
+    ((status != 77)) || exit 77
+    if ((status != 0)); then
+        echo "failed step: $1"
+        failed_steps=$((failed_steps + 1))
+    fi
 }
 
 # Reports a check that this machine cannot run. .ci/run repeats these lines in its summary.
@@ -69,10 +82,24 @@ ensure_verbs() {
 
 # Builds target/debug/seam-agent and seamctl. After `cargo test` there is nothing left to do.
 build_programs() {
-    step "debug build" cargo build --locked --quiet --bins
+    cargo build --locked --quiet --bins
 }
 
 # Gives all stages that need optimised code the features of the RDMA stage, so that they share one build.
 share_release_build() {
     if ensure_verbs; then export SEAM_FEATURES=verbs; else export SEAM_FEATURES=default; fi
+}
+
+# Runs today's programs with those of earlier releases. The argument is a pattern for the releases' short commits.
+check_releases() {
+    local folders folder
+    mapfile -t folders < <(compgen -G "shared/released/$1/" || compgen -G "../shared/released/$1/" | sort)
+    [ ${#folders[@]} -gt 0 ] || skip_stage "there are no programs in ../shared/released/$1"
+    ensure python3 python3 || skip_stage "python3 is not installed"
+    build_programs
+    for folder in "${folders[@]}"; do
+        step "one mesh with $(basename "$folder")" testbed/releases/run "$folder"
+        step "gateways and ranked engines with $(basename "$folder")" testbed/releases/ranks "$folder"
+        step "upgrade from $(basename "$folder"), and rollback" testbed/releases/upgrade "$folder"
+    done
 }

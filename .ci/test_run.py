@@ -10,170 +10,157 @@ import unittest
 from pathlib import Path
 
 CI = Path(__file__).resolve().parent
-REQUIRED = ["lint", "docs", "test", "api"]
-HOUR = 3600
+GATE = re.findall(r"^GATE=\((.*)\)$", (CI / "run").read_text(), re.MULTILINE)[0].split()
 
 
 class DriverTest(unittest.TestCase):
-    def setUp(self):
+    def setUp(self) -> None:
         self.root = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (self.root / ".ci/stages").mkdir(parents=True)
-        shutil.copy(CI / "run", self.root / ".ci")
-        for name in REQUIRED:
-            self.stage(name, minutes=10)
-        # Each is longer than the target, so that only a change or its turn lets it run.
-        for name in "a", "b", "c":
-            self.stage(name, minutes=50)
-        self.clock = 1_700_000_000
+        for name in "run", "common.sh":
+            shutil.copy(CI / name, self.root / ".ci")
+        for name in *GATE, "a", "b", "c":
+            self.stage(name)
         self.git("init", "--quiet")
         self.commit()
-        self.commit(hours_later=24)
 
-    def stage(self, name, minutes, body=""):
+    def stage(self, name: str, body: str = "", minutes: str = "2") -> None:
         path = self.root / ".ci/stages" / name
-        path.write_text(f"#!/bin/sh\n# minutes: {minutes}\n# covers: src/{name}*\n# covers: docs/{name}\n{body}\n")
+        header = f"# Checks {name}.\n# minutes: {minutes}\n# covers: src/{name}*\n# covers: docs/{name}"
+        path.write_text(f"#!/usr/bin/env bash\n{header}\n{body}\n")
         path.chmod(0o755)
 
-    def git(self, *arguments):
-        environment = {**os.environ, "GIT_COMMITTER_DATE": f"{self.clock} +0000", "GIT_CONFIG_GLOBAL": os.devnull}
+    def git(self, *arguments: str) -> None:
         command = ["git", "-c", "user.name=test", "-c", "user.email=test@localhost", *arguments]
-        subprocess.run(command, cwd=self.root, env=environment, check=True)
+        subprocess.run(command, cwd=self.root, env={**os.environ, "GIT_CONFIG_GLOBAL": os.devnull}, check=True)
 
-    def commit(self, hours_later=0):
-        self.clock += hours_later * HOUR
+    def commit(self) -> None:
         self.git("add", "--all")
         self.git("commit", "--quiet", "--allow-empty", "--message", "change")
 
-    def touch(self, path):
+    def touch(self, path: str) -> None:
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
         (self.root / path).write_text("changed")
 
-    def run_ci(self, *arguments, status=0, **variables):
+    def run_ci(self, *arguments: str, status: int = 0, env: dict[str, str] | None = None) -> list[str]:
         environment = {name: value for name, value in os.environ.items() if not name.startswith("SEAM_CI_")}
-        command = ["bash", self.root / ".ci/run", *arguments]
-        done = subprocess.run(command, env=environment | variables, capture_output=True, text=True, check=False)
+        command = ["bash", f"{self.root}/.ci/run", *arguments]
+        done = subprocess.run(command, env=environment | (env or {}), capture_output=True, text=True, check=False)
         self.assertEqual(done.returncode, status, done.stdout + done.stderr)
         self.output = done.stdout + done.stderr
-        return re.findall(r"^== (?!summary)(\w+)$", done.stdout, re.MULTILINE)
+        return re.findall(r"^== (?!summary)(\S+)$", done.stdout, re.MULTILINE)
 
-    def changed_stages(self, **variables):
-        return sorted(self.run_ci(SEAM_CI_TARGET="0", **variables)[len(REQUIRED) :])
+    def touched(self, *base: str) -> list[str]:
+        self.assertEqual(self.run_ci("--touched", *base), [])
+        return self.output.split()
 
-    def test_required_stages_always_run_and_the_others_have_a_reason(self):
-        self.assertEqual(self.run_ci(SEAM_CI_TARGET="0"), REQUIRED)
-        for name in "a", "b", "c":
-            self.assertRegex(self.output, rf"\n{name} +not run: unchanged, and its 50 min would pass the target")
-
-    def test_recent_commits_select_stages_and_old_ones_do_not(self):
-        self.touch("src/a/deep/file.rs")
-        self.commit(hours_later=1)
-        self.touch("docs/b")
-        self.commit(hours_later=7)
-        self.assertEqual(self.changed_stages(), ["a", "b"])
-        self.assertEqual(self.changed_stages(SEAM_CI_BASE="HEAD~1"), ["b"])
-        self.commit(hours_later=2)
-        self.assertEqual(self.changed_stages(), ["b"])
-
-    def test_uncommitted_files_and_a_stages_own_script_select_it(self):
+    def test_the_gate_is_the_same_for_any_change_and_without_history(self) -> None:
+        self.assertEqual(self.run_ci(), GATE)
         self.touch("src/a.rs")
-        self.stage("c", minutes=1)
-        self.assertEqual(self.changed_stages(), ["a", "c"])
-
-    def test_without_history_everything_counts_as_changed(self):
-        shutil.rmtree(self.root / ".git")
-        self.assertEqual(self.changed_stages(), ["a", "b", "c"])
-
-    def test_unchanged_stages_take_turns(self):
-        turns = []
-        for _ in range(3):
-            turns += self.run_ci()[len(REQUIRED) :]
-            self.commit()
-        self.assertEqual(sorted(turns), ["a", "b", "c"])
-
-    def test_a_stage_that_cannot_run_passes_its_turn_on(self):
-        for name in "a", "b":
-            self.stage(name, minutes=50, body="exit 77")
         self.commit()
-        for _ in range(3):
-            self.commit(hours_later=24)
-            self.assertIn("c", self.run_ci())
+        self.assertEqual(self.run_ci(), GATE)
+        shutil.rmtree(self.root / ".git")
+        self.assertEqual(self.run_ci(), GATE)
 
-    def test_unchanged_stages_fill_the_target(self):
-        self.assertEqual(sorted(self.run_ci(SEAM_CI_TARGET="60")), sorted([*REQUIRED, "a", "b", "c"]))
+    def test_only_a_named_stage_runs_on_another_engine_release(self) -> None:
+        self.stage("emulated", 'echo "release: $SEAM_ENGINE_RELEASE"')
+        for arguments, release in ([], "newest"), (["emulated"], "older"):
+            self.run_ci(*arguments, env={"SEAM_ENGINE_RELEASE": "older"})
+            self.assertIn(f"release: {release}", self.output)
 
-    def test_a_changed_stage_does_not_start_near_the_limit(self):
-        self.touch("src/a.rs")
-        self.assertEqual(self.run_ci(SEAM_CI_MINUTES="60"), REQUIRED)
-        self.assertRegex(self.output, r"\na +not run: its 50 min might pass the limit of 60 min")
+    def test_the_plan_shows_the_gate_and_runs_nothing(self) -> None:
+        self.assertEqual(self.run_ci("--plan"), [])
+        expected = [*(f"{name} 2 min Checks {name}." for name in GATE), f"total {2 * len(GATE)} min"]
+        self.assertEqual([" ".join(line.split()) for line in self.output.splitlines()], expected)
 
-    def test_a_stage_that_hangs_fails_at_the_limit(self):
-        self.stage("lint", minutes=1, body="exec sleep 600")
-        self.assertEqual(self.run_ci(SEAM_CI_MINUTES="0", status=1), ["lint"])
-        self.assertRegex(self.output, r"\nlint +FAILED: stopped at the time limit")
+    def test_touched_lists_the_other_stages_that_cover_a_change(self) -> None:
+        self.git("update-ref", "refs/remotes/origin/main", "HEAD")
+        self.touch("src/lint.rs")
+        self.assertEqual(self.touched(), [])
+        self.touch("src/a/deep/file.rs")
+        self.commit()
+        self.touch("docs/b")
+        self.stage("c", "true")
+        self.assertEqual(self.touched(), ["a", "b", "c"])
+        self.assertEqual(self.touched("HEAD"), ["b", "c"])
 
-    def test_a_signal_fails_the_run_after_the_stage_has_cleaned_up(self):
-        self.stage("a", minutes=1, body="trap 'touch cleaned; exit 1' TERM; sleep 600 & echo started; wait")
+    def test_a_stage_that_hangs_fails_at_the_limit(self) -> None:
+        self.stage("lint", "exec sleep 600")
+        self.assertEqual(self.run_ci(env={"SEAM_CI_MINUTES": "0"}, status=1), ["lint"])
+        self.assertRegex(self.output, r"\nlint +FAILED: stopped at the time limit.*\ndocs +not run")
+
+    def test_a_signal_fails_the_run_after_the_stage_has_cleaned_up(self) -> None:
+        self.stage("a", "trap 'touch cleaned; exit 1' TERM; sleep 600 & echo started; wait")
         for number in signal.SIGHUP, signal.SIGTERM:
             # A shell cannot trap a signal that it inherits as ignored, as under nohup.
-            command = ["env", "--default-signal", "bash", self.root / ".ci/run", "a"]
+            command = ["env", "--default-signal", "bash", f"{self.root}/.ci/run", "a"]
             with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as run:
+                assert run.stdout
                 self.assertIn("started\n", iter(run.stdout.readline, ""))
                 run.send_signal(number)
                 self.assertRegex(run.stdout.read(), r"\na +interrupted\nFAILED")
             self.assertEqual(run.returncode, 128 + number)
             (self.root / "cleaned").unlink()
 
-    def test_a_bad_estimate_is_named_and_a_backup_file_is_no_stage(self):
+    def test_a_bad_estimate_is_named_and_a_backup_file_is_no_stage(self) -> None:
         self.stage("a~", minutes="")
-        self.assertEqual(self.run_ci("all"), [*REQUIRED, "a", "b", "c"])
-        self.stage("a", minutes=0.5)
+        self.assertEqual(self.run_ci("all"), [*GATE, "a", "b", "c"])
+        self.stage("a", minutes="0.5")
         self.assertEqual(self.run_ci("b", status=2), [])
         self.assertIn(".ci/stages/a: found '0.5' after '# minutes:'", self.output)
 
-    def test_a_failure_ends_the_run(self):
-        self.stage("docs", minutes=1, body="echo broken link; exit 3")
-        self.assertEqual(self.run_ci(status=1), ["lint", "docs"])
-        self.assertRegex(self.output, r"(?s)broken link.*\ndocs +FAILED with status 3.*\ntest +not run: the run ended early")
+    def test_the_run_continues_after_a_failure_and_reports_each(self) -> None:
+        self.stage("lint", "exit 3")
+        self.stage("test", "exit 124")
+        self.assertEqual(self.run_ci(status=1), GATE)
+        self.assertRegex(self.output, r"\nlint +FAILED with status 3.*\ndocs +passed.*\ntest +FAILED with status 124")
 
-    def test_what_the_machine_lacks_is_in_the_summary(self):
-        self.stage("a", minutes=1, body="echo 'skipped: no Docker'; exit 77")
-        self.stage("b", minutes=1, body="echo 'skipped: no trace'")
+    def test_a_stage_continues_after_a_failed_step_and_fails_however_it_ends(self) -> None:
+        steps = ". .ci/common.sh; early() { false; true; }; step one early; step two false; step three true"
+        for end in "", "step four exit 77":
+            self.stage("a", f"{steps}; {end}")
+            self.run_ci("a", status=1)
+            self.assertRegex(self.output, r"\na +FAILED.*\n +failed step: one\n +failed step: two\nFAILED")
+
+    def test_what_the_machine_lacks_is_in_the_summary(self) -> None:
+        self.stage("a", "echo 'skipped: no Docker'; exit 77")
+        self.stage("b", "echo 'skipped: no trace'")
         self.assertEqual(self.run_ci("a", "b"), ["a", "b"])
         self.assertRegex(self.output, r"\na +not run.*\n +skipped: no Docker\nb +passed.*\n +skipped: no trace\n")
 
-    def test_all_and_list_have_every_stage(self):
-        self.assertEqual(self.run_ci("all"), [*REQUIRED, "a", "b", "c"])
+    def test_all_and_list_have_every_stage(self) -> None:
+        self.assertEqual(self.run_ci("all"), [*GATE, "a", "b", "c"])
         self.run_ci("--list")
-        self.assertEqual(self.output.split(), [*REQUIRED, "a", "b", "c"])
+        self.assertEqual(self.output.split(), [*GATE, "a", "b", "c"])
 
-    def test_bad_input_is_named_before_anything_runs(self):
+    def test_bad_input_is_named_before_anything_runs(self) -> None:
         for arguments, variables, message in [
-            (["lint", "nope"], {}, "unknown stage 'nope'; the stages are: lint docs test api a b c"),
+            (["lint", "nope"], {}, f"unknown stage 'nope'; the stages are: {' '.join(GATE)} a b c"),
             ([""], {}, "unknown stage ''"),
             ([], {"SEAM_CI_MINUTES": "1h"}, "SEAM_CI_MINUTES: found '1h'"),
-            ([], {"SEAM_CI_BASE": "nope"}, "SEAM_CI_BASE: found 'nope'"),
+            (["--touched", "nope"], {}, "--touched: found 'nope'"),
         ]:
-            self.assertEqual(self.run_ci(*arguments, status=2, **variables), [])
+            self.assertEqual(self.run_ci(*arguments, status=2, env=variables), [])
             self.assertIn(message, self.output)
 
 
 class StagesTest(unittest.TestCase):
     """The project's own stages."""
 
-    def test_each_has_an_estimate_and_is_documented(self):
+    def test_each_has_an_estimate_and_is_documented(self) -> None:
         manual = (CI.parent / "docs/design/contributing.md").read_text()
         for stage in (CI / "stages").iterdir():
             self.assertRegex(stage.read_text(), r"\n# minutes: [1-9]\d*\n", stage.name)
             self.assertTrue(os.access(stage, os.X_OK), f"{stage.name} is not executable")
             self.assertTrue(f"| `{stage.name}` |" in manual, f"contributing.md lacks the stage {stage.name}")
 
-    def test_each_covered_pattern_matches_a_file(self):
+    def test_each_covered_pattern_matches_a_file(self) -> None:
         """Otherwise moving a module would silently take it out of its stage."""
         for stage in (CI / "stages").iterdir():
             patterns = " ".join(re.findall(r"^# covers: (.*)", stage.read_text(), re.MULTILINE)).split()
-            self.assertEqual(bool(patterns), stage.name not in REQUIRED, stage.name)
+            self.assertEqual(bool(patterns), stage.name not in GATE, stage.name)
             for pattern in patterns:
-                files = subprocess.check_output(["git", "ls-files", "--", pattern], cwd=CI.parent)
+                files = subprocess.check_output(["git", "ls-files", "--", pattern.removeprefix(":!")], cwd=CI.parent)
                 self.assertTrue(files, f"{stage.name} covers {pattern}, which matches no file")
 
 

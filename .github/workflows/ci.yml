@@ -55,6 +55,8 @@ jobs:
       - if: contains(fromJSON('["sglang", "mooncake", "emulated", "llama", "wrong", "manual"]'), matrix.stage)
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
+      - if: ${{ !cancelled() && contains(fromJSON('["sglang", "emulated"]'), matrix.stage) }}
+        run: SEAM_ENGINE_RELEASE=older .ci/run ${{ matrix.stage }}
 
   oldest-rust:
     runs-on: ubuntu-24.04

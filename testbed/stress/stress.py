@@ -186,6 +186,12 @@ class Stress:
 
         self.report.require(await reached(has_answered, 60), "no request was answered for a minute")
 
+    async def check_requests_in_engines(self, when: str) -> None:
+        """A backlog must wait in the gateway, where classes and fairness apply."""
+        sent, limit = (await self.rig.metrics()).requests("answering"), MAX_PER_RANK * self.endpoints
+        self.report.record(f"requests inside the engines, {when}", requests=sent, limit=limit)
+        self.report.require(sent <= limit, f"{sent} requests are inside the engines, allowed {limit}")
+
     async def full_queue(self) -> None:
         """Each rank runs one request at a time, so the rate of answers is the same for any length of the queue."""
         rig, settings = self.rig, Settings(ranks=self.size.ranks, slots=1, token_s=0.5)
@@ -218,14 +224,14 @@ class Stress:
             if self.size.is_full:
                 await rig.until("the queue sheds", lambda it: "gateway_waiting" in it.dropped())
         await self.measure("full queue")
+        await self.check_requests_in_engines("full queue")
         async with self.phase("engines die under a full queue"):
             await self.restart_engines(settings)
         async with self.phase("reload under a full queue"):
             await self.replace_engine(settings)
         if self.size.is_full:
-            # In a small fleet, the first bursts of one restarted engine would decide this.
-            sent = (await rig.metrics()).requests("answering")
-            self.report.require(sent <= MAX_PER_RANK * self.endpoints, f"{sent} requests are inside the engines")
+            # A restarted or new engine gets a burst before it shows a queue. That dominates a small fleet's average.
+            await self.check_requests_in_engines("after faults")
         async with self.phase("most of the queue leaves"):
             await crowd.leave(every=2)
             # The fake engines share one CPU, and could not take all large prompts at once.

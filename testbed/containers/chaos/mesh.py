@@ -28,6 +28,8 @@ SESSIONS = 16
 STRICT = ("interactive", "release")
 PROMETHEUS = "http://127.0.0.1:29090"
 IMAGE = os.environ.get("SEAM_IMAGE", "seam:testbed")
+# The timeout of a call to an agent or to Prometheus. It only guards against a hang.
+TIMEOUT_S = 60
 # In the short form, faults last just long enough to be detected.
 SHORT = bool(os.environ.get("SEAM_CHAOS_SHORT"))
 
@@ -57,7 +59,7 @@ def token():
     return _token
 
 
-def api(name, method, path, body=None, timeout=10):
+def api(name, method, path, body=None, timeout=TIMEOUT_S):
     """Calls an agent and returns its response. Raises HTTPError or URLError."""
     request = urllib.request.Request(
         f"http://127.0.0.1:{PORTS[name]}{path}",
@@ -67,6 +69,16 @@ def api(name, method, path, body=None, timeout=10):
     )
     with open_url(request, timeout=timeout) as response:
         return json.load(response)
+
+
+def metrics(name):
+    """Scrapes an agent directly: {series with its labels: value}."""
+    request = urllib.request.Request(f"http://127.0.0.1:{PORTS[name]}/metrics",
+                                     headers={"authorization": f"Bearer {token()}"})
+    with open_url(request, timeout=TIMEOUT_S) as response:
+        lines = response.read().decode().splitlines()
+    samples = (line.rsplit(" ", 1) for line in lines if line and not line.startswith("#"))
+    return {series: float(count) for series, count in samples}
 
 
 def faults(names, rails=RAILS, **how):
@@ -79,7 +91,7 @@ def faults(names, rails=RAILS, **how):
 def _prometheus(text, at=None):
     parameters = {"query": text, **({"time": at} if at else {})}
     url = f"{PROMETHEUS}/api/v1/query?{urllib.parse.urlencode(parameters)}"
-    with open_url(url, timeout=10) as response:
+    with open_url(url, timeout=TIMEOUT_S) as response:
         return json.load(response)["data"]["result"]
 
 
@@ -98,8 +110,8 @@ def counted(counters, since):
     """Returns the counters' increase since a time. A counter that was absent or was reset starts from 0; `increase`
     would miss the first value of a new series."""
     now, total = time.time(), 0
-    # The range includes one scrape from before that time.
-    for line in _prometheus(f"{counters}[{int(now - since) + 5}s]", now):
+    # The range includes a scrape from before that time, even if a slow machine missed many.
+    for line in _prometheus(f"{counters}[{int(now - since) + 30}s]", now):
         samples = [(float(at), float(count)) for at, count in line["values"]]
         last = max((sample for sample in samples if sample[0] <= since), default=(0, 0))[1]
         for count in (count for at, count in samples if at > since):
@@ -239,7 +251,7 @@ class Overlaps(threading.Thread):
                     # This may be the disrupted host.
                     pass
 
-    def inspect(self, name, timeout=10):
+    def inspect(self, name, timeout=TIMEOUT_S):
         extents = sorted((extent["offset"], extent["offset"] + extent["bytes"], lease["id"])
                          for lease in api(name, "GET", "/v1/leases", timeout=timeout) if lease["state"] != "held"
                          for extent in lease["extents"])
