@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::median::lower_median;
 use super::{Engine, EngineId, EngineRole, Fleet, Problem, Verdict, WaitReason};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, coded};
+use crate::base::stats::quantile;
 use crate::cores::routing::EndpointName;
 use crate::cores::routing::demand::hash_of;
 use crate::engines::State;
@@ -184,10 +184,10 @@ impl Fleet {
                     .find_map(|block| self.protection.last_uses.get(block)?.idle_since)
                     .or(is_overcommitted.then_some(self.now))
             });
-
+            let mut ages_s: Vec<f64> = oldest.map(|since| self.now.ms_since(since) as f64 / 1e3).collect();
             Some(CacheView {
                 model: model.to_owned(),
-                lifetime_s: lower_median(oldest.map(|since| self.now.ms_since(since) as f64 / 1e3).collect()),
+                lifetime_s: quantile(&mut ages_s, 0.5),
                 recomputed_share: reuse.recomputed_share(self.now),
                 waiting: self.demand.backlogs.get(model).map_or(0, |backlog| backlog.deferred),
             })
