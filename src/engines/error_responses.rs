@@ -1,13 +1,8 @@
 //! Classifies the error bodies of vLLM and SGLang, so that the gateway can attribute a failure whose HTTP status is
 //! missing or wrong. `agent/gateway/call.rs` combines the result with the status.
 
-use std::hash::{BuildHasher, Hasher};
-
-use foldhash::fast::FixedState;
 use serde_json::Value;
 
-/// The maximum number of bytes of an error body that [`signature`] reads.
-const MAX_SIGNED_BYTES: usize = 1_024;
 const MAX_SUMMARY_CHARS: usize = 160;
 
 /// The error object of an error body, an error event or a failed response, in any of the APIs' forms.
@@ -87,15 +82,6 @@ pub(crate) fn summary(status: u16, body: &[u8]) -> String {
     format!("{status} {}", String::from_iter(start.take(MAX_SUMMARY_CHARS))).trim_end().to_owned()
 }
 
-/// A hash that is equal for similar errors. Words with digits are skipped, because they are ids, addresses and times.
-pub(crate) fn signature(status: u16, body: &[u8]) -> u64 {
-    let mut hasher = FixedState::with_seed(status.into()).build_hasher();
-    let start = body.get(..MAX_SIGNED_BYTES).unwrap_or(body);
-    let words = start.split(|byte| !byte.is_ascii_alphanumeric() && !b"-_".contains(byte));
-    words.filter(|word| !word.is_empty() && !word.iter().any(u8::is_ascii_digit)).for_each(|word| hasher.write(word));
-    hasher.finish()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -145,13 +131,5 @@ mod tests {
     fn only_the_start_of_a_message_makes_it_a_schema_error() {
         let is_it = |message| is_schema_error(json!({"error": {"message": message}}).to_string().as_bytes());
         assert_eq!(["2 validation errors: …", "no such tool: 1 validation error"].map(is_it), [true, false]);
-    }
-
-    #[test]
-    fn errors_that_differ_only_in_ids_are_alike() {
-        let first = signature(500, b"cannot identify image <_io.BytesIO at 0x7f01> of request cmpl-a1-b");
-        assert_eq!(first, signature(500, b"cannot identify image <_io.BytesIO at 0x7fe2c0> of request cmpl-77-c"));
-        assert_ne!(first, signature(500, b"CUDA out of memory"));
-        assert_ne!(signature(500, b""), signature(502, b""));
     }
 }

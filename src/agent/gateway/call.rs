@@ -322,7 +322,7 @@ impl<'a> Call<'a> {
             Some(Cause::ServerError) if has_crashed() => Cause::Disconnected.because("the engine has crashed"),
             // Only a 500 gets a signature: other 5xx statuses come from proxies, and say nothing about the request.
             Some(cause) => Failure {
-                signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then(|| error_responses::signature(500, body)),
+                signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then_some(0),
                 ..cause.because(format!("the engine returned {status}"))
             },
             None if status != StatusCode::BAD_REQUEST => return Ok(Outcome::ClientError(Box::new(response))),

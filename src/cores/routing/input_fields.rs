@@ -4,7 +4,7 @@
 use super::{Demand, Input, StepResult};
 
 impl Input {
-    /// Replaces each hash that was derived from what a client sent: prompts, keys, sessions, ids and error texts.
+    /// Replaces each hash that was derived from what a client sent: prompts, keys, sessions and ids.
     pub(crate) fn map_hashes(&mut self, map: impl Fn(u64) -> u64) {
         match self {
             Self::Begin { demand, .. } | Self::Continue { demand, .. } => {
@@ -14,15 +14,17 @@ impl Input {
                     *hash = map(*hash);
                 }
             }
-            Self::Result(_, StepResult::PrefillFailed(failure) | StepResult::Failed(failure)) => {
-                failure.signature = failure.signature.map(map);
-            }
             Self::Stored(_, hash) => *hash = map(*hash),
             Self::Peer(_, update) => update.map_hashes(map),
             Self::PeerPrefixes(.., blocks) => blocks.iter_mut().for_each(|(hash, _)| *hash = map(*hash)),
             Self::Result(
                 _,
-                StepResult::Placed(_) | StepResult::Prefilled(_) | StepResult::LeaseRefused(_) | StepResult::Waited,
+                StepResult::Placed(_)
+                | StepResult::Prefilled(_)
+                | StepResult::PrefillFailed(_)
+                | StepResult::Failed(_)
+                | StepResult::LeaseRefused(_)
+                | StepResult::Waited,
             )
             | Self::Tick
             | Self::Configure(..)

@@ -130,7 +130,7 @@ pub struct Failure {
     pub cause: Cause,
     /// The error text, for logs and `explain`.
     pub detail: String,
-    /// A hash that is equal for similar errors. `None` unless the request itself may have caused the failure.
+    /// Set if the request itself may have caused the failure. Only the logs of earlier releases have a value other than 0.
     pub signature: Option<u64>,
 }
 

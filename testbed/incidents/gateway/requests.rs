@@ -190,7 +190,7 @@ impl Seam {
                     self.report(world, id, Input::Invalid(id));
                     return self.fail(world, id, format!("{status} {text}"));
                 };
-                let signature = (status == 500).then(|| text.bytes().map(u64::from).sum());
+                let signature = (status == 500).then_some(0);
                 return self.fail_leg(
                     world,
                     id,
