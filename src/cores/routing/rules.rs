@@ -6,7 +6,7 @@ use super::{CheckMode, Demand, Fleet, Parts, Weights};
 use crate::engines::{Feature, Features};
 
 /// The default of `gateway.wait`, as in other routers: half an hour.
-const DEFAULT_WAIT_MS: u64 = 1_800_000;
+pub(super) const DEFAULT_WAIT_MS: u64 = 1_800_000;
 
 /// The load-balancing policy among the endpoints that can serve a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -94,6 +94,8 @@ pub(crate) struct RequestState {
     queued_at: Mono,
     /// The request has had its turn in the queue.
     was_admitted: bool,
+    /// The start of its last attempt; `None` while it waits for the attempt that it is allowed after two crashes.
+    sent_at: Option<Mono>,
     history: MoveHistory,
     pinned: Option<PinnedPrompt>,
     deferral: Deferral,
@@ -128,7 +130,7 @@ enum Deferral {
     None,
     /// The request waits in a lane of cold prompts of about its size, where other requests pass it.
     Waiting,
-    /// Its wait has reached the limit, so it goes ahead of all that have arrived since.
+    /// Its wait has reached the limit, so it goes ahead of its client's other requests.
     Over,
 }
 
@@ -200,6 +202,7 @@ impl RequestState {
             waited_for: None,
             queued_at: Mono(0),
             was_admitted: false,
+            sent_at: Some(Mono(0)),
             history: MoveHistory::default(),
             pinned: None,
             deferral: Deferral::None,

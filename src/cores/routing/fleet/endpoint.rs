@@ -76,6 +76,8 @@ pub(crate) struct Endpoint {
     pub(super) queue: EngineQueue,
     pub(super) silence: Silence,
     pub(super) error_rate: ErrorRate,
+    /// The load that its recent errors count as.
+    pub(super) failed_responses: u32,
     /// The last time that any gateway has sent it a client's request.
     pub(super) served_at: Mono,
     /// The time since which the endpoint has reported no requests.
@@ -148,8 +150,13 @@ impl Endpoint {
     /// Whether no session limit and no backoff keeps a request away.
     #[inline]
     pub(super) fn has_slot(&self, now: Mono, admission: Admission) -> bool {
+        self.backoff_until <= now && self.has_session(admission)
+    }
+
+    #[inline]
+    pub(super) fn has_session(&self, admission: Admission) -> bool {
         let is_unlimited = admission == Admission::Exempt || admission == Admission::InEngine && self.has_default_limit;
-        self.backoff_until <= now && (is_unlimited || self.free_sessions() > 0)
+        is_unlimited || self.free_sessions() > 0
     }
 
     /// The further requests that may be sent before the endpoint has enough of them waiting.
@@ -233,7 +240,7 @@ impl Endpoint {
             pace_us,
             usual_pace_us: self.pace.usual_us,
             backlog_us: (backlog_us as u64).min(MAX_QUEUE_US),
-            responses: u64::from(self.batch_size()) + u64::from(self.expected) + 1,
+            responses: u64::from(self.batch_size()) + u64::from(self.expected) + u64::from(self.failed_responses) + 1,
             context_tokens: self.context_tokens(),
             young_percent: (100.0 * self.young_share().min(2.0)) as u32,
             slowdown: self.speed.slowdown(),

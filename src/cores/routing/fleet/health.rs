@@ -25,6 +25,7 @@ use crate::cores::health::Thresholds;
 
 use crate::engines::State;
 pub(crate) use breaker::Key as BreakerKey;
+pub(super) use breaker::MAX_OPEN_MS;
 use breaker::{Breakers, Key};
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
@@ -149,9 +150,11 @@ impl Health {
         &mut self,
         now: Mono,
         (fingerprint, until, choices): (u64, Mono, u64),
-        (engine, is_crash): (EngineId, bool),
+        (engine, up_since, is_crash): (EngineId, Mono, bool),
     ) {
-        let has_recovered = !self.breakers.has_errors(Key::Engine(engine));
+        // The breaker alone does not show a restart, because the other requests of this crash have charged it again.
+        let has_restarted = self.poison.last_failure(fingerprint, engine).is_some_and(|at| at < up_since);
+        let has_recovered = has_restarted || !self.breakers.has_errors(Key::Engine(engine));
         self.poison.record(fingerprint, Failure { engine, at: now, choices, is_crash, until }, has_recovered);
     }
 

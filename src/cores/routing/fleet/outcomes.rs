@@ -1,6 +1,7 @@
 //! Passes the outcome of each leg to health, and to the backoffs and pauses of the engine that it concerns.
 
-use super::{BreakerKey, Dispatcher, EndpointId, EngineId, Fleet, Target};
+use super::health::MAX_OPEN_MS;
+use super::{BreakerKey, Dispatcher, EndpointId, Engine, EngineId, Exclusions, Fleet, Target};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::health::Handover;
@@ -95,10 +96,11 @@ impl Dispatcher<'_> {
         }
         for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
             let (engine, choices) = (target.endpoint.engine, self.fleet.placement.choices);
-            let status = self.fleet.engines.by_id(engine).map(|engine| &engine.status);
+            let found = self.fleet.engines.by_id(engine);
+            let (status, up_since) = (found.map(|it| &it.status), found.map_or(Mono(0), |it| it.up_since));
             let is_crash =
                 is_crash || status.is_some_and(|it| it.is_crashed() && !it.is_paused || it.state == State::Stuck);
-            self.fleet.health.record_crash(self.fleet.now, (fingerprint, until, choices), (engine, is_crash));
+            self.fleet.health.record_crash(self.fleet.now, (fingerprint, until, choices), (engine, up_since, is_crash));
         }
     }
 
@@ -154,6 +156,14 @@ impl Dispatcher<'_> {
 }
 
 impl Fleet {
+    /// Gives engines that have failed a request at this time another chance: those that have restarted since, and all
+    /// after the longest ejection. The request could otherwise wait for ever beside an engine that has recovered.
+    pub(crate) fn readmit(&self, failed_at: Mono, excluded: &mut Exclusions) {
+        let is_old = self.now.ms_since(failed_at) >= MAX_OPEN_MS;
+        let is_back = |engine: &Engine| engine.is_serving() && (is_old || engine.up_since > failed_at);
+        excluded.failed.retain(|(id, _)| !self.engines.by_id(*id).is_some_and(is_back));
+    }
+
     /// Records whether an endpoint has answered a request of the gateway's own in time.
     pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
         if let Some(endpoint) = self.engines.endpoint_mut(id) {
@@ -165,9 +175,9 @@ impl Fleet {
         self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
     }
 
-    /// The first of two engines that have crashed under the request with this fingerprint, if the request has run on the
-    /// second for as long as the first took to restart. It may only have waited there, unless the metrics showed no queue.
-    pub(crate) fn restarted_after(&self, fingerprint: u64) -> Option<EngineId> {
+    /// The first of two engines that have crashed under the request with this fingerprint, if it has restarted while the
+    /// request was running on the second, from `sent_at`. It may only have waited there, unless the metrics showed no queue.
+    pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {
         let mut crashes =
             self.health.poison.crashes(fingerprint).filter_map(|(id, at)| Some((self.engines.by_id(id)?, at)));
         let ((first, crashed_at), (second, _)) = (crashes.next()?, crashes.next()?);
@@ -176,7 +186,7 @@ impl Fleet {
             .iter()
             .all(|rank| rank.load.is_read && rank.load.waiting == 0 && rank.quiet_since.is_none());
         let has_third = self.engines.peers_of(first).any(|peer| peer.id != second.id);
-        (has_run && has_third && first.is_serving() && first.up_since > crashed_at).then_some(first.id)
+        (has_run && has_third && first.is_serving() && first.up_since > crashed_at.max(sent_at)).then_some(first.id)
     }
 
     /// Records a KV transfer: updates the pair's cost, and checks its path for slowness.

@@ -22,7 +22,8 @@ impl RequestState {
     pub(super) fn find_room<'a>(&self, fleet: &'a Fleet, best: Pick<'a>) -> Option<Pick<'a>> {
         let (demand, left_ms) = (&self.demand, self.deferral_limit().ms_since(fleet.now));
         let may_wait = (left_ms > 0 && !self.was_admitted && demand.previous_response.is_none())
-            && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()));
+            && (best.policy == Policy::Seam && (self.is_pooled || best.is_prefill()))
+            && !fleet.queue.is_closed;
         // Earlier cold prompts of about this size go first.
         let must_queue = !fleet.queue.is_empty()
             && fleet

@@ -62,6 +62,7 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
+        self.readmit(fleet);
         self.failed_at = fleet.now;
 
         // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
@@ -152,6 +153,7 @@ impl RequestState {
             cause => self.exclude(fleet, leg, cause, is_rank_fault),
         }
         self.failures += u32::from(is_retry);
+        self.waiting_since = self.waiting_since.filter(|_| !is_retry);
         let is_last_decode = || {
             !self.rules.allows_aggregated(fleet, &self.demand)
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
@@ -164,6 +166,13 @@ impl RequestState {
             return self.reject(RejectReason::EnginesFailed, message);
         }
         self.proceed(fleet, NextAttempt::split_if(split))
+    }
+
+    pub(super) fn readmit(&mut self, fleet: &Fleet) {
+        if !self.history.is_continuation() {
+            fleet.readmit(self.failed_at, &mut self.failed_prefill);
+            fleet.readmit(self.failed_at, &mut self.failed_decode);
+        }
     }
 
     /// Whether a request that has failed on the only engine for its leg can try another rank, pair or mode.

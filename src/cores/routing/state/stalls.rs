@@ -6,6 +6,7 @@
 use super::retry::FailedLeg;
 use super::{RequestState, Stage};
 use crate::cores::routing::fleet::{ABORT_SETTLES_MS, Dispatcher};
+use crate::cores::routing::rules::DEFAULT_WAIT_MS;
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, Route, Rules, Target};
 
 /// What to do about a leg that shows no progress. Holds the sign of that.
@@ -35,21 +36,22 @@ impl RequestState {
         {
             return loss.map(Remedy::Abandon);
         }
-        let can_go_elsewhere = || {
+        let can_go_elsewhere = |may_wait: bool| {
             let may_aggregate = self.rules.allows_aggregated(fleet, &self.demand);
             self.failures < self.rules.retries
                 && self.demand.previous_response.is_none()
                 && fleet
                     .offer(&self.demand, may_aggregate, &self.without(fleet, target))
-                    .is_some_and(|offer| offer.makes_progress)
+                    .is_some_and(|offer| offer.makes_progress && (may_wait || !offer.is_held))
         };
         if self.stalled_leg().is_none() {
-            return loss.filter(|_| can_go_elsewhere()).map(Remedy::Abandon);
+            // A leg that is closed is lost, so its retry must not run into a short limit on waiting.
+            return loss.filter(|_| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS)).map(Remedy::Abandon);
         }
 
         loss.as_deref()
             .or_else(is_ignored)
-            .filter(|_| can_go_elsewhere())
+            .filter(|_| can_go_elsewhere(true))
             .map(|why| Remedy::Copy(format!("{target}: {why}")))
     }
 
@@ -72,21 +74,23 @@ impl RequestState {
 
     fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
         let mut excluded = self.failed_decode.clone();
-        fleet.engines.readmit_restarted(self.failed_at, &mut excluded);
+        fleet.readmit(self.failed_at, &mut excluded);
         excluded.add(target, true);
         excluded.is_retry = true;
         excluded.is_copy = true;
         excluded
     }
 
-    /// The state of a copy of this request. It counts as one of its retries, and has none of its own.
+    /// The state of a copy of this request. It counts as one of its retries, and has none of its own. It waits for as
+    /// long as the original runs, because giving up would only leave that on its stalled engine.
     pub(crate) fn copy(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let target = self.stalled_leg()?.target().clone();
 
         self.failures += 1;
         self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
         let excluded = self.without(fleet, &target);
-        let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
+        let rules = Rules { retries: 0, wait_ms: u64::MAX, ..self.rules };
+        let copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
         Some(Self { failed_prefill: excluded.clone(), failed_decode: excluded, was_admitted: true, ..copy })
     }
 

@@ -48,10 +48,7 @@ impl RequestState {
 
     /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
     pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
-        if !self.history.is_continuation() {
-            fleet.engines.readmit_restarted(self.failed_at, &mut self.failed_prefill);
-            fleet.engines.readmit_restarted(self.failed_at, &mut self.failed_decode);
-        }
+        self.readmit(fleet);
         // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
         // one.
         let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };
@@ -97,6 +94,7 @@ impl RequestState {
             Step::Reject(_) => {}
             _ => {
                 self.was_admitted = true;
+                self.sent_at = Some(fleet.now);
                 self.explain_wait(fleet.now);
             }
         }
@@ -178,8 +176,11 @@ impl RequestState {
         let lane = self.lane(fleet, next);
         if self.ticket.is_none_or(|ticket| ticket.lane != lane) {
             self.leave_queue(fleet, false);
-            let has_had_turn = self.was_admitted || self.deferral == Deferral::Over;
-            let priority = (!has_had_turn).then(|| fleet.engines.ascending_priority(&self.demand));
+            let priority = match self.deferral {
+                _ if self.was_admitted => None,
+                Deferral::Over => Some(i64::MIN),
+                Deferral::None | Deferral::Waiting => Some(fleet.engines.ascending_priority(&self.demand)),
+            };
             self.ticket = Some(fleet.queue_mut().enter(lane, self.number, &self.demand, priority));
         }
         step

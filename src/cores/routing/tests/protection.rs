@@ -323,3 +323,23 @@ fn a_turn_is_cold_if_the_prompts_that_wait_in_its_engine_have_evicted_it() {
     gateway.begin(&turn('a', 6), "wait");
     assert_eq!(gateway.fleet().cache_views()[0].lifetime_s, Some(0.0));
 }
+
+#[test]
+fn a_gateway_that_stops_starts_the_prompts_that_wait_only_for_a_cache() {
+    let (mut gateway, _) = nearly_full();
+    let cold = gateway.begin(&long('c'), "wait");
+    gateway.send(Input::Stop);
+    assert_eq!(gateway.hand_off(), [cold]);
+    assert_eq!(describe(gateway.step(cold)), "aggregated w0");
+}
+
+#[test]
+fn requests_whose_wait_is_over_still_take_turns_with_other_clients() {
+    let (mut gateway, [a, _]) = nearly_full();
+    let cold = gateway.begin(&long('c'), "wait");
+    gateway.change("w0", |status| status.load.max_sessions = 2);
+    let other = gateway.begin(&Demand { client: 7, ..short() }, "wait");
+    assert_eq!(gateway.after(120_000).next(cold, StepResult::Waited), "wait");
+    gateway.end(a);
+    assert_eq!(gateway.hand_off(), [other]);
+}

@@ -137,3 +137,13 @@ fn a_request_waits_for_a_dead_engine_longer_if_no_other_could_take_it() {
         assert_eq!([grace_ms - 1, grace_ms].map(is_lost), [false, true]);
     }
 }
+
+#[test]
+fn a_retry_returns_to_an_engine_that_has_restarted_during_its_attempt_on_another() {
+    let mut gateway = Gateway::direct(["w0", "w1"].map(|it| (it, EngineStatus { is_pooled: true, ..worker() })));
+    let request = gateway.begin(&short(), "aggregated w0");
+    assert_eq!(gateway.next(request, failed(Cause::Connect)), "aggregated w1");
+    gateway.after(500).change("w0", |status| status.state = State::Dead);
+    gateway.after(5_000).change("w0", |status| status.state = State::Up);
+    assert_eq!(gateway.after(1_000).next(request, failed(Cause::Disconnected)), "aggregated w0");
+}

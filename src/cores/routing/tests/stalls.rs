@@ -156,3 +156,27 @@ fn an_abort_by_an_engine_that_stops_is_retried_at_once() {
     gateway.change("w0", |status| status.state = State::Dead);
     assert_eq!(gateway.next(request, failed(Cause::Aborted)), "aggregated w1");
 }
+
+#[test]
+fn a_short_limit_on_waiting_neither_ends_a_copy_nor_lets_a_leg_be_closed_for_a_full_engine() {
+    let mut status = by_default(worker());
+    status.ranks[0].load.max_sessions = 1;
+    status.ranks[0].is_generating = true;
+    let stalled = |demand: &Demand| {
+        let rules = Rules { wait_ms: 0, ..Rules::default() };
+        let mut gateway = Gateway::direct([("w0", status.clone()), ("w1", status.clone())]).with_rules(rules);
+        let requests = ["aggregated w0", "aggregated w1"].map(|step| gateway.begin(demand, step));
+        gateway.hang("w0");
+        (gateway, requests)
+    };
+    let (mut gateway, [request, running]) = stalled(&short());
+    let (copy, step) = gateway.copy(request);
+    assert_eq!(step, "wait");
+    gateway.end(running);
+    assert_eq!(gateway.hand_off(), [copy]);
+
+    let (mut gateway, [request, running]) = stalled(&demand(Route::Responses, &json!({"input": "a"})));
+    assert_eq!(gateway.remedy(request, &gateway.target(request)), "stay");
+    gateway.end(running);
+    assert_eq!(gateway.remedy(request, &gateway.target(request)), "abandon");
+}

@@ -94,3 +94,14 @@ fn a_cached_prompt_waits_for_the_reserve_beside_engines_that_serve_only_in_pairs
     gateway.poll("d0", sglang(decode()));
     assert_eq!(gateway.begin_as(&long('a'), Class { urgency: 20, leaves: 0.9 }, None).1, "wait");
 }
+
+#[test]
+fn the_limit_on_waiting_does_not_count_the_time_on_an_engine_that_failed() {
+    let mut gateway = full(worker(), Rules { wait_ms: 5_000, ..Rules::default() });
+    let request = gateway.begin(&long('a'), "wait");
+    gateway.end(0);
+    assert_eq!(gateway.hand_off(), [request]);
+    gateway.poll("w1", EngineStatus { is_pooled: true, ..worker() });
+    (0..4).for_each(|_| _ = gateway.begin(&short(), "aggregated w1"));
+    assert_eq!(gateway.after(6_000).next(request, failed(Cause::Disconnected)), "wait");
+}

@@ -7,8 +7,10 @@ use crate::cores::routing::CheckMode;
 
 impl Checker<'_, &Checks> {
     pub(crate) fn shared_verdicts(&self) -> Vec<SharedVerdict> {
-        let failed = self.checks.cases.iter().filter(|(_, case)| case.conviction.is_some() && case.passes == 0);
+        let failed = self.checks.cases.iter().filter(|(_, case)| case.passes == 0);
         let verdicts = failed.filter_map(|(&(subject, kind), case)| {
+            // A conviction of an earlier process says nothing about this one until it has been checked.
+            case.conviction.filter(|(at, _)| case.checked_at.max(*at) >= self.latest(subject, |it| it.renewed_at))?;
             let process = self.engines.by_id(subject.target.engine)?.status.incarnation.start;
             Some(SharedVerdict {
                 subject: self.name(subject)?,

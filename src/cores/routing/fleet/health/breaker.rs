@@ -10,7 +10,7 @@ use crate::cores::routing::fleet::{EndpointId, EngineId, Target};
 
 /// The first open period of a breaker, in milliseconds. Doubles with each failed trial.
 const OPEN_MS: u64 = 1_000;
-const MAX_OPEN_MS: u64 = 30_000;
+pub(crate) const MAX_OPEN_MS: u64 = 30_000;
 /// This many error responses in a row open a breaker.
 const MAX_ERRORS: u32 = 3;
 /// Beyond this many breakers, the one whose open period ends first is evicted.

@@ -1,8 +1,8 @@
 //! Finds the endpoints that return more errors than their peers do at the same time, as Envoy's success-rate rule does.
 //!
-//! An endpoint that fails requests at once has no load, and would otherwise attract nearly all of them. So each error of
-//! an outlier makes it sit out some rounds of its pool's attempts. Counting attempts instead of time keeps it below its
-//! round-robin share at any rate of requests, and also while all its peers are full.
+//! An endpoint that fails requests at once has no load, and would otherwise attract nearly all of them. So errors count as
+//! load, and each error of an outlier makes it sit out some rounds of its pool's attempts. Counting attempts instead of
+//! time keeps it below its round-robin share at any rate of requests, and also while all its peers are full.
 
 use std::collections::BTreeMap;
 
@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use super::error_rate::ErrorRate;
 use crate::base::core::Mono;
+use crate::base::model::Role;
+use crate::cores::routing::demand::hash_of;
 use crate::cores::routing::fleet::{EndpointId, EngineId, Engines};
 
 /// The time in which old attempts lose half their weight, in milliseconds.
@@ -66,6 +68,29 @@ impl Outliers {
             rank.error_rate.errors *= factor;
         }
         self.0.retain(|id, _| engines.outlier_against(*id).is_some());
+        count_errors_as_load(engines);
+    }
+}
+
+/// Lets errors count as load for as long as answers take, which by Little's law is the responses in flight divided by
+/// their rate. They count twice, because real responses also cost their context and their queue. The busiest endpoint's
+/// load limits that, so that one client's bad requests do not drive others off their caches.
+fn count_errors_as_load(engines: &mut Engines) {
+    let mut by_model = BTreeMap::<u64, (f64, u32, u32)>::new();
+    for engine in engines.iter() {
+        let (served, responses, most) = by_model.entry(hash_of(engine.base_model())).or_default();
+        for rank in engine.endpoints.iter().filter(|_| engine.has_role(Role::Decode)) {
+            *served += rank.error_rate.attempts - rank.error_rate.errors;
+            *responses = responses.saturating_add(rank.batch_size());
+            *most = rank.batch_size().max(*most);
+        }
+    }
+    for engine in engines.iter_mut() {
+        let (served, responses, most) = by_model.get(&hash_of(engine.base_model())).copied().unwrap_or_default();
+        for rank in &mut engine.endpoints {
+            let load = rank.error_rate.errors * f64::from(responses) / served.max(1.0);
+            rank.failed_responses = (libm::round(2.0 * load) as u32).min(most.saturating_mul(2).saturating_add(1));
+        }
     }
 }
 

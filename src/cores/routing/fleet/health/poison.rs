@@ -49,6 +49,10 @@ impl Poison {
         failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))
     }
 
+    pub(super) fn last_failure(&self, fingerprint: u64, engine: EngineId) -> Option<Mono> {
+        Some(self.by_fingerprint.get(&fingerprint)?.iter().rfind(|it| it.engine == engine)?.at)
+    }
+
     /// Whether to record a failure of the request that was routed as choice number `choice`. Counts it as dropped if
     /// the table is full.
     pub(crate) fn admit(&mut self, fingerprint: u64, choice: u64) -> bool {

@@ -127,7 +127,8 @@ impl<'a> Placer<'a> {
         let pick = self.best_decode(search)?;
         // An engine that serves only in pairs would queue without limit, and block its prefill engine too.
         let is_leased = matches!(search.scope, Scope::Host(_));
-        (is_leased || pick.engine.status.serves_aggregated() || pick.endpoint.free_sessions() > 0).then_some(pick)
+        let has_session = || pick.endpoint.has_session(search.excluded.admission);
+        (is_leased || pick.engine.status.serves_aggregated() || has_session()).then_some(pick)
     }
 
     /// The best decode endpoint, even if it has no free session.
