@@ -276,6 +276,9 @@ impl Router {
             state.complete(&mut self.fleet.dispatcher(None));
         }
         state.end(&mut self.fleet.dispatcher(None));
+        if let Some(original) = state.original_if_unused().and_then(|id| self.requests.get_mut(&id)) {
+            original.refund_copy();
+        }
         state.take_trace().map(|trace| Output::Routed(request, trace))
     }
 }

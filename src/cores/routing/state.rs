@@ -94,8 +94,11 @@ pub(crate) struct RequestState {
     queued_at: Mono,
     /// The request has had its turn in the queue.
     was_admitted: bool,
-    /// The start of its last attempt; `None` while it waits for the attempt that it is allowed after two crashes.
-    sent_at: Option<Mono>,
+    /// The start of its last attempt.
+    sent_at: Mono,
+    /// The only engine that may get its next attempt, after two crashes.
+    confined_to: Option<EngineId>,
+    copy_of: Option<u64>,
     history: MoveHistory,
     pinned: Option<PinnedPrompt>,
     deferral: Deferral,
@@ -202,7 +205,9 @@ impl RequestState {
             waited_for: None,
             queued_at: Mono(0),
             was_admitted: false,
-            sent_at: Some(Mono(0)),
+            sent_at: Mono(0),
+            confined_to: None,
+            copy_of: None,
             history: MoveHistory::default(),
             pinned: None,
             deferral: Deferral::None,

@@ -46,14 +46,21 @@ pub(super) struct Work {
 }
 
 impl Work {
-    pub(super) fn plus(self, other: &Self) -> Self {
+    pub(super) fn sum(all: impl Iterator<Item = Self> + Clone) -> Self {
+        let least_urgency = all.clone().filter_map(|it| it.least_urgency).min();
+        all.fold(Self { least_urgency, ..Self::default() }, |sum, it| sum.plus(&it))
+    }
+
+    /// Adds only the counts, because placement does this for every candidate.
+    #[inline]
+    fn plus(self, other: &Self) -> Self {
         Self {
             prefill_tokens: self.prefill_tokens.saturating_add(other.prefill_tokens),
             prefills: self.prefills.saturating_add(other.prefills),
             responses: self.responses.saturating_add(other.responses),
             cancelled: self.cancelled.saturating_add(other.cancelled),
             young_tokens: self.young_tokens.saturating_add(other.young_tokens),
-            least_urgency: self.least_urgency.into_iter().chain(other.least_urgency).min(),
+            ..self
         }
     }
 }
@@ -200,6 +207,7 @@ impl Endpoint {
     }
 
     /// The work of all gateways together.
+    #[inline]
     pub(super) fn work(&self) -> Work {
         self.own_work().plus(&self.peer_work)
     }
@@ -208,7 +216,7 @@ impl Endpoint {
         let is_empty = work == Work::default();
         let previous = if is_empty { self.peers.remove(gateway) } else { self.peers.insert(gateway.clone(), work) };
         if previous.unwrap_or_default() != work {
-            self.peer_work = self.peers.values().fold(Work::default(), Work::plus);
+            self.peer_work = Work::sum(self.peers.values().copied());
         }
     }
 

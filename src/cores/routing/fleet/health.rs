@@ -24,9 +24,8 @@ use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
 
 use crate::engines::State;
-pub(crate) use breaker::Key as BreakerKey;
-pub(super) use breaker::MAX_OPEN_MS;
 use breaker::{Breakers, Key};
+pub(crate) use breaker::{Key as BreakerKey, MAX_OPEN_MS};
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
 pub(super) use paths::Paths;

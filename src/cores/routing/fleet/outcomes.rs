@@ -1,7 +1,6 @@
 //! Passes the outcome of each leg to health, and to the backoffs and pauses of the engine that it concerns.
 
-use super::health::MAX_OPEN_MS;
-use super::{BreakerKey, Dispatcher, EndpointId, Engine, EngineId, Exclusions, Fleet, Target};
+use super::{BreakerKey, Dispatcher, EndpointId, EngineId, Fleet, Target};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::health::Handover;
@@ -156,14 +155,6 @@ impl Dispatcher<'_> {
 }
 
 impl Fleet {
-    /// Gives engines that have failed a request at this time another chance: those that have restarted since, and all
-    /// after the longest ejection. The request could otherwise wait for ever beside an engine that has recovered.
-    pub(crate) fn readmit(&self, failed_at: Mono, excluded: &mut Exclusions) {
-        let is_old = self.now.ms_since(failed_at) >= MAX_OPEN_MS;
-        let is_back = |engine: &Engine| engine.is_serving() && (is_old || engine.up_since > failed_at);
-        excluded.failed.retain(|(id, _)| !self.engines.by_id(*id).is_some_and(is_back));
-    }
-
     /// Records whether an endpoint has answered a request of the gateway's own in time.
     pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
         if let Some(endpoint) = self.engines.endpoint_mut(id) {

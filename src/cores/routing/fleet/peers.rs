@@ -95,7 +95,7 @@ impl Fleet {
         };
         for engine in self.engines.iter() {
             let ranks = engine.endpoints.iter().map(Endpoint::shared_work);
-            let total = ranks.clone().fold(Work::default(), |total, work| total.plus(&work));
+            let total = Work::sum(ranks.clone());
             if total != Work::default() {
                 update.work.insert(engine.contact.name.clone(), total);
                 update

@@ -6,6 +6,7 @@ use std::ops::{Deref, DerefMut};
 use serde::{Deserialize, Serialize};
 
 use super::{Endpoint, EndpointId, Engine, EngineId, Exclusions, Target};
+use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::Demand;
 use crate::engines::Priority;
@@ -63,6 +64,11 @@ impl Engines {
     /// The number of the [peers](Self::peers_of) of a target's engine.
     pub(crate) fn peer_count(&self, target: &Target) -> usize {
         self.by_id(target.endpoint.engine).map_or(0, |engine| self.peers_of(engine).count())
+    }
+
+    /// Gives the engines that have come up after this time another chance.
+    pub(crate) fn readmit_restarted(&self, since: Mono, from: &mut Exclusions) {
+        from.failed.retain(|(id, _)| !self.by_id(*id).is_some_and(|it| it.is_serving() && it.up_since > since));
     }
 
     /// Whether an operator has paused a target's engine, or put it to sleep.

@@ -52,9 +52,9 @@ impl RequestState {
         }
         let seconds = fleet.health.poison.refused_until(self.demand.fingerprint)?.ms_since(fleet.now).div_ceil(1_000);
         // In a rolling restart, innocent requests meet two crashes. Going back to the first engine risks no third.
-        let restarted = fleet.restarted_after(self.demand.fingerprint, self.sent_at?);
-        if let Some(engine) = restarted.filter(|_| self.is_pooled && self.failures > 1) {
-            self.sent_at = None;
+        let restarted = || fleet.restarted_after(self.demand.fingerprint, self.sent_at);
+        self.confined_to = self.confined_to.or_else(restarted).filter(|_| self.is_pooled && self.failures > 1);
+        if let Some(engine) = self.confined_to {
             fleet.engines.exclude_all_but(engine, &mut self.failed_decode);
             self.failed_at = Mono(u64::MAX);
             return None;

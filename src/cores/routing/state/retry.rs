@@ -2,7 +2,7 @@
 
 use super::blame::NEXT_POLL_MS;
 use super::{NextAttempt, RequestState};
-
+use crate::base::core::Mono;
 use crate::cores::routing::fleet::{BreakerKey, Dispatcher, EngineId, Scope};
 use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, Policy, RejectReason, Step, Target};
 
@@ -62,7 +62,7 @@ impl RequestState {
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
-        self.readmit(fleet);
+        self.readmit(fleet, self.failed_at);
         self.failed_at = fleet.now;
 
         // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
@@ -168,10 +168,11 @@ impl RequestState {
         self.proceed(fleet, NextAttempt::split_if(split))
     }
 
-    pub(super) fn readmit(&mut self, fleet: &Fleet) {
+    /// Gives the engines that have come up after this time another chance.
+    pub(super) fn readmit(&mut self, fleet: &Fleet, since: Mono) {
         if !self.history.is_continuation() {
-            fleet.readmit(self.failed_at, &mut self.failed_prefill);
-            fleet.readmit(self.failed_at, &mut self.failed_decode);
+            fleet.engines.readmit_restarted(since, &mut self.failed_prefill);
+            fleet.engines.readmit_restarted(since, &mut self.failed_decode);
         }
     }
 

@@ -51,7 +51,7 @@ impl RequestState {
 
         loss.as_deref()
             .or_else(is_ignored)
-            .filter(|_| can_go_elsewhere(true))
+            .filter(|_| can_go_elsewhere(self.rules.wait_ms > 0))
             .map(|why| Remedy::Copy(format!("{target}: {why}")))
     }
 
@@ -74,24 +74,33 @@ impl RequestState {
 
     fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
         let mut excluded = self.failed_decode.clone();
-        fleet.readmit(self.failed_at, &mut excluded);
+        fleet.engines.readmit_restarted(self.failed_at, &mut excluded);
         excluded.add(target, true);
         excluded.is_retry = true;
         excluded.is_copy = true;
         excluded
     }
 
-    /// The state of a copy of this request. It counts as one of its retries, and has none of its own. It waits for as
-    /// long as the original runs, because giving up would only leave that on its stalled engine.
+    /// The state of a copy of this request. It counts as one of its retries, and has none of its own.
     pub(crate) fn copy(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
         let target = self.stalled_leg()?.target().clone();
 
         self.failures += 1;
         self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
         let excluded = self.without(fleet, &target);
-        let rules = Rules { retries: 0, wait_ms: u64::MAX, ..self.rules };
-        let copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
+        let copy = Self { copy_of: Some(self.number), ..copy };
         Some(Self { failed_prefill: excluded.clone(), failed_decode: excluded, was_admitted: true, ..copy })
+    }
+
+    /// The original of a copy that has waited and reached no engine.
+    pub(crate) fn original_if_unused(&self) -> Option<u64> {
+        self.copy_of.filter(|_| self.attempt_count == 0 && self.waiting_since.is_some())
+    }
+
+    /// Returns the retry of such a copy. The request could otherwise stay on its stalled engine for ever.
+    pub(crate) fn refund_copy(&mut self) {
+        self.failures = self.failures.saturating_sub(1);
     }
 
     pub(super) fn mark_aborted(&mut self, fleet: &mut Dispatcher<'_>, target: &Target) {

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use super::{Deferral, NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{Admission, BACKOFF_MS, Dispatcher, LaneId, Pick, WaitReason};
+use crate::cores::routing::fleet::{Admission, BACKOFF_MS, Dispatcher, LaneId, MAX_OPEN_MS, Pick, WaitReason};
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
@@ -48,7 +48,8 @@ impl RequestState {
 
     /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
     pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
-        self.readmit(fleet);
+        // After the longest ejection, a retry must not go on waiting beside an engine that may have recovered.
+        self.readmit(fleet, if fleet.now.ms_since(self.failed_at) >= MAX_OPEN_MS { Mono(0) } else { self.failed_at });
         // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
         // one.
         let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };
@@ -94,7 +95,8 @@ impl RequestState {
             Step::Reject(_) => {}
             _ => {
                 self.was_admitted = true;
-                self.sent_at = Some(fleet.now);
+                self.sent_at = fleet.now;
+                self.confined_to = None;
                 self.explain_wait(fleet.now);
             }
         }

@@ -94,3 +94,20 @@ fn a_request_that_meets_two_restarts_goes_back_to_the_first_engine_and_to_no_thi
         gateway.after(5_000).change(crashed, |status| status.state = State::Up);
     }
 }
+
+#[test]
+fn a_request_that_waits_to_go_back_to_the_first_engine_takes_none_that_joins_meanwhile() {
+    let mut status = EngineStatus { is_pooled: true, ..worker() };
+    status.load.is_read = true;
+    let mut gateway = Gateway::direct(["w0", "w1", "w2"].map(|it| (it, status.clone())));
+    let request = gateway.begin(&long('a'), "aggregated w0");
+    assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "aggregated w1");
+    kill(gateway.after(500), "w0");
+    gateway.after(5_000).change("w0", |status| (status.state, status.load.running) = (State::Up, 4));
+    assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "wait");
+    gateway.poll("w3", status);
+    assert_eq!(gateway.hand_off(), NOBODY);
+    gateway.change("w0", |status| status.load.running = 0);
+    assert_eq!(gateway.hand_off(), [request]);
+    assert_eq!(describe(gateway.step(request)), "aggregated w0");
+}

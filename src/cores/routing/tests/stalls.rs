@@ -158,22 +158,27 @@ fn an_abort_by_an_engine_that_stops_is_retried_at_once() {
 }
 
 #[test]
-fn a_short_limit_on_waiting_neither_ends_a_copy_nor_lets_a_leg_be_closed_for_a_full_engine() {
+fn a_short_limit_on_waiting_neither_uses_up_the_copies_nor_lets_a_leg_be_closed_for_a_full_engine() {
     let mut status = by_default(worker());
     status.ranks[0].load.max_sessions = 1;
     status.ranks[0].is_generating = true;
     let stalled = |demand: &Demand| {
-        let rules = Rules { wait_ms: 0, ..Rules::default() };
+        let rules = Rules { wait_ms: 1_000, ..Rules::default() };
         let mut gateway = Gateway::direct([("w0", status.clone()), ("w1", status.clone())]).with_rules(rules);
         let requests = ["aggregated w0", "aggregated w1"].map(|step| gateway.begin(demand, step));
         gateway.hang("w0");
         (gateway, requests)
     };
     let (mut gateway, [request, running]) = stalled(&short());
-    let (copy, step) = gateway.copy(request);
-    assert_eq!(step, "wait");
+    for _ in 0..5 {
+        assert_eq!(gateway.remedy(request, &gateway.target(request)), "copy");
+        let (copy, step) = gateway.copy(request);
+        assert_eq!(step, "wait");
+        assert!(gateway.after(1_000).next(copy, StepResult::Waited).starts_with("503"));
+        gateway.end(copy);
+    }
     gateway.end(running);
-    assert_eq!(gateway.hand_off(), [copy]);
+    assert_eq!(gateway.copy(request).1, "aggregated w1");
 
     let (mut gateway, [request, running]) = stalled(&demand(Route::Responses, &json!({"input": "a"})));
     assert_eq!(gateway.remedy(request, &gateway.target(request)), "stay");
