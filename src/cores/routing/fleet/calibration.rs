@@ -15,7 +15,7 @@ const MIN_SIZE_TOKENS: u64 = 256;
 const WEIGHT: f64 = 0.125;
 /// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not
 /// see.
-const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
+pub(super) const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 /// The shortest prefix whose absence counts as a cache miss. The estimate of a shorter one is too rough.
 const MIN_MISS_TOKENS: u64 = 512;
 

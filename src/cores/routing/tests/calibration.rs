@@ -110,6 +110,15 @@ fn a_prompt_that_was_not_computed_is_not_cached() {
 }
 
 #[test]
+fn a_prompt_that_only_seems_too_long_is_cached() {
+    for (context, expected) in [(600, 960), (50, 0)] {
+        let mut gateway = Gateway::direct([("w0", with_context(worker(), context))]);
+        gateway.serve(&long('a'), 0);
+        assert_eq!(expected_cached(&gateway, ['a', 'b', 'c']), [expected, 0, 0]);
+    }
+}
+
+#[test]
 fn a_prefix_that_is_still_being_computed_is_no_miss() {
     let mut gateway = Gateway::direct([("w0", worker())]);
     gateway.serve(&long('a'), 0);
