@@ -119,6 +119,8 @@ def main() -> None:
                 if name in SEAM_FLAGS:
                     pool = list(cluster.engines.values())[: 1 if name == "seam-one" else 2]
                     seam = cluster.start_one_command(pool, *SEAM_FLAGS[name])
+                    # The engines' counters would include the prompts of the first output checks.
+                    seam.wait_for_checks(ROUND_LIMIT_S)
                     play(cluster, seam.url, tally, name, round_)
                     stop_all([seam.agent.process])
                 else:
