@@ -1,7 +1,7 @@
 //! The router's summary of a parsed request. It holds no prompt text, so it can be recorded.
 
 use std::hash::{BuildHasher, Hash};
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
 use foldhash::quality::FixedState;
@@ -9,6 +9,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{Blocks, Route, prefix};
 use crate::engines::{Feature, Features};
+
+/// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not
+/// see.
+pub(super) const TOKEN_RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 
 /// The properties of a request that routing depends on.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -2,20 +2,17 @@
 //! that engines report, and each endpoint's prefill speed.
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
 use super::median::lower_median;
 use super::{Dispatcher, Endpoint, Fleet, Target};
 use crate::base::core::Mono;
+use crate::cores::routing::demand::TOKEN_RATIOS;
 use crate::cores::routing::{Demand, Usage};
 
 /// The shortest prompt that is used for calibration. In a shorter one, most tokens come from the chat template.
 const MIN_SIZE_TOKENS: u64 = 256;
 /// The weight of a new sample in the moving average.
 const WEIGHT: f64 = 0.125;
-/// The plausible range of tokens per four bytes of text. A count outside it includes input that the gateway does not
-/// see.
-pub(super) const RATIOS: RangeInclusive<f64> = 0.1..=4.0;
 /// The shortest prefix whose absence counts as a cache miss. The estimate of a shorter one is too rough.
 const MIN_MISS_TOKENS: u64 = 512;
 
@@ -24,7 +21,7 @@ impl Dispatcher<'_> {
     /// another.
     pub(crate) fn record_usage(&mut self, demand: &Demand, usage: Usage, computed_on: Option<&Target>) {
         let sample = usage.prompt_tokens as f64 / demand.block_tokens.max(1) as f64;
-        if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && RATIOS.contains(&sample) {
+        if demand.is_text && demand.block_tokens >= MIN_SIZE_TOKENS && TOKEN_RATIOS.contains(&sample) {
             let model = demand.model.as_deref().unwrap_or("");
             match self.fleet.token_ratios.get_mut(model) {
                 Some(ratio) => *ratio += WEIGHT * (sample - *ratio),

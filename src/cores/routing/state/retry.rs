@@ -3,7 +3,7 @@
 use super::blame::NEXT_POLL_MS;
 use super::{NextAttempt, RequestState};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{BreakerKey, Dispatcher, EngineId, Scope};
+use crate::cores::routing::fleet::{BreakerKey, Dispatcher, EngineId, MAX_OPEN_MS, Scope};
 use crate::cores::routing::{Cause, Exclusions, Failure, Fleet, Lookup, NotSplit, Policy, RejectReason, Step, Target};
 
 /// The leg that failed, with its endpoints.
@@ -153,7 +153,8 @@ impl RequestState {
             cause => self.exclude(fleet, leg, cause, is_rank_fault),
         }
         self.failures += u32::from(is_retry);
-        self.waiting_since = self.waiting_since.filter(|_| !is_retry);
+        // The time on the engine was no wait.
+        self.waiting_since = self.waiting_since.map(|since| since.plus_ms(fleet.now.ms_since(self.sent_at)));
         let is_last_decode = || {
             !self.rules.allows_aggregated(fleet, &self.demand)
                 && !fleet.engines.has_decode(&self.demand, &self.failed_decode)
@@ -166,6 +167,11 @@ impl RequestState {
             return self.reject(RejectReason::EnginesFailed, message);
         }
         self.proceed(fleet, NextAttempt::split_if(split))
+    }
+
+    /// After the longest ejection all engines get another chance, or the request could wait beside one that has recovered.
+    pub(super) fn readmits_since(&self, now: Mono) -> Mono {
+        if now.ms_since(self.failed_at) >= MAX_OPEN_MS { Mono(0) } else { self.failed_at }
     }
 
     /// Gives the engines that have come up after this time another chance.

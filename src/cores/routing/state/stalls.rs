@@ -74,7 +74,7 @@ impl RequestState {
 
     fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
         let mut excluded = self.failed_decode.clone();
-        fleet.engines.readmit_restarted(self.failed_at, &mut excluded);
+        fleet.engines.readmit_restarted(self.readmits_since(fleet.now), &mut excluded);
         excluded.add(target, true);
         excluded.is_retry = true;
         excluded.is_copy = true;

@@ -8,7 +8,7 @@ use std::cmp::Reverse;
 
 use super::{Deferral, NextAttempt, RequestState, Stage};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{Admission, BACKOFF_MS, Dispatcher, LaneId, MAX_OPEN_MS, Pick, WaitReason};
+use crate::cores::routing::fleet::{Admission, BACKOFF_MS, Dispatcher, LaneId, Pick, WaitReason};
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
@@ -48,8 +48,7 @@ impl RequestState {
 
     /// Starts an attempt, unless the request is over, or others in the queue are ahead of it.
     pub(super) fn proceed(&mut self, fleet: &mut Dispatcher<'_>, next: NextAttempt) -> Step {
-        // After the longest ejection, a retry must not go on waiting beside an engine that may have recovered.
-        self.readmit(fleet, if fleet.now.ms_since(self.failed_at) >= MAX_OPEN_MS { Mono(0) } else { self.failed_at });
+        self.readmit(fleet, self.readmits_since(fleet.now));
         // If the last attempt was aggregated only to use a decode endpoint's cache and was not served there, split this
         // one.
         let next = if self.local_costs.take().is_some() { NextAttempt::Split } else { next };

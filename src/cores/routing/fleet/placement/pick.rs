@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::{Placer, PrefixUse};
 use crate::base::model::Role;
 use crate::cores::routing::cost::Cost;
-use crate::cores::routing::fleet::calibration::RATIOS;
+use crate::cores::routing::demand::TOKEN_RATIOS;
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Target, Verdict};
 use crate::cores::routing::{Demand, Policy};
@@ -56,7 +56,7 @@ impl Pick<'_> {
             prefix_use: prefix_use.filter(|number| !self.endpoint.prompts.is_pending(*number)),
         };
         // The size is an estimate, so a prompt that seems too long may still be computed.
-        let may_fit = demand.tokens as f64 * RATIOS.start() <= self.engine.max_model_len as f64;
+        let may_fit = demand.tokens as f64 * TOKEN_RATIOS.start() <= self.engine.max_model_len as f64;
         let is_cached_there = self.engine.obeys_rank(demand) && self.engine.keeps_prompts() && may_fit;
         let remembers_prompt = self.policy == Policy::Seam && is_cached_there && !demand.blocks.is_empty();
         Choice { target, purpose: self.purpose, prefix_use: self.prefix_use, remembers_prompt }
