@@ -38,8 +38,8 @@ usage: testbed/incidents/run search FROM..TO   plays these seeds, and lists the 
        testbed/incidents/run tune SEEDS        varies the weights of [gateway.cost], on this many seeds
        testbed/incidents/run agents TRACE [NAME=NUMBER]...
                                                races recorded coding agents; README.md lists the names
-An INCIDENT is a seed, or a file as `shrink` prints it. The status is 1 if Seam loses; `search` allows the losses
-in known-losses.txt.";
+An INCIDENT is a seed, or a file as `shrink` prints it. `play`, `trace` and `search` exit with 1 if Seam loses;
+`search` allows the losses in known-losses.txt.";
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();

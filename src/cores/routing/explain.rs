@@ -27,7 +27,10 @@ pub fn explain(request: &RequestRecord) -> String {
         lines(attempt).iter().for_each(|line| page.line(4, line));
     }
     if request.tries.is_empty() {
-        page.line(2, "no engine was called");
+        match request.ended {
+            Some(_) => page.line(2, "no engine was called"),
+            None => page.line(2, "it is queued or has no first byte yet; its attempts appear when its response begins"),
+        }
     }
     page.text()
 }
@@ -125,6 +128,8 @@ mod tests {
             total_ms: Some(90.0),
             tries: vec![first, second],
         };
+        let waiting = RequestRecord { ended: None, tries: Vec::new(), ..request.clone() };
+        assert!(explain(&waiting).contains("it is queued or has no first byte yet"));
         let expected = "\
 request mine at gateway g0: local, no_path, status 200, answered
   /v1/completions from ann (batch, model tiny), a prompt of about 400 tokens

@@ -26,6 +26,8 @@ pub(super) struct Recording {
 
 /// Reads a file that is plain or compressed.
 pub(super) fn read(path: &str) -> Result<Vec<Recording>, String> {
+    // gzip would report a missing file under another name.
+    std::fs::metadata(path).map_err(|error| format!("{path}: {error}"))?;
     let output = Command::new("gzip").args(["-dcf", "--", path]).output().map_err(|error| format!("gzip: {error}"))?;
     if !output.status.success() {
         return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
