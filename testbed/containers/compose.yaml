@@ -26,6 +26,8 @@ x-agent: &agent
   depends_on:
     init:
       condition: service_completed_successfully
+  # A host that is short of CPU time cannot time its paths, so the agents come before the load and the monitoring.
+  cpu_shares: 8192
   shm_size: 96m
   init: true
   stop_grace_period: 20s

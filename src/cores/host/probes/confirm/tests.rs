@@ -245,6 +245,15 @@ fn probes_behind_an_own_bulk_probe_degrade_nothing_unless_it_is_stuck() {
 }
 
 #[test]
+fn a_busy_host_notices_a_delay_that_its_own_stalls_do_not_explain() {
+    for (late_ms, is_noticed) in [(6.0, true), (20.0, true), (30.0, false)] {
+        let mut bench = Bench::mesh();
+        bench.run(10, SampleKind::Probe, |_| Some(Answer { late_ms, ..after(90.0) }));
+        assert_eq!((!bench.alarms.is_empty(), bench.health.frozen()), (is_noticed, !is_noticed), "{late_ms} ms late");
+    }
+}
+
+#[test]
 fn late_probes_reach_health_so_that_it_freezes() {
     let mut bench = Bench::mesh();
     bench.run(10, SampleKind::Probe, |_| Some(Answer { late_ms: 30.0, ..after(30.0) }));
