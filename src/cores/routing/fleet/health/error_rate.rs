@@ -4,15 +4,34 @@ use serde::{Deserialize, Serialize};
 
 /// Equal endpoints reach this value of Pearson's chi-squared in about one comparison of 4,000.
 const SIGNIFICANCE: f64 = 12.0;
+const CHANCE: f64 = 1.0 / 4_000.0;
 
 /// The recent attempts on an endpoint, and those that it has answered with an error of any status.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct ErrorRate {
     pub(crate) attempts: f64,
     pub(crate) errors: f64,
+    /// The attempts that have each failed before the next began, and those since the last error.
+    in_a_row: u32,
+    since_error: u32,
 }
 
 impl ErrorRate {
+    pub(super) fn record_attempt(&mut self) {
+        self.attempts += 1.0;
+        self.since_error = self.since_error.saturating_add(1);
+        self.in_a_row *= u32::from(self.since_error == 1);
+    }
+
+    pub(super) fn record_error(&mut self) {
+        self.errors += 1.0;
+        self.in_a_row = self.in_a_row.saturating_add(std::mem::take(&mut self.since_error).min(1));
+    }
+
+    pub(super) fn plus(self, other: Self) -> Self {
+        Self { attempts: self.attempts + other.attempts, errors: self.errors + other.errors, ..Self::default() }
+    }
+
     pub(crate) fn share(self) -> f64 {
         (self.errors / self.attempts.max(1.0)).min(1.0)
     }
@@ -24,6 +43,8 @@ impl ErrorRate {
         let pooled = (self.errors + peers.share() * others) / (self.attempts + others);
         let excess = self.share() - 0.5 / self.attempts - peers.share();
         let variance = pooled * (1.0 - pooled) * (1.0 / self.attempts + 1.0 / others);
-        excess > peers.share() / 2.0 && excess * excess >= SIGNIFICANCE * variance
+        // Earlier successes would hide a run of errors until a whole backlog had been sent into it.
+        let chance_of_run = libm::pow((peers.errors + 1.0) / (peers.attempts + 2.0), self.in_a_row.into());
+        excess > peers.share() / 2.0 && (excess * excess >= SIGNIFICANCE * variance || chance_of_run < CHANCE)
     }
 }

@@ -30,7 +30,7 @@ impl Outliers {
     }
 
     pub(crate) fn record_attempt(&mut self, engines: &mut Engines, on: EndpointId) {
-        engines.endpoint_mut(on).into_iter().for_each(|rank| rank.error_rate.attempts += 1.0);
+        engines.endpoint_mut(on).into_iter().for_each(|rank| rank.error_rate.record_attempt());
         // Several outliers must not end each other's rounds.
         if self.0.is_empty() || engines.outlier_against(on).is_some() {
             return;
@@ -45,7 +45,7 @@ impl Outliers {
     /// Counts an error, and returns whether its endpoint is an outlier. Only an error that `is_final` makes it sit out: while
     /// retries hide its errors, its capacity is worth having.
     pub(crate) fn record_error(&mut self, engines: &mut Engines, id: EndpointId, is_final: bool) -> bool {
-        engines.endpoint_mut(id).into_iter().for_each(|rank| rank.error_rate.errors += 1.0);
+        engines.endpoint_mut(id).into_iter().for_each(|rank| rank.error_rate.record_error());
         let is_outlier = engines.outlier_against(id).is_some();
         if is_outlier && is_final {
             let attempts = ROUNDS * (engines.peer_error_rates(id).count() + 1);
@@ -105,7 +105,7 @@ impl Engines {
     pub(crate) fn outlier_against(&self, id: EndpointId) -> Option<ErrorRate> {
         let own = Some(self.endpoint(id)?.error_rate).filter(|own| own.errors > 2.0)?;
         let serving = self.peer_error_rates(id).filter(|peer| peer.share() < 0.75);
-        let sum = serving.reduce(|a, b| ErrorRate { attempts: a.attempts + b.attempts, errors: a.errors + b.errors });
+        let sum = serving.reduce(ErrorRate::plus);
         sum.filter(|peers| own.stands_out_from(*peers))
     }
 }
