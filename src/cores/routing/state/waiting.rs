@@ -12,6 +12,8 @@ use crate::cores::routing::fleet::{Admission, BACKOFF_MS, Dispatcher, LaneId, Pi
 use crate::cores::routing::{Fleet, NotSplit, RejectReason, Step};
 
 pub(crate) const QUEUE_FULL: &str = "all engines are at capacity and the queue is full; retry later, or add engines";
+/// A request waits this many milliseconds for an engine with right output, before it goes to a wrong one.
+const WAIT_FOR_RIGHT_MS: u64 = 60_000;
 const STOPPING: &str = "this gateway is stopping, and no engine had capacity for the request; send it to another one";
 
 impl RequestState {
@@ -28,9 +30,11 @@ impl RequestState {
                 || fleet.expects_engine(&self.demand, &self.failed_decode)
                 || self.failures == 0 && fleet.wanted_polls(self.arrived).is_some()
         };
+        let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.rules.wait_ms / 2);
         match best {
             Some(best) if self.is_copy() && best.verdict.is_failing() => Ok(None),
             Some(best) if best.is_held || is_reserved(&best) => Err(WaitReason::Capacity),
+            Some(best) if best.is_wrong_overflow && can_wait_for_right() => Err(WaitReason::Capacity),
             Some(best) => self.find_room(fleet, best).map(Some).ok_or(WaitReason::Cache),
             None if !self.is_model_missing && self.rules.wait_ms > 0 && is_engine_expected() => Err(WaitReason::Engine),
             None => Ok(None),

@@ -33,6 +33,8 @@ pub(crate) struct Pick<'a> {
     pub(crate) verdict: Verdict,
     /// All endpoints with this verdict are full, so the request should wait.
     pub(crate) is_held: bool,
+    /// Its output is wrong, and it was picked because the right endpoints have no free session.
+    pub(crate) is_wrong_overflow: bool,
     pub(crate) cost: Cost,
     pub(super) cached_tokens: u64,
     pub(super) last_cached_block: Option<u64>,

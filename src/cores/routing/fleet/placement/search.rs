@@ -158,7 +158,7 @@ impl<'a> Placer<'a> {
         let Search { purpose, policy, demand, excluded } = search;
         let (is_adaptive, session) = (policy == Policy::Seam, self.session_endpoint(demand, purpose));
         let (mut leader, mut candidates, mut best_open) = (None::<Leader<'a>>, 0, Verdict::Out(Problem::Withdrawn));
-        let mut best_unlimited = best_open;
+        let (mut best_unlimited, mut best_right_without_slot) = (best_open, best_open);
         for candidate in engines {
             let (engine, of_engine) = (candidate.engine, self.judge_engine(search, candidate));
             let (obeys_rank, terms) = (engine.obeys_rank(demand), self.terms(search, candidate));
@@ -174,6 +174,9 @@ impl<'a> Placer<'a> {
                     && endpoint.has_slot(self.now, excluded.admission)
                     && excluded.needs_room_for.is_none_or(|urgency| endpoint.has_room(demand, urgency));
                 let openings = if has_slot { endpoint.openings(excluded.admission) } else { 0 };
+                if !has_slot && !self.health.is_wrong_in_service(id, purpose) {
+                    best_right_without_slot = best_right_without_slot.min(verdict);
+                }
                 let is_open = openings > 0;
                 best_open = if is_open { best_open.min(verdict) } else { best_open };
                 best_unlimited = if openings == u32::MAX { best_unlimited.min(verdict) } else { best_unlimited };
@@ -225,6 +228,7 @@ impl<'a> Placer<'a> {
             policy,
             verdict,
             is_held: best_open != verdict,
+            is_wrong_overflow: quote.is_wrong && best_right_without_slot <= verdict,
             cost: quote.cost(demand.tokens, hits),
             cached_tokens: hits.tokens,
             last_cached_block: blocks.checked_sub(1).and_then(|last| demand.blocks.get(last)).copied(),
