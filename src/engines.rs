@@ -8,6 +8,7 @@
 //! kinds, and only [`connector`] names connectors. [`error_responses`] reads the errors of all kinds.
 #![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent polls engines"))]
 
+pub(crate) mod aborts;
 pub(crate) mod adapter;
 mod condition;
 pub(crate) mod connector;

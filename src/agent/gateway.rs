@@ -8,6 +8,7 @@
 //!
 //! [`crate::cores::routing`] decides what to do; this module does it.
 
+mod aborts;
 mod accounting;
 mod anthropic_errors;
 mod body;
@@ -18,6 +19,7 @@ mod choices;
 mod concurrent_legs;
 mod dispatch;
 mod dropped_secrets;
+mod end_guard;
 mod engine_info;
 mod error;
 mod flush;
@@ -44,6 +46,7 @@ mod shares;
 mod stall;
 mod state;
 mod stream_start;
+mod tokenizer;
 mod traces;
 mod transfers;
 mod uploads;
@@ -114,6 +117,7 @@ pub(crate) async fn start(
         log,
         name_prefix: format!("{node}.{generation}.g"),
         node,
+        started: tokio::time::Instant::now(),
         classes: Mutex::default(),
         config,
         pool: EngineClient::new(current.gateway_options.connect_timeout()),
@@ -122,6 +126,7 @@ pub(crate) async fn start(
         body_memory: Pool::new(MAX_BODIES_KIB),
         uploads: uploads::Uploads::new(MAX_BODIES_KIB, connections),
         known_fields: call::KnownFields::default(),
+        end_tokens: aborts::EndTokens::default(),
         transcript_memory: Pool::new(resume::MAX_TRANSCRIPTS_KIB),
         requests: AtomicU64::new(0),
         spans,

@@ -63,8 +63,10 @@ pub use prefix::Blocks;
 pub(crate) use prefix::PREFIX_HASH_VERSION;
 pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
 pub(crate) use request::Parts;
-pub use request::{Additions, BadBody, Leg, Request, ResumePlan};
-pub use resume::{Cut, CutSearch, Interruption, Mismatch, Transcript, glance};
+pub use request::{Additions, BadBody, Extras, Leg, Request, ResumePlan};
+#[cfg(feature = "agent")]
+pub(crate) use resume::end_of_events;
+pub use resume::{Cut, CutSearch, Interruption, Mismatch, Search, TextSearch, Transcript, glance};
 pub use route::Route;
 pub use router::{Input, Output, Router};
 pub use rules::{Policy, QueueMode, ResumeMode, Rules};

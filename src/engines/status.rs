@@ -76,6 +76,9 @@ pub struct EngineStatus {
     /// The engine does not take token ids as the prompt of a chat, so it can continue one only as a completion.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub ignores_chat_ids: bool,
+    /// The engine ends every stream with its usage, unless the request declines that.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub streams_usage: bool,
     /// The engine's KV connector, and the properties that a partner must match.
     pub pairing: Pairing,
     /// The order in which the engine serves requests that have a `priority`.

@@ -41,7 +41,7 @@ pub(crate) struct Observer {
 
 /// Whether a stream can continue on another engine once it has begun.
 pub(crate) fn can_move(incident: &Incident, pool: usize) -> bool {
-    incident.pools[pool].server == Server::Vllm && !incident.has(Setting::NoRetries)
+    incident.pools[pool].server != Server::Plain && !incident.has(Setting::NoRetries)
 }
 
 impl Observer {

@@ -44,7 +44,8 @@ async fn attempts_depend_on_the_cause_of_an_error_and_no_engine_is_ejected() {
         ("/v1/chat/completions", json!({"status": 500, "body": error("no such picture")}), 500, 3),
         ("/v1/chat/completions", json!({"status": 429, "body": error("busy")}), 429, 3),
         ("/v1/messages", json!({"events": [{"type": "message_start"}, anthropic]}), 400, 1),
-        ("/v1/responses", json!({"events": [created, failed("invalid_prompt")]}), 400, 1),
+        // The engine has yet to show that it takes the field that the gateway adds, so it is asked again without.
+        ("/v1/responses", json!({"events": [created, failed("invalid_prompt")]}), 400, 2),
         ("/v1/responses", json!({"events": [created, failed("server_error")]}), 500, 3),
         ("/v1/responses", json!({"status": 400, "body": error("500: handshake failed")}), 500, 3),
         ("/v1/responses", json!({"status": 200, "body": {"status": "failed", "error": {"message": "abort"}}}), 500, 3),

@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod aborts;
 mod affinity;
 mod classes;
 mod clients;

@@ -190,7 +190,10 @@ async fn a_stream_continues_on_another_aggregated_engine() {
         (Kind::Vllm, streamed(chat(0))),
         (Kind::Vllm, with(streamed(chat(0)), &json!({"max_tokens": null}))),
         (Kind::Vllm, streamed(plain(0))),
+        (Kind::Vllm, with(streamed(chat(0)), &json!({"presence_penalty": 0.5}))),
         (Kind::Sglang, streamed(plain(0))),
+        (Kind::Sglang, streamed(chat(0))),
+        (Kind::Sglang, with(streamed(chat(0)), &json!({"max_tokens": null, "stream_options": null}))),
     ] {
         let fleet = Fleet::pool(2, kind, &[]).await;
         assert_eq!(fleet.survives_a_kill(&body).await.tries.len(), 2);
@@ -239,8 +242,10 @@ async fn a_stream_continues_through_a_new_mooncake_pair() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_completion_continues_through_a_new_sglang_pair() {
-    continues_split(Fleet::split(Options { kind: Kind::Sglang, ..options() }, &[]).await, plain(0)).await;
+async fn a_stream_continues_through_a_new_sglang_pair() {
+    for body in [chat(0), plain(0)] {
+        continues_split(Fleet::split(Options { kind: Kind::Sglang, ..options() }, &[]).await, body).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -339,11 +344,27 @@ async fn a_move_to_an_engine_that_dies_leaves_the_stream_intact() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn held_structured_output_keeps_its_client_alive_and_is_generated_again() {
+    let fleet =
+        Fleet::pool(2, Kind::Vllm, &["gateway.hold_tool_calls=true", "gateway.keep_alive=20ms", NO_CHECKS]).await;
+    let body = with(streamed(chat(0)), &json!({"response_format": {"type": "json_object"}}));
+    let mut stream = Stream::open(&fleet.gateway.url(), &body).await.unwrap();
+    let origin = fleet.engines().find(|engine| engine.in_flight() > 0).unwrap();
+    generates(origin, 5).await;
+    origin.kill().await;
+    fleet.engines().for_each(|engine| speed_up(engine));
+    stream.assert_unbroken().await;
+    let text = stream.reply().text().to_owned();
+    assert!(text.split_once("assistant").unwrap().1.contains(": keep-alive\n"), "{text}");
+    assert!(explained(&fleet.gateway.record(&stream.reply()).await).contains("moved after 0 tokens"));
+    fleet.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_may_not_be_resumed_ends_with_an_error_that_says_why() {
     for (kind, options, reason) in [
         (Kind::Vllm, json!({"seed": 7}), "it has a seed"),
-        (Kind::Vllm, json!({"frequency_penalty": 0.5}), "it has a penalty that counts only output tokens"),
-        (Kind::Sglang, json!({}), "this kind of engine streams no token ids on its route"),
+        (Kind::Sglang, json!({"logprobs": true}), "its logprobs need token ids"),
     ] {
         let (fleet, body) = (Fleet::pool(2, kind, &[]).await, with(streamed(chat(0)), &options));
         let (stream, origin, other) = fleet.begin(&body).await;

@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use crate::direct::aggregated;
-use crate::engines::{Engines, Options};
+use crate::engines::{Engines, Kind, Options};
 use crate::mesh::{Host, chat, with};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -26,4 +26,19 @@ async fn each_tenant_has_the_engines_own_counts_also_for_a_stream_without_usage(
     gateway.shows(&format!("{} 0", series("b", "cached"))).await;
     assert!(!gateway.client.text("/metrics").await.unwrap().contains(&format!("{} 0", series("team_a_", "cached"))));
     gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn events_with_many_tokens_are_counted_by_their_tokens() {
+    for (kind, options) in
+        [(Kind::Sglang, json!({})), (Kind::Sglang, json!({"seed": 7})), (Kind::Vllm, json!({"seed": 7}))]
+    {
+        let engine = Engines::default().start(Options { kind, stream_interval: 50, ..aggregated().scale_time(0.0) });
+        let gateway = Host::pool_with(&[&engine.url()], &["gateway.tenant_header=X-Tenant"]).await;
+        let body = with(with(chat(0), &options), &json!({"stream": true, "max_tokens": 300}));
+        let reply = gateway.ask_with(&[("x-tenant", "a")], &body).await;
+        assert!(!reply.text().contains("usage") && reply.text().ends_with("[DONE]\n\n"), "{}", reply.text());
+        gateway.shows(r#"seam_gateway_client_tokens_total{client="a",model="tiny",kind="output"} 300"#).await;
+        gateway.ends().await;
+    }
 }

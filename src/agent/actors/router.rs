@@ -47,6 +47,8 @@ pub(crate) struct RouterHandle {
     pub(crate) checks: broadcast::Sender<SharedCheck>,
     samples: Samples,
     pub(crate) last_errors: LastErrors,
+    /// Set once another gateway has sent its first update, which has its verdicts.
+    pub(crate) has_heard_peer: OnceLock<()>,
     /// A copy of the router's count of exclusions, which each frame of each response reads.
     exclusions: AtomicU64,
 }
@@ -77,6 +79,7 @@ impl RouterHandle {
             checks: broadcast::Sender::new(MAX_SHARED),
             samples: Samples::default(),
             last_errors: LastErrors::default(),
+            has_heard_peer: OnceLock::new(),
             exclusions: AtomicU64::new(0),
         }
     }

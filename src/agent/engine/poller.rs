@@ -282,6 +282,7 @@ impl Poller {
             max_prompt_tokens: settings.max_prompt_tokens,
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
+        status.streams_usage = settings.streams_usage;
         status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
         status.hides_models = self.fetcher.hides_models && status.models.is_empty();
         let is_up = status.state == State::Up;

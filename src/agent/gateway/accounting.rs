@@ -11,12 +11,12 @@ use tokio::time::Instant;
 use super::caller::Caller;
 use super::error::GatewayError;
 use super::state::Gateway;
-use super::stream_start::ABORTED;
 use super::{log, traces};
 use crate::cores::console::traffic::Counts;
 use crate::cores::routing::{
     Attempt, Cause, Demand, RequestRecord, ServingMode, Span, Stage, StageKind, TimedRequest, Trace, Unsplittable,
 };
+use crate::engines::aborts::ABORTED;
 
 /// The tracing target of the gateway's per-request log line.
 pub const REQUEST_LOG: &str = "seam::agent::serve::gateway::account";

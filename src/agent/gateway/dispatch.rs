@@ -201,6 +201,10 @@ fn readiness(gateway: &Gateway) -> Response {
         let message = "this gateway is draining; send requests to another one";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
     }
+    if super::peers::is_joining(gateway) {
+        let message = "this gateway has just started, and waits for the verdicts of the others";
+        return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message).into_response();
+    }
     if gateway.cores.router.read_router(Router::is_ready) {
         return ok();
     }

@@ -13,9 +13,9 @@ use tokio::time::timeout;
 use super::call::Call;
 use super::caller::Caller;
 use super::state::Gateway;
-use super::stream_start::{ABORTED, was_aborted};
 use crate::cores::routing::{Cause, Failure, Leg, Outline, Request, Target};
 use crate::engines::Features;
+use crate::engines::aborts::{ABORTED, has_abort_reason};
 
 /// An engine frees a KV cache that was not fetched after this long.
 pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
@@ -47,7 +47,7 @@ impl KvOffer {
             #[serde(borrow, default)]
             prompt_token_ids: Option<&'a RawValue>,
         }
-        if was_aborted(response) {
+        if has_abort_reason(response) {
             return Err(Cause::Lost.because(ABORTED));
         }
         // The single output token may be a partial UTF-8 character, so decode lossily.
@@ -94,7 +94,7 @@ impl KvOffer {
 /// The failure of a one-token prefill leg that was aborted, or that stopped before reaching its token limit. Such a leg
 /// leaves no KV cache.
 pub(super) fn first_token_failure(response: &[u8]) -> Option<Failure> {
-    if was_aborted(response) {
+    if has_abort_reason(response) {
         return Some(Cause::Lost.because(ABORTED));
     }
     let response: Value = serde_json::from_str(&String::from_utf8_lossy(response)).ok()?;

@@ -8,16 +8,31 @@ use tokio::sync::broadcast::error::TryRecvError;
 use tokio::sync::{broadcast, mpsc};
 use tokio::time::{Instant, sleep};
 
+use super::state::Gateway;
 use crate::agent::actors::handles::Cores;
 use crate::agent::rpc::client::call_one;
 use crate::agent::rpc::{HEARTBEAT, Rpc, respond};
 use crate::base::model::NodeName;
 use crate::cores::routing::{Input, PREFIX_HASH_VERSION, PeerUpdate};
+use crate::io::config::AgentConfig;
 
 const UPDATE_INTERVAL: Duration = Duration::from_millis(100);
 const FIRST_BACKOFF: Duration = Duration::from_millis(250);
 /// The limit on the resubscription backoff. It is long because agents of Seam 0.1 never respond.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
+/// A new gateway waits this long for the verdicts of another, which may not exist.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether the gateway may still learn from another that an engine is wrong. One that polls engines itself knows them
+/// before it has joined its mesh.
+pub(super) fn is_joining(gateway: &Gateway) -> bool {
+    let polls_in_mesh = |config: &AgentConfig| {
+        !config.base.mesh.seeds.is_empty() && (!config.engines.is_empty() || config.gateway_options.discovery.is_some())
+    };
+    gateway.started.elapsed() < JOIN_TIMEOUT
+        && gateway.cores.router.has_heard_peer.get().is_none()
+        && polls_in_mesh(&gateway.config.borrow())
+}
 
 /// Sends updates to another gateway for as long as it listens.
 pub(crate) async fn stream_updates(cores: &Cores, hash_version: u32, stream: mpsc::Sender<Vec<u8>>) {
@@ -69,6 +84,7 @@ pub(super) async fn subscribe(cores: Arc<Cores>, own: NodeName, member: NodeName
             let (peer, has_same_hashes) =
                 (Peer { cores: &cores, gateway: &member }, first.hash_version == PREFIX_HASH_VERSION);
             peer.apply(first);
+            _ = cores.router.has_heard_peer.set(());
             let rest = async {
                 while let Some(message) = messages.next().await {
                     peer.apply(serde_json::from_slice(&message).unwrap_or_default());

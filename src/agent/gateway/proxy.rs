@@ -329,7 +329,9 @@ impl Proxy {
 
     fn keep_error(&mut self, CallError { failure, response }: CallError) -> Failure {
         // If the engine with the longer context is down, the request is not at fault.
-        self.last_error = response.filter(|_| failure.cause != Cause::TooLong).or(self.last_error.take());
+        let response = response.filter(|_| failure.cause != Cause::TooLong);
+        // An aborted response would look like the outcome of this attempt, which has failed in another way.
+        self.last_error = response.or(self.last_error.take().filter(|earlier| !earlier.status().is_success()));
         failure
     }
 
@@ -404,8 +406,7 @@ impl Proxy {
 
     /// Why a response that has stalled will not continue, if that is known.
     pub(super) fn responder_death(&self, silence: Duration) -> Option<String> {
-        let target = self.responder.as_ref()?;
-        self.gateway.cores.router.read_router(|router| router.death(target, silence.as_millis() as u64))
+        self.gateway.cores.router.read_router(|router| router.death(self.id, silence.as_millis() as u64))
     }
 
     /// Records that the response has ended, and releases the request's resources. Later calls have no effect.

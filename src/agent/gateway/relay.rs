@@ -6,22 +6,29 @@ use std::task::{Context, Poll, ready};
 use axum::BoxError;
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use hyper::body::{Frame, SizeHint};
 
 use super::accounting::Ending;
 use super::anthropic_errors::StreamFilter;
+use super::end_guard::EndGuard;
 use super::output_tokens;
-use super::stream_start::{ABORTED, is_error_event, was_aborted};
+use super::stream_start::is_error_event;
 use super::upstream::{Breakage, Read, Upstream};
 use crate::cores::routing::Verdict;
+use crate::engines::aborts::{ABORTED, End, has_abort_reason};
 
 /// The response body for the client.
 pub(super) struct Relay {
     upstream: Upstream,
     /// Set for a stream while resuming is on: the reason why it does not apply.
     obstacle: Option<&'static str>,
-    /// Set for a stream on `/v1/messages`. Other responses are relayed unchanged.
+    /// Set for a stream on `/v1/messages`.
     filter: Option<StreamFilter>,
+    /// Set for a stream of an engine whose endings are known.
+    guard: Option<Box<EndGuard>>,
+    /// Says whether the guard's doubt holds.
+    inquiry: Option<BoxFuture<'static, bool>>,
     /// The engine's body has ended, and must not be polled again.
     has_ended: bool,
     /// The last frame has ended with a whole event, so another may follow.
@@ -31,22 +38,97 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn body(upstream: Upstream, obstacle: Option<&'static str>, filter: Option<StreamFilter>) -> Body {
-        Body::new(Self { upstream, obstacle, filter, has_ended: false, is_between_events: false, cut_off: None })
+    /// Without a filter and a guard, the response is relayed unchanged.
+    pub(super) fn body(
+        upstream: Upstream,
+        obstacle: Option<&'static str>,
+        filter: Option<StreamFilter>,
+        guard: Option<EndGuard>,
+    ) -> Body {
+        let (is_between_events, guard) = (guard.is_some(), guard.map(Box::new));
+        let (inquiry, has_ended, cut_off) = (None, false, None);
+        Body::new(Self { upstream, obstacle, filter, guard, inquiry, has_ended, is_between_events, cut_off })
     }
 
-    fn inspect(&mut self, data: &[u8]) {
+    fn is_edited(&self) -> bool {
+        self.filter.is_some() || self.guard.is_some()
+    }
+
+    /// The part of the engine's next bytes that the client gets now.
+    fn edit(&mut self, mut data: Bytes, is_last: bool) -> Bytes {
         let proxy = &mut self.upstream.proxy;
-        proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data);
-        if was_aborted(data) {
+        proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, &data);
+        if let Some(filter) = &mut self.filter {
+            data = filter.push(data, is_last);
+        }
+        let Some(guard) = &mut self.guard else { return data };
+        let (was_overflowed, mut events) = (guard.is_overflowed(), guard.push(&data));
+        if guard.is_overflowed() && !was_overflowed {
+            proxy.gateway.cores.metrics.dropped("gateway_held_events");
+        }
+        if is_last && guard.doubt().is_none() {
+            events.append(&mut guard.finish());
+        }
+        events.into()
+    }
+
+    /// Takes note of the bytes that go to the client.
+    fn inspect(&mut self, data: &[u8]) {
+        if has_abort_reason(data) {
             self.end(&Breakage::new(Ending::EngineAborted, ABORTED));
         } else if is_error_event(data) {
             self.end(&Breakage::new(Ending::EngineFailed, "the engine sent an error event"));
-        } else if self.upstream.is_end_stream() || data.ends_with(b"data: [DONE]\n\n") {
+        } else if !self.is_edited() && self.upstream.is_end_stream() || data.ends_with(b"data: [DONE]\n\n") {
             // Clients disconnect as soon as they have read the last event, and a body that has ended is not polled.
             self.upstream.proxy.end(Ending::Complete);
         }
         self.is_between_events = data.ends_with(b"\n\n");
+    }
+
+    /// Resolves the guard's doubt, if it has one. Returns the end of the response if the client is to get that.
+    fn poll_doubt(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Breakage>> {
+        while let Some((doubt, guard)) = self.guard.as_mut().and_then(|guard| Some((guard.doubt()?.clone(), guard))) {
+            let proxy = &mut self.upstream.proxy;
+            let inquiry = self.inquiry.get_or_insert_with(|| match &doubt {
+                End::At(last) => Box::pin(proxy.is_cut_short(last.clone())),
+                End::Aborted | End::Whole => Box::pin(proxy.is_abort_isolated()),
+            });
+            let holds = ready!(inquiry.as_mut().poll(context));
+            self.inquiry = None;
+            let aborted = Breakage::new(Ending::EngineAborted, ABORTED);
+            match (doubt, holds) {
+                (End::At(_), true) => guard.confirm_abort(),
+                (_, true) => return Poll::Ready(Err(aborted)),
+                (doubt, false) => {
+                    let end = guard.release();
+                    if doubt == End::Aborted {
+                        self.end(&aborted);
+                    }
+                    return Poll::Ready(Ok(Some(end.into())));
+                }
+            }
+        }
+        Poll::Ready(Ok(None))
+    }
+
+    /// The next frame for the client, which may be empty; `None` at the end.
+    fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Frame<Bytes>>, Breakage>> {
+        if let Some(end) = ready!(self.poll_doubt(context))? {
+            return Poll::Ready(Ok(Some(Frame::data(end))));
+        }
+        if self.has_ended {
+            self.upstream.proxy.end(Ending::Complete);
+            return Poll::Ready(Ok(None));
+        }
+        Poll::Ready(Ok(Some(match ready!(self.upstream.poll_read(context)) {
+            Read::Frame(frame) => frame.map_data(|data| self.edit(data, false)),
+            Read::Silence => Frame::data(Bytes::new()),
+            Read::Broken(breakage) => return Poll::Ready(Err(breakage)),
+            Read::End => {
+                self.has_ended = true;
+                Frame::data(self.edit(Bytes::new(), true))
+            }
+        })))
     }
 
     fn end(&mut self, breakage: &Breakage) {
@@ -83,40 +165,26 @@ impl hyper::body::Body for Relay {
                 context.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            None if self.has_ended => return Poll::Ready(None),
             None => {}
         }
-        let frame = loop {
-            match ready!(self.upstream.poll_read(context)) {
-                Read::Frame(mut frame) => {
-                    let is_last = self.upstream.is_end_stream();
-                    if let Some((filter, data)) = self.filter.as_mut().zip(frame.data_mut()) {
-                        *data = filter.push(std::mem::take(data), is_last);
-                        if data.is_empty() {
-                            continue;
-                        }
-                    }
+        loop {
+            match ready!(self.poll_next(context)) {
+                Ok(Some(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+                Ok(Some(frame)) => {
                     frame.data_ref().into_iter().for_each(|data| self.inspect(data));
-                    break Ok(frame);
+                    return Poll::Ready(Some(Ok(frame)));
                 }
-                Read::Silence => {}
-                Read::Broken(breakage) => break Err(breakage),
-                Read::End => {
-                    self.upstream.proxy.end(Ending::Complete);
-                    self.has_ended = true;
-                    let rest = self.filter.as_mut().map(|filter| filter.push(Bytes::new(), true));
-                    return Poll::Ready(rest.filter(|rest| !rest.is_empty()).map(|rest| Ok(Frame::data(rest))));
-                }
+                Ok(None) => return Poll::Ready(None),
+                Err(breakage) => return Poll::Ready(Some(self.break_off(breakage))),
             }
-        };
-        Poll::Ready(Some(frame.or_else(|breakage| self.break_off(breakage))))
+        }
     }
 
     fn is_end_stream(&self) -> bool {
-        self.cut_off.is_none() && self.upstream.is_end_stream()
+        self.cut_off.is_none() && !self.is_edited() && self.upstream.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        if self.filter.is_some() { SizeHint::default() } else { self.upstream.size_hint() }
+        if self.is_edited() { SizeHint::default() } else { self.upstream.size_hint() }
     }
 }

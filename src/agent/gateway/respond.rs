@@ -10,6 +10,7 @@ use super::accounting::Accounting;
 use super::anthropic_errors::StreamFilter;
 use super::call::Started;
 use super::caller::Caller;
+use super::end_guard::EndGuard;
 use super::headers;
 use super::proxy::Proxy;
 use super::relay::Relay;
@@ -30,35 +31,37 @@ pub(super) async fn serve(
     request.demand.identify(caller.client, headers::session(&caller.headers));
     let route = request.demand.route;
     let plan = gateway.resumes(&request.demand).then(|| request.resume_plan());
+    let (passes_aborts, holds_calls) = gateway.option(|it| (it.passes_aborts(), it.hold_tool_calls));
     request.needs_token_ids = matches!(plan, Some(Ok(_)));
-    let (mut proxy, Started { mut parts, first, rest, .. }) =
+    (request.needs_usage, request.needs_abort_signs) = (plan.is_some(), !passes_aborts);
+    let (mut proxy, Started { mut parts, first, rest, extras, .. }) =
         match Proxy::serve(gateway, caller, request, accounting, body_memory).await {
             Ok(begun) => begun,
             Err(response) => return response,
         };
     headers::to_client(&mut parts.headers);
     parts.extensions.insert(FromEngine);
-    let plan = plan.filter(|_| parts.status.is_success() && headers::is_stream(&parts.headers));
-    let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(proxy.responder_kind())?, plan))));
+    let (kind, is_stream) = (proxy.responder_kind(), headers::is_stream(&parts.headers));
+    let plan = plan.filter(|_| parts.status.is_success() && is_stream);
+    let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?.with(extras, holds_calls), plan))));
     if let Some(caller) = Arc::get_mut(&mut proxy.caller) {
-        // A stream may last for minutes, so it keeps no more of its request than a continuation needs.
-        let is_resumable = matches!(plan, Some(Ok(_)));
-        caller.headers = if is_resumable { headers::detached(&caller.headers) } else { HeaderMap::new() };
+        // A stream may last for minutes, so it keeps no more of its request than further calls to engines need.
+        let may_call = matches!(plan, Some(Ok(_))) || is_stream && extras.raw_output.is_some();
+        caller.headers = if may_call { headers::detached(&caller.headers) } else { HeaderMap::new() };
     }
-    let is_filtered =
-        route == Route::Messages && headers::is_stream(&parts.headers) && !parts.headers.contains_key(CONTENT_ENCODING);
-    if is_filtered {
+    let is_readable = is_stream && !parts.headers.contains_key(CONTENT_ENCODING);
+    let filter = (is_readable && route == Route::Messages).then(StreamFilter::default);
+    let signs = kind.and_then(|kind| kind.adapter().abort_signs).filter(|_| !passes_aborts && !route.is_auxiliary());
+    let guard = is_readable && (signs.is_some() || extras.field().is_some());
+    let guard = guard.then(|| EndGuard::new(route, signs, extras));
+    if filter.is_some() || guard.is_some() || matches!(plan, Some(Ok(_))) {
         parts.headers.remove(CONTENT_LENGTH);
     }
-    let filter = is_filtered.then(StreamFilter::default);
     let upstream = Upstream::new(first, rest, proxy);
     let body = match plan {
-        Some(Ok((transcript, plan))) => {
-            parts.headers.remove(CONTENT_LENGTH);
-            ResumableStream::body(upstream, transcript, plan)
-        }
-        Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle), filter),
-        None => Relay::body(upstream, None, filter),
+        Some(Ok((transcript, plan))) => ResumableStream::body(upstream, transcript, plan),
+        Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle), filter, guard),
+        None => Relay::body(upstream, None, filter, guard),
     };
     Response::from_parts(parts, body)
 }

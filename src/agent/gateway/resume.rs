@@ -3,7 +3,7 @@
 //! `routing/state/moves.rs` decides whether it moves, and `routing/resume.rs` how its events are joined.
 
 mod continuation;
-mod detokenize;
+mod find_cut;
 mod migrate;
 mod recover;
 
@@ -19,17 +19,19 @@ use tokio::time::{Instant, timeout};
 use super::accounting::Ending;
 use super::keep_alive;
 use super::shares::Claim;
-use super::stream_start::ABORTED;
 use super::upstream::{Breakage, Read, Upstream};
 use crate::cores::routing::{
-    Input, Interruption, Mismatch, MoveCause, Output, Progress, ResumePlan, Route, Transcript, Verdict,
+    Input, Interruption, Mismatch, MoveCause, Output, Progress, ResumePlan, Route, Router, Transcript, Verdict,
 };
+use crate::engines::aborts::ABORTED;
 use crate::io::config::GatewayOptions;
 use continuation::Continuation;
 use migrate::WarmUp;
 
 /// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 26,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
+/// The limit on the events of one stream that `gateway.hold_tool_calls` holds back: those of some 50,000 tokens.
+const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
 /// How often a flowing stream asks whether it should move, and how often while it waits for the move budget.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
 const WAITING_REVIEW_INTERVAL: Duration = Duration::from_millis(50);
@@ -46,6 +48,8 @@ pub(super) struct ResumableStream {
     /// The next items for the client.
     ready: VecDeque<Result<Bytes, String>>,
     next_review: Instant,
+    /// The time of the client's last byte, while the transcript holds events back.
+    quiet_since: Option<Instant>,
     warm_up: Option<Box<WarmUp>>,
     /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
     is_pinned: bool,
@@ -88,7 +92,8 @@ impl State {
 }
 
 impl ResumableStream {
-    pub(super) fn body(upstream: Upstream, transcript: Transcript, plan: ResumePlan) -> Body {
+    pub(super) fn body(upstream: Upstream, transcript: Transcript, mut plan: ResumePlan) -> Body {
+        plan.shrink_for(&transcript);
         let stream = Box::new(Self {
             memory: Some(upstream.proxy.gateway.transcript_memory.claim(upstream.proxy.caller.client)),
             next_review: upstream.last_frame_at + REVIEW_INTERVAL,
@@ -97,6 +102,7 @@ impl ResumableStream {
             plan,
             held: VecDeque::new(),
             ready: VecDeque::new(),
+            quiet_since: None,
             warm_up: None,
             is_pinned: false,
             prefers_text: false,
@@ -131,6 +137,21 @@ impl ResumableStream {
                 Read::Silence => self.review(self.upstream.last_frame_at.elapsed()).await,
                 read => self.accept(read)?,
             }
+            self.keep_alive();
+        }
+    }
+
+    /// Keeps the client's connection open while it gets no events.
+    fn keep_alive(&mut self) {
+        if self.transcript.held_bytes().is_none() {
+            self.quiet_since = None;
+            return;
+        }
+        let proxy = &self.upstream.proxy;
+        let interval = proxy.gateway.option(GatewayOptions::keep_alive);
+        if self.quiet_since.get_or_insert_with(Instant::now).elapsed() >= interval && !interval.is_zero() {
+            self.quiet_since = None;
+            self.send(keep_alive::text(Route::Chat, &proxy.caller.headers));
         }
     }
 
@@ -177,11 +198,17 @@ impl ResumableStream {
 
     fn account_memory(&mut self) {
         let Some(memory) = &mut self.memory else { return };
+        if self.transcript.held_bytes() > Some(MAX_HELD_EVENT_BYTES) {
+            self.upstream.proxy.gateway.cores.metrics.dropped("gateway_held_events");
+            self.transcript.give_up("its tool calls or structured output were too long to be held back");
+        }
         if memory.grow_to((self.transcript.memory() + self.plan.memory()).div_ceil(1_024)).is_err() {
             self.upstream.proxy.gateway.cores.metrics.dropped("gateway_token_ids");
             self.transcript.give_up("the gateway's memory for token ids was full");
         }
-        if self.transcript.memory() == 0 && self.transcript.output_tokens() > 0 {
+        if self.transcript.memory() == 0 && self.transcript.obstacle().is_some() && self.transcript.output_tokens() > 0
+        {
+            self.plan.shrink_for(&self.transcript);
             self.memory = None;
         }
     }
@@ -198,7 +225,11 @@ impl ResumableStream {
             && self.transcript.obstacle().is_none()
             && !self.transcript.is_finished();
         let silent_ms = silence.as_millis() as u64;
-        if can_move && proxy.gateway.cores.router.read_router(|router| router.needs_review(proxy.id, silent_ms)) {
+        let is_worthwhile = |router: &Router| {
+            router.needs_review(proxy.id, silent_ms)
+                && (!self.transcript.is_changed_by_move() || router.has_failed(proxy.id, silent_ms))
+        };
+        if can_move && proxy.gateway.cores.router.read_router(is_worthwhile) {
             match self.ask_router(silent_ms) {
                 Verdict::Move(granted) => Box::pin(self.migrate(granted)).await,
                 Verdict::Wait => self.next_review = Instant::now() + WAITING_REVIEW_INTERVAL,
@@ -210,7 +241,7 @@ impl ResumableStream {
     fn ask_router(&self, silent_ms: u64) -> Verdict {
         let (proxy, output_tokens) = (&self.upstream.proxy, self.transcript.output_tokens());
         let progress = Progress {
-            tokens: self.transcript.ids().len() as u64,
+            tokens: (self.transcript.prompt_tokens() + output_tokens) as u64,
             output_tokens: output_tokens as u64,
             remaining_tokens: self.plan.remaining_tokens(output_tokens),
             silent_ms,

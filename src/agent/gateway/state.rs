@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
+use super::aborts::EndTokens;
 use super::call::KnownFields;
 use super::handles::GatewayHandle;
 use super::leases::Leases;
@@ -24,6 +26,7 @@ pub(super) struct Gateway {
     pub(super) engines: EngineAdmin,
     pub(super) log: Arc<Log>,
     pub(super) node: NodeName,
+    pub(super) started: Instant,
     /// The start of every request name that this gateway generates.
     pub(super) name_prefix: String,
     pub(super) config: watch::Receiver<Arc<AgentConfig>>,
@@ -39,6 +42,7 @@ pub(super) struct Gateway {
     pub(super) body_memory: Arc<Pool>,
     pub(super) uploads: Uploads,
     pub(super) known_fields: KnownFields,
+    pub(super) end_tokens: EndTokens,
     /// The KiB that are kept in order to resume streams.
     pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,

@@ -5,16 +5,6 @@ use std::sync::LazyLock;
 use memchr::memmem::{Finder, FinderRev};
 use serde_json::Value;
 
-/// The error text for an aborted request. An engine that stops or goes to sleep aborts its requests, with status 200
-/// and partial text.
-pub(super) const ABORTED: &str = "the engine aborted the request";
-
-pub(super) fn was_aborted(response: &[u8]) -> bool {
-    // Generated text cannot match this pattern, because its quotes would be escaped inside a JSON string.
-    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
-    FINDER.find(response).is_some()
-}
-
 /// Whether a frame of a stream starts with an error event.
 pub(super) fn is_error_event(frame: &[u8]) -> bool {
     const STARTS: [&[u8]; 3] = [b"data: {\"error\"", b"event: error", b"event: response.failed"];

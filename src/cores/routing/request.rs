@@ -1,6 +1,7 @@
 //! A client's request. Only the top-level fields of its body are parsed, so that a long prompt is scanned once and
 //! unknown fields pass through unchanged.
 
+mod extras;
 mod legs;
 mod length;
 mod options;
@@ -22,6 +23,7 @@ use super::outline::Outline;
 use super::prefix::{blocks, tokens_of};
 use super::{BYTES_PER_TOKEN, Demand, Route, Unsplittable};
 use crate::engines::reserved::without_reserved_members;
+pub use extras::Extras;
 pub use legs::{Additions, Leg};
 use options::Options;
 pub(crate) use parts::Parts;
@@ -116,6 +118,10 @@ pub struct Request {
     chat_token_ids: Option<Arc<str>>,
     /// The stream may be resumed, so engines that can are asked for its token ids.
     pub(crate) needs_token_ids: bool,
+    /// The gateway may edit the stream, and so has its output counted by the engine.
+    pub(crate) needs_usage: bool,
+    /// An abort must not reach the client as a whole response.
+    pub(crate) needs_abort_signs: bool,
 }
 
 impl Request {
@@ -212,6 +218,8 @@ impl Request {
             is_only_tokens,
             chat_token_ids: None,
             needs_token_ids: false,
+            needs_usage: false,
+            needs_abort_signs: false,
             body,
         })
     }
@@ -229,6 +237,8 @@ impl Request {
             is_only_tokens: false,
             chat_token_ids: None,
             needs_token_ids: false,
+            needs_usage: false,
+            needs_abort_signs: false,
         }
     }
 

@@ -7,19 +7,23 @@
 //! engine B ──▶ Transcript + Splice ──▶ client checks B's first events, and rewrites ids and usage
 //! ```
 //!
-//! The continuation is the client's request with the prompt and the output so far as token ids; `request/resume_plan.rs`
-//! builds it. Whether a stream moves is decided in `state/moves.rs`, and `agent/gateway/resume.rs` does the I/O.
+//! The continuation is the client's request with the prompt and the output so far as token ids, or else as text
+//! (`text.rs`); `request/resume_plan.rs` builds it. Whether a stream moves is decided in `state/moves.rs`, and `agent/gateway/resume.rs` does the I/O.
 
 mod cut;
 mod event;
 mod shape;
 mod splice;
+mod text;
 mod transcript;
 
-pub use cut::{Cut, CutSearch};
+pub use cut::{Cut, CutSearch, Search};
+pub(crate) use event::end_of_events;
+pub use event::glance;
 pub use splice::Mismatch;
-pub(super) use transcript::StreamOptions;
-pub use transcript::{Interruption, Transcript, glance};
+pub use text::TextSearch;
+pub use transcript::{Interruption, Transcript};
+pub(super) use transcript::{STRUCTURED, StreamOptions};
 
 #[cfg(test)]
 mod tests;

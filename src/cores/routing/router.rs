@@ -246,8 +246,18 @@ impl Router {
     }
 
     /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
-    pub fn death(&self, target: &Target, silent_ms: u64) -> Option<String> {
-        self.fleet.engines.death(target.endpoint, target.rank.is_some(), silent_ms)
+    pub fn death(&self, request: u64, silent_ms: u64) -> Option<String> {
+        self.requests.get(&request)?.death(&self.fleet, silent_ms)
+    }
+
+    /// Whether the endpoint of a request's stream seems to have failed, after `silent_ms` without a byte.
+    pub(crate) fn has_failed(&self, request: u64, silent_ms: u64) -> bool {
+        self.requests.get(&request).is_some_and(|state| state.has_failed(&self.fleet, silent_ms))
+    }
+
+    /// Whether only its own engine has aborted a request's stream; `None` while it is too early to tell.
+    pub(crate) fn is_abort_isolated(&self, request: u64) -> Option<bool> {
+        self.requests.get(&request).map_or(Some(false), |state| state.is_abort_isolated(&self.fleet))
     }
 
     /// The engines to ask, in turn, for the text of the token ids of a request's stream.

@@ -24,7 +24,9 @@ mod waiting;
 
 use serde::{Deserialize, Serialize};
 
-use super::fleet::{Admission, BreakerKey, Dispatcher, EndpointId, EngineId, PinnedPrompt, Ticket, WaitReason};
+use super::fleet::{
+    Admission, BreakerKey, BrokenStreams, Dispatcher, EndpointId, EngineId, PinnedPrompt, Ticket, WaitReason,
+};
 use super::{
     Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, QueueMode, RejectReason, Rejection, Rules,
     ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
@@ -99,6 +101,10 @@ pub(crate) struct RequestState {
     /// The only engine that may get its next attempt, after two crashes.
     confined_to: Option<EngineId>,
     copy_of: Option<u64>,
+    /// What its client's retry would be known by. It outlasts the prompt's hashes.
+    retry_key: u64,
+    /// The engine that its first attempt avoids, because that has broken the client's last stream.
+    avoided: Option<EngineId>,
     history: MoveHistory,
     pinned: Option<PinnedPrompt>,
     deferral: Deferral,
@@ -208,6 +214,8 @@ impl RequestState {
             sent_at: Mono(0),
             confined_to: None,
             copy_of: None,
+            retry_key: 0,
+            avoided: None,
             history: MoveHistory::default(),
             pinned: None,
             deferral: Deferral::None,
@@ -243,6 +251,7 @@ impl RequestState {
             Some(_) => Some(NotSplit::CannotSplit),
             None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
         };
+        self.avoid_broken_engine(fleet);
         self.proceed(fleet, NextAttempt::split_if(self.not_split.is_none()))
     }
 
@@ -250,6 +259,9 @@ impl RequestState {
     pub(crate) fn advance(&mut self, fleet: &mut Dispatcher<'_>, result: StepResult) -> Step {
         if matches!(result, StepResult::PrefillFailed(_) | StepResult::Failed(_) | StepResult::LeaseRefused(_)) {
             self.discard_prompt(fleet);
+        }
+        if !matches!(result, StepResult::Placed(Ok(_)) | StepResult::Prefilled(_)) {
+            self.avoided.take().into_iter().for_each(|engine| self.failed_decode.remove_engine(engine));
         }
         if !matches!(result, StepResult::Placed(Ok(_))) {
             self.release_expectation(fleet);
@@ -322,6 +334,7 @@ impl RequestState {
                 fleet.record_model(&self.demand, target);
             }
         }
+        self.retry_key = BrokenStreams::key(&self.demand);
         // A continuation would bring its own hashes.
         self.demand.blocks = Blocks::default();
     }

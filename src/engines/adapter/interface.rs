@@ -5,6 +5,7 @@ use std::borrow::Cow;
 use bytes::Bytes;
 
 use crate::base::model::Role;
+use crate::engines::aborts::AbortSigns;
 use crate::engines::{Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
 
 /// The routes, parsers and limits of one kind of engine.
@@ -33,6 +34,8 @@ pub(crate) struct Adapter {
     /// The route that empties the prefix cache.
     pub(crate) flush_route: &'static str,
     pub(crate) token_streams: TokenStreams,
+    /// `None` for a kind whose responses are not known well enough to be edited.
+    pub(crate) abort_signs: Option<AbortSigns>,
     pub(crate) rank_selector: RankSelector,
     /// The routes on which the engine obeys `rank_selector`.
     pub(crate) rank_aware_routes: &'static [&'static str],
@@ -75,6 +78,8 @@ impl Adapter {
 pub(crate) struct TokenStreams {
     /// The routes whose streams have token ids with `return_token_ids`, and that accept token ids as their prompt.
     pub(crate) routes: &'static [&'static str],
+    /// Set if its chats stream no token ids, but can go on from their text: the usual marks around reasoning.
+    pub(crate) continues_text: Option<[&'static str; 2]>,
     /// The version from which a chat may need a flag of the engine to take token ids as its prompt, and that flag.
     pub(crate) chat_ids_flag: Option<(Version, &'static str)>,
     /// Whether its text always lags behind its tokens by the length of the longest stop string, less one character.
@@ -147,6 +152,7 @@ pub(crate) struct Settings {
     pub(crate) bootstrap_port: Option<u16>,
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,
+    pub(crate) streams_usage: bool,
     /// The limit on concurrent requests over all ranks.
     pub(crate) max_sessions: Option<u32>,
     /// The requests that a decode rank accepts beyond its batch, while their prompts are computed.

@@ -25,11 +25,13 @@ pub(super) const ADAPTER: Adapter = Adapter {
     rank_header_routes: &[],
     token_streams: TokenStreams {
         routes: &[],
+        continues_text: None,
         chat_ids_flag: None,
         lags_by_stop_length: false,
         releases_partial_tokens: false,
         penalizes_prompt_tokens: false,
     },
+    abort_signs: None,
     detect_routes: &[MODELS_ROUTE],
     detect: |responses| parse_models(responses.body(MODELS_ROUTE).ok()?, 0).ok().map(|_| Mode::Aggregated),
     health_route: MODELS_ROUTE,

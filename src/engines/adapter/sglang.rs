@@ -6,6 +6,7 @@ use serde_json::Value;
 
 use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::base::model::Role;
+use crate::engines::aborts::{AbortSigns, MessageSign};
 use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
 
 pub(super) const ADAPTER: Adapter = Adapter {
@@ -29,12 +30,15 @@ pub(super) const ADAPTER: Adapter = Adapter {
     token_streams: TokenStreams {
         // A streamed chat rejects `return_token_ids`, and has its ids only in a last event.
         routes: &["/v1/completions"],
+        continues_text: Some(["<think>", "</think>"]),
         chat_ids_flag: None,
         // It withholds whole tokens instead, and only while they begin a stop string.
         lags_by_stop_length: false,
         releases_partial_tokens: true,
         penalizes_prompt_tokens: false,
     },
+    // An aborted response has the status `failed`.
+    abort_signs: Some(AbortSigns { message: MessageSign::EndOfTurnInCall, raw_output_field: None }),
     detect_routes: &["/server_info"],
     detect: |responses| Some(parse_server_info(responses.body("/server_info").ok()?)?.mode),
     // Not `/health`, which generates a token and takes at least a second.
@@ -102,6 +106,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         }),
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
+        streams_usage: is_on("stream_response_default_include_usage"),
         max_sessions: None,
         extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),
     })

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::{Adapter, MODELS_ROUTE, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
+use crate::engines::aborts::{AbortSigns, MessageSign};
 use crate::engines::series::{self, Series};
 use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
 
@@ -40,11 +41,17 @@ pub(super) const ADAPTER: Adapter = Adapter {
     rank_header_routes: &[("/v1/responses", Version(0, 36, 0))],
     token_streams: TokenStreams {
         routes: &["/v1/chat/completions", "/v1/completions"],
+        continues_text: None,
         chat_ids_flag: Some((Version(0, 36, 0), "--enable-prompt-token-ids")),
         lags_by_stop_length: true,
         releases_partial_tokens: false,
         penalizes_prompt_tokens: true,
     },
+    abort_signs: Some(AbortSigns {
+        message: MessageSign::NoStopReason,
+        // It calls an aborted response completed.
+        raw_output_field: Some("enable_response_messages"),
+    }),
     detect_routes: &["/metrics", "/version", MODELS_ROUTE],
     detect,
     health_route: "/health",

@@ -49,10 +49,18 @@ impl Tokenizer<'_> {
     /// Applies the chat template to `messages` and to the fields of `body` that a real template reads.
     pub(super) fn chat(&self, body: &Value, messages: &[Value]) -> Option<Prompt> {
         const END: &str = "<|end|>";
-        messages.first()?;
         let mut text = String::new();
         for name in ["instructions", "tools", "chat_template_kwargs"] {
             push_json(&mut text, field(body, name));
+        }
+        // The start of the assistant's turn is tokenized by itself, as the model has generated it.
+        let (last, earlier) = messages.split_last()?;
+        let is_continued = field(body, "continue_final_message") == true;
+        if let Some(start) =
+            field(last, "content").as_str().filter(|_| is_continued && field(last, "role") == "assistant")
+        {
+            let turn = self.chat(&without_continuation(body), earlier).into_iter().chain(self.text(start));
+            return self.prompt(turn.flat_map(|part| part.tokens).collect());
         }
         for message in messages {
             text.extend(["<|", field(message, "role").as_str().unwrap_or_default(), "|>"]);
@@ -64,7 +72,7 @@ impl Tokenizer<'_> {
             }
             text += END;
         }
-        if field(body, "continue_final_message") == true {
+        if is_continued {
             text.truncate(text.len() - END.len());
         } else {
             text += "<|assistant|>";
@@ -97,6 +105,12 @@ impl Tokenizer<'_> {
         }
         (!tokens.is_empty()).then_some(Prompt { tokens, hash, blocks })
     }
+}
+
+fn without_continuation(body: &Value) -> Value {
+    let fields = body.as_object().into_iter().flatten();
+    let kept = fields.filter(|(name, _)| !matches!(name.as_str(), "continue_final_message" | "messages"));
+    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Appends a string as it is, and any other value in a form that does not depend on the order of its keys.

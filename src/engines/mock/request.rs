@@ -136,6 +136,8 @@ pub(super) struct Request {
     pub(super) is_capped: bool,
     pub(super) stream: bool,
     pub(super) include_usage: bool,
+    /// Whether SGLang adds the usage so far to each event of a chat that has text.
+    pub(super) has_running_usage: bool,
     pub(super) return_token_ids: bool,
     /// Whether a completion's text begins with its prompt.
     pub(super) echo: bool,
@@ -164,7 +166,9 @@ impl Request {
         // vLLM's decode leg can take the prefill leg's tokens in place of rendering the messages again.
         let rendered = tokenizer.ids(field(field(body, "kv_transfer_params"), "prompt_token_ids"));
         let rendered = rendered.filter(|_| options.takes_chat_ids());
-        let is_rendered = rendered.is_some() || body.pointer("/prompt/0").is_some_and(Value::is_number);
+        let is_rendered = rendered.is_some()
+            || flag(body, "continue_final_message")?
+            || body.pointer("/prompt/0").is_some_and(Value::is_number);
         let prompts = match rendered {
             Some(prompt) if route == Route::Chat && options.kind == Kind::Vllm => vec![prompt],
             _ => route.prompts(body, &tokenizer).ok_or_else(|| {
@@ -188,6 +192,8 @@ impl Request {
             is_capped: max_tokens.is_some(),
             stream: flag(body, "stream")?,
             include_usage: flag(field(body, "stream_options"), "include_usage")?,
+            has_running_usage: flag(field(body, "stream_options"), "continuous_usage_stats")?
+                && (options.kind, route) == (Kind::Sglang, Route::Chat),
             return_token_ids: flag(body, "return_token_ids")?,
             echo: flag(body, "echo")?,
             logprobs: route.logprobs(body, options)?,

@@ -88,6 +88,9 @@ impl Responder {
         self.generation.advance().await;
         for choice in self.choices(first) {
             events += &match route {
+                Route::Chat if self.generation.request.has_running_usage => {
+                    self.chunk(&choice, &format!(r#","usage":{}"#, self.usage()))
+                }
                 Route::Chat | Route::Completions | Route::VllmGenerate => self.chunk(&choice, ""),
                 Route::Responses => named_event("response.output_text.delta", &choice),
                 Route::SglangGenerate => format!("data: {choice}\n\n"),
@@ -231,7 +234,7 @@ impl Responder {
 
     fn usage(&self) -> String {
         let Generation { request, cached_tokens, connection, .. } = &self.generation;
-        let (input, output) = (request.prompt_tokens(), request.output_tokens * request.sequence_count());
+        let (input, output) = (request.prompt_tokens(), self.generation.generated * request.sequence_count());
         let (input_name, output_name) =
             if request.route == Route::Responses { ("input", "output") } else { ("prompt", "completion") };
         let details = if connection.shared.options.prefix_cache {

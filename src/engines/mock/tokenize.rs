@@ -15,6 +15,7 @@ use super::{Kind, Options, field};
 pub(super) fn handle(options: &Options, head: &Parts, body: &[u8]) -> Option<Response> {
     let rendered = match head.uri.path() {
         "/detokenize" if head.method == Method::POST => return Some(detokenize(options.kind, body)),
+        "/tokenize" if options.kind == Kind::Sglang && head.method == Method::POST => return Some(count(body)),
         _ if options.kind != Kind::Vllm || head.method != Method::POST => return None,
         "/tokenize" => None,
         "/v1/chat/completions/render" => Some(Route::Chat),
@@ -50,6 +51,17 @@ fn tokens(options: &Options, rendered: Option<Route>, body: &Value) -> Result<St
         (Some(_), [_, ..]) => Ok(format!("[{}]", prompts.iter().map(render).collect::<Vec<_>>().join(","))),
         _ => Err(ApiError::bad_request("prompt or messages: missing, empty or of the wrong type")),
     }
+}
+
+/// SGLang's `/tokenize`, for a list of texts.
+fn count(body: &[u8]) -> Response {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let texts = Some(field(&body, "prompt")).filter(|texts| texts.is_array());
+    let Some(prompts) = texts.and_then(|texts| Tokenizer { model: "", block_tokens: usize::MAX }.batch(texts)) else {
+        return error_response(&ApiError::bad_request("prompt: missing, or not a list of texts"));
+    };
+    let (tokens, counts): (Vec<_>, Vec<_>) = prompts.iter().map(|it| (&it.tokens, it.tokens.len())).unzip();
+    response(StatusCode::OK, JSON, serde_json::json!({"tokens": tokens, "count": counts}).to_string())
 }
 
 fn detokenize(kind: Kind, body: &[u8]) -> Response {

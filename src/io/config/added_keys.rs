@@ -1,13 +1,14 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 25] = [
+pub(super) const ADDED_KEYS: [&str; 26] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
     "gateway.decode_policy",
     "gateway.retries",
     "gateway.resume",
+    "gateway.hold_tool_calls",
     "gateway.output_check",
     "gateway.queue",
     "gateway.allow_worker_changes",

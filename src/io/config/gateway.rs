@@ -81,6 +81,9 @@ pub(crate) struct GatewayOptions {
     pub(super) decode_policy: Option<Policy>,
     pub(super) retries: Option<u32>,
     pub(super) resume: Option<ResumeMode>,
+    /// Whether a chat's tool calls and structured output reach the client only once they are complete.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) hold_tool_calls: bool,
     pub(super) output_check: Option<CheckMode>,
     pub(super) queue: Option<QueueMode>,
     /// Whether `POST` and `DELETE /workers` work without the API's token.
@@ -121,6 +124,11 @@ impl GatewayOptions {
 
     pub(crate) fn resume(&self) -> ResumeMode {
         self.resume.unwrap_or_default()
+    }
+
+    /// Whether clients get every abort as the engine sends it, as trainers need.
+    pub(crate) fn passes_aborts(&self) -> bool {
+        self.resume() == ResumeMode::Off || self.retries == Some(0)
     }
 
     pub(crate) fn connect_timeout(&self) -> Duration {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use seam::engine::{sglang, vllm};
 use seam::gateway::{Ask, Fleet, Join, Route, Span};
 use seam::unstable::engines::EngineKind;
-use seam::unstable::routing::{self, Additions, Cut, Leg, Request, Transcript};
+use seam::unstable::routing::{self, Additions, Cut, Leg, Request, Search, Transcript};
 use serde_json::value::RawValue;
 
 /// An accepted body yields legs that are valid JSON, and never lets a client refer to another client's KV.
@@ -80,6 +80,7 @@ fn resumed(route: routing::Route, data: &[u8]) {
     let Ok(request) = Request::parse(route, parts.next().unwrap_or_default().to_vec().into()) else { return };
     let Ok(plan) = request.resume_plan() else { return };
     let mut transcript = plan.transcript(Some(EngineKind::Vllm)).expect("vLLM streams token ids on this route");
+    transcript = transcript.with(routing::Extras::default(), data.len().is_multiple_of(2));
     while let Some(stream) = parts.next() {
         relay(&mut transcript, stream);
         _ = (transcript.end(), transcript.closing_events(), routing::glance(stream));
@@ -105,8 +106,8 @@ fn relay(transcript: &mut Transcript, stream: &[u8]) {
 
 /// Runs the search for a cut with a tokenizer whose tokens are one character each. A leading `!` asks for an overlap.
 fn find_cut(transcript: &Transcript, text: &str) -> Option<Cut> {
-    let Some(search) = transcript.search().ok()? else { return Some(Cut::default()) };
-    let mut search = if text.starts_with('!') { search.with_overlap() } else { search };
+    let Some(search) = transcript.search(text.starts_with('!')).ok()? else { return Some(Cut::default()) };
+    let Search::Tokens(mut search) = search else { unreachable!("vLLM streams token ids") };
     let mut text = text.to_owned();
     loop {
         if let Some(cut) = search.advance(&text) {

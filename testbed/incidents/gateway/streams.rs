@@ -50,11 +50,11 @@ impl Seam {
     pub(super) fn review_stream(&mut self, world: &mut World<'_>, id: FlowId) {
         let flow = &self.flows[&id];
         let router = &self.gateways[flow.gateway].router;
-        let (call, target) = flow.responder.as_ref().unwrap();
+        let (call, _) = flow.responder.as_ref().unwrap();
         let silent_ms = (world.now - world.calls[*call].last_token_at) / MS;
         if router.wrong_output(id).is_some() {
             self.break_stream(world, id, Cause::WrongOutput);
-        } else if router.death(target, silent_ms).is_some() {
+        } else if router.death(id, silent_ms).is_some() {
             self.break_stream(world, id, Cause::Lost);
         } else if can_move(world.incident, flow.body.pool)
             && flow.successor.is_none()

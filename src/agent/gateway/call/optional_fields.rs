@@ -17,8 +17,8 @@ use crate::engines::{EngineKind, error_responses};
 
 /// How long an engine's reaction to a field is remembered. It may be upgraded or reconfigured at the same address.
 const REMEMBERED_FOR: Duration = Duration::from_secs(600);
-/// The limit on remembered reactions: three fields for each of 4,096 engines.
-const MAX_REMEMBERED: usize = 12_288;
+/// The limit on remembered reactions: five fields for each of 4,096 engines.
+const MAX_REMEMBERED: usize = 20_480;
 
 const PRIORITY: &str = "priority";
 const TOKEN_IDS: &str = "return_token_ids";
@@ -113,6 +113,8 @@ impl Call<'_> {
                 && self.request.needs_token_ids
                 && adapter.token_streams.routes.contains(&route.path())
                 && may_add(TOKEN_IDS);
+            let extras = generates.then(|| self.request.extras(engine));
+            fields.extras = extras.filter(|extras| extras.field().is_some_and(may_add)).unwrap_or_default();
             // The field also becomes the id of the response, so it is left to the engine unless the client has an id.
             let id_field = adapter
                 .request_id_field
@@ -171,10 +173,15 @@ impl Call<'_> {
 }
 
 /// The name of each optional field that a leg has.
-type Names = [Option<&'static str>; 3];
+type Names = [Option<&'static str>; 4];
 
-fn names(Additions { priority, returns_token_ids, request_id, .. }: Additions<'_>) -> Names {
-    [priority.map(|_| PRIORITY), returns_token_ids.then_some(TOKEN_IDS), request_id.map(|(name, _)| name)]
+fn names(Additions { priority, returns_token_ids, request_id, extras, .. }: Additions<'_>) -> Names {
+    [
+        priority.map(|_| PRIORITY),
+        returns_token_ids.then_some(TOKEN_IDS),
+        request_id.map(|(name, _)| name),
+        extras.field(),
+    ]
 }
 
 fn is_rejection(status: StatusCode) -> bool {

@@ -7,11 +7,13 @@ use bytes::Bytes;
 
 use super::super::call::Started;
 use super::super::caller::Caller;
+use super::super::tokenizer::Tokenizer;
 use super::super::upstream::Upstream;
-use super::super::{body, error, headers};
+use super::super::{aborts, body, error, headers};
 use super::{Proxy, Unserved};
 use crate::cores::routing::{Attempt, Cause, Demand, Input, MoveCause, Output, Request};
 use crate::engines::EngineKind;
+use crate::engines::aborts::LastToken;
 
 impl Proxy {
     /// Routes `request` as the continuation of this one's stream, and resolves when its response begins.
@@ -27,7 +29,7 @@ impl Proxy {
         let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
         let (origin, accounting) = (self.id, self.accounting.for_continuation());
         let (mut proxy, name) = Self::new(self.gateway.clone(), caller, &demand, accounting, permit);
-        (request.needs_token_ids, proxy.awaits_usage) = (true, false);
+        (request.needs_token_ids, request.needs_usage, proxy.awaits_usage) = (true, true, false);
         Ok(async move {
             let input = Input::Continue { request: proxy.id, name, demand, origin };
             let refused = |status| format!("an engine rejected the continuation with status {status}");
@@ -60,6 +62,27 @@ impl Proxy {
             self.set_stage(None);
             self.gateway.cores.router.step(Input::Broken(self.id, cause));
         }
+    }
+
+    pub(in crate::agent::gateway) fn tokenizer(&self) -> Tokenizer<'_> {
+        Tokenizer { gateway: &self.gateway, caller: &self.caller, request: self.id, attempt: &self.attempt }
+    }
+
+    /// Resolves to whether the response, which has ended with this token, was aborted.
+    pub(in crate::agent::gateway) fn is_cut_short(&self, last: LastToken) -> impl Future<Output = bool> + Send + use<> {
+        let (gateway, caller, attempt) = (self.gateway.clone(), self.caller.clone(), self.attempt.clone());
+        let (request, engine) = (self.id, self.responder.as_ref().map(|target| target.endpoint.engine));
+        async move {
+            let Some(engine) = engine else { return false };
+            let tokenizer = Tokenizer { gateway: &gateway, caller: &caller, request, attempt: &attempt };
+            aborts::is_cut_short(tokenizer, engine, &last).await
+        }
+    }
+
+    /// Reports that the engine has aborted the response, and resolves to whether the other engines go on.
+    pub(in crate::agent::gateway) fn is_abort_isolated(&mut self) -> impl Future<Output = bool> + Send + use<> {
+        self.mark_broken(Cause::Aborted);
+        aborts::is_isolated(self.gateway.clone(), self.id)
     }
 
     /// The id of the attempt that generates the response.

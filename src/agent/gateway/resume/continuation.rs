@@ -51,6 +51,9 @@ impl Continuation {
         let context = as_text.and_then(|chat| chat.context.or(remaining.map(|_| u64::MAX)));
         let request = match (context, chat.filter(|chat| !chat.has_taker).and_then(|chat| chat.missing_flag)) {
             _ if remaining == Some(0) => Err("it has reached its limit of tokens".to_owned()),
+            _ if transcript.needs_messages() => {
+                plan.continuation_from(cut.text.as_deref().unwrap_or_default(), transcript.prompt_tokens(), cut_tokens)
+            }
             (Some(context), _) => {
                 transcript.convert_from_text();
                 plan.continuation_as_text(transcript.ids(), cut_tokens, context).map_err(|error| error.to_string())

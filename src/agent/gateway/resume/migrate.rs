@@ -11,9 +11,10 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::super::upstream::{Read, Upstream};
+use super::ResumableStream;
 use super::continuation::{Continuation, Unusable};
-use super::{ResumableStream, detokenize};
-use crate::cores::routing::{Attempt, Cause, Cut, Input, Mismatch, Move, MoveCause, glance};
+use super::find_cut::find_cut;
+use crate::cores::routing::{Attempt, Cause, Input, Mismatch, Move, MoveCause, glance};
 
 /// A continuation gets this long to catch up, plus `TIMEOUT_FACTOR` times its expected delay.
 const MIN_TIMEOUT: Duration = Duration::from_secs(3);
@@ -59,7 +60,7 @@ impl ResumableStream {
 
     fn begin_warm_up(&mut self, granted: Move) {
         let (proxy, limit) = (&self.upstream.proxy, timeout_of(&granted));
-        let cut = Cut::after(self.transcript.output_tokens());
+        let cut = self.transcript.rough_cut();
         let started = Continuation::start(proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let task = proxy.gateway.cores.runtime.spawn(async move {
             let started = timeout(limit, started).await.map_err(|_| "the prompt took too long")??;
@@ -84,8 +85,8 @@ impl ResumableStream {
 
     /// Returns a continuation that has caught up with the old engine.
     async fn race(&mut self, granted: &Move) -> Result<Continuation, String> {
-        let found = detokenize::find_cut(&self.upstream.proxy, self.transcript.search()?, Duration::ZERO);
-        let cut = timeout(CUT_TIMEOUT, found).await.map_err(|_| "POST /detokenize took too long")??;
+        let found = find_cut(&self.upstream.proxy, self.transcript.search(false)?, Duration::ZERO);
+        let cut = timeout(CUT_TIMEOUT, found).await.map_err(|_| "the tokenizer took too long")??;
         let started =
             Continuation::start(&self.upstream.proxy, (&self.transcript, &self.plan), &cut, self.prefers_text);
         let (old_tokens, mut continuation) = (AtomicUsize::new(self.transcript.output_tokens()), None);

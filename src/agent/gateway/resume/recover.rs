@@ -6,13 +6,15 @@ use tokio::time::{Instant, sleep};
 
 use super::super::accounting::Ending;
 use super::super::upstream::Breakage;
+use super::ResumableStream;
 use super::continuation::{Continuation, Unusable};
-use super::{ResumableStream, detokenize};
-use crate::cores::routing::{Attempt, Cause, Cut, CutSearch, Mismatch, MoveCause, Verdict};
+use super::find_cut::find_cut;
+use crate::cores::routing::{Attempt, Cause, Cut, Mismatch, MoveCause, Verdict};
+use crate::io::config::GatewayOptions;
 
 /// How often a broken stream asks for its turn in the move budget.
 const BUDGET_POLL: Duration = Duration::from_millis(25);
-/// How long it keeps asking for the text of its last tokens. The other engines are busiest just after a failure.
+/// How long it keeps asking for a tokenizer. The other engines are busiest just after a failure.
 const TOKENIZER_PATIENCE: Duration = Duration::from_secs(10);
 /// The continuations that are sampled until one begins with the text that the client already has.
 const MAX_SAMPLES: usize = 4;
@@ -31,6 +33,14 @@ impl ResumableStream {
             return self.close(Ending::Complete);
         }
         let Err((why, result)) = self.resume(&mut breakage).await else { return };
+        let proxy = &mut self.upstream.proxy;
+        if breakage.ending == Ending::EngineAborted
+            && breakage.event.is_some()
+            && !proxy.gateway.option(GatewayOptions::passes_aborts)
+            && proxy.is_abort_isolated().await
+        {
+            breakage.event = None;
+        }
         let proxy = &self.upstream.proxy;
         proxy.record_not_resumed(&breakage.detail, &why, result);
         match &breakage.event {
@@ -52,9 +62,8 @@ impl ResumableStream {
     }
 
     async fn find_cut(&self, needs_overlap: bool) -> Result<Cut, NotResumed> {
-        let search = self.transcript.search().map_err(|why| (why.to_owned(), "refused"))?;
-        let search = if needs_overlap { search.map(CutSearch::with_overlap) } else { search };
-        detokenize::find_cut(&self.upstream.proxy, search, TOKENIZER_PATIENCE).await.map_err(|why| (why, "failed"))
+        let search = self.transcript.search(needs_overlap).map_err(|why| (why.to_owned(), "refused"))?;
+        find_cut(&self.upstream.proxy, search, TOKENIZER_PATIENCE).await.map_err(|why| (why, "failed"))
     }
 
     /// If a continuation fails too, `breakage` becomes that failure.

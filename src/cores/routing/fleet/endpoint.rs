@@ -80,6 +80,8 @@ pub(crate) struct Endpoint {
     pub(super) nic_is_down: Option<bool>,
     /// The time since which the endpoint has reported no new tokens.
     pub(super) quiet_since: Option<Mono>,
+    /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
+    all_running: Option<(Mono, Mono)>,
     pub(super) queue: EngineQueue,
     pub(super) silence: Silence,
     pub(super) error_rate: ErrorRate,
@@ -147,11 +149,20 @@ impl Endpoint {
                 self.queue.report(now, own, self.silence.overdue_ms_of_newest(now, own));
             }
         }
+        if load.is_read && state == State::Up {
+            let since = self.all_running.map_or(now, |(since, _)| since);
+            self.all_running = (is_generating && load.waiting == 0).then_some((since, now));
+        }
         self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
 
         (self.state, self.load) = (state, load);
+    }
+
+    /// For how long a request that was sent at this time has certainly been generating, in milliseconds.
+    pub(super) fn run_time_ms(&self, sent_at: Mono) -> u64 {
+        self.all_running.map_or(0, |(since, until)| until.ms_since(since.max(sent_at)))
     }
 
     /// Whether no session limit and no backoff keeps a request away.

@@ -42,6 +42,10 @@ impl Exclusions {
         }
     }
 
+    pub(crate) fn remove_engine(&mut self, engine: EngineId) {
+        self.failed.retain(|excluded| *excluded != (engine, None));
+    }
+
     /// Excludes the target's rank if `is_rank_fault` and the request selected it, and otherwise its whole engine.
     pub(crate) fn add(&mut self, target: &Target, is_rank_fault: bool) {
         let EndpointId { engine, rank } = target.endpoint;

@@ -5,6 +5,7 @@
 //! (../checks.rs). Slowness is no verdict: placement reads it as a cost.
 
 mod breaker;
+mod broken_streams;
 mod error_rate;
 mod outliers;
 mod paths;
@@ -26,6 +27,7 @@ use crate::cores::health::Thresholds;
 use crate::engines::State;
 use breaker::{Breakers, Key};
 pub(crate) use breaker::{Key as BreakerKey, MAX_OPEN_MS};
+pub(crate) use broken_streams::BrokenStreams;
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
 pub(super) use paths::Paths;
@@ -46,6 +48,7 @@ pub(crate) struct Health {
     pub(super) outliers: Outliers,
     pub(super) paths: Paths,
     pub(crate) poison: Poison,
+    pub(super) broken_streams: BrokenStreams,
     pub(super) output: Verdicts,
     /// The time at which each engine has last aborted a request, if that was recently.
     pub(super) aborts: BTreeMap<EngineId, Mono>,
@@ -148,13 +151,13 @@ impl Health {
     pub(super) fn record_crash(
         &mut self,
         now: Mono,
-        (fingerprint, until, choices): (u64, Mono, u64),
+        (fingerprint, sent_at, until, choices): (u64, Mono, Mono, u64),
         (engine, up_since, is_crash): (EngineId, Mono, bool),
     ) {
         // The breaker alone does not show a restart, because the other requests of this crash have charged it again.
         let has_restarted = self.poison.last_failure(fingerprint, engine).is_some_and(|at| at < up_since);
         let has_recovered = has_restarted || !self.breakers.has_errors(Key::Engine(engine));
-        self.poison.record(fingerprint, Failure { engine, at: now, choices, is_crash, until }, has_recovered);
+        self.poison.record(fingerprint, Failure { engine, sent_at, at: now, choices, is_crash, until }, has_recovered);
     }
 
     /// Excludes the engines that have just aborted requests, probably on the same order.
@@ -176,6 +179,7 @@ impl Health {
     pub(super) fn refresh(&mut self, now: Mono, engines: &mut Engines) {
         self.aborts.retain(|_, at| now.ms_since(*at) < 2 * ABORT_SETTLES_MS);
         self.poison.expire(now);
+        self.broken_streams.expire(now);
         self.paths.refresh(now, &self.thresholds);
         speed::compare(engines, &self.thresholds);
         self.outliers.decay(engines, now, self.refreshed_at);

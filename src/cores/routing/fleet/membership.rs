@@ -397,6 +397,7 @@ fn contact(name: NodeName, agent: Option<NodeName>, status: &EngineStatus, crede
         kind,
         pairing: status.pairing.clone(),
         priority: status.priority,
+        streams_usage: status.streams_usage,
         credentials,
     })
 }

@@ -55,6 +55,16 @@ impl Dispatcher<'_> {
         self.fleet.update_checks(|checker| checker.discard_failures(engine));
     }
 
+    /// Records a stream that its client has to send again. `key` is that of `BrokenStreams`.
+    pub(crate) fn record_broken_stream(&mut self, key: u64, engine: EngineId) {
+        self.fleet.health.broken_streams.record(self.fleet.now, key, engine);
+    }
+
+    /// The engine that has broken the stream which this request retries, if it seems to.
+    pub(crate) fn take_broken_stream(&mut self, demand: &Demand) -> Option<EngineId> {
+        self.fleet.health.broken_streams.take(demand)
+    }
+
     /// Clears a request that was served of suspected crashes.
     pub(crate) fn record_completion(&mut self, demand: &Demand) {
         self.fleet.health.poison.clear(demand.fingerprint);
@@ -86,20 +96,26 @@ impl Dispatcher<'_> {
     /// `partner` had the request in flight at the same time. The record expires at `until`.
     pub(crate) fn record_crash(
         &mut self,
-        (fingerprint, until): (u64, Mono),
+        (fingerprint, sent_at, until): (u64, Mono, Mono),
         (target, is_crash): (&Target, bool),
         partner: Option<&Target>,
     ) {
         if !self.fleet.health.poison.admit(fingerprint, target.choice) {
             return;
         }
+        let run_time_ms = self.fleet.engines.endpoint(target.endpoint).map_or(0, |rank| rank.run_time_ms(sent_at));
+        self.fleet.health.poison.forget_outlived(fingerprint, run_time_ms);
         for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
             let (engine, choices) = (target.endpoint.engine, self.fleet.placement.choices);
             let found = self.fleet.engines.by_id(engine);
             let (status, up_since) = (found.map(|it| &it.status), found.map_or(Mono(0), |it| it.up_since));
             let is_crash =
                 is_crash || status.is_some_and(|it| it.is_crashed() && !it.is_paused || it.state == State::Stuck);
-            self.fleet.health.record_crash(self.fleet.now, (fingerprint, until, choices), (engine, up_since, is_crash));
+            self.fleet.health.record_crash(
+                self.fleet.now,
+                (fingerprint, sent_at, until, choices),
+                (engine, up_since, is_crash),
+            );
         }
     }
 

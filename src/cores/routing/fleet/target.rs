@@ -37,6 +37,8 @@ pub struct Contact {
     pub pairing: Pairing,
     /// The order in which the engine serves values of `priority`.
     pub priority: Priority,
+    /// The engine ends every stream with its usage, unless the request declines that.
+    pub streams_usage: bool,
     /// Passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,

@@ -221,9 +221,9 @@ impl Fleet {
         self.catalog.dropped()
     }
 
-    /// The number of failures that poison request detection dropped for lack of space since startup.
+    /// The number of failures that were not remembered for lack of space since startup.
     pub(crate) fn forgotten_crashes(&self) -> u64 {
-        self.health.poison.dropped()
+        self.health.poison.dropped() + self.health.broken_streams.dropped
     }
 
     fn view(&self, now: Mono, engine: &Engine) -> EngineView {

@@ -4,7 +4,7 @@ use std::io::Write as _;
 
 use bytes::Bytes;
 
-use super::{Field, Request, SAMPLING_PARAMS, TopLevel};
+use super::{Extras, Field, Request, SAMPLING_PARAMS, TopLevel};
 use crate::cores::routing::{Pieces, Route};
 use crate::engines::connector::LegFields;
 use crate::engines::reserved::is_reserved_field;
@@ -67,6 +67,8 @@ pub struct Additions<'a> {
     pub ignores_stops: bool,
     /// Asks for the token ids of the prompt and of each event.
     pub returns_token_ids: bool,
+    /// What else the response is to have.
+    pub extras: Extras,
 }
 
 impl Request {
@@ -158,7 +160,8 @@ impl Request {
         body.push(b'{');
         for Field { name, value } in &self.fields {
             let is_replaced = additions.priority.is_some() && &**name == "priority"
-                || additions.returns_token_ids && &**name == "return_token_ids";
+                || additions.returns_token_ids && &**name == "return_token_ids"
+                || additions.extras.field() == Some(name);
             if is_replaced || is_reserved_field(name) || !keep(name) || serde_json::to_writer(&mut body, name).is_err()
             {
                 continue;
@@ -178,6 +181,9 @@ impl Request {
         }
         if additions.returns_token_ids {
             body.extend_from_slice(br#""return_token_ids":true,"#);
+        }
+        if let Some(name) = additions.extras.field() {
+            let _ = write!(body, r#""{name}":{},"#, self.value_for(additions.extras));
         }
         if let Some((name, id)) = additions.request_id {
             let _ = write!(body, r#""{name}":{},"#, serde_json::Value::from(id));

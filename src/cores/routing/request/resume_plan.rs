@@ -1,25 +1,34 @@
 //! Decides whether another engine could continue a request's stream, and keeps what the continuation needs. The
-//! prompt is not kept: its token ids replace it.
+//! prompt is kept only for an engine that streams no token ids, which would replace it.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
+use serde_json::value::RawValue;
 
 use super::legs::members_without;
 use super::{BadBody, Request, member, string};
 use crate::cores::routing::demand::hash_of;
 use crate::cores::routing::prefix::tokens_of;
-use crate::cores::routing::resume::StreamOptions;
+use crate::cores::routing::resume::{STRUCTURED, StreamOptions};
 use crate::cores::routing::{Blocks, Demand, Route, Transcript};
 use crate::engines::{EngineKind, Feature, Features};
 
-const STRUCTURED: &str = "it asks for structured output, whose grammar would start again";
-const PENALTY: &str = "it has a penalty that counts only output tokens";
+/// The fields that give the output a grammar, beside `response_format` and `tool_choice`.
+const GRAMMARS: [&str; 9] = [
+    "structured_outputs",
+    "structural_tag",
+    "json_schema",
+    "regex",
+    "ebnf",
+    "guided_json",
+    "guided_regex",
+    "guided_choice",
+    "guided_grammar",
+];
 /// Options with which a continuation would differ from the rest of an unbroken response, and why.
-const OBSTACLES: [(&[&str], &str); 4] = [
-    (&["structured_outputs", "structural_tag", "json_schema", "regex", "ebnf"], STRUCTURED),
-    (&["guided_json", "guided_regex", "guided_choice", "guided_grammar"], STRUCTURED),
+const OBSTACLES: [(&[&str], &str); 2] = [
     (
         &["bad_words", "stop_regex", "repetition_detection", "thinking_token_budget", "thinking"],
         "it has a limit that is checked against the output so far",
@@ -50,11 +59,13 @@ const DEFAULT_COMPLETION_TOKENS: u64 = 16;
 const MAX_STOPS: usize = 64;
 const MAX_STOP_CHARS: usize = 128;
 
-/// A streamed request without its prompt.
+/// What the continuations of a streamed request are built from.
 #[derive(Clone, Debug)]
 pub struct ResumePlan {
     /// The body's other fields, as JSON members that each end with a comma.
     members: Box<str>,
+    /// The messages of a chat that can be continued from its text.
+    messages: Option<Bytes>,
     demand: Demand,
     max_tokens: Option<u64>,
     min_tokens: u64,
@@ -83,8 +94,11 @@ impl Request {
             // Writing to a string cannot fail.
             let _ = write!(members, "{name}:{},", String::from_utf8_lossy(&field.value));
         }
+        let messages = self.fields.iter().rfind(|field| &*field.name == "messages").map(|field| field.value.clone());
+        let is_new_turn = !["continue_final_message", "input_ids", "documents"].iter().any(|name| self.is_set(name));
         Ok(ResumePlan {
             members: members.into(),
+            messages: messages.filter(|_| is_new_turn),
             demand: self.demand.clone(),
             max_tokens: chat_limit.or(count("max_tokens")?),
             min_tokens: count("min_tokens")?.unwrap_or(0),
@@ -95,6 +109,8 @@ impl Request {
                 wants_logprobs: self.is_set("logprobs"),
                 wants_usage: usage.is_some_and(is_set),
                 has_tools: self.is_set("tools"),
+                has_grammar: self.has_grammar(),
+                has_penalty: self.is_set("frequency_penalty") || self.is_set("presence_penalty"),
                 lag_chars: if self.is_set("include_stop_str_in_output") { 0 } else { longest_stop.saturating_sub(1) },
                 releases_partial_tokens: false,
                 stops,
@@ -103,24 +119,16 @@ impl Request {
     }
 
     fn resume_obstacle(&self) -> Option<&'static str> {
-        const FEATURES: Features = Features::of(&[
-            Feature::PromptLogprobs,
-            Feature::PromptOutputs,
-            Feature::BestOf,
-            Feature::BeamSearch,
-            Feature::RequiredTool,
-        ]);
+        const FEATURES: Features =
+            Features::of(&[Feature::PromptLogprobs, Feature::PromptOutputs, Feature::BestOf, Feature::BeamSearch]);
         let Demand { route, unsplittable, features, .. } = self.demand;
-        let kind = |name| self.text(name).and_then(|object| member(object, "type")).map(string);
         let is_greedy = self.text("temperature").and_then(number) == Some(0.0);
         let has_seed = self.text("seed").is_some_and(|seed| number(seed) != Some(-1.0));
         let reasons = [
             (!route.forwards_token_ids(), "engines stream no token ids on its route"),
             (self.is_set("echo") || self.text("return_prompt_text").is_some(), "it asks for its prompt to be returned"),
             (!self.is_only_tokens || self.is_set("mm_payload"), "its prompt has media"),
-            (kind("response_format").is_some_and(|kind| kind != "text"), STRUCTURED),
-            (kind("tool_choice").is_some(), "it forces a tool call"),
-            (self.is_set("frequency_penalty") || self.is_set("presence_penalty"), PENALTY),
+            (route != Route::Chat && self.has_grammar(), STRUCTURED),
             (has_seed && !is_greedy, "it has a seed, whose random numbers would start again"),
             (self.text("include_reasoning").is_some_and(|it| !is_set(it)), "it hides the tokens of its reasoning"),
             (route == Route::Completions && self.text("logprobs").is_some(), "its logprobs have text offsets"),
@@ -129,6 +137,15 @@ impl Request {
         let found = reasons.into_iter().chain(options).find_map(|(applies, why)| applies.then_some(why));
         let feature = || features.intersection(FEATURES).first().map(Feature::as_str);
         found.or(unsplittable.map(|why| why.as_str())).or_else(feature)
+    }
+
+    /// Whether the output has a grammar, which begins after the reasoning.
+    fn has_grammar(&self) -> bool {
+        let kind = |name| self.text(name).and_then(|object| member(object, "type")).map(string);
+        kind("response_format").is_some_and(|kind| kind != "text")
+            || kind("tool_choice").is_some()
+            || self.demand.features.contains(Feature::RequiredTool)
+            || GRAMMARS.iter().any(|name| self.has_value(name))
     }
 
     /// The stop strings; `None` if they are invalid or exceed the limits.
@@ -142,12 +159,12 @@ impl Request {
     }
 
     /// A top-level field as JSON text, unless it is null.
-    fn text(&self, name: &str) -> Option<&str> {
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
         std::str::from_utf8(self.value(name)?).ok().filter(|text| *text != "null")
     }
 
     /// Whether a field is there, and is not an empty string, list or object.
-    fn has_value(&self, name: &str) -> bool {
+    pub(super) fn has_value(&self, name: &str) -> bool {
         let is_empty = |json: &str| {
             json.starts_with(['"', '[', '{']) && json.get(1..json.len() - 1).is_some_and(|it| it.trim().is_empty())
         };
@@ -165,7 +182,7 @@ fn number(json: &str) -> Option<f64> {
 }
 
 /// Whether a JSON value is anything but null, false, zero or empty, in any spelling that engines accept.
-fn is_set(json: &str) -> bool {
+pub(super) fn is_set(json: &str) -> bool {
     let inner = json.trim_matches(|letter: char| "\"[]{}".contains(letter) || letter.is_whitespace());
     let is_off = ["", "null", "false", "no", "off", "f", "n"].iter().any(|off| inner.eq_ignore_ascii_case(off));
     !is_off && number(inner) != Some(0.0)
@@ -177,20 +194,29 @@ impl ResumePlan {
     /// # Errors
     /// That kind of engine streams no token ids on the request's route.
     pub fn transcript(&self, kind: Option<EngineKind>) -> Result<Transcript, &'static str> {
-        let streams =
-            kind.map(|it| &it.adapter().token_streams).filter(|it| it.routes.contains(&self.demand.route.path()));
-        let streams = streams.ok_or("this kind of engine streams no token ids on its route")?;
-        let lag_chars = if streams.lags_by_stop_length { self.options.lag_chars } else { 0 };
-        let mut transcript = Transcript::new(StreamOptions {
-            lag_chars,
+        const NO_IDS: &str = "this kind of engine streams no token ids on its route";
+        let streams = &kind.ok_or(NO_IDS)?.adapter().token_streams;
+        let has_ids = streams.routes.contains(&self.demand.route.path());
+        let marks = if has_ids { None } else { Some(streams.continues_text.ok_or(NO_IDS)?) };
+        let options = StreamOptions {
+            lag_chars: if streams.lags_by_stop_length { self.options.lag_chars } else { 0 },
             releases_partial_tokens: streams.releases_partial_tokens,
+            has_penalty: self.options.has_penalty || self.has_repetition_penalty && !streams.penalizes_prompt_tokens,
             ..self.options.clone()
-        });
-        if self.has_repetition_penalty && !streams.penalizes_prompt_tokens {
-            // The engine was asked for the ids, so they still have to be hidden.
-            transcript.give_up(PENALTY);
+        };
+        let mut transcript = Transcript::new(options, marks);
+        // The engine was asked for more than the client, which still has to be hidden.
+        if !has_ids && self.options.wants_logprobs {
+            transcript.give_up("its logprobs need token ids, which this kind of engine does not stream");
+        } else if !has_ids && self.messages.is_none() {
+            transcript.give_up("its prompt does not begin a new turn");
         }
         Ok(transcript)
+    }
+
+    /// Frees the prompt, unless `transcript` needs it.
+    pub(crate) fn shrink_for(&mut self, transcript: &Transcript) {
+        self.messages.take_if(|_| !transcript.needs_messages());
     }
 
     /// The tokens that the client still allows after `output_tokens`, if it has a limit.
@@ -205,7 +231,7 @@ impl ResumePlan {
     /// The memory of the kept fields, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.members.len() + size_of_val(&*self.demand.blocks)
+        self.members.len() + self.messages.as_ref().map_or(0, Bytes::len) + size_of_val(&*self.demand.blocks)
     }
 
     /// The request that continues from `ids`, of which the last `output_tokens` are output.
@@ -229,6 +255,41 @@ impl ResumePlan {
         self.request((Route::Completions, &members), ids, output_tokens, Some(remaining))
     }
 
+    /// The request that continues a chat from `text`, which has `output_tokens` after the `prompt_tokens`.
+    ///
+    /// # Errors
+    /// The reason why its messages cannot be continued.
+    pub fn continuation_from(&self, text: &str, prompt_tokens: usize, output_tokens: usize) -> Result<Request, String> {
+        let list = self.messages.as_deref().and_then(|list| serde_json::from_slice::<Vec<&RawValue>>(list).ok());
+        let mut messages: Vec<&str> = list.iter().flatten().map(|message| message.get()).collect();
+        // SGLang has read such a message as the user's, which it would not do again.
+        if messages.last().and_then(|last| member(last, "role")).is_none_or(|role| string(role) == "assistant") {
+            return Err("its last message is the assistant's".to_owned());
+        }
+        let turn = serde_json::json!({"role": "assistant", "content": text}).to_string();
+        messages.extend((!text.is_empty()).then_some(turn.as_str()));
+        let (remaining, messages) = (self.remaining_tokens(output_tokens), messages.join(","));
+        let (members, limits, continues) = (&self.members, self.limits(output_tokens, remaining), !text.is_empty());
+        let body = format!(r#"{{{members}{limits}"continue_final_message":{continues},"messages":[{messages}]}}"#);
+        let mut request = Request::parse(Route::Chat, body.into()).map_err(|error| error.to_string())?;
+        request.demand = Demand {
+            tokens: ((prompt_tokens + output_tokens) as u64).max(self.demand.tokens),
+            is_text: false,
+            max_output_tokens: remaining,
+            blocks: request.demand.blocks.clone(),
+            block_tokens: request.demand.block_tokens,
+            ..self.demand.clone()
+        };
+        Ok(request)
+    }
+
+    /// The limits on the further tokens, as JSON members that each end with a comma.
+    fn limits(&self, output_tokens: usize, remaining: Option<u64>) -> String {
+        let min_tokens = Some(self.min_tokens.saturating_sub(output_tokens as u64)).filter(|tokens| *tokens > 0);
+        let limits = [("max_tokens", remaining), ("min_tokens", min_tokens)].into_iter();
+        limits.filter_map(|(name, tokens)| Some(format!(r#""{name}":{},"#, tokens?))).collect()
+    }
+
     /// The properties of the client's request.
     pub(crate) fn demand(&self) -> &Demand {
         &self.demand
@@ -242,9 +303,7 @@ impl ResumePlan {
         remaining: Option<u64>,
     ) -> Result<Request, BadBody> {
         let list = serde_json::to_string(ids).unwrap_or_default();
-        let min_tokens = Some(self.min_tokens.saturating_sub(output_tokens as u64)).filter(|tokens| *tokens > 0);
-        let limits = [("max_tokens", remaining), ("min_tokens", min_tokens)].into_iter();
-        let limits: String = limits.filter_map(|(name, tokens)| Some(format!(r#""{name}":{},"#, tokens?))).collect();
+        let limits = self.limits(output_tokens, remaining);
         let prompt = match route {
             // A chat needs messages even though its token ids replace them.
             Route::Chat => Cow::Borrowed(r#""messages":[{"role":"user","content":"(continued)"}]"#),

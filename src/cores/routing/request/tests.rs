@@ -394,16 +394,12 @@ fn a_request_whose_continuation_could_differ_is_not_resumable_and_says_why() {
         (Route::Messages, json!({}), "no token ids on its route"),
         (Route::Generate, json!({}), "no token ids on its route"),
         (Route::Chat, json!({"messages": image}), "media"),
-        (Route::Chat, json!({"response_format": {"type": "json_object"}}), "structured output"),
-        (Route::Chat, json!({"structured_outputs": {"choice": ["a", "b"]}}), "structured output"),
+        (Route::Completions, json!({"response_format": {"type": "json_object"}}), "structured output"),
+        (Route::Completions, json!({"structured_outputs": {"choice": ["a", "b"]}}), "structured output"),
         (Route::Completions, json!({"regex": "a+"}), "structured output"),
         (Route::Completions, json!({"guided_json": {"type": "object"}}), "structured output"),
-        (Route::Chat, json!({"tool_choice": "required"}), "forces a tool call"),
-        (Route::Chat, json!({"tool_choice": {"type": "function", "function": {"name": "f"}}}), "forces a tool call"),
         (Route::Chat, json!({"seed": 0}), "seed"),
         (Route::Chat, json!({"seed": 7, "temperature": 0.5}), "seed"),
-        (Route::Chat, json!({"frequency_penalty": 0.5}), "penalty"),
-        (Route::Completions, json!({"presence_penalty": "-1"}), "penalty"),
         (Route::Chat, json!({"bad_words": ["very bad"]}), "checked against the output"),
         (Route::Chat, json!({"thinking_token_budget": 100}), "checked against the output"),
         (Route::Chat, json!({"vllm_xargs": {"mine": 1}}), "custom options"),
@@ -446,16 +442,38 @@ fn each_part_of_a_request_for_several_choices_is_resumable() {
 }
 
 #[test]
-fn the_kind_of_engine_decides_which_streams_can_move() {
+fn a_chat_with_a_grammar_can_move_only_until_its_content_begins() {
+    for options in [
+        json!({"response_format": {"type": "json_object"}}),
+        json!({"structured_outputs": {"choice": ["a", "b"]}}),
+        json!({"tool_choice": "required"}),
+        json!({"tool_choice": {"type": "function", "function": {"name": "f"}}}),
+    ] {
+        let mut transcript =
+            streamed(Route::Chat, &options).resume_plan().unwrap().transcript(Some(EngineKind::Vllm)).unwrap();
+        let can_move = ["reasoning", "content"].map(|field| {
+            let event = json!({"prompt_token_ids": [1], "choices": [{"delta": {field: "a"}, "token_ids": [2]}]});
+            transcript.relay(format!("data: {event}\n\n").as_bytes(), &mut Vec::new()).unwrap();
+            transcript.obstacle().is_none()
+        });
+        assert_eq!(can_move, [true, false], "{options}");
+    }
+}
+
+#[test]
+fn the_kind_of_engine_decides_which_streams_move_without_a_change() {
     let can_move = |route: Route, options: Value, kind: Option<EngineKind>| {
         let Ok(mut transcript) = streamed(route, &options).resume_plan().unwrap().transcript(kind) else {
             return false;
         };
         transcript.relay(b"data: {\"prompt_token_ids\":[1]}\n\n", &mut Vec::new()).unwrap();
-        transcript.obstacle().is_none()
+        transcript.obstacle().is_none() && !transcript.is_changed_by_move()
     };
     for (route, options, expected) in [
-        (Route::Chat, json!({}), [true, false, false]),
+        (Route::Chat, json!({"frequency_penalty": 0.0}), [true, true, false]),
+        (Route::Chat, json!({"logprobs": true}), [true, false, false]),
+        (Route::Chat, json!({"frequency_penalty": 0.5}), [false; 3]),
+        (Route::Completions, json!({"presence_penalty": "-1"}), [false; 3]),
         (Route::Completions, json!({"repetition_penalty": 1.0}), [true, true, false]),
         (Route::Completions, json!({"repetition_penalty": 1.1}), [true, false, false]),
     ] {

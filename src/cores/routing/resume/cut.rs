@@ -5,6 +5,7 @@
 //! compared with the text that the client has, one token earlier each time until nothing is left open.
 
 use super::event::Channel;
+use super::text::TextSearch;
 
 /// The tokens that are detokenized before the earliest possible cut. They cover [`MATCHED_CHARS`] of four bytes each.
 const CONTEXT_TOKENS: usize = 128;
@@ -25,6 +26,8 @@ pub struct Cut {
     pub(super) withheld: String,
     /// Text after those tokens that the client already has. The continuation must begin with it.
     pub(super) overlap: String,
+    /// The text of those tokens, for an engine that continues from text.
+    pub text: Option<String>,
 }
 
 impl Cut {
@@ -33,6 +36,15 @@ impl Cut {
     pub fn after(tokens: usize) -> Self {
         Self { tokens, ..Self::default() }
     }
+}
+
+/// The search for a cut, which needs an engine's tokenizer.
+#[derive(Clone, Debug)]
+pub enum Search {
+    /// The stream has token ids.
+    Tokens(CutSearch),
+    /// It has only text.
+    Text(TextSearch),
 }
 
 /// The end of the text that the client has.
@@ -100,10 +112,9 @@ impl CutSearch {
         }
     }
 
-    /// Looks only for a cut after which the continuation has to repeat some of the client's text.
-    #[must_use]
-    pub fn with_overlap(self) -> Self {
-        Self { needs_overlap: true, ..self }
+    /// With `needs_overlap`, looks only for a cut after which the continuation has to repeat some of the client's text.
+    pub(super) fn with_overlap(self, needs_overlap: bool) -> Self {
+        Self { needs_overlap, ..self }
     }
 
     /// The tokens whose text is needed next.
@@ -126,7 +137,7 @@ impl CutSearch {
         if let Some(Alignment { text: all, delivered, .. }) = self.alignment.as_ref().filter(fits) {
             let between = |from: usize, to: usize| all.get(from..to).unwrap_or_default().to_owned();
             let (withheld, overlap) = (between(*delivered, text.len()), between(text.len(), *delivered));
-            return Some(Ok(Cut { tokens: self.candidate, withheld, overlap }));
+            return Some(Ok(Cut { tokens: self.candidate, withheld, overlap, text: None }));
         }
         if self.candidate == self.earliest {
             return Some(Err(NO_CUT));

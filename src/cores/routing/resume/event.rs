@@ -2,7 +2,9 @@
 
 use std::borrow::Cow;
 use std::ops::Range;
+use std::sync::LazyLock;
 
+use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use serde_json::value::RawValue;
@@ -33,6 +35,12 @@ pub(super) struct Event<'a> {
     choices: Vec<Choice<'a>>,
     #[serde(borrow)]
     prompt_token_ids: Option<&'a RawValue>,
+}
+
+#[derive(Clone, Copy, Deserialize)]
+pub(super) struct Counts {
+    pub(super) prompt_tokens: usize,
+    pub(super) completion_tokens: usize,
 }
 
 #[derive(Default, Deserialize)]
@@ -84,7 +92,16 @@ impl<'a> Event<'a> {
 
     /// Whether this is the event that only announces the speaker of a chat.
     pub(super) fn is_role(&self) -> bool {
-        self.delta().is_some_and(|delta| delta.role.is_some()) && self.token_ids().is_none()
+        self.delta().is_some_and(|delta| delta.role.is_some())
+            && self.token_ids().is_none()
+            && self.texts().next().is_none()
+            && !self.has_tool_call()
+            && self.finish_reason().is_none()
+    }
+
+    /// The tokens of the prompt and of the output so far, if the event has the usage.
+    pub(super) fn counts(&self) -> Option<Counts> {
+        serde_json::from_str(self.usage?.get()).ok()
     }
 
     pub(super) fn has_tool_call(&self) -> bool {
@@ -111,6 +128,24 @@ impl<'a> Event<'a> {
     fn delta(&self) -> Option<&Delta<'a>> {
         self.choices.first()?.delta.as_ref()
     }
+}
+
+/// The length of the whole events at the start of `bytes`, if one ends after the first `known` bytes.
+pub(crate) fn end_of_events(bytes: &[u8], known: usize) -> Option<usize> {
+    let mut line_ends = memchr::memrchr_iter(b'\n', bytes.get(known..)?).map(|at| known + at + 1);
+    let is_blank = |end: &usize| bytes.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
+    line_ends.find(is_blank)
+}
+
+/// The tokens in a frame that is not passed on yet, and whether it has the response's last. This only searches, so it
+/// may miss what a frame boundary cuts in two.
+#[must_use]
+pub fn glance(frame: &[u8]) -> (usize, bool) {
+    static NAMES: LazyLock<[Finder<'_>; 3]> =
+        LazyLock::new(|| [r#""token_ids":["#, r#""finish_reason":""#, r#""finish_reason":"abort""#].map(Finder::new));
+    let [ids, finish, abort] = &*NAMES;
+    let count = |at| frame.iter().skip(at).take_while(|byte| **byte != b']').filter(|byte| **byte == b',').count() + 1;
+    (ids.find_iter(frame).map(count).sum(), finish.find(frame).is_some() && abort.find(frame).is_none())
 }
 
 /// The content of a JSON string; `None` for another value.
@@ -185,6 +220,16 @@ impl<'a> Edits<'a> {
     /// `value` must have been parsed from this line, and is replaced at most once.
     pub(super) fn replace(&mut self, value: &RawValue, with: impl Into<Cow<'static, str>>) {
         self.replacements.push((range_in(self.line, value), with.into()));
+    }
+
+    /// Removes the member with this name and value. If it is not written in the usual way, its value becomes null.
+    pub(super) fn remove(&mut self, name: &str, value: &RawValue) {
+        let Range { start, end } = range_in(self.line, value);
+        let before = self.line.get(..start).and_then(|it| it.strip_suffix(b"\":")?.strip_suffix(name.as_bytes()));
+        match before.and_then(|before| before.strip_suffix(b",\"")) {
+            Some(before) => self.replacements.push((before.len()..end, "".into())),
+            None => self.replace(value, "null"),
+        }
     }
 
     /// Appends the edited line.

@@ -6,6 +6,7 @@ use serde_json::value::RawValue;
 
 use super::cut::Cut;
 use super::event::{Channel, Edits, Event, ids_in, unquote};
+use super::transcript::StreamOptions;
 
 /// A continuation may begin with this many tokens without text, plus four for each character of its engine's lag. More
 /// means that a parser does not know where it is, and swallows the text.
@@ -14,8 +15,8 @@ const MAX_SILENT_TOKENS: usize = 16;
 /// The reason why a continuation is not used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Mismatch {
-    /// The engine has computed another prompt than the token ids that it was sent.
-    #[error("the engine did not accept the token ids as its prompt")]
+    /// The engine has computed another prompt than the one that it was sent.
+    #[error("the engine did not accept the output so far as part of its prompt")]
     Prompt,
     /// The engine has sampled other text than the client already has. Another attempt may match.
     #[error("the new text differs from the last characters that the client has")]
@@ -29,6 +30,13 @@ pub enum Mismatch {
     Parser,
 }
 
+/// The evidence by which a continuation's prompt is checked.
+#[derive(Clone, Copy)]
+pub(super) enum Prompt<'a> {
+    Ids(&'a [u32]),
+    Counted(usize),
+}
+
 /// The state of a continuation's first events.
 #[derive(Clone, Debug)]
 pub(super) struct Splice {
@@ -39,32 +47,42 @@ pub(super) struct Splice {
     channel: Option<Channel>,
     silent_tokens: usize,
     max_silent_tokens: usize,
-    is_verified: bool,
+    /// A tool parser may be silent until its call is complete.
+    has_tools: bool,
+    is_joined: bool,
 }
 
 impl Splice {
-    pub(super) fn new(cut: &Cut, channel: Option<Channel>, lag_chars: usize) -> Self {
+    pub(super) fn new(cut: &Cut, channel: Option<Channel>, options: &StreamOptions) -> Self {
         Self {
             has_prompt: false,
             overlap: cut.overlap.clone(),
             channel,
             silent_tokens: 0,
-            max_silent_tokens: MAX_SILENT_TOKENS + 4 * lag_chars,
-            is_verified: false,
+            max_silent_tokens: MAX_SILENT_TOKENS + 4 * options.lag_chars,
+            has_tools: options.has_tools,
+            is_joined: false,
         }
     }
 
     pub(super) fn is_verified(&self) -> bool {
-        self.is_verified
+        self.is_joined && self.has_prompt
     }
 
     /// Checks the next event. `prompt` is what the engine was sent.
-    pub(super) fn check(&mut self, event: &Event<'_>, prompt: &[u32]) -> Result<(), Mismatch> {
-        if !self.has_prompt {
-            let is_same = |ids: &RawValue| ids_in(ids.get().as_bytes()).eq(prompt.iter().copied().map(Some));
-            event.prompt_token_ids().filter(|ids| is_same(ids)).ok_or(Mismatch::Prompt)?;
-            self.has_prompt = true;
-        }
+    pub(super) fn check(&mut self, event: &Event<'_>, prompt: Prompt<'_>) -> Result<(), Mismatch> {
+        let is_right = match prompt {
+            _ if self.has_prompt => Some(true),
+            Prompt::Ids(sent) => {
+                let is_same = |ids: &RawValue| ids_in(ids.get().as_bytes()).eq(sent.iter().copied().map(Some));
+                Some(event.prompt_token_ids().is_some_and(is_same))
+            }
+            // The first engine has sent nothing, not even a count.
+            Prompt::Counted(0) => Some(true),
+            Prompt::Counted(tokens) => event.counts().map(|counts| counts.prompt_tokens == tokens),
+        };
+        self.has_prompt = is_right.map_or(Ok(false), |is_right| is_right.then_some(true).ok_or(Mismatch::Prompt))?;
+        let has_swallowed = |splice: &Self| splice.silent_tokens > splice.max_silent_tokens;
         let first_text = event.texts().next().map(|(channel, _)| channel);
         // vLLM's parser for gpt-oss returns the tokens that it could not place as raw text, with their control token.
         let is_raw = || event.finish_reason().is_some() && event.texts().any(|(_, text)| text.get().ends_with("|>\""));
@@ -72,12 +90,12 @@ impl Splice {
             // Nothing has gone to the client yet, so this is an ordinary response.
             (None, _) => {}
             (Some(before), Some(now)) if before != now => return Err(Mismatch::Channel),
-            (Some(_), Some(_)) if is_raw() => return Err(Mismatch::Parser),
+            (Some(_), Some(_)) if is_raw() || has_swallowed(self) => return Err(Mismatch::Parser),
             (Some(_), Some(_)) => self.channel = None,
             (Some(_), None) if event.has_tool_call() => self.channel = None,
             (Some(_), None) => {
                 self.silent_tokens += event.token_ids().map_or(0, |ids| ids_in(ids.get().as_bytes()).count());
-                if self.silent_tokens > self.max_silent_tokens {
+                if has_swallowed(self) && (!self.has_tools || event.finish_reason().is_some()) {
                     return Err(Mismatch::Parser);
                 }
             }
@@ -116,7 +134,7 @@ impl Splice {
         if is_last_text && !self.overlap.is_empty() {
             return Err(Mismatch::Text);
         }
-        self.is_verified = self.overlap.is_empty() && (is_last_text || self.channel.is_none() && !event.is_role());
+        self.is_joined |= self.overlap.is_empty() && (is_last_text || self.channel.is_none() && !event.is_role());
         Ok(())
     }
 }

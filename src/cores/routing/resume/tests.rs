@@ -1,6 +1,8 @@
 //! Tests of streams that move between mock engines. This file has the fixture: the gateway's part and the client's.
 
 mod continuations;
+mod from_text;
+mod held;
 mod mock_engine;
 mod properties;
 mod relaying;
@@ -10,7 +12,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::cut::NO_CUT;
-use super::{Cut, Interruption, Mismatch, Transcript};
+use super::{Cut, Interruption, Mismatch, Search, Transcript};
 use crate::cores::routing::{Additions, Leg, Request, ResumePlan, Route};
 use crate::engines::EngineKind;
 use mock_engine::{Engine, PROMPT, Parser, detokenize, token, tokens};
@@ -49,7 +51,7 @@ fn unbroken(route: Route, options: &Value, engine: &Engine) -> Response {
     Response::of(&engine.stream(route, &request_body(route, options)))
 }
 
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 enum NotResumed {
     Refused(&'static str),
     Mismatch(Mismatch),
@@ -104,8 +106,8 @@ impl Stream {
     }
 
     fn search(&self, needs_overlap: bool) -> Result<Cut, &'static str> {
-        let Some(search) = self.transcript.search()? else { return Ok(Cut::default()) };
-        let mut search = if needs_overlap { search.with_overlap() } else { search };
+        let Some(search) = self.transcript.search(needs_overlap)? else { return Ok(Cut::default()) };
+        let Search::Tokens(mut search) = search else { panic!("the stream has token ids") };
         loop {
             let text = detokenize(search.tokens());
             if let Some(result) = search.advance(&text) {

@@ -1,16 +1,14 @@
 //! Follows a stream on its way to the client: records its token ids, and hides them unless the client asked for them.
 
-use std::sync::LazyLock;
-
 use bytes::Bytes;
-use memchr::memmem::Finder;
 use serde_json::{Value, json};
 
-use super::cut::{Cut, CutSearch, MATCHED_CHARS, NO_CUT, Tail, Withholding, last_chars};
-use super::event::{Channel, Edits, Event, Head, ids_in, unquote, without_prompt_ids};
+use super::cut::{Cut, CutSearch, MATCHED_CHARS, NO_CUT, Search, Tail, Withholding, last_chars};
+use super::event::{Channel, Edits, Event, Head, end_of_events, ids_in, unquote, without_prompt_ids};
 use super::shape::Shape;
-use super::splice::{Mismatch, Splice};
-use crate::cores::routing::Route;
+use super::splice::{Mismatch, Prompt, Splice};
+use super::text::Text;
+use crate::cores::routing::{Extras, Route};
 
 /// The list of ids grows by this many at a time, so that little of its memory is unused.
 const GROWTH_TOKENS: usize = 512;
@@ -21,6 +19,7 @@ const MAX_EVENT_BYTES: usize = 64 << 20;
 const DONE: &str = "data: [DONE]\n\n";
 
 const NO_IDS: &str = "the engine returned no token ids";
+pub(crate) const STRUCTURED: &str = "it has structured output, whose grammar would start again";
 
 /// What a client has asked to see in its stream.
 #[derive(Clone, Debug)]
@@ -30,6 +29,10 @@ pub(crate) struct StreamOptions {
     pub(crate) wants_logprobs: bool,
     pub(crate) wants_usage: bool,
     pub(crate) has_tools: bool,
+    /// It asks for structured output, or forces a tool call.
+    pub(crate) has_grammar: bool,
+    /// It has a penalty that counts only output tokens, and so starts again after a move.
+    pub(crate) has_penalty: bool,
     pub(crate) stops: Vec<String>,
     /// The characters that the engine holds back in case they begin a stop string.
     pub(crate) lag_chars: usize,
@@ -55,10 +58,25 @@ pub enum Interruption {
     Mismatch(Mismatch),
 }
 
+/// The events from the start of a tool call or of structured output on, which the client gets when they are complete.
+#[derive(Clone, Debug)]
+struct Held {
+    /// The output tokens before them.
+    after_tokens: usize,
+    events: Vec<u8>,
+}
+
 /// The state of one stream, across all engines that have generated a part of it.
 #[derive(Clone, Debug)]
 pub struct Transcript {
     options: StreamOptions,
+    extras: Extras,
+    holds_calls: bool,
+    held: Option<Held>,
+    /// Takes the place of `ids` for an engine that streams none.
+    text: Option<Text>,
+    /// The client gets an abort as the engine sends it.
+    passes_abort: bool,
     /// The start of an event whose end has not arrived. The client gets only whole events.
     partial: Vec<u8>,
     head: Option<Head>,
@@ -85,10 +103,15 @@ pub struct Transcript {
 }
 
 impl Transcript {
-    /// The transcript of a stream that has not begun.
-    pub(crate) fn new(options: StreamOptions) -> Self {
+    /// The transcript of a stream that has not begun. If it has no token ids, `marks` enclose its model's reasoning.
+    pub(crate) fn new(options: StreamOptions, marks: Option<[&'static str; 2]>) -> Self {
         Self {
             options,
+            extras: Extras::default(),
+            holds_calls: false,
+            held: None,
+            text: marks.map(Text::new),
+            passes_abort: false,
             partial: Vec::new(),
             head: None,
             shape: None,
@@ -105,6 +128,12 @@ impl Transcript {
             has_final_usage: false,
             is_done: false,
         }
+    }
+
+    /// Hides what the engine was asked to add. With `holds_calls`, tool calls and structured output are held back.
+    #[must_use]
+    pub fn with(self, extras: Extras, holds_calls: bool) -> Self {
+        Self { extras, holds_calls, ..self }
     }
 
     /// Takes the next bytes from the engine, and appends those for the client to `out`.
@@ -130,6 +159,7 @@ impl Transcript {
         for end in memchr::memchr_iter(b'\n', events) {
             let line = events.get(std::mem::replace(&mut start, end + 1)..=end).unwrap_or_default();
             let rest = events.get(start - line.len()..).unwrap_or_default();
+            let sent = out.len();
             match line.strip_prefix(b"data:") {
                 Some(_) if self.relay_usual(line, out) => is_dropped = false,
                 Some(_) => {
@@ -140,6 +170,7 @@ impl Transcript {
                 None if std::mem::take(&mut is_dropped) => {}
                 None => out.extend_from_slice(line),
             }
+            self.hold_back(out, sent);
         }
         Ok(())
     }
@@ -147,7 +178,8 @@ impl Transcript {
     /// Records the prompt's ids from the first event, if its client does not get them, and returns the line without.
     fn take_prompt_ids(&mut self, line: &[u8]) -> Option<Vec<u8>> {
         let is_first = self.head.is_none() && self.splice.is_none() && self.prompt_tokens == 0;
-        let (ids, short) = (is_first && !self.options.wants_token_ids).then(|| without_prompt_ids(line))??;
+        let is_hidden = !self.options.wants_token_ids && self.text.is_none();
+        let (ids, short) = (is_first && is_hidden).then(|| without_prompt_ids(line))??;
         self.prompt_tokens = self.push_ids(ids);
         Some(short)
     }
@@ -168,6 +200,7 @@ impl Transcript {
     /// Passes on the events of [`Interruption::Aborted`], after the stream was not resumed.
     pub(crate) fn relay_abort(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         self.give_up("the engine has aborted it");
+        self.passes_abort = true;
         self.relay_events(events, out)
     }
 
@@ -186,7 +219,7 @@ impl Transcript {
         if event.error.is_some() {
             return Err(Interruption::Error(Bytes::copy_from_slice(data)));
         }
-        if event.finish_reason() == Some("\"abort\"") && self.obstacle.is_none() {
+        if event.finish_reason() == Some("\"abort\"") && !self.passes_abort {
             return Err(Interruption::Aborted(Bytes::copy_from_slice(rest)));
         }
         if let Some(chat) = self.head.as_ref().filter(|_| self.is_converted).and_then(|head| head.as_chat(&event)) {
@@ -201,7 +234,8 @@ impl Transcript {
     fn relay_event(&mut self, event: &Event<'_>, line: &[u8], out: &mut Vec<u8>) -> Result<bool, Interruption> {
         let mut edits = Edits::new(line);
         self.record(event, &mut edits).map_err(Interruption::Mismatch)?;
-        if self.inherited_tokens.is_some() && event.is_role() {
+        let is_final_usage = event.usage.is_some() && !event.has_choices();
+        if self.inherited_tokens.is_some() && event.is_role() || is_final_usage && self.extras.final_usage {
             return Ok(false);
         }
         // When asked for token ids, vLLM sends an empty delta for each token that its parser swallows. Drop those.
@@ -214,14 +248,16 @@ impl Transcript {
         for ids in prompt_ids.into_iter().chain(event.token_ids().filter(|_| !self.options.wants_token_ids)) {
             edits.replace(ids, "null");
         }
-        if let Some((head, inherited)) = self.head.as_ref().zip(self.inherited_tokens) {
+        if let Some(head) = self.head.as_ref().filter(|_| self.inherited_tokens.is_some()) {
             head.adopt(event, &mut edits);
-            if let Some(usage) = event.usage {
-                edits.replace(usage, self.whole_usage(usage.get(), inherited));
-            }
+        }
+        match (event.usage, self.inherited_tokens) {
+            (Some(usage), _) if self.extras.running_usage && !is_final_usage => edits.remove("usage", usage),
+            (Some(usage), Some(inherited)) => edits.replace(usage, self.whole_usage(usage.get(), inherited)),
+            _ => {}
         }
         edits.write(out);
-        if self.inherited_tokens.is_none() && !self.options.wants_logprobs {
+        if self.inherited_tokens.is_none() && !self.options.wants_logprobs && self.held.is_none() {
             self.shape = Shape::of(event, line).or(self.shape.take());
         }
         Ok(true)
@@ -229,28 +265,28 @@ impl Transcript {
 
     fn record(&mut self, event: &Event<'_>, edits: &mut Edits<'_>) -> Result<(), Mismatch> {
         if let Some(splice) = &mut self.splice {
-            splice.check(event, &self.ids)?;
+            let tokens = self.prompt_tokens + self.inherited_tokens.unwrap_or(0);
+            splice.check(event, if self.text.is_some() { Prompt::Counted(tokens) } else { Prompt::Ids(&self.ids) })?;
         } else if self.head.is_none() {
             self.head = Some(Head::of(event));
             match event.prompt_token_ids() {
                 Some(ids) if self.prompt_tokens == 0 => self.prompt_tokens = self.push_ids(ids.get().as_bytes()),
-                Some(_) => {}
-                None => self.give_up(NO_IDS),
+                None if self.text.is_none() => self.give_up(NO_IDS),
+                _ => {}
             }
         }
-        self.output_tokens += event.token_ids().map_or(0, |ids| self.push_ids(ids.get().as_bytes()));
+        self.watch_for_unrepeatable(event);
+        let is_counted = self.count(event);
         for (channel, json) in event.texts() {
             let text = match &mut self.splice {
                 Some(splice) => Some(splice.trim(event, (channel, json), edits)?),
                 None => unquote(json),
             };
-            match text.filter(|_| event.token_ids().is_some()) {
+            match text.filter(|_| is_counted) {
+                Some(_) if self.held.is_some() => {}
                 Some(text) => self.push_text(channel, &text),
                 None => self.give_up(NO_IDS),
             }
-        }
-        if event.has_tool_call() {
-            self.give_up("a tool call has begun");
         }
         if let Some(splice) = &mut self.splice {
             splice.conclude(event)?;
@@ -259,6 +295,48 @@ impl Transcript {
         self.is_finished |= event.finish_reason().is_some();
         self.has_final_usage |= event.usage.is_some() && !event.has_choices();
         Ok(())
+    }
+
+    /// Adds the event's output tokens. Returns whether it has what a continuation needs for them.
+    fn count(&mut self, event: &Event<'_>) -> bool {
+        if let Some(ids) = event.token_ids().filter(|_| self.text.is_none()) {
+            self.output_tokens += self.push_ids(ids.get().as_bytes());
+            return true;
+        }
+        let Some(counts) = event.counts() else {
+            self.output_tokens += usize::from(event.texts().next().is_some() || event.has_tool_call());
+            return false;
+        };
+        self.output_tokens = counts.completion_tokens.saturating_add(self.inherited_tokens.unwrap_or(0));
+        if self.text.is_some() && self.prompt_tokens == 0 {
+            self.prompt_tokens = counts.prompt_tokens;
+        }
+        self.text.is_some()
+    }
+
+    /// A parser or a grammar cannot start in the middle of a tool call or of structured output. So once one of those
+    /// begins, either the client does not get it yet, or the stream stays where it is.
+    fn watch_for_unrepeatable(&mut self, event: &Event<'_>) {
+        let is_structured = self.options.has_grammar && event.texts().any(|(channel, _)| channel == Channel::Content);
+        if self.held.is_some() || !is_structured && !event.has_tool_call() {
+            return;
+        }
+        if !self.holds_calls || self.obstacle.is_some() {
+            return self.give_up(if is_structured { STRUCTURED } else { "a tool call has begun" });
+        }
+        let last_text = self.tail.as_ref().map_or(0, |tail| tail.tokens);
+        let after_tokens = if self.options.wants_each_token() { self.output_tokens } else { last_text };
+        (self.held, self.shape) = (Some(Held { after_tokens, events: Vec::new() }), None);
+    }
+
+    /// Takes what `out` has from `start` on while events are held, and returns them all once they may go.
+    fn hold_back(&mut self, out: &mut Vec<u8>, start: usize) {
+        let Some(held) = &mut self.held else { return };
+        held.events.extend(out.drain(start..));
+        if self.is_finished || self.obstacle.is_some() {
+            out.append(&mut held.events);
+            self.held = None;
+        }
     }
 
     /// Returns the number of ids in the list.
@@ -286,6 +364,9 @@ impl Transcript {
         if channel == Channel::Reasoning {
             self.reasoning_tokens = self.output_tokens;
         }
+        if let Some(all) = self.text.as_mut().filter(|_| self.obstacle.is_none()) {
+            all.push(channel, text);
+        }
         self.tail.take_if(|tail| tail.channel != channel);
         let tail = self.tail.get_or_insert_with(|| Tail { channel, text: String::new(), tokens: 0 });
         let kept = MATCHED_CHARS[0];
@@ -309,14 +390,18 @@ impl Transcript {
         change("/completion_tokens", &|own| own.saturating_add(inherited));
         change("/prompt_tokens_details/cached_tokens", &|cached| cached.min(prompt));
         // The engine has not seen the reasoning begin, so its own count is of no use.
-        change("/completion_tokens_details/reasoning_tokens", &|_| self.reasoning_tokens as u64);
+        for path in ["/completion_tokens_details/reasoning_tokens", "/reasoning_tokens"] {
+            change(path, &|_| self.reasoning_tokens as u64);
+        }
         usage.to_string()
     }
 
-    /// Frees the token ids, because the stream cannot be resumed for this reason. The first reason stays.
+    /// Frees what a continuation would need, because the stream cannot be resumed for this reason. The first reason
+    /// stays. Events that are held go to the client with the next one.
     pub fn give_up(&mut self, why: &'static str) {
         self.obstacle.get_or_insert(why);
         self.ids = Vec::new();
+        self.text.iter_mut().for_each(Text::clear);
     }
 
     /// The reason why the stream cannot be resumed, if there is one.
@@ -331,7 +416,36 @@ impl Transcript {
         &self.ids
     }
 
-    /// The tokens of the prompt; 0 until the engine has sent their ids.
+    /// Whether a continuation is built from the request's messages, and not from token ids.
+    #[must_use]
+    pub fn needs_messages(&self) -> bool {
+        self.text.is_some() && self.obstacle.is_none()
+    }
+
+    /// Whether a move would change the rest of the response, so that only its engine's failure justifies one.
+    #[must_use]
+    pub fn is_changed_by_move(&self) -> bool {
+        self.options.has_penalty
+    }
+
+    /// The bytes of the events that are held back; `None` while the client gets them as they come.
+    #[must_use]
+    pub fn held_bytes(&self) -> Option<usize> {
+        self.held.as_ref().map(|held| held.events.len())
+    }
+
+    /// A cut that needs no search, for a continuation that only fills a cache.
+    #[must_use]
+    pub fn rough_cut(&self) -> Cut {
+        Cut::after(if self.text.is_some() { 0 } else { self.sent_tokens() })
+    }
+
+    /// The output tokens before the events that are held back.
+    fn sent_tokens(&self) -> usize {
+        self.held.as_ref().map_or(self.output_tokens, |held| held.after_tokens)
+    }
+
+    /// The tokens of the prompt; 0 until the engine has sent their ids or their count.
     #[must_use]
     pub fn prompt_tokens(&self) -> usize {
         self.prompt_tokens
@@ -342,7 +456,7 @@ impl Transcript {
     pub fn is_plain_chat(&self) -> bool {
         let StreamOptions { route, has_tools, wants_logprobs, .. } = self.options;
         let is_content = self.tail.as_ref().is_some_and(|tail| tail.channel == Channel::Content);
-        route == Route::Chat && is_content && !has_tools && !wants_logprobs
+        route == Route::Chat && is_content && !has_tools && !wants_logprobs && self.text.is_none()
     }
 
     /// Has this continuation of a plain chat take the events of a completion.
@@ -356,10 +470,12 @@ impl Transcript {
         self.output_tokens
     }
 
-    /// The memory of the token ids, in bytes.
+    /// The memory of what is kept for a continuation, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
         self.ids.capacity() * size_of::<u32>()
+            + self.text.as_ref().map_or(0, Text::memory)
+            + self.held.as_ref().map_or(0, |held| held.events.capacity())
     }
 
     /// Whether the events so far may go to the client. Those of a continuation may not at first.
@@ -400,32 +516,38 @@ impl Transcript {
         Some(usage.unwrap_or_default() + DONE)
     }
 
-    /// Begins the search for a cut; `None` if the client has no text yet, so that the cut is [`Cut::default`].
+    /// Begins the search for a cut; `None` if the client has no text yet, so that the cut is [`Cut::default`]. With
+    /// `needs_overlap`, the continuation will have to repeat some of the client's text.
     ///
     /// # Errors
     /// The stream cannot be resumed, at least not at its present position.
-    pub fn search(&self) -> Result<Option<CutSearch>, &'static str> {
+    pub fn search(&self, needs_overlap: bool) -> Result<Option<Search>, &'static str> {
         self.obstacle().map_or(Ok(()), Err)?;
-        let options = &self.options;
+        let (options, sent) = (&self.options, self.sent_tokens());
         // These clients would see a token twice if it were generated again.
-        let must_keep_all = options.wants_each_token() && self.output_tokens > 0;
+        let must_keep_all = options.wants_each_token() && sent > 0;
         let Some(tail) = &self.tail else { return if must_keep_all { Err(NO_CUT) } else { Ok(None) } };
-        let is_plain = tail.channel == Channel::Content && !options.has_tools;
+        if let Some(text) = &self.text {
+            return Ok(Some(Search::Text(text.search(tail.tokens, needs_overlap))));
+        }
         let withholding = Withholding {
             stops: options.stops.clone(),
             lag_chars: options.lag_chars,
-            is_plain,
+            is_plain: tail.channel == Channel::Content && !options.has_tools,
             releases_partial_tokens: options.releases_partial_tokens,
         };
-        Ok(Some(CutSearch::new(&self.ids, self.output_tokens, tail, withholding, must_keep_all)))
+        let ids = self.ids.get(..self.prompt_tokens + sent).ok_or(NO_CUT)?;
+        let search = CutSearch::new(ids, sent, tail, withholding, must_keep_all);
+        Ok(Some(Search::Tokens(search.with_overlap(needs_overlap))))
     }
 
     /// The transcript of a continuation from `cut`, and the events that the client needs before those of its engine.
     #[must_use]
     pub fn continuation(&self, cut: &Cut) -> (Self, Vec<u8>) {
-        let splice = Splice::new(cut, self.tail.as_ref().map(|tail| tail.channel), self.options.lag_chars);
+        let splice = Splice::new(cut, self.tail.as_ref().map(|tail| tail.channel), &self.options);
         let mut next = Self {
             partial: Vec::new(),
+            held: None,
             shape: None,
             output_tokens: cut.tokens,
             reasoning_tokens: self.reasoning_tokens.min(cut.tokens),
@@ -448,22 +570,4 @@ impl Transcript {
         let choices = format!(r#""choices":[{{"index":0,{text},"logprobs":null,"finish_reason":null}}]"#);
         (next, head.event(&choices).into_bytes())
     }
-}
-
-/// The length of the whole events at the start of `bytes`, if one ends after the first `known` bytes.
-fn end_of_events(bytes: &[u8], known: usize) -> Option<usize> {
-    let mut line_ends = memchr::memrchr_iter(b'\n', bytes.get(known..)?).map(|at| known + at + 1);
-    let is_blank = |end: &usize| bytes.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
-    line_ends.find(is_blank)
-}
-
-/// The tokens in a frame that is not passed on yet, and whether it has the response's last. This only searches, so it
-/// may miss what a frame boundary cuts in two.
-#[must_use]
-pub fn glance(frame: &[u8]) -> (usize, bool) {
-    static NAMES: LazyLock<[Finder<'_>; 3]> =
-        LazyLock::new(|| [r#""token_ids":["#, r#""finish_reason":""#, r#""finish_reason":"abort""#].map(Finder::new));
-    let [ids, finish, abort] = &*NAMES;
-    let count = |at| frame.iter().skip(at).take_while(|byte| **byte != b']').filter(|byte| **byte == b',').count() + 1;
-    (ids.find_iter(frame).map(count).sum(), finish.find(frame).is_some() && abort.find(frame).is_none())
 }

@@ -38,7 +38,7 @@ impl RequestState {
             Cause::Lost => fleet.engines.has_hung(fleet.now, leg.target()),
             _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
         };
-        fleet.record_crash((fingerprint, until), (leg.target(), is_certain), leg.partner());
+        fleet.record_crash((fingerprint, self.sent_at, until), (leg.target(), is_certain), leg.partner());
         if leg.partner().is_some() && cause != Cause::ServerError && fleet.engines.can_split(&self.demand) {
             self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
@@ -82,10 +82,24 @@ impl RequestState {
         }
     }
 
+    /// Sends a client's retry of a broken stream to another engine, if one can take it at once.
+    pub(super) fn avoid_broken_engine(&mut self, fleet: &mut Dispatcher<'_>) {
+        let is_free = !self.failed_decode.is_retry && self.demand.previous_response.is_none();
+        let Some(engine) = is_free.then(|| fleet.take_broken_stream(&self.demand)).flatten() else { return };
+        let mut others = self.failed_decode.clone();
+        others.add_engine(engine);
+        let offer = fleet.offer(&self.demand, self.rules.allows_aggregated(fleet, &self.demand), &others);
+        if offer.is_some_and(|offer| offer.makes_progress && !offer.is_held) {
+            (self.failed_decode, self.avoided) = (others, Some(engine));
+        }
+    }
+
     /// Finishes a request whose client is still connected. A served request is cleared of suspected crashes.
     pub(crate) fn complete(&self, fleet: &mut Dispatcher<'_>) {
         if self.outcome == Outcome::Responding {
             fleet.record_completion(&self.demand);
+        } else if let Some(target) = self.responder().filter(|_| self.history.is_left_broken()) {
+            fleet.record_broken_stream(self.retry_key, target.endpoint.engine);
         } else if self.is_model_missing && self.outcome == Outcome::Pending {
             fleet.record_missing_model(&self.demand);
         }

@@ -116,6 +116,10 @@ impl MoveHistory {
     pub(super) fn is_continuation(&self) -> bool {
         self.moves > 0
     }
+
+    pub(super) fn is_left_broken(&self) -> bool {
+        self.broken_by.is_some() && self.granted.is_none()
+    }
 }
 
 impl RequestState {
@@ -128,6 +132,12 @@ impl RequestState {
         };
         let trouble = || fleet.trouble(self.responder()?, silent_ms);
         fleet.now >= self.history.not_before && trouble().is_some_and(is_allowed)
+    }
+
+    /// Whether the stream's endpoint seems to have failed, although the connection is open.
+    pub(crate) fn has_failed(&self, fleet: &Fleet, silent_ms: u64) -> bool {
+        let trouble = self.responder().and_then(|target| fleet.trouble(target, silent_ms));
+        matches!(trouble, Some(Trouble::Down(_) | Trouble::Unwatched | Trouble::Stalled))
     }
 
     /// Decides whether the stream of the request with this number moves now.

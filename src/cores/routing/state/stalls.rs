@@ -9,6 +9,9 @@ use crate::cores::routing::fleet::{ABORT_SETTLES_MS, Dispatcher};
 use crate::cores::routing::rules::DEFAULT_WAIT_MS;
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, Route, Rules, Target};
 
+/// Without `engine.stuck_after`, a response that has begun is given up after this many milliseconds on a stuck engine.
+const STUCK_RESPONSE_MS: u64 = 300_000;
+
 /// What to do about a leg that shows no progress. Holds the sign of that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
@@ -53,6 +56,25 @@ impl RequestState {
             .or_else(is_ignored)
             .filter(|_| can_go_elsewhere(self.rules.wait_ms > 0))
             .map(|why| Remedy::Copy(format!("{target}: {why}")))
+    }
+
+    /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
+    pub(crate) fn death(&self, fleet: &Fleet, silent_ms: u64) -> Option<String> {
+        let target = self.responder()?;
+        if fleet.engines.gives_up_requests(target.endpoint) {
+            return fleet.engines.death(target.endpoint, target.rank.is_some(), silent_ms);
+        }
+        let is_stuck =
+            silent_ms >= STUCK_RESPONSE_MS && self.has_failed(fleet, silent_ms) && !fleet.engines.is_resting(target);
+        let may_aggregate = || self.rules.allows_aggregated(fleet, &self.demand);
+        let peer = is_stuck.then(|| fleet.offer(&self.demand, may_aggregate(), &self.without(fleet, target)))?;
+        let why = || format!("{target} has generated nothing for {} s, while another engine serves", silent_ms / 1_000);
+        peer.is_some_and(|peer| peer.makes_progress).then(why)
+    }
+
+    /// Whether only the stream's own engine has aborted its requests; `None` while it is too early to tell.
+    pub(crate) fn is_abort_isolated(&self, fleet: &Fleet) -> Option<bool> {
+        self.aborted.as_ref().map_or(Some(false), |_| self.may_retry_abort(fleet, &self.demand, &Exclusions::default()))
     }
 
     /// The leg in flight, if the request can be copied. Legs that run together hold slots for minutes after they are

@@ -82,6 +82,24 @@ fn a_request_that_hangs_two_engines_is_refused_but_not_one_that_they_abort() {
 }
 
 #[test]
+fn a_request_that_runs_far_beyond_the_point_of_its_first_crash_gets_a_third_engine() {
+    for (seconds, waiting, expected) in
+        [(12, 0, "aggregated w2"), (9, 0, "502 engines_failed"), (60, 1, "502 engines_failed")]
+    {
+        let mut status = ranked(EngineStatus { is_pooled: true, ..worker() }, 0..1);
+        (status.ranks[0].load.is_read, status.ranks[0].is_generating) = (true, true);
+        let mut gateway = Gateway::direct(["w0", "w1", "w2"].map(|it| (it, status.clone())));
+        let request = gateway.begin(&long('a'), "aggregated w0");
+        assert_eq!(gateway.after(2_000).next(request, failed(Cause::Disconnected)), "aggregated w1");
+        kill(&mut gateway, "w0");
+        for _ in 0..seconds {
+            gateway.after(1_000).change("w1", |status| status.ranks[0].load.waiting = waiting);
+        }
+        assert_eq!(gateway.next(request, failed(Cause::Disconnected)), expected, "after {seconds} s");
+    }
+}
+
+#[test]
 fn a_request_that_meets_two_restarts_goes_back_to_the_first_engine_and_to_no_third() {
     let mut status = EngineStatus { is_pooled: true, ..worker() };
     status.load.is_read = true;

@@ -131,6 +131,38 @@ fn only_an_operators_timeout_gives_up_a_request_that_has_nowhere_to_go() {
 }
 
 #[test]
+fn a_stream_is_given_up_after_five_minutes_on_a_stuck_engine_if_another_serves() {
+    type Event = fn(&mut Gateway);
+    let events: [(Event, _); 4] = [
+        (|it| it.hang("w0"), true),
+        (|_| {}, false),
+        (|it| ["w0", "w1"].into_iter().for_each(|engine| it.hang(engine)), false),
+        (|it| it.change("w0", |status| (status.state, status.is_paused) = (State::Asleep, true)), false),
+    ];
+    for (number, (event, is_given_up)) in events.into_iter().enumerate() {
+        let mut gateway = two();
+        let request = gateway.begin(&short(), "aggregated w0");
+        gateway.send(Input::FirstByte(request));
+        gateway.change("w0", |status| status.ranks[0].is_generating = true);
+        event(&mut gateway);
+        let deaths = [299_999, 300_000].map(|silent_ms| gateway.router.death(request, silent_ms).is_some());
+        assert_eq!(deaths, [false, is_given_up], "case {number}");
+    }
+}
+
+#[test]
+fn the_retry_of_a_broken_stream_leaves_its_cache_once_and_may_still_return() {
+    let mut gateway = two();
+    let request = gateway.begin(&long('a'), "aggregated w0");
+    for input in [Input::FirstByte(request), Input::Broken(request, Cause::Aborted), Input::End(request)] {
+        gateway.send(input);
+    }
+    let retry = gateway.begin(&long('a'), "aggregated w1");
+    assert_eq!(gateway.next(retry, failed(Cause::Connect)), "aggregated w0");
+    gateway.begin(&long('a'), "aggregated w0");
+}
+
+#[test]
 fn an_abort_is_retried_only_if_the_order_has_not_reached_the_other_engine() {
     type Event = fn(&mut Gateway);
     let events: [(Event, _); 4] = [

@@ -17,11 +17,15 @@ const MAX_FINGERPRINTS: usize = 16_384;
 const MAX_FAILURES: usize = 8;
 /// A failure was a crash if its engine is found dead within this many milliseconds.
 const NOTICED_WITHIN_MS: u64 = 5_000;
+/// A request that crashes engines does so at about the same point each time. One that has run this many times as long
+/// as it was on an engine that crashed, plus `NOTICED_WITHIN_MS`, was not the cause of that crash.
+const OUTLIVED_FACTOR: u64 = 3;
 
 /// One failure of a request on an engine.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Failure {
     pub(super) engine: EngineId,
+    pub(super) sent_at: Mono,
     pub(super) at: Mono,
     /// The sequence number of the fleet's latest routing choice at that time.
     pub(super) choices: u64,
@@ -77,6 +81,12 @@ impl Poison {
         if !is_known && failures.len() < MAX_FAILURES {
             failures.push(failure);
         }
+    }
+
+    /// Forgets the crashes that the request has outlived, by running for `run_time_ms` on another engine.
+    pub(crate) fn forget_outlived(&mut self, fingerprint: u64, run_time_ms: u64) {
+        let could_recur = |it: &Failure| run_time_ms < OUTLIVED_FACTOR * it.at.ms_since(it.sent_at) + NOTICED_WITHIN_MS;
+        self.by_fingerprint.get_mut(&fingerprint).into_iter().for_each(|failures| failures.retain(could_recur));
     }
 
     /// Clears a fingerprint after an engine has served the request to completion.

@@ -11,7 +11,7 @@ fn parsing_engine(script: &str) -> Engine {
 }
 
 fn cut(tokens: usize, withheld: &str, overlap: &str) -> Result<Cut, &'static str> {
-    Ok(Cut { tokens, withheld: withheld.to_owned(), overlap: overlap.to_owned() })
+    Ok(Cut { tokens, withheld: withheld.to_owned(), overlap: overlap.to_owned(), text: None })
 }
 
 fn tools() -> Value {
@@ -121,7 +121,8 @@ fn there_is_no_cut_while_all_recent_tokens_may_begin_a_stop_string() {
 #[test]
 fn there_is_no_cut_if_the_tokenizer_gives_other_text_than_the_client_has() {
     let stream = Stream::start(Route::Chat, &json!({}), &engine("One| two| six")).after_tokens(2);
-    assert_eq!(stream.transcript.search().unwrap().unwrap().advance("Eins zwei"), Some(Err(NO_CUT)));
+    let Ok(Some(Search::Tokens(mut search))) = stream.transcript.search(false) else { panic!("the client has text") };
+    assert_eq!(search.advance("Eins zwei"), Some(Err(NO_CUT)));
 }
 
 #[test]

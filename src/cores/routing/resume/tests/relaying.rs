@@ -107,7 +107,7 @@ fn a_stream_without_token_ids_is_passed_on_but_cannot_move() {
         let events = engine().stream(route, &request_body(route, &options));
         assert_eq!(transcript.relay(&events, &mut out), Ok(()));
         assert_eq!(text(&out), text(&events));
-        assert_eq!(transcript.search().err(), Some(NO_IDS));
+        assert_eq!(transcript.search(false).err(), Some(NO_IDS));
     }
 }
 

@@ -1,0 +1,51 @@
+//! Answers the two questions about a response that may be aborted: whether it is, and whether an operator ordered that.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::state::Gateway;
+use super::tokenizer::Tokenizer;
+use crate::cores::routing::EngineId;
+use crate::engines::aborts::LastToken;
+
+/// The limit on known end tokens: four for each of 4,096 engines.
+const MAX_END_TOKENS: usize = 16_384;
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The tokens with which each engine has ended whole responses, so that only its first response needs a tokenizer.
+#[derive(Default)]
+pub(super) struct EndTokens(RwLock<BTreeSet<(EngineId, u32)>>);
+
+/// Whether a response of `engine` that ends with this token was aborted. Without proof it counts as whole.
+pub(super) async fn is_cut_short(tokenizer: Tokenizer<'_>, engine: EngineId, last: &LastToken) -> bool {
+    let EndTokens(known) = &tokenizer.gateway.end_tokens;
+    if known.read().unwrap_or_else(PoisonError::into_inner).contains(&(engine, last.id)) {
+        return false;
+    }
+    let tokenizer = &tokenizer;
+    let text = tokenizer.with_any_engine(|engine| async move { tokenizer.text_of(&engine, &[last.id]).await });
+    let Ok(text) = text.await else { return false };
+    if last.is_ordinary(&text) {
+        return true;
+    }
+    let mut known = known.write().unwrap_or_else(PoisonError::into_inner);
+    known.insert((engine, last.id));
+    if known.len() > MAX_END_TOKENS && known.pop_first().is_some() {
+        tokenizer.gateway.cores.metrics.dropped("gateway_end_tokens");
+    }
+    false
+}
+
+/// Waits until it is known whether the abort of a stream concerns only its own engine, so that a retry would succeed.
+/// The router must have been told of the abort.
+pub(super) async fn is_isolated(gateway: Arc<Gateway>, request: u64) -> bool {
+    loop {
+        match gateway.cores.router.read_router(|router| router.is_abort_isolated(request)) {
+            Some(is_isolated) => return is_isolated,
+            None => sleep(POLL_INTERVAL).await,
+        }
+    }
+}

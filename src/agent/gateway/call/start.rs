@@ -1,0 +1,104 @@
+//! Reads the start of a response, for as long as another engine could still take over.
+
+use axum::http::header::CONTENT_LENGTH;
+use axum::response::Response;
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Frame};
+
+use super::super::aborts;
+use super::super::end_guard::EndGuard;
+use super::super::headers;
+use super::super::stream_start::{StreamStart, failed_response, output_tokens, stream_start};
+use super::super::tokenizer::Tokenizer;
+use super::{Call, CallError, MAX_BUFFERED, Outcome, Started, collect_body, error_response};
+use crate::agent::http::ResponseBody;
+use crate::cores::routing::{Cause, Extras, Route};
+use crate::engines::aborts::{ABORTED, End, has_abort_reason, read_response};
+
+/// The maximum number of bytes that are buffered at the start of a stream while waiting for its first content.
+const MAX_HELD_BACK: usize = 256 << 10;
+/// The same for a response that is not streamed, of which only the end says whether it is whole.
+const MAX_WHOLE: usize = 16 << 20;
+
+impl Call<'_> {
+    pub(super) async fn read_start(
+        &self,
+        response: Response<ResponseBody>,
+        extras: Extras,
+    ) -> Result<Outcome<Started>, CallError> {
+        let (mut parts, mut rest) = response.into_parts();
+        let (route, is_stream) = (self.request.demand.route, headers::is_stream(&parts.headers));
+        let limit = match is_stream {
+            true => MAX_HELD_BACK,
+            false if route.is_auxiliary() || !parts.status.is_success() => 0,
+            false => MAX_WHOLE,
+        };
+        let mut start = Bytes::new();
+        loop {
+            let frame = rest.frame().await.transpose();
+            let frame =
+                frame.map_err(|error| Cause::Disconnected.because(format!("reading the response failed: {error}")))?;
+            let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else { break };
+            start = if start.is_empty() { data } else { append(start, &data) };
+            match if is_stream { stream_start(&start) } else { StreamStart::Preamble } {
+                StreamStart::Preamble if start.len() < limit && !rest.is_end_stream() => {}
+                StreamStart::Preamble | StreamStart::Content => break,
+                StreamStart::Error(event) => return self.blame(error_response(route, &event), false),
+            }
+        }
+        if let Some(failed) = (route == Route::Responses && !is_stream).then(|| failed_response(&start)).flatten() {
+            return self.blame(error_response(route, &failed), false);
+        }
+        if start.is_empty() && parts.status.is_success() && !route.is_auxiliary() {
+            return Err(Cause::Disconnected.because("the response is empty").into());
+        }
+        let signs = self.target.engine.kind.and_then(|kind| kind.adapter().abort_signs).filter(|_| !is_stream);
+        let is_aborted = match (route, signs) {
+            (Route::Messages, Some(signs)) => signs.message.is_in(&start, false),
+            (Route::Responses, Some(_)) => {
+                let (end, without_extras) = read_response(&start, extras.raw_output.is_some());
+                if let Some(body) = without_extras {
+                    start = body.into();
+                    parts.headers.insert(CONTENT_LENGTH, start.len().into());
+                }
+                Box::pin(self.is_aborted(end)).await
+            }
+            _ => has_abort_reason(&start),
+        };
+        if is_aborted {
+            let mut body = [start, collect_body(&mut rest, MAX_BUFFERED).await?].concat();
+            if is_stream && extras.final_usage {
+                let mut guard = EndGuard::new(route, None, extras);
+                body = [guard.push(&body), guard.finish()].concat();
+                parts.headers.remove(CONTENT_LENGTH);
+            }
+            let response = Some(Box::new(Response::from_parts(parts, body.into())));
+            return Err(CallError { failure: Cause::Aborted.because(ABORTED), response });
+        }
+        if !parts.status.is_success() {
+            self.keep_error(parts.status, &start);
+        }
+        let tokens = if is_stream { Some(1) } else { output_tokens(&start) };
+        let first = (!start.is_empty()).then(|| Frame::data(start));
+        Ok(Outcome::Served(Started { parts, first, rest, tokens, extras }))
+    }
+
+    async fn is_aborted(&self, end: End) -> bool {
+        match (end, self.number) {
+            (End::At(last), Some(request)) => {
+                let tokenizer =
+                    Tokenizer { gateway: self.gateway, caller: self.caller, request, attempt: self.attempt };
+                aborts::is_cut_short(tokenizer, self.target.endpoint.engine, &last).await
+            }
+            (end, _) => end == End::Aborted,
+        }
+    }
+}
+
+/// Copies `start` only if it is shared, as the first frame is.
+fn append(start: Bytes, data: &[u8]) -> Bytes {
+    let mut all = BytesMut::from(start);
+    all.extend_from_slice(data);
+    all.freeze()
+}

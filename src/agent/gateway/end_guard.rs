@@ -1,0 +1,298 @@
+//! Guards the end of a stream that cannot move, so that a response which was cut short never looks whole.
+//!
+//! An engine closes the open text or tool call in the same way whether it has finished, aborted or failed. So each
+//! closing event is held back until the next one shows which it was. The guard also removes the [`Extras`].
+
+use memchr::memmem;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use crate::cores::routing::{Extras, Route, end_of_events};
+use crate::engines::aborts::{self, AbortSigns, End};
+
+/// The limit on the bytes that are held back. The last event of a response may have all tokens of its prompt.
+const MAX_HELD_BYTES: usize = 64 << 20;
+
+/// What becomes of one event.
+enum Action {
+    /// It goes to the client, after those that are held.
+    Pass,
+    /// It says nothing about those that are held, and overtakes them.
+    Overtake,
+    Hold,
+    /// It reports a failure, so those that are held are dropped.
+    Fail,
+    /// It is the usage that only the gateway has asked for.
+    Remove,
+    /// It ends the response, and the others wait with it unless that is whole.
+    End(End),
+}
+
+pub(super) struct EndGuard {
+    route: Route,
+    /// `None` if aborts are passed on as they are.
+    signs: Option<AbortSigns>,
+    extras: Extras,
+    /// The bytes that have not been examined: an incomplete event, and with a `doubt` also the events from the last on.
+    unread: Vec<u8>,
+    held: Vec<u8>,
+    doubt: Option<End>,
+    has_call: bool,
+    /// The engine sends the usage with every event, and so would have sent the last one unasked too.
+    has_running_usage: bool,
+    is_overflowed: bool,
+}
+
+impl EndGuard {
+    pub(super) fn new(route: Route, signs: Option<AbortSigns>, extras: Extras) -> Self {
+        let (unread, held) = (Vec::new(), Vec::new());
+        Self {
+            route,
+            signs,
+            extras,
+            unread,
+            held,
+            doubt: None,
+            has_call: false,
+            has_running_usage: false,
+            is_overflowed: false,
+        }
+    }
+
+    /// Takes the engine's next bytes, and returns those for the client. Must not be called while there is a doubt.
+    pub(super) fn push(&mut self, data: &[u8]) -> Vec<u8> {
+        let known = self.unread.len();
+        self.unread.extend_from_slice(data);
+        self.is_overflowed |= self.unread.len() + self.held.len() > MAX_HELD_BYTES;
+        if self.is_overflowed {
+            return self.finish();
+        }
+        let events: Vec<u8> = self.unread.drain(..end_of_events(&self.unread, known).unwrap_or(0)).collect();
+        let (mut out, mut rest) = (Vec::with_capacity(events.len()), events.as_slice());
+        while !rest.is_empty() {
+            let (event, after) = rest.split_at(end_of_first(rest));
+            let (action, edited) = self.examine(event);
+            let event = edited.as_deref().unwrap_or(event);
+            match action {
+                Action::Pass | Action::End(End::Whole) => {
+                    out.append(&mut self.held);
+                    out.extend_from_slice(event);
+                }
+                Action::Overtake => out.extend_from_slice(event),
+                Action::Hold => self.held.extend_from_slice(event),
+                Action::Fail => {
+                    self.held.clear();
+                    out.extend_from_slice(event);
+                }
+                Action::Remove => out.append(&mut with_fingerprint_of(event, std::mem::take(&mut self.held))),
+                Action::End(doubt) => {
+                    self.unread = [event, after, &self.unread].concat();
+                    self.doubt = Some(doubt);
+                    break;
+                }
+            }
+            rest = after;
+        }
+        out
+    }
+
+    /// The reason to think that the response was aborted. Nothing more goes to the client until it is released.
+    pub(super) fn doubt(&self) -> Option<&End> {
+        self.doubt.as_ref()
+    }
+
+    pub(super) fn confirm_abort(&mut self) {
+        self.doubt = Some(End::Aborted);
+    }
+
+    /// Ends the doubt, and returns the response's end as the engine has sent it.
+    pub(super) fn release(&mut self) -> Vec<u8> {
+        (self.doubt, self.signs) = (None, None);
+        let unread = std::mem::take(&mut self.unread);
+        self.push(&unread)
+    }
+
+    /// Returns all that is left when the engine's body has ended.
+    pub(super) fn finish(&mut self) -> Vec<u8> {
+        [std::mem::take(&mut self.held), std::mem::take(&mut self.unread)].concat()
+    }
+
+    /// Whether the guard has given up, and passes all bytes on.
+    pub(super) fn is_overflowed(&self) -> bool {
+        self.is_overflowed
+    }
+
+    /// Also returns the event without its extras, if it has any.
+    fn examine(&mut self, event: &[u8]) -> (Action, Option<Vec<u8>>) {
+        let field = |name: &[u8]| event.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(name));
+        let Some(data) = field(b"data:") else { return (Action::Overtake, None) };
+        let has = |text: &str| memmem::find(data, text.as_bytes()).is_some();
+        let name = field(b"event:").and_then(|name| str::from_utf8(name).ok()).unwrap_or_default().trim();
+        let action = match (self.route, name, self.signs) {
+            (Route::Responses, "response.completed" | "response.incomplete" | "response.failed", signs) => {
+                let (end, json) = aborts::read_response(data, self.extras.raw_output.is_some());
+                let action = match signs {
+                    Some(_) if name == "response.failed" => Action::Fail,
+                    Some(_) => Action::End(end),
+                    None => Action::Pass,
+                };
+                let start = data.as_ptr().addr() - event.as_ptr().addr();
+                let (before, after) = (event.split_at(start).0, event.split_at(start + data.len()).1);
+                return (action, json.map(|json| [before, &json, after].concat()));
+            }
+            (_, "ping", _) => Action::Overtake,
+            (_, "error", Some(_)) => Action::Fail,
+            (Route::Responses, _, Some(_)) if name.ends_with(".done") => Action::Hold,
+            (Route::Messages, "content_block_stop", Some(_)) => Action::Hold,
+            (Route::Messages, "content_block_start", _) => {
+                self.has_call |= has("\"tool_use\"");
+                Action::Pass
+            }
+            (Route::Messages, "message_delta", Some(signs)) if signs.message.is_in(data, self.has_call) => {
+                Action::End(End::Aborted)
+            }
+            (Route::Messages | Route::Responses, ..) => Action::Pass,
+            (.., Some(_)) if aborts::has_abort_reason(data) => Action::End(End::Aborted),
+            _ if !self.extras.final_usage || self.has_running_usage => Action::Pass,
+            _ if has(r#""usage":{"#) && has(r#""choices":[]"#) => Action::Remove,
+            _ if has(r#""usage":{"#) => {
+                self.has_running_usage = true;
+                Action::Pass
+            }
+            _ if has(r#""finish_reason":""#) && self.held.is_empty() => Action::Hold,
+            _ => Action::Pass,
+        };
+        (action, None)
+    }
+}
+
+/// The length of the first of some whole events.
+fn end_of_first(events: &[u8]) -> usize {
+    let is_blank = |end: &usize| events.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
+    memchr::memchr_iter(b'\n', events).map(|at| at + 1).find(is_blank).unwrap_or(events.len())
+}
+
+/// vLLM puts its fingerprint into the last event, which without the `usage` event would have been `last`.
+fn with_fingerprint_of(usage: &[u8], mut last: Vec<u8>) -> Vec<u8> {
+    #[derive(Deserialize)]
+    struct Event<'a> {
+        #[serde(borrow)]
+        system_fingerprint: &'a RawValue,
+    }
+    const NAME: &str = "\"system_fingerprint\":";
+    let event = usage.strip_prefix(b"data:").and_then(|json| serde_json::from_slice::<Event<'_>>(json).ok());
+    let end = memchr::memrchr(b'}', &last).filter(|_| memmem::find(&last, NAME.as_bytes()).is_none());
+    if let Some((event, end)) = event.zip(end) {
+        last.splice(end..end, format!(",{NAME}{}", event.system_fingerprint).into_bytes());
+    }
+    last
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::engines::EngineKind;
+
+    const DONE: &str = "data: [DONE]\n\n";
+
+    fn named(name: &str, data: &Value) -> String {
+        format!("event: {name}\ndata: {data}\n\n")
+    }
+
+    fn guard(route: Route, kind: EngineKind, extras: Extras) -> EndGuard {
+        EndGuard::new(route, kind.adapter().abort_signs, extras)
+    }
+
+    /// Checks what the client gets before a doubt, and in all, wherever the frames are split.
+    #[track_caller]
+    fn assert_guarded(new: impl Fn() -> EndGuard, stream: &str, before_doubt: Option<&str>, whole: &str) {
+        for size in 1..=stream.len() {
+            let (mut guard, mut sent, mut doubted) = (new(), Vec::new(), None);
+            for frame in stream.as_bytes().chunks(size) {
+                sent.extend(guard.push(frame));
+                if guard.doubt().is_some() {
+                    doubted = Some(String::from_utf8(sent.clone()).unwrap());
+                    sent.extend(guard.release());
+                }
+            }
+            sent.extend(guard.finish());
+            assert_eq!((doubted.as_deref(), str::from_utf8(&sent).unwrap()), (before_doubt, whole), "frames of {size}");
+        }
+    }
+
+    #[test]
+    fn the_call_of_an_aborted_message_is_not_closed() {
+        let block = |kind: &str| named("content_block_start", &json!({"content_block": {"type": kind}}));
+        let stop = named("content_block_stop", &json!({}));
+        let open = [block("text"), stop.clone(), block("tool_use")].concat();
+        for (kind, reason, is_abort) in [
+            (EngineKind::Vllm, Value::Null, true),
+            (EngineKind::Vllm, json!("tool_use"), false),
+            (EngineKind::Sglang, json!("end_turn"), true),
+            (EngineKind::Sglang, json!("max_tokens"), false),
+        ] {
+            let last = named("message_delta", &json!({"delta": {"stop_reason": reason}}));
+            let stream = [&open, &stop, &last, &named("message_stop", &json!({}))].map(String::as_str).concat();
+            assert_guarded(
+                || guard(Route::Messages, kind, Extras::default()),
+                &stream,
+                is_abort.then_some(&open),
+                &stream,
+            );
+        }
+    }
+
+    #[test]
+    fn an_error_takes_the_place_of_the_events_that_close_a_call() {
+        let (ping, empty) = (named("ping", &json!({})), json!({}));
+        for (route, closing, error) in [
+            (Route::Messages, "content_block_stop", "error"),
+            (Route::Responses, "response.output_item.done", "response.failed"),
+            (Route::Responses, "response.function_call_arguments.done", "error"),
+        ] {
+            let stream = [named(closing, &empty), ping.clone(), named(error, &empty)].concat();
+            let expected = ping.clone() + &named(error, &empty);
+            assert_guarded(|| guard(route, EngineKind::Sglang, Extras::default()), &stream, None, &expected);
+            assert_guarded(|| EndGuard::new(route, None, Extras::default()), &stream, None, &stream);
+        }
+    }
+
+    #[test]
+    fn a_response_is_closed_only_once_its_last_token_is_judged() {
+        let delta = named("response.function_call_arguments.delta", &json!({}));
+        let stream = |raw: Value| {
+            let last = json!({"response": {"status": "completed", "output_messages": raw}});
+            [delta.clone(), named("response.output_item.done", &json!({})), named("response.completed", &last)].concat()
+        };
+        let extras = Extras { raw_output: Some("raw"), ..Extras::default() };
+        let sent = stream(json!([{"message": "a", "tokens": [7]}]));
+        assert_guarded(|| guard(Route::Responses, EngineKind::Vllm, extras), &sent, Some(&delta), &stream(Value::Null));
+    }
+
+    #[test]
+    fn the_usage_that_only_the_gateway_asked_for_is_removed() {
+        let new = || guard(Route::Chat, EngineKind::Vllm, Extras { final_usage: true, ..Extras::default() });
+        let chunk =
+            |reason: &str, more: &str| format!("data: {{\"choices\":[{{\"finish_reason\":{reason}}}]{more}}}\n\n");
+        let (text, fingerprint) = (chunk("null", ""), r#","system_fingerprint":"v""#);
+        let usage = format!("data: {{\"choices\":[],\"usage\":{{}}{fingerprint}}}\n\n");
+        for (reason, before_doubt) in [("\"stop\"", None), ("\"abort\"", Some(text.as_str()))] {
+            let (sent, seen) = ([&text, &chunk(reason, ""), &usage, DONE], [&text, &chunk(reason, fingerprint), DONE]);
+            assert_guarded(new, &sent.concat(), before_doubt, &seen.concat());
+        }
+        let forced = [&chunk("\"stop\"", r#","usage":{}"#), &usage, DONE].concat();
+        assert_guarded(new, &forced, None, &forced);
+    }
+
+    #[test]
+    fn an_endless_event_is_not_held() {
+        let mut guard = guard(Route::Chat, EngineKind::Vllm, Extras::default());
+        assert!(guard.push(&vec![b'x'; MAX_HELD_BYTES]).is_empty());
+        assert_eq!(
+            (guard.push(b"x").len(), guard.push(b"y"), guard.is_overflowed()),
+            (MAX_HELD_BYTES + 1, b"y".to_vec(), true)
+        );
+    }
+}

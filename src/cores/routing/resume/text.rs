@@ -1,0 +1,99 @@
+//! Continues a chat from its text, for an engine that streams no token ids.
+//!
+//! The text becomes the start of the assistant's turn. Token counts are the evidence: the next engine's prompt must have
+//! exactly the tokens of the first one's and of that text. The marks around reasoning are not streamed, so the text is
+//! tried with the usual ones, and must then have as many tokens as the engine has generated.
+
+use super::cut::{Cut, NO_CUT};
+use super::event::Channel;
+
+/// A longer last word is not repeated as a whole, because it is unlikely to be sampled again.
+const MAX_OVERLAP_CHARS: usize = 12;
+
+/// All the text that the client has.
+#[derive(Clone, Debug)]
+pub(super) struct Text {
+    /// The marks before and after the reasoning.
+    marks: [&'static str; 2],
+    reasoning: String,
+    content: String,
+}
+
+impl Text {
+    pub(super) fn new(marks: [&'static str; 2]) -> Self {
+        Self { marks, reasoning: String::new(), content: String::new() }
+    }
+
+    pub(super) fn push(&mut self, channel: Channel, text: &str) {
+        // Text that is out of order has no count that fits, so it is not continued.
+        match channel {
+            Channel::Reasoning => self.reasoning += text,
+            Channel::Content => self.content += text,
+        }
+    }
+
+    pub(super) fn clear(&mut self) {
+        *self = Self::new(self.marks);
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.reasoning.capacity() + self.content.capacity()
+    }
+
+    /// Begins the search for a cut. The engine had generated `tokens` when it sent the last of the text.
+    pub(super) fn search(&self, tokens: usize, needs_overlap: bool) -> TextSearch {
+        let (Self { marks: [open, close], reasoning, content }, mut overlap) = (self, "");
+        let mut texts = match (reasoning.is_empty(), content.is_empty()) {
+            (true, _) => vec![content.clone()],
+            // A template may open the reasoning, or leave that to the model.
+            (false, true) => vec![reasoning.clone(), [open, reasoning.as_str()].concat()],
+            (false, false) => ["", open].map(|open| [open, reasoning, close, content].concat()).into(),
+        };
+        let candidates = texts.len();
+        if needs_overlap {
+            overlap = last_word(if content.is_empty() { reasoning } else { content });
+            texts.extend_from_within(..);
+            texts.iter_mut().skip(candidates).for_each(|text| text.truncate(text.len() - overlap.len()));
+        }
+        let tokens = (!reasoning.is_empty()).then_some(tokens);
+        TextSearch { texts, candidates, tokens, overlap: overlap.to_owned() }
+    }
+}
+
+/// The text from its last white space on, or else its last character.
+fn last_word(text: &str) -> &str {
+    let mut ends = text.char_indices().rev().take(MAX_OVERLAP_CHARS);
+    let start = ends.clone().find(|(_, letter)| letter.is_whitespace()).or_else(|| ends.next());
+    start.and_then(|(at, _)| text.get(at..)).unwrap_or_default()
+}
+
+/// A search in progress. Count the tokens of each of [`texts`](Self::texts), and pass those to [`finish`](Self::finish).
+#[derive(Clone, Debug)]
+pub struct TextSearch {
+    /// What the model may have written; then each of those without the overlap, if there is one.
+    texts: Vec<String>,
+    candidates: usize,
+    /// The tokens that the right candidate has, if there is a doubt.
+    tokens: Option<usize>,
+    overlap: String,
+}
+
+impl TextSearch {
+    /// The texts whose tokens are to be counted.
+    #[must_use]
+    pub fn texts(&self) -> &[String] {
+        &self.texts
+    }
+
+    /// Takes the number of tokens of each text.
+    ///
+    /// # Errors
+    /// No text has the tokens that the engine has generated.
+    pub fn finish(self, counts: &[usize]) -> Result<Cut, &'static str> {
+        let fits = |count: &usize| self.tokens.is_none_or(|tokens| tokens == *count);
+        let found = counts.iter().take(self.candidates).position(fits).ok_or(NO_CUT)?;
+        let used = found + self.texts.len() - self.candidates;
+        let (text, tokens) = self.texts.into_iter().zip(counts).nth(used).ok_or(NO_CUT)?;
+        Ok(Cut { tokens: *tokens, withheld: String::new(), overlap: self.overlap, text: Some(text) })
+    }
+}

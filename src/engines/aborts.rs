@@ -1,0 +1,198 @@
+//! How a response shows that its engine has aborted it.
+//!
+//! An engine that is paused, put to sleep or stopped ends its responses early, with status 200. Chats and completions
+//! say so in their finish reason. Messages and responses have no value for it, so each engine leaves other signs.
+
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use memchr::memmem::Finder;
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+/// The error text for an aborted request.
+pub(crate) const ABORTED: &str = "the engine aborted the request";
+/// The end of a response's raw text that is kept to be compared with its last token, in bytes.
+const MAX_TOKEN_BYTES: usize = 256;
+
+/// The signs that one kind of engine leaves.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AbortSigns {
+    pub(crate) message: MessageSign,
+    /// The field of a request to `/v1/responses` that adds the raw tokens to its response, if only those tell.
+    pub(crate) raw_output_field: Option<&'static str>,
+}
+
+/// The sign on `/v1/messages`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum MessageSign {
+    /// The message has no stop reason.
+    NoStopReason,
+    /// Every abort ends as `end_turn`. That shows only after a tool call, since a whole one ends as `tool_use`.
+    EndOfTurnInCall,
+}
+
+/// What the end of a response says about an abort.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum End {
+    Whole,
+    Aborted,
+    /// It is aborted if its last token is ordinary text.
+    At(LastToken),
+}
+
+/// The last token of a response that claims to be complete.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct LastToken {
+    pub(crate) id: u32,
+    /// The end of the response's raw text.
+    tail: String,
+}
+
+impl LastToken {
+    /// Whether a token with this text has not ended the response. The text of a token that has is left out of it.
+    pub(crate) fn is_ordinary(&self, text: &str) -> bool {
+        text.ends_with(char::REPLACEMENT_CHARACTER) || !text.is_empty() && self.tail.ends_with(text)
+    }
+}
+
+/// Whether a chat or completion, or some of its events, has the finish reason of an abort.
+pub(crate) fn has_abort_reason(response: &[u8]) -> bool {
+    // Generated text cannot match this pattern, because its quotes would be escaped inside a JSON string.
+    static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
+    FINDER.find(response).is_some()
+}
+
+impl MessageSign {
+    /// Whether a message that is not streamed, or the event `message_delta`, shows an abort. `has_call` says whether
+    /// the stream has begun a tool call.
+    pub(crate) fn is_in(self, json: &[u8], has_call: bool) -> bool {
+        #[derive(Deserialize)]
+        struct Message {
+            r#type: Option<String>,
+            stop_reason: Option<String>,
+            delta: Option<Box<Message>>,
+        }
+        let stop_reason = match serde_json::from_slice(json) {
+            Ok(Message { delta: Some(delta), .. }) => delta.stop_reason,
+            Ok(Message { r#type: Some(kind), stop_reason, .. }) if kind == "message" => stop_reason,
+            _ => return false,
+        };
+        match self {
+            Self::NoStopReason => stop_reason.is_none(),
+            Self::EndOfTurnInCall => has_call && stop_reason.is_some_and(|reason| reason == "end_turn"),
+        }
+    }
+}
+
+/// A response of `/v1/responses`, or a stream's last event, which contains it.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Response<'a> {
+    status: Option<&'a str>,
+    #[serde(borrow)]
+    input_messages: Option<&'a RawValue>,
+    #[serde(borrow)]
+    output_messages: Option<&'a RawValue>,
+    #[serde(borrow)]
+    response: Option<Box<Response<'a>>>,
+}
+
+/// Reads the end of a response of `/v1/responses`, or of a stream's last event. If the gateway has asked for the raw
+/// tokens, `has_raw_output` is set, and the JSON is also returned without them.
+pub(crate) fn read_response(json: &[u8], has_raw_output: bool) -> (End, Option<Vec<u8>>) {
+    let mut response: Response<'_> = serde_json::from_slice(json).unwrap_or_default();
+    let Response { status, input_messages, output_messages, .. } = response.response.take().map_or(response, |it| *it);
+    let end = match (status, output_messages.filter(|_| has_raw_output)) {
+        (Some("cancelled"), _) => End::Aborted,
+        (Some("completed"), Some(output)) => end_of(output),
+        _ => End::Whole,
+    };
+    let position = |value: &RawValue| {
+        let start = value.get().as_ptr().addr() - json.as_ptr().addr();
+        start..start + value.get().len()
+    };
+    let mut raw: Vec<Range<usize>> = input_messages.into_iter().chain(output_messages).map(position).collect();
+    raw.sort_unstable_by_key(|range| range.start);
+    let without_raw = (has_raw_output && !raw.is_empty()).then(|| {
+        let (mut kept, mut from) = (Vec::new(), 0);
+        for range in raw {
+            kept.extend_from_slice(json.get(std::mem::replace(&mut from, range.end)..range.start).unwrap_or_default());
+            kept.extend_from_slice(b"null");
+        }
+        kept.extend_from_slice(json.get(from..).unwrap_or_default());
+        kept
+    });
+    (end, without_raw)
+}
+
+fn end_of(output_messages: &RawValue) -> End {
+    #[derive(Deserialize)]
+    struct Output {
+        message: String,
+        tokens: Vec<u32>,
+    }
+    // The messages of gpt-oss have another form, and its aborts a status of their own.
+    let Ok(mut outputs) = serde_json::from_str::<Vec<Output>>(output_messages.get()) else { return End::Whole };
+    match outputs.pop().and_then(|Output { message, tokens }| Some((message, *tokens.last()?))) {
+        Some((mut text, id)) => {
+            let start = text.floor_char_boundary(text.len().saturating_sub(MAX_TOKEN_BYTES));
+            End::At(LastToken { id, tail: text.split_off(start) })
+        }
+        None => End::Aborted,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn each_engine_has_its_sign_of_an_aborted_message() {
+        let event = |reason: Value| json!({"type": "message_delta", "delta": {"stop_reason": reason}});
+        let call = json!([{"type": "tool_use", "input": {"stop_reason": "none"}}]);
+        for (message, has_call, expected) in [
+            (event(Value::Null), false, [true, false]),
+            (event(json!("end_turn")), false, [false, false]),
+            (event(json!("end_turn")), true, [false, true]),
+            (event(json!("max_tokens")), true, [false, false]),
+            (json!({"type": "message", "content": call}), false, [true, false]),
+            (json!({"type": "message", "stop_reason": "tool_use"}), false, [false, false]),
+            (json!({"type": "error"}), false, [false, false]),
+        ] {
+            let signs = [MessageSign::NoStopReason, MessageSign::EndOfTurnInCall];
+            assert_eq!(signs.map(|sign| sign.is_in(message.to_string().as_bytes(), has_call)), expected, "{message}");
+        }
+    }
+
+    #[test]
+    fn a_response_is_judged_by_its_raw_tokens_and_loses_them() {
+        let response = |status: &str, input: Value, output: Value| json!({"status": status, "input_messages": input, "output_messages": output, "usage": {}});
+        let raw = json!([{"message": "a é", "tokens": [5, 7]}]);
+        let last = End::At(LastToken { id: 7, tail: "a é".to_owned() });
+        for (status, output, expected) in [
+            ("completed", &raw, last),
+            ("incomplete", &raw, End::Whole),
+            ("completed", &json!([]), End::Aborted),
+            ("completed", &json!([{"role": "assistant"}]), End::Whole),
+            ("cancelled", &json!([{"role": "assistant"}]), End::Aborted),
+        ] {
+            let (sent, seen) =
+                (response(status, raw.clone(), output.clone()), response(status, Value::Null, Value::Null));
+            for (sent, seen) in [(json!({"response": sent}), json!({"response": seen})), (sent, seen)] {
+                let found = read_response(sent.to_string().as_bytes(), true);
+                assert_eq!(found, (expected.clone(), Some(seen.to_string().into_bytes())), "{sent}");
+            }
+        }
+        let clients_own = response("completed", raw.clone(), raw).to_string();
+        assert_eq!(read_response(clients_own.as_bytes(), false), (End::Whole, None));
+    }
+
+    #[test]
+    fn only_a_token_that_is_part_of_the_text_is_ordinary() {
+        let last = LastToken { id: 7, tail: "It stays red".to_owned() };
+        assert_eq!([" red", "\u{fffd}", "<|im_end|>", ""].map(|it| last.is_ordinary(it)), [true, true, false, false]);
+    }
+}
