@@ -40,8 +40,6 @@ LEAVING_CLIENTS = 3
 LONG_PROMPT_TOKENS = 400
 LONG_STREAM_TOKENS = {"sglang": 48, "vllm": 96}
 CHECK_RESULTS = ("right", "wrong", "timeout", "failed")
-# The gateway's error event says this of a stream that it cannot continue.
-NOT_RESUMED = "the stream was not resumed"
 SGLANG_BENCHMARK: list[str | Path] = [
     "-m", "sglang.benchmark.serving", "--backend", "sglang",
     "--dataset-name", "random-ids", "--random-range-ratio", "1",
@@ -165,7 +163,7 @@ def leave_during_prefill(setup: Setup, gateway: Gateway) -> None:
 
 
 def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) -> None:
-    """No request fails, except that SGLang's chats on that engine end with an error event."""
+    """No request fails."""
     prefill, survivor, victim = setup.served
     tokens = LONG_STREAM_TOKENS[setup.fleet]
     baseline = Baseline([setup.reference], setup.model, long_cases(2, 2, tokens))
@@ -191,23 +189,11 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
     answers = load.wait(LIMIT_S)
     streams = [stream for reader in readers for stream in reader.wait(LIMIT_S)]
 
-    def is_refused(chat: bool, request_id: str, error: str | None) -> bool:
-        """SGLang streams no token ids in a chat, so no engine can continue one."""
-        is_expected = setup.fleet == "sglang" and chat and NOT_RESUMED in (error or "")
-        return is_expected and gateway.decode_engine(request_id).endswith(f"-{victim.port}")
-
-    def is_lost(answer: Answer) -> bool:
-        return is_refused(answer.request.prompt.chat, answer.request_id, answer.error)
-
-    kept_streams = [it for it in streams if not is_refused(it.case.prompt.chat, it.request_id, it.error_event)]
-    kept = [answer for answer in answers if not is_lost(answer)]
     row("long streams", len(streams))
-    row("  chats that ended with an error event", len(streams) - len(kept_streams))
-    if not check_streams(gateway, baseline, kept_streams):
+    if not check_streams(gateway, baseline, streams):
         raise RuntimeError("no long stream was continued on another engine")
     row("other responses", len(answers))
-    row("  chats that ended with an error event", len(answers) - len(kept))
-    compare(kept, expected)
+    compare(answers, expected)
     row("  retries", gateway.metric("seam_gateway_retries_total"))
     for (cause, result), count in gateway.moves().items():
         row(f"moves for {cause}: {result}", count)

@@ -11,8 +11,9 @@ import socket
 import sys
 import tempfile
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from importlib import metadata
 from pathlib import Path
 
 from lib.loopback import HOST, get, metric, open_url
@@ -53,6 +54,7 @@ NIXL = json.dumps({"kv_connector": "NixlConnector", "kv_role": "kv_both"})
 CONNECTORS = {
     "": ["timed_gpu.TimedGpu"],
     "nixl": ["timed_links.TimedNixl", "--kv-transfer-config", NIXL],
+    "scripted": ["scripted_gpu.ScriptedGpu"],
     "offload": ["timed_links.TimedOffload", "--kv-offloading-size", "32"],
 }
 
@@ -79,6 +81,9 @@ class Engine:
         self._launcher = socket.socket(socket.AF_UNIX)
         self._launcher.connect(str(self._launcher_path))
         self._launcher.sendall(json.dumps(launch | {"client": os.getpid()}).encode() + b"\n")
+
+    def is_started(self) -> bool:
+        return self._launcher is not None
 
     def wait_until_healthy(self) -> None:
         def is_healthy() -> bool:
@@ -134,6 +139,11 @@ class Engine:
         return metric(self.url, f"vllm:{name}")
 
 
+def needs_ids_flag() -> bool:
+    """Whether the installed vLLM takes a chat's token ids only with a flag. The older release has another name."""
+    return any(metadata.distributions(name="vllm"))
+
+
 @contextmanager
 def running(
     installed: Path,
@@ -143,12 +153,13 @@ def running(
     ports: Sequence[int] = PORTS,
     context: int = CONTEXT,
     launcher: Path | None = None,
+    write: Callable[[Path, Path, int], None] = write_model,
 ) -> Iterator[tuple[Path, list[Engine]]]:
     """Yields a temporary directory that has the model's folder, and healthy engines. A failure exits the program."""
     with ExitStack() as stack:
         launcher = launcher or stack.enter_context(launching(installed))
         state = stack.enter_context(_state())
-        write_model(state / MODEL, installed, context)
+        write(state / MODEL, installed, context)
         flags = ["--model", str(state / MODEL), "--kv-cache-memory-bytes", str(kv_tokens * KV_BYTES_PER_TOKEN), *flags]
         flags += ["--distributed-executor-backend", *CONNECTORS[connector]]
         engines = [Engine(port, state, launcher, flags) for port in ports]

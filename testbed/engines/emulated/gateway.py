@@ -61,12 +61,12 @@ def status_faults(programs: Path, url: str, error: str) -> list[str]:
 
 
 @contextmanager
-def serving(programs: Path, workers: Sequence[str], log: Path) -> Iterator[str]:
-    """Yields the gateway's URL once it reports every engine as up."""
+def serving(programs: Path, workers: Sequence[str], log: Path, count: int | None = None) -> Iterator[str]:
+    """Yields the gateway's URL once it reports every engine as up. Flags may follow the first `count` workers."""
     seam = Process("Seam", [programs / "seam-agent", "--worker-urls", *workers], log, own_session=False)
     try:
         wait_until(
-            lambda: [engine["state"] for engine in engines()] == ["up"] * len(workers),
+            lambda: [engine["state"] for engine in engines()] == ["up"] * (count or len(workers)),
             START_TIMEOUT_S,
             "Seam reports every engine as up",
             [seam],
