@@ -110,6 +110,14 @@ async fn an_abort_of_all_engines_or_with_a_trainers_settings_reaches_the_client(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_abort_of_the_last_attempt_is_an_error_while_other_engines_serve() {
+    let engines = [engine().await, engine().await, engine().await];
+    let gateway = pool(&engines, &["gateway.retries=1"]).await;
+    assert_eq!(gateway.ask(RESPONSES, &request("abort", false)).await.status, 502);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_aborted_response_that_is_not_streamed_is_retried() {
     for route in [MESSAGES, RESPONSES] {
         let engines = [engine().await, engine().await];

@@ -27,7 +27,9 @@ pub(super) async fn is_cut_short(tokenizer: Tokenizer<'_>, engine: EngineId, las
     }
     let tokenizer = &tokenizer;
     let text = tokenizer.with_any_engine(|engine| async move { tokenizer.text_of(&engine, &[last.id]).await });
-    let Ok(text) = text.await else { return false };
+    let warn =
+        |why: &String| tracing::warn!(request_id = tokenizer.attempt, why, "cannot tell whether a response is whole");
+    let Ok(text) = text.await.inspect_err(warn) else { return false };
     if last.is_ordinary(&text) {
         return true;
     }

@@ -156,7 +156,7 @@ impl EndGuard {
             _ if !self.extras.final_usage || self.has_running_usage => Action::Pass,
             _ if has(r#""usage":{"#) && has(r#""choices":[]"#) => Action::Remove,
             _ if has(r#""usage":{"#) => {
-                self.has_running_usage = true;
+                self.has_running_usage = !self.extras.running_usage;
                 Action::Pass
             }
             _ if has(r#""finish_reason":""#) && self.held.is_empty() => Action::Hold,

@@ -29,6 +29,7 @@ use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
     Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
 };
+use crate::io::config::GatewayOptions;
 
 /// A request in flight. Dropping it at any point releases all that it holds.
 pub(super) struct Proxy {
@@ -375,10 +376,12 @@ impl Proxy {
     fn reject(&mut self, rejection: Rejection) -> Response {
         match (rejection.reason, self.last_error.take()) {
             // A response with the status 200 was aborted, and has the tokens so far.
-            (_, Some(response)) if response.status().is_success() => {
+            (_, Some(response)) if response.status().is_success() && self.is_abort_wanted() => {
                 return self.respond(call::to_client(*response), Ending::EngineAborted);
             }
-            (RejectReason::EnginesFailed | RejectReason::NoEngine, Some(response)) => {
+            (RejectReason::EnginesFailed | RejectReason::NoEngine, Some(response))
+                if !response.status().is_success() =>
+            {
                 return self.respond(call::to_client(*response), Ending::Complete);
             }
             (RejectReason::QueueFull, _) => self.gateway.cores.metrics.dropped("gateway_waiting"),
@@ -386,6 +389,12 @@ impl Proxy {
         }
         let message = rejection.message.clone();
         self.respond(GatewayError::from(rejection).into_response(), Ending::Rejected(&message))
+    }
+
+    /// Whether an abort was ordered on all engines, or the operator's clients take any.
+    fn is_abort_wanted(&self) -> bool {
+        self.gateway.option(GatewayOptions::passes_aborts)
+            || self.gateway.cores.router.read_router(|router| router.is_abort_isolated(self.id)) == Some(false)
     }
 
     /// Ends the request with a response that is already complete.

@@ -56,7 +56,8 @@ async def chat(url: str, question: str, extra: Json) -> Answer:
     message = whole.choices[0].message
     return Answer(
         getattr(message, "reasoning", ""),
-        message.content or "",
+        # The white space that a parser leaves between calls depends on how the tokens are divided into events.
+        (message.content or "").rstrip(),
         [(call.function.name, parsed(call.function.arguments)) for call in message.tool_calls or []],
         whole.choices[0].finish_reason,
         (whole.usage.prompt_tokens, whole.usage.completion_tokens),

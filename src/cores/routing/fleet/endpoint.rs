@@ -160,7 +160,7 @@ impl Endpoint {
         (self.state, self.load) = (state, load);
     }
 
-    /// For how long a request that was sent at this time has certainly been generating, in milliseconds.
+    /// For how long a request that was sent at this time has certainly been running, in milliseconds.
     pub(super) fn run_time_ms(&self, sent_at: Mono) -> u64 {
         self.all_running.map_or(0, |(since, until)| until.ms_since(since.max(sent_at)))
     }

@@ -82,27 +82,43 @@ pub(crate) struct ChatSupport {
     pub(crate) context: Option<u64>,
 }
 
+impl Engine {
+    /// The rank that a request is on. One that selected none of several ranks may be on any of them.
+    fn rank_of(&self, target: &Target) -> Option<&Endpoint> {
+        let rank = self.endpoints.get(usize::from(target.endpoint.rank));
+        rank.filter(|_| target.rank.is_some() || self.endpoints.len() == 1)
+    }
+}
+
 impl Fleet {
-    /// The reason to leave `target` for a stream that has had no byte for `silent_ms`, if there is one.
-    pub(crate) fn trouble(&self, target: &Target, silent_ms: u64) -> Option<Trouble> {
+    /// The sign that `target` has failed a stream that has had no byte for `silent_ms`, if there is one.
+    pub(crate) fn failure(&self, target: &Target, silent_ms: u64) -> Option<Trouble> {
         let Some(engine) = self.engines.watched(target.endpoint) else {
             return (silent_ms >= STALL_MS).then_some(Trouble::Unwatched);
         };
-        let rank = engine.endpoints.get(usize::from(target.endpoint.rank))?;
-        // A request that selected none of several ranks may be on any of them.
-        let own = Some(rank).filter(|_| target.rank.is_some() || engine.endpoints.len() == 1);
+        let own = engine.rank_of(target);
         let mut states = engine.down_since.map(|_| engine.status.state).into_iter().chain(own.map(|rank| rank.state));
-        let is_stopping = engine.status.is_finishing || engine.status.draining && self.is_unready_pod(&engine.address);
-        let slow = own.and_then(|rank| rank.speed.if_slow());
         // One long step is no stall, although a stream that gets several tokens at once may be silent for longer.
         let has_stopped = |it: &Endpoint| it.quiet_since.is_some_and(|since| self.now.ms_since(since) >= STALL_MS / 2);
-
         match states.find(|state| matches!(state, State::Dead | State::Stuck)) {
             Some(state) if silent_ms >= DOWN_SILENCE_MS => Some(Trouble::Down(state)),
+            _ => (silent_ms >= STALL_MS && own.is_some_and(has_stopped)).then_some(Trouble::Stalled),
+        }
+    }
+
+    /// The reason to leave `target` for a stream that has had no byte for `silent_ms`, if there is one.
+    pub(crate) fn trouble(&self, target: &Target, silent_ms: u64) -> Option<Trouble> {
+        let failure = self.failure(target, silent_ms);
+        let Some(engine) = self.engines.watched(target.endpoint) else { return failure };
+        let rank = engine.endpoints.get(usize::from(target.endpoint.rank))?;
+        let is_stopping = engine.status.is_finishing || engine.status.draining && self.is_unready_pod(&engine.address);
+        let slow = engine.rank_of(target).and_then(|rank| rank.speed.if_slow());
+        match failure {
+            Some(Trouble::Down(_)) => failure,
             _ if engine.status.draining && engine.evacuated_at.is_some() => Some(Trouble::Evacuated),
             _ if is_stopping => Some(Trouble::Stopping),
-            _ if silent_ms >= STALL_MS && own.is_some_and(has_stopped) => Some(Trouble::Stalled),
-            _ => slow.map(|(own_ms, usual_ms)| Trouble::Slow { own_ms, usual_ms }).or_else(|| {
+            Some(_) => failure,
+            None => slow.map(|(own_ms, usual_ms)| Trouble::Slow { own_ms, usual_ms }).or_else(|| {
                 (engine.status.draining || engine.is_removed()).then_some(Trouble::Draining(rank.load.token_time_ms))
             }),
         }

@@ -55,7 +55,7 @@ impl Dispatcher<'_> {
         self.fleet.update_checks(|checker| checker.discard_failures(engine));
     }
 
-    /// Records a stream that its client has to send again. `key` is that of `BrokenStreams`.
+    /// Records a stream that has broken, and that its client may send again. `key` is that of `BrokenStreams`.
     pub(crate) fn record_broken_stream(&mut self, key: u64, engine: EngineId) {
         self.fleet.health.broken_streams.record(self.fleet.now, key, engine);
     }
@@ -92,6 +92,14 @@ impl Dispatcher<'_> {
         is_outlier
     }
 
+    /// Clears a request of the crashes that it has outlived on `target`. Media may take any time to download.
+    pub(crate) fn forget_outlived_crashes(&mut self, demand: &Demand, target: &Target, sent_at: Mono) {
+        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| demand.is_text) {
+            let prompt_ms = demand.tokens.saturating_mul(rank.pace.own_us) / 1_000;
+            self.fleet.health.poison.forget_outlived(demand.fingerprint, rank.run_time_ms(sent_at), prompt_ms);
+        }
+    }
+
     /// Records that the request with this fingerprint has failed on `target`, which has crashed if `is_crash`.
     /// `partner` had the request in flight at the same time. The record expires at `until`.
     pub(crate) fn record_crash(
@@ -103,8 +111,6 @@ impl Dispatcher<'_> {
         if !self.fleet.health.poison.admit(fingerprint, target.choice) {
             return;
         }
-        let run_time_ms = self.fleet.engines.endpoint(target.endpoint).map_or(0, |rank| rank.run_time_ms(sent_at));
-        self.fleet.health.poison.forget_outlived(fingerprint, run_time_ms);
         for (target, is_crash) in [(target, is_crash)].into_iter().chain(partner.map(|partner| (partner, false))) {
             let (engine, choices) = (target.endpoint.engine, self.fleet.placement.choices);
             let found = self.fleet.engines.by_id(engine);

@@ -55,8 +55,9 @@ impl Text {
             texts.extend_from_within(..);
             texts.iter_mut().skip(candidates).for_each(|text| text.truncate(text.len() - overlap.len()));
         }
-        let tokens = (!reasoning.is_empty()).then_some(tokens);
-        TextSearch { texts, candidates, tokens, overlap: overlap.to_owned() }
+        // Sampled tokens are not always those of the tokenizer, but the marks differ by only one token.
+        let tolerance = if reasoning.is_empty() { 2 + tokens / 32 } else { 0 };
+        TextSearch { texts, candidates, tokens, tolerance, overlap: overlap.to_owned() }
     }
 }
 
@@ -73,8 +74,9 @@ pub struct TextSearch {
     /// What the model may have written; then each of those without the overlap, if there is one.
     texts: Vec<String>,
     candidates: usize,
-    /// The tokens that the right candidate has, if there is a doubt.
-    tokens: Option<usize>,
+    /// The tokens that the right candidate has, and by how many it may differ.
+    tokens: usize,
+    tolerance: usize,
     overlap: String,
 }
 
@@ -90,7 +92,7 @@ impl TextSearch {
     /// # Errors
     /// No text has the tokens that the engine has generated.
     pub fn finish(self, counts: &[usize]) -> Result<Cut, &'static str> {
-        let fits = |count: &usize| self.tokens.is_none_or(|tokens| tokens == *count);
+        let fits = |count: &usize| self.tokens.abs_diff(*count) <= self.tolerance;
         let found = counts.iter().take(self.candidates).position(fits).ok_or(NO_CUT)?;
         let used = found + self.texts.len() - self.candidates;
         let (text, tokens) = self.texts.into_iter().zip(counts).nth(used).ok_or(NO_CUT)?;

@@ -38,6 +38,7 @@ impl RequestState {
             Cause::Lost => fleet.engines.has_hung(fleet.now, leg.target()),
             _ => matches!(cause, Cause::Disconnected | Cause::StaleConnection),
         };
+        fleet.forget_outlived_crashes(&self.demand, leg.target(), self.sent_at);
         fleet.record_crash((fingerprint, self.sent_at, until), (leg.target(), is_certain), leg.partner());
         if leg.partner().is_some() && cause != Cause::ServerError && fleet.engines.can_split(&self.demand) {
             self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
@@ -98,7 +99,7 @@ impl RequestState {
     pub(crate) fn complete(&self, fleet: &mut Dispatcher<'_>) {
         if self.outcome == Outcome::Responding {
             fleet.record_completion(&self.demand);
-        } else if let Some(target) = self.responder().filter(|_| self.history.is_left_broken()) {
+        } else if let Some(target) = self.responder().filter(|_| self.outcome == Outcome::Broken) {
             fleet.record_broken_stream(self.retry_key, target.endpoint.engine);
         } else if self.is_model_missing && self.outcome == Outcome::Pending {
             fleet.record_missing_model(&self.demand);

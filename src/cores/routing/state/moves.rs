@@ -116,10 +116,6 @@ impl MoveHistory {
     pub(super) fn is_continuation(&self) -> bool {
         self.moves > 0
     }
-
-    pub(super) fn is_left_broken(&self) -> bool {
-        self.broken_by.is_some() && self.granted.is_none()
-    }
 }
 
 impl RequestState {
@@ -136,8 +132,7 @@ impl RequestState {
 
     /// Whether the stream's endpoint seems to have failed, although the connection is open.
     pub(crate) fn has_failed(&self, fleet: &Fleet, silent_ms: u64) -> bool {
-        let trouble = self.responder().and_then(|target| fleet.trouble(target, silent_ms));
-        matches!(trouble, Some(Trouble::Down(_) | Trouble::Unwatched | Trouble::Stalled))
+        self.responder().is_some_and(|target| fleet.failure(target, silent_ms).is_some())
     }
 
     /// Decides whether the stream of the request with this number moves now.
@@ -285,6 +280,6 @@ impl RequestState {
 
     /// The request's demand, and the endpoint that generates its stream.
     pub(crate) fn stream(&self) -> Option<(&Demand, &Target)> {
-        Some((&self.demand, self.responder()?))
+        Some((&self.demand, self.legs()?.1))
     }
 }

@@ -148,6 +148,8 @@ impl RequestState {
             Cause::Connect | Cause::Disconnected if is_only_engine && self.awaits_model(fleet) => {
                 self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
             }
+            // No other engine has the response that it continues.
+            Cause::Aborted if self.demand.previous_response.is_some() => {}
             // Its only chance is that the error does not recur.
             Cause::ServerError if is_only_engine && !self.has_other_route(fleet, leg) => {}
             cause => self.exclude(fleet, leg, cause, is_rank_fault),

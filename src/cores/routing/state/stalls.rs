@@ -72,9 +72,9 @@ impl RequestState {
         peer.is_some_and(|peer| peer.makes_progress).then(why)
     }
 
-    /// Whether only the stream's own engine has aborted its requests; `None` while it is too early to tell.
+    /// Whether only the request's own engine has aborted its requests; `None` while it is too early to tell.
     pub(crate) fn is_abort_isolated(&self, fleet: &Fleet) -> Option<bool> {
-        self.aborted.as_ref().map_or(Some(false), |_| self.may_retry_abort(fleet, &self.demand, &Exclusions::default()))
+        self.may_retry_abort(fleet, &self.demand, &Exclusions::default())
     }
 
     /// The leg in flight, if the request can be copied. Legs that run together hold slots for minutes after they are

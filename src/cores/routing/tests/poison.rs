@@ -84,7 +84,7 @@ fn a_request_that_hangs_two_engines_is_refused_but_not_one_that_they_abort() {
 #[test]
 fn a_request_that_runs_far_beyond_the_point_of_its_first_crash_gets_a_third_engine() {
     for (seconds, waiting, expected) in
-        [(12, 0, "aggregated w2"), (9, 0, "502 engines_failed"), (60, 1, "502 engines_failed")]
+        [(15, 0, "aggregated w2"), (9, 0, "502 engines_failed"), (60, 1, "502 engines_failed")]
     {
         let mut status = ranked(EngineStatus { is_pooled: true, ..worker() }, 0..1);
         (status.ranks[0].load.is_read, status.ranks[0].is_generating) = (true, true);

@@ -1,5 +1,5 @@
-//! Remembers the streams that broke and were not moved, so that their clients' retries go to another engine. A retry
-//! would otherwise follow its cached prompt to the same one.
+//! Remembers the streams that broke, so that their clients' retries go to another engine. A retry would otherwise
+//! follow its cached prompt to the same one.
 
 use std::collections::BTreeMap;
 

@@ -90,6 +90,7 @@ fn the_marks_around_reasoning_are_those_that_explain_the_engines_count() {
         (&[(THOUGHT, "Let me", 2), ("content", "Yes", 4)], Ok("Let me</think>Yes")),
         (&[(THOUGHT, "Let me", 3), ("content", "Yes", 5)], Ok("<think>Let me</think>Yes")),
         (&[(THOUGHT, "Let me", 5), ("content", "Yes", 12)], Err(NO_CUT)),
+        (&[("content", "Yes", 4)], Err(NO_CUT)),
     ] {
         let cut = cut_of(&after(&json!({}), pieces).1, false);
         assert_eq!(cut.map(|cut| cut.text.unwrap()), expected.map(str::to_owned));
