@@ -146,10 +146,12 @@ fn a_new_engine_waits_for_its_first_check_unless_it_is_alone() {
 fn a_wrong_endpoint_that_cannot_be_excluded_takes_only_the_overflow() {
     let mut lab = Lab::healthy(Gateway::direct(["w0", "w1", "w2"].map(|engine| (engine, worker()))));
     assert_eq!(lab.spoil(|it| it != "w2").run(45_000).findings().len(), 2);
-    let on_healthy = [(); 5]
-        .map(|()| lab.gateway().start(&short()))
-        .map(|step| step.strip_prefix("aggregated ").map(|it| it == "w2"));
-    assert_eq!(on_healthy, [true, true, true, true, false].map(Some));
+    let gateway = lab.gateway();
+    let [.., overflow] = ["aggregated w2", "aggregated w2", "aggregated w2", "aggregated w2", "wait"]
+        .map(|step| gateway.begin(&short(), step));
+    assert_eq!(gateway.after(59_000).next(overflow, StepResult::Waited), "wait");
+    let step = gateway.after(1_000).next(overflow, StepResult::Waited);
+    assert!(["aggregated w0", "aggregated w1"].contains(&step.as_str()), "{step}");
 }
 
 #[test]
