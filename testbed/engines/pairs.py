@@ -27,7 +27,7 @@ from lib.processes import stop_all, wait_until
 from load import Load
 from prompts import Request, conversations, requests
 from reference import query_reference
-from resumable import Baseline, Streams, check_streams, long_cases
+from resumable import Baseline, Case, Streams, check_streams, long_cases
 
 # Each prompt is sent twice, streamed and plain.
 REQUESTS = 16
@@ -39,6 +39,7 @@ LEAVING_CLIENTS = 3
 # A CPU takes seconds for either.
 LONG_PROMPT_TOKENS = 400
 LONG_STREAM_TOKENS = {"sglang": 48, "vllm": 96}
+SMOLLM2_SPECIAL_TOKENS = range(17)
 CHECK_RESULTS = ("right", "wrong", "timeout", "failed")
 SGLANG_BENCHMARK: list[str | Path] = [
     "-m", "sglang.benchmark.serving", "--backend", "sglang",
@@ -166,7 +167,10 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
     """No request fails."""
     prefill, survivor, victim = setup.served
     tokens = LONG_STREAM_TOKENS[setup.fleet]
-    baseline = Baseline([setup.reference], setup.model, long_cases(2, 2, tokens))
+    # A chat on SGLang moves by its text, which would lack the special tokens that follow an ignored end.
+    only_text = {"logit_bias": dict.fromkeys(map(str, SMOLLM2_SPECIAL_TOKENS), -100)} if setup.fleet == "sglang" else {}
+    cases = [Case(case.prompt, {**case.options, **only_text}) for case in long_cases(2, 2, tokens)]
+    baseline = Baseline([setup.reference], setup.model, cases)
     # Round robin gives each decode engine one long chat and one long completion, since they begin in turn.
     gateway = setup.start_gateway(*NO_CHECKS, "--decode-policy", "round_robin")
     readers = []
