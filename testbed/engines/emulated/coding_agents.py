@@ -28,9 +28,10 @@ def invocation(name: str, url: str) -> tuple[list[str], dict[str, str]]:
 async def flaw(installed: Path, name: str, url: str, tag: str) -> str | None:
     """What is wrong after the agent has run, if anything."""
     flags, env = invocation(name, url)
+    program = str(installed / "coding-agents" / PROGRAMS[name])
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as home:
         agent = await asyncio.create_subprocess_exec(
-            *("timeout", str(TIMEOUT_S), installed / "coding-agents" / PROGRAMS[name], *flags, f"Go #{name} {tag}"),
+            *("timeout", str(TIMEOUT_S), program, *flags, f"Go #{name} {tag}"),
             env={"HOME": home, "PATH": "/usr/bin:/bin", **env},
             cwd=home,
             stdin=asyncio.subprocess.DEVNULL,

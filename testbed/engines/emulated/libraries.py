@@ -116,7 +116,7 @@ ROUTES = {"chat": chat, "messages": messages, "responses": responses}
 def flaw(question: str, answer: Answer) -> str | None:
     """What is wrong with an answer that came without an error. White space around a part does not count."""
     words, has_calls = script.WORDINGS, question in (script.CALLS, script.ONLY_CALLS)
-    texts = {script.JSON: list(map(script.document, words)), script.ONLY_CALLS: [""]}
+    texts: dict[str, list[Any]] = {script.JSON: list(map(script.document, words)), script.ONLY_CALLS: [""]}
     calls = list(zip(*map(script.calls, words))) if has_calls else []
     if answer.reasoning.strip() not in map(script.reasoning, words):
         return f"reasoning {answer.reasoning!r}"

@@ -18,6 +18,8 @@ PARSERS = ("hermes", "qwen3_coder")
 CALLS, ONLY_CALLS, JSON = "#calls", "#only-calls", "#json"
 # The same for each coding agent, with the name of its shell tool and that tool's argument.
 SHELLS = {"#claude": ("Bash", "command"), "#codex": ("exec_command", "cmd")}
+# The file beside the model from which the executor learns its parser.
+PARSER_FILE = "parser.txt"
 TURN, END = "<|im_start|>", "<|im_end|>"
 MARKS = ("<think>", "</think>", "<tool_call>", "</tool_call>")
 TEMPLATE = r"""
@@ -86,6 +88,7 @@ def answers(conversation: str, parser: str, wordings: tuple[str, ...]) -> list[l
 def write_model(folder: Path, installed: Path, context: int, parser: str) -> None:
     """GPT-2's tokenizer with the tokens that Qwen's parsers look for, and no weights."""
     folder.mkdir()
+    (folder / PARSER_FILE).write_text(parser)
     tokenizer = import_module("tokenizers").Tokenizer.from_file(str(installed / "model/distilgpt2/tokenizer.json"))
     tokenizer.add_special_tokens([TURN, END])
     tokenizer.add_tokens(list(MARKS))

@@ -60,7 +60,7 @@ class ScriptedGpu(TimedGpu):
         self.recitals: dict[str, Recital] = {}
         self.factor = Path(os.environ["TIMED_GPU_FACTOR"])
         self.is_odd = int(os.environ["VLLM_NIXL_SIDE_CHANNEL_PORT"]) % 2 == 1
-        self.parser = script.PARSERS["'<think>" in Path(self.model_config.tokenizer, "tokenizer_config.json").read_text()]
+        self.parser = Path(self.model_config.tokenizer, script.PARSER_FILE).read_text()
 
     def begin(self, request: NewRequestData) -> Recital:
         context = "".join(self.pieces[token] for token in request.prompt_token_ids)

@@ -25,7 +25,7 @@ PARTS = ("phases", "sweep", "agents")
 CONTEXT = 262144
 HOLD = "gateway.hold_tool_calls=true"
 # In milliseconds. An abort has to reach the engine before the response ends.
-TOKEN_MS = {cut: 2, kill: 10, abort: 25}
+TOKEN_MS: dict[Fault, int] = {cut: 2, kill: 10, abort: 25}
 SWEEP_AT_ONCE = 4
 
 
@@ -117,7 +117,7 @@ class Rig:
                 self.report(f"{route}{', held' if settings else ''}: {case.name}", verdict, detail, verdict == expected)
 
     async def sweep(self) -> None:
-        """Cuts a held chat after each event in turn. At temperature 0 it must equal the unbroken one, with its usage."""
+        """Cuts a held chat after each event in turn. At temperature 0 it must equal the unbroken one."""
         async with self.seam(cut, HOLD) as url:
             for case in SWEEPS:
                 greedy = Case(case.name, case.question, [], extra=case.extra | {"temperature": 0})
@@ -125,7 +125,8 @@ class Rig:
                 if whole is None:
                     raise RuntimeError(f"the unbroken chat has failed: {case.name}")
                 limit, verdicts = asyncio.Semaphore(SWEEP_AT_ONCE), Counter[str]()
-                cuts = [self.cut_after(url, (case, greedy), events, whole, limit) for events in range(whole.usage[1] + 3)]
+                most = whole.usage[1] + 3
+                cuts = [self.cut_after(url, (case, greedy), events, whole, limit) for events in range(most)]
                 for verdict in await asyncio.gather(*cuts):
                     verdicts.update(verdict)
                 is_expected = verdicts["survives"] > 0 and set(verdicts) <= {"survives", "missed"}
@@ -142,7 +143,7 @@ class Rig:
             # The tag of the case has a different number of tokens each time.
             is_same = abs(answer.usage[0] - whole.usage[0]) <= 1
             answer.usage = (whole.usage[0], answer.usage[1])
-            verdict, detail = ("survives", "") if is_same and answer == whole else ("WRONG", f"{answer} and not {whole}")
+            verdict, detail = "survives" if is_same and answer == whole else "WRONG", f"{answer} and not {whole}"
         return [verdict if verdict in ("survives", "missed") else f"{verdict} after {events} events: {detail}"]
 
     async def agents(self) -> None:
@@ -152,7 +153,8 @@ class Rig:
                     tag, trap = self.interrupter.arm([mark], fault)
                     flaw = await coding_agents.flaw(self.args.installed, name, url, tag)
                 flaw = flaw or ("the fault never came" if trap.marks else None)
-                self.report(f"{name}: {fault.__name__} at '{mark}'", "fails" if flaw else "finishes", flaw or "", not flaw)
+                what = f"{name}: {fault.__name__} at '{mark}'"
+                self.report(what, "fails" if flaw else "finishes", flaw or "", not flaw)
                 for engine in (engine for engine in self.engines if not engine.is_started()):
                     engine.start()
                     await asyncio.to_thread(engine.wait_until_healthy)
@@ -179,10 +181,8 @@ def main() -> None:
         for name in args.parsers:
             own = [*flags, "--tool-call-parser", name]
             write = partial(script.write_model, parser=name)
-            with fleet.running(args.installed, 2 * CONTEXT, own, "scripted", fleet.PORTS[:2], CONTEXT, launcher, write) as (
-                state,
-                engines,
-            ):
+            two = fleet.running(args.installed, 2 * CONTEXT, own, "scripted", fleet.PORTS[:2], CONTEXT, launcher, write)
+            with two as (state, engines):
                 flaws += runner.run(Rig(args, name, engines, state / "seam.log").run())
     print(f"{flaws} flaws")
     sys.exit(flaws > 0)
