@@ -79,6 +79,12 @@ pub struct EngineStatus {
     /// The engine ends every stream with its usage, unless the request declines that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streams_usage: bool,
+    /// The engine's frontend would not start with the flag that makes it take those ids.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub refuses_chat_ids_flag: bool,
+    /// Requests select a rank by [`RankStatus::id`], and not by its position in `ranks`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub takes_global_ranks: bool,
     /// The engine's KV connector, and the properties that a partner must match.
     pub pairing: Pairing,
     /// The order in which the engine serves requests that have a `priority`.
@@ -116,6 +122,12 @@ impl EngineStatus {
     /// The worst NIC fault of the rank at this position.
     pub(crate) fn nic_fault(&self, rank: u16) -> Option<&NicFault> {
         self.nic_faults.iter().filter(|fault| fault.ranks.contains(&rank)).min_by_key(|fault| !fault.is_down)
+    }
+
+    /// What the engine has to be started with in order to take the token ids of a chat, if its kind may lack that.
+    pub(crate) fn chat_ids_remedy(&self) -> Option<&'static str> {
+        let (_, flag) = EngineKind::from_name(&self.kind)?.adapter().token_streams.chat_ids_flag?;
+        Some(if self.refuses_chat_ids_flag { "the default frontend" } else { flag })
     }
 
     /// Whether the engine accepts aggregated requests.
@@ -163,7 +175,7 @@ impl From<&EngineStatus> for EngineLine {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct RankStatus {
-    /// The rank's number in the whole deployment. Requests select a rank by its position in [`EngineStatus::ranks`].
+    /// The rank's number in the whole deployment.
     pub id: u32,
     /// A rank can be stuck or asleep while its siblings are up.
     pub state: State,

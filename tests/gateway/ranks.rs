@@ -47,6 +47,22 @@ async fn conversations_stay_on_their_rank_in_a_pool() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_rust_frontend_gets_global_ranks_and_no_advice_that_would_stop_it() {
+    let engine = Engines::default().start(Options { rust_frontend: true, first_rank: 4, ..ranked(aggregated()) });
+    let gateway = Host::direct(&[(&engine, Both)], &[]).await;
+    until("its limit is named", async || gateway.engines().await[0].detail.ends_with("with the default frontend"))
+        .await;
+    for number in 0..4 {
+        serves(&gateway, &plain(number)).await;
+    }
+    let named =
+        engine.newest().into_iter().map(|seen| seen.headers["x-data-parallel-rank"].to_str().unwrap().to_owned());
+    let named = Vec::from_iter(named);
+    assert!(named.len() == 4 && named.iter().all(|rank| ("4"..="7").contains(&rank.as_str())), "{named:?}");
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn conversations_stay_on_their_prefill_rank_with_every_connector() {
     for (kind, connector, setting) in [
         (Kind::Vllm, Connector::Nixl, "engine.connector=nixl"),

@@ -18,16 +18,16 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// Every vocabulary has these tokens, and no chat template renders them.
 const IDS: [u32; 3] = [100, 101, 102];
 
-/// The flag that an engine of this kind and version may lack.
-fn flag(status: &EngineStatus) -> Option<&'static str> {
-    let (since, flag) = EngineKind::from_name(&status.kind)?.adapter().token_streams.chat_ids_flag?;
-    (Version::parse(&status.version)? >= since).then_some(flag)
+/// What an engine of this kind and version may have been started without.
+fn remedy(status: &EngineStatus) -> Option<&'static str> {
+    let (since, _) = EngineKind::from_name(&status.kind)?.adapter().token_streams.chat_ids_flag?;
+    (Version::parse(&status.version)? >= since).then(|| status.chat_ids_remedy())?
 }
 
 /// What an engine that ignores the ids cannot do, and the remedy.
 pub(crate) fn problem(status: &EngineStatus) -> Option<String> {
-    let flag = flag(status).filter(|_| status.ignores_chat_ids)?;
-    Some(format!("it cannot continue a chat that has tools or is still reasoning; start it with {flag}"))
+    let remedy = remedy(status).filter(|_| status.ignores_chat_ids)?;
+    Some(format!("it cannot continue a chat that has tools or is still reasoning; start it with {remedy}"))
 }
 
 /// A request that resolves to whether the engine ignores the ids, or to `None` if that is worth asking again. There is
@@ -37,7 +37,7 @@ pub(crate) fn ask(
     credentials: &Credentials,
     status: &EngineStatus,
 ) -> Option<impl Future<Output = Option<bool>> + use<>> {
-    let model = &status.models.first().filter(|_| flag(status).is_some())?.id;
+    let model = &status.models.first().filter(|_| remedy(status).is_some())?.id;
     let body = json!({
         "model": model, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1, "return_token_ids": true,
         "kv_transfer_params": {"prompt_token_ids": IDS},

@@ -193,7 +193,8 @@ impl Poller {
             && let Some(rank) = self.tracker.begin_trial()
         {
             let selector = self.fetcher.kind.map(|kind| kind.adapter().rank_selector);
-            let rank = selector.zip((status.ranks.len() > 1).then_some(rank as u32));
+            let global = status.ranks.get(rank).filter(|_| status.takes_global_ranks).map(|rank| rank.id);
+            let rank = selector.zip((status.ranks.len() > 1).then_some(global.unwrap_or(rank as u32)));
             let (url, credentials, model) = (spec.entry.url.to_string(), credentials.clone(), model.id.clone());
             let trial = Trial { url, credentials, kind: self.fetcher.kind, model, rank }
                 .until_response(self.fetcher.pool.clone());
@@ -283,6 +284,8 @@ impl Poller {
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
+        status.takes_global_ranks = settings.takes_global_ranks;
+        status.refuses_chat_ids_flag = settings.refuses_chat_ids_flag;
         status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
         status.hides_models = self.fetcher.hides_models && status.models.is_empty();
         let is_up = status.state == State::Up;

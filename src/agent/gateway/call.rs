@@ -42,7 +42,7 @@ pub(super) struct Call<'a> {
     caller: &'a Caller,
     /// The request id that is sent to the engine.
     attempt: &'a str,
-    /// The index of the data-parallel rank that must serve the request.
+    /// The data-parallel rank that must serve the request, as the engine numbers it.
     pub(super) rank: Option<u32>,
     /// Set if an earlier attempt found a pooled connection closed.
     pub(super) needs_new_connection: bool,
@@ -98,14 +98,13 @@ impl<'a> Call<'a> {
         caller: &'a Caller,
         attempt: &'a str,
     ) -> Self {
-        let rank = target.rank.filter(|rank| rank.count > 1).map(|rank| rank.index);
         Self {
             gateway,
             target,
             request,
             caller,
             attempt,
-            rank,
+            rank: target.selected_rank(),
             needs_new_connection: false,
             number: None,
             stall: None,

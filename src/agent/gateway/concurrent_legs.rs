@@ -107,7 +107,12 @@ impl Pair {
 
     async fn prefill(self: Arc<Self>) -> Result<Bytes, Stopped> {
         let mut call = self.call(&self.prefill);
-        call.rank = call.rank.or(self.legs.prefill_rank);
+        let engine = &self.prefill.engine;
+        let numbered = |position: u32| match engine.pairing.ranks.get(position as usize) {
+            Some((global, _)) if engine.takes_global_ranks => *global,
+            _ => position,
+        };
+        call.rank = call.rank.or(self.legs.prefill_rank.map(numbered));
         let leg = Leg::Concurrent(&self.legs.prefill);
         if matches!(self.legs.prefill, LegFields::Unlimited(_)) {
             let started = served(call.start_successfully(leg).await.map_err(Stopped::Prefill)?)?;

@@ -40,6 +40,9 @@ pub(crate) struct MockEngine {
     /// Global number of the first rank, as in vLLM's hybrid and external load balancing.
     #[arg(long, value_name = "N", default_value_t = 0)]
     first_rank: usize,
+    /// Imitate vLLM's Rust frontend, on which requests select a rank by its global number.
+    #[arg(long)]
+    rust_frontend: bool,
     /// Served model name; repeat it for aliases.
     #[arg(long, value_name = "NAME", default_values_t = Options::default().models)]
     model: Vec<String>,
@@ -133,6 +136,7 @@ impl MockEngine {
             connector: self.connector,
             ranks: self.ranks,
             first_rank: self.first_rank,
+            rust_frontend: self.rust_frontend,
             models: self.model,
             adapters: self.adapter,
             api_key: self.api_key,

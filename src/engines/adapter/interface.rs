@@ -153,6 +153,10 @@ pub(crate) struct Settings {
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,
     pub(crate) streams_usage: bool,
+    /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
+    pub(crate) takes_global_ranks: bool,
+    /// The server does not start with [`TokenStreams::chat_ids_flag`].
+    pub(crate) refuses_chat_ids_flag: bool,
     /// The limit on concurrent requests over all ranks.
     pub(crate) max_sessions: Option<u32>,
     /// The requests that a decode rank accepts beyond its batch, while their prompts are computed.

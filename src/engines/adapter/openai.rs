@@ -3,7 +3,7 @@
 //! It reads only the model list. Not `/health`: many servers lack it, and LiteLLM's calls every model. The load of such
 //! an engine is the gateway's own count, and its requests get no added fields.
 
-use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams};
+use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams, vllm};
 use crate::engines::{Model, Version, parse_models};
 
 pub(super) const ADAPTER: Adapter = Adapter {
@@ -48,11 +48,11 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model: |_| {},
 };
 
-/// The owners in the model lists of vLLM and Ollama, which reject a name that they do not have.
-const VALIDATING_OWNERS: [&str; 2] = ["vllm", "library"];
+/// The owner in Ollama's model list. Like vLLM, it rejects a name that it does not have.
+const OLLAMA_OWNER: &str = "library";
 
 /// A server with several base models has to select one by its name. One with a single model may ignore the name.
 fn validates_names(listed: &[Model]) -> bool {
     listed.iter().filter(|model| model.parent.is_none()).count() > 1
-        || listed.iter().any(|model| VALIDATING_OWNERS.contains(&model.owned_by.as_str()))
+        || listed.iter().any(|model| model.owned_by == OLLAMA_OWNER || vllm::OWNERS.contains(&model.owned_by.as_str()))
 }

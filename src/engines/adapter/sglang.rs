@@ -107,8 +107,8 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
         streams_usage: is_on("stream_response_default_include_usage"),
-        max_sessions: None,
         extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),
+        ..Settings::default()
     })
 }
 

@@ -35,7 +35,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     native_routes: &["/inference/v1/generate"],
     // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.
     flush_route: "/reset_prefix_cache",
-    // The header takes the position among the ranks behind this port, while metrics have the global rank.
+    // The Python frontend takes the position among the ranks behind its port, and the Rust frontend the global rank.
     rank_selector: RankSelector::HEADER,
     rank_aware_routes: &["/v1/chat/completions", "/v1/completions", "/v1/messages", "/inference/v1/generate"],
     rank_header_routes: &[("/v1/responses", Version(0, 36, 0))],
@@ -69,12 +69,14 @@ pub(super) const ADAPTER: Adapter = Adapter {
 /// Before this version, each rank reports the KV blocks of all ranks together. The size in tokens, which 0.24 added, is
 /// always that of one rank.
 const BLOCKS_BY_RANK_SINCE: Version = Version(0, 26, 0);
+/// The owners that the Python and the Rust frontend name in their model lists.
+pub(super) const OWNERS: [&str; 2] = ["vllm", "vllm-frontend-rs"];
 
 fn detect(responses: &Responses) -> Option<Mode> {
     let has_version = responses.body("/version").is_ok_and(|body| parse_version(body).is_some());
     // TensorRT-LLM has `/version` too, but names itself as the owner of its models.
     let models = parse_models(responses.body(MODELS_ROUTE).unwrap_or_default(), 0).unwrap_or_default();
-    let has_other_owner = models.iter().any(|model| !["", "vllm"].contains(&model.owned_by.as_str()));
+    let has_other_owner = models.iter().any(|it| !it.owned_by.is_empty() && !OWNERS.contains(&it.owned_by.as_str()));
     (has_version && !has_other_owner || !parse_metrics(&responses.text("/metrics")).0.is_empty())
         .then_some(Mode::Unreported)
 }
@@ -100,7 +102,12 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
 
 fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {
     match responses.body("/version") {
-        Ok(body) => settings.facts.extend(parse_version(body).map(|version| ("version".to_owned(), version))),
+        Ok(body) => {
+            settings.facts.extend(parse_version(body).map(|version| ("version".to_owned(), version)));
+            let info: serde_json::Value = serde_json::from_slice(body).unwrap_or_default();
+            let is_rust = info.get("rust_frontend_version").is_some_and(|version| !version.is_null());
+            (settings.takes_global_ranks, settings.refuses_chat_ids_flag) = (is_rust, is_rust);
+        }
         // The version seldom changes, and an engine can be served without it.
         Err(Health::Late(_)) => {}
         // A proxy in front of the engine may not forward this route.

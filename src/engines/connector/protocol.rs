@@ -56,7 +56,7 @@ pub(crate) struct BootstrapServer<'a> {
 /// One data-parallel rank of an engine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rank {
-    /// The position among the ranks behind the engine's URL, by which requests select the rank.
+    /// The position among the ranks behind the engine's URL.
     pub index: u32,
     /// The rank's number in the whole deployment.
     pub id: u32,

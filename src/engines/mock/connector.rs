@@ -19,6 +19,7 @@ pub(super) fn named_rank(route: Route, headers: &HeaderMap, body: &Value, option
     let by_room = || Some(room(body).filter(|_| options.role == Role::Prefill)? as i64 % options.ranks as i64);
     let version = options.version.as_deref().and_then(Version::parse);
     match options.kind {
+        Kind::Vllm if options.rust_frontend => header().map(|rank: i64| rank.saturating_sub(options.first_rank as i64)),
         Kind::Vllm if route == Route::Responses && version < Some(Version(0, 36, 0)) => None,
         Kind::Vllm => header(),
         Kind::Sglang => header().or(number("routed_dp_rank")).or(number("data_parallel_rank")).or_else(by_room),

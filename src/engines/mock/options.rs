@@ -59,6 +59,8 @@ pub struct Options {
     pub ranks: usize,
     /// The global number of the first rank, as in vLLM's hybrid and external load balancing modes.
     pub first_rank: usize,
+    /// Imitates vLLM's Rust frontend, which takes global ranks and never the token ids of a chat.
+    pub rust_frontend: bool,
     /// Served model names. The first is the default, and labels the metrics.
     pub models: Vec<String>,
     /// LoRA adapters of the first model.
@@ -112,6 +114,7 @@ impl Default for Options {
             connector: Connector::Nixl,
             ranks: 1,
             first_rank: 0,
+            rust_frontend: false,
             models: vec![DEFAULT_MODEL.to_owned()],
             adapters: Vec::new(),
             version: None,
@@ -184,6 +187,9 @@ impl Options {
         if self.connector == Connector::Mooncake && self.vllm_connector().is_none() {
             return invalid("the Mooncake connector needs kind vllm, and role prefill or decode".to_owned());
         }
+        if self.rust_frontend && self.kind != Kind::Vllm {
+            return invalid("the Rust frontend needs kind vllm".to_owned());
+        }
         self.faults.validate().map_err(StartError::Invalid)
     }
 
@@ -206,7 +212,8 @@ impl Options {
 
     /// Whether a chat may have token ids as its prompt. From 0.36 on, vLLM takes them by default only with a connector.
     pub(super) fn takes_chat_ids(&self) -> bool {
-        self.vllm_connector().is_some() || self.version.as_deref().and_then(Version::parse) < Some(Version(0, 36, 0))
+        let is_old = self.version.as_deref().and_then(Version::parse) < Some(Version(0, 36, 0));
+        !self.rust_frontend && (self.vllm_connector().is_some() || is_old)
     }
 
     pub(super) fn effective_kv_timeout(&self) -> Duration {

@@ -46,6 +46,10 @@ fn get(connection: &Connection, path: &str) -> Option<Response> {
             );
         }
         (_, "/v1/models") => models(connection),
+        (Kind::Vllm, "/version") if options.rust_frontend => {
+            let version = options.version.as_deref().unwrap_or("0.36.0");
+            json!({"version": version, "rust_frontend_version": version})
+        }
         (Kind::Vllm, "/version") => json!({"version": options.version.as_deref().unwrap_or("0.32.0")}),
         (Kind::Vllm, "/load") => {
             json!({"server_load": connection.process.in_flight.get() + connection.process.trials_in_flight.get()})
@@ -70,7 +74,11 @@ fn ok(body: &Value) -> Response {
 
 fn models(connection: &Connection) -> Value {
     let options = &connection.shared.options;
-    let owner = if options.kind == Kind::Vllm { "vllm" } else { "sglang" };
+    let owner = match options.kind {
+        Kind::Vllm if options.rust_frontend => "vllm-frontend-rs",
+        Kind::Vllm => "vllm",
+        Kind::Sglang => "sglang",
+    };
     let models = options.models.iter().map(|id| (id, None));
     let adapters = options.adapters.iter().map(|id| (id, Some(options.model())));
     let data = models.chain(adapters).map(|(id, parent)| {

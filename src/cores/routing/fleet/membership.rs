@@ -398,6 +398,7 @@ fn contact(name: NodeName, agent: Option<NodeName>, status: &EngineStatus, crede
         pairing: status.pairing.clone(),
         priority: status.priority,
         streams_usage: status.streams_usage,
+        takes_global_ranks: status.takes_global_ranks,
         credentials,
     })
 }

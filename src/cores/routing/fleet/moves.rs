@@ -175,9 +175,8 @@ impl Fleet {
     pub(crate) fn chat_support(&self, demand: &Demand) -> ChatSupport {
         let engines = || self.engines.iter().filter(|engine| engine.is_available() && engine.serves(demand));
         let ignoring = engines().find(|engine| engine.status.ignores_chat_ids);
-        let flag = ignoring.and_then(|engine| engine.contact.kind?.adapter().token_streams.chat_ids_flag);
         ChatSupport {
-            missing_flag: flag.map(|(_, flag)| flag),
+            missing_flag: ignoring.and_then(|engine| engine.status.chat_ids_remedy()),
             has_taker: engines().any(|engine| !engine.status.ignores_chat_ids),
             context: engines().map(|engine| engine.max_model_len).min().filter(|tokens| *tokens < u64::MAX),
         }

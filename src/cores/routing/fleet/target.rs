@@ -39,6 +39,9 @@ pub struct Contact {
     pub priority: Priority,
     /// The engine ends every stream with its usage, unless the request declines that.
     pub streams_usage: bool,
+    /// Requests select a rank by its number in the whole deployment, and not by its position.
+    #[serde(default)]
+    pub takes_global_ranks: bool,
     /// Passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,
@@ -82,6 +85,12 @@ pub struct Target {
 }
 
 impl Target {
+    /// The number by which the request selects its rank; `None` if it selects none.
+    pub(crate) fn selected_rank(&self) -> Option<u32> {
+        let rank = self.rank.filter(|rank| rank.count > 1)?;
+        Some(if self.engine.takes_global_ranks { rank.id } else { rank.index })
+    }
+
     /// Whether the request selects one of several ranks.
     pub(crate) fn has_siblings(&self) -> bool {
         self.rank.is_some_and(|rank| rank.count > 1)
