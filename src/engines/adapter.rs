@@ -29,8 +29,9 @@ pub enum EngineKind {
 }
 
 impl EngineKind {
-    /// All kinds, in the order of detection: those with the most distinctive routes come first.
-    pub(crate) const ALL: &[Self] = &[Self::Sglang, Self::Vllm, Self::FALLBACK];
+    /// All kinds, in the order of detection. A server gets a kind's requests only if it is none of the earlier kinds.
+    /// That keeps SGLang's `/server_info` from vLLM, which in development mode starts pip for each such request.
+    pub(crate) const ALL: &[Self] = &[Self::Vllm, Self::Sglang, Self::FALLBACK];
     /// The kind of a server that no other kind recognizes.
     pub(crate) const FALLBACK: Self = Self::Openai;
 

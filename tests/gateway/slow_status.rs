@@ -83,3 +83,22 @@ async fn an_old_engine_is_served_with_a_warning() {
     assert_eq!(engine.engine.requests("/v1/completions"), 1);
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn vllm_is_never_asked_for_its_server_info_even_while_it_does_not_respond() {
+    let [asked, versions] = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
+    let script = {
+        let asked = asked.clone();
+        move |path: String, _| {
+            asked.fetch_add(usize::from(path.ends_with("server_info")), Ordering::Relaxed);
+            let is_first = versions.fetch_add(usize::from(path == "/version"), Ordering::Relaxed) == 0;
+            let hangs = is_first && ["/version", "/metrics"].contains(&path.as_str());
+            async move { if hangs { std::future::pending().await } else { None } }
+        }
+    };
+    let engine = Scripted::start(aggregated(), script).await;
+    let gateway = Host::pool(&[&engine.url]).await;
+    until("the engine is up", async || is_up(&gateway).await).await;
+    assert_eq!((gateway.engines().await[0].kind.as_str(), asked.load(Ordering::Relaxed)), ("vllm", 0));
+    gateway.ends().await;
+}

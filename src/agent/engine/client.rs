@@ -22,7 +22,7 @@ pub(crate) struct StatusClient<'a> {
 }
 
 /// Why a status route gave no usable response.
-#[derive(Debug, thiserror::Error)]
+#[derive(Clone, Debug, thiserror::Error)]
 pub(crate) enum StatusError {
     #[error("{}", http::NAMES_GATEWAY)]
     IsGateway,
@@ -92,6 +92,10 @@ impl StatusError {
         }
     }
 
+    pub(super) fn is_late(&self) -> bool {
+        matches!(self, Self::NoResponse(_, NoResponse::Late(_)))
+    }
+
     pub(super) fn is_unavailable(&self) -> bool {
         matches!(self, Self::Status(_, StatusCode::SERVICE_UNAVAILABLE))
     }
@@ -104,10 +108,6 @@ impl StatusError {
     /// The engine health that this failure implies. `note` is appended to the message.
     pub(crate) fn health(&self, note: &str) -> Health {
         let message = format!("{self}{note}");
-        if matches!(self, Self::NoResponse(_, NoResponse::Late(_))) {
-            Health::Late(message)
-        } else {
-            Health::Broken(message)
-        }
+        if self.is_late() { Health::Late(message) } else { Health::Broken(message) }
     }
 }

@@ -10,30 +10,42 @@ use crate::engines::{EngineKind, Health, Model, parse_models};
 
 /// Finds out which kind of engine a server is, and its mode.
 pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mode), Health> {
-    let mut routes: Vec<_> = EngineKind::ALL.iter().flat_map(|kind| kind.adapter().detect_routes).copied().collect();
-    routes.sort_unstable();
-    routes.dedup();
-    let results = client.get_all(&routes).await;
-    let errors: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
-    let problem = why_undetected(&errors);
-    // A gateway passes on some of these routes, and would be taken for one of its engines.
-    if errors.iter().any(|error| matches!(error, StatusError::IsGateway)) {
-        return Err(problem);
+    let (mut responses, mut errors) = (client.responses(&[], Vec::new()), Vec::new());
+    let (mut is_late, mut needs_key) = (false, false);
+    for kind in EngineKind::ALL {
+        // The route that timed out may be the one that would have shown a busy engine's real kind.
+        if *kind == EngineKind::FALLBACK && is_late {
+            break;
+        }
+        let is_new = |route: &&str| responses.by_route.iter().all(|(known, _)| known != route);
+        let routes = Vec::from_iter(kind.adapter().detect_routes.iter().copied().filter(is_new));
+        let results = client.get_all(&routes).await;
+        let mut is_unresponsive = false;
+        for (route, error) in routes.iter().zip(&results).filter_map(|(route, it)| Some((*route, it.as_ref().err()?))) {
+            is_late |= error.is_late();
+            // The metrics of a wide engine may always be late.
+            is_unresponsive |= route != "/metrics" && error.is_late();
+            needs_key |= route == MODELS_ROUTE && matches!(error, StatusError::Unauthorized(_));
+            errors.push(error.clone());
+        }
+        // A gateway passes on some of these routes, and would be taken for one of its engines.
+        if errors.iter().any(|error| matches!(error, StatusError::IsGateway)) {
+            break;
+        }
+        responses.by_route.extend(client.responses(&routes, results).by_route);
+        match (kind.adapter().detect)(&responses) {
+            Some(mode) => return Ok((*kind, mode)),
+            None if *kind == EngineKind::FALLBACK && needs_key => return Ok((*kind, Mode::Aggregated)),
+            // The server may still be of this kind.
+            None if is_unresponsive => break,
+            None => {}
+        }
     }
-    let is_late = errors.iter().any(|error| matches!(error, StatusError::NoResponse(_, NoResponse::Late(_))));
-    let needs_key = routes
-        .iter()
-        .zip(&results)
-        .any(|(route, result)| *route == MODELS_ROUTE && matches!(result, Err(StatusError::Unauthorized(_))));
-    let responses = client.responses(&routes, results);
-    let detected = EngineKind::ALL.iter().find_map(|kind| Some((*kind, (kind.adapter().detect)(&responses)?)));
-    let detected = detected.or(needs_key.then_some((EngineKind::FALLBACK, Mode::Aggregated)));
-    // The route that timed out may be the one that would have shown a busy engine's real kind.
-    detected.filter(|(kind, _)| *kind != EngineKind::FALLBACK || !is_late).ok_or(problem)
+    Err(why_undetected(&errors))
 }
 
 /// Explains why detection failed, using the most informative of the errors.
-fn why_undetected(errors: &[&StatusError]) -> Health {
+fn why_undetected(errors: &[StatusError]) -> Health {
     let find = |is_it: fn(&StatusError) -> bool| errors.iter().find(|error| is_it(error));
     if let Some(error) =
         find(|error| matches!(error, StatusError::IsGateway | StatusError::Unauthorized(_) | StatusError::WrongKey(_)))
