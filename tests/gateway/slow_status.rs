@@ -102,3 +102,29 @@ async fn vllm_is_never_asked_for_its_server_info_even_while_it_does_not_respond(
     assert_eq!((gateway.engines().await[0].kind.as_str(), asked.load(Ordering::Relaxed)), ("vllm", 0));
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn late_metrics_are_used_and_no_default_limit_applies_until_they_arrive() {
+    let (release, released) = tokio::sync::watch::channel(false);
+    let script = move |path: String, _| {
+        let mut released = released.clone();
+        async move {
+            if path == "/metrics" {
+                // Longer than the timeout of a poll, as with an engine of 32 ranks.
+                tokio::time::sleep(Duration::from_secs(2)).await;
+                _ = released.wait_for(|is_released| *is_released).await;
+            }
+            None
+        }
+    };
+    let engine = Scripted::start(Options { ranks: 4, ..aggregated() }, script).await;
+    let gateway = Host::pool(&[&engine.url]).await;
+    let limits = async || Vec::from_iter(gateway.engines().await[0].ranks.iter().map(|rank| rank.max_sessions));
+    until("the engine is up", async || is_up(&gateway).await).await;
+    assert_eq!(limits().await, [0]);
+    release.send_replace(true);
+    until("the ranks are known", async || limits().await == [1_024; 4]).await;
+    engine.engine.set_rank_faults(3, |faults| faults.extra_waiting = 7);
+    until("their load stays current", async || gateway.engines().await[0].ranks[3].waiting == 7).await;
+    gateway.ends().await;
+}

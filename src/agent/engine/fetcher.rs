@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::client::{StatusClient, StatusError};
 use super::detect::{detect, health_by_models, list_models};
 use super::pause::PauseCheck;
@@ -38,6 +40,9 @@ pub(super) struct Fetcher {
     pub(super) served_names: ServedNames,
     /// Why the last fetch could not read the load, if a route failed.
     pub(super) load_error: Option<String>,
+    /// The time that the last fetch took to read the load; zero if one of those routes timed out.
+    pub(super) load_time: Duration,
+    pub(super) has_late_load: bool,
     /// The last fetch reached a server, and found nothing that rules it out as this engine.
     pub(super) is_reachable: bool,
     /// A status route returned 503 in the last fetch.
@@ -63,6 +68,7 @@ impl Fetcher {
     pub(super) async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials, effort: Effort) -> Poll {
         let failed = |health| Poll { health, ranks: Vec::new(), models: None };
         (self.is_reachable, self.is_unavailable) = (false, false);
+        (self.load_time, self.has_late_load) = (Duration::ZERO, false);
         let poll = self.try_fetch(spec, credentials, effort).await;
         self.pause.is_paused &= poll.is_ok();
         poll.unwrap_or_else(failed)
@@ -97,8 +103,12 @@ impl Fetcher {
         if self.kind.replace(kind) != Some(kind) {
             self.settings = Settings::default();
         }
-        let adapter = kind.adapter();
+        let (adapter, began) = (kind.adapter(), Instant::now());
         let (results, models) = tokio::join!(client.get_all(adapter.load_routes), list_models(&client));
+        self.has_late_load = results.iter().any(|result| result.as_ref().is_err_and(StatusError::is_late));
+        if !self.has_late_load && !models.as_ref().is_err_and(StatusError::is_late) {
+            self.load_time = began.elapsed();
+        }
         // A Seam gateway would pass the health check, so reject it here.
         if results.iter().any(|result| matches!(result, Err(StatusError::IsGateway))) {
             return Err(StatusError::IsGateway.health(""));

@@ -156,7 +156,11 @@ impl HostedEngines {
             let loads = serving().map(current_load);
             loads.map(|load| tokens(&load).saturating_mul(load.bytes_per_token)).fold(0, u64::saturating_add)
         };
-        let limits = decodes.iter().map(|(spec, it)| session_limit(spec, it.ranks.len()).max(it.load.max_sessions));
+        let limits = decodes.iter().map(|(spec, it)| {
+            // The ledger needs a number, also for an engine that has no limit because its ranks are unknown.
+            let ranks = if it.state == State::Up && it.load.max_sessions == 0 { UNKNOWN_RANKS } else { it.ranks.len() };
+            session_limit(spec, ranks).max(it.load.max_sessions)
+        });
         let limit = limits.fold(0, u32::saturating_add);
         let capacity = Some((bytes(|load| load.kv_tokens), limit));
         let previous = std::mem::replace(&mut self.shared().capacity, capacity);
@@ -176,6 +180,9 @@ impl HostedEngines {
         cores.send_to_ledger(Input::Read { word: reading, contained: polled_leases });
     }
 }
+
+/// The ranks that an engine is assumed to have at most, while they are unknown.
+const UNKNOWN_RANKS: usize = 256;
 
 /// An engine's load, with stale values reset if the last poll could not read it.
 fn current_load(status: &EngineStatus) -> Load {

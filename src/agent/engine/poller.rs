@@ -2,7 +2,8 @@
 //!
 //! Each poll has a short timeout, so that a host that has vanished is noticed soon. In addition, at most one *patient*
 //! fetch, with a long timeout, runs in the background. It refreshes the settings, whose route may wait for the engine's
-//! scheduler, and its result is used for an engine that responds, but always after the short timeout.
+//! scheduler, and its result is used for an engine that responds, but always after the short timeout. The next poll then
+//! waits twice as long as that engine took, because one with many ranks needs seconds to render its metrics.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +27,9 @@ use crate::engines::{
 };
 use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
 
-/// The timeout of each status request of a poll.
+/// The timeout of each status request of a poll, and its limit for an engine that is known to be slow.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
+const MAX_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of a patient fetch, in multiples of `engine.stuck_after`.
 const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 /// Settings change only when an engine restarts, so they are fetched only after a failed poll, and otherwise once per
@@ -137,7 +139,12 @@ impl Poller {
             && self.patient.as_ref().is_some_and(|(began, _)| began.elapsed() < 2 * self.usual_delay);
         if !is_as_slow_as_usual {
             let rank_count = if poll.ranks.is_empty() { self.tracker.status().ranks.len() } else { poll.ranks.len() };
-            let (configured, reported) = (session_limit(spec, rank_count), self.fetcher.settings.max_sessions);
+            // The default is a limit for each rank, and an engine whose load cannot be read may have any number.
+            let may_be_wide =
+                rank_count == 0 && self.fetcher.kind.is_some_and(|it| !it.adapter().load_routes.is_empty());
+            let configured =
+                if may_be_wide && spec.max_sessions.is_none() { 0 } else { session_limit(spec, rank_count) };
+            let reported = self.fetcher.settings.max_sessions;
             // Seam's default is for engines that report no limit.
             let cap = if spec.max_sessions.is_none() && configured > 0 { u32::MAX } else { configured };
             let limits = Limits {
@@ -205,9 +212,11 @@ impl Poller {
     async fn fetch(&mut self, spec: &EngineSpec, credentials: &Credentials, now: Mono) -> Poll {
         let patient = self.take_patient_fetch(now).await;
         let is_full = !self.has_settings && !self.tracker.status().is_finishing;
-        let effort = Effort { timeout: TIMEOUT, detects: is_full, reads_settings: is_full };
+        let timeout = (2 * self.fetcher.load_time).clamp(TIMEOUT, MAX_TIMEOUT);
+        let effort = Effort { timeout, detects: is_full, reads_settings: is_full };
         let mut poll = self.fetcher.fetch(spec, credentials, effort).await;
-        let is_late = matches!(poll.health, Health::Late(_));
+        let lacks_load = poll.health == Health::Well && poll.ranks.is_empty() && self.fetcher.has_late_load;
+        let is_late = lacks_load || matches!(poll.health, Health::Late(_));
         match poll.health {
             Health::Well => self.processes.observe(now, self.fetcher.incarnation),
             Health::Broken(_) | Health::Late(_) => self.processes.interrupt(),
@@ -215,7 +224,12 @@ impl Poller {
         match (&poll.health, patient) {
             (Health::Late(_), Some((took, patient))) => (self.usual_delay, poll) = (took, patient),
             (Health::Late(_), None) => {}
-            (Health::Well, _) => (self.has_settings, self.usual_delay) = (self.has_settings || is_full, Duration::ZERO),
+            (Health::Well, patient) => {
+                (self.has_settings, self.usual_delay) = (self.has_settings || is_full, Duration::ZERO);
+                if let Some((_, patient)) = patient.filter(|_| lacks_load) {
+                    poll.ranks = patient.ranks;
+                }
+            }
             (Health::Broken(_), _) => {
                 (self.has_settings, self.usual_delay, self.patient) = (false, Duration::ZERO, None)
             }
