@@ -57,7 +57,7 @@ Takes (list $ ROLE).
 {{- $url := printf "http://localhost:%s/metrics" (include "seam.enginePort" .) -}}
 {{- $fetch := printf "python3 -c 'import urllib.request as r; print(r.urlopen(\"%s\", timeout=10).read().decode())'" $url -}}
 {{- if eq $.Values.engines.kind "mock" }}{{ $fetch = printf "busybox wget -q -O - %s" $url }}{{ end -}}
-busy='^(vllm:num_requests_(running|waiting)|sglang:num_(running|queue)_reqs)[{].*[}] [1-9]'
+busy='^(vllm:num_requests_(running|waiting)|sglang:num_(running|([a-z_]+_)?queue)_reqs)[{].*[}] [1-9]'
 idle=0
 unset http_proxy HTTP_PROXY
 while [ $idle -lt {{ int $.Values.engines.idleSeconds }} ]; do
