@@ -35,8 +35,12 @@ pub struct EngineMetrics {
     pub work: f64,
     /// The sum of all inter-token latencies, in seconds.
     pub token_seconds: f64,
-    /// The number of latencies in `token_seconds`.
+    /// The tokens that were generated in `token_seconds`.
     pub token_count: f64,
+    /// The part of `token_count` that was accepted from drafts, if `token_buckets` has one latency for each step.
+    pub accepted_tokens: f64,
+    /// The tokens that a step has lately given each request, if `token_buckets` has one latency for each token.
+    pub tokens_per_step: Option<f64>,
     /// The buckets of those latencies, if the engine exports them.
     pub token_buckets: Histogram,
     /// The prompt tokens that the engine has begun to compute itself; 0 if it does not say.
@@ -58,6 +62,11 @@ pub struct EngineMetrics {
 }
 
 impl EngineMetrics {
+    /// The number of latencies in `token_seconds`.
+    pub(super) fn latencies(&self) -> f64 {
+        self.token_count - self.accepted_tokens
+    }
+
     /// The metrics of an engine with these ranks.
     pub(crate) fn sum<'a>(ranks: impl IntoIterator<Item = &'a Self>) -> Self {
         let mut total = Self::default();
@@ -70,6 +79,7 @@ impl EngineMetrics {
             total.work += rank.work;
             total.token_seconds += rank.token_seconds;
             total.token_count += rank.token_count;
+            total.accepted_tokens += rank.accepted_tokens;
             total.token_buckets.merge(&rank.token_buckets);
             total.computed_tokens += rank.computed_tokens;
             total.fetched_bytes += rank.fetched_bytes;

@@ -2,7 +2,8 @@
 //!
 //! The token time is the one figure by which gateways and agents call an engine slow, so it must not rise when the
 //! engine is merely busy. A step that also computes a chunk of a prompt takes ten times as long or more, and a preempted
-//! request waits for seconds between two tokens. Both are taken out here.
+//! request waits for seconds between two tokens. Both are taken out here, and so are the prompts of other ranks where
+//! all step together.
 
 use std::collections::VecDeque;
 
@@ -31,6 +32,11 @@ const CLEAN_SHARE: f64 = 0.25;
 /// The last token time expires after this many milliseconds without new tokens. A slow engine gets few requests, and
 /// would otherwise look normal at once.
 pub const TOKEN_TIME_HOLDS_MS: u64 = 30_000;
+/// A step counts as longer than another if it takes this many times as long.
+const LONGER: f64 = 2.0;
+/// A rank steps by itself once its steps have been longer than a sibling's in this many polls in a row. In one poll, the
+/// sibling's requests may have ended before a stall began.
+const POLLS_APART: u32 = 2;
 
 #[derive(Clone, Debug)]
 struct Sample {
@@ -39,6 +45,18 @@ struct Sample {
     steps: f64,
     /// The prompt tokens that the engine has begun, and may still be computing.
     unfinished_tokens: f64,
+    /// The most prompt tokens that another rank may have computed since the previous sample.
+    sibling_tokens: f64,
+}
+
+/// What a rank did between its last two samples.
+#[derive(Clone, Copy, Default)]
+struct Interval {
+    steps: f64,
+    /// `None` if it decoded nothing.
+    step_ms: Option<f64>,
+    /// The most that it may have computed.
+    prompt_tokens: f64,
 }
 
 /// A sliding window over the metrics of one process.
@@ -46,53 +64,109 @@ struct Sample {
 pub(super) struct RecentRates {
     /// Newest first.
     samples: VecDeque<Sample>,
-    /// The time of the last measurement, and the token time in milliseconds.
-    token_time: Option<(Mono, f64)>,
+    /// The time of the last measurement, and the time of a step in milliseconds.
+    step_time: Option<(Mono, f64)>,
+    /// The tokens that a step gave each request in the last window, if that is more than one.
+    tokens_per_step: Option<f64>,
+    /// The polls in a row in which its steps were longer than a sibling's.
+    polls_behind: u32,
+}
+
+/// Adds a sample to each rank of an engine. `steps_together` is updated by what the samples show: ranks step together if
+/// only a sibling's prompt explains a rank's long steps, and apart if a sibling's steps stay short meanwhile.
+pub(super) fn add_to_ranks<'a>(
+    now: Mono,
+    ranks: impl Iterator<Item = (&'a mut RecentRates, &'a EngineMetrics)>,
+    steps_together: &mut bool,
+) {
+    let mut ranks = Vec::from_iter(ranks.map(|(rates, metrics)| (rates.push(metrics), rates)));
+    let shortest_ms = ranks.iter().filter_map(|(interval, _)| interval.step_ms).fold(f64::MAX, f64::min);
+    let (most, second_most) = ranks.iter().fold((0.0, 0.0), |(most, second): (f64, f64), (it, _)| {
+        (most.max(it.prompt_tokens), second.max(most.min(it.prompt_tokens)))
+    });
+    let mut is_apart = false;
+    for (Interval { steps, step_ms, prompt_tokens }, rates) in &mut ranks {
+        let sibling_tokens = if *prompt_tokens < most { most } else { second_most };
+        rates.samples.front_mut().into_iter().for_each(|sample| sample.sibling_tokens = sibling_tokens);
+        let Some(step_ms) = *step_ms else { continue };
+        rates.polls_behind = if step_ms / LONGER >= shortest_ms { rates.polls_behind.saturating_add(1) } else { 0 };
+        is_apart |= rates.polls_behind >= POLLS_APART;
+        let unexplained_ms = step_ms / (1.0 + *prompt_tokens / *steps / MIN_DOUBLING_TOKENS);
+        *steps_together |= sibling_tokens / *steps > DOUBLING_TOKENS
+            && rates.step_time.is_some_and(|(_, usual_ms)| unexplained_ms >= LONGER * usual_ms);
+    }
+    *steps_together &= !is_apart;
+    for (_, rates) in ranks.iter_mut().filter(|(interval, _)| interval.step_ms.is_some()) {
+        // Without an earlier measurement, a stall could not have shown that the ranks step together.
+        rates.measure(now, *steps_together || rates.step_time.is_none() && !is_apart);
+    }
 }
 
 impl RecentRates {
     pub(super) fn add(&mut self, now: Mono, metrics: &EngineMetrics) {
-        let new_tokens = self.samples.front().map_or(0.0, |last| metrics.token_count - last.metrics.token_count);
-        if new_tokens < 0.0 {
+        if self.push(metrics).step_ms.is_some() {
+            self.measure(now, false);
+        }
+    }
+
+    fn push(&mut self, metrics: &EngineMetrics) -> Interval {
+        if self.samples.front().is_some_and(|last| metrics.token_count < last.metrics.token_count) {
             // The counter was reset, so the engine restarted.
             *self = Self::default();
         }
-        let mut sample = Sample { metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0 };
+        let mut sample = Sample { metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0, sibling_tokens: 0.0 };
+        let mut interval = Interval::default();
         if let Some(last) = self.samples.front() {
-            let steps = new_tokens / f64::from(metrics.running.max(last.metrics.running).max(1));
+            let latencies = (metrics.latencies() - last.metrics.latencies()).max(0.0);
+            let steps = latencies / f64::from(metrics.running.max(last.metrics.running).max(1));
             // These steps may all have come before the new prompts, so they count only against the earlier ones.
             let earlier = (last.unfinished_tokens - steps * CHUNK_TOKENS).max(0.0);
             let begun = (metrics.computed_tokens - last.metrics.computed_tokens).max(0.0);
             sample.steps = last.steps + steps;
             sample.unfinished_tokens = (earlier + begun).min(MAX_UNFINISHED_TOKENS);
+            interval = Interval {
+                steps,
+                step_ms: (steps > 0.0).then(|| (metrics.token_seconds - last.metrics.token_seconds) * 1e3 / latencies),
+                prompt_tokens: begun + if last.metrics.running > 0 { last.unfinished_tokens } else { 0.0 },
+            };
         }
         self.samples.push_front(sample);
         self.samples.truncate(MAX_SAMPLES);
-        if new_tokens > 0.0 {
-            self.token_time = self.measure(now).or(self.token_time);
-        }
+        interval
     }
 
-    fn measure(&self, now: Mono) -> Option<(Mono, f64)> {
+    fn measure(&mut self, now: Mono, counts_siblings: bool) -> Option<()> {
         let end = self.samples.front()?;
-        let tokens_since = |start: &Sample| end.metrics.token_count - start.metrics.token_count;
-        let is_enough = |start: &&Sample| tokens_since(start) >= MIN_TOKENS && end.steps - start.steps >= MIN_STEPS;
-        let start = self.samples.iter().skip(MIN_SAMPLES).find(is_enough).or(self.samples.back())?;
-        let mean = (end.metrics.token_seconds - start.metrics.token_seconds) / tokens_since(start);
-        let prompt_tokens = start.unfinished_tokens + end.metrics.computed_tokens - start.metrics.computed_tokens;
+        let count_since = |start: &Sample| end.metrics.latencies() - start.metrics.latencies();
+        let is_enough = |start: &Sample| count_since(start) >= MIN_TOKENS && end.steps - start.steps >= MIN_STEPS;
+        let enough = self.samples.iter().skip(MIN_SAMPLES).position(is_enough);
+        let length = enough.map_or(self.samples.len() - 1, |further| MIN_SAMPLES + further);
+        let start = self.samples.get(length)?;
+        let mean = Some((end.metrics.token_seconds - start.metrics.token_seconds) / count_since(start));
+        let mean = mean.filter(|mean| (0.0..f64::INFINITY).contains(mean))?;
         // A request that runs alone stalls no other.
         let is_alone = self.samples.iter().all(|sample| sample.metrics.running <= 1);
-        let per_step = if is_alone { 0.0 } else { prompt_tokens.max(0.0) / (end.steps - start.steps) };
-        let bound = end.metrics.token_buckets.bound_of(&start.metrics.token_buckets, tokens_since(start) * CLEAN_SHARE);
-        let ms = |seconds: f64| (seconds.min(bound.unwrap_or(f64::MAX)) * 1e5).round() / 1e2;
+        let own_tokens = start.unfinished_tokens + end.metrics.computed_tokens - start.metrics.computed_tokens;
+        let of_siblings = self.samples.iter().take(length).filter(|_| counts_siblings).map(|it| it.sibling_tokens);
+        let prompt_tokens = of_siblings.fold(if is_alone { 0.0 } else { own_tokens.max(0.0) }, f64::max);
+        let per_step = prompt_tokens / (end.steps - start.steps);
+        let bound = end.metrics.token_buckets.bound_of(&start.metrics.token_buckets, count_since(start) * CLEAN_SHARE);
+        let ms = |seconds: f64| round(seconds.min(bound.unwrap_or(f64::MAX)) * 1e3);
         let without_prompts = |doubling: f64| ms(mean / (1.0 + per_step / doubling));
+        let tokens_per_step = round((end.metrics.token_count - start.metrics.token_count) / count_since(start));
         // The effect of prompts is uncertain, so the last figure stands for as long as the window does not rule it out.
-        match (self.token_time, per_step <= DOUBLING_TOKENS) {
-            _ if mean < 0.0 => None,
+        self.step_time = match (self.step_time, per_step <= DOUBLING_TOKENS) {
             (None, true) => Some((now, without_prompts(DOUBLING_TOKENS))),
             (Some((_, last)), true) => Some((now, last.max(without_prompts(MIN_DOUBLING_TOKENS)).min(ms(mean)))),
             (last, false) => last.map(|(at, last)| (at, last.min(ms(mean)))),
-        }
+        };
+        self.tokens_per_step = Some(tokens_per_step).filter(|tokens| *tokens > 1.0);
+        Some(())
+    }
+
+    /// The tokens that a step has lately given each request; `None` without speculative decoding.
+    pub(super) fn tokens_per_step(&self) -> Option<f64> {
+        self.tokens_per_step.or(self.samples.front()?.metrics.tokens_per_step)
     }
 
     /// Whether there are new output tokens since the previous sample. Not every engine counts all of them, so progress
@@ -107,7 +181,8 @@ impl RecentRates {
 
     /// The time of the newest output tokens, in milliseconds.
     pub(super) fn token_time_ms(&self, now: Mono) -> Option<f64> {
-        self.token_time.filter(|(at, _)| now.ms_since(*at) < TOKEN_TIME_HOLDS_MS).map(|(_, ms)| ms)
+        let (_, step_ms) = self.step_time.filter(|(at, _)| now.ms_since(*at) < TOKEN_TIME_HOLDS_MS)?;
+        Some(round(step_ms / self.tokens_per_step.unwrap_or(1.0)))
     }
 
     /// Bounds on the KV transfers in the window, in milliseconds; `None` if there were none.
@@ -116,4 +191,9 @@ impl RecentRates {
         let (min, max) = new.fetch_seconds.span_since(&old.fetch_seconds)?;
         Some((min * 1e3, max * 1e3))
     }
+}
+
+/// Rounds to two decimals.
+fn round(value: f64) -> f64 {
+    (value * 1e2).round() / 1e2
 }

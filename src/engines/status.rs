@@ -85,6 +85,9 @@ pub struct EngineStatus {
     /// Requests select a rank by [`RankStatus::id`], and not by its position in `ranks`.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub takes_global_ranks: bool,
+    /// The ranks take each step together, as with expert parallelism, so a prompt on one stalls the streams of all.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub steps_together: bool,
     /// The engine's KV connector, and the properties that a partner must match.
     pub pairing: Pairing,
     /// The order in which the engine serves requests that have a `priority`.
@@ -187,6 +190,9 @@ pub struct RankStatus {
     /// The rank has generated tokens since the previous poll.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub is_generating: bool,
+    /// The tokens that a step has lately given each request; `None` without speculative decoding.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tokens_per_step: Option<f64>,
     /// The size of the cache that the rank offloads KV to, in tokens. 0 if it has one of unknown size.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub offload_tokens: Option<u64>,

@@ -1,6 +1,6 @@
 //! Turns successive polls of an engine into its status, rank by rank.
 
-use super::rates::RecentRates;
+use super::rates::{self, RecentRates};
 use super::{EngineMetrics, EngineStatus, Health, Load, Model, RankStatus, State};
 use crate::base::core::{Mono, Now};
 
@@ -180,6 +180,7 @@ impl StatusTracker {
     /// Forgets the load and its history.
     pub(crate) fn reset(&mut self) {
         self.ranks.clear();
+        self.status.steps_together = false;
         self.total_rates = RecentRates::default();
         let clear = |load: &mut Load| {
             (load.running, load.waiting, load.token_time_ms, load.fetch_ms) = (0, 0, None, None);
@@ -201,10 +202,11 @@ impl StatusTracker {
         if self.ranks.len() != ranks.len() {
             self.ranks = vec![RankTracker::default(); ranks.len()];
         }
+        let all = self.ranks.iter_mut().zip(ranks).map(|(tracker, (_, metrics))| (&mut tracker.rates, metrics));
+        rates::add_to_ranks(now, all, &mut self.status.steps_together);
         self.status.ranks.clear();
         let mut first_problem = None;
         for ((id, metrics), tracker) in ranks.iter().zip(&mut self.ranks) {
-            tracker.rates.add(now, metrics);
             let is_on_trial = self.trial.is_some_and(|(rank, _)| rank == self.status.ranks.len());
             let unanswered = || is_on_trial.then(|| (State::Stuck, "it has not answered a trial request".to_owned()));
             let problem = tracker.problem(now, limits, metrics).or_else(unanswered);
@@ -219,6 +221,7 @@ impl StatusTracker {
                 load,
                 queued,
                 is_generating,
+                tokens_per_step: tracker.rates.tokens_per_step(),
                 offload_tokens,
                 hit_alignment: metrics.hit_alignment,
                 prefills,

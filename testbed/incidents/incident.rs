@@ -64,6 +64,8 @@ pub(crate) struct Pool {
     pub(crate) engines: usize,
     pub(crate) prefills: usize,
     pub(crate) ranks: usize,
+    /// A step takes at least as long as that of a sibling with a prompt. No seed draws this.
+    pub(crate) lockstep: bool,
     /// The requests that a rank runs at once.
     pub(crate) slots: usize,
     pub(crate) kv_tokens: u64,
@@ -102,6 +104,7 @@ impl Default for Pool {
             engines: 2,
             prefills: 0,
             ranks: 1,
+            lockstep: false,
             slots: 8,
             kv_tokens: 1 << 20,
             slowness: 3.0,

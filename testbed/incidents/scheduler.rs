@@ -50,6 +50,8 @@ impl Job {
 pub(crate) struct Pass {
     began: Time,
     step_us: Time,
+    /// The time that a step would take without siblings in lockstep.
+    own_step_us: Time,
     steps: u64,
 }
 
@@ -124,8 +126,13 @@ impl Scheduler {
         self.running.retain(|job| job.call != call);
     }
 
+    /// The time of the current step if it computes a prompt, and otherwise 0.
+    pub(crate) fn prompt_step_us(&self) -> Time {
+        self.pass.filter(|_| self.running.iter().any(|job| job.scheduled > 1)).map_or(0, |pass| pass.own_step_us)
+    }
+
     /// Begins the next pass, if there is work.
-    pub(crate) fn begin_pass(&mut self, now: Time, slowness: f64) {
+    pub(crate) fn begin_pass(&mut self, now: Time, slowness: f64, least_step_us: Time) {
         let (mut us, mut budget, mut steps, mut at) = (STEP_US, BATCH_TOKENS, u64::MAX, 0);
         while at < self.running.len() || budget > 0 && self.admit() {
             let job = &mut self.running[at];
@@ -137,8 +144,10 @@ impl Scheduler {
             budget -= job.scheduled;
             at += 1;
         }
-        let step_us = ((us * slowness) as Time).max(1);
-        self.pass = (at > 0).then(|| Pass { began: now, step_us, steps: steps.min(MAX_PASS_US / step_us).max(1) });
+        let own_step_us = ((us * slowness) as Time).max(1);
+        let step_us = own_step_us.max(least_step_us);
+        let steps = steps.min(MAX_PASS_US / step_us).max(1);
+        self.pass = (at > 0).then_some(Pass { began: now, step_us, own_step_us, steps });
         self.metrics.running = self.running.len() as u32;
         self.metrics.queued = Some(self.waiting.len() as u32);
         self.metrics.waiting = (self.waiting.len() + self.fetching.len()) as u32;

@@ -223,6 +223,8 @@ impl<'a> World<'a> {
             engine.process = None;
         }
         let (is_frozen, slowness) = (engine.is_frozen(rank), engine.slowness(rank));
+        let in_lockstep = engine.ranks.iter().filter(|_| self.incident.pools[engine.pool].lockstep);
+        let least_step_us = in_lockstep.map(Scheduler::prompt_step_us).max().unwrap_or(0);
         let scheduler = &mut engine.ranks[rank];
         if is_frozen {
             scheduler.pass = None;
@@ -231,7 +233,7 @@ impl<'a> World<'a> {
                 return;
             }
         } else {
-            scheduler.begin_pass(self.now, slowness);
+            scheduler.begin_pass(self.now, slowness, least_step_us);
         }
         if let Some(pass) = scheduler.pass {
             self.at(pass.end(), Event::Engine(EngineEvent::PassEnds(number, rank)));

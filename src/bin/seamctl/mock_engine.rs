@@ -40,6 +40,9 @@ pub(crate) struct MockEngine {
     /// Global number of the first rank, as in vLLM's hybrid and external load balancing.
     #[arg(long, value_name = "N", default_value_t = 0)]
     first_rank: usize,
+    /// Let the ranks step together, so that a prompt on one slows the streams of all.
+    #[arg(long)]
+    lockstep: bool,
     /// Imitate vLLM's Rust frontend, on which requests select a rank by its global number.
     #[arg(long)]
     rust_frontend: bool,
@@ -136,6 +139,7 @@ impl MockEngine {
             connector: self.connector,
             ranks: self.ranks,
             first_rank: self.first_rank,
+            lockstep: self.lockstep,
             rust_frontend: self.rust_frontend,
             models: self.model,
             adapters: self.adapter,

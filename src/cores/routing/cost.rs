@@ -57,6 +57,23 @@ pub(super) struct Hits {
     pub(super) offloaded: u64,
 }
 
+/// The inputs of the cost function that all ranks of an engine share.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Terms {
+    pub(super) work: Work,
+    pub(super) doubts: u64,
+    pub(super) lockstep: Lockstep,
+}
+
+/// The load of ranks that take each step together; zero for others.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Lockstep {
+    /// The responses that a prompt on any of them stalls, the request's own included.
+    pub(super) responses: u64,
+    /// The time until all of them have computed their prompts, in microseconds.
+    pub(super) queue_us: u64,
+}
+
 /// The inputs of the cost function for one endpoint, apart from the prompt.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Quote<'a> {
@@ -85,6 +102,7 @@ pub(super) struct Quote<'a> {
     pub(super) has_faulty_nic: bool,
     /// The number of these that apply: a slow path, a lost agent, and a sibling rank that has failed the request.
     pub(super) doubts: u64,
+    pub(super) lockstep: Lockstep,
     pub(super) is_wrong: bool,
 }
 
@@ -101,7 +119,7 @@ pub(crate) struct Cost {
     evict: u64,
     /// Loading the cached tokens that are not in the GPU.
     offload: u64,
-    /// Stalling the running responses while the prompt is computed.
+    /// Stalling the running responses while the prompt is computed, and being stalled by ranks in lockstep.
     stall: u64,
     /// Fetching the KV cache of the tokens that are not cached.
     transfer: u64,
@@ -160,10 +178,16 @@ impl Quote<'_> {
             Work::Decode { transfer_us } => response(Cost { transfer: uncached_tokens * transfer_us, nic, ..common }),
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
-                let stall = stalled_us.saturating_mul(self.responses * self.work.stall_percent()) / 100;
+                let stall = stalled_us.saturating_mul(self.stall_percent()) / 100 + self.lockstep.queue_us;
                 prompt(response(Cost { stall, ..common }))
             }
         }
+    }
+
+    /// The share of a prompt's time that counts for all the responses that it stalls, in percent.
+    #[inline]
+    fn stall_percent(&self) -> u64 {
+        self.responses.max(self.lockstep.responses) * self.work.stall_percent()
     }
 
     /// The fuller a cache is of young tokens, the younger is what it evicts. The cube keeps that from mattering early.
@@ -178,7 +202,7 @@ impl Quote<'_> {
         if let Work::Decode { transfer_us } = self.work {
             return transfer_us.max(1);
         }
-        let stall = (self.pace_us * self.responses * self.work.stall_percent()).div_ceil(100);
+        let stall = (self.pace_us * self.stall_percent()).div_ceil(100);
         let share = |percent: u32| (self.usual_pace_us * u64::from(percent)).div_ceil(100);
         let evict = share(self.evict_percent());
         self.pace_us + share(self.weights.cache_percent) + evict + stall
@@ -265,6 +289,7 @@ mod tests {
         slow_us: 0,
         has_faulty_nic: false,
         doubts: 0,
+        lockstep: Lockstep { responses: 0, queue_us: 0 },
         is_wrong: false,
     };
 

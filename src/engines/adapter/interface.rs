@@ -155,6 +155,8 @@ pub(crate) struct Settings {
     pub(crate) streams_usage: bool,
     /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
     pub(crate) takes_global_ranks: bool,
+    /// The engine says that its ranks take each step together.
+    pub(crate) steps_together: bool,
     /// The server does not start with [`TokenStreams::chat_ids_flag`].
     pub(crate) refuses_chat_ids_flag: bool,
     /// The limit on concurrent requests over all ranks.

@@ -68,7 +68,12 @@ const FACTS: [(&str, &str); 5] = [
 
 fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     let loads = responses.body("/v1/loads").ok().and_then(|loads| parse_loads(loads, &responses.text("/metrics")));
-    let Some((ranks, max_sessions)) = loads else { return Vec::new() };
+    let Some((mut ranks, max_sessions)) = loads else { return Vec::new() };
+    if settings.steps_together {
+        // No rank decodes while another computes a prompt for speculative decoding, and none can hang alone.
+        let work = ranks.iter().map(|(_, rank)| rank.work).sum();
+        ranks.iter_mut().filter(|(_, rank)| rank.running > 0).for_each(|(_, rank)| rank.work = work);
+    }
     let extra = settings.extra_sessions_per_rank.saturating_mul(ranks.len() as u32);
     settings.max_sessions = (max_sessions > 0).then(|| max_sessions.saturating_add(extra));
     ranks
@@ -107,6 +112,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
         streams_usage: is_on("stream_response_default_include_usage"),
+        steps_together: is_on("enable_dp_attention"),
         extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),
         ..Settings::default()
     })
@@ -134,6 +140,7 @@ pub(crate) fn parse_loads(loads: &[u8], metrics: &str) -> Option<(RankMetrics, u
             kv_tokens_free: (capacity - used) as u64,
             // SGLang has no counters without --enable-metrics, but each new token uses KV cache.
             work: used + number(load, "/gen_throughput"),
+            computed_tokens: number(load, "/total_prefill_uncached_tokens"),
             ..EngineMetrics::default()
         }
     };
@@ -151,7 +158,9 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
     const BUCKETS: &str = "inter_token_latency_seconds_bucket";
     const FIRST_TOKENS: &str = "time_to_first_token_seconds_count";
     const HOST_CACHE: &str = "hicache_host_total_tokens";
-    let (count, names) = (ranks.len() as f64, [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS, HOST_CACHE]);
+    const TOKENS_PER_STEP: &str = "spec_accept_length";
+    let (count, names) =
+        (ranks.len() as f64, [TOKEN_SECONDS, TOKENS, BUCKETS, FIRST_TOKENS, HOST_CACHE, TOKENS_PER_STEP]);
     for series in series::select(metrics, "sglang:", |name| names.contains(&name)) {
         let only = series.label("dp_rank").and_then(|id| id.parse::<u32>().ok());
         let value = if only.is_some() { series.value } else { series.value / count };
@@ -162,6 +171,7 @@ fn add_counters(ranks: &mut RankMetrics, metrics: &str) {
                 BUCKETS => series.bound().into_iter().for_each(|bound| rank.token_buckets.add(bound, value)),
                 // Each tensor-parallel worker of a rank reports the same tokens.
                 HOST_CACHE if series.value > 0.0 => rank.offload_tokens = Some(series.value as u64),
+                TOKENS_PER_STEP if series.value > 1.0 => rank.tokens_per_step = Some(series.value),
                 _ => {}
             }
             // The progress of other ranks must not hide that one rank is stuck.
@@ -237,5 +247,18 @@ mod tests {
         let mut settings = parse_server_info(info).unwrap();
         read_load(&Responses { by_route, ..Responses::default() }, &mut settings);
         assert_eq!(settings.max_sessions, Some(2 * (8 + 16)));
+    }
+
+    #[test]
+    fn with_dp_attention_the_progress_of_one_rank_is_that_of_all() {
+        for (is_on, is_shared) in [(true, true), (false, false)] {
+            let info = format!(r#"{{"disaggregation_mode": "null", "enable_dp_attention": {is_on}}}"#);
+            let [before, after] = ["30", "60"].map(|used| {
+                let loads = format!(r#"{{"loads": [{}, {}]}}"#, load(0, 2), load(1, 0).replace("30", used));
+                let responses = Responses { by_route: vec![("/v1/loads", Ok(loads.into()))], ..Responses::default() };
+                read_load(&responses, &mut parse_server_info(info.as_bytes()).unwrap())[0].1.work
+            });
+            assert_eq!(before != after, is_shared);
+        }
     }
 }

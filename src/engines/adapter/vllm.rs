@@ -190,10 +190,12 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "inter_token_latency_seconds_bucket" => |rank, series| {
             series.bound().into_iter().for_each(|bound| rank.metrics.token_buckets.add(bound, series.value));
         },
+        "inter_token_latency_seconds_count" => |rank, series| rank.metrics.token_count += series.value,
         // With speculative decoding the latency is that of a step, which yields the accepted tokens too.
-        "inter_token_latency_seconds_count" | "spec_decode_num_accepted_tokens_total" => {
-            |rank, series| rank.metrics.token_count += series.value
-        }
+        "spec_decode_num_accepted_tokens_total" => |rank, series| {
+            rank.metrics.token_count += series.value;
+            rank.metrics.accepted_tokens += series.value;
+        },
         "external_prefix_cache_queries_total" => |rank, series| {
             (rank.would_show_connector, rank.asks_connector) = (true, series.value > 0.0);
         },
@@ -310,7 +312,8 @@ process_start_time_seconds 1.7e9
     fn accepted_draft_tokens_count_toward_the_token_time() {
         let text = "vllm:num_requests_running 1\nvllm:inter_token_latency_seconds_count 10\n\
             vllm:spec_decode_num_accepted_tokens_total 15\n";
-        assert_eq!(parse_metrics(text).0[0].1.token_count, 25.0);
+        let metrics = parse_metrics(text).0[0].1;
+        assert_eq!((metrics.token_count, metrics.latencies()), (25.0, 10.0));
     }
 
     #[test]

@@ -337,7 +337,8 @@ impl Generation {
     /// The length of a decode step with the rank's current batch and prefill.
     fn step_time(&self) -> Duration {
         let (shared, rank) = (&self.connection.shared, &self.rank);
-        let chunk = rank.prefilling.get().min(PREFILL_CHUNK_TOKENS);
+        let group = if shared.options.lockstep { &self.connection.process.ranks } else { std::slice::from_ref(rank) };
+        let chunk = group.iter().map(|rank| rank.prefilling.get()).max().unwrap_or(0).min(PREFILL_CHUNK_TOKENS);
         let step = shared.options.token_time
             + scaled(shared.options.batch_time, rank.running.get().saturating_sub(1) as f64)
             + scaled(shared.options.prefill_time, chunk as f64 / 1_000.0);

@@ -59,6 +59,8 @@ pub struct Options {
     pub ranks: usize,
     /// The global number of the first rank, as in vLLM's hybrid and external load balancing modes.
     pub first_rank: usize,
+    /// The ranks take each step together, so a prompt on one slows the decode steps of all.
+    pub lockstep: bool,
     /// Imitates vLLM's Rust frontend, which takes global ranks and never the token ids of a chat.
     pub rust_frontend: bool,
     /// Served model names. The first is the default, and labels the metrics.
@@ -114,6 +116,7 @@ impl Default for Options {
             connector: Connector::Nixl,
             ranks: 1,
             first_rank: 0,
+            lockstep: false,
             rust_frontend: false,
             models: vec![DEFAULT_MODEL.to_owned()],
             adapters: Vec::new(),

@@ -101,6 +101,7 @@ fn server_info(options: &Options, port: u16) -> Value {
         "model_path": options.model(), "served_model_name": options.model(), "is_generation": true,
         "disaggregation_mode": mode, "disaggregation_bootstrap_port": port,
         "disaggregation_transfer_backend": "mooncake", "dp_size": options.ranks,
+        "enable_dp_attention": options.lockstep,
         "load_balance_method": if options.role == Role::Prefill { "follow_bootstrap_room" } else { "round_robin" },
         "page_size": options.block_tokens, "kv_cache_dtype": "auto",
         "max_total_num_tokens": options.kv_tokens, "max_req_input_len": options.context_tokens(),

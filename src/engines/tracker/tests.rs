@@ -215,3 +215,44 @@ fn metrics_that_a_trial_shows_to_be_stale_are_ignored_until_they_change() {
         assert_eq!((status.state, status.load.is_read, status.load.running > 0), (State::Up, is_read, is_read));
     }
 }
+
+/// Polls two ranks with ten requests each, once a second. After three polls with steps of 20 ms, the second rank begins
+/// a long prompt, and from then on the ranks' steps take these milliseconds.
+fn beside_a_long_prompt(step_ms: [f64; 2]) -> EngineStatus {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let mut both = [EngineMetrics { running: 10, ..EngineMetrics::default() }; 2];
+    for second in 0..8 {
+        both[1].computed_tokens = if second < 3 { 0.0 } else { 120_000.0 };
+        for (metrics, step_ms) in both.iter_mut().zip(step_ms) {
+            metrics.token_seconds += 10.0;
+            metrics.token_count += 10_000.0 / if second < 3 { 20.0 } else { step_ms };
+        }
+        tracker.update(at(second), LIMITS, ranks(&both));
+    }
+    tracker.status().clone()
+}
+
+#[test]
+fn a_siblings_prompt_explains_long_steps_only_if_the_ranks_step_together() {
+    for (step_ms, token_ms, steps_together) in
+        [([250.0, 250.0], 20.0, true), ([20.0, 250.0], 20.0, false), ([1_000.0, 250.0], 1_000.0, false)]
+    {
+        let status = beside_a_long_prompt(step_ms);
+        let found = (status.ranks[0].load.token_time_ms, status.steps_together);
+        assert_eq!(found, (Some(token_ms), steps_together), "{step_ms:?}");
+    }
+}
+
+#[test]
+fn accepted_drafts_shorten_the_token_time_and_are_reported() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let mut metrics = EngineMetrics { running: 1, ..EngineMetrics::default() };
+    for second in 0..3 {
+        metrics.token_seconds += 1.0;
+        metrics.token_count += 100.0;
+        metrics.accepted_tokens += 60.0;
+        tracker.update(at(second), LIMITS, healthy(metrics));
+    }
+    let rank = &tracker.status().ranks[0];
+    assert_eq!((rank.load.token_time_ms, rank.tokens_per_step), (Some(10.0), Some(2.5)));
+}

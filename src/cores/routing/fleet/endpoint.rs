@@ -15,7 +15,7 @@ use super::{Admission, EngineId};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::copy_on_write::CopyOnWrite;
-use crate::cores::routing::cost::{self, Quote};
+use crate::cores::routing::cost::{self, Quote, Terms};
 use crate::cores::routing::prefix::PrefixIndex;
 use crate::cores::routing::{Demand, Weights};
 use crate::engines::{Load, RankStatus, State};
@@ -153,6 +153,7 @@ impl Endpoint {
             let since = self.all_running.map_or(now, |(since, _)| since);
             self.all_running = (is_generating && load.waiting == 0).then_some((since, now));
         }
+        self.speed.tokens_per_step = rank.tokens_per_step;
         self.speed.report(now, &load, self.responses);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
@@ -241,21 +242,27 @@ impl Endpoint {
         self.peer_work.prefill_tokens.into()
     }
 
+    /// The time until the prompts of all gateways are computed, in microseconds.
+    #[inline]
+    pub(super) fn queue_us(&self, now: Mono) -> u64 {
+        let of_peers = self.peer_tokens() * self.pace.own_us;
+        self.prompts.remaining_us(now, &self.pace).saturating_add(of_peers).min(MAX_QUEUE_US)
+    }
+
     #[inline]
     pub(super) fn quote<'a>(
         &self,
         (now, weights): (Mono, &'a Weights),
-        (work, doubts): (cost::Work, u64),
+        Terms { work, doubts, lockstep }: Terms,
         demand: &Demand,
         leaves_session: bool,
     ) -> Quote<'a> {
         let pace_us = self.pace.own_us;
         let backlog_us = self.queue.backlog_us(self.silence.unanswered()) as f64 * self.speed.slowdown();
-        let queue_us = self.prompts.remaining_us(now, &self.pace).saturating_add(self.peer_tokens() * pace_us);
         Quote {
             weights,
             work,
-            queue_us: queue_us.min(MAX_QUEUE_US),
+            queue_us: self.queue_us(now),
             pace_us,
             usual_pace_us: self.pace.usual_us,
             backlog_us: (backlog_us as u64).min(MAX_QUEUE_US),
@@ -267,6 +274,7 @@ impl Endpoint {
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
+            lockstep,
             is_wrong: false,
         }
     }

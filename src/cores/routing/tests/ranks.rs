@@ -225,3 +225,27 @@ fn responses_and_messages_select_a_rank_from_the_version_that_obeys() {
         assert_eq!(gateway.target(request).rank.is_some(), is_selected, "{kind} {version} {route:?}");
     }
 }
+
+#[test]
+fn a_long_prompt_keeps_requests_off_all_ranks_that_step_together() {
+    for (steps_together, expected) in [(false, "aggregated w0 rank 1"), (true, "aggregated w1 rank 0")] {
+        let status = EngineStatus { steps_together, ..ranked(unlimited(worker()), 0..2) };
+        let mut gateway = Gateway::direct([("w0", status.clone()), ("w1", status)]);
+        gateway.begin(&runs(&[('a', 100_000)]), "aggregated w0 rank 0");
+        assert_eq!(gateway.start(&short()), expected);
+    }
+}
+
+#[test]
+fn text_that_is_hard_to_predict_does_not_make_a_rank_slow() {
+    for (own_ms, condition) in [(24.0, "up"), (96.0, "slow")] {
+        let status = |ms, tokens_per_step| {
+            let mut status = ranked(unlimited(worker()), 0..1);
+            (status.ranks[0].load.token_time_ms, status.ranks[0].tokens_per_step) = (Some(ms), tokens_per_step);
+            status
+        };
+        let easy = status(6.0, Some(4.0));
+        let gateway = Gateway::direct([("w0", status(own_ms, None)), ("w1", easy.clone()), ("w2", easy)]);
+        assert_eq!(gateway.conditions(), [condition, "up", "up"]);
+    }
+}

@@ -28,6 +28,8 @@ pub(super) const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Speed {
     ms: Option<f64>,
+    /// See [`RankStatus::tokens_per_step`](crate::engines::RankStatus::tokens_per_step).
+    pub(crate) tokens_per_step: Option<f64>,
     measured_at: Mono,
     /// The factor by which its load at that time would slow down a healthy rank.
     strain: f64,
@@ -75,8 +77,15 @@ impl Speed {
         self.ms.filter(|_| self.is_slow).map(|ms| (ms, ms / self.slowdown()))
     }
 
-    fn compare(&mut self, usual: Option<(f64, f64)>, threshold: f64) {
-        self.slowdown = self.ms.zip(usual).map(|(ms, (usual_ms, usual_strain))| {
+    fn tokens_per_step(&self) -> f64 {
+        self.tokens_per_step.unwrap_or(1.0).max(1.0)
+    }
+
+    /// `usual` has the medians of the time of a token, the time of a step, and the strain.
+    fn compare(&mut self, usual: Option<[f64; 3]>, threshold: f64) {
+        self.slowdown = self.ms.zip(usual).map(|(ms, [usual_ms, usual_step_ms, usual_strain])| {
+            // With speculative decoding, text that is hard to predict takes more steps, on any rank.
+            let usual_ms = usual_ms.max(usual_step_ms / self.tokens_per_step());
             let expected_ms = ms.clamp(usual_ms, usual_ms * (self.strain / usual_strain).max(1.0));
             if (ms - expected_ms).abs() < MIN_EXCESS_MS { 1.0 } else { ms / expected_ms }
         });
@@ -92,13 +101,16 @@ pub(super) fn compare(engines: &mut Engines, thresholds: &Thresholds) {
     fn pool(engine: &Engine) -> Option<&str> {
         engine.base_model().filter(|_| engine.has_role(Role::Decode) && engine.is_up() && engine.is_watched())
     }
-    let mut pools: BTreeMap<&str, (Vec<f64>, Vec<f64>)> = BTreeMap::new();
+    let mut pools: BTreeMap<&str, Vec<[f64; 3]>> = BTreeMap::new();
     for (engine, pool) in engines.iter().filter_map(|engine| Some((engine, pool(engine)?))) {
-        let speeds = engine.endpoints.iter().filter_map(|rank| Some((rank.speed.ms?, rank.speed.strain)));
-        pools.entry(pool).or_default().extend(speeds);
+        let figures = |speed: &Speed| speed.ms.map(|ms| [ms, ms * speed.tokens_per_step(), speed.strain]);
+        pools.entry(pool).or_default().extend(engine.endpoints.iter().filter_map(|rank| figures(&rank.speed)));
     }
-    let median = |(pool, (times, strains))| (pool, lower_median(times).zip(lower_median(strains)));
-    let medians: BTreeMap<&str, _> = pools.into_iter().map(median).collect();
+    let medians_of = |all: Vec<[f64; 3]>| {
+        let median = |figure: fn(&[f64; 3]) -> f64| lower_median(all.iter().map(figure).collect());
+        Some([median(|it| it[0])?, median(|it| it[1])?, median(|it| it[2])?])
+    };
+    let medians: BTreeMap<&str, _> = pools.into_iter().map(|(pool, all)| (pool, medians_of(all))).collect();
     let medians: Vec<_> = engines.iter().map(|engine| *medians.get(pool(engine)?)?).collect();
     for (engine, usual) in engines.iter_mut().zip(medians) {
         engine.endpoints.iter_mut().for_each(|rank| rank.speed.compare(usual, thresholds.token_time_degraded));

@@ -6,7 +6,7 @@ use foldhash::quality::FixedState;
 
 use super::{History, Pick, Placer, PrefixUse};
 use crate::base::model::Role;
-use crate::cores::routing::cost::{Cost, Hits, Quote, Work};
+use crate::cores::routing::cost::{Cost, Hits, Lockstep, Quote, Terms, Work};
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 
@@ -244,7 +244,7 @@ impl<'a> Placer<'a> {
     pub(super) fn quote(
         self,
         search: Search<'_>,
-        terms: (Work, u64),
+        terms: Terms,
         (id, rank): (EndpointId, &Endpoint),
         session: Option<EndpointId>,
     ) -> Quote<'a> {
@@ -257,13 +257,8 @@ impl<'a> Placer<'a> {
         self.history.affinity.session_endpoint(demand, purpose).filter(|id| self.engines.by_id(id.engine).is_some())
     }
 
-    /// The work that an engine would do, and the number of reasons for doubt about it.
     #[inline]
-    pub(super) fn terms(
-        self,
-        search: Search<'_>,
-        Candidate { engine, has_slow_path, .. }: Candidate<'_>,
-    ) -> (Work, u64) {
+    pub(super) fn terms(self, search: Search<'_>, Candidate { engine, has_slow_path, .. }: Candidate<'_>) -> Terms {
         let work = match search.purpose {
             Purpose::Prefill => Work::Prefill,
             Purpose::Decode { prefill } => {
@@ -272,7 +267,14 @@ impl<'a> Placer<'a> {
             Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
             Purpose::Aggregated => Work::Local,
         };
-        (work, u64::from(has_slow_path) + u64::from(!engine.is_watched()) + search.excluded.count(engine.id) as u64)
+        let doubts =
+            u64::from(has_slow_path) + u64::from(!engine.is_watched()) + search.excluded.count(engine.id) as u64;
+        let ranks = engine.endpoints.iter();
+        let lockstep = engine.status.steps_together.then(|| Lockstep {
+            responses: 1 + ranks.clone().map(|rank| u64::from(rank.batch_size())).sum::<u64>(),
+            queue_us: ranks.map(|rank| rank.queue_us(self.now)).max().unwrap_or(0),
+        });
+        Terms { work, doubts, lockstep: lockstep.unwrap_or_default() }
     }
 }
 
