@@ -23,6 +23,7 @@ mod metrics;
 #[cfg(feature = "agent")]
 pub mod mock;
 mod models;
+pub(crate) mod open_routes;
 mod pairing;
 mod priority;
 mod processes;

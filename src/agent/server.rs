@@ -4,6 +4,7 @@
 mod access;
 mod admission;
 mod error;
+mod handoff;
 mod http2;
 mod limits;
 mod listen;
@@ -22,6 +23,7 @@ use tokio::task::JoinSet;
 pub use access::Access;
 pub(crate) use access::gateway_acceptor;
 pub use error::ApiError;
+pub(in crate::agent) use handoff::Handoff;
 pub use limits::Limits;
 pub(in crate::agent) use listen::{HttpService, Protocols};
 pub(in crate::agent) use origin::refuse_foreign_pages;

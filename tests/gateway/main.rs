@@ -23,6 +23,7 @@ mod engines;
 mod errors;
 mod evacuation;
 mod faults;
+mod further_routes;
 mod gray;
 mod intake;
 mod interruptions;

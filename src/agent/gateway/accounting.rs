@@ -122,7 +122,7 @@ impl Accounting {
             ts: caller.arrived.wall_ms,
             gateway: gateway.node.clone(),
             client: caller.label.clone(),
-            route: demand.route.path().to_owned(),
+            route: caller.line.as_ref().map_or_else(|| demand.route.path().to_owned(), |line| shortened(&line.path)),
             workload: caller.workload.clone(),
             model: demand.model.as_deref().map(str::to_owned),
             tokens: demand.tokens,
@@ -375,7 +375,7 @@ pub(super) fn refuse_uncounted(
         ts: gateway.cores.clock.now().wall_ms,
         gateway: gateway.node.clone(),
         client,
-        route: path.chars().take(MAX_PATH_CHARS).collect(),
+        route: shortened(path),
         workload: gateway.default_workload(),
         model: None,
         tokens: 0,
@@ -394,6 +394,10 @@ pub(super) fn refuse_uncounted(
 fn usage(request: &TimedRequest) -> Option<[u64; 3]> {
     let (prompt, cached) = request.prompt_and_cached_tokens.unwrap_or_default();
     (200..300).contains(&request.status).then_some([prompt, cached, request.output_tokens])
+}
+
+fn shortened(path: &str) -> String {
+    path.chars().take(MAX_PATH_CHARS).collect()
 }
 
 fn millis(elapsed: Duration) -> f64 {

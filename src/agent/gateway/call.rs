@@ -22,7 +22,7 @@ use super::error::MAX_ERROR;
 use super::stall::Stall;
 use super::state::{FromEngine, Gateway};
 use super::stream_start::is_error_event;
-use super::{anthropic_errors, headers, identity};
+use super::{anthropic_errors, handshake, headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
 use crate::cores::routing::{Additions, Cause, Extras, Failure, Fleet, Leg, Pieces, Remedy, Request, Route, Target};
 use crate::engines::aborts::has_abort_reason;
@@ -126,7 +126,11 @@ impl<'a> Call<'a> {
     async fn start_once(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let Additions { extras, returns_token_ids, .. } = self.optional_fields(leg);
-            let response = self.send(leg, returns_token_ids || extras.field().is_some()).await?;
+            let mut response = self.send(leg, returns_token_ids || extras.field().is_some()).await?;
+            if response.status() == StatusCode::SWITCHING_PROTOCOLS && self.caller.handshake().is_some() {
+                // Until it is relayed, an accepted handshake counts as any other success.
+                *response.status_mut() = StatusCode::OK;
+            }
             if self.may_be_engines_fault(&response) {
                 return self.blame(collect(response, MAX_ERROR).await?, false);
             }
@@ -232,7 +236,16 @@ impl<'a> Call<'a> {
                 headers.insert(name, HeaderValue::from(u16::from(priority)));
             }
         }
-        let mut request = hyper::Request::post([&engine.url, route.path()].concat())
+        let request = match self.caller.line.as_deref() {
+            Some(line) => {
+                hyper::Request::builder().method(&line.method).uri([&*engine.url, &line.path, &line.query].concat())
+            }
+            None => hyper::Request::post([&engine.url, route.path()].concat()),
+        };
+        if self.caller.handshake().is_some() {
+            handshake::add_upgrade(&mut headers);
+        }
+        let mut request = request
             .body(Full::new(self.request.body(leg, additions)))
             .map_err(|error| Cause::Connect.because(error.to_string()))?;
         *request.headers_mut() = headers;
@@ -254,7 +267,9 @@ impl<'a> Call<'a> {
     }
 
     fn cause(&self, status: StatusCode) -> Option<Cause> {
-        Cause::of_status(status.as_u16(), &self.request.demand)
+        // Python's servers refuse a WebSocket on a route that they lack with 403.
+        let lacks_route = status == StatusCode::FORBIDDEN && self.caller.handshake().is_some();
+        if lacks_route { Some(Cause::Unsupported) } else { Cause::of_status(status.as_u16(), &self.request.demand) }
     }
 
     /// Whether another engine or pair has a longer context than this engine, so that the request may fit there.

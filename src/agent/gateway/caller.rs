@@ -5,7 +5,9 @@ use std::sync::Arc;
 use axum::http::HeaderMap;
 use tokio::sync::Notify;
 
+use super::handshake::Handshake;
 use super::keep_alive::EngineCalls;
+use super::request_line::RequestLine;
 use super::shares::Claim;
 use crate::base::core::{Mono, Now};
 use crate::base::model::WorkloadName;
@@ -19,6 +21,8 @@ pub(super) struct ReplacedKey(pub(super) u64);
 #[derive(Clone)]
 pub(super) struct Caller {
     pub(super) headers: HeaderMap,
+    /// Set on auxiliary routes. Other requests are posted to their route's path.
+    pub(super) line: Option<Arc<RequestLine>>,
     /// The name of the client's API key, if the gateway has keys. The key itself has been removed from `headers`.
     pub(super) name: Option<String>,
     /// The client's name in logs and metrics: that of its key, then that of its tenant.
@@ -37,4 +41,11 @@ pub(super) struct Caller {
     pub(super) prefilled: Option<Arc<Notify>>,
     /// The request's place among those in flight.
     pub(super) _place: Arc<Claim>,
+}
+
+impl Caller {
+    /// The client's side of the handshake, if the request opens a WebSocket.
+    pub(super) fn handshake(&self) -> Option<&Handshake> {
+        self.line.as_ref()?.handshake.as_ref()
+    }
 }

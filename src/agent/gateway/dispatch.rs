@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::extract::Request;
 use axum::http::header::{
     ACCESS_CONTROL_ALLOW_CREDENTIALS, ACCESS_CONTROL_ALLOW_ORIGIN, ACCESS_CONTROL_REQUEST_METHOD, AUTHORIZATION,
-    CONNECTION, ORIGIN, VARY,
+    CONNECTION, ORIGIN, UPGRADE, VARY,
 };
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
@@ -15,10 +15,11 @@ use axum::response::{IntoResponse, Response};
 use super::caller::ReplacedKey;
 use super::error::{self, GatewayError, json};
 use super::pass_through::{PassThrough, no_engine};
+use super::request_line::without_trailing_slash;
 use super::state::{FromEngine, Gateway};
 use super::{accounting, engine_info, flush, headers, intake, keys, models, workers};
 use crate::cores::routing::{Route, Router};
-use crate::engines::{Secret, info_routes};
+use crate::engines::{Secret, info_routes, open_routes};
 
 const ANTHROPIC_REQUEST_ID: HeaderName = HeaderName::from_static("request-id");
 /// The timeout for fetching CORS headers from an engine, for a response that the gateway generates itself.
@@ -59,14 +60,37 @@ impl<'a> Resource<'a> {
         })
     }
 
+    /// Like [`of`](Self::of), with the routes of `gateway.forward`. They also add methods to an auxiliary route.
+    fn of_request(gateway: &Gateway, request: &Request, path: &'a str) -> Option<Self> {
+        let (known, method) = (Self::of(path), request.method());
+        let may_be_listed = match known {
+            Some(Self::Forwarded(route)) => route.is_auxiliary() && method != route.method(),
+            known => known.is_none(),
+        };
+        let route = match *method {
+            _ if !may_be_listed || !gateway.option(|options| open_routes::is_open(&options.forward, path)) => {
+                return known;
+            }
+            Method::GET if !request.headers().contains_key(UPGRADE) => Route::LISTED_READ,
+            _ => Route::LISTED,
+        };
+        Some(Self::Forwarded(route))
+    }
+
     fn methods(self) -> &'static str {
         match self {
-            Self::Forwarded(_) | Self::FlushCache => "POST",
+            Self::Forwarded(Route::LISTED | Route::LISTED_READ) => "GET, POST, PUT, PATCH, DELETE",
+            Self::Forwarded(route) => route.method(),
+            Self::FlushCache => "POST",
             Self::Readiness | Self::Liveness | Self::Models | Self::Model(_) => "GET",
             Self::WorkerUrls | Self::WorkerLoads | Self::EngineInfo(_) => "GET",
             Self::Workers => "GET, POST",
             Self::Worker(_) => "GET, DELETE",
         }
+    }
+
+    fn allows(self, method: &Method) -> bool {
+        self.methods().split(',').any(|allowed| allowed.trim_ascii_start() == method)
     }
 
     /// Whether browsers may access this resource cross-origin, subject to the engines' CORS policy.
@@ -85,9 +109,8 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
     let id = headers::request_id(request.headers()).unwrap_or_else(|| gateway.next_request().1);
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let is_http1 = request.version() < Version::HTTP_2;
-    // Engines redirect a trailing slash; here it is ignored.
-    let path = uri.path().strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(uri.path());
-    let resource = Resource::of(path);
+    let path = without_trailing_slash(uri.path());
+    let resource = Resource::of_request(&gateway, &request, path);
     let is_cors = method != Method::OPTIONS && resource.is_some_and(Resource::is_for_browsers);
     let origin = request.headers().get(ORIGIN).filter(|_| is_cors).cloned();
     let is_operator =
@@ -105,7 +128,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             Box::pin(preflight(&gateway, path, request.headers())).await
         }
         (.., Err(error)) => accounting::refuse(&gateway, &id, (path, None), error),
-        (&Method::POST, Some(Resource::Forwarded(route)), Ok(client)) => {
+        (_, Some(resource @ Resource::Forwarded(route)), Ok(client)) if resource.allows(&method) => {
             intake::serve(gateway.clone(), route, &id, client, request).await
         }
         (&Method::GET, Some(Resource::Models), _) => {
@@ -139,8 +162,8 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             let message = format!(
                 "no route for {path}; the gateway serves POST /v1/chat/completions, /v1/completions, /v1/responses, \
                  /v1/messages, /generate and /inference/v1/generate, auxiliary routes such as /v1/embeddings and \
-                 /tokenize, and GET /v1/models, /workers, /readiness and /liveness. Seam's own API and its \
-                 /metrics are at api.bind (port 7980 by default)"
+                 /tokenize, and GET /v1/models, /workers, /readiness and /liveness. gateway.forward adds others. \
+                 Seam's own API and its /metrics are at api.bind (port 7980 by default)"
             );
             let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
             accounting::refuse_uncounted(&gateway, &id, (path, client.map(|it| it.label)), error)
@@ -157,7 +180,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         response.headers_mut().extend(HeaderValue::from_str(&id).map(|id| (ANTHROPIC_REQUEST_ID, id)));
     }
     // While stopping, ask the client to reconnect: load balancers redirect only new connections. HTTP/2 uses GOAWAY.
-    if is_http1 && gateway.handle.is_stopping() {
+    if is_http1 && gateway.handle.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)

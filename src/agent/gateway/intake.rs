@@ -13,12 +13,12 @@ use super::caller::{Caller, ReplacedKey};
 use super::error::GatewayError;
 use super::keep_alive::{KeepAlive, Pending};
 use super::keys::Owner;
+use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
-use super::{body, choices, headers, respond, traces};
+use super::{body, choices, forms, headers, respond, traces};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::routing::{Class, Demand, Request, Route};
-use crate::engines::reserved::reserved_form_field;
 use crate::io::config::GatewayOptions;
 
 const WORKLOAD: &str = "x-seam-workload";
@@ -76,7 +76,12 @@ async fn accept(
     request: HttpRequest,
 ) -> Result<(Caller, Request, Claim), GatewayError> {
     let arrived = gateway.cores.clock.now();
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    let line = route.is_auxiliary().then(|| Arc::new(RequestLine::of(route, &mut head)));
+    if route == Route::REALTIME && line.as_ref().is_some_and(|line| line.handshake.is_none()) {
+        let message = format!("{}: found a plain request, allowed a WebSocket handshake over HTTP/1.1", route.path());
+        return Err(GatewayError::new(StatusCode::BAD_REQUEST, "not_a_websocket", message));
+    }
     let mut headers = head.headers;
     let name_in_file = owner.map(|it| it.name.as_str());
     let name = owner.map(|it| it.label.clone());
@@ -90,10 +95,9 @@ async fn accept(
     };
     let _place = Arc::new(take_place(gateway, client)?);
     let (body, permit) = body::read(gateway, client, &mut headers, body).await?;
-    let request = match Request::parse(route, body.clone()) {
-        // Audio uploads are multipart, not JSON.
-        Err(_) if route.is_auxiliary() && is_multipart(&headers) => form(route, body)?,
-        parsed => parsed?,
+    let request = match &line {
+        Some(line) => auxiliary(route, line, &headers, body)?,
+        None => Request::parse(route, body)?,
     };
     let (workload, class) = class(gateway, headers.get(WORKLOAD), name_in_file, &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
@@ -101,6 +105,7 @@ async fn accept(
     Ok((
         Caller {
             headers,
+            line,
             name,
             label,
             client,
@@ -132,22 +137,26 @@ fn take_place(gateway: &Gateway, client: u64) -> Result<Claim, GatewayError> {
     })
 }
 
-/// A multipart form is forwarded unchanged, so one with a reserved field is rejected.
-fn form(route: Route, body: Bytes) -> Result<Request, GatewayError> {
+/// Parses a request on an auxiliary route. Its body may also be a form, and on a route of `gateway.forward` any data.
+fn auxiliary(route: Route, line: &RequestLine, headers: &HeaderMap, body: Bytes) -> Result<Request, GatewayError> {
     let invalid = |message| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
-    // Some servers parse JSON whatever the content type says.
-    if body.trim_ascii_start().starts_with(b"{") {
-        return Err(invalid("the content type is multipart, but the body is malformed JSON".to_owned()));
-    }
-    match reserved_form_field(&body) {
-        Some(name) => Err(invalid(format!("{name}: this form field would override the routing; remove it"))),
-        None => Ok(Request::opaque(route, body)),
-    }
-}
-
-fn is_multipart(headers: &HeaderMap) -> bool {
-    let kind = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    kind.trim_start().to_ascii_lowercase().starts_with("multipart/")
+    let content_type = headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
+    let is_listed = [Route::LISTED, Route::LISTED_READ].contains(&route);
+    // Some servers parse JSON whatever the content type says, also after a byte order mark or in UTF-16.
+    let is_padding = |byte: &&u8| byte.is_ascii_whitespace() || [0, 0xef, 0xbb, 0xbf, 0xfe, 0xff].contains(*byte);
+    let (mut request, model) = match Request::parse(route, body.clone()) {
+        Ok(request) => (request, None),
+        Err(error) if body.iter().find(|byte| !is_padding(byte)) == Some(&b'{') => return Err(error.into()),
+        // A form is forwarded unchanged, so one with a reserved field is rejected.
+        Err(_) if forms::is_form(content_type) => match forms::model_of_form(content_type, &body) {
+            Ok(model) => (Request::opaque(route, body), model),
+            Err(name) => return Err(invalid(format!("{name}: this form field would override the routing; remove it"))),
+        },
+        Err(_) if is_listed || body.is_empty() && route.method() == "GET" => (Request::opaque(route, body), None),
+        Err(error) => return Err(error.into()),
+    };
+    request.add_context(model.or_else(|| line.model()).as_deref(), line.identity())?;
+    Ok(request)
 }
 
 /// Selects the request's class: the one that the client names, else that of the first matching rule, else the default.

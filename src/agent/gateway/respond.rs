@@ -41,6 +41,11 @@ pub(super) async fn serve(
         };
     headers::to_client(&mut parts.headers);
     parts.extensions.insert(FromEngine);
+    if let Some((handshake, engine)) =
+        proxy.caller.handshake().cloned().and_then(|it| Some((it, parts.extensions.remove()?)))
+    {
+        return handshake.complete(parts, engine, proxy);
+    }
     let (kind, is_stream) = (proxy.responder_kind(), headers::is_stream(&parts.headers));
     let plan = plan.filter(|_| parts.status.is_success() && is_stream);
     let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?.with(extras, holds_calls), plan))));

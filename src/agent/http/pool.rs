@@ -116,7 +116,7 @@ impl Pool {
         let stream = stream.map_err(|error| unreached(with_causes(&*error)))?;
         let (sender, connection) = handshake(stream).await.map_err(|error| unreached(with_causes(&error)))?;
         // A connection error reaches the caller through the response.
-        tokio::spawn(connection);
+        tokio::spawn(connection.with_upgrades());
         Ok(sender)
     }
 }

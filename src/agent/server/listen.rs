@@ -4,13 +4,14 @@ use std::convert::Infallible;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::response::Response;
 use hyper::Request;
 use hyper::body::Incoming;
+use hyper::header::UPGRADE;
 use hyper::server::conn::http1;
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -23,10 +24,10 @@ use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::{Admission, Place};
-use super::http2;
 use super::limits::{DEAD_PEER, HEAD_BYTES};
 use super::socket::EagerEof;
 use super::state::ServerState;
+use super::{handoff, http2};
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -126,30 +127,44 @@ impl<S: HttpService> Connections<S> {
         http2::serve(transport, handler, (admission, place), server, stopping).await;
     }
 
-    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + 'static, place: Place) {
-        let is_used = AtomicBool::new(false);
-        let service = service_fn(|request| {
+    async fn serve_http1(self, stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, place: Place) {
+        let (is_used, handoff) = (AtomicBool::new(false), OnceLock::<handoff::Receiver>::new());
+        let service = service_fn(|mut request: Request<Incoming>| {
             is_used.store(true, Ordering::Relaxed);
+            if request.headers().contains_key(UPGRADE) {
+                request.extensions_mut().insert(handoff.get_or_init(Default::default).0.clone());
+            }
             self.service.call(request)
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
             .header_read_timeout(self.server.limits.head_timeout)
             .max_buf_size(HEAD_BYTES)
-            .serve_connection(TokioIo::new(stream), service);
+            .serve_connection(TokioIo::new(stream), service)
+            .with_upgrades();
         let mut connection = std::pin::pin!(connection);
-        tokio::select! {
+        let has_ended = tokio::select! {
             // Poll the connection first, so that a request that has already arrived is read before shutdown closes the
             // connection.
             biased;
-            _ = connection.as_mut() => return,
-            () = self.admission.recalled(&place) => connection.as_mut().graceful_shutdown(),
-        }
+            _ = connection.as_mut() => true,
+            () = self.admission.recalled(&place) => false,
+        };
+        let rest = async {
+            if !has_ended {
+                connection.as_mut().graceful_shutdown();
+                _ = connection.await;
+            }
+            if let Some(upgraded) = handoff.get().and_then(|receiver| receiver.0.take()) {
+                upgraded.await;
+            }
+        };
         // A graceful shutdown would wait for the rest of a first request's head.
         if is_used.load(Ordering::Relaxed) || self.server.closing.is_cancelled() {
             tokio::select! {
-                _ = connection => {}
-                () = Box::pin(self.server.drained()) => {}
+                biased;
+                () = rest => {}
+                () = async { Box::pin(self.server.drained()).await } => {}
             }
         }
     }

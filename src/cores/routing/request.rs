@@ -11,6 +11,7 @@ mod resume_plan;
 
 use std::borrow::Cow;
 use std::fmt;
+use std::hash::Hash;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -222,6 +223,18 @@ impl Request {
             needs_abort_signs: false,
             body,
         })
+    }
+
+    /// Takes what an auxiliary request has outside a JSON body: its model, and whatever tells it from other requests.
+    ///
+    /// # Errors
+    /// The name of the model is too long.
+    pub(crate) fn add_context(&mut self, model: Option<&str>, identity: impl Hash) -> Result<(), BadBody> {
+        if let Some(model) = model.filter(|model| !model.is_empty() && self.demand.model.is_none()) {
+            self.demand.model = Some(parse_model(&serde_json::Value::from(model).to_string())?);
+        }
+        self.demand.fingerprint = hash_of((self.demand.fingerprint, identity));
+        Ok(())
     }
 
     /// A request on an auxiliary route whose body is forwarded without being parsed.

@@ -3,7 +3,7 @@
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// A route that engines serve. No others are forwarded, because engines also have administrative routes.
+/// A route that engines serve. Engines also have administrative routes, so others are forwarded only on request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Route {
     /// OpenAI's `/v1/chat/completions`.
@@ -25,8 +25,13 @@ pub enum Route {
 const SPLITTABLE: [Route; 6] =
     [Route::Chat, Route::Completions, Route::Responses, Route::Messages, Route::Generate, Route::GenerateTokens];
 
-const AUXILIARY: [&str; 21] = [
+const REALTIME: &str = "/v1/realtime";
+const VOICES: &str = "/v1/audio/voices";
+
+const AUXILIARY: &[&str] = &[
     "/v1/embeddings",
+    "/v2/embed",
+    "/encode",
     "/v1/rerank",
     "/v2/rerank",
     "/rerank",
@@ -47,13 +52,37 @@ const AUXILIARY: [&str; 21] = [
     "/v1/classify",
     "/v1/audio/speech",
     "/v1/images/generations",
+    "/v1/images/edits",
+    "/v1/videos/sync",
+    "/v1/actions/generations",
+    "/v1/messages/render",
+    "/v1/responses/render",
+    "/v1/chat/completions/derender",
+    "/v1/completions/derender",
+    "/parse_function_call",
+    "/separate_reasoning",
+    "/generative_scoring",
+    "/v1/decisions",
+    "/v1/systemone",
+    "/cohere/v2/chat",
+    "/api/chat",
+    "/api/generate",
+    "/invocations",
+    REALTIME,
+    VOICES,
 ];
 
 impl Route {
+    /// The WebSocket of OpenAI's realtime API.
+    pub(crate) const REALTIME: Self = Self::Auxiliary(REALTIME);
+    /// Any route of `gateway.forward`, and the same for a request that only reads.
+    pub(crate) const LISTED: Self = Self::Auxiliary("gateway.forward");
+    pub(crate) const LISTED_READ: Self = Self::Auxiliary("GET gateway.forward");
+
     /// The route of a path, if the gateway forwards it.
     #[must_use]
     pub fn of(path: &str) -> Option<Self> {
-        let auxiliary = || AUXILIARY.into_iter().find(|known| *known == path).map(Self::Auxiliary);
+        let auxiliary = || AUXILIARY.iter().copied().find(|known| *known == path).map(Self::Auxiliary);
         SPLITTABLE.into_iter().find(|route| route.path() == path).or_else(auxiliary)
     }
 
@@ -73,9 +102,16 @@ impl Route {
         matches!(self, Self::Auxiliary(_))
     }
 
-    /// Whether the route only tokenizes, which an engine does in any mode.
+    /// The method by which clients call the route.
+    pub(crate) fn method(self) -> &'static str {
+        if matches!(self, Self::Auxiliary(REALTIME | VOICES)) { "GET" } else { "POST" }
+    }
+
+    /// Whether the route needs no more than the engine's server and tokenizer, which work in any mode.
     pub(crate) fn only_tokenizes(self) -> bool {
-        matches!(self, Self::Auxiliary(path) if ["tokenize", "/count_tokens", "/render"].iter().any(|end| path.ends_with(end)))
+        const ENDS: [&str; 6] =
+            ["tokenize", "/count_tokens", "render", "/parse_function_call", "/separate_reasoning", VOICES];
+        matches!(self, Self::Auxiliary(path) if self == Self::LISTED_READ || ENDS.iter().any(|end| path.ends_with(end)))
     }
 
     /// Whether only one kind of engine serves the route. Such a route has its options in `sampling_params`.
@@ -129,7 +165,8 @@ impl Serialize for Route {
 impl<'de> Deserialize<'de> for Route {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let path = String::deserialize(deserializer)?;
-        Self::of(&path).ok_or_else(|| D::Error::custom(format!("unknown route {path}")))
+        let listed = || [Self::LISTED, Self::LISTED_READ].into_iter().find(|route| route.path() == path);
+        Self::of(&path).or_else(listed).ok_or_else(|| D::Error::custom(format!("unknown route {path}")))
     }
 }
 
@@ -150,6 +187,13 @@ mod tests {
     fn every_adapters_native_route_is_forwarded() {
         for kind in crate::engines::EngineKind::ALL {
             assert!(kind.adapter().native_routes.iter().all(|path| Route::of(path).is_some_and(Route::is_native)));
+        }
+    }
+
+    #[test]
+    fn the_routing_log_reads_back_every_route() {
+        for route in [Route::Chat, Route::REALTIME, Route::LISTED, Route::LISTED_READ] {
+            assert_eq!(serde_json::from_value::<Route>(serde_json::to_value(route).unwrap()).unwrap(), route);
         }
     }
 }

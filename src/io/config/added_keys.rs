@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 26] = [
+pub(super) const ADDED_KEYS: [&str; 27] = [
     "engines",
     "gateway.policy",
     "gateway.prefill_policy",
@@ -13,6 +13,7 @@ pub(super) const ADDED_KEYS: [&str; 26] = [
     "gateway.queue",
     "gateway.allow_worker_changes",
     "gateway.models",
+    "gateway.forward",
     "gateway.tenant_header",
     "gateway.list_ranks",
     "gateway.max_body",

@@ -92,6 +92,9 @@ pub(crate) struct GatewayOptions {
     /// Models that are treated as known even while no engine lists them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) models: Vec<String>,
+    /// Further paths that clients may call on an engine.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) forward: Vec<String>,
     /// The header in which a trusted proxy names the tenant of each request.
     pub(crate) tenant_header: Option<String>,
     /// Whether `GET /workers` has an entry for each rank.

@@ -31,6 +31,7 @@ impl<'a> Exchange<'a> {
         let name = format!("{REQUEST_ID_PREFIX}{:016x}", getrandom::u64().unwrap_or_default());
         let caller = Caller {
             headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
+            line: None,
             // A caller with a name is sent with the engine's own key.
             name: Some(name.clone()),
             label: None,

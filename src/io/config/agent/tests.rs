@@ -65,6 +65,7 @@ fn errors_name_the_line_the_key_and_what_is_allowed() {
         ),
         (GATEWAY.to_owned() + "resume = 'never'", "gateway.resume: found \"never\", allowed one of off, failures, all"),
         (GATEWAY.to_owned() + "resume = false", "gateway.resume: found false, allowed one of this key's names"),
+        (GATEWAY.to_owned() + "forward = ['/v1/../x']", "gateway.forward: found \"/v1/../x\", allowed a path such as"),
         (GATEWAY.to_owned() + "retries = 99", "gateway.retries: found 99, allowed 0 to 7"),
         (GATEWAY.to_owned() + "cost.offload = 2", "gateway.cost.offload: found 2, allowed 0 to 1"),
         (GATEWAY.to_owned() + "cost.cache = nan", "gateway.cost.cache: found NaN, allowed 0 to 100"),

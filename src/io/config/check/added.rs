@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::serving::entry;
 use super::{Checks, HOUR, SECOND};
+use crate::engines::open_routes::is_valid_entry;
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
 use crate::io::config::{AgentConfig, MAX_ENGINES, Problem};
@@ -16,6 +17,8 @@ const MAX_HOSTED: usize = 64;
 const MAX_RETRIES: u32 = 7;
 /// Maximum names in `gateway.models`.
 const MAX_MODELS: usize = 10_000;
+/// Maximum entries of `gateway.forward`.
+const MAX_FORWARDED: usize = 256;
 
 /// Returns all problems of the added keys.
 pub(in crate::io::config) fn check(config: &AgentConfig) -> Vec<Problem> {
@@ -52,6 +55,11 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     }
     let options = &config.gateway_options;
     checks.at_most("gateway.models", options.models.len(), MAX_MODELS);
+    checks.at_most("gateway.forward", options.forward.len(), MAX_FORWARDED);
+    for entry in options.forward.iter().filter(|entry| !is_valid_entry(entry)) {
+        let allowed = "a path such as /v1/videos, or all below one, as in /v1/videos/*, without a query, escapes or ..";
+        checks.refuse("gateway.forward", format!("found {:?}, allowed {allowed}", format!("{entry:.80}")));
+    }
     if let Some(Size(bytes)) = options.max_body {
         checks.size_between("gateway.max_body", bytes, 1 << 10, 1 << 30);
     }

@@ -1,0 +1,30 @@
+//! The request that opens a WebSocket.
+
+use axum::http::header::{CONNECTION, UPGRADE};
+use axum::http::{HeaderMap, HeaderValue, Method, request};
+use hyper::upgrade::OnUpgrade;
+
+use crate::agent::server::Handoff;
+
+/// The client's side of a handshake.
+#[derive(Clone)]
+pub(super) struct Handshake {
+    pub(super) connection: OnUpgrade,
+    pub(super) handoff: Handoff,
+}
+
+impl Handshake {
+    /// `None` unless the request opens a WebSocket. No other upgrade is forwarded, because a protocol such as h2c would
+    /// let the client call any route.
+    pub(super) fn of(request: &mut request::Parts) -> Option<Self> {
+        let protocol = request.headers.get(UPGRADE).filter(|_| request.method == Method::GET)?;
+        protocol.as_bytes().trim_ascii().eq_ignore_ascii_case(b"websocket").then_some(())?;
+        Some(Self { connection: request.extensions.remove()?, handoff: request.extensions.remove()? })
+    }
+}
+
+/// Adds the hop-by-hop headers of a handshake.
+pub(super) fn add_upgrade(headers: &mut HeaderMap) {
+    headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+}

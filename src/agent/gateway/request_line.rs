@@ -1,0 +1,48 @@
+//! The method, path and query with which a request on an auxiliary route reaches its engine.
+
+use axum::http::header::SEC_WEBSOCKET_KEY;
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method};
+
+use super::forms;
+use super::handshake::Handshake;
+use crate::cores::routing::Route;
+
+pub(super) struct RequestLine {
+    pub(super) method: Method,
+    pub(super) path: String,
+    /// Empty, or with its question mark.
+    pub(super) query: String,
+    /// Set if the request opens a WebSocket.
+    pub(super) handshake: Option<Handshake>,
+    /// The random key of that handshake.
+    nonce: Option<HeaderValue>,
+}
+
+impl RequestLine {
+    pub(super) fn of(route: Route, request: &mut Parts) -> Self {
+        let query = request.uri.query().map(forms::without_reserved).filter(|query| !query.is_empty());
+        Self {
+            method: request.method.clone(),
+            path: without_trailing_slash(request.uri.path()).to_owned(),
+            query: query.map(|query| format!("?{query}")).unwrap_or_default(),
+            nonce: request.headers.get(SEC_WEBSOCKET_KEY).cloned(),
+            handshake: Handshake::of(request).filter(|_| [Route::REALTIME, Route::LISTED].contains(&route)),
+        }
+    }
+
+    pub(super) fn model(&self) -> Option<String> {
+        forms::model_of_query(self.query.strip_prefix('?')?)
+    }
+
+    /// What tells the request from others with the same body. All WebSockets look alike, so without their keys two
+    /// crashes would have every later one refused.
+    pub(super) fn identity(&self) -> impl std::hash::Hash {
+        (self.method.as_str(), &self.path, &self.query, self.handshake.as_ref().and(self.nonce.as_ref()))
+    }
+}
+
+/// Engines redirect a trailing slash; the gateway ignores it.
+pub(super) fn without_trailing_slash(path: &str) -> &str {
+    path.strip_suffix('/').filter(|path| !path.is_empty()).unwrap_or(path)
+}

@@ -1,0 +1,84 @@
+//! The paths that `gateway.forward` opens to clients: exact ones, and all below a prefix.
+//!
+//! A prefix never opens a route that administers an engine. Nor does it open a path that an engine, or a proxy in front
+//! of it, could read as another.
+
+const MAX_PATH_BYTES: usize = 1_024;
+
+/// A path with one of these words administers vLLM, SGLang, Ollama, llama.cpp or LiteLLM, or shows its settings.
+const ADMINISTRATIVE_WORDS: &str = "\
+    abort adapter adapters admin cache checkpoint config continue copy corpora corpus create delete destroy dump \
+    dumper fault flush gc health hicache info init key keys kv load loads logging lora loras memory metrics pause \
+    paused profile props pull push record reset resume role rpc scale scaling session shutdown sleep sleeping slots \
+    slow state trace unload update wake wakeup weight weights world";
+
+/// Whether `entry` is a path, or a prefix followed by `/*`.
+pub(crate) fn is_valid_entry(entry: &str) -> bool {
+    entry == "/*" || is_plain(entry.strip_suffix("/*").unwrap_or(entry))
+}
+
+/// Whether one of these entries opens `path`.
+pub(crate) fn is_open(entries: &[String], path: &str) -> bool {
+    let opens = |entry: &String| match entry.strip_suffix('*') {
+        Some(prefix) => path.starts_with(prefix) && !is_administrative(path),
+        None => entry == path,
+    };
+    is_plain(path) && entries.iter().any(opens)
+}
+
+/// Whether every server reads the path in the same way: it has no escape, no parameter, and no empty or dot segment.
+fn is_plain(path: &str) -> bool {
+    let is_segment = |segment: &str| {
+        !segment.bytes().all(|byte| byte == b'.')
+            && segment.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~:@+,=".contains(&byte))
+    };
+    path.len() <= MAX_PATH_BYTES && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment))
+}
+
+fn is_administrative(path: &str) -> bool {
+    let mut words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
+    words.any(|word| ADMINISTRATIVE_WORDS.split_whitespace().any(|known| known.eq_ignore_ascii_case(word)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The routes of vLLM 0.36 and SGLang 1.0.1 that change an engine, or show its settings.
+    const ADMINISTRATIVE: &str = "\
+        /abort_request /abort_requests /add_external_corpus /begin_weight_update /checkpoint/prepare /close_session \
+        /collective_rpc /configure_logging /continue_generation /destroy_weights_update_group /dumper/configure \
+        /dump_expert_distribution_record /finish_weight_update /freeze_gc /get_weights_by_name /get_weights_checksum \
+        /get_remote_instance_transfer_engine_info /hicache/storage-backend/clear /init_weight_transfer_engine \
+        /is_paused /kv_event_sources /list_external_corpora /load_lora_adapter /metrics /open_session /pause \
+        /pause_generation /pd_role_switch /release_kv_cache_memory /release_memory_occupation /reset_mm_cache \
+        /reset_prefix_cache /resume /scale_elastic_ep /send_weights_to_remote_instance /server_info \
+        /set_internal_state /set_trace_level /sleep /slow_down /start_expert_distribution_record /start_profile \
+        /stop_profile /unified-cache/external-linker /update_weights_from_disk /v1/fault_tolerance/apply \
+        /v1/load_lora_adapter /v1/merge_lora_weights /v1/set_lora /v1/unload_lora_adapter /wake_up /weight_checker";
+
+    #[test]
+    fn only_its_exact_path_opens_an_administrative_route() {
+        for path in ADMINISTRATIVE.split_whitespace() {
+            assert!(!is_open(&["/*".into(), "/v1/*".into()], path), "{path}");
+            assert!(is_open(&[path.into()], path), "{path}");
+        }
+    }
+
+    #[test]
+    fn a_prefix_opens_only_plain_paths_below_it() {
+        let entries = ["/v1/videos/*".to_owned()];
+        assert!(is_open(&entries, "/v1/videos/video_gen_1f/content"));
+        for rest in ["", "x", "/", "/../x", "/./x", "//x", "/%2e%2e/x", "/a%2fb", "/..;/x", "/a\\..\\x", "/SLEEP"] {
+            assert!(!is_open(&entries, &format!("/v1/videos{rest}")), "{rest}");
+        }
+    }
+
+    #[test]
+    fn an_entry_is_a_plain_path_with_a_star_only_as_its_last_segment() {
+        assert!(["/*", "/v1/videos", "/v1/videos/*"].into_iter().all(is_valid_entry));
+        for entry in ["", "/", "*", "v1/x", "/v1/x*", "/*/x", "/v1/../x", "/x?y", "/x/", "POST /x"] {
+            assert!(!is_valid_entry(entry), "{entry}");
+        }
+    }
+}
