@@ -7,6 +7,7 @@
 //! A request passes through `server`, `request` and `connector` (parsing), `generation` (its time on a `rank`) and
 //! `response`. An engine keeps KV for its peers in `store`, and they fetch it through `transfer`.
 
+mod adapter_slots;
 mod cache;
 mod connector;
 mod control;

@@ -27,6 +27,15 @@ pub struct Model {
     pub max_model_len: Option<u64>,
 }
 
+impl Model {
+    /// Whether this is the adapter that a request selects with this `lora_path`. Engines that read the field list their
+    /// adapters as `model:adapter`.
+    pub(crate) fn is_selected_by(&self, lora_path: &str) -> bool {
+        let own = self.parent.as_deref().and_then(|parent| self.id.strip_prefix(parent)?.strip_prefix(':'));
+        own == Some(lora_path)
+    }
+}
+
 /// Parses a response of `/v1/models`, received at `now_s` (seconds since the Unix epoch).
 pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
     #[derive(Deserialize)]

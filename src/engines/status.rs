@@ -96,6 +96,9 @@ pub struct EngineStatus {
     pub draining: bool,
     /// The engine's models and LoRA adapters.
     pub models: Vec<Model>,
+    /// `None` if the engine does not say how many adapters it runs at once.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub adapter_slots: Option<AdapterSlots>,
     /// The engine lists its models only for a key that its watcher does not have. Clients may have one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hides_models: bool,
@@ -107,6 +110,20 @@ pub struct EngineStatus {
     /// The faults of the NICs that carry the engine's KV caches. Only an agent on its host knows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nic_faults: Vec<NicFault>,
+}
+
+/// The limit on the LoRA adapters in one batch. Requests for further ones wait, and other requests pass them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AdapterSlots {
+    /// The slots of each rank.
+    pub count: u32,
+    /// Requests for the base model take a slot too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub includes_base: bool,
+    /// The adapters that have running or waiting requests. Empty unless the engine has one rank, and names them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub in_use: Vec<String>,
 }
 
 /// The fault of one NIC, and the ranks that it affects.

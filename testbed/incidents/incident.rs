@@ -87,6 +87,8 @@ pub(crate) struct Pool {
     pub(crate) batch: u32,
     /// Requests for an adapter, which all engines of the pool have loaded.
     pub(crate) adapter: u32,
+    /// The adapters that share those requests. A rank runs one at a time. No seed draws more than one.
+    pub(crate) adapters: u64,
     /// Requests whose clients disconnect early.
     pub(crate) leaving: u32,
     /// Requests that every engine answers with 400, and with 500.
@@ -119,6 +121,7 @@ impl Default for Pool {
             streamed: 0,
             batch: 0,
             adapter: 0,
+            adapters: 1,
             leaving: 0,
             invalid: 0,
             faulty: 0,

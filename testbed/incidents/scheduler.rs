@@ -27,6 +27,7 @@ pub(crate) struct Job {
     pub(crate) prompt: u64,
     pub(crate) system: u64,
     pub(crate) output: u64,
+    pub(crate) adapter: Option<u64>,
     /// The tokens of the prompt that came from the cache or from another engine.
     pub(crate) cached: u64,
     pub(crate) computed: u64,
@@ -36,8 +37,10 @@ pub(crate) struct Job {
 }
 
 impl Job {
-    pub(crate) fn new(call: CallId, Request { conversation, parent, prompt, system, output, .. }: Request) -> Self {
-        Self { call, conversation, parent, prompt, system, output, ..Self::default() }
+    pub(crate) fn new(call: CallId, request: Request) -> Self {
+        let Request { conversation, parent, prompt, system, output, .. } = request;
+        let adapter = request.is_for_adapter.then_some(request.adapter);
+        Self { call, conversation, parent, prompt, system, output, adapter, ..Self::default() }
     }
 
     fn kv_tokens(&self) -> u64 {
@@ -149,7 +152,7 @@ impl Scheduler {
         let steps = steps.min(MAX_PASS_US / step_us).max(1);
         self.pass = (at > 0).then_some(Pass { began: now, step_us, own_step_us, steps });
         self.metrics.running = self.running.len() as u32;
-        self.metrics.queued = Some(self.waiting.len() as u32);
+        self.metrics.queued = Some(self.waiting.iter().filter(self.slot_filter()).count() as u32);
         self.metrics.waiting = (self.waiting.len() + self.fetching.len()) as u32;
         self.metrics.kv_tokens_free = self.metrics.kv_tokens.saturating_sub(self.used_tokens());
     }
@@ -187,16 +190,26 @@ impl Scheduler {
         })
     }
 
-    /// Starts the first waiting request if it fits beside the running ones, and evicts the oldest prefixes for it.
+    /// Accepts the requests that need no adapter slot, or would get the only one.
+    fn slot_filter(&self) -> impl Fn(&&Job) -> bool + use<> {
+        let running = self.running.iter().find_map(|job| job.adapter);
+        move |job| job.adapter.zip(running).is_none_or(|(own, running)| own == running)
+    }
+
+    /// Starts the first request that waits for no adapter slot if it fits beside the running ones, and evicts the oldest prefixes for it.
     fn admit(&mut self) -> bool {
-        let Some(mut job) = self.waiting.front().copied().filter(|_| self.running.len() < self.slots) else {
+        if self.running.len() >= self.slots {
+            return false;
+        }
+        let has_slot = self.slot_filter();
+        let Some((at, &(mut job))) = self.waiting.iter().enumerate().find(|(_, job)| has_slot(job)) else {
             return false;
         };
         let used = self.used_tokens() + job.kv_tokens();
         if used > self.metrics.kv_tokens && !self.running.is_empty() {
             return false;
         }
-        self.waiting.pop_front();
+        self.waiting.remove(at);
         let hit = self.find(&job).map_or(0, |(at, tokens)| {
             self.cache[at].1 -= tokens;
             if self.cache[at].1 == 0 {

@@ -37,6 +37,8 @@ pub(crate) struct Request {
     pub(crate) is_streamed: bool,
     pub(crate) is_batch: bool,
     pub(crate) is_for_adapter: bool,
+    /// The number of that adapter.
+    pub(crate) adapter: u64,
     pub(crate) leaves_after_us: Option<Time>,
     pub(crate) defect: Option<Defect>,
 }
@@ -102,6 +104,7 @@ fn conversation(dice: &mut Dice, pool: &Pool, first: Request) -> Vec<Request> {
         is_streamed: dice.chance(pool.streamed),
         is_batch: dice.chance(pool.batch),
         is_for_adapter: dice.chance(pool.adapter),
+        adapter: first.conversation / pool.turns % pool.adapters.max(1),
         ..first
     };
     let mut history = 0;

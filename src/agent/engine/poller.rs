@@ -298,6 +298,7 @@ impl Poller {
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
+        status.adapter_slots.clone_from(&settings.adapter_slots);
         status.steps_together |= settings.steps_together;
         status.takes_global_ranks = settings.takes_global_ranks;
         status.refuses_chat_ids_flag = settings.refuses_chat_ids_flag;

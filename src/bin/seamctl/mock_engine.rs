@@ -52,6 +52,9 @@ pub(crate) struct MockEngine {
     /// A LoRA adapter of the first model; repeatable.
     #[arg(long, value_name = "NAME")]
     adapter: Vec<String>,
+    /// Adapters that a rank of vLLM runs at once [default: all].
+    #[arg(long, value_name = "N")]
+    max_loras: Option<std::num::NonZeroUsize>,
     /// The mock's name, as used in its responses and in other mocks' fault settings [default: mock-PORT].
     #[arg(long)]
     name: Option<String>,
@@ -143,6 +146,7 @@ impl MockEngine {
             rust_frontend: self.rust_frontend,
             models: self.model,
             adapters: self.adapter,
+            max_loras: self.max_loras,
             api_key: self.api_key,
             kv_tokens: self.kv_tokens,
             block_tokens: self.block_tokens,

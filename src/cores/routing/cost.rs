@@ -97,6 +97,8 @@ pub(super) struct Quote<'a> {
     pub(super) slowdown: f64,
     /// See [`slow_us`]; 0 unless the endpoint counts as slow.
     pub(super) slow_us: u64,
+    /// The cost of a slot for the request's adapter, in microseconds.
+    pub(super) adapter_us: u64,
     /// The request belongs to a session on another endpoint.
     pub(super) leaves_session: bool,
     pub(super) has_faulty_nic: bool,
@@ -131,6 +133,8 @@ pub(crate) struct Cost {
     session: u64,
     /// Waiting for a place in the batch.
     backlog: u64,
+    /// Waiting for an adapter slot, or keeping one from other adapters.
+    adapter: u64,
     /// Generating the response on a slow endpoint.
     slow: u64,
     /// See [`DOUBT_US`].
@@ -169,6 +173,7 @@ impl Quote<'_> {
         let response = |cost| Cost {
             batch: (self.responses as f64 * self.slowdown * f64::from(weights.batch_us)).min(1e15) as u64,
             context: weighted(self.context_tokens.saturating_mul(self.usual_pace_us), weights.context_percent),
+            adapter: self.adapter_us,
             slow: self.slow_us,
             ..cost
         };
@@ -213,7 +218,7 @@ impl Cost {
     #[inline]
     pub(super) fn total_us(&self) -> u64 {
         let prompt = self.compute + self.cache + self.evict + self.offload + self.stall + self.transfer;
-        self.handicap_us() + prompt + self.session
+        self.handicap_us() + prompt + self.session + self.adapter
     }
 
     /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
@@ -233,7 +238,7 @@ impl Cost {
 
     /// The part that is the request's own time until its first token.
     pub(super) fn delay_us(&self) -> u64 {
-        self.queue + self.backlog / BACKLOG_WEIGHT + self.compute + self.offload + self.transfer
+        self.queue + self.backlog / BACKLOG_WEIGHT + self.adapter + self.compute + self.offload + self.transfer
     }
 }
 
@@ -243,6 +248,7 @@ impl fmt::Display for Cost {
         let terms = [
             ("queue ", self.queue),
             ("backlog ", self.backlog),
+            ("adapter ", self.adapter),
             ("compute ", self.compute),
             ("cache ", self.cache),
             ("evict ", self.evict),
@@ -286,6 +292,7 @@ mod tests {
         slowdown: 1.5,
         leaves_session: false,
         backlog_us: 0,
+        adapter_us: 0,
         slow_us: 0,
         has_faulty_nic: false,
         doubts: 0,

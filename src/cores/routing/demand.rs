@@ -58,6 +58,12 @@ pub struct Demand {
     /// The client's `priority`, which orders its own requests in the queue.
     #[serde(default)]
     pub priority: i64,
+    /// The adapter that the body names beside its model. [`Fleet::prepare`](super::Fleet::prepare) puts it into `model`.
+    #[serde(skip)]
+    pub lora_path: Option<Arc<str>>,
+    /// A hash of the model's name, if that is an adapter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub adapter: Option<u64>,
 }
 
 impl Demand {
@@ -83,6 +89,8 @@ impl Demand {
             body_bytes: 0,
             is_key_removed: false,
             priority: 0,
+            lora_path: None,
+            adapter: None,
         }
     }
 

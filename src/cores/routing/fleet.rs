@@ -7,6 +7,7 @@
 //! Estimates rank, and only proof refuses: what the gateway believes about an engine may change where a request goes and
 //! when, but never fails it. The other modules keep the list of engines and their load current.
 
+mod adapters;
 mod cache;
 mod cache_misses;
 mod calibration;

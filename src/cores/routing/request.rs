@@ -184,6 +184,7 @@ impl Request {
         let (features, needs_prompt_logprobs) = (options.features(), options.needs_prompt_logprobs());
         let priority = non_null("priority").and_then(|text| string(text).parse().ok()).unwrap_or(0);
         let mut demand = Demand { model, priority, unsplittable, features, previous_response, ..Demand::empty(route) };
+        demand.lora_path = non_null("lora_path").and_then(first_name);
         let mut text = Prompt::with_capacity(if route.is_auxiliary() { 0 } else { text.len() });
         // A request that generates nothing needs no free KV cache, and has no prefix worth following.
         if !route.is_auxiliary() {
@@ -284,6 +285,13 @@ fn parse_model(text: &str) -> Result<Arc<str>, BadBody> {
         found: text.chars().take(40).collect(),
         allowed: "a model name of at most 1024 bytes",
     })
+}
+
+/// The name in a field that has one, or one for each prompt.
+fn first_name(json: &str) -> Option<Arc<str>> {
+    let of_list = || serde_json::from_str::<Vec<Option<Text<'_>>>>(json).ok()?.into_iter().flatten().next();
+    let Text(name) = serde_json::from_str(json).ok().or_else(of_list)?;
+    (name.len() <= MAX_MODEL_BYTES).then(|| name.into())
 }
 
 /// The content of a JSON string, or the JSON text of another value.

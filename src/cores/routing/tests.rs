@@ -1,5 +1,6 @@
 //! Tests of the router, driven through its inputs and outputs. This file has the fixture.
 
+mod adapters;
 mod affinity;
 mod blame;
 mod calibration;

@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use crate::base::model::Role;
 use crate::engines::aborts::AbortSigns;
-use crate::engines::{Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version};
+use crate::engines::{
+    AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version,
+};
 
 /// The routes, parsers and limits of one kind of engine.
 pub(crate) struct Adapter {
@@ -153,6 +155,7 @@ pub(crate) struct Settings {
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,
     pub(crate) streams_usage: bool,
+    pub(crate) adapter_slots: Option<AdapterSlots>,
     /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
     pub(crate) takes_global_ranks: bool,
     /// The engine says that its ranks take each step together.

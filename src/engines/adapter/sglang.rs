@@ -7,7 +7,9 @@ use serde_json::Value;
 use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::base::model::Role;
 use crate::engines::aborts::{AbortSigns, MessageSign};
-use crate::engines::{Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series};
+use crate::engines::{
+    AdapterSlots, Connector, EngineMetrics, Feature, Health, MAX_RANKS, Model, Priority, Version, series,
+};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "sglang",
@@ -96,7 +98,13 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         Some((name.to_owned(), value.as_str().map_or_else(|| value.to_string(), str::to_owned)))
     };
     let rejected_from = number("max_req_input_len").filter(|_| !is_on("allow_auto_truncate"));
+    let adapter_slots = number("max_device_loras").or_else(|| number("max_loras_per_batch"));
     Some(Settings {
+        adapter_slots: adapter_slots.and_then(|count| count.try_into().ok()).map(|count| AdapterSlots {
+            count,
+            includes_base: true,
+            in_use: Vec::new(),
+        }),
         mode: match info.get("disaggregation_mode")?.as_str() {
             Some("prefill") => Mode::Only(Role::Prefill),
             Some("decode") => Mode::Only(Role::Decode),
@@ -259,6 +267,15 @@ mod tests {
                 read_load(&responses, &mut parse_server_info(info.as_bytes()).unwrap())[0].1.work
             });
             assert_eq!(before != after, is_shared);
+        }
+    }
+
+    #[test]
+    fn adapter_slots_are_read_under_both_names() {
+        for name in ["max_device_loras", "max_loras_per_batch"] {
+            let info = format!(r#"{{"disaggregation_mode": "null", "{name}": 8}}"#);
+            let slots = parse_server_info(info.as_bytes()).unwrap().adapter_slots.unwrap();
+            assert_eq!((slots.count, slots.includes_base), (8, true));
         }
     }
 }

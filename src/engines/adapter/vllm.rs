@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Adapter, MODELS_ROUTE, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
 use crate::engines::aborts::{AbortSigns, MessageSign};
 use crate::engines::series::{self, Series};
-use crate::engines::{EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
+use crate::engines::{AdapterSlots, EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
 
 pub(super) const ADAPTER: Adapter = Adapter {
     name: "vllm",
@@ -69,6 +69,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
 /// Before this version, each rank reports the KV blocks of all ranks together. The size in tokens, which 0.24 added, is
 /// always that of one rank.
 const BLOCKS_BY_RANK_SINCE: Version = Version(0, 26, 0);
+const MAX_ADAPTERS_IN_USE: usize = 64;
 /// The owners that the Python and the Rust frontend name in their model lists.
 pub(super) const OWNERS: [&str; 2] = ["vllm", "vllm-frontend-rs"];
 
@@ -87,6 +88,7 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
     if !facts.is_empty() || !ranks.is_empty() {
         settings.facts.extend(facts);
         settings.lacks_prefix_cache = lacks_prefix_cache;
+        settings.adapter_slots = parse_adapter_slots(&text, &ranks);
     }
     let has_tokens = |series: Series<'_>| series.label("kv_cache_size_tokens").is_some_and(|it| it != "None");
     if settings.version().is_some_and(|version| version < BLOCKS_BY_RANK_SINCE)
@@ -98,6 +100,17 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
         }
     }
     ranks
+}
+
+/// vLLM keeps a series for each set of adapters that it has had, whose value is the time at which that was last true.
+/// All ranks write the same series, and both labels name the running and the waiting adapters alike.
+fn parse_adapter_slots(text: &str, ranks: &RankMetrics) -> Option<AdapterSlots> {
+    let all = series::select(text, "vllm:", |name| name == "lora_requests_info");
+    let newest = all.max_by(|one, other| one.value.total_cmp(&other.value))?;
+    let is_current = matches!(&ranks[..], [(_, only)] if only.running > 0 || only.waiting > 0);
+    let names = newest.label("running_lora_adapters").filter(|_| is_current).unwrap_or_default().split(',');
+    let in_use = names.filter(|name| !name.is_empty()).take(MAX_ADAPTERS_IN_USE).map(str::to_owned).collect();
+    Some(AdapterSlots { count: newest.label("max_lora")?.parse().ok()?, includes_base: false, in_use })
 }
 
 fn read_settings(responses: &Responses, settings: &mut Settings) -> Result<(), Health> {
@@ -342,5 +355,17 @@ process_start_time_seconds 1.7e9
         assert_eq!(offload(&[tier("4096"), tier("None")].concat()), Some(4_096));
         assert_eq!([offload(&tier("None")), offload(lookups)], [Some(0); 2]);
         assert_eq!(offload(&format!("{lookups}vllm:nixl_bytes_transferred_sum 1")), None);
+    }
+
+    #[test]
+    fn the_newest_series_names_the_adapters_of_one_busy_rank() {
+        let text = r#"vllm:lora_requests_info{max_lora="2",running_lora_adapters="a,b",waiting_lora_adapters="a,b"} 1.8e9
+vllm:lora_requests_info{max_lora="2",running_lora_adapters="c",waiting_lora_adapters="c"} 1.7e9"#;
+        for (running, expected) in [(&[1][..], "a b"), (&[0], ""), (&[1, 1], "")] {
+            let ranks = running.iter().map(|&running| (0, EngineMetrics { running, ..EngineMetrics::default() }));
+            let slots = parse_adapter_slots(text, &ranks.collect()).unwrap();
+            assert_eq!((slots.count, slots.in_use.join(" ").as_str()), (2, expected));
+        }
+        assert_eq!(parse_adapter_slots(TEXT, &Vec::new()), None);
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::adapter_slots::SlotGuard;
 use super::connector::Plan;
 use super::error::ApiError;
 use super::options::scaled;
@@ -48,6 +49,7 @@ pub(super) struct Generation {
     /// Counts the request's sequences as waiting or as running.
     state: GaugeGuard,
     slots: Option<OwnedSemaphorePermit>,
+    adapter_slot: Option<SlotGuard>,
     blocks: Option<OwnedSemaphorePermit>,
     release: ReleaseGuard,
     _guards: [GaugeGuard; 2],
@@ -81,6 +83,7 @@ impl Generation {
             arrived: now,
             due: now,
             slots: None,
+            adapter_slot: None,
             blocks: None,
             _guards: guards,
             connection,
@@ -200,6 +203,10 @@ impl Generation {
         let (shared, rank) = (&self.connection.shared, &self.rank);
         let acquire = |permits: &Arc<Semaphore>, count: usize| Arc::clone(permits).acquire_many_owned(count as u32);
         shared.wait_while(Some(rank), |faults| faults.sleep).await;
+        if let Some(limit) = shared.options.max_loras.filter(|_| shared.options.adapters.contains(&self.request.model))
+        {
+            self.adapter_slot = Some(rank.adapters.acquire(&self.request.model, limit.get()).await);
+        }
         self.slots = acquire(&rank.slots, self.request.sequence_count().min(shared.options.max_seqs)).await.ok();
         let mut blocks = std::pin::pin!(acquire(&rank.blocks, self.request.blocks(shared.options.block_tokens)));
         self.blocks = loop {

@@ -21,7 +21,7 @@ pub(super) struct Snapshot {
     pub(super) global: usize,
     pub(super) running: u64,
     pub(super) waiting: u64,
-    /// The part of `waiting` that waits for a KV transfer.
+    /// The part of `waiting` that waits for a KV transfer or an adapter slot.
     deferred: u64,
     pub(super) used_tokens: usize,
     /// From 0 to 1.
@@ -45,7 +45,7 @@ pub(super) fn snapshots(connection: &Connection) -> Vec<Snapshot> {
             global: rank.global,
             running: rank.running.get() as u64 + u64::from(faults.extra_running),
             waiting: rank.waiting.get() as u64 + u64::from(faults.extra_waiting),
-            deferred: rank.fetching.get() as u64,
+            deferred: (rank.fetching.get() + rank.adapters.waiting()) as u64,
             used_tokens: used_blocks * shared.options.block_tokens,
             kv_usage: used_blocks as f64 / shared.options.blocks() as f64,
             asleep: faults.sleep,
@@ -67,12 +67,22 @@ pub(super) fn text(connection: &Connection) -> String {
             let line = |at| format!("# TYPE process_start_time_seconds gauge\nprocess_start_time_seconds {at:?}\n");
             let constant =
                 process.constant_metrics.get_or_init(|| vllm_constant(page(String::new(), "vllm"), options, started));
-            vllm(page(started.map(line).unwrap_or_default(), "vllm"), options) + constant
+            vllm(page(started.map(line).unwrap_or_default(), "vllm"), options) + constant + &adapters(connection)
         }
         // SGLang reports a startup duration that differs between starts. The mock starts instantly, so it reports the
         // fractional seconds of its start time instead.
         Kind::Sglang => sglang(page(String::new(), "sglang"), options, process.started.as_secs_f64().fract()),
     }
+}
+
+/// vLLM has one series for all ranks, and puts the running and the waiting adapters into both labels.
+fn adapters(connection: &Connection) -> String {
+    let Some((limit, rank)) = connection.shared.options.max_loras.zip(connection.process.ranks.last()) else {
+        return String::new();
+    };
+    let (names, now) = (rank.adapters.names(), super::unix_time().as_secs_f64());
+    let labels = format!(r#"max_lora="{limit}",running_lora_adapters="{names}",waiting_lora_adapters="{names}""#);
+    format!("# TYPE vllm:lora_requests_info gauge\nvllm:lora_requests_info{{{labels}}} {now:?}\n")
 }
 
 fn labels(options: &Options, rank: usize) -> String {

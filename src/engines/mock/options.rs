@@ -67,6 +67,8 @@ pub struct Options {
     pub models: Vec<String>,
     /// LoRA adapters of the first model.
     pub adapters: Vec<String>,
+    /// The adapters that a rank of vLLM runs at once; `None` means all.
+    pub max_loras: Option<std::num::NonZeroUsize>,
     /// The reported version; by default that of the real engine which the mock imitates.
     pub version: Option<String>,
     /// The bearer token that the API requires.
@@ -120,6 +122,7 @@ impl Default for Options {
             rust_frontend: false,
             models: vec![DEFAULT_MODEL.to_owned()],
             adapters: Vec::new(),
+            max_loras: None,
             version: None,
             api_key: None,
             kv_tokens: 524_288,

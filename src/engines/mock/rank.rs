@@ -8,6 +8,7 @@ use tokio::sync::futures::Notified;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
+use super::adapter_slots::AdapterSlots;
 use super::cache::PrefixCache;
 use super::histogram::Histograms;
 use super::prompt::Prompt;
@@ -57,6 +58,7 @@ pub(super) struct Rank {
     pub(super) engine_id: String,
     /// One permit for each sequence of the batch.
     pub(super) slots: Arc<Semaphore>,
+    pub(super) adapters: AdapterSlots,
     /// One permit for each free KV block.
     pub(super) blocks: Arc<Semaphore>,
     /// Serialises prefills in order of arrival, and holds the time at which the last one was due to end.
@@ -80,6 +82,7 @@ impl Rank {
             global,
             engine_id: format!("{process_id}_dp{global}"),
             slots: Arc::new(Semaphore::new(options.max_seqs)),
+            adapters: AdapterSlots::default(),
             blocks: Arc::new(Semaphore::new(options.blocks())),
             prefill_queue: tokio::sync::Mutex::new(Instant::now()),
             waiting: Gauge::default(),

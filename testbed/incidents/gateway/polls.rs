@@ -1,7 +1,9 @@
 //! Polls the engines, and derives their status with the real tracker. The first gateway polls for all, as in a mesh.
 
 use seam::model::{NodeName, Role};
-use seam::unstable::engines::{Condition, Connector, EngineStatus, Health, Limits, Model, Poll, State, StatusTracker};
+use seam::unstable::engines::{
+    AdapterSlots, Condition, Connector, EngineStatus, Health, Limits, Model, Poll, State, StatusTracker,
+};
 use seam::unstable::routing::{Address, Input, StatusUpdate};
 
 use super::{Owner, Seam, Timer, clock, mono};
@@ -27,8 +29,8 @@ pub(super) struct Watcher {
     pub(super) last: Option<Box<StatusUpdate>>,
 }
 
-pub(super) fn model_name(pool: usize, is_adapter: bool) -> String {
-    format!("{}-{pool}", if is_adapter { "adapter" } else { "model" })
+pub(super) fn model_name(pool: usize, adapter: Option<u64>) -> String {
+    adapter.map_or_else(|| format!("model-{pool}"), |number| format!("adapter-{pool}-{number}"))
 }
 
 impl Watcher {
@@ -49,6 +51,8 @@ impl Watcher {
             ..EngineStatus::default()
         };
         status.pairing.connector = connector;
+        status.adapter_slots =
+            (engine.server != Server::Plain).then(|| AdapterSlots { count: 1, ..AdapterSlots::default() });
         Self {
             name: format!("e{number}").parse().unwrap(),
             tracker: StatusTracker::new(status),
@@ -74,10 +78,13 @@ impl Watcher {
         let is_paused = !ranks.is_empty() && (is_unavailable || engine.has(FaultKind::Pause));
         self.process = engine.process.filter(|_| !ranks.is_empty()).unwrap_or(self.process);
         let models = (health == Health::Well && self.state() != State::Up).then(|| {
-            let base = Model { id: model_name(engine.pool, false), ..Model::default() };
-            let adapter =
-                Model { id: model_name(engine.pool, true), parent: Some(base.id.clone()), ..Model::default() };
-            [base].into_iter().chain((pool.adapter > 0).then_some(adapter)).collect()
+            let base = Model { id: model_name(engine.pool, None), ..Model::default() };
+            let adapters = (0..pool.adapters).filter(|_| pool.adapter > 0).map(|number| Model {
+                id: model_name(engine.pool, Some(number)),
+                parent: Some(base.id.clone()),
+                ..Model::default()
+            });
+            [base.clone()].into_iter().chain(adapters).collect()
         });
         let knows_limit = world.incident.has(Setting::MaxSessions) || engine.server == Server::Sglang;
         let sessions = pool.ranks * if knows_limit { pool.slots } else { DEFAULT_SESSIONS_PER_RANK };

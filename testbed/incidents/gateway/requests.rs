@@ -57,7 +57,7 @@ fn demand_of(request: usize, body: Request, parents: &BTreeMap<u64, (u64, u64)>)
         (end <= body.prompt).then_some((owner << 16 | at).wrapping_mul(0x9e37_79b9_7f4a_7c15))
     });
     Demand {
-        model: Some(model_name(body.pool, body.is_for_adapter).into()),
+        model: Some(model_name(body.pool, body.is_for_adapter.then_some(body.adapter)).into()),
         tokens: body.prompt,
         block_tokens: body.prompt,
         max_output_tokens: Some(body.output),

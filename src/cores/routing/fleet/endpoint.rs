@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::adapters::Adapters;
 use super::cache_misses::Misses;
 use super::engine_queue::EngineQueue;
 use super::health::{ErrorRate, Silence, Speed};
@@ -83,6 +84,8 @@ pub(crate) struct Endpoint {
     /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
     all_running: Option<(Mono, Mono)>,
     pub(super) queue: EngineQueue,
+    #[serde(default)]
+    pub(super) adapters: Adapters,
     pub(super) silence: Silence,
     pub(super) error_rate: ErrorRate,
     /// The load that its recent errors count as.
@@ -136,7 +139,8 @@ impl Endpoint {
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
         // Engines write their gauges after each step, so an unchanged report is an old one.
         if is_generating || load != self.load {
-            let queued = queued.unwrap_or(if waits_for_kv { 0 } else { load.waiting }) * u32::from(load.is_read);
+            let for_capacity = load.waiting.saturating_sub(self.adapters.blocked_requests());
+            let queued = queued.unwrap_or(if waits_for_kv { 0 } else { for_capacity }) * u32::from(load.is_read);
             let (unanswered, all) = (self.silence.unanswered(), u64::from(load.requests().max(1)));
             let own_share = (u64::from(queued) * u64::from(unanswered.max(self.responses))).div_ceil(all);
             let own = own_share.min(queued.min(unanswered).into()) as u32;
@@ -271,6 +275,7 @@ impl Endpoint {
             young_percent: (100.0 * self.young_share().min(2.0)) as u32,
             slowdown: self.speed.slowdown(),
             slow_us: self.speed.if_slow().map_or(0, |times| cost::slow_us(times, demand.max_output_tokens)),
+            adapter_us: self.adapters.cost_us(now, demand, self.load.token_time_ms),
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
@@ -307,7 +312,8 @@ impl Endpoint {
     #[inline]
     pub(super) fn free_sessions(&self) -> u32 {
         let Work { responses, cancelled, .. } = self.work();
-        let used = if self.has_default_limit { responses.saturating_add(cancelled) } else { self.requests() };
+        let in_batch = responses.saturating_add(cancelled).saturating_sub(self.adapters.blocked_requests());
+        let used = if self.has_default_limit { in_batch } else { self.requests() };
         if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(used) }
     }
 

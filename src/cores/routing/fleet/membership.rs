@@ -360,6 +360,7 @@ impl Engine {
                 is_generating: true,
                 ..RankStatus::default()
             };
+            endpoint.adapters.report(now, &status);
             endpoint.report(now, reported.unwrap_or_else(whole), !status.aggregated_only);
             let has_no_prefill = counts_prefills || endpoint.load.kv_tokens_free == endpoint.load.kv_tokens;
             let is_idle = endpoint.load.is_read && endpoint.load.requests() == 0 && has_no_prefill;

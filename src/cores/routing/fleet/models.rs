@@ -48,13 +48,17 @@ impl Fleet {
 
     /// The models and adapters that are configured, or that an engine lists.
     pub(crate) fn served_models(&self) -> BTreeSet<String> {
-        let listed = self.engines.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models);
-        let names: BTreeSet<&String> = listed.map(|model| &model.id).chain(&self.catalog.configured).collect();
+        let names: BTreeSet<&String> =
+            self.listed_models().map(|model| &model.id).chain(&self.catalog.configured).collect();
         names.into_iter().cloned().collect()
     }
 
     /// Calibrates a new request and sets its model lookup. Returns whether the model is known.
     pub fn prepare(&self, demand: &mut Demand) -> bool {
+        if let Some(adapter) = demand.lora_path.take().and_then(|path| self.adapter_at(demand.model.as_deref(), &path))
+        {
+            demand.model = Some(adapter.id.as_str().into());
+        }
         self.calibrate(demand);
         let Some(model) = demand.model.as_deref() else { return false };
         let is_served = |base: &u64| self.engines.iter().any(|engine| engine.has_base(*base));
@@ -69,7 +73,20 @@ impl Fleet {
                 .only_base_model(model, matches!(known, Some(Lookup::Alias(_))))
                 .map_or(Lookup::Unknown, Lookup::Alias),
         };
+        let is_adapter = matches!(demand.lookup, Lookup::OnDemand(_))
+            || self.listed_models().find(|listed| listed.id == model).is_some_and(|listed| listed.parent.is_some());
+        demand.adapter = is_adapter.then(|| key_of(model.as_bytes()));
         matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
+    }
+
+    fn listed_models(&self) -> impl Iterator<Item = &Model> {
+        self.engines.iter().filter(|engine| engine.is_listed()).flat_map(|engine| &engine.status.models)
+    }
+
+    /// The listed adapter that `lora_path` selects. An adapter in the name of the model takes precedence.
+    fn adapter_at(&self, model: Option<&str>, lora_path: &str) -> Option<&Model> {
+        let is_any_base = model.is_none_or(|name| !name.contains(':') && !self.has_model(name));
+        self.listed_models().find(|it| it.is_selected_by(lora_path) && (is_any_base || it.parent.as_deref() == model))
     }
 
     /// The key of the base model that all engines have, if some of them would serve it under the unlisted `name`. An

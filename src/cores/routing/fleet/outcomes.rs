@@ -25,6 +25,7 @@ impl Dispatcher<'_> {
     pub(crate) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.silence.record_response(self.fleet.now, target.choice);
+            endpoint.adapters.record_response(target.choice);
             if target.choice > endpoint.overloaded_by {
                 endpoint.backoffs = 0;
             }

@@ -21,6 +21,7 @@ impl Dispatcher<'_> {
         let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;
         endpoint.queue.record_sent();
+        let lacks_slot = *purpose != Purpose::Prefill && endpoint.adapters.add(now, demand, target.choice);
         (endpoint.last_chosen, endpoint.served_at) = (target.choice, now);
         let (index_uses, mut new_blocks) = (endpoint.prefixes.use_count(), 0);
         if *remembers_prompt {
@@ -40,7 +41,7 @@ impl Dispatcher<'_> {
             endpoint.unreported_tokens += target.uncached_tokens;
         } else {
             let (id, tokens) = (target.choice, target.uncached_tokens);
-            let is_observed = *purpose == Purpose::Prefill || demand.is_streamed;
+            let is_observed = *purpose == Purpose::Prefill || demand.is_streamed && !lacks_slot;
             let prompt = Prompt { id, tokens, is_observed, index_uses, new_blocks };
             endpoint.prompts.push(now, prompt, endpoint.peer_tokens());
         }
@@ -104,6 +105,7 @@ impl Dispatcher<'_> {
     pub(crate) fn release_response(&mut self, target: &Target) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
             endpoint.silence.release(target.choice);
+            endpoint.adapters.release(target.choice);
             endpoint.responses = endpoint.responses.saturating_sub(1);
             endpoint.queue.record_ended();
             endpoint.ended_responses = endpoint.ended_responses.saturating_add(1);

@@ -61,3 +61,27 @@ fn an_engine_that_is_loading_takes_nothing_from_an_alias_that_was_served() {
     assert_eq!(gateway.route(&named(&gateway, "alias")), "aggregated w0");
     assert_eq!(gateway.route(&named(&gateway, "other")), "404 model_not_found", "the new engine may have it");
 }
+
+#[test]
+fn lora_path_selects_the_engines_that_have_the_adapter() {
+    let with = |base: &str, adapter: &str| {
+        let adapter = Model { parent: Some(base.to_owned()), ..model(&format!("{base}:{adapter}")) };
+        EngineStatus { models: vec![model(base), adapter], ..sglang(worker()) }
+    };
+    let mut gateway = Gateway::direct([("w0", with("m", "a")), ("w1", with("m", "b")), ("w2", with("other", "a"))]);
+    for (model, lora_path, expected) in [
+        (json!("m"), json!("a"), "w0"),
+        (json!("m"), json!("b"), "w1"),
+        (json!("other"), json!("a"), "w2"),
+        (json!("m"), json!([null, "b"]), "w1"),
+        (json!("default"), json!("b"), "w1"),
+        (Value::Null, json!("b"), "w1"),
+        (json!("m:a"), json!("b"), "w0"),
+        (json!("other"), json!("unlisted"), "w2"),
+    ] {
+        let mut demand = demand(Route::Completions, &json!({"model": model, "prompt": "a", "lora_path": lora_path}));
+        gateway.fleet().prepare(&mut demand);
+        let steps = [(); 3].map(|()| gateway.route(&demand));
+        assert_eq!(steps, [(); 3].map(|()| format!("aggregated {expected}")), "{model}, {lora_path}");
+    }
+}
