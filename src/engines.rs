@@ -43,13 +43,13 @@ pub use health::Health;
 pub use histogram::{Histogram, add_to_bucket};
 pub use incarnation::Incarnation;
 pub use metrics::{EngineMetrics, Prefills};
-pub use models::Model;
 pub(crate) use models::parse_models;
+pub use models::{AdapterSlots, Model};
 pub use pairing::{Facts, Pairing};
 pub use priority::Priority;
 pub(crate) use processes::Processes;
 pub use rates::TOKEN_TIME_HOLDS_MS;
-pub use status::{AdapterSlots, Credentials, EngineStatus, Load, NicFault, RankStatus, Secret, State};
+pub use status::{Credentials, EngineStatus, Load, NicFault, RankStatus, Secret, State};
 pub use tracker::{Limits, Poll, StatusTracker};
 pub(crate) use version::Version;
 

@@ -11,7 +11,8 @@
 //!
 //! Even tiny models continue the list, and broken ones do not. The prompt needs no tokenizer and no chat template, and
 //! its words are new each time, so no cache has it. Longer prompts have prose around the list, because small models
-//! lose their place among hundreds of random words.
+//! lose their place among hundreds of random words. For a model that works only within its chat template, the last line
+//! is the start of the assistant's answer.
 
 use std::hash::BuildHasher;
 
@@ -39,6 +40,13 @@ const MAX_WRONG_WORDS: usize = 2;
 const SHORT_TOKENS: u64 = 64;
 const FILLER: &str = "The sky was grey, and it was getting late. We walked on, and then we came back. ";
 const FILLER_TOKENS: u64 = 21;
+const INSTRUCTION: &str = "Repeat the last list.";
+/// A cached prompt fills a block of up to this many tokens without padding. Hybrid models have blocks of hundreds.
+const SMALL_BLOCK_TOKENS: u64 = 32;
+const MAX_BLOCK_TOKENS: u64 = 8_192;
+/// Sparse attention selects among tokens only beyond this many, and only models with a long context have it.
+const DENSE_TOKENS: u64 = 2_048;
+const LONG_CONTEXT_TOKENS: u64 = 100_000;
 
 /// Short and common, so that nearly every tokenizer has a token for each.
 const WORDS: &str = "\
@@ -78,6 +86,15 @@ impl PromptKind {
             Self::Long => 1_200,
         }
     }
+
+    /// The further tokens that such a prompt needs in order to fill a block of the cache, or to reach sparse attention.
+    pub(crate) fn padding_tokens(self, block_tokens: u64, context_tokens: Option<u64>) -> u64 {
+        match self {
+            Self::Cached if (SMALL_BLOCK_TOKENS + 1..=MAX_BLOCK_TOKENS).contains(&block_tokens) => block_tokens * 5 / 4,
+            Self::Long if context_tokens >= Some(LONG_CONTEXT_TOKENS) => DENSE_TOKENS * 5 / 4 - self.max_tokens(),
+            Self::Short | Self::Cached | Self::Long => 0,
+        }
+    }
 }
 
 /// One prompt, with its answer.
@@ -87,12 +104,18 @@ pub struct CopyPrompt {
     list: String,
     given: String,
     expected: Vec<&'static str>,
+    is_chat: bool,
 }
 
 impl CopyPrompt {
     /// The prompt for this seed. It fits into `context_tokens`, even if a tokenizer needs twice the usual number.
     #[must_use]
     pub fn new(kind: PromptKind, seed: u64, context_tokens: u64) -> Self {
+        Self::padded(kind, seed, context_tokens, 0)
+    }
+
+    /// Like [`new`](Self::new), with more filler: after the list of a cached prompt, and before that of a long one.
+    pub(crate) fn padded(kind: PromptKind, seed: u64, context_tokens: u64, padding_tokens: u64) -> Self {
         let draw = |what: usize, below: usize| (FixedState::with_seed(seed).hash_one(what) % below as u64) as usize;
         let mut words: Vec<&'static str> = WORDS.split_whitespace().collect();
         words.sort_by_cached_key(|word| FixedState::with_seed(seed).hash_one(word));
@@ -107,21 +130,51 @@ impl CopyPrompt {
         if sentences > 0 {
             // The first line keeps the filler of earlier prompts from being a cached prefix.
             let (first, before) = (others.split_at(EXAMPLE_WORDS).0.join(" "), draw(1, sentences));
-            let (before, after) = (FILLER.repeat(before), FILLER.repeat(sentences - 1 - before));
+            let padding = padding_tokens.min((context_tokens / 2).saturating_sub(kind.max_tokens())) / FILLER_TOKENS;
+            let early = if kind == PromptKind::Long { padding as usize } else { 0 };
+            let late = padding as usize - early;
+            let (before, after) = (FILLER.repeat(early + before), FILLER.repeat(sentences - 1 - before + late));
             list = format!("{LIST}{first}\n\n{before}\n\n{list}{after}\n\n");
         }
-        Self { list, given: given.join(" "), expected: expected.iter().copied().take(OUTPUT_TOKENS).collect() }
+        let expected = expected.iter().copied().take(OUTPUT_TOKENS).collect();
+        Self { list, given: given.join(" "), expected, is_chat: false }
     }
 
-    /// The request to `/v1/completions`.
+    /// The same prompt, as a chat if `is_chat`.
+    pub(crate) fn in_form(self, is_chat: bool) -> Self {
+        Self { is_chat, ..self }
+    }
+
+    /// The request to `/v1/completions`, or to the chat route.
     #[must_use]
     pub fn body(&self, model: &str, engine: Option<EngineKind>) -> Value {
-        request(model, engine, &format!("{}{LIST}{}", self.list, self.given), OUTPUT_TOKENS)
+        self.request(model, engine, &format!("{LIST}{}", self.given), OUTPUT_TOKENS)
     }
 
     /// A request that leaves the list in the engine's prefix cache.
     pub(crate) fn warm_up_body(&self, model: &str, engine: Option<EngineKind>) -> Value {
-        request(model, engine, &self.list, 1)
+        self.request(model, engine, if self.is_chat { LIST.trim_end() } else { "" }, 1)
+    }
+
+    fn request(&self, model: &str, engine: Option<EngineKind>, last_line: &str, max_tokens: usize) -> Value {
+        let mut fields = vec![
+            ("model", json!(model)),
+            ("max_tokens", json!(max_tokens)),
+            ("temperature", json!(0)),
+            ("stream", json!(true)),
+        ];
+        if self.is_chat {
+            let user = json!({"role": "user", "content": format!("{}{INSTRUCTION}", self.list)});
+            fields.push(("messages", json!([user, {"role": "assistant", "content": last_line}])));
+            fields.extend([("continue_final_message", json!(true)), ("add_generation_prompt", json!(false))]);
+        } else {
+            fields.push(("prompt", json!(format!("{}{last_line}", self.list))));
+        }
+        // An engine takes the options that a request omits from the model's defaults, which may penalize a repetition.
+        if engine.is_some_and(|kind| kind.adapter().takes_ignore_eos) {
+            fields.extend([("ignore_eos", json!(true)), ("repetition_penalty", json!(1))]);
+        }
+        Value::from_iter(fields)
     }
 
     /// The right output.
@@ -144,18 +197,8 @@ impl CopyPrompt {
     }
 }
 
-fn request(model: &str, engine: Option<EngineKind>, prompt: &str, max_tokens: usize) -> Value {
-    // An engine takes the options that a request omits from the model's defaults, which may penalize a repetition.
-    let mut body =
-        json!({"model": model, "prompt": prompt, "max_tokens": max_tokens, "temperature": 0, "stream": true});
-    if let Some(body) = body.as_object_mut().filter(|_| engine.is_some_and(|kind| kind.adapter().takes_ignore_eos)) {
-        body.extend([("ignore_eos".to_owned(), true.into()), ("repetition_penalty".to_owned(), 1.into())]);
-    }
-    body
-}
-
-/// The text of a completion, streamed or not; `None` unless the response is complete.
-pub(crate) fn output_text(response: &[u8]) -> Option<String> {
+/// The text of a completion, or of a streamed chat; `None` unless the response is complete.
+pub(crate) fn output_text(response: &[u8], is_chat: bool) -> Option<String> {
     let response = String::from_utf8_lossy(response);
     let events: Vec<Value> = match serde_json::from_str(&response) {
         Ok(whole) => vec![whole],
@@ -163,7 +206,13 @@ pub(crate) fn output_text(response: &[u8]) -> Option<String> {
     };
     let field = |name| events.iter().filter_map(move |event| event.pointer(name)?.as_str());
     let is_complete = field("/choices/0/finish_reason").any(|reason| matches!(reason, "length" | "stop"));
-    is_complete.then(|| field("/choices/0/text").collect())
+    // A parser of reasoning may take the start of an answer for that.
+    let of_chat = ["/choices/0/delta/content", "/choices/0/delta/reasoning", "/choices/0/delta/reasoning_content"];
+    let places: &[&str] = if is_chat { &of_chat } else { &["/choices/0/text"] };
+    let text = |event: &'_ Value| {
+        places.iter().filter_map(|place| event.pointer(place)?.as_str()).find(|it| !it.is_empty()).map(str::to_owned)
+    };
+    is_complete.then(|| events.iter().filter_map(text).collect())
 }
 
 #[cfg(test)]
@@ -191,7 +240,7 @@ mod tests {
     #[test]
     fn an_output_passes_if_nearly_all_its_words_are_right() {
         let expected = "ant bear cake dog egg fish gold hat".split(' ').collect();
-        let prompt = CopyPrompt { list: String::new(), given: String::new(), expected };
+        let prompt = CopyPrompt { list: String::new(), given: String::new(), expected, is_chat: false };
         for right in [" ant bear cake dog egg fish gold hat", "ant bear cake do", " ant bear cake dog egg fish\nList:"]
         {
             assert!(prompt.is_answered_by(right), "{right}");
@@ -206,10 +255,31 @@ mod tests {
         let event = |text, reason| json!({"choices": [{"text": text, "finish_reason": reason}]});
         let stream =
             |reason| format!("data: {}\r\n\r\ndata:{}\n\ndata: [DONE]\n\n", event(" a", None), event(" b", reason));
-        assert_eq!(output_text(stream(Some("length")).as_bytes()).as_deref(), Some(" a b"));
-        assert_eq!(output_text(event("", Some("stop")).to_string().as_bytes()).as_deref(), Some(""));
+        assert_eq!(output_text(stream(Some("length")).as_bytes(), false).as_deref(), Some(" a b"));
+        assert_eq!(output_text(event("", Some("stop")).to_string().as_bytes(), false).as_deref(), Some(""));
         for broken in [stream(None), stream(Some("abort")), stream(Some("error")), "<html>".to_owned()] {
-            assert_eq!(output_text(broken.as_bytes()), None, "{broken}");
+            assert_eq!(output_text(broken.as_bytes(), false), None, "{broken}");
         }
+    }
+
+    #[test]
+    fn prompts_fill_a_large_block_and_reach_sparse_attention() {
+        let words = |kind: PromptKind, block, context| {
+            let prompt = CopyPrompt::padded(kind, 1, context, kind.padding_tokens(block, Some(context)));
+            prompt.list.split([' ', ',', '.']).count() as u64
+        };
+        assert!(words(PromptKind::Cached, 16, 8_192) < 200 && words(PromptKind::Cached, 528, 8_192) > 528);
+        assert!(words(PromptKind::Long, 16, 8_192) < 1_200 && words(PromptKind::Long, 16, 163_840) > DENSE_TOKENS);
+        assert!(words(PromptKind::Cached, 4_096, 2_048) < 1_024, "the context is the limit");
+    }
+
+    #[test]
+    fn a_chat_ends_with_the_start_of_the_answer_which_may_come_as_reasoning() {
+        let prompt = CopyPrompt::new(PromptKind::Short, 1, u64::MAX).in_form(true);
+        assert_eq!(prompt.body("m", None)["messages"][1]["content"], format!("{LIST}{}", prompt.given));
+        let deltas = [json!({"content": ""}), json!({"content": null, "reasoning": " a"}), json!({"content": " b"})];
+        let events = deltas.map(|delta| json!({"choices": [{"delta": delta, "finish_reason": "length"}]}));
+        let stream = events.map(|event| format!("data: {event}\n\n")).concat();
+        assert_eq!(output_text(stream.as_bytes(), true).as_deref(), Some(" a b"));
     }
 }

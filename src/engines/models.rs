@@ -36,6 +36,20 @@ impl Model {
     }
 }
 
+/// The limit on the LoRA adapters in one batch. Requests for further ones wait, and other requests pass them.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AdapterSlots {
+    /// The slots of each rank.
+    pub count: u32,
+    /// Requests for the base model take a slot too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub includes_base: bool,
+    /// The adapters that have running or waiting requests. Empty unless the engine has one rank, and names them.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub in_use: Vec<String>,
+}
+
 /// Parses a response of `/v1/models`, received at `now_s` (seconds since the Unix epoch).
 pub(crate) fn parse_models(body: &[u8], now_s: u64) -> Result<Vec<Model>, String> {
     #[derive(Deserialize)]

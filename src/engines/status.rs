@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, Version};
+use super::{AdapterSlots, EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, Version};
 use crate::base::api::EngineLine;
 use crate::base::model::Role;
 
@@ -25,6 +25,9 @@ pub struct EngineStatus {
     pub version: String,
     /// The engine's base URL for gateways, without a trailing slash.
     pub url: String,
+    /// If `url` is on a loopback interface, a number that tells that interface from those of other hosts; otherwise 0.
+    #[serde(skip_serializing_if = "is_zero")]
+    pub site: u64,
     /// Distinguishes this process from a later one at the same URL. Unknown if the engine has no metrics, or its agent
     /// runs Seam 0.2.
     #[serde(skip_serializing_if = "Incarnation::is_unknown")]
@@ -112,18 +115,8 @@ pub struct EngineStatus {
     pub nic_faults: Vec<NicFault>,
 }
 
-/// The limit on the LoRA adapters in one batch. Requests for further ones wait, and other requests pass them.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct AdapterSlots {
-    /// The slots of each rank.
-    pub count: u32,
-    /// Requests for the base model take a slot too.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub includes_base: bool,
-    /// The adapters that have running or waiting requests. Empty unless the engine has one rank, and names them.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub in_use: Vec<String>,
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The fault of one NIC, and the ranks that it affects.

@@ -36,6 +36,9 @@ const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 /// this many polls.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
+/// About half an hour.
+const POLLS_AFTER_CRASHES: u32 = 3_600;
+
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
 
 pub(crate) struct Poller {
@@ -55,6 +58,8 @@ pub(crate) struct Poller {
     /// The trial request in flight to a stuck rank.
     trial: Option<AbortOnDropHandle<bool>>,
     chat_ids: ChatIds,
+    /// The processes in a row that have ended without answering that question, and whether the current one has got it.
+    unanswered: (u32, bool),
     pub(super) pace: Pace,
     /// The last poll was answered in time.
     pub(super) is_well: bool,
@@ -91,6 +96,7 @@ impl Poller {
             usual_delay: Duration::ZERO,
             trial: None,
             chat_ids: ChatIds::Unknown(0),
+            unanswered: (0, false),
             pace: Pace::default(),
             is_well: false,
             checks_models: false,
@@ -172,7 +178,18 @@ impl Poller {
     ) {
         let is_up = status.state == State::Up;
         let is_new = status.is_crashed() || process.is_replaced_by(status.incarnation) && !status.is_balancer;
+        self.unanswered = match (&self.chat_ids, self.unanswered) {
+            (ChatIds::Known { .. }, _) => (0, false),
+            (state, (ended, was_asked)) => {
+                let was_asked = was_asked || matches!(state, ChatIds::Asked(_));
+                (ended.saturating_add(u32::from(is_new && was_asked)), was_asked && !is_new)
+            }
+        };
         self.chat_ids = match std::mem::replace(&mut self.chat_ids, ChatIds::Unknown(0)) {
+            // The question may be what crashes the engine.
+            _ if is_new && self.unanswered.0 >= 2 => {
+                ChatIds::Unknown(POLLS_AFTER_CRASHES.saturating_mul(self.unanswered.0))
+            }
             _ if is_new => ChatIds::Unknown(0),
             ChatIds::Unknown(0) if is_up => chat_ids::ask(&spec.entry.url.to_string(), credentials, status)
                 .map_or(ChatIds::Unknown(0), |ask| ChatIds::Asked(AbortOnDropHandle::new(tokio::spawn(ask)))),
@@ -298,6 +315,7 @@ impl Poller {
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
+        status.site = super::shared::site_of(&status.url);
         status.adapter_slots.clone_from(&settings.adapter_slots);
         status.steps_together |= settings.steps_together;
         status.takes_global_ranks = settings.takes_global_ranks;

@@ -27,19 +27,29 @@ const MAX_UNREAD: usize = 16;
 /// The pause before another subscription. Gateways of Seam 0.3 never respond.
 const BACKOFF: Duration = Duration::from_secs(5);
 
+/// Identifies this process's loopback interface.
+static LOOPBACK: LazyLock<String> = LazyLock::new(|| {
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
+    let known = boot.and_then(|boot| Ok(format!("{boot}{}", std::fs::read_link("/proc/self/ns/net")?.display())));
+    known.unwrap_or_else(|_| getrandom::u64().unwrap_or_default().to_string())
+});
+
+/// See [`EngineStatus::site`].
+pub(super) fn site_of(url: &str) -> u64 {
+    let is_local = |host: &str| {
+        let ip = host.trim_matches(['[', ']']).parse::<std::net::IpAddr>();
+        host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    };
+    let is_local = url.parse::<hyper::Uri>().is_ok_and(|url| url.host().is_some_and(is_local));
+    if is_local { twox_hash::XxHash64::oneshot(0, LOOPBACK.as_bytes()) } else { 0 }
+}
+
 /// Equal for gateways that reach the same engine with the same settings, and so would derive the same status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) struct Key(u64);
 
 impl Key {
     pub(super) fn of(spec: &EngineSpec, address: &Address, credentials: &Credentials) -> Self {
-        /// Identifies this process's loopback interface.
-        static LOOPBACK: LazyLock<String> = LazyLock::new(|| {
-            let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-            let known =
-                boot.and_then(|boot| Ok(format!("{boot}{}", std::fs::read_link("/proc/self/ns/net")?.display())));
-            known.unwrap_or_else(|_| getrandom::u64().unwrap_or_default().to_string())
-        });
         let is_local = address.ips.iter().any(|ip| ip.is_loopback() || ip.is_unspecified());
         // The files may be at other paths.
         let mut entry = spec.entry.clone();

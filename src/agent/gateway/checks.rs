@@ -10,9 +10,9 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::state::Gateway;
-use crate::cores::routing::{Check, CheckResult, Fleet, Grade, Sample, Subject, Target};
+use crate::cores::routing::{Check, CheckResult, Fleet, Grade, Route, Sample, Subject, Target};
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
-use exchange::Exchange;
+use exchange::{Exchange, NoOutput};
 
 /// How often the router is asked for checks, and the least pause after a result.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,32 +45,44 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
 
 async fn perform(gateway: Arc<Gateway>, check: Check) {
     let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
-    let prompt = CopyPrompt::new(check.kind, seed, check.context_tokens);
+    let prompt =
+        CopyPrompt::padded(check.kind, seed, check.context_tokens, check.padding_tokens).in_form(check.is_chat);
     let ask_control = |is_needed: bool| {
         let find = |fleet: &Fleet, _| fleet.checker().control_for((check.legs.ids(), check.kind), seed);
         let legs = is_needed.then(|| gateway.cores.router.read(find)).flatten();
         let (gateway, check, prompt) = (&gateway, &check, &prompt);
-        async move { Some((legs.as_ref()?.names(), ask(gateway, check, legs.as_ref()?, prompt).await.0)) }
+        async move {
+            let (grade, _) = ask(gateway, check, legs.as_ref()?, prompt).await;
+            Some((legs?, grade))
+        }
     };
-    let ((grade, received), control) =
+    let ((grade, output), control) =
         tokio::join!(ask(&gateway, &check, &check.legs, &prompt), ask_control(check.is_failure_likely));
     let is_wrong = grade == Grade::Wrong;
     let control = if control.is_some() { control } else { ask_control(is_wrong).await };
-    let sample = is_wrong.then(|| Sample { expected: prompt.expected(), received });
+    let has_broken = output == Err(NoOutput::Broken);
+    let sample = output.ok().filter(|_| is_wrong).map(|received| Sample { expected: prompt.expected(), received });
     let took_ms = began.elapsed().as_millis() as u64;
-    let result = CheckResult { subject: check.legs.names(), kind: check.kind, grade, control, took_ms };
+    let control = control.as_ref().map(|(legs, grade)| (legs, *grade));
+    let result = CheckResult { has_broken, ..check.result(grade, control, took_ms) };
     gateway.cores.router.record_check((result, sample), true);
 }
 
 /// Sends a prompt, and returns its grade and the start of the output.
-async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prompt: &CopyPrompt) -> (Grade, String) {
+async fn ask(
+    gateway: &Arc<Gateway>,
+    check: &Check,
+    legs: &Subject<Target>,
+    prompt: &CopyPrompt,
+) -> (Grade, Result<String, NoOutput>) {
     let (model, engine) = (&check.model, legs.target.engine.kind);
+    let route = if check.is_chat { Route::Chat } else { Route::Completions };
     let output = async {
         if check.kind == PromptKind::Cached {
-            Exchange::new(gateway, &prompt.warm_up_body(model, engine))?.send(legs, false).await?;
+            Exchange::new(gateway, route, &prompt.warm_up_body(model, engine))?.send(legs, false).await?;
         }
         // A small transfer would pass on a path that has lost its bandwidth.
-        Exchange::new(gateway, &prompt.body(model, engine))?.send(legs, check.kind == PromptKind::Long).await
+        Exchange::new(gateway, route, &prompt.body(model, engine))?.send(legs, check.kind == PromptKind::Long).await
     };
     let lateness = async {
         let began = Instant::now();
@@ -84,14 +96,17 @@ async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prom
     };
     let output = tokio::select! {
         output = output => output,
-        () = lateness => Err(Grade::Timeout),
+        () = lateness => Err(NoOutput::Late),
     };
-    let (grade, output) = match output {
-        Ok(output) => (if prompt.is_answered_by(&output) { Grade::Right } else { Grade::Wrong }, output),
-        Err(grade) => (grade, String::new()),
+    let grade = match &output {
+        Ok(output) if prompt.is_answered_by(output) => Grade::Right,
+        Ok(_) => Grade::Wrong,
+        Err(NoOutput::Late) => Grade::Timeout,
+        Err(NoOutput::Rejected) => Grade::Rejected,
+        Err(NoOutput::Unserved | NoOutput::Broken) => Grade::Failed,
     };
     let prefill = legs.prefill.as_ref().map(tracing::field::display);
     tracing::debug!(engine = %legs.target, prefill, prompt = %check.kind, %grade, "checked the output");
     gateway.cores.metrics.gateway_checked(check.kind.as_str(), grade.as_str());
-    (grade, output.trim_start_matches(' ').chars().take(MAX_RECEIVED_CHARS).collect())
+    (grade, output.map(|text| text.trim_start_matches(' ').chars().take(MAX_RECEIVED_CHARS).collect()))
 }

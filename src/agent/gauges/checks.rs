@@ -11,6 +11,7 @@ use crate::cores::routing::Finding;
 pub(super) struct Logged {
     findings: Vec<Finding>,
     unchecked_models: BTreeSet<String>,
+    warnings: BTreeSet<(String, String)>,
 }
 
 /// Logs and events leave out the received text, because they are stored.
@@ -35,6 +36,11 @@ pub(super) fn update(parts: &Parts, logged: &mut Logged) {
     }
     logged.findings = findings;
     logged.unchecked_models.retain(|model| models.iter().any(|known| known.model == *model));
+    let warnings = BTreeSet::from_iter(models.iter().filter_map(|it| Some((it.model.clone(), it.warning.clone()?))));
+    for (model, warning) in warnings.difference(&logged.warnings) {
+        tracing::warn!(model, "this model is not fully checked: {warning}");
+    }
+    logged.warnings = warnings;
     for model in models {
         if let Some(why) = model.cannot_be_checked.filter(|_| logged.unchecked_models.insert(model.model.clone())) {
             tracing::warn!(model = model.model, "the output of this model cannot be checked: {why}");

@@ -139,6 +139,9 @@ fn text(report: &CheckReport) -> String {
     for (model, why) in report.models.iter().filter_map(|it| Some((&it.model, it.cannot_be_checked.as_ref()?))) {
         text += &paragraph(&one_line(&format!("The output of the model {model} cannot be checked: {why}.")), 0);
     }
+    for (model, warning) in report.models.iter().filter_map(|it| Some((&it.model, it.warning.as_ref()?))) {
+        text += &paragraph(&one_line(&format!("The model {model} is not fully checked: {warning}.")), 0);
+    }
     text + if report.findings.is_empty() { "Next: seamctl engines\n" } else { "Next: seamctl check --requests\n" }
 }
 

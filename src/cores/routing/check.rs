@@ -1,6 +1,8 @@
 //! The output check as the gateway performs it: what to send where, and how to report the result. `fleet/checks.rs`
 //! has the decisions.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::{EndpointId, Target};
@@ -93,10 +95,32 @@ pub struct Check {
     pub model: String,
     /// The kind of prompt.
     pub kind: PromptKind,
+    /// The prompt goes to the chat route, and not to `/v1/completions`.
+    pub is_chat: bool,
+    /// The prompt is longer by this many tokens than others of its kind.
+    pub padding_tokens: u64,
     /// The prompt and its output have to fit into this many tokens.
     pub context_tokens: u64,
     /// The control gets the prompt at the same time, and not only after a failure.
     pub is_failure_likely: bool,
+}
+
+impl Check {
+    /// The result of this check, which did not break.
+    #[must_use]
+    pub fn result(&self, grade: Grade, control: Option<(&Subject<Target>, Grade)>, took_ms: u64) -> CheckResult {
+        let targets = self.legs.endpoints().chain(control.into_iter().flat_map(|(legs, _)| legs.endpoints()));
+        CheckResult {
+            subject: self.legs.names(),
+            processes: targets.map(|it| (it.engine.name.clone(), it.engine.process)).collect(),
+            kind: self.kind,
+            is_chat: self.is_chat,
+            grade,
+            has_broken: false,
+            control: control.map(|(legs, grade)| (legs.names(), grade)),
+            took_ms,
+        }
+    }
 }
 
 /// The result of a check. It has no text, because an engine that mixes up KV caches may answer with a client's.
@@ -104,6 +128,15 @@ pub struct Check {
 pub struct CheckResult {
     /// What was checked.
     pub subject: NamedSubject,
+    /// The [process](super::Contact::process) of each engine that took part.
+    #[serde(default)]
+    pub processes: BTreeMap<NodeName, u64>,
+    /// See [`Check::is_chat`].
+    #[serde(default)]
+    pub is_chat: bool,
+    /// The prompt failed after an engine had got it, so it may have crashed that engine.
+    #[serde(default)]
+    pub has_broken: bool,
     /// The kind of prompt.
     pub kind: PromptKind,
     /// The outcome.

@@ -111,6 +111,9 @@ pub struct ModelResults {
     pub passed: u32,
     /// The reason why its output cannot be checked, if that is so.
     pub cannot_be_checked: Option<String>,
+    /// Set if checks have crashed its engines, or if some of its engines have other weights that have never passed.
+    #[serde(default)]
+    pub warning: Option<String>,
 }
 
 impl Finding {

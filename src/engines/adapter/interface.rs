@@ -29,6 +29,8 @@ pub(crate) struct Adapter {
     pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
     /// Whether requests may have `ignore_eos`, which is not part of OpenAI's API.
     pub(crate) takes_ignore_eos: bool,
+    /// Whether a chat may have `continue_final_message`, which is not part of it either.
+    pub(crate) continues_chats: bool,
     /// The connector of a kind that has only one. Such a kind also reports its own priority order.
     pub(crate) fixed_connector: Option<Connector>,
     /// The generation routes that the gateway forwards, and that not all kinds have.

@@ -15,6 +15,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     priority_header: None,
     request_id_field: None,
     takes_ignore_eos: false,
+    continues_chats: false,
     fixed_connector: None,
     // The server may be an engine whose other routes are hidden. Any other responds with 404.
     native_routes: &["/generate", "/inference/v1/generate"],

@@ -23,6 +23,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     priority_header: None,
     request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
     takes_ignore_eos: true,
+    continues_chats: true,
     fixed_connector: Some(Connector::Sglang),
     native_routes: &["/generate"],
     flush_route: "/flush_cache",

@@ -31,6 +31,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     priority_header: Some("x-vllm-priority"),
     request_id_field: None,
     takes_ignore_eos: true,
+    continues_chats: true,
     fixed_connector: None,
     native_routes: &["/inference/v1/generate"],
     // vLLM has this route only with VLLM_SERVER_DEV_MODE=1.

@@ -174,7 +174,8 @@ impl Sequence {
 
 /// The tokens that continue the copy at the end of a prompt of the output check; `None` for other prompts.
 fn rest_of_list(prompt: &[u32]) -> Option<Vec<[u8; TOKEN_BYTES]>> {
-    prompt.first().filter(|token| LIST.as_bytes().starts_with(&token.to_le_bytes()))?;
+    let start = text_of(prompt.get(..4)?);
+    start.strip_prefix("<|user|>").unwrap_or(&start).starts_with(LIST).then_some(())?;
     let text = text_of(prompt);
     let (lists, given) = text.rsplit_once(LIST).filter(|(_, given)| !given.is_empty())?;
     let rest = lists

@@ -15,6 +15,7 @@ struct Probe {
     call: CallId,
     began: Time,
     grade: Option<Grade>,
+    is_cut: bool,
 }
 
 pub(super) struct RunningCheck {
@@ -52,7 +53,13 @@ impl Seam {
         let body = self.checks[&id].body;
         let first = legs.prefill.as_ref().map_or(call_to(&legs.target, body), |it| call_to(it, body).for_prefill());
         let call = self.send(world, Owner::Check(id), first);
-        self.checks.get_mut(&id).unwrap().probes.push(Probe { legs, call, began: world.now, grade: None });
+        self.checks.get_mut(&id).unwrap().probes.push(Probe {
+            legs,
+            call,
+            began: world.now,
+            grade: None,
+            is_cut: false,
+        });
     }
 
     fn probe_control(&mut self, world: &mut World<'_>, id: usize) {
@@ -78,6 +85,7 @@ impl Seam {
             Reply::Done => Grade::Right,
             Reply::Refused | Reply::Error { .. } | Reply::Cut | Reply::Aborted => Grade::Failed,
         };
+        self.checks.get_mut(&id).unwrap().probes[at].is_cut = matches!(reply, Reply::Cut);
         self.grade(world, id, at, grade);
     }
 
@@ -110,13 +118,9 @@ impl Seam {
             return;
         }
         let RunningCheck { gateway, check, probes, .. } = self.checks.remove(&id).unwrap();
-        let result = CheckResult {
-            subject: check.legs.names(),
-            kind: check.kind,
-            grade: probes[0].grade.unwrap(),
-            control: probes.get(1).map(|control| (control.legs.names(), control.grade.unwrap())),
-            took_ms: (world.now - probes[0].began) / MS,
-        };
+        let control = probes.get(1).map(|control| (&control.legs, control.grade.unwrap()));
+        let result = check.result(probes[0].grade.unwrap(), control, (world.now - probes[0].began) / MS);
+        let result = CheckResult { has_broken: probes[0].is_cut, ..result };
         self.trace(world.now, || format!("g{gateway} checked {}", serde_json::json!(result)));
         for other in self.running() {
             self.step(world.now, other, Input::Checked { result: Box::new(result.clone()), is_own: other == gateway });

@@ -14,9 +14,19 @@ use super::super::concurrent_legs::{Pair, Stopped, build_legs};
 use super::super::kv::{HeldKv, KvOffer};
 use super::super::state::Gateway;
 use super::super::transfers::TimedTransfer;
-use crate::cores::routing::{Cause, Class, Grade, Input, Leg, Request, Route, Subject, Target, Transfer};
+use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, Transfer};
 use crate::engines::EngineKind;
 use crate::engines::copy_prompt::{REQUEST_ID_PREFIX, output_text};
+
+/// Why a prompt got no output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NoOutput {
+    Rejected,
+    Late,
+    /// It failed in a way that no crash under it would cause.
+    Unserved,
+    Broken,
+}
 
 pub(super) struct Exchange<'a> {
     gateway: &'a Arc<Gateway>,
@@ -26,8 +36,8 @@ pub(super) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    pub(super) fn new(gateway: &'a Arc<Gateway>, body: &Value) -> Result<Self, Grade> {
-        let request = Request::parse(Route::Completions, body.to_string().into()).map_err(|_| Grade::Rejected)?;
+    pub(super) fn new(gateway: &'a Arc<Gateway>, route: Route, body: &Value) -> Result<Self, NoOutput> {
+        let request = Request::parse(route, body.to_string().into()).map_err(|_| NoOutput::Rejected)?;
         let name = format!("{REQUEST_ID_PREFIX}{:016x}", getrandom::u64().unwrap_or_default());
         let caller = Caller {
             headers: HeaderMap::from_iter([(CONTENT_TYPE, HeaderValue::from_static("application/json"))]),
@@ -53,7 +63,7 @@ impl<'a> Exchange<'a> {
         self,
         Subject { prefill, target }: &Subject<Target>,
         is_timed: bool,
-    ) -> Result<String, Grade> {
+    ) -> Result<String, NoOutput> {
         let started = match prefill {
             None => served(self.call(target).start_successfully(Leg::Aggregated).await)?,
             Some(prefill) if prefill.engine.pairing.connector.is_concurrent() => {
@@ -64,19 +74,19 @@ impl<'a> Exchange<'a> {
         let first_token = (Instant::now(), count_events(started.first.as_ref().and_then(|it| it.data_ref())));
         let response = self.call(target).finish(started).await.map_err(failed)?;
         self.report_token_time(target, first_token, count_events(Some(&response)));
-        output_text(&response).ok_or(Grade::Failed)
+        output_text(&response, self.request.demand.route == Route::Chat).ok_or(NoOutput::Broken)
     }
 
     fn call<'b>(&'b self, target: &'b Target) -> Call<'b> {
         Call::new(self.gateway, target, &self.request, &self.caller, &self.name)
     }
 
-    async fn sequential(&self, prefill: &Target, decode: &Target, is_timed: bool) -> Result<Started, Grade> {
+    async fn sequential(&self, prefill: &Target, decode: &Target, is_timed: bool) -> Result<Started, NoOutput> {
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
         let leg = if returns_offer { Leg::Prefill } else { Leg::PrefillToCache };
         let response = served(self.call(prefill).prefill(leg).await)?;
         let mut held = HeldKv {
-            offer: returns_offer.then(|| KvOffer::parse(&response)).transpose().map_err(|_| Grade::Failed)?,
+            offer: returns_offer.then(|| KvOffer::parse(&response)).transpose().map_err(|_| NoOutput::Unserved)?,
             gateway: self.gateway.clone(),
             prefill: prefill.clone(),
             request: self.request.clone(),
@@ -88,7 +98,7 @@ impl<'a> Exchange<'a> {
             .as_ref()
             .is_some_and(|it| it.unreachable_address(&prefill.engine.url, &decode.engine.url).is_some())
         {
-            return Err(Grade::Failed);
+            return Err(NoOutput::Unserved);
         }
         let mut timed = is_timed.then(|| {
             let demand = &self.request.demand;
@@ -108,7 +118,7 @@ impl<'a> Exchange<'a> {
         served(outcome)
     }
 
-    async fn concurrent(&self, prefill: &Target, decode: &Target) -> Result<Started, Grade> {
+    async fn concurrent(&self, prefill: &Target, decode: &Target) -> Result<Started, NoOutput> {
         let pair = Pair {
             gateway: self.gateway.clone(),
             caller: self.caller.clone(),
@@ -116,12 +126,12 @@ impl<'a> Exchange<'a> {
             number: None,
             name: self.name.clone(),
             prefill: prefill.clone(),
-            legs: build_legs(prefill).ok_or(Grade::Failed)?,
+            legs: build_legs(prefill).ok_or(NoOutput::Unserved)?,
             needs_new_connection: false,
         };
         pair.exchange(decode, |_| ()).await.map_err(|stopped| match stopped {
             Stopped::Prefill(error) | Stopped::Decode(error) => failed(error),
-            Stopped::PrefillRejected(_) | Stopped::DecodeRejected(_) => Grade::Rejected,
+            Stopped::PrefillRejected(_) | Stopped::DecodeRejected(_) => NoOutput::Rejected,
         })
     }
 
@@ -139,14 +149,18 @@ fn count_events(stream: Option<&bytes::Bytes>) -> usize {
     stream.map_or(0, |stream| memchr::memmem::find_iter(stream, "data: {").count())
 }
 
-fn served<T>(outcome: Result<Outcome<T>, CallError>) -> Result<T, Grade> {
+fn served<T>(outcome: Result<Outcome<T>, CallError>) -> Result<T, NoOutput> {
     match outcome.map_err(failed)? {
         Outcome::Served(served) => Ok(served),
-        Outcome::ClientError(_) => Err(Grade::Rejected),
+        Outcome::ClientError(_) => Err(NoOutput::Rejected),
     }
 }
 
-fn failed(error: CallError) -> Grade {
+fn failed(error: CallError) -> NoOutput {
     // 501 is how some servers say that their model generates no text.
-    if error.response.is_some_and(|response| response.status() == 501) { Grade::Rejected } else { Grade::Failed }
+    match error.failure.cause {
+        _ if error.response.is_some_and(|response| response.status() == 501) => NoOutput::Rejected,
+        Cause::Disconnected | Cause::ServerError => NoOutput::Broken,
+        _ => NoOutput::Unserved,
+    }
 }

@@ -11,6 +11,7 @@
 //! confirmed by a *control*: a peer that passes the same prompt.
 
 mod blame;
+mod checkpoints;
 mod control;
 mod evidence;
 mod inheritance;
@@ -50,6 +51,9 @@ impl Fleet {
 
     /// Records a check, which also shows whether its endpoints respond.
     pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
+        if !is_own && !self.checker().is_about_own_engines(result) {
+            return;
+        }
         self.update_checks(|checker| checker.record_check(result, is_own));
         if let Some(subject) = self.checker().resolve(&result.subject)
             && !matches!(result.grade, Grade::Failed | Grade::Rejected)

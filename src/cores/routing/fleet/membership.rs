@@ -394,6 +394,7 @@ fn contact(name: NodeName, agent: Option<NodeName>, status: &EngineStatus, crede
     Arc::new(Contact {
         name,
         agent,
+        process: twox_hash::XxHash64::oneshot(status.site ^ status.incarnation.start, url.as_bytes()),
         url,
         kind,
         pairing: status.pairing.clone(),

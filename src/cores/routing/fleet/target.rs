@@ -31,6 +31,9 @@ pub struct Contact {
     pub agent: Option<NodeName>,
     /// The engine's base URL.
     pub url: String,
+    /// Equal among gateways only if they mean the same engine process, as far as its URL and its metrics show.
+    #[serde(default)]
+    pub process: u64,
     /// The kind of engine; `None` until it is detected, and for kinds that only later versions know.
     pub kind: Option<EngineKind>,
     /// The engine's KV connector, and the properties that a partner must match.

@@ -1,6 +1,7 @@
 //! The output check. This file has the fixture, which plays the gateway's part and the engines'.
 
 mod actions;
+mod checkpoints;
 mod schedule;
 mod verdicts;
 
@@ -20,6 +21,8 @@ type Oracle = Box<dyn FnMut(&str, PromptKind) -> Grade>;
 struct Lab {
     gateways: Vec<Gateway>,
     oracle: Oracle,
+    /// These subjects fail every prompt that is no chat.
+    needs_chat: &'static [&'static str],
     has_traffic: bool,
     running: Vec<(usize, Check)>,
     /// Each prompt so far: its gateway, subject and kind.
@@ -57,7 +60,14 @@ fn pool_of(count: usize) -> Gateway {
 
 impl Lab {
     fn new(gateway: Gateway, oracle: Oracle) -> Self {
-        Self { gateways: vec![gateway], oracle, has_traffic: false, running: Vec::new(), prompts: Vec::new() }
+        Self {
+            gateways: vec![gateway],
+            oracle,
+            needs_chat: &[],
+            has_traffic: false,
+            running: Vec::new(),
+            prompts: Vec::new(),
+        }
     }
 
     /// A fleet that has passed its first checks.
@@ -80,19 +90,20 @@ impl Lab {
 
     fn step(&mut self) {
         self.gateways.iter_mut().for_each(|gateway| _ = gateway.after(STEP_MS));
-        for (owner, Check { legs, kind, .. }) in std::mem::take(&mut self.running) {
+        for (owner, check) in std::mem::take(&mut self.running) {
+            let (legs, kind) = (&check.legs, check.kind);
             let mut ask = |legs: &Subject<Target>| {
                 self.prompts.push((owner, spell(legs), kind));
-                (self.oracle)(&spell(legs), kind)
+                let needs_chat = self.needs_chat.contains(&spell(legs).as_str());
+                if needs_chat && !check.is_chat { Grade::Wrong } else { (self.oracle)(&spell(legs), kind) }
             };
-            let (grade, seed) = (ask(&legs), self.gateways[0].now.0);
+            let (grade, seed) = (ask(legs), self.gateways[0].now.0);
             let control = self.gateways[owner]
                 .fleet()
                 .checker()
                 .control_for((legs.ids(), kind), seed)
                 .filter(|_| grade == Grade::Wrong);
-            let control = control.map(|legs| (legs.names(), ask(&legs)));
-            let result = CheckResult { subject: legs.names(), kind, grade, control, took_ms: STEP_MS };
+            let result = check.result(grade, control.as_ref().map(|legs| (legs, ask(legs))), STEP_MS);
             for (at, gateway) in self.gateways.iter_mut().enumerate() {
                 gateway.send(Input::Checked { result: Box::new(result.clone()), is_own: at == owner });
             }

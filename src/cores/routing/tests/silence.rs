@@ -26,10 +26,8 @@ fn an_endpoint_that_answers_nothing_gets_no_requests_until_it_answers_a_check() 
     gateway.send(Input::Configure(Rules { output_check: CheckMode::Off, ..Rules::default() }, Box::default()));
     for (ms, grade, condition) in [(20_000, Grade::Timeout, "ejected"), (40_000, Grade::Wrong, "up")] {
         let now = gateway.at(ms).now;
-        let [Check { legs, kind, .. }] = &gateway.fleet().checker().due_checks(now, &[])[..] else {
-            panic!("one is due")
-        };
-        let result = CheckResult { subject: legs.names(), kind: *kind, grade, control: None, took_ms: 0 };
+        let [check] = &gateway.fleet().checker().due_checks(now, &[])[..] else { panic!("one is due") };
+        let result = check.result(grade, None, 0);
         gateway.send(Input::Checked { result: Box::new(result), is_own: true });
         assert_eq!(gateway.after(15_000).conditions()[0], condition);
     }

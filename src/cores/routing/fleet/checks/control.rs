@@ -18,14 +18,20 @@ impl Checker<'_, &Checks> {
         {
             return None;
         }
-        let model = self.engines.by_id(failed.target.engine)?.base_model();
+        let own = self.engines.by_id(failed.target.engine)?;
+        let (model, key, is_chat) = (own.base_model(), own.checkpoint(), self.checkpoint(own).is_chat);
+        // Another checkpoint has to have survived the prompt in this form.
+        let takes_prompt = |engine: &&Engine| {
+            let checkpoint = self.checkpoint(engine);
+            engine.checkpoint() == key || checkpoint.is_chat == is_chat && checkpoint.trials[kind].is_harmless
+        };
         let peers = || {
             let is_peer =
                 |it: &&Engine| self.model_to_check(it) == model && !it.status.is_balancer && it.has_one_model();
             self.engines.iter().filter(is_peer).filter(|_| self.checks.mode != CheckMode::Off)
         };
         let best = |engines: &mut dyn Iterator<Item = &Engine>, avoided: Option<EndpointId>| {
-            let ranks = engines.flat_map(Engine::ranks_up);
+            let ranks = engines.filter(takes_prompt).flat_map(Engine::ranks_up);
             let ranks = ranks.filter(|(id, rank)| !rank.silence.is_silent() && !self.checks.is_wrong(*id));
             let ranked = ranks.map(|(id, _)| {
                 let (grade, is_involved) =

@@ -39,14 +39,23 @@ impl Checker<'_, &mut Checks> {
     /// Records a check that this gateway has made, if `is_own`, or another.
     pub(crate) fn record_check(&mut self, result: &CheckResult, is_own: bool) {
         let (kind, began) = (result.kind, Mono(self.now.0.saturating_sub(result.took_ms.saturating_mul(1_000_000))));
-        let outcome = |(name, grade)| {
+        if result.has_broken {
+            self.suspect_crash(result);
+        }
+        let mut outcome = |(name, grade)| {
             let subject = self.resolve(name).filter(|subject| self.is_unchanged_since(*subject, began))?;
+            let is_known = is_own || self.are_same_processes(name, result);
+            (is_known && self.learn(subject.target.engine, (kind, result.is_chat), grade)).then_some(())?;
             Some(Outcome { subject, kind, grade, began, is_confirmed: false, is_control: true, is_own })
         };
         let control = result.control.as_ref().and_then(|(name, grade)| outcome((name, *grade)));
-        let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right);
-        let own =
-            outcome((&result.subject, result.grade)).map(|own| Outcome { is_confirmed, is_control: false, ..own });
+        let own = outcome((&result.subject, result.grade)).map(|own| {
+            // That other weights pass does not show that these could.
+            let engine = self.engines.by_id(own.subject.target.engine);
+            let is_confirmed = control.is_some_and(|control| control.grade == Grade::Right)
+                && engine.is_some_and(|engine| self.checkpoint(engine).trials[kind].has_passed);
+            Outcome { is_confirmed, is_control: false, ..own }
+        });
         let tally = |checker: &Self| {
             (checker.checks.cases.len(), checker.checks.cases.values().filter(|case| case.conviction.is_some()).count())
         };
@@ -58,6 +67,9 @@ impl Checker<'_, &mut Checks> {
                 self.judge(&model, outcome);
             }
             self.stamp(outcome);
+        }
+        for Outcome { subject, grade, .. } in control.into_iter().chain(own).filter(|_| kind == PromptKind::Short) {
+            self.count_towards_switch(subject.target.engine, result.is_chat, grade);
         }
         // With many convictions that takes long, and other changes can wait for the next upkeep.
         if before.1 == 0 || tally(self) != before {
@@ -83,16 +95,15 @@ impl Checker<'_, &mut Checks> {
             pair.grade = if kind == PromptKind::Short { Some(grade) } else { pair.grade };
         }
         for &id in subject.endpoints() {
-            let stands_alone = self.engines.by_id(id.engine).is_some_and(|engine| engine.status.serves_aggregated());
-            let Some(rank) = self.engines.endpoint(id) else { continue };
-            let round_ms = rank.earning_ms(PromptKind::Cached) + rank.earning_ms(PromptKind::Long);
+            let Some((engine, rank)) = self.engines.by_id(id.engine).zip(self.engines.endpoint(id)) else { continue };
+            let round_ms = engine.earning_ms(rank, PromptKind::Cached) + engine.earning_ms(rank, PromptKind::Long);
             let (state, is_sender) = (self.checks.endpoints.entry(id).or_default(), subject.prefill == Some(id));
             if subject.prefill.is_some() {
                 let passed_at = if is_sender { &mut state.sent_at } else { &mut state.received_at };
                 passed_at[kind] = if is_right { now } else { passed_at[kind] };
                 state.paired_at = began;
                 state.timed_at = if is_sender && kind == PromptKind::Long { began } else { state.timed_at };
-                if stands_alone {
+                if engine.status.serves_aggregated() {
                     continue;
                 }
             }
@@ -284,6 +295,7 @@ impl Checker<'_, &mut Checks> {
     /// Records that an engine has joined, restarted or woken up. Requests prefer others until its first check, except
     /// while the gateway starts: all of them would then go to the engine that passes first.
     pub(crate) fn renew(&mut self, id: EngineId, started_at: Mono) {
+        self.settle_suspects();
         let is_settled = self.now.ms_since(started_at) >= HOLD_MS;
         let Some(engine) = self.engines.by_id(id) else { return };
         let record = engine.base_model().and_then(|model| self.checks.models.get_mut(model));
@@ -305,6 +317,7 @@ impl Checker<'_, &mut Checks> {
 
     /// Forgets what concerns engines and models that are gone.
     pub(crate) fn expire(&mut self) {
+        self.settle_suspects();
         let Self { now, engines, checks, .. } = self;
         let is_on = checks.mode != CheckMode::Off;
         checks.verdicts.unchecked.retain(|_, until| *until > *now);
@@ -326,6 +339,10 @@ impl Checker<'_, &mut Checks> {
         for model in engines.iter().filter_map(Engine::base_model) {
             checks.models.get_mut(model).into_iter().for_each(|record| record.listed_at = *now);
         }
+        for engine in engines.iter() {
+            checks.checkpoints.get_mut(&engine.checkpoint()).into_iter().for_each(|it| it.listed_at = *now);
+        }
+        checks.checkpoints.retain(|_, checkpoint| now.ms_since(checkpoint.listed_at) < EXPIRY_MS);
         checks.models.retain(|_, record| is_on && now.ms_since(record.listed_at) < EXPIRY_MS);
         self.assign_blame();
     }

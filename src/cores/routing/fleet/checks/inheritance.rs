@@ -11,7 +11,7 @@ impl Checker<'_, &Checks> {
         let verdicts = failed.filter_map(|(&(subject, kind), case)| {
             // A conviction of an earlier process says nothing about this one until it has been checked.
             case.conviction.filter(|(at, _)| case.checked_at.max(*at) >= self.latest(subject, |it| it.renewed_at))?;
-            let process = self.engines.by_id(subject.target.engine)?.status.incarnation.start;
+            let process = self.processes(subject)?;
             Some(SharedVerdict {
                 subject: self.name(subject)?,
                 process,
@@ -45,7 +45,7 @@ impl Checker<'_, &mut Checks> {
     fn inherit(&mut self, verdict @ &SharedVerdict { kind, .. }: &SharedVerdict) -> Option<()> {
         let is_new = |it: &_| !self.checks.is_convicted(*it, kind) && self.last_pass(*it, kind) == Mono(0);
         let subject = self.resolve(&verdict.subject).filter(is_new)?;
-        self.engines.by_id(subject.target.engine).filter(|it| it.status.incarnation.start == verdict.process)?;
+        self.processes(subject).filter(|own| *own == verdict.process)?;
         self.open_case(subject, kind, false);
         let Case { model, conviction, .. } = self.checks.cases.get_mut(&(subject, kind))?;
         *conviction = Some((self.now, Mono(0)));

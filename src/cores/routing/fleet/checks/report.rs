@@ -106,13 +106,11 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
                 0 if record.failures >= FAILURES_TO_SAY_SO && self.has_checked_all(model) => {
                     Some("no endpoint has copied the words; the model may be unable to, or all of them may be broken")
                 }
-                0 if record.is_rejected && self.has_checked_all(model) => {
-                    Some("its engines reject the request to /v1/completions")
-                }
+                0 if record.is_rejected && self.has_checked_all(model) => Some("its engines reject the request"),
                 _ => rate.is_hopeless().then_some("healthy endpoints fail too many prompts"),
             };
-            let (model, cannot_be_checked) = (model.clone(), why.map(str::to_owned));
-            ModelResults { model, prompts: rate.prompts, passed: rate.passed, cannot_be_checked }
+            let (warning, model, cannot_be_checked) = (self.warning(model), model.clone(), why.map(str::to_owned));
+            ModelResults { model, prompts: rate.prompts, passed: rate.passed, cannot_be_checked, warning }
         };
         self.checks
             .models

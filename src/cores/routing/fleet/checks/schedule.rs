@@ -42,10 +42,12 @@ const MAX_EXTENSION_MS: u64 = 300_000;
 /// The limit on a gateway's checks in flight.
 const MAX_CHECKS: usize = 256;
 
-impl Endpoint {
-    /// The milliseconds in which the endpoint earns the time to compute a prompt of this kind.
-    pub(super) fn earning_ms(&self, kind: PromptKind) -> u64 {
-        (kind.max_tokens() as f64 * self.pace.usual_us as f64 / 1e3 / BUDGET_SHARE) as u64
+impl Engine {
+    /// The milliseconds in which one of its ranks earns the time to compute a prompt of this kind.
+    pub(super) fn earning_ms(&self, rank: &Endpoint, kind: PromptKind) -> u64 {
+        let stalled_ranks = if self.status.steps_together { self.endpoints.len() as u64 } else { 1 };
+        let tokens = (kind.max_tokens() + self.padding_tokens(kind)) * stalled_ranks;
+        (tokens as f64 * rank.pace.usual_us as f64 / 1e3 / BUDGET_SHARE) as u64
     }
 }
 
@@ -162,8 +164,10 @@ impl Planner<'_> {
                 !is_routine && subject.endpoints().any(|id| engine.is_none_or(|it| it == id.engine))
             }
         };
-        let legs = (is_wanted && self.free > 0).then(|| self.checker.legs(subject))??;
-        let model = engines.by_id(subject.target.engine)?.base_model()?;
+        let engine = engines.by_id(subject.target.engine).filter(|_| is_wanted && self.free > 0)?;
+        let running = self.running.iter().flat_map(|(subject, count)| std::iter::repeat_n(*subject, *count as usize));
+        let legs = self.checker.may_try(engine, kind, running).then(|| self.checker.legs(subject))??;
+        let (model, checkpoint) = (engine.base_model()?, self.checker.checkpoint(engine));
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
@@ -172,7 +176,15 @@ impl Planner<'_> {
         let is_failure_likely = case.map_or(kind == PromptKind::Short && self.checker.is_full(subject), |case| {
             case.conviction.is_none() && (case.confirmed > 0 || self.checker.is_full(subject))
         });
-        self.due.push(Check { legs, model: model.to_owned(), kind, context_tokens, is_failure_likely });
+        self.due.push(Check {
+            legs,
+            model: model.to_owned(),
+            kind,
+            is_chat: checkpoint.is_chat,
+            padding_tokens: engine.padding_tokens(kind),
+            context_tokens,
+            is_failure_likely: is_failure_likely && checkpoint.trials[kind].is_harmless,
+        });
         self.occupy(subject);
         Some(())
     }
@@ -298,10 +310,11 @@ impl Planner<'_> {
         let (is_graded, timed_at) =
             (checks.rate(model, PromptKind::Short).passed > 0, checks.latest(prefill, |it| it.timed_at));
         let partners = Vec::from_iter(checker.check_partners(prefill, true));
-        let turn_ms = (PAIR_ROUND_MS / partners.len().max(1) as u64).max(rank.earning_ms(PromptKind::Short));
+        let turn_ms = (PAIR_ROUND_MS / partners.len().max(1) as u64).max(prefill.earning_ms(rank, PromptKind::Short));
         let turn_at = checks.latest(prefill, |it| it.paired_at).plus_ms(turn_ms.min(MAX_PAIR_INTERVAL_MS));
         let may_check = is_graded && self.has_come_for_routine(turn_at);
-        let may_time = self.has_come_for_routine(timed_at.plus_ms(rank.earning_ms(PromptKind::Long).max(INTERVAL_MS)));
+        let may_time =
+            self.has_come_for_routine(timed_at.plus_ms(prefill.earning_ms(rank, PromptKind::Long).max(INTERVAL_MS)));
         let may_time_slow = self.has_come(timed_at.plus_ms(SLOW_PAIR_INTERVAL_MS));
         let asked =
             |engine: &Engine| (checks.latest(engine, |it| it.asked_at), checks.latest(engine, |it| it.ordered_at));

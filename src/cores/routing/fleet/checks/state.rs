@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::checkpoints::{Checkpoint, Suspect};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::fleet::health::Paths;
@@ -205,7 +206,7 @@ pub(super) struct Blame {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SharedVerdict {
     pub(super) subject: NamedSubject,
-    /// Identifies the engine's process, because two gateways may know different engines by one name.
+    /// Identifies the engines' processes, because two gateways may know different engines by one name.
     pub(super) process: u64,
     pub(super) kind: PromptKind,
     /// Whether a verdict excludes depends on how well the model passes.
@@ -254,6 +255,14 @@ pub struct Checks {
     pub(super) cases: BTreeMap<(Subject, PromptKind), Case>,
     pub(super) pairs: BTreeMap<(EngineId, EngineId), PairRecord>,
     pub(super) models: BTreeMap<String, ModelRecord>,
+    #[serde(default)]
+    pub(super) checkpoints: BTreeMap<u64, Checkpoint>,
+    /// The state of a checkpoint that has none yet.
+    #[serde(skip)]
+    pub(super) untried: Checkpoint,
+    /// At most one for each engine.
+    #[serde(default)]
+    pub(super) suspects: Vec<Suspect>,
     /// All that is wrong.
     pub(super) culprits: BTreeSet<Culprit>,
     pub(super) findings: Vec<Finding>,

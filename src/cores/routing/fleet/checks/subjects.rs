@@ -6,7 +6,7 @@ use super::state::{CheckState, Checker, Checks};
 use crate::base::core::Mono;
 use crate::base::model::Role;
 use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Target};
-use crate::cores::routing::{NamedSubject, Route, Subject};
+use crate::cores::routing::{CheckResult, NamedSubject, Route, Subject};
 use crate::engines::connector::Rank;
 use crate::engines::copy_prompt::PromptKind;
 use crate::engines::{EngineKind, State};
@@ -29,6 +29,13 @@ impl Engine {
     pub(super) fn has_one_model(&self) -> bool {
         self.contact.kind != Some(EngineKind::FALLBACK)
             || self.status.models.iter().filter(|model| model.parent.is_none()).count() == 1
+    }
+
+    /// The filler that makes a prompt reach what is special in the engine's model, in tokens.
+    pub(super) fn padding_tokens(&self, kind: PromptKind) -> u64 {
+        let of_facts = || self.status.pairing.facts.get("block_size")?.parse().ok();
+        let block_tokens = || self.endpoints.first().and_then(|rank| rank.hit_alignment).or_else(of_facts);
+        kind.padding_tokens(block_tokens().unwrap_or(0), Some(self.max_model_len).filter(|it| *it < u64::MAX))
     }
 
     pub(super) fn ranks_up(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> {
@@ -105,6 +112,23 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
 
     pub(super) fn resolve(&self, subject: &NamedSubject) -> Option<Subject> {
         subject.try_map(|(name, rank)| Some(EndpointId { engine: self.engines.id_of(name)?, rank: *rank }))
+    }
+
+    /// Whether the engines of another gateway's check are the processes that this gateway knows by those names.
+    pub(crate) fn is_about_own_engines(&self, result: &CheckResult) -> bool {
+        self.are_same_processes(&result.subject, result)
+    }
+
+    pub(super) fn are_same_processes(&self, subject: &NamedSubject, result: &CheckResult) -> bool {
+        subject.endpoints().all(|(name, _)| {
+            self.engines.named(name).is_some_and(|engine| result.processes.get(name) == Some(&engine.contact.process))
+        })
+    }
+
+    /// One number for the processes of a subject.
+    pub(super) fn processes(&self, subject: Subject) -> Option<u64> {
+        let process = |id: &EndpointId| Some(self.engines.by_id(id.engine)?.contact.process);
+        subject.endpoints().try_fold(0, |sum: u64, id| Some(sum.wrapping_add(process(id)?)))
     }
 
     pub(super) fn name(&self, subject: Subject) -> Option<NamedSubject> {
