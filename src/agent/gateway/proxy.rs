@@ -2,6 +2,7 @@
 
 mod concurrent;
 mod copies;
+mod handover;
 mod moves;
 mod sequential;
 mod stages;

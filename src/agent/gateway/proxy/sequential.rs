@@ -1,12 +1,12 @@
 //! Sends the prefill leg, and then the decode leg.
 
-use std::pin::pin;
-
+use bytes::Bytes;
 use futures_util::future::OptionFuture;
 
-use super::super::call::Outcome;
+use super::super::call::{CallError, Outcome};
 use super::super::kv::{HeldKv, KvOffer, SIDE_CHANNEL};
 use super::super::transfers::TimedTransfer;
+use super::handover::OwnedCall;
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target};
 
@@ -21,10 +21,8 @@ impl Proxy {
         self.set_phase(Some(Phase::Prefill));
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
         let (asks, mut held) = (query.is_some(), self.placement.take().map(Ok));
-        let mut response = None;
         let outcome = {
-            let call = self.call(attempt, &prefill);
-            let mut prefilling = pin!(call.prefill(if returns_offer { Leg::Prefill } else { Leg::PrefillToCache }));
+            let mut prefilling = self.run_leg((attempt, &prefill), returns_offer, |call| compute(call, returns_offer));
             let mut placing = OptionFuture::from(query.map(|query| Box::pin(self.place(attempt, &prefill, query))));
             let outcome = loop {
                 let leased =
@@ -41,32 +39,15 @@ impl Proxy {
                     }
                 }
             };
-            if let Ok(Outcome::Served(body)) = &outcome {
-                response = Some(body.clone());
-            }
-            // Wrap the offer in `HeldKv` now, so that the KV cache is freed even if the client disconnects during the
-            // next await.
-            let outcome = outcome.and_then(|outcome| match outcome {
-                Outcome::Served(response) if returns_offer => Ok(Outcome::Served(Some(HeldKv {
-                    offer: Some(KvOffer::parse(&response)?),
-                    gateway: self.gateway.clone(),
-                    prefill: prefill.clone(),
-                    request: attempt.request.clone(),
-                    caller: self.caller.clone(),
-                    attempt: attempt.name.to_owned(),
-                }))),
-                Outcome::Served(_) => Ok(Outcome::Served(None)),
-                Outcome::ClientError(response) => Ok(Outcome::ClientError(response)),
-            });
             if asks && held.is_none() {
                 held = placing.await;
             }
             outcome
         };
         match outcome {
-            Ok(Outcome::Served(kv)) => {
+            Ok(Outcome::Served((response, kv))) => {
                 self.kv = kv;
-                self.read_usage(&response.unwrap_or_default());
+                self.read_usage(&response);
                 Next::Report(StepResult::Prefilled(held.map(|placed| self.hold(placed))))
             }
             Ok(Outcome::ClientError(response)) => Next::ClientError(response),
@@ -97,11 +78,14 @@ impl Proxy {
         // Use the offer only once: after an engine may have fetched the KV cache, a second fetch could return another
         // prompt's cache.
         let offer = self.kv.as_mut().and_then(|kv| kv.offer.take());
-        let leg = offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg);
         let (router, demand) = (&self.gateway.cores.router, &attempt.request.demand);
         let transfer = router.read_router(|router| router.fleet().transfer(demand, prefill, &decode.engine.name));
         let mut timed = TimedTransfer::begin(&self.gateway, transfer);
-        let outcome = self.call(attempt, decode).start(leg).await;
+        let started = self.run_leg((attempt, decode), offer.is_some(), |owned| async move {
+            let outcome = owned.call().start(offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg)).await;
+            (outcome, offer)
+        });
+        let (outcome, offer) = started.await;
         match (&outcome, &mut self.kv) {
             (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.offer = offer,
             (Ok(Outcome::Served(started)), _) => timed.end(started.tokens),
@@ -112,4 +96,16 @@ impl Proxy {
         drop(timed);
         self.on_response(decode, outcome)
     }
+}
+
+/// Returns the response of a prefill leg with its KV cache, which is freed if nobody takes it.
+async fn compute(owned: OwnedCall, returns_offer: bool) -> Result<Outcome<(Bytes, Option<HeldKv>)>, CallError> {
+    let response = match owned.call().prefill(if returns_offer { Leg::Prefill } else { Leg::PrefillToCache }).await? {
+        Outcome::Served(response) => response,
+        Outcome::ClientError(response) => return Ok(Outcome::ClientError(response)),
+    };
+    let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose()?;
+    let OwnedCall { gateway, target: prefill, request, caller, attempt, .. } = owned;
+    let held = offer.map(|offer| HeldKv { offer: Some(offer), gateway, prefill, request, caller, attempt });
+    Ok(Outcome::Served((response, held)))
 }

@@ -98,7 +98,7 @@ fn results_and_verdicts_of_another_engine_with_the_same_name_are_ignored() {
             }
         }
         let verdicts = lab.gateway().fleet().checker().shared_verdicts();
-        joined.router.fleet_mut().update_checks(|checker| checker.set_peer(&name("g1"), Some(0), &verdicts));
+        joined.send(peer_input(json!({"check_ticket": 0, "verdicts": verdicts})));
         let expected = ["up", if is_same { "wrong" } else { "up" }];
         assert_eq!([other.conditions(), joined.conditions()], [expected; 2]);
     }
