@@ -82,6 +82,9 @@ pub struct EngineStatus {
     /// The engine ends every stream with its usage, unless the request declines that.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub streams_usage: bool,
+    /// Where its base model was loaded from, if the model's `root` only repeats its name.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub weights: Option<String>,
     /// The engine's frontend would not start with the flag that makes it take those ids.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub refuses_chat_ids_flag: bool,

@@ -19,7 +19,7 @@ import sglang_engines
 import tools
 from agents import NO_CHECKS, Gateway
 from checks import Expected, Fleet, check_table, compare
-from client import TIMEOUT_S, Answer, ask, connect
+from client import TIMEOUT_S, ask, connect
 from cluster import ROLES, Cluster, running
 from engines import Engine
 from figures import heading, row

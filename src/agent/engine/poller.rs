@@ -315,6 +315,7 @@ impl Poller {
         };
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
+        status.weights.clone_from(&settings.weights);
         status.site = super::shared::site_of(&status.url);
         status.adapter_slots.clone_from(&settings.adapter_slots);
         status.steps_together |= settings.steps_together;

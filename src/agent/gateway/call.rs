@@ -176,7 +176,7 @@ impl<'a> Call<'a> {
         mut work: impl Future<Output = Result<T, CallError>> + Unpin,
     ) -> Result<T, CallError> {
         let cores = &self.gateway.cores;
-        let sent = (cores.clock.now().mono, self.request.fetches_media);
+        let sent = (cores.clock.now().mono, self.request.demand.fetches_media);
         loop {
             if let Ok(result) = timeout(LOSS_CHECK_INTERVAL, &mut work).await {
                 return result;

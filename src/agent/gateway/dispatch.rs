@@ -67,11 +67,12 @@ impl<'a> Resource<'a> {
             Some(Self::Forwarded(route)) => route.is_auxiliary() && method != route.method(),
             known => known.is_none(),
         };
+        let is_websocket = |protocol: &HeaderValue| protocol.as_bytes().eq_ignore_ascii_case(b"websocket");
         let route = match *method {
             _ if !may_be_listed || !gateway.option(|options| open_routes::is_open(&options.forward, path)) => {
                 return known;
             }
-            Method::GET if !request.headers().contains_key(UPGRADE) => Route::LISTED_READ,
+            Method::GET if !request.headers().get(UPGRADE).is_some_and(is_websocket) => Route::LISTED_READ,
             _ => Route::LISTED,
         };
         Some(Self::Forwarded(route))

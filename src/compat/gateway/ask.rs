@@ -100,7 +100,7 @@ impl Ask {
         let Demand { model, tokens, unsplittable, features, blocks, .. } = request.demand.clone();
         let unsplittable = unsplittable.or(features.intersection(NEVER_SPLIT).first().map(Unsplittable::Feature));
         let (model, whole) = (model.as_deref().map(str::to_owned), unsplittable.map(Unsplittable::as_str));
-        Self { route, model, tokens, whole, blocks, fetches: request.fetches_media, request }
+        Self { route, model, tokens, whole, blocks, fetches: request.demand.fetches_media, request }
     }
 
     /// Builds the demand from the public fields, because callers may have changed them.

@@ -58,6 +58,9 @@ pub struct Demand {
     /// The client's `priority`, which orders its own requests in the queue.
     #[serde(default)]
     pub priority: i64,
+    /// The engine downloads media before it counts the request as running.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub fetches_media: bool,
     /// The adapter that the body names beside its model. [`Fleet::prepare`](super::Fleet::prepare) puts it into `model`.
     #[serde(skip)]
     pub lora_path: Option<Arc<str>>,
@@ -89,6 +92,7 @@ impl Demand {
             body_bytes: 0,
             is_key_removed: false,
             priority: 0,
+            fetches_media: false,
             lora_path: None,
             adapter: None,
         }

@@ -108,8 +108,6 @@ pub struct Request {
     is_modified: bool,
     /// The summary that the router decides by.
     pub demand: Demand,
-    /// The engine downloads media before it counts the request as running.
-    pub fetches_media: bool,
     /// The response includes prompt logprobs, in a form that can be copied from the prefill into the decode response.
     pub(crate) needs_prompt_logprobs: bool,
     /// The prompt can be replaced by its token ids, because it is only text. Engines that get token ids skip the
@@ -201,7 +199,7 @@ impl Request {
             (demand.is_streamed, demand.session) = (value("stream") == Some("true"), key("prompt_cache_key"));
         }
         let has_urls = || prompt.contains("_url\"") && prompt.contains("\"http");
-        let fetches_media = text.has_urls || non_null("image_data").is_some() || route.is_auxiliary() && has_urls();
+        demand.fetches_media = text.has_urls || non_null("image_data").is_some() || route.is_auxiliary() && has_urls();
         let is_hashed = |name: &str| {
             INCIDENTAL_FIELDS.contains(&name)
                 || !route.is_auxiliary() && (name == prompt_field || route.template_fields().contains(&name))
@@ -215,7 +213,6 @@ impl Request {
             fields,
             is_modified,
             demand,
-            fetches_media,
             needs_prompt_logprobs,
             is_only_tokens,
             chat_token_ids: None,
@@ -246,7 +243,6 @@ impl Request {
             fields: Vec::new(),
             is_modified: false,
             demand: Demand { unsplittable, fingerprint, ..Demand::empty(route) },
-            fetches_media: false,
             needs_prompt_logprobs: false,
             is_only_tokens: false,
             chat_token_ids: None,

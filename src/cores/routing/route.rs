@@ -28,6 +28,7 @@ const SPLITTABLE: [Route; 6] =
 const REALTIME: &str = "/v1/realtime";
 const VOICES: &str = "/v1/audio/voices";
 
+/// `/invocations` and `/generative_scoring` are left to `gateway.forward`, because vLLM's API key does not cover them.
 const AUXILIARY: &[&str] = &[
     "/v1/embeddings",
     "/v2/embed",
@@ -61,13 +62,12 @@ const AUXILIARY: &[&str] = &[
     "/v1/completions/derender",
     "/parse_function_call",
     "/separate_reasoning",
-    "/generative_scoring",
     "/v1/decisions",
     "/v1/systemone",
     "/cohere/v2/chat",
+    "/cohere/v2/chat/render",
     "/api/chat",
     "/api/generate",
-    "/invocations",
     REALTIME,
     VOICES,
 ];

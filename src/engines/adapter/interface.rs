@@ -157,6 +157,7 @@ pub(crate) struct Settings {
     pub(crate) max_prompt_tokens: Option<u64>,
     pub(crate) lacks_prefix_cache: bool,
     pub(crate) streams_usage: bool,
+    pub(crate) weights: Option<String>,
     pub(crate) adapter_slots: Option<AdapterSlots>,
     /// See [`EngineStatus::takes_global_ranks`](crate::engines::EngineStatus::takes_global_ranks).
     pub(crate) takes_global_ranks: bool,

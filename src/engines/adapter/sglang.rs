@@ -58,6 +58,8 @@ pub(super) const ADAPTER: Adapter = Adapter {
     normalize_model,
 };
 
+/// The limit on the path of the weights, which is sent with every status.
+const MAX_PATH_CHARS: usize = 1_024;
 const NOT_SGLANG: &str = "unexpected response; expected SGLang 0.5 or later";
 
 /// The properties that paired engines must share, each with its field in `/server_info`.
@@ -120,6 +122,7 @@ pub(crate) fn parse_server_info(body: &[u8]) -> Option<Settings> {
         }),
         facts: FACTS.into_iter().filter_map(fact).collect(),
         lacks_prefix_cache: is_on("disable_radix_cache"),
+        weights: info.get("model_path").and_then(Value::as_str).map(|path| path.chars().take(MAX_PATH_CHARS).collect()),
         streams_usage: is_on("stream_response_default_include_usage"),
         steps_together: is_on("enable_dp_attention"),
         extra_sessions_per_rank: number("disaggregation_decode_extra_slots").map_or(0, |slots| slots as u32),

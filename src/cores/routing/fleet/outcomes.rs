@@ -95,7 +95,7 @@ impl Dispatcher<'_> {
 
     /// Clears a request of the crashes that it has outlived on `target`. Media may take any time to download.
     pub(crate) fn forget_outlived_crashes(&mut self, demand: &Demand, target: &Target, sent_at: Mono) {
-        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| demand.is_text) {
+        if let Some(rank) = self.fleet.engines.endpoint(target.endpoint).filter(|_| !demand.fetches_media) {
             let prompt_ms = demand.tokens.saturating_mul(rank.pace.own_us) / 1_000;
             self.fleet.health.poison.forget_outlived(demand.fingerprint, rank.run_time_ms(sent_at), prompt_ms);
         }

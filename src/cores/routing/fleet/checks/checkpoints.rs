@@ -67,7 +67,7 @@ impl Engine {
     /// The path or repository that its base model was loaded from; empty if it names none.
     fn root(&self) -> &str {
         let base = self.status.models.iter().find(|model| model.parent.is_none());
-        base.and_then(|model| model.root.as_deref()).unwrap_or_default()
+        self.status.weights.as_deref().or_else(|| base?.root.as_deref()).unwrap_or_default()
     }
 
     /// The key of its checkpoint.

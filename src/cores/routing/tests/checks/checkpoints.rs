@@ -23,6 +23,14 @@ fn new_weights_that_never_pass_are_only_reported() {
 }
 
 #[test]
+fn weights_are_told_apart_by_their_path_if_the_root_is_only_the_name() {
+    let from = |path: &str| EngineStatus { weights: Some(path.to_owned()), ..with_root("m") };
+    let mut lab = Lab::healthy(Gateway::direct(["w0", "w1"].map(|engine| (engine, from("old")))));
+    lab.gateway().poll("w2", from("new"));
+    assert_eq!(lab.spoil(|it| it == "w2").run(120_000).report().findings, []);
+}
+
+#[test]
 fn a_model_that_does_not_continue_a_bare_list_is_checked_as_a_chat() {
     let mut lab = Lab { needs_chat: &["w2", "w3"], ..rollout() };
     let report = lab.run(5_000).report();
