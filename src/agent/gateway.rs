@@ -31,6 +31,7 @@ mod identity;
 mod intake;
 mod keep_alive;
 mod keys;
+mod known_fields;
 mod kv;
 mod leases;
 mod log;
@@ -129,8 +130,8 @@ pub(crate) async fn start(
         in_flight: Pool::new(connections),
         body_memory: Pool::new(MAX_BODIES_KIB),
         uploads: uploads::Uploads::new(MAX_BODIES_KIB, connections),
-        known_fields: call::KnownFields::default(),
-        end_tokens: aborts::EndTokens::default(),
+        known_fields: known_fields::KnownFields::default(),
+        end_tokens: Default::default(),
         transcript_memory: Pool::new(resume::MAX_TRANSCRIPTS_KIB),
         requests: AtomicU64::new(0),
         spans,

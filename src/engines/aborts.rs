@@ -12,8 +12,8 @@ use serde_json::value::RawValue;
 
 /// The error text for an aborted request.
 pub(crate) const ABORTED: &str = "the engine aborted the request";
-/// The end of a response's raw text that is kept to be compared with its last token, in bytes.
-const MAX_TOKEN_BYTES: usize = 256;
+/// The end of a response's raw text that is kept to be compared with its last token, in characters.
+const MAX_TOKEN_CHARS: usize = 256;
 
 /// The signs that one kind of engine leaves.
 #[derive(Clone, Copy, Debug)]
@@ -136,7 +136,7 @@ fn end_of(output_messages: &RawValue) -> End {
     let Ok(mut outputs) = serde_json::from_str::<Vec<Output>>(output_messages.get()) else { return End::Whole };
     match outputs.pop().and_then(|Output { message, tokens }| Some((message, *tokens.last()?))) {
         Some((mut text, id)) => {
-            let start = text.floor_char_boundary(text.len().saturating_sub(MAX_TOKEN_BYTES));
+            let start = text.char_indices().rev().nth(MAX_TOKEN_CHARS).map_or(0, |(at, _)| at);
             End::At(LastToken { id, tail: text.split_off(start) })
         }
         None => End::Aborted,

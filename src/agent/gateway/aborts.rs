@@ -1,7 +1,6 @@
 //! Answers the two questions about a response that may be aborted: whether it is, and whether an operator ordered that.
 
-use std::collections::BTreeSet;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -15,13 +14,9 @@ use crate::engines::aborts::LastToken;
 const MAX_END_TOKENS: usize = 16_384;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The tokens with which each engine has ended whole responses, so that only its first response needs a tokenizer.
-#[derive(Default)]
-pub(super) struct EndTokens(RwLock<BTreeSet<(EngineId, u32)>>);
-
 /// Whether a response of `engine` that ends with this token was aborted. Without proof it counts as whole.
 pub(super) async fn is_cut_short(tokenizer: Tokenizer<'_>, engine: EngineId, last: &LastToken) -> bool {
-    let EndTokens(known) = &tokenizer.gateway.end_tokens;
+    let known = &tokenizer.gateway.end_tokens;
     if known.read().unwrap_or_else(PoisonError::into_inner).contains(&(engine, last.id)) {
         return false;
     }

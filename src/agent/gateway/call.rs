@@ -28,7 +28,6 @@ use crate::cores::routing::{Additions, Cause, Extras, Failure, Fleet, Leg, Piece
 use crate::engines::aborts::has_abort_reason;
 use crate::engines::adapter::RankSelector;
 use crate::engines::{EngineKind, Features, error_responses};
-pub(super) use optional_fields::KnownFields;
 
 /// The size limit of a buffered response. It is large because a prefill response may include the prompt's logprobs.
 const MAX_BUFFERED: usize = 64 << 20;

@@ -83,6 +83,7 @@ struct Attempt<'a> {
 }
 
 /// The outcome of one step.
+#[allow(clippy::large_enum_variant, reason = "the large variant is the usual one, and is never stored")]
 enum Next {
     /// The client's response has begun.
     Relay(Started),

@@ -1,14 +1,14 @@
 //! The state that all requests of a gateway share.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::aborts::EndTokens;
-use super::call::KnownFields;
 use super::handles::GatewayHandle;
+use super::known_fields::KnownFields;
 use super::leases::Leases;
 use super::log::Log;
 use super::shares::Pool;
@@ -17,7 +17,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::base::model::{NodeName, Workload, WorkloadName};
-use crate::cores::routing::{Demand, RequestRecord, ResumeMode, Span, TransferTimer};
+use crate::cores::routing::{Demand, EngineId, RequestRecord, ResumeMode, Span, TransferTimer};
 use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
 
 /// A running gateway.
@@ -42,7 +42,8 @@ pub(super) struct Gateway {
     pub(super) body_memory: Arc<Pool>,
     pub(super) uploads: Uploads,
     pub(super) known_fields: KnownFields,
-    pub(super) end_tokens: EndTokens,
+    /// The tokens with which each engine has ended whole responses, so that only its first response needs a tokenizer.
+    pub(super) end_tokens: RwLock<BTreeSet<(EngineId, u32)>>,
     /// The KiB that are kept in order to resume streams.
     pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,

@@ -1,53 +1,18 @@
 //! The fields that the gateway adds to a request for its own benefit. An engine that rejects them gets the request
 //! again without them, so that a client is never blamed for a field that it did not send.
 
-use std::collections::BTreeMap;
-use std::sync::{PoisonError, RwLock};
-use std::time::Duration;
-
 use axum::http::StatusCode;
 use bytes::Bytes;
 use hyper::body::Frame;
-use tokio::time::Instant;
 
+use super::super::known_fields::Reaction;
 use super::{Call, CallError, Outcome, Started};
-use crate::cores::routing::{Additions, EngineId, Leg};
+use crate::cores::routing::{Additions, Leg};
 use crate::engines::connector::LegFields;
 use crate::engines::{EngineKind, error_responses};
 
-/// How long an engine's reaction to a field is remembered. It may be upgraded or reconfigured at the same address.
-const REMEMBERED_FOR: Duration = Duration::from_secs(600);
-/// The limit on remembered reactions: five fields for each of 4,096 engines.
-const MAX_REMEMBERED: usize = 20_480;
-
 const PRIORITY: &str = "priority";
 const TOKEN_IDS: &str = "return_token_ids";
-
-/// What engines have shown about optional fields.
-#[derive(Default)]
-pub(in crate::agent::gateway) struct KnownFields(RwLock<BTreeMap<EngineField, (Reaction, Instant)>>);
-
-type EngineField = (EngineId, &'static str);
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Reaction {
-    Accepted,
-    Rejected,
-}
-
-impl KnownFields {
-    fn reaction(&self, engine: EngineId, field: &'static str) -> Option<Reaction> {
-        let known = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        known.get(&(engine, field)).filter(|(_, at)| at.elapsed() < REMEMBERED_FOR).map(|(reaction, _)| *reaction)
-    }
-
-    /// Returns whether another entry had to be dropped. That is one of the oldest engine, which is probably gone.
-    fn record(&self, engine: EngineId, field: &'static str, reaction: Reaction) -> bool {
-        let mut known = self.0.write().unwrap_or_else(PoisonError::into_inner);
-        known.insert((engine, field), (reaction, Instant::now()));
-        known.len() > MAX_REMEMBERED && known.pop_first().is_some()
-    }
-}
 
 /// A response that may reject the request's fields.
 trait MayReject {
