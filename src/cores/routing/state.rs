@@ -101,7 +101,7 @@ pub(crate) struct RequestState {
     /// The only engine that may get its next attempt, after two crashes.
     confined_to: Option<EngineId>,
     copy_of: Option<u64>,
-    /// What its client's retry would be known by. It outlasts the prompt's hashes.
+    /// The key that matches its client's retry, kept because `demand.blocks` is freed when the response begins.
     retry_key: u64,
     /// The engine that its first attempt avoids, because that has broken the client's last stream.
     avoided: Option<EngineId>,

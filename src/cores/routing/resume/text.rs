@@ -7,7 +7,7 @@
 use super::cut::{Cut, NO_CUT};
 use super::event::Channel;
 
-/// A longer last word is not repeated as a whole, because it is unlikely to be sampled again.
+/// The limit on the overlap, because a longer text is unlikely to be sampled again.
 const MAX_OVERLAP_CHARS: usize = 12;
 
 /// All the text that the client has.

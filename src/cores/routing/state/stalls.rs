@@ -72,7 +72,7 @@ impl RequestState {
         peer.is_some_and(|peer| peer.makes_progress).then(why)
     }
 
-    /// Whether only the request's own engine has aborted its requests; `None` while it is too early to tell.
+    /// Whether other engines still serve after the request's own has aborted it; `None` while it is too early to tell.
     pub(crate) fn is_abort_isolated(&self, fleet: &Fleet) -> Option<bool> {
         self.may_retry_abort(fleet, &self.demand, &Exclusions::default())
     }

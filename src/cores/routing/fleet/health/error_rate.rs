@@ -4,6 +4,7 @@ use serde::{Deserialize, Serialize};
 
 /// Equal endpoints reach this value of Pearson's chi-squared in about one comparison of 4,000.
 const SIGNIFICANCE: f64 = 12.0;
+/// The same false-alarm rate, for a run of consecutive errors.
 const CHANCE: f64 = 1.0 / 4_000.0;
 
 /// The recent attempts on an endpoint, and those that it has answered with an error of any status.
@@ -11,8 +12,9 @@ const CHANCE: f64 = 1.0 / 4_000.0;
 pub(crate) struct ErrorRate {
     pub(crate) attempts: f64,
     pub(crate) errors: f64,
-    /// The attempts that have each failed before the next began, and those since the last error.
+    /// The consecutive attempts that each failed before the next began.
     in_a_row: u32,
+    /// The attempts since the last error.
     since_error: u32,
 }
 

@@ -83,8 +83,8 @@ impl Poison {
         }
     }
 
-    /// Forgets the crashes that the request has outlived, by running for `run_time_ms` on another engine. That needed
-    /// about `prompt_ms` for a prompt which the first may have had cached.
+    /// Forgets the crashes that the request has outlived, by running for `run_time_ms` on another engine.
+    /// `prompt_ms` is its prefill time there, which a cache hit may have saved on the first engine.
     pub(crate) fn forget_outlived(&mut self, fingerprint: u64, run_time_ms: u64, prompt_ms: u64) {
         let could_recur =
             |it: &Failure| run_time_ms < OUTLIVED_FACTOR * (it.at.ms_since(it.sent_at) + prompt_ms) + NOTICED_WITHIN_MS;
