@@ -215,6 +215,9 @@ pub struct RankStatus {
     /// The prompts that the rank has timed; `None` if it times none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prefills: Option<Prefills>,
+    /// The tokens that the rank has generated since it started, without the first of each response.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decoded_tokens: Option<u64>,
 }
 
 /// The API key and CAs for connecting to an engine. Never logged or recorded.

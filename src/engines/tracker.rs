@@ -225,6 +225,7 @@ impl StatusTracker {
                 offload_tokens,
                 hit_alignment: metrics.hit_alignment,
                 prefills,
+                decoded_tokens: Some(metrics.token_count as u64).filter(|tokens| *tokens > 0),
             });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));
         }

@@ -29,6 +29,7 @@ mod moves;
 mod offload;
 mod orphans;
 mod outcomes;
+mod outside_traffic;
 mod pace;
 mod pairs;
 mod peers;

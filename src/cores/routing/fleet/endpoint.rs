@@ -9,6 +9,7 @@ use super::cache_misses::Misses;
 use super::engine_queue::EngineQueue;
 use super::health::{ErrorRate, Silence, Speed};
 use super::offload::Offload;
+use super::outside_traffic::OutsideTraffic;
 use super::pace::Pace;
 use super::prompts::Prompts;
 use super::young_tokens::YoungTokens;
@@ -92,6 +93,8 @@ pub(crate) struct Endpoint {
     pub(super) failed_responses: u32,
     /// The last time that any gateway has sent it a client's request.
     pub(super) served_at: Mono,
+    #[serde(default)]
+    pub(super) outside_traffic: OutsideTraffic,
     /// The time since which the endpoint has reported no requests.
     pub(super) idle_since: Option<Mono>,
     /// The end of the backoff after an overload response or a refused lease.
@@ -136,6 +139,9 @@ impl Endpoint {
         self.offload.report(offload_tokens);
         self.hit_alignment = rank.hit_alignment.or(self.hit_alignment);
         self.pace.report(now, prefills);
+        if let Some(tokens) = rank.decoded_tokens {
+            self.outside_traffic.report(now, tokens, self.work().responses > 0 || self.ended_responses > 0);
+        }
         load.token_time_ms = load.token_time_ms.or_else(|| self.speed.of_streams(now));
         // Engines write their gauges after each step, so an unchanged report is an old one.
         if is_generating || load != self.load {

@@ -182,6 +182,7 @@ impl Fleet {
     pub(crate) fn record_trial(&mut self, now: Mono, id: EndpointId, has_succeeded: bool) {
         if let Some(endpoint) = self.engines.endpoint_mut(id) {
             endpoint.silence.record_check(now, has_succeeded);
+            endpoint.outside_traffic.record_check();
         }
     }
 

@@ -329,7 +329,10 @@ impl Planner<'_> {
             let is_in_use = |since: Mono| {
                 let serves = |it: &Engine| it.endpoints.iter().any(|rank| rank.has_served_since(since));
                 let is_avoided = |it: &Engine| is_slow || it.ranks().any(|(id, _)| checks.is_wrong(id));
-                (serves(prefill) || serves(decode)) && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))
+                // A prefill engine generates no tokens, so only its partners show another router's traffic.
+                decode.endpoints.iter().any(|rank| rank.outside_traffic.seen_at > since)
+                    || (serves(prefill) || serves(decode))
+                        && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))
             };
             let is_stale = self.has_come_for_routine(short_at.plus_ms(INTERVAL_MS));
             let (reason, kind) = if is_graded && self.is_asked(short_at, asked) {

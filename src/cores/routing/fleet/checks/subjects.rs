@@ -46,7 +46,7 @@ impl Engine {
 impl Endpoint {
     /// Whether it has had a client's request since this time. Checks do not count, or they would keep each other going.
     pub(super) fn has_served_since(&self, since: Mono) -> bool {
-        self.served_at > since || self.responses > 0
+        self.served_at.max(self.outside_traffic.seen_at) > since || self.responses > 0
     }
 }
 

@@ -119,3 +119,33 @@ fn nothing_is_checked_when_the_check_is_off_or_a_plain_server_has_several_models
         assert_eq!(Lab::new(gateway, wrong_if(|_| true)).spoil(|_| true).run(100_000).prompts, []);
     }
 }
+
+/// Runs for this many seconds, in which `engine` generates `rate` tokens a second for others. Each check of it costs the
+/// tokens of five, as if four gateways outside the mesh made the same.
+fn watch(lab: &mut Lab, engine: &str, rate: u64, seconds: u64) {
+    for _ in 0..seconds {
+        let known = lab.prompts.len();
+        let checks = lab.run(1_000).prompts[known..].iter().filter(|it| it.1.ends_with(engine)).count() as u64;
+        lab.gateway().change(engine, |status| {
+            *status.ranks[0].decoded_tokens.get_or_insert(0) += rate + 5 * 8 * checks;
+        });
+    }
+}
+
+#[test]
+fn engines_that_serve_another_router_are_checked_until_they_are_idle() {
+    let pool = Gateway::direct(["w0", "w1"].map(|it| (it, ranked(pooled(), 0..1))));
+    let pairs = Gateway::direct(two_pairs().map(|(engine, status)| (engine, ranked(status, 0..1))));
+    for (gateway, busy, wrong) in [(pool, "w0", "w0"), (pairs, "d0", "p1")] {
+        let mut lab = Lab::healthy(gateway);
+        watch(&mut lab, busy, 20, 120);
+        watch(&mut lab, busy, 0, 300);
+        lab.prompts.clear();
+        watch(&mut lab, busy, 0, 600);
+        assert_eq!(lab.prompts, []);
+
+        lab.oracle = wrong_if(move |it| it.contains(wrong));
+        watch(&mut lab, busy, 20, 45);
+        assert_eq!(lab.findings(), [format!("{wrong} gives wrong output")]);
+    }
+}
