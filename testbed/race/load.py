@@ -1,114 +1,100 @@
-"""An open-loop load generator for streamed chat requests.
+"""Sends sessions of streamed chat requests, each from a thread of its own, and times the responses."""
 
-It shares the CPUs with what it measures, so it uses bare sockets and parses a response only once, at its end.
-"""
-
-import asyncio
-import re
+import json
+import threading
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass
-from typing import cast
+from http.client import HTTPException
+from typing import Any
 
-from shapes import TOKEN_BYTES
-from traffic import Request
+from servers import Server, describe
+from traffic import Session
 
-TIMEOUT_S = 30.0
-LAST_CHUNK = b"\r\n0\r\n\r\n"
-# Every token of the mock engine starts with a space.
-FIRST_TOKEN = re.compile(rb'"content": ?" ')
-CONTENT = re.compile(rb'"content": ?"([^"]*)"')
+MAX_SESSIONS = 4096
+SILENCE_TIMEOUT_S = 600
 
 
-@dataclass(frozen=True)
+@dataclass
 class Outcome:
-    """A request that fails counts as TIMEOUT_S, so that failing never improves a time."""
-
-    late_s: float
-    # Whether a token arrived, so that an engine has counted the prompt.
-    started: bool
-    first_s: float = TIMEOUT_S
-    whole_s: float = TIMEOUT_S
-    failure: str = ""
+    is_first_turn: bool
+    first_ms: float | None = None
+    whole_ms: float = 0
+    output_tokens: int = 0
+    error: str | None = None
 
 
-class Response(asyncio.Protocol):
-    """Collects one chunked HTTP/1.1 response, and notes when its first token and its end arrive."""
+def play(router: Server, model: str, sessions: list[Session], salt: str) -> tuple[list[Outcome], float]:
+    """Returns every request's outcome, and the seconds by which the latest session missed its start."""
+    outcomes: list[Outcome] = []
+    permits = threading.Semaphore(MAX_SESSIONS)
 
-    def __init__(self, wire: bytes) -> None:
-        self.wire, self.data = wire, bytearray()
-        self.first_at = self.last_at = 0.0
-        self.ended = asyncio.Event()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        cast(asyncio.Transport, transport).write(self.wire)
-        del self.wire
-
-    def data_received(self, data: bytes) -> None:
-        self.data += data
-        self.last_at = time.monotonic()
-        if not self.first_at:
-            if FIRST_TOKEN.search(self.data):
-                self.first_at = self.last_at
-            elif self.status() not in ("", "200"):
-                self.ended.set()
-        if self.data.endswith(LAST_CHUNK):
-            self.ended.set()
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.ended.set()
-
-    def status(self) -> str:
-        return self.data[9:12].decode("latin-1") if len(self.data) >= 12 else ""
-
-    def body(self) -> bytes:
-        chunks, at = [], self.data.index(b"\r\n\r\n") + 4
-        while size := int(self.data[at : (end := self.data.index(b"\r\n", at))], 16):
-            chunks.append(self.data[end + 2 : end + 2 + size])
-            at = end + size + 4
-        return b"".join(chunks)
-
-    def failure(self, output_tokens: int) -> str:
-        if self.status() != "200":
-            return f"status {self.status() or 'missing'}"
+    def converse(session: Session) -> None:
+        messages: list[Any] = []
         try:
-            text = b"".join(CONTENT.findall(self.body()))
-        except ValueError:
-            return "broken stream"
-        if len(text) != output_tokens * TOKEN_BYTES:
-            return "wrong length"
-        # The mock engine writes capitals when it decodes from the wrong KV.
-        return "" if text.islower() else "wrong KV"
+            for turn in session.turns:
+                time.sleep(turn.pause_s)
+                messages.append({"role": "user", "content": turn.text(salt)})
+                outcome, answer = send(router, model, messages, turn.output_tokens)
+                outcomes.append(outcome)
+                # A session goes on after a failure, so that both routers get the same number of requests.
+                messages.append({"role": "assistant", "content": answer or "Go on."})
+        finally:
+            permits.release()
+
+    start = time.monotonic()
+    late_s = 0.0
+    for session in sessions:
+        time.sleep(max(0, start + session.start_s - time.monotonic()))
+        permits.acquire()
+        # Daemon threads let Ctrl-C end the load at once.
+        threading.Thread(target=converse, args=[session], daemon=True).start()
+        late_s = max(late_s, time.monotonic() - start - session.start_s)
+    for _ in range(MAX_SESSIONS):
+        permits.acquire()
+    return outcomes, late_s
 
 
-def encode(port: int, request: Request) -> bytes:
-    body = request.body()
-    head = f"POST /v1/chat/completions HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\ncontent-type: application/json\r\n"
-    return f"{head}content-length: {len(body)}\r\n\r\n".encode() + body
-
-
-async def send(port: int, request: Request, due: float) -> Outcome:
-    response, transport = Response(encode(port, request)), None
-    sent = time.monotonic()
+def send(router: Server, model: str, messages: list[Any], output_tokens: int) -> tuple[Outcome, str]:
+    """Returns the outcome and the answer's text."""
+    body = {
+        "model": model,
+        "messages": messages,
+        "max_tokens": output_tokens,
+        "ignore_eos": True,
+        "stream": True,
+        "stream_options": {"include_usage": True},
+    }
+    outcome = Outcome(is_first_turn=len(messages) == 1)
+    start = time.monotonic()
     try:
-        async with asyncio.timeout(TIMEOUT_S):
-            transport, _ = await asyncio.get_running_loop().create_connection(lambda: response, "127.0.0.1", port)
-            await response.ended.wait()
-        failure = response.failure(request.output_tokens)
-    except TimeoutError:
-        failure = "timeout"
-    except OSError as error:
-        failure = type(error).__name__
-    finally:
-        if transport:
-            transport.close()
-    if failure:
-        return Outcome(sent - due, bool(response.first_at), failure=failure)
-    return Outcome(sent - due, True, (response.first_at or response.last_at) - sent, response.last_at - sent)
+        with router.open("/v1/chat/completions", body, SILENCE_TIMEOUT_S) as response:
+            return outcome, read_stream(response, start, outcome)
+    except (OSError, HTTPException, ValueError, LookupError, TypeError, AttributeError) as error:
+        outcome.error = describe(error)
+        return outcome, ""
 
 
-async def replay(port: int, requests: list[Request]) -> list[Outcome]:
-    start, tasks = time.monotonic(), []
-    for request in requests:
-        await asyncio.sleep(start + request.at_s - time.monotonic())
-        tasks.append(asyncio.create_task(send(port, request, start + request.at_s)))
-    return await asyncio.gather(*tasks)
+def read_stream(lines: Iterable[bytes], start: float, outcome: Outcome) -> str:
+    """Records times and tokens in `outcome`, and returns the text. Raises `ValueError` unless it is complete."""
+    texts = []
+    finish_reason = None
+    for line in lines:
+        if not line.startswith(b"data:") or line[5:].strip() == b"[DONE]":
+            continue
+        event = json.loads(line[5:])
+        if "choices" not in event:
+            raise ValueError(f"the stream has an error event: {event}")
+        outcome.whole_ms = round(1000 * (time.monotonic() - start), 2)
+        for choice in event["choices"]:
+            finish_reason = choice.get("finish_reason") or finish_reason
+            delta = choice.get("delta") or {}
+            if text := delta.get("content") or delta.get("reasoning") or delta.get("reasoning_content"):
+                texts.append(text)
+            if outcome.first_ms is None and (text or finish_reason):
+                outcome.first_ms = outcome.whole_ms
+        if usage := event.get("usage"):
+            outcome.output_tokens = usage["completion_tokens"]
+    if finish_reason not in ("length", "stop"):
+        raise ValueError(f"the stream ended with the finish reason {finish_reason}")
+    return "".join(texts)

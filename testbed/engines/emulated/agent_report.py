@@ -6,7 +6,8 @@ from typing import Any
 
 from agent_heat import LONG_WAIT_S
 from lib import line_chart
-from report import LEGEND, Figure, compare, label, table
+from lib.figures import Figure, table
+from report import LEGEND, compare, label
 from routers import ROUTERS, RULES, program
 
 TURNS = Figure("turns a minute", "turns_per_minute", is_cost=False, digits=1)

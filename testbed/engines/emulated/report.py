@@ -1,53 +1,17 @@
 """The race's tables and chart. Seam is compared with each rival on the seeds that both have run."""
 
 import math
-from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import fmean, stdev
+from statistics import fmean
 from typing import Any
 
 from lib import bar_chart
-from lib.stats import quantile
+from lib.figures import FIGURES, FIRST_MEAN, Figure, paired_ratio, table
 from routers import RULES, program
 from shapes import MAIN, SHAPES
 
 MAX_CPU_PERCENT = 75
-# Student's t for a two-sided 95 % interval, by degrees of freedom from 1. Further ones use the last, which is wider.
-T_95 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262)
-
-
-def _p95(values: Iterable[float]) -> float:
-    return quantile(values, 0.95)
-
-
-@dataclass(frozen=True)
-class Figure:
-    title: str
-    key: str
-    summary: Callable[[list[float]], float] = fmean
-    is_cost: bool = True
-    digits: int = 0
-
-    def of(self, heats: list[Any]) -> float:
-        """Pools the requests of all heats. NaN if they have no such figure."""
-        lists = (heat[self.key] if isinstance(heat[self.key], list) else [heat[self.key]] for heat in heats)
-        values = [value for each in lists for value in each]
-        return self.summary(values) if values else math.nan
-
-    def cell(self, heats: list[Any]) -> str:
-        return "" if math.isnan(value := self.of(heats)) else f"{value:,.{self.digits}f}"
-
-
-FIRST_MEAN = Figure("first token, mean", "first_ms")
-FIGURES = (
-    FIRST_MEAN,
-    Figure("first token, p95", "first_ms", _p95),
-    Figure("whole answer, mean", "whole_ms"),
-    Figure("whole answer, p95", "whole_ms", _p95),
-    Figure("tokens/s", "tokens_per_s", is_cost=False),
-    Figure("new conversations' first token, mean", "new_first_ms"),
-)
 DETAILS = (
     *FIGURES,
     Figure("cache hits, %", "hit_percent"),
@@ -79,12 +43,8 @@ class Comparison:
         return math.exp(fmean(self.log_ratios))
 
     def __str__(self) -> str:
-        count, interval = len(self.log_ratios), ""
-        if count > 1:
-            error = math.exp(T_95[min(count - 1, len(T_95)) - 1] * stdev(self.log_ratios) / math.sqrt(count))
-            interval = f" ({self.ratio / error:.2f} to {self.ratio * error:.2f})"
         both = f"{self.ours:,.{self.digits}f} / {self.theirs:,.{self.digits}f}"
-        return f"{both} {label(self.rival)}: **{self.ratio:.2f}**{interval}{self.remarks}"
+        return f"{both} {label(self.rival)}: {paired_ratio(self.log_ratios)}{self.remarks}"
 
 
 def label(router: str) -> str:
@@ -107,10 +67,6 @@ def compare(figure: Figure, routers: dict[str, dict[int, Any]], seam: str = "sea
 
 def _is_short_of_cpu(heat: Any) -> bool:
     return bool(max(heat["cpu_percent"], heat["router_cpu_percent"]) > MAX_CPU_PERCENT)
-
-
-def table(header: list[str], rows: list[list[str]]) -> str:
-    return "".join(f"| {' | '.join(row)} |\n" for row in [header, ["---"] * len(header), *rows])
 
 
 def _cells(heats: list[Any]) -> list[str]:

@@ -12,11 +12,10 @@ from chat import Request, send
 from fleet import Engine
 from lib.loopback import HOST, call, get
 from lib.processes import Process, wait_until
-from lib.venvs import pinned_program
+from lib.venvs import ROUTER_VERSIONS, pinned_program
 from shapes import AGENTS, Shape
 
 PORT = 30000
-VERSIONS = {"vllm-router": "0.1.17", "smg": "1.13.0", "sglang-router": "0.3.2"}
 RULES = ("lmetric", "dynamo", "llm-d")
 # Variants of a program whose clients send more headers.
 VARIANTS = {"seam-keys": "seam", "smg-sticky": "smg"}
@@ -24,7 +23,7 @@ HEADERS = {
     "seam-keys": {"authorization": "Bearer agent-{agent}"},
     "smg-sticky": {"x-smg-routing-key": "{conversation}"},
 }
-ROUTERS = ("seam", *VERSIONS, *VARIANTS, *RULES)
+ROUTERS = ("seam", *ROUTER_VERSIONS, *VARIANTS, *RULES)
 COMMON = f"--host {HOST} --prometheus-host {HOST} --worker-startup-check-interval 1 --log-level error"
 # README.md says how the threshold was chosen.
 CACHE_AWARE = "--policy cache_aware --balance-abs-threshold 8"
@@ -50,7 +49,7 @@ def can_run(router: str, shape: Shape) -> bool:
 
 def install(router: str) -> Path | None:
     name = program(router)
-    return pinned_program(name, VERSIONS[name]) if name in VERSIONS else None
+    return pinned_program(name, ROUTER_VERSIONS[name]) if name in ROUTER_VERSIONS else None
 
 
 @contextmanager

@@ -1,0 +1,86 @@
+"""HTTP requests to the engines and routers of a race."""
+
+import json
+import urllib.request
+from dataclasses import dataclass, field
+from http.client import HTTPException
+from typing import Any
+from urllib.error import HTTPError
+
+from lib.loopback import open_url
+
+# Those of vLLM and of SGLang.
+FLUSH_ROUTES = ("/reset_prefix_cache", "/flush_cache")
+# The counters of cached and of all prompt tokens. An engine's first pair counts.
+CACHE_COUNTERS = (
+    ("vllm:prompt_tokens_cached_total", "vllm:prompt_tokens_total"),
+    ("vllm:prefix_cache_hits_total", "vllm:prefix_cache_queries_total"),
+    ("sglang:cached_tokens_total", "sglang:prompt_tokens_total"),
+)
+
+
+@dataclass(frozen=True)
+class Server:
+    url: str
+    key: str | None = field(default=None, repr=False)
+
+    def open(self, path: str, body: Any = None, timeout_s: float = 30) -> Any:
+        """Sends a GET, or a POST if there is a body. An error status raises `HTTPError`."""
+        data = None if body is None else json.dumps(body).encode()
+        request = urllib.request.Request(self.url + path, data, {"content-type": "application/json"})
+        if self.key:
+            request.add_unredirected_header("authorization", f"Bearer {self.key}")
+        return open_url(request, timeout=timeout_s)
+
+
+def describe(error: Exception) -> str:
+    text = str(error)
+    if isinstance(error, HTTPError):
+        try:
+            text = f"status {error.code}: {error.read(300).decode(errors='replace')}"
+        except (OSError, HTTPException):
+            text = f"status {error.code}"
+    return " ".join(text.split())[:300] or type(error).__name__
+
+
+def require_model(engine: Server, model: str) -> None:
+    try:
+        with engine.open("/v1/models") as response:
+            models = [entry["id"] for entry in json.load(response)["data"]]
+    except (OSError, HTTPException, ValueError, LookupError, TypeError) as error:
+        hint = "; pass its key with --key-file" if isinstance(error, HTTPError) and error.code in (401, 403) else ""
+        raise RuntimeError(f"cannot list the models of {engine.url}: {describe(error)}{hint}") from error
+    if model not in models:
+        raise RuntimeError(f"--model: found {model}, but {engine.url} serves {', '.join(models)}")
+
+
+def flush(engine: Server) -> str | None:
+    """Empties the engine's prefix cache, or returns why it could not."""
+    for route in FLUSH_ROUTES:
+        try:
+            with engine.open(route, {}) as response:
+                # vLLM refuses with status 200 while requests hold KV blocks.
+                return "it is still busy" if b'"success":false' in response.read(300) else None
+        except (OSError, HTTPException) as error:
+            if not (isinstance(error, HTTPError) and error.code in (404, 405)):
+                return describe(error)
+    return "it has no route for that; vLLM needs VLLM_SERVER_DEV_MODE=1"
+
+
+def cache_counts(engines: list[Server]) -> tuple[float, float] | None:
+    """The cached prompt tokens and all prompt tokens so far, if every engine reports them."""
+    cached = total = 0.0
+    for engine in engines:
+        try:
+            with engine.open("/metrics") as response:
+                text = response.read().decode()
+            cached_name, total_name = next(names for names in CACHE_COUNTERS if names[0] in text)
+            cached += _sum(text, cached_name)
+            total += _sum(text, total_name)
+        except (OSError, HTTPException, ValueError, StopIteration):
+            return None
+    return cached, total
+
+
+def _sum(metrics: str, name: str) -> float:
+    return sum(float(line.rpartition(" ")[2]) for line in metrics.splitlines() if line.startswith(name + "{"))
