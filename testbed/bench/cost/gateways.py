@@ -1,0 +1,143 @@
+"""Starts a gateway in front of its own prefill and decode mock, and measures it under a workload."""
+
+import json
+import os
+import subprocess
+import time
+from contextlib import ExitStack
+from dataclasses import asdict, dataclass
+from pathlib import Path
+from typing import Any
+
+from lib.loopback import HOST, call, free_port, free_ports, get
+from lib.processes import Process, wait_until
+from lib.venvs import ROUTER_VERSIONS, pinned_program
+from workloads import Workload
+
+NAMES = ("proxy", "seam", "seam-1", "seam-agents", *ROUTER_VERSIONS)
+START_TIMEOUT_S = 60
+# Only tokens take time, which the fault `slow` scales. No workload fills these engines.
+ENGINE = "--model mock --token-ms 1 --prefill-ms 0 --batch-ms 0 --fetch-ms 0 --fetch-latency-ms 0"
+ENGINE += " --max-seqs 4096 --kv-tokens 2000000"
+ROUTER = f"--host {HOST} --prometheus-host {HOST} --worker-startup-check-interval 1 --log-level error"
+
+
+@dataclass(frozen=True)
+class Setup:
+    programs: Path
+    tool: Path
+    """The load generator and the bare proxy."""
+    threads: int
+    folder: Path
+    """For logs and the files that gateways need."""
+
+
+class Gateway:
+    """Its processes run until `stack` is closed."""
+
+    def __init__(self, name: str, setup: Setup, stack: ExitStack) -> None:
+        self.name = name
+        self._setup = setup
+        self._stack = stack
+        self._port = free_port()
+        # sglang-router speaks only SGLang's protocol for prefill and decode.
+        kind = "sglang" if name == "sglang-router" else "vllm"
+        self._engines = {role: self._start_engine(kind, role) for role in ("prefill", "decode")}
+        # A decode engine of SGLang serves no request alone.
+        self._direct = self._start_engine(kind, "both") if kind == "sglang" else self._engines["decode"]
+        self.threads = 1 if name in ("proxy", "seam-1") else setup.threads
+        self._process = self._start("gateway", self._command(), self.threads)
+        hello = Workload(clients=1, seconds=0)
+        what = f"{name} splits a request"
+        wait_until(lambda: self._send(hello).returncode == 0, START_TIMEOUT_S, what, [self._process])
+
+    def measure(self, workload: Workload) -> dict[str, Any]:
+        for port in {self._engines["decode"], self._direct}:
+            call(f"{_url(port)}/mock/faults", {"slow": workload.token_ms}, "PUT")
+        rss_before_kb = self._status("VmRSS")
+        cpu_before_ns = self._cpu_ns()
+        load = self._send(workload)
+        if load.returncode:
+            raise RuntimeError(f"{self.name} failed under {workload}: {load.stderr.strip()}")
+        result: dict[str, Any] = json.loads(load.stdout)
+        return result | {
+            "cpu_us": round((self._cpu_ns() - cpu_before_ns) / 1000 / result["requests"], 1),
+            "rss_before_kb": rss_before_kb,
+            "rss_peak_kb": self._status("VmHWM"),
+            "all_threads": self._status("Threads"),
+        }
+
+    def _send(self, workload: Workload) -> subprocess.CompletedProcess[str]:
+        options = asdict(workload) | {"port": self._port, "engine_port": self._direct}
+        command = [str(self._setup.tool), json.dumps({"load": options})]
+        return subprocess.run(command, capture_output=True, text=True, check=False)
+
+    def _cpu_ns(self) -> int:
+        """Reads the clock that clock_getcpuclockid(3) would name. /proc counts only in steps of 10 ms."""
+        return time.clock_gettime_ns(~self._process.pid << 3 | 2)
+
+    def _status(self, field: str) -> int:
+        return int(Path(f"/proc/{self._process.pid}/status").read_text().split(f"\n{field}:")[1].split()[0])
+
+    def _start(self, part: str, command: list[str], threads: int = 1) -> Process:
+        name = f"{self.name}-{part}"
+        environment = os.environ | {"TOKIO_WORKER_THREADS": str(threads), "HF_HUB_OFFLINE": "1"}
+        folder = self._setup.folder
+        # Where the model's name is a folder, a router does not try to download its tokenizer.
+        (folder / "mock").mkdir(exist_ok=True)
+        process = Process(name, command, folder / f"{name}.log", environment, folder, own_session=False)
+        self._stack.callback(process.kill)
+        return process
+
+    def _start_engine(self, kind: str, role: str) -> int:
+        port = free_port()
+        flags = f"mock-engine {ENGINE} --kind {kind} --role {role} --name {role} --port {port}".split()
+        engine = self._start(role, [str(self._setup.programs / "seamctl"), *flags, "--faults", '{"slow": 0}'])
+        wait_until(lambda: get(f"{_url(port)}/health") is not None, START_TIMEOUT_S, "the engine listens", [engine])
+        return port
+
+    def _command(self) -> list[str]:
+        if self.name == "proxy":
+            return [str(self._setup.tool), json.dumps({"proxy": {"port": self._port} | self._engines})]
+        flags = ["--decode", _url(self._engines["decode"]), "--prefill", _url(self._engines["prefill"])]
+        if self.name not in ROUTER_VERSIONS:
+            flags = self._start_agents() if self.name == "seam-agents" else flags
+            return self._seam(f"--port={self._port}", "--set=gateway.local_below_tokens=0", *flags)
+        if self.name == "vllm-router":
+            flags = ["--vllm-pd-disaggregation", *flags]
+        elif self.name == "sglang-router":
+            flags = ["launch", "--pd-disaggregation", *flags, str(self._engines["prefill"])]
+        else:
+            flags = ["launch", "--pd-disaggregation", "--disable-tokenizer-autoload", *self._list_workers()]
+        program = pinned_program(self.name, ROUTER_VERSIONS[self.name])
+        return [str(program), *flags, *f"{ROUTER} --port {self._port} --prometheus-port {free_port()}".split()]
+
+    def _seam(self, *flags: str) -> list[str]:
+        return [str(self._setup.programs / "seam-agent"), f"--set=api.bind={HOST}:0", *flags]
+
+    def _start_agents(self) -> list[str]:
+        """Returns the flags with which the gateway joins them."""
+        secret = self._setup.folder / "secret"
+        secret.touch(0o600)
+        secret.write_bytes(subprocess.check_output([self._setup.programs / "seamctl", "secret"]))
+        seed, *ports = free_ports(3)
+        for (role, engine), port in zip(self._engines.items(), ports):
+            flags = f"--role {role} --engine {_url(engine)} --seed {HOST}:{seed} --set mesh.bind={HOST}:{port}"
+            # A lease lasts until the engine's next poll, and instant engines serve thousands of requests until then.
+            flags += " --set decode.max_sessions=65536" * (role == "decode")
+            self._start(f"{role}-agent", self._seam(f"--secret-file={secret}", *flags.split()))
+        return [f"--secret-file={secret}", f"--set=mesh.bind={HOST}:{seed}"]
+
+    def _list_workers(self) -> list[str]:
+        """smg moves KV only for engines that are listed with their connector, which its flags cannot do."""
+        workers = [
+            {"url": _url(port), "worker_type": role, "kv_connector": "NixlConnector"}
+            for role, port in self._engines.items()
+        ]
+        path = self._setup.folder / "workers.json"
+        path.write_text(json.dumps({"version": 1, "workers": workers}))
+        return ["--discovery-provider", "file", "--discovery-file", str(path)]
+
+
+def _url(port: int) -> str:
+    return f"http://{HOST}:{port}"
