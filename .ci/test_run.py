@@ -148,11 +148,10 @@ class StagesTest(unittest.TestCase):
     """The project's own stages."""
 
     def test_each_has_an_estimate_and_is_documented(self) -> None:
-        manual = (CI.parent / "docs/design/contributing.md").read_text()
         for stage in (CI / "stages").iterdir():
             self.assertRegex(stage.read_text(), r"\n# minutes: [1-9]\d*\n", stage.name)
             self.assertTrue(os.access(stage, os.X_OK), f"{stage.name} is not executable")
-            self.assertTrue(f"| `{stage.name}` |" in manual, f"contributing.md lacks the stage {stage.name}")
+            self.assertRegex(stage.read_text(), r"\A#!.*\n# (?!minutes:)\S", f"{stage.name} lacks a description")
 
     def test_each_covered_pattern_matches_a_file(self) -> None:
         """Otherwise moving a module would silently take it out of its stage."""

@@ -2,7 +2,17 @@
 //!
 //! The mock is as strict as the real engines at their worst. If a real engine could have overwritten KV blocks with
 //! another request's, the mock always treats them as overwritten, and transfer parameters that crash vLLM crash the
-//! mock.
+//! mock. A gateway's mistakes have these results:
+//!
+//! | mistake | result |
+//! | --- | --- |
+//! | NIXL: KV that was fetched before, has expired or is another prompt's | status 200 and wrong text |
+//! | NIXL: `remote_block_ids` missing, or too few for the prompt | 500, and a crash |
+//! | NIXL: the engine id, request id, host or port missing | no response, and a crash when the client disconnects |
+//! | SGLang: more than 128 logprobs for a token in a prefill leg | 500, and a crash |
+//! | a prefill engine that is down or has restarted, the wrong prefill rank, or a reused room or transfer id | 500 |
+//! | concurrent legs with different rooms or transfer ids | 500 at the timeout |
+//! | concurrent legs with several prompts or choices, or SGLang without a room | 400 |
 //!
 //! A request passes through `server`, `request` and `connector` (parsing), `generation` (its time on a `rank`) and
 //! `response`. An engine keeps KV for its peers in `store`, and they fetch it through `transfer`.

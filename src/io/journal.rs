@@ -15,6 +15,14 @@
 //! A step holds its whole input, and its outputs in two forms: the notable ones ([`Said`]) in full, and all of them as
 //! a digest. A replay can therefore detect any differing output, and name a differing decision, without the journal
 //! storing every output. `docs/reference/journal.md` describes the bytes.
+//!
+//! Older journals must stay readable, so the types in a journal, except the router's snapshot, follow these rules:
+//!
+//! - A new field has `#[serde(default)]`, or a default function.
+//! - No type has `deny_unknown_fields`, `untagged`, `flatten`, or `skip_serializing_if` without `default`.
+//! - A name is never reused, and a renamed one keeps an `alias`. A variant may be added, but not changed.
+//! - Derived state has `#[serde(skip)]`, and `restore` rebuilds it.
+//! - The format's number rises only for a change that an older reader cannot skip.
 
 mod entry;
 mod error;

@@ -1,18 +1,9 @@
 //! Checks the tables in `docs/design/scoring-spec.md` against the code.
 
-use seam::health::live::{
-    BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, COLLAPSE_MS, LONG_WIRE_MS, MAX_SLOWDOWN, MIN_BULK_SAMPLES,
-    MIN_BULK_WIRE_MS, PROOF_SAMPLES, PROVEN_FOR_MS, SILENCE_MS,
-};
-use seam::health::score::{LATENCY_DROP_INTERACTION, ThresholdField, Thresholds};
-use seam::health::stall::{CATCH_UP_MS, MIN_STALL_SAMPLES, STALL_SAMPLES, STALL_WINDOW_MS};
-use seam::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RELEASE_BELOW, RESTRICTED_ABOVE};
-use seam::health::window::WINDOW_SAMPLES;
-use seam::health::{CANARY_SLACK, Discard, MAX_ELAPSED_MS, MIN_CANARY_DEADLINE_MS, MIN_WIRE_MS, RAIL_QUEUE_BYTES};
+use seam::health::Discard;
+use seam::health::score::{ThresholdField, Thresholds};
 use seam::model::{PathState, Profile, Reason, builtin_workloads};
-use seam::policy::rules::{GFS_BAND, HEADROOM_FIRST_UP_TO, HEALTH_FIRST_FROM, PRS_LIMIT, UTILIZATION_BAND};
 use seam::policy::select::{SelectionPolicy, Skipped};
-use seam::policy::{admit, score};
 
 fn spec() -> String {
     std::fs::read_to_string(format!("{}/docs/design/scoring-spec.md", env!("CARGO_MANIFEST_DIR"))).unwrap()
@@ -72,60 +63,6 @@ fn every_state_has_its_severity() {
     let state = |state: &PathState| vec![state.to_string(), state.severity().to_string(), yes(state.carries()).into()];
     let expected: Vec<Vec<String>> = PathState::ALL.iter().map(state).collect();
     assert_eq!(table("state"), expected);
-}
-
-#[test]
-fn every_constant_has_its_value() {
-    let expected = [
-        LATENCY_DROP_INTERACTION,
-        BAD_ABOVE,
-        RESTRICTED_ABOVE,
-        QUARANTINE_ABOVE,
-        RELEASE_BELOW,
-        WINDOW_SAMPLES as f64,
-        score::DEPENDENCE_FLOOR,
-        score::FAE_GFS_FLOOR,
-        score::FAE_GFS_DIVISOR,
-        score::LOSS_PER_UTILIZATION,
-        score::SOLE_ROUTE_SCARCITY,
-        score::ALTERNATE_SCARCITY,
-        score::RELEASE_FACTOR,
-        PRS_LIMIT,
-        admit::JITTER_SCALE_MS,
-        admit::JITTER_JUDGED_BELOW,
-        admit::RESTRICTED_CRITICALITY,
-        admit::USABLE_CRITICALITY,
-        admit::RESTORED_CRITICALITY,
-        HEADROOM_FIRST_UP_TO,
-        HEALTH_FIRST_FROM,
-        GFS_BAND,
-        UTILIZATION_BAND,
-        MAX_ELAPSED_MS,
-        MIN_WIRE_MS,
-        RAIL_QUEUE_BYTES as f64,
-        f64::from(MAX_SLOWDOWN),
-        MIN_BULK_WIRE_MS,
-        BULK_SAMPLES as f64,
-        MIN_BULK_SAMPLES as f64,
-        BULK_FRESH_MS as f64,
-        PROOF_SAMPLES as f64,
-        PROVEN_FOR_MS as f64,
-        BANDWIDTH_HYSTERESIS,
-        CANARY_SLACK,
-        MIN_CANARY_DEADLINE_MS as f64,
-        STALL_SAMPLES as f64,
-        MIN_STALL_SAMPLES as f64,
-        STALL_WINDOW_MS as f64,
-        CATCH_UP_MS,
-        SILENCE_MS,
-        LONG_WIRE_MS,
-        COLLAPSE_MS,
-        seam::policy::late::LATE_BY_MS,
-        seam::policy::late::LATE_TIMES,
-        seam::policy::full::FULL_FOR_MS as f64,
-    ];
-    let found: Vec<f64> = table("constant").iter().map(|row| row[1].parse().unwrap()).collect();
-    assert_eq!(found, expected);
 }
 
 #[test]

@@ -14,7 +14,8 @@
 //! DOUBTED restricts the path, HELD and TRIAL quarantine it.
 //!
 //! Events count in order of their end times, however late they are reported. A success clears only earlier failures,
-//! and a failure is ignored if a transfer of that size has succeeded since.
+//! and a failure is ignored if a transfer of that size has succeeded since. A canary that arrives counts even if its
+//! timing is unreliable, because a busy host stalls during nearly every large probe.
 
 use serde::{Deserialize, Serialize};
 
