@@ -279,7 +279,9 @@ impl Agent {
             tasks.spawn(supervisor::vital("trials", trials));
         }
         if has_gateway || config.has_role(Role::Router) {
-            tasks.spawn(supervisor::vital("hosts", gateway::follow(cores.clone(), hosted, node.clone(), has_gateway)));
+            let follow =
+                gateway::follow(cores.clone(), hosted, node.clone(), has_gateway, parts.direct.common.subscribe());
+            tasks.spawn(supervisor::vital("hosts", follow));
         }
         let gateway = match &config.gateway {
             Some(gateway) => Some(start_gateway(gateway, current, &parts, engine_admin, generation).await?),

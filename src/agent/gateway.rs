@@ -21,6 +21,7 @@ mod dispatch;
 mod dropped_secrets;
 mod end_guard;
 mod engine_info;
+mod engine_metrics;
 mod error;
 mod flush;
 mod forms;

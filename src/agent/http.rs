@@ -1,4 +1,4 @@
-//! The HTTP client for all requests to engines: proxied requests and status polls. It pools connections per CA.
+//! The HTTP client for all requests to engines: proxied requests and status polls. It pools connections.
 
 mod pool;
 
@@ -13,12 +13,13 @@ use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_rustls::{ConfigBuilderExt, HttpsConnectorBuilder};
 use hyper_util::client::legacy::connect::HttpConnector;
-use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};
 
 use crate::cores::routing::Pieces;
-use crate::engines::Secret;
+use crate::engines::{Credentials, Secret};
 use crate::io::secret_files::pem_problem;
 use pool::Pool;
 pub(crate) use pool::ResponseBody;
@@ -32,11 +33,47 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(15);
 const MAX_CA_POOLS: usize = 256;
 
 /// The HTTP client for engines. An engine is verified only against the CAs that its own agent names, so each set of CAs
-/// has its own pool.
+/// has its own pool. So has each client certificate.
 pub(crate) struct EngineClient {
     connect_timeout: Duration,
     open: Pool,
-    known: Mutex<BTreeMap<Option<Secret>, Result<Pool, String>>>,
+    known: Mutex<BTreeMap<Tls, Result<Pool, String>>>,
+}
+
+/// The PEM texts with which a connection to an `https` server is made.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Tls {
+    /// `None` means the system's CAs.
+    ca: Option<Secret>,
+    client_cert: Option<Secret>,
+}
+
+impl From<&Credentials> for Tls {
+    fn from(credentials: &Credentials) -> Self {
+        Self { ca: credentials.ca.clone(), client_cert: credentials.client_cert.clone() }
+    }
+}
+
+/// Trusts these CAs, and presents no certificate.
+impl From<Option<&Secret>> for Tls {
+    fn from(ca: Option<&Secret>) -> Self {
+        Self { ca: ca.cloned(), client_cert: None }
+    }
+}
+
+impl Tls {
+    fn config(&self) -> Result<ClientConfig, String> {
+        let builder = match &self.ca {
+            Some(Secret(pem)) => {
+                builder().with_root_certificates(parse_cas(pem).map_err(|error| format!("engine.ca: {error}"))?)
+            }
+            None => builder()
+                .with_native_roots()
+                .map_err(|error| format!("failed to load the system's CAs ({error}); set engine.ca"))?,
+        };
+        let Some(Secret(pem)) = &self.client_cert else { return Ok(builder.with_no_client_auth()) };
+        Ok(builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(parse_client_cert(pem)?))))
+    }
 }
 
 /// A request that got no response.
@@ -69,39 +106,30 @@ impl Default for EngineClient {
 
 impl EngineClient {
     pub(crate) fn new(connect_timeout: Duration) -> Self {
-        let open = connections(trusting(RootCertStore::empty()), connect_timeout);
+        let no_tls = builder().with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+        let open = connections(no_tls, connect_timeout);
         Self { connect_timeout, open, known: Mutex::default() }
     }
 
-    /// Sends a request to an engine. For `https`, its certificate is verified against `ca`, or else the system's CAs.
+    /// Sends a request to an engine. `tls` applies only to `https`.
     pub(crate) async fn send(
         &self,
         request: Request<Full<Pieces>>,
-        ca: Option<&Secret>,
+        tls: impl Into<Tls>,
     ) -> Result<Response<ResponseBody>, SendError> {
-        let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(ca));
+        let known = (request.uri().scheme_str() == Some("https")).then(|| self.known(tls.into()));
         let known = known.transpose().map_err(|how| SendError { how, reach: Reach::Unreached })?;
         known.as_ref().unwrap_or(&self.open).send(request).await
     }
 
-    fn known(&self, ca: Option<&Secret>) -> Result<Pool, String> {
+    fn known(&self, tls: Tls) -> Result<Pool, String> {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let ca = ca.cloned();
-        if known.len() >= MAX_CA_POOLS && !known.contains_key(&ca) {
+        if known.len() >= MAX_CA_POOLS && !known.contains_key(&tls) {
             // Requests in flight continue; later ones open new connections.
             known.clear();
         }
-        let of = |ca: &Option<Secret>| match ca {
-            Some(Secret(pem)) => Ok(trusting(parse_cas(pem).map_err(|error| format!("engine.ca: {error}"))?)),
-            None => {
-                let builder = builder().with_native_roots();
-                let builder =
-                    builder.map_err(|error| format!("failed to load the system's CAs ({error}); set engine.ca"));
-                Ok(builder?.with_no_client_auth())
-            }
-        };
         // Errors are cached too, so that the system's CA files are not read for every request.
-        known.entry(ca).or_insert_with_key(|ca| of(ca).map(|tls| connections(tls, self.connect_timeout))).clone()
+        known.entry(tls).or_insert_with_key(|tls| Ok(connections(tls.config()?, self.connect_timeout))).clone()
     }
 }
 
@@ -115,16 +143,26 @@ pub(crate) fn parse_cas(pem: &str) -> Result<RootCertStore, String> {
     Ok(roots)
 }
 
+/// Parses a certificate chain and its private key, which are in one PEM text.
+pub(crate) fn parse_client_cert(pem: &str) -> Result<CertifiedKey, String> {
+    let invalid = |error| format!("invalid PEM ({})", pem_problem(&error));
+    let chain = CertificateDer::pem_slice_iter(pem.as_bytes()).collect::<Result<_, _>>().map_err(invalid)?;
+    let key =
+        PrivateKeyDer::pem_slice_iter(pem.as_bytes()).next().ok_or("found no unencrypted private key in PEM form")?;
+    let provider = rustls::crypto::ring::default_provider();
+    CertifiedKey::from_der(chain, key.map_err(invalid)?, &provider).map_err(|error| match error {
+        rustls::Error::InconsistentKeys(_) => "the key does not match the first certificate".to_owned(),
+        rustls::Error::InvalidCertificate(why) => format!("its certificate is not valid X.509 version 3 ({why})"),
+        error => error.to_string(),
+    })
+}
+
 fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     // Cannot fail: the provider supports every TLS version in this build.
     ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap_or_else(|_| unreachable!())
-}
-
-fn trusting(roots: RootCertStore) -> ClientConfig {
-    builder().with_root_certificates(roots).with_no_client_auth()
 }
 
 fn connections(tls: ClientConfig, connect_timeout: Duration) -> Pool {
@@ -173,17 +211,17 @@ pub(crate) fn request(method: Method, url: &str, key: Option<&Secret>) -> Builde
 /// Sends a request and reads the whole response, up to `limit` bytes within `time`. A GET is retried once if its
 /// connection was stale.
 pub(crate) async fn fetch(
-    (engines, ca): (&EngineClient, Option<&Secret>),
+    (engines, tls): (&EngineClient, impl Into<Tls> + Copy),
     request: Result<Request<Full<Pieces>>, hyper::http::Error>,
     limit: usize,
     time: Duration,
 ) -> Result<(StatusCode, Bytes), NoResponse> {
     let exchange = async {
         let mut request = request.map_err(|error| error.to_string())?;
-        let mut response = engines.send(request.clone(), ca).await;
+        let mut response = engines.send(request.clone(), tls).await;
         if request.method() == Method::GET && response.as_ref().is_err_and(|error| error.reach == Reach::Stale) {
             request.extensions_mut().insert(NewConnection);
-            response = engines.send(request, ca).await;
+            response = engines.send(request, tls).await;
         }
         let response = response.map_err(|error| error.how)?;
         let status = response.status();

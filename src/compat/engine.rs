@@ -140,7 +140,7 @@ impl Card {
     }
 
     pub(super) fn credentials(&self) -> Credentials {
-        Credentials { key: self.key.clone(), ca: self.ca.clone(), is_untrusted: false }
+        Credentials { key: self.key.clone(), ca: self.ca.clone(), ..Credentials::default() }
     }
 }
 

@@ -20,10 +20,22 @@ pub(crate) fn is_valid_entry(entry: &str) -> bool {
 /// Whether one of these entries opens `path`.
 pub(crate) fn is_open(entries: &[String], path: &str) -> bool {
     let opens = |entry: &String| match entry.strip_suffix('*') {
-        Some(prefix) => path.starts_with(prefix) && !is_administrative(path),
+        Some(prefix) => path.starts_with(prefix) && administrative_word(path).is_none(),
         None => entry == path,
     };
     is_plain(path) && entries.iter().any(opens)
+}
+
+/// Explains why `path` is closed although it is below one of these prefixes.
+pub(crate) fn why_closed(entries: &[String], path: &str) -> Option<String> {
+    let entry = entries.iter().find(|entry| entry.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix)))?;
+    let reason = match is_plain(path) {
+        true => {
+            format!("`{}` marks a route that administers an engine; list its exact path", administrative_word(path)?)
+        }
+        false => "it is too long, or has an escape, a special character, or an empty or dot segment".to_owned(),
+    };
+    Some(format!("{entry} in gateway.forward leaves it closed, because {reason}"))
 }
 
 /// Whether every server reads the path in the same way: it has no escape, no parameter, and no empty or dot segment.
@@ -35,9 +47,10 @@ fn is_plain(path: &str) -> bool {
     path.len() <= MAX_PATH_BYTES && path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_segment))
 }
 
-fn is_administrative(path: &str) -> bool {
+/// The first word of `path` that marks it as administrative.
+pub(crate) fn administrative_word(path: &str) -> Option<&str> {
     let mut words = path.split(|letter: char| !letter.is_ascii_alphanumeric());
-    words.any(|word| ADMINISTRATIVE_WORDS.split_whitespace().any(|known| known.eq_ignore_ascii_case(word)))
+    words.find(|word| ADMINISTRATIVE_WORDS.split_whitespace().any(|known| known.eq_ignore_ascii_case(word)))
 }
 
 #[cfg(test)]

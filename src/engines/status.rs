@@ -230,6 +230,9 @@ pub struct Credentials {
     /// The CAs that may have issued the engine's certificate, in PEM form. `None` means the system's trust store.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca: Option<Secret>,
+    /// This process's client certificate and its private key, in PEM form. It is never sent to other members.
+    #[serde(skip)]
+    pub client_cert: Option<Secret>,
     /// The engine was added at run time, so it must not receive the keys that clients send for the other engines.
     #[serde(skip)]
     pub is_untrusted: bool,

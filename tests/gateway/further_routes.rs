@@ -87,6 +87,10 @@ async fn listed_routes_are_forwarded_and_administrative_ones_only_by_their_exact
     {
         assert_eq!(call(Method::POST, target).await.json()["error"]["code"], "unknown_url", "{target}");
     }
+    for (target, reason) in [("/v1/videos/cache", "`cache` marks"), ("/v1/a%20b", "an escape")] {
+        let text = call(Method::GET, target).await.text().to_owned();
+        assert!(text.contains("/v1/* in gateway.forward leaves it closed") && text.contains(reason), "{text}");
+    }
     assert_eq!(call(Method::TRACE, "/v1/videos").await.status, 405);
     assert_eq!(call(Method::GET, "/v1/realtime").await.json()["error"]["code"], "not_a_websocket");
     gateway.ends().await;

@@ -1,12 +1,17 @@
 //! Engines behind `https://`.
 
+use std::path::Path;
+
 use seam::api::Status;
 use seam::net::certs;
+use seam::unstable::reload;
+use serde_json::json;
 
+use crate::direct::{aggregated, serves};
 use crate::engines::{Leg, expected_text, options};
 use crate::mesh::{Host, Mesh, PLAIN, plain};
 use crate::support::common::until;
-use crate::support::tls_proxy::{TlsProxy, start_tls_proxy};
+use crate::support::tls_proxy::{TlsProxy, start_mutual_tls_proxy, start_tls_proxy};
 
 impl Mesh {
     async fn behind_tls(&mut self, name: &str, role: &str, has_ca: bool) -> (Host, TlsProxy) {
@@ -42,4 +47,51 @@ async fn each_tls_engine_is_verified_against_its_own_ca() {
     for host in [gateway, p0, d0, d1] {
         host.ends().await;
     }
+}
+
+/// Writes a certificate from the CA in `ca` and its key into one file.
+fn issue_client_cert(ca: &Path, file: &Path) {
+    let out = tempfile::tempdir().unwrap();
+    let issued = certs::issue(ca, out.path(), &"client".parse().unwrap(), &[]).unwrap();
+    std::fs::write(file, [issued.cert, issued.key].map(|path| std::fs::read(path).unwrap()).concat()).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn listed_added_and_reported_engines_get_the_gateways_own_reloaded_certificate() {
+    let mut mesh = Mesh::new();
+    let [trusted, other, servers, of_agent, of_gateway] =
+        ["trusted", "other", "servers", "agent.pem", "gateway.pem"].map(|name| mesh.dir.path().join(name));
+    for (ca, file) in [(&trusted, &of_agent), (&other, &of_gateway)] {
+        certs::init_ca(ca, "clients").unwrap();
+        issue_client_cert(ca, file);
+    }
+    let engine = mesh.engines.start(aggregated());
+    let front = start_mutual_tls_proxy(&servers, engine.address(), &trusted.join(certs::CA_CERT)).await;
+    let url = format!("https://{}", front.address);
+    let cas = [&other, &servers].map(|dir| dir.join(certs::CA_CERT));
+    let keys = |file: &Path| [format!("ca = {cas:?}"), format!("cert = {file:?}"), format!("key = {file:?}")];
+    let sections = format!("[engine]\nurl = {url:?}\n[engine_tls]\n{}\n", keys(&of_agent).join("\n"));
+    let setting = format!("engine_tls={{{}}}", keys(&of_gateway).join(", "));
+
+    let (agent, client) = mesh.agent("d0", "decode", &sections).await;
+    let ca = format!("tls.dev_dir={}/ca", mesh.dir.path().display());
+    let seed = format!("mesh.seeds=['{}']", agent.mesh_addr().unwrap());
+    let reported = Host::pool_with(&[], &[&setting, "tls.dev=true", &ca, &seed]).await;
+    reported.knows(1).await;
+    let listed = Host::pool_with(&[&url], &[&setting]).await;
+    let added = Host::pool_with(&[], &[&setting, "gateway.allow_worker_changes=true"]).await;
+    assert_eq!(added.ask(&format!("/add_worker?url={url}"), &json!({})).await.status, 200);
+    let gateways = [reported, listed, added];
+    for gateway in &gateways {
+        assert_ne!(gateway.ask("/tokenize", &plain(0)).await.status, 200);
+    }
+
+    issue_client_cert(&trusted, &of_gateway);
+    for gateway in gateways {
+        reload(&gateway.agent).await.unwrap();
+        until("the engine accepts the gateway", async || gateway.ask(PLAIN, &plain(1)).await.status == 200).await;
+        serves(&gateway, &plain(2)).await;
+        gateway.ends().await;
+    }
+    Host { agent, engine: Some(engine), client }.ends().await;
 }

@@ -79,6 +79,10 @@ async fn changes_need_the_token_or_the_opt_in_and_never_come_from_a_foreign_page
         let name = format!("/workers/127.0.0.1-{}", engine.address().port());
         let removed = send(&gateway, "DELETE", &name, &headers, &Value::Null).await;
         assert_eq!((added.status, removed.status), (status, status), "{setting} {headers:?}");
+        for (method, path) in [("POST", "/add_worker"), ("GET", "/engine_metrics"), ("POST", "/remove_worker")] {
+            let reply = send(&gateway, method, &format!("{path}?url={}", engine.url()), &headers, &Value::Null).await;
+            assert_eq!(reply.status, if status == 202 { 200 } else { status }, "{path} {setting} {headers:?}");
+        }
         gateway.ends().await;
     }
 }
@@ -113,4 +117,47 @@ async fn ranks_count_as_workers_only_on_request() {
         assert_eq!(listed["workers"][count - 1]["url"], last_url);
         gateway.ends().await;
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_without_a_usable_engine_is_healthy_only_on_request_and_while_it_is_empty() {
+    let engine = Engines::default().start(aggregated());
+    engine.set_faults(|faults| faults.loading = true);
+    for (is_set, expected) in [(false, 503), (true, 200)] {
+        let gateway = Host::direct(&[], &[OPT_IN, &format!("gateway.healthy_when_empty={is_set}")]).await;
+        let status = async |path| get(&gateway.url(), path).await.unwrap().status;
+        assert_eq!((status("/health").await, status("/readiness").await), (expected, 503));
+        assert_eq!(gateway.ask("/workers", &json!({"url": engine.url()})).await.status, 202);
+        assert_eq!(status("/health").await, 503);
+        gateway.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_that_is_added_by_query_serves_at_once() {
+    let engine = Engines::default().start(aggregated());
+    let gateway = Host::direct(&[], &[OPT_IN]).await;
+    let status = async |path: &str| gateway.ask(path, &Value::Null).await.status;
+    let [add, remove] =
+        ["add", "remove"].map(|verb| format!("/{verb}_worker?url={}", engine.url().replace('/', "%2F")));
+    assert_eq!(status(&add).await, 200);
+    serves(&gateway, &plain(0)).await;
+    for (path, expected) in
+        [(&*add, 409), ("/add_worker", 400), ("/add_worker?url=", 400), (&remove, 200), (&remove, 404)]
+    {
+        assert_eq!(status(path).await, expected, "{path}");
+    }
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_worker_with_wrong_output_is_not_healthy() {
+    let engines = Engines::default();
+    let [good, bad] = [(); 2].map(|()| engines.start(aggregated()));
+    bad.set_faults(|faults| faults.garble = true);
+    let gateway = Host::direct(&[(&good, Both), (&bad, Both)], &[]).await;
+    has_healthy_workers(&gateway, 1).await;
+    let worker = get(&gateway.url(), &format!("/workers/{}", bad.address())).await.unwrap().json();
+    assert_eq!(worker["is_healthy"], false);
+    gateway.ends().await;
 }

@@ -379,6 +379,7 @@ fn schema() -> BTreeMap<&'static str, Vec<String>> {
         "tls",
         "api",
         "engine",
+        "engine_tls",
         "gateway",
         "gateway.cost",
         "gateway.tls",

@@ -21,6 +21,7 @@ mod simulate;
 mod timeline;
 
 #[path = "../support"]
+#[allow(dead_code, reason = "each crate uses a part of the shared support")]
 mod support {
     pub(crate) mod tls_proxy;
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::{ServerConfig, SupportedProtocolVersion};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{RootCertStore, ServerConfig, SupportedProtocolVersion};
 use seam::model::NodeName;
 use seam::net::certs;
 use tokio::net::{TcpListener, TcpStream};
@@ -31,12 +33,29 @@ pub(crate) async fn start_tls_proxy_with(
     server: SocketAddr,
     versions: &[&'static SupportedProtocolVersion],
 ) -> TlsProxy {
+    start(dir, server, versions, WebPkiClientVerifier::no_client_auth()).await
+}
+
+/// As [`start_tls_proxy`], only for clients with a certificate from the CA in the file `client_ca`.
+pub(crate) async fn start_mutual_tls_proxy(dir: &Path, server: SocketAddr, client_ca: &Path) -> TlsProxy {
+    let mut roots = RootCertStore::empty();
+    roots.add(CertificateDer::from_pem_file(client_ca).unwrap()).unwrap();
+    let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), ring::default_provider().into());
+    start(dir, server, rustls::DEFAULT_VERSIONS, clients.build().unwrap()).await
+}
+
+async fn start(
+    dir: &Path,
+    server: SocketAddr,
+    versions: &[&'static SupportedProtocolVersion],
+    clients: Arc<dyn ClientCertVerifier>,
+) -> TlsProxy {
     certs::init_ca(dir, "servers").unwrap();
     let issued = certs::issue(dir, dir, &NodeName::new("server").unwrap(), &["127.0.0.1".to_owned()]).unwrap();
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(versions)
         .unwrap()
-        .with_no_client_auth()
+        .with_client_cert_verifier(clients)
         .with_single_cert(
             CertificateDer::pem_file_iter(&issued.cert).unwrap().map(Result::unwrap).collect(),
             PrivateKeyDer::from_pem_file(&issued.key).unwrap(),

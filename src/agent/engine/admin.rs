@@ -88,8 +88,8 @@ impl EngineAdmin {
         let key = key.transpose().map_err(invalid("api_key"))?;
         let config = self.config.borrow().clone();
         let entry = config.source.added_engine(&url, new.role, new.bootstrap_port).map_err(invalid("url"))?;
-        let loaded = credentials::load(&entry).map_err(|error| ServiceError::Conflict(error.to_string()))?;
         let spec = config.direct_engine(entry);
+        let loaded = credentials::load(&spec.entry).map_err(|error| ServiceError::Conflict(error.to_string()))?;
         let name = spec.name.clone();
         self.direct.add(spec, crate::engines::Credentials { key, ..loaded }).await.map_err(|error| match error {
             AddError::Duplicate(_) => ServiceError::Conflict(error.to_string()),

@@ -46,10 +46,10 @@ pub(crate) fn ask(
         .header(CONTENT_TYPE, "application/json")
         .header("x-request-id", format!("{REQUEST_ID_PREFIX}{:016x}", getrandom::u64().unwrap_or_default()))
         .body(Full::from(body.to_string().into_bytes()));
-    let ca = credentials.ca.clone();
+    let credentials = credentials.clone();
     Some(async move {
         let pool = EngineClient::default();
-        let (status, body) = http::fetch((&pool, ca.as_ref()), request, MAX_RESPONSE_BYTES, TIMEOUT).await.ok()?;
+        let (status, body) = http::fetch((&pool, &credentials), request, MAX_RESPONSE_BYTES, TIMEOUT).await.ok()?;
         let response: Value = serde_json::from_slice(&body).unwrap_or_default();
         // An engine that rejects the request serves no chats.
         let ignores = response.get("prompt_token_ids").is_some_and(|ids| ids.is_array() && *ids != json!(IDS));

@@ -44,7 +44,7 @@ impl StatusClient<'_> {
     pub(crate) async fn get(&self, path: &str) -> Result<Bytes, StatusError> {
         let url = format!("{}{path}", self.base_url);
         let request = http::request(Method::GET, &url, self.credentials.key.as_ref()).body(Full::default());
-        match http::fetch((self.pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, self.timeout).await {
+        match http::fetch((self.pool, self.credentials), request, MAX_RESPONSE_BYTES, self.timeout).await {
             Ok((status, body)) if status.is_success() => Ok(body),
             Ok((_, body)) if http::is_gateway(&body) => Err(StatusError::IsGateway),
             Ok((StatusCode::UNAUTHORIZED, _)) if self.credentials.key.is_some() => Err(StatusError::WrongKey(url)),

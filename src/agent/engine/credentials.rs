@@ -1,11 +1,11 @@
-//! Reads an engine's API key and CAs from the files that the configuration names.
+//! Reads an engine's API key, its CAs and the client certificate from the files that the configuration names.
 
 use std::path::Path;
 
 use crate::agent::http;
 use crate::agent::server::ApiError;
 use crate::engines::{Credentials, Secret};
-use crate::io::config::{EngineEntry, EngineSpec};
+use crate::io::config::{EngineEntry, EngineSpec, EngineTls};
 use crate::io::secret_files::read_secret_file;
 
 const MAX_KEY: usize = 4_096;
@@ -17,11 +17,41 @@ const END: &str = "-----END CERTIFICATE-----";
 
 pub(crate) fn load(entry: &EngineEntry) -> Result<Credentials, ApiError> {
     let from_file = entry.token_file.as_deref().map(|path| read_key("engine.token_file", path, MAX_KEY)).transpose()?;
-    Ok(Credentials {
+    let own = Credentials {
         key: from_file.or_else(|| entry.key.clone()),
         ca: entry.ca.as_deref().map(|path| read_ca("engine.ca", path)).transpose()?,
-        is_untrusted: false,
-    })
+        ..Credentials::default()
+    };
+    Ok(with_common(own, &load_common(&entry.tls)?))
+}
+
+/// Reads the files of `[engine_tls]`, which all engines have in common.
+pub(super) fn load_common(tls: &EngineTls) -> Result<Credentials, ApiError> {
+    let mut cas = String::new();
+    for path in &tls.ca {
+        cas += &read_ca("engine_tls.ca", path)?.0;
+        if cas.len() > MAX_CA {
+            let detail = format!("found {} bytes of certificates up to this file, allowed at most {MAX_CA}", cas.len());
+            return Err(ApiError::File { key: "engine_tls.ca", path: path.clone(), detail });
+        }
+    }
+    let client_cert = tls.cert.as_deref().zip(tls.key.as_deref()).map(|(cert, key)| read_client_cert(cert, key));
+    let ca = (!cas.is_empty()).then_some(Secret(cas));
+    Ok(Credentials { ca, client_cert: client_cert.transpose()?, ..Credentials::default() })
+}
+
+/// Completes an engine's own credentials with those of `[engine_tls]`.
+pub(crate) fn with_common(own: Credentials, common: &Credentials) -> Credentials {
+    Credentials { ca: own.ca.or_else(|| common.ca.clone()), client_cert: common.client_cert.clone(), ..own }
+}
+
+fn read_client_cert(cert: &Path, key: &Path) -> Result<Secret, ApiError> {
+    let Secret(mut pem) = read_ca("engine_tls.cert", cert)?;
+    // The key's file may hold the chain too, which must not be sent twice.
+    pem.extend(read("engine_tls.key", key)?.split(END).filter_map(|section| section.split(BEGIN).next()));
+    let unusable = |detail| ApiError::File { key: "engine_tls.key", path: key.to_owned(), detail };
+    http::parse_client_cert(&pem).map_err(unusable)?;
+    Ok(Secret(pem))
 }
 
 pub(crate) fn load_all(specs: &[EngineSpec]) -> Result<Vec<Credentials>, ApiError> {
@@ -49,7 +79,7 @@ pub(super) fn read_key(key: &'static str, path: &Path, max_bytes: usize) -> Resu
     parse_bearer(&read(key, path)?, max_bytes).map_err(|detail| ApiError::File { key, path: path.to_owned(), detail })
 }
 
-/// Reads CA certificates from a file. `key` is the config key, for errors.
+/// Reads certificates from a file. `key` is the config key, for errors.
 pub(super) fn read_ca(key: &'static str, path: &Path) -> Result<Secret, ApiError> {
     let unusable = |detail: String| ApiError::File { key, path: path.to_owned(), detail };
     let text = read(key, path)?;
@@ -77,6 +107,24 @@ fn read(key: &'static str, path: &Path) -> Result<String, ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_client_certificate_needs_its_own_key_which_is_never_shared() {
+        let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed([]).unwrap());
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let path = Some(file.path().to_owned());
+        let load = |key: String| {
+            std::fs::write(&file, own.cert.pem() + &key).unwrap();
+            load_common(&EngineTls { ca: Vec::new(), cert: path.clone(), key: path.clone() })
+        };
+        let loaded = load(own.signing_key.serialize_pem()).unwrap();
+        assert_eq!(serde_json::to_string(&loaded).unwrap(), "{}");
+        assert_eq!(http::parse_client_cert(&loaded.client_cert.unwrap().0).unwrap().cert.len(), 1);
+        for (key, words) in [(other.signing_key.serialize_pem(), "does not match"), (String::new(), "no unencrypted")] {
+            let error = load(key).unwrap_err().to_string();
+            assert!(error.contains("engine_tls.key") && error.contains(words), "{error}");
+        }
+    }
 
     #[test]
     fn only_the_certificates_of_a_ca_file_are_shared() {

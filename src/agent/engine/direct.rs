@@ -32,6 +32,8 @@ pub(crate) struct DirectEngines {
     pub(super) console: Arc<Console>,
     engines: watch::Sender<BTreeMap<NodeName, Arc<DirectEngine>>>,
     added: AtomicU64,
+    /// The contents of `[engine_tls]`, which also apply to the engines that agents report.
+    pub(crate) common: watch::Sender<Credentials>,
     pub(crate) discovery: Discovery,
     /// Until this is set, an engine's first status is not logged, because the program is about to print it.
     pub(crate) logs_first_status: AtomicBool,
@@ -41,6 +43,7 @@ pub(crate) struct DirectEngines {
 pub(crate) struct Loaded {
     engines: Vec<(EngineSpec, Credentials)>,
     discovery: Option<Settings>,
+    common: Credentials,
 }
 
 #[derive(PartialEq, Eq)]
@@ -107,13 +110,15 @@ impl DirectEngines {
             console,
             engines: watch::Sender::default(),
             added: AtomicU64::new(0),
+            common: watch::Sender::default(),
             discovery: Discovery::default(),
             logs_first_status: AtomicBool::new(false),
         }
     }
 
     /// Replaces the configured engines. Engines added at run time are kept.
-    pub(crate) fn configure(&self, Loaded { engines: configured, discovery }: Loaded) {
+    pub(crate) fn configure(&self, Loaded { engines: configured, discovery, common }: Loaded) {
+        self.set_common(common);
         self.discovery.configure(discovery);
         let known = self.engines.borrow().clone();
         for (name, engine) in known.iter().filter(|(_, engine)| engine.origin == Origin::Configured) {
@@ -133,6 +138,24 @@ impl DirectEngines {
                 });
             }
         }
+    }
+
+    /// Gives renewed certificates to the engines that a reload does not replace.
+    fn set_common(&self, common: Credentials) {
+        if *self.common.borrow() == common {
+            return;
+        }
+        self.engines.send_modify(|engines| {
+            for engine in engines.values_mut().filter(|engine| engine.origin == Origin::Added) {
+                let mut own = engine.credentials.clone();
+                own.ca.take_if(|_| engine.spec.entry.ca.is_none());
+                let renewed = credentials::with_common(own, &common);
+                if renewed != engine.credentials {
+                    *engine = self.create(Origin::Added, engine.address(), engine.spec.clone(), renewed);
+                }
+            }
+        });
+        self.common.send_replace(common);
     }
 
     /// Adds an engine at run time. It is untrusted: it is only ever sent the API key that it was added with.
@@ -290,7 +313,8 @@ impl DirectEngines {
 pub(crate) fn load(config: &AgentConfig) -> Result<Loaded, ApiError> {
     let specs = config.direct_engines();
     let credentials = credentials::load_all(&specs)?;
-    Ok(Loaded { engines: specs.into_iter().zip(credentials).collect(), discovery: Settings::load(config)? })
+    let common = credentials::load_common(&config.engine_tls)?;
+    Ok(Loaded { common, engines: specs.into_iter().zip(credentials).collect(), discovery: Settings::load(config)? })
 }
 
 /// Runs one task for each direct engine; never returns.

@@ -62,7 +62,7 @@ impl Trial {
             _ => {}
         }
         let request = request.body(Full::from(body.to_string().into_bytes()));
-        let response = http::fetch((pool, self.credentials.ca.as_ref()), request, MAX_RESPONSE_BYTES, TIMEOUT).await;
+        let response = http::fetch((pool, &self.credentials), request, MAX_RESPONSE_BYTES, TIMEOUT).await;
         let result = response.as_ref().map_or_else(ToString::to_string, |(status, _)| status.to_string());
         tracing::debug!(url, result, "sent a trial request");
         match response {

@@ -193,8 +193,8 @@ impl<'a> Call<'a> {
     /// must then not be compressed.
     async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<ResponseBody>, Failure> {
         identity::confirm(self.gateway, &self.target.engine).await?;
-        let (pool, ca) = (&self.gateway.pool, self.target.engine.credentials.ca.as_ref());
-        let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, ca).await {
+        let (pool, credentials) = (&self.gateway.pool, &self.target.engine.credentials);
+        let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, credentials).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
@@ -203,7 +203,7 @@ impl<'a> Call<'a> {
             (Reach::Sent, _) => Cause::Disconnected,
             (Reach::Stale, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache) => {
                 // Retry once on a new connection. If that fails too, the first request may have crashed the engine.
-                let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, ca)).await;
+                let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, credentials)).await;
                 return again.map_err(|_| Cause::Disconnected.because(error.how));
             }
             // Do not resend: the request may have arrived, and a KV cache must not be fetched twice.

@@ -17,7 +17,7 @@ use super::error::{self, GatewayError, json};
 use super::pass_through::{PassThrough, no_engine};
 use super::request_line::without_trailing_slash;
 use super::state::{FromEngine, Gateway};
-use super::{accounting, engine_info, flush, headers, intake, keys, models, workers};
+use super::{accounting, engine_info, engine_metrics, flush, headers, intake, keys, models, workers};
 use crate::cores::routing::{Route, Router};
 use crate::engines::{Secret, info_routes, open_routes};
 
@@ -31,6 +31,7 @@ const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone, Copy)]
 enum Resource<'a> {
     Forwarded(Route),
+    Health,
     Readiness,
     Liveness,
     Models,
@@ -39,6 +40,10 @@ enum Resource<'a> {
     Worker(&'a str),
     WorkerUrls,
     WorkerLoads,
+    AddWorker,
+    RemoveWorker,
+    EngineMetrics,
+    FinishSession,
     /// A route on which engines describe themselves, by all its names.
     EngineInfo(&'static [&'static str]),
     FlushCache,
@@ -49,11 +54,16 @@ impl<'a> Resource<'a> {
         let of_engines =
             Route::of(path).map(Self::Forwarded).or_else(|| info_routes::names(path).map(Self::EngineInfo));
         of_engines.or_else(|| match path {
-            "/health" | "/health_generate" | "/readiness" => Some(Self::Readiness),
+            "/health" => Some(Self::Health),
+            "/health_generate" | "/readiness" => Some(Self::Readiness),
             "/liveness" => Some(Self::Liveness),
             "/v1/models" => Some(Self::Models),
             "/workers" => Some(Self::Workers),
             "/list_workers" => Some(Self::WorkerUrls),
+            "/add_worker" => Some(Self::AddWorker),
+            "/remove_worker" => Some(Self::RemoveWorker),
+            "/engine_metrics" => Some(Self::EngineMetrics),
+            "/finish_session" => Some(Self::FinishSession),
             "/get_loads" => Some(Self::WorkerLoads),
             "/flush_cache" => Some(Self::FlushCache),
             _ => path.strip_prefix("/v1/models/").map(Self::Model).or(path.strip_prefix("/workers/").map(Self::Worker)),
@@ -82,9 +92,9 @@ impl<'a> Resource<'a> {
         match self {
             Self::Forwarded(Route::LISTED | Route::LISTED_READ) => "GET, POST, PUT, PATCH, DELETE",
             Self::Forwarded(route) => route.method(),
-            Self::FlushCache => "POST",
-            Self::Readiness | Self::Liveness | Self::Models | Self::Model(_) => "GET",
-            Self::WorkerUrls | Self::WorkerLoads | Self::EngineInfo(_) => "GET",
+            Self::FlushCache | Self::AddWorker | Self::RemoveWorker | Self::FinishSession => "POST",
+            Self::Health | Self::Readiness | Self::Liveness | Self::Models | Self::Model(_) => "GET",
+            Self::WorkerUrls | Self::WorkerLoads | Self::EngineInfo(_) | Self::EngineMetrics => "GET",
             Self::Workers => "GET, POST",
             Self::Worker(_) => "GET, DELETE",
         }
@@ -101,7 +111,17 @@ impl<'a> Resource<'a> {
 
     /// Whether the API's token gives access to this resource.
     fn is_for_operators(self) -> bool {
-        matches!(self, Self::Workers | Self::Worker(_) | Self::WorkerUrls | Self::WorkerLoads | Self::FlushCache)
+        matches!(
+            self,
+            Self::Workers
+                | Self::Worker(_)
+                | Self::WorkerUrls
+                | Self::WorkerLoads
+                | Self::AddWorker
+                | Self::RemoveWorker
+                | Self::EngineMetrics
+                | Self::FlushCache
+        )
     }
 }
 
@@ -122,7 +142,10 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             let message = "routing loop detected; check that no engine's URL points to a gateway";
             GatewayError::new(StatusCode::LOOP_DETECTED, "loop", message).into_response()
         }
-        (&Method::GET | &Method::HEAD, Some(Resource::Readiness), _) => readiness(&gateway),
+        (&Method::GET | &Method::HEAD, Some(Resource::Readiness), _) => readiness(&gateway, false),
+        (&Method::GET | &Method::HEAD, Some(Resource::Health), _) => {
+            readiness(&gateway, gateway.option(|options| options.healthy_when_empty))
+        }
         (&Method::GET | &Method::HEAD, Some(Resource::Liveness), _) => ok(),
         // A browser's preflight request has no key.
         (&Method::OPTIONS, Some(Resource::Forwarded(_) | Resource::Models | Resource::Model(_)), _) => {
@@ -144,6 +167,17 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         (&Method::POST, Some(Resource::FlushCache), _) => {
             Box::pin(flush::flush_all(&gateway, is_operator, request.headers())).await.into_response()
         }
+        (&Method::GET, Some(Resource::EngineMetrics), _) => {
+            Box::pin(engine_metrics::get(&gateway, is_operator, request.headers())).await.into_response()
+        }
+        // A session reserves no capacity here, so there is nothing to release.
+        (&Method::POST, Some(Resource::FinishSession), _) => ok(),
+        (&Method::POST, Some(Resource::AddWorker), _) => {
+            Box::pin(workers::add_by_query(&gateway, is_operator, request.headers(), &uri)).await.into_response()
+        }
+        (&Method::POST, Some(Resource::RemoveWorker), _) => {
+            workers::remove_by_query(&gateway, is_operator, request.headers(), &uri).into_response()
+        }
         (&Method::GET, Some(Resource::WorkerUrls), _) => workers::urls(&gateway),
         (&Method::GET, Some(Resource::WorkerLoads), _) => workers::loads(&gateway),
         (&Method::GET, Some(Resource::Workers), _) => workers::list(&gateway),
@@ -160,14 +194,7 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
             accounting::refuse_uncounted(&gateway, &id, (path, client.map(|it| it.label)), error)
         }
         (_, None, Ok(client)) => {
-            let message = format!(
-                "no route for {path}; the gateway serves POST /v1/chat/completions, /v1/completions, /v1/responses, \
-                 /v1/messages, /generate and /inference/v1/generate, auxiliary routes such as /v1/embeddings and \
-                 /tokenize, and GET /v1/models, /workers, /readiness and /liveness. gateway.forward adds others. \
-                 Seam's own API and its /metrics are at api.bind (port 7980 by default)"
-            );
-            let error = GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message);
-            accounting::refuse_uncounted(&gateway, &id, (path, client.map(|it| it.label)), error)
+            accounting::refuse_uncounted(&gateway, &id, (path, client.map(|it| it.label)), no_route(&gateway, path))
         }
     };
     let mut response = error::in_form_of(path, response);
@@ -185,6 +212,19 @@ pub(super) async fn handle(gateway: Arc<Gateway>, mut request: Request) -> Resul
         response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
     Ok(response)
+}
+
+fn no_route(gateway: &Gateway, path: &str) -> GatewayError {
+    let closed = gateway.option(|options| open_routes::why_closed(&options.forward, path));
+    let reason = closed.as_deref().unwrap_or(
+        "the gateway serves POST /v1/chat/completions, /v1/completions, /v1/responses, /v1/messages, /generate and \
+         /inference/v1/generate, auxiliary routes such as /v1/embeddings and /tokenize, and GET /v1/models, /workers, \
+         /readiness and /liveness. gateway.forward adds others",
+    );
+    let message = format!(
+        "no route for {path}; {reason}. Seam's own API and its /metrics are at api.bind (port 7980 by default)"
+    );
+    GatewayError::new(StatusCode::NOT_FOUND, "unknown_url", message)
 }
 
 fn decode(segment: &str) -> std::borrow::Cow<'_, str> {
@@ -220,7 +260,7 @@ fn ok() -> Response {
     json(StatusCode::OK, &serde_json::json!({"status": "ok"}))
 }
 
-fn readiness(gateway: &Gateway) -> Response {
+fn readiness(gateway: &Gateway, may_be_empty: bool) -> Response {
     if gateway.handle.is_stopping() || gateway.cores.drain.is_operator_drained() {
         let message = "this gateway is draining; send requests to another one";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "draining", message).into_response();
@@ -229,7 +269,8 @@ fn readiness(gateway: &Gateway) -> Response {
         let message = "this gateway has just started, and waits for the verdicts of the others";
         return GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "starting", message).into_response();
     }
-    if gateway.cores.router.read_router(Router::is_ready) {
+    let router = &gateway.cores.router;
+    if router.read_router(Router::is_ready) || may_be_empty && router.read(|fleet, now| fleet.views(now).is_empty()) {
         return ok();
     }
     no_engine().into_response()
@@ -250,7 +291,7 @@ async fn copy_cors_headers(gateway: &Gateway, origin: HeaderValue, path: &str, r
 /// Forwards a CORS preflight request to any engine that is up, and returns its response.
 async fn preflight(gateway: &Gateway, path: &str, headers: &HeaderMap) -> Response {
     let Some(engine) = gateway.cores.router.read(|fleet, _| fleet.any_engine().cloned()) else {
-        return readiness(gateway);
+        return readiness(gateway, false);
     };
     let request =
         PassThrough { gateway, method: Method::OPTIONS, headers, is_authenticated: false, timeout: PREFLIGHT_TIMEOUT };

@@ -4,17 +4,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::dropped_secrets::LastRecords;
 use super::{orphans, peers};
 use crate::agent::actors::handles::Cores;
+use crate::agent::engine::credentials::with_common;
 use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
 use crate::agent::rpc::Rpc;
 use crate::agent::supervisor::{restarting, vital};
 use crate::base::model::{Generation, NodeName, Role};
 use crate::cores::routing::{Address, Input, StatusUpdate};
+use crate::engines::Credentials;
 
 /// How often the members are compared with the subscriptions.
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(250);
@@ -28,12 +31,19 @@ const MAX_BACKOFF_WITH_ENGINE: Duration = Duration::from_secs(5);
 /// After this many failed subscriptions in a row, an agent counts as gone.
 const MAX_FAILURES: u32 = 3;
 
-/// Keeps the router's view of the mesh current; never returns.
-pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>, node: NodeName, has_gateway: bool) {
+/// Keeps the router's view of the mesh current; never returns. `common` has the contents of `[engine_tls]`.
+pub(crate) async fn follow(
+    cores: Arc<Cores>,
+    hosted: Option<Arc<HostedEngines>>,
+    node: NodeName,
+    has_gateway: bool,
+    common: watch::Receiver<Credentials>,
+) {
     let mut tasks = JoinSet::new();
     let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
     if let Some(hosted) = &hosted {
-        let (mut reports, mut forwarder) = (hosted.subscribe(), Forwarder::new(cores.clone(), node.clone()));
+        let (mut reports, mut forwarder) =
+            (hosted.subscribe(), Forwarder::new(cores.clone(), node.clone(), common.clone()));
         tasks.spawn(vital("engine reports", async move {
             loop {
                 let report = reports.borrow_and_update().clone();
@@ -77,9 +87,9 @@ pub(crate) async fn follow(cores: Arc<Cores>, hosted: Option<Arc<HostedEngines>>
         }
         cores.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| {
-            let cores = cores.clone();
+            let (cores, common) = (cores.clone(), common.clone());
             tasks.spawn(restarting("engine subscription", move || {
-                subscribe(Forwarder::new(cores.clone(), host.clone()))
+                subscribe(Forwarder::new(cores.clone(), host.clone(), common.clone()))
             }))
         });
         if has_gateway {
@@ -139,14 +149,15 @@ impl Subscriptions {
 struct Forwarder {
     cores: Arc<Cores>,
     host: NodeName,
+    common: watch::Receiver<Credentials>,
     /// The URL of each of the agent's engines, and its resolved address.
     addresses: Vec<(String, Address)>,
     resolved_at: Instant,
 }
 
 impl Forwarder {
-    fn new(cores: Arc<Cores>, host: NodeName) -> Self {
-        Self { cores, host, addresses: Vec::new(), resolved_at: Instant::now() }
+    fn new(cores: Arc<Cores>, host: NodeName, common: watch::Receiver<Credentials>) -> Self {
+        Self { cores, host, common, addresses: Vec::new(), resolved_at: Instant::now() }
     }
 
     async fn forward(&mut self, report: &EngineReport) {
@@ -162,7 +173,7 @@ impl Forwarder {
             };
             self.addresses.push((status.url.clone(), address.clone()));
             let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
-            let (status, credentials) = (status.clone(), credentials.clone());
+            let (status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
             let update = StatusUpdate { name, agent, address, status, poll_began: None, credentials };
             self.cores.router.report(Input::Status(Box::new(update)));
         }
@@ -176,7 +187,14 @@ async fn subscribe(mut forwarder: Forwarder) {
     let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
     loop {
         if let Some(mut messages) = mesh.request_stream(&host, &rpc).await {
-            while let Some(message) = messages.next().await {
+            forwarder.common.mark_unchanged();
+            loop {
+                let message = tokio::select! {
+                    message = messages.next() => message,
+                    // An idle engine is not reported again, so a new subscription gives it the renewed certificate.
+                    Ok(()) = forwarder.common.changed() => None,
+                };
+                let Some(message) = message else { break };
                 if let Ok(report) = serde_json::from_slice(&message) {
                     forwarder.forward(&report).await;
                     (backoff, failures, has_engine) = (FIRST_BACKOFF, 0, true);

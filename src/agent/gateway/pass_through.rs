@@ -48,7 +48,7 @@ impl PassThrough<'_> {
         let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
         *request.headers_mut() = headers::to_engine(self.headers, "any", &gateway.node, true);
         headers::authorize(request.headers_mut(), &engine.credentials, self.is_authenticated);
-        let response = gateway.pool.send(request, engine.credentials.ca.as_ref()).await.map_err(|error| error.how)?;
+        let response = gateway.pool.send(request, &engine.credentials).await.map_err(|error| error.how)?;
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|error| error.to_string())?;
         Ok(Response::from_parts(parts, body.to_bytes()))

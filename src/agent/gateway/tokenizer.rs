@@ -80,7 +80,7 @@ impl Tokenizer<'_> {
                 }
                 request
             });
-            http::fetch((&gateway.pool, engine.credentials.ca.as_ref()), request, MAX_RESPONSE, TIMEOUT).await
+            http::fetch((&gateway.pool, &engine.credentials), request, MAX_RESPONSE, TIMEOUT).await
         };
         let response = match call(false).await {
             // A pooled connection may have been closed.

@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::http::{HeaderMap, StatusCode};
+use axum::extract::{Query, Request};
+use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -21,8 +21,11 @@ use crate::engines::State;
 
 const MAX_BODY: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long `/add_worker` waits for an engine's first status, and how often it looks.
+const FIRST_STATUS_TIMEOUT: Duration = Duration::from_secs(10);
+const FIRST_STATUS_POLL: Duration = Duration::from_millis(20);
 
-/// The body of `POST /workers`. Other routers' further fields, such as `priority` and `labels`, are skipped.
+/// The body of `POST /workers`, or the query of `/add_worker`. Other routers' further fields are skipped.
 #[derive(Deserialize)]
 struct NewWorker {
     url: String,
@@ -42,7 +45,8 @@ fn worker_type(role: EngineRole) -> &'static str {
 fn is_healthy(gateway: &Gateway, engine: &EngineView) -> bool {
     let hides_models =
         || gateway.cores.router.read(|fleet, _| fleet.engines_with_hidden_models().any(|it| it.name == engine.name));
-    engine.state == State::Up && !engine.draining && (!engine.models.is_empty() || hides_models())
+    let is_wrong = engine.ranks.iter().any(|rank| rank.wrong);
+    engine.state == State::Up && !engine.draining && !is_wrong && (!engine.models.is_empty() || hides_models())
 }
 
 fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
@@ -105,13 +109,57 @@ pub(super) fn get(gateway: &Gateway, id: &str) -> Result<Response, GatewayError>
 
 pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) -> Result<Response, GatewayError> {
     authorize(gateway, is_operator, request.headers())?;
-    let invalid = |message: String| GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message);
     let body = tokio::time::timeout(BODY_TIMEOUT, axum::body::to_bytes(request.into_body(), MAX_BODY)).await;
     let body = body.map_err(|_| invalid("reading the body timed out".to_owned()))?;
     let body = body.map_err(|error| invalid(format!("reading the body failed: {error}")))?;
-    let NewWorker { url, worker_type, bootstrap_port, api_key } = serde_json::from_slice(&body).map_err(|error| {
+    let new = serde_json::from_slice(&body).map_err(|error| {
         invalid(format!(r#"{error}; send an object such as {{"url": "http://gpu-0:8000", "worker_type": "decode"}}"#))
     })?;
+    let engine = register(gateway, new).await?;
+    let location = format!("/workers/{}", engine.name);
+    let accepted = json!({"status": "accepted", "worker_id": engine.name, "url": engine.url, "location": location});
+    Ok(json(StatusCode::ACCEPTED, &accepted))
+}
+
+/// Handles `POST /add_worker?url=URL`. Its callers send requests as soon as it returns, so it waits for the first poll.
+pub(super) async fn add_by_query(
+    gateway: &Gateway,
+    is_operator: bool,
+    headers: &HeaderMap,
+    uri: &Uri,
+) -> Result<String, GatewayError> {
+    authorize(gateway, is_operator, headers)?;
+    let EngineView { name, url, .. } = register(gateway, parse_query(uri)?).await?;
+    let polled = async {
+        while gateway.cores.router.read(|fleet, _| fleet.state(&name)) == State::Unknown {
+            tokio::time::sleep(FIRST_STATUS_POLL).await;
+        }
+    };
+    // An engine that does not respond yet stays listed, as with `POST /workers`.
+    let _ = tokio::time::timeout(FIRST_STATUS_TIMEOUT, polled).await;
+    Ok(format!("Successfully added worker: {url}"))
+}
+
+/// Handles `POST /remove_worker?url=URL`.
+pub(super) fn remove_by_query(
+    gateway: &Gateway,
+    is_operator: bool,
+    headers: &HeaderMap,
+    uri: &Uri,
+) -> Result<String, GatewayError> {
+    authorize(gateway, is_operator, headers)?;
+    let url = parse_query(uri)?.url;
+    gateway.engines.remove(&url).map_err(error)?;
+    Ok(format!("Successfully removed worker: {url}"))
+}
+
+fn parse_query(uri: &Uri) -> Result<NewWorker, GatewayError> {
+    let parsed = Query::try_from_uri(uri).map(|Query(worker)| worker);
+    parsed.map_err(|error| invalid(format!("{}; send a query such as ?url=http://gpu-0:8000", error.body_text())))
+}
+
+async fn register(gateway: &Gateway, new: NewWorker) -> Result<EngineView, GatewayError> {
+    let NewWorker { url, worker_type, bootstrap_port, api_key } = new;
     let role = match worker_type.as_deref().map(str::to_ascii_lowercase).as_deref() {
         None | Some("regular" | "both") => EngineRole::Both,
         Some("prefill") => EngineRole::Prefill,
@@ -120,10 +168,7 @@ pub(super) async fn add(gateway: &Gateway, is_operator: bool, request: Request) 
             return Err(invalid(format!("worker_type: found {found:.40}, allowed regular, prefill, decode")));
         }
     };
-    let engine = gateway.engines.add(NewEngine { url, role, bootstrap_port, api_key }).await.map_err(error)?;
-    let location = format!("/workers/{}", engine.name);
-    let accepted = json!({"status": "accepted", "worker_id": engine.name, "url": engine.url, "location": location});
-    Ok(json(StatusCode::ACCEPTED, &accepted))
+    gateway.engines.add(NewEngine { url, role, bootstrap_port, api_key }).await.map_err(error)
 }
 
 pub(super) fn remove(
@@ -145,9 +190,13 @@ pub(super) fn authorize(gateway: &Gateway, is_operator: bool, headers: &HeaderMa
         return Ok(());
     }
     Err(forbidden(
-        "changing workers on this port needs `Authorization: Bearer TOKEN` with the token of api.token_file, or a \
+        "managing workers on this port needs `Authorization: Bearer TOKEN` with the token of api.token_file, or a \
          gateway started with --allow-worker-changes; `seamctl engines` on its host needs neither",
     ))
+}
+
+fn invalid(message: String) -> GatewayError {
+    GatewayError::new(StatusCode::BAD_REQUEST, "invalid_body", message)
 }
 
 fn error(error: ServiceError) -> GatewayError {

@@ -1,8 +1,9 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 27] = [
+pub(super) const ADDED_KEYS: [&str; 29] = [
     "engines",
+    "engine_tls",
     "gateway.policy",
     "gateway.prefill_policy",
     "gateway.decode_policy",
@@ -16,6 +17,7 @@ pub(super) const ADDED_KEYS: [&str; 27] = [
     "gateway.forward",
     "gateway.tenant_header",
     "gateway.list_ranks",
+    "gateway.healthy_when_empty",
     "gateway.max_body",
     "gateway.keep_alive",
     "gateway.poison_ttl",

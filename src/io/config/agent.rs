@@ -6,7 +6,7 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::added_keys::ADDED_KEYS;
-use super::engines::derived_name;
+use super::engines::{EngineTls, derived_name};
 use super::gateway::GatewayOptions;
 use super::nics::NicsConfig;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
@@ -25,6 +25,7 @@ use crate::io::net::{Secrets, TlsError};
 #[serde(default)]
 struct Added {
     engines: Vec<EngineEntry>,
+    engine_tls: EngineTls,
     gateway: GatewayOptions,
     decode: SessionLimit,
     tls: TlsOptions,
@@ -42,6 +43,7 @@ struct SessionLimit {
 pub struct AgentConfig {
     pub(crate) base: Config,
     pub(crate) engines: Vec<EngineEntry>,
+    pub(crate) engine_tls: EngineTls,
     /// The kind of `[engine]`, if the released type of that section cannot hold it.
     pub(super) added_kind: Option<EngineKind>,
     pub(crate) gateway_options: GatewayOptions,
@@ -94,6 +96,7 @@ impl From<Config> for AgentConfig {
             rails_with_bandwidth: base.rails.iter().map(|rail| rail.name.clone()).collect(),
             base,
             engines: Vec::new(),
+            engine_tls: EngineTls::default(),
             added_kind: None,
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
@@ -144,7 +147,7 @@ impl AgentConfig {
         let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
         let added_kind = added_kind(text);
         let skipped = skipped.chain(added_kind.map(|_| "engine.kind"));
-        let (Added { engines, gateway, decode, tls, nics }, mut document) =
+        let (Added { engines, engine_tls, gateway, decode, tls, nics }, mut document) =
             match (added, reader::read_without(text, origin, skipped)) {
                 (Ok(added), Ok(base)) => (added.value, base),
                 (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
@@ -161,6 +164,7 @@ impl AgentConfig {
             Config::apply_defaults(&document, tls.secret_file.is_some() || env_secrets.is_some());
         let mut config = Self {
             engines,
+            engine_tls,
             added_kind,
             gateway_options: gateway,
             tls_options: tls,
@@ -221,6 +225,7 @@ impl AgentConfig {
         let has_added_keys = !self.engines.is_empty()
             || self.gateway_options != GatewayOptions::default()
             || self.tls_options != TlsOptions::default()
+            || self.engine_tls != EngineTls::default()
             || self.nics != NicsConfig::default()
             || self.added_kind.is_some()
             || has_own_limit;
@@ -255,6 +260,9 @@ impl AgentConfig {
             }
             if let Some(toml::Value::Table(tls)) = table.get_mut("tls") {
                 tls.extend(toml::Table::try_from(&self.tls_options).ok()?);
+            }
+            if self.engine_tls != EngineTls::default() {
+                table.insert("engine_tls".to_owned(), toml::Value::try_from(&self.engine_tls).ok()?);
             }
             if self.nics != NicsConfig::default() {
                 table.insert("nics".to_owned(), toml::Value::try_from(&self.nics).ok()?);
@@ -339,7 +347,7 @@ impl AgentConfig {
             roles,
             max_sessions: self.max_sessions,
             is_section,
-            entry,
+            entry: EngineEntry { tls: self.engine_tls.clone(), ..entry },
         };
         let node = &self.node.name;
         let section = section.map(|it| self.section_entry(it)).map(|mut entry| {
@@ -370,7 +378,7 @@ impl AgentConfig {
             roles: vec![entry.mesh_role()],
             max_sessions: self.max_sessions,
             is_section: false,
-            entry,
+            entry: EngineEntry { tls: self.engine_tls.clone(), ..entry },
         }
     }
 
@@ -398,6 +406,7 @@ impl AgentConfig {
             self.max_sessions = new.max_sessions;
         }
         self.has_stuck_after = new.has_stuck_after;
+        self.engine_tls.clone_from(&new.engine_tls);
         self.nics.clone_from(&new.nics);
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());
     }

@@ -34,6 +34,9 @@ pub(crate) struct EngineEntry {
     pub(crate) key: Option<Secret>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) ca: Option<PathBuf>,
+    /// A copy of `[engine_tls]`.
+    #[serde(skip)]
+    pub(crate) tls: EngineTls,
     /// If it is set, it also limits how long requests stay on an engine that shows no progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) stuck_after: Option<Span>,
@@ -50,6 +53,17 @@ pub(crate) struct EngineEntry {
     /// The ports that carry the engine's KV caches, in the order of its ranks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nics: Vec<String>,
+}
+
+/// `[engine_tls]`: how this process connects to every `https://` engine.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(crate) struct EngineTls {
+    /// The CAs of the engines that have no `ca` of their own.
+    pub(crate) ca: Vec<PathBuf>,
+    /// The client certificate, for engines that ask for one.
+    pub(crate) cert: Option<PathBuf>,
+    pub(crate) key: Option<PathBuf>,
 }
 
 fn default_role() -> EngineRole {
@@ -90,6 +104,7 @@ impl EngineEntry {
             token_file: section.token_file,
             key: None,
             ca: section.ca,
+            tls: EngineTls::default(),
             stuck_after: Some(Span(section.stuck_after)),
             kv_bytes_per_token: section.kv_bytes_per_token,
             priority: section.priority,

@@ -100,6 +100,9 @@ pub(crate) struct GatewayOptions {
     /// Whether `GET /workers` has an entry for each rank.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) list_ranks: bool,
+    /// Whether `/health` is 200 while the gateway has no engine at all.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) healthy_when_empty: bool,
     pub(super) max_body: Option<Size>,
     pub(super) keep_alive: Option<Span>,
     pub(super) poison_ttl: Option<Span>,

@@ -31,8 +31,9 @@ impl Settings {
         // Config validation has already rejected an invalid template.
         let Ok(mut template) = config.engine_template() else { return Ok(None) };
         template.key = agent.source.engine_key().cloned();
-        let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template)?);
-        Ok(Some(Self { config: config.clone(), api, template: agent.direct_engine(template), credentials }))
+        let template = agent.direct_engine(template);
+        let (api, credentials) = (ApiServer::locate(config)?, credentials::load(&template.entry)?);
+        Ok(Some(Self { config: config.clone(), api, template, credentials }))
     }
 }
 

@@ -59,6 +59,12 @@ pub(super) struct RouterFlags {
     tls_cert_path: Option<String>,
     #[arg(long, hide = true, overrides_with = "tls_key_path", requires = "tls_cert_path")]
     tls_key_path: Option<String>,
+    #[arg(long, hide = true, overrides_with = "client_cert_path", requires = "client_key_path")]
+    client_cert_path: Option<String>,
+    #[arg(long, hide = true, overrides_with = "client_key_path", requires = "client_cert_path")]
+    client_key_path: Option<String>,
+    #[arg(long, hide = true, num_args = 0..)]
+    ca_cert_paths: Vec<String>,
     #[arg(long, hide = true, allow_negative_numbers = true, overrides_with = "queue_timeout_secs")]
     queue_timeout_secs: Option<String>,
     // No `value_parser`, because clap's errors quote the value.
@@ -81,8 +87,16 @@ impl RouterFlags {
             settings.push(format!("metrics.bind=\"{bind}\""));
         }
         settings.extend(self.disable_retries.then(|| "gateway.retries=0".to_owned()));
-        for (key, path) in [("cert", &self.tls_cert_path), ("key", &self.tls_key_path)] {
-            settings.extend(path.as_deref().map(|path| format!("gateway.tls.{key}={}", toml::Value::from(path))));
+        for (key, path) in [
+            ("gateway.tls.cert", &self.tls_cert_path),
+            ("gateway.tls.key", &self.tls_key_path),
+            ("engine_tls.cert", &self.client_cert_path),
+            ("engine_tls.key", &self.client_key_path),
+        ] {
+            settings.extend(path.as_deref().map(|path| format!("{key}={}", toml::Value::from(path))));
+        }
+        if !self.ca_cert_paths.is_empty() {
+            settings.push(format!("engine_tls.ca={}", toml::Value::from(self.ca_cert_paths.clone())));
         }
         settings
     }

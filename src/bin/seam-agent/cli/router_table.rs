@@ -348,16 +348,6 @@ pub(super) const TOPICS: &[Topic] = &[
         ),
     },
     Topic {
-        flags: &[("client-cert-path", One), ("client-key-path", One)],
-        action: reject(
-            "Seam presents no client certificate to engines; it can send a key (--set engine.token_file=FILE)",
-        ),
-    },
-    Topic {
-        flags: &[("ca-cert-paths", List)],
-        action: reject("put the CAs of https:// engines in one PEM file, and use --set engine.ca=FILE"),
-    },
-    Topic {
         flags: &[("cors-allowed-origins", List)],
         action: reject("Seam has no CORS settings; handle CORS in a proxy in front of it"),
     },

@@ -295,6 +295,8 @@ fn incomplete_mesh_flags_name_what_is_missing() {
         ("--seed a".to_owned(), "--secret-file FILE or set SEAM_SECRET"),
         (format!("{ON_LOOPBACK} --seed http://a"), "mesh.seeds[0]: found"),
         (format!("{ON_LOOPBACK} --set tls.dev=true"), "only one kind of credentials"),
+        (format!("{ON_LOOPBACK} --set engine_tls.cert=/c"), "only one of cert and key"),
+        (format!("{ON_LOOPBACK} --set gateway.forward=['/admin/*']"), "opens nothing, because `admin`"),
         (format!("{ON_LOOPBACK} --set tls.renew_every=13h"), "allowed 1s to 12h"),
         (format!("{ON_LOOPBACK} --secret-file {secret}"), "found a secret, allowed the path of a file"),
         (format!("{ON_LOOPBACK} --secret-file KEY={secret},x"), "found a secret, allowed the path of a file"),

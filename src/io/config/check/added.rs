@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::serving::entry;
 use super::{Checks, HOUR, SECOND};
-use crate::engines::open_routes::is_valid_entry;
+use crate::engines::open_routes::{administrative_word, is_valid_entry};
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
 use crate::io::config::{AgentConfig, MAX_ENGINES, Problem};
@@ -31,6 +31,9 @@ pub(in crate::io::config) fn check(config: &AgentConfig) -> Vec<Problem> {
 
 fn engines(checks: &mut Checks, config: &AgentConfig) {
     checks.at_most("engines", config.engines.len(), MAX_ENGINES);
+    checks.require(config.engine_tls.cert.is_some() == config.engine_tls.key.is_some(), "engine_tls", || {
+        "found only one of cert and key, allowed both or neither; they may name the same file".to_owned()
+    });
     for (index, engine) in config.engines.iter().enumerate() {
         entry(checks, &format!("engines[{index}]"), engine);
         checks.require(config.hosts(engine) || config.gateway.is_some(), &format!("engines[{index}].role"), || {
@@ -59,6 +62,12 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     for entry in options.forward.iter().filter(|entry| !is_valid_entry(entry)) {
         let allowed = "a path such as /v1/videos, or all below one, as in /v1/videos/*, without a query, escapes or ..";
         checks.refuse("gateway.forward", format!("found {:?}, allowed {allowed}", format!("{entry:.80}")));
+    }
+    for entry in &options.forward {
+        if let Some(word) = entry.strip_suffix("/*").and_then(administrative_word) {
+            let problem = format!("opens nothing, because `{word}` marks a route that administers an engine");
+            checks.refuse("gateway.forward", format!("found {entry:.80}, which {problem}; list each exact path"));
+        }
     }
     if let Some(Size(bytes)) = options.max_body {
         checks.size_between("gateway.max_body", bytes, 1 << 10, 1 << 30);
