@@ -5,6 +5,8 @@ packages=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
 top=$(cd "$packages/../.." && pwd)
 out=$top/target/packages
 PROGRAMS=(seam-agent seamctl)
+# The oldest C library that published programs run with: that of RHEL 8, and of the other routers' wheels.
+GLIBC=2.28
 
 # Cargo's options for the programs' features. Prebuilt programs may have any, unless SEAM_FEATURES names them.
 if [ -n "${SEAM_BIN:-}" ] && [ -z "${SEAM_FEATURES:-}" ]; then
@@ -31,6 +33,24 @@ need() {
 make_work() {
     work=$(mktemp -d)
     trap 'rm -rf "$work"' EXIT
+}
+
+# Installs build tools from PyPI into target/NAME, and puts them on the PATH. Arguments: NAME, and a requirements file.
+use_tools() {
+    local tools=$top/target/$1 wanted=$2
+    python3 -c 'import ensurepip' 2>/dev/null || fail "python3 with ensurepip is needed; Debian has it in the package python3-venv"
+    if ! cmp -s "$wanted" "$tools/requirements.txt"; then
+        python3 -m venv --clear "$tools"
+        "$tools/bin/pip" install --quiet --disable-pip-version-check -r "$wanted" || fail "cannot install what $wanted names"
+        cp "$wanted" "$tools/requirements.txt"
+    fi
+    export PATH=$tools/bin:$PATH PYTHONDONTWRITEBYTECODE=1
+}
+
+# Prints the oldest glibc that runs the programs in a directory, but none older than GLIBC.
+glibc_of() {
+    readelf --wide --version-info "${PROGRAMS[@]/#/$1/}" |
+        sed -nE -e "1i $GLIBC" -e 's/GLIBC_ABI_DT_RELR/GLIBC_2.36/; s/.*Name: GLIBC_([0-9.]+).*/\1/p' | sort -V | tail -n 1
 }
 
 # Puts both programs into a directory, stripped, and sets `version` to theirs.
