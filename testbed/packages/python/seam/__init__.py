@@ -1,4 +1,4 @@
-"""A client for a Seam agent's HTTP API.
+"""A client for a Seam agent's HTTP API, and a launcher for the gateway.
 
 >>> agent = seam.Client()
 >>> decision = agent.route("interactive", kv_bytes=64 << 20)
@@ -10,6 +10,7 @@ from ._client import DEFAULT_AGENT, Client
 from ._errors import BadAnswer, Error, NoAnswer, Problem
 from ._events import Events
 from ._types import Chosen, Decision, Done, Event, Extent, Lease, Sample, Verdict
+from .launch_router import launch_router
 
 __all__ = [
     "DEFAULT_AGENT",
@@ -27,4 +28,5 @@ __all__ = [
     "Problem",
     "Sample",
     "Verdict",
+    "launch_router",
 ]
