@@ -72,9 +72,8 @@ jobs:
   release-packages:
     if: github.ref_type == 'tag'
     needs: [stage, oldest-rust]
-    # The programs need a C library as new as the one they were linked with.
     runs-on: ubuntu-22.04
-    timeout-minutes: 40
+    timeout-minutes: 60
     permissions:
       contents: read
       packages: write
@@ -84,7 +83,17 @@ jobs:
       - name: The tag names the version in Cargo.toml
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid | sed 's/.*[#@]//')"
       - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv
-      - run: testbed/packages/deb && testbed/packages/image && testbed/packages/wheel
+      - run: testbed/packages/portable
+      - name: Pack the programs, and test them through the launcher
+        env:
+          SEAM_BIN: target/portable
+          SEAM_FEATURES: default
+        run: for script in deb image wheel tarball trainers; do "testbed/packages/$script"; done
+      - name: The wheel installs and runs with glibc 2.28
+        run: >-
+          docker run --rm --network none --volume "$PWD/target/packages:/packages:ro" quay.io/pypa/manylinux_2_28_x86_64
+          sh -ec 'python3.12 -m venv /venv; /venv/bin/pip install --no-index /packages/*.whl;
+          /venv/bin/python -m seam.launch_router --check; /venv/bin/seamctl demo --requests 20'
       - uses: actions/upload-artifact@v4
         with:
           name: seam-${{ github.ref_name }}
@@ -104,3 +113,36 @@ jobs:
           grep -qxF "  repository: $image" configs/helm/seam/values.yaml
           helm package configs/helm/seam
           helm push "seam-$version.tgz" "oci://$image/charts"
+
+  github-release:
+    needs: release-packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    permissions:
+      contents: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: seam-${{ github.ref_name }}
+      - run: sha256sum seam* >SHA256SUMS
+      - env:
+          GH_TOKEN: ${{ github.token }}
+        run: >-
+          gh release create "$GITHUB_REF_NAME" seam* SHA256SUMS --repo "$GITHUB_REPOSITORY" --verify-tag
+          --notes "$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/changelog.md"
+
+  pypi:
+    # PyPI must know this workflow and environment as a trusted publisher.
+    if: vars.PUBLISH_TO_PYPI == 'true'
+    needs: release-packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 10
+    environment: pypi
+    permissions:
+      id-token: write
+    steps:
+      - uses: actions/download-artifact@v4
+        with:
+          name: seam-${{ github.ref_name }}
+      - run: mkdir dist && mv ./*.whl dist
+      - uses: pypa/gh-action-pypi-publish@release/v1
