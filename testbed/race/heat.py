@@ -5,15 +5,16 @@ import secrets
 import time
 from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+from urllib.error import HTTPError
 
 import load
 import servers
-from lib.loopback import HOST, free_port
-from lib.processes import Process, stop_all, wait_until
+from lib.loopback import HOST, call, free_ports
+from lib.processes import Process, reached, stop_all, wait_until
 from servers import Server
 from traffic import Session
 
@@ -78,8 +79,8 @@ def warm_up(race: Race, router: Server) -> None:
 @contextmanager
 def _seam(race: Race) -> Iterator[Server]:
     """Seam runs only during its own heats, so that its polls and checks cost the other router nothing."""
-    port = free_port()
-    command = [*race.seam_command, f"--host={HOST}", f"--port={port}", f"--set=api.bind={HOST}:0"]
+    port, api_port = free_ports(2)
+    command = [*race.seam_command, f"--host={HOST}", f"--port={port}", f"--set=api.bind={HOST}:{api_port}"]
     # With a secret, the gateway would open a port for the mesh.
     environment = {name: value for name, value in os.environ.items() if name != "SEAM_SECRET"}
     process = Process("seam-agent", command, race.out / "seam.log", environment, own_session=False)
@@ -90,6 +91,15 @@ def _seam(race: Race) -> Iterator[Server]:
             wait_until(lambda: f"{gateway.url}/v1" in process.log.read_text(), START_TIMEOUT_S, "it serves", [process])
         except RuntimeError as error:
             raise RuntimeError(f"{error}\n{process.tail()}") from error
+        _finish_checks(f"http://{HOST}:{api_port}/v1/checks")
         yield gateway
     finally:
         stop_all([process], grace_s=2)
+
+
+def _finish_checks(url: str) -> None:
+    """A new gateway checks every engine's output at once, which would block the flush and slow the first requests."""
+    # The API refuses if the check is off.
+    with suppress(HTTPError):
+        call(url, {})
+        reached(lambda: not call(url)["is_pending"], START_TIMEOUT_S)

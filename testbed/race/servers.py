@@ -1,6 +1,7 @@
 """HTTP requests to the engines and routers of a race."""
 
 import json
+import time
 import urllib.request
 from dataclasses import dataclass, field
 from http.client import HTTPException
@@ -11,6 +12,8 @@ from lib.loopback import open_url
 
 # Those of vLLM and of SGLang.
 FLUSH_ROUTES = ("/reset_prefix_cache", "/flush_cache")
+FLUSH_TIMEOUT_S = 5
+NO_ROUTE = "it has no route for that; vLLM needs VLLM_SERVER_DEV_MODE=1"
 # The counters of cached and of all prompt tokens. An engine's first pair counts.
 CACHE_COUNTERS = (
     ("vllm:prompt_tokens_cached_total", "vllm:prompt_tokens_total"),
@@ -55,7 +58,14 @@ def require_model(engine: Server, model: str) -> None:
 
 
 def flush(engine: Server) -> str | None:
-    """Empties the engine's prefix cache, or returns why it could not."""
+    """Empties the engine's prefix cache, or returns why it could not. A busy engine refuses, so this retries."""
+    deadline = time.monotonic() + FLUSH_TIMEOUT_S
+    while (reason := _flush_once(engine)) not in (None, NO_ROUTE) and time.monotonic() < deadline:
+        time.sleep(0.5)
+    return reason
+
+
+def _flush_once(engine: Server) -> str | None:
     for route in FLUSH_ROUTES:
         try:
             with engine.open(route, {}) as response:
@@ -64,7 +74,7 @@ def flush(engine: Server) -> str | None:
         except (OSError, HTTPException) as error:
             if not (isinstance(error, HTTPError) and error.code in (404, 405)):
                 return describe(error)
-    return "it has no route for that; vLLM needs VLLM_SERVER_DEV_MODE=1"
+    return NO_ROUTE
 
 
 def cache_counts(engines: list[Server]) -> tuple[float, float] | None:
