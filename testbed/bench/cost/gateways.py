@@ -102,7 +102,7 @@ class Gateway:
         flags = ["--decode", _url(self._engines["decode"]), "--prefill", _url(self._engines["prefill"])]
         if self.name not in ROUTER_VERSIONS:
             flags = self._start_agents() if self.name == "seam-agents" else flags
-            return self._seam(f"--port={self._port}", "--set=gateway.local_below_tokens=0", *flags)
+            return self._seam(f"--port={self._port}", "--set=gateway.local=false", *flags)
         if self.name == "vllm-router":
             flags = ["--vllm-pd-disaggregation", *flags]
         elif self.name == "sglang-router":
