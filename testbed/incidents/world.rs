@@ -5,7 +5,7 @@ use std::collections::BinaryHeap;
 
 use crate::dice::Dice;
 use crate::engine::Engine;
-use crate::incident::{Fault, FaultKind, Incident};
+use crate::incident::{Fault, FaultKind, Incident, Server};
 use crate::scheduler::{Job, Scheduler};
 use crate::traffic::{Defect, Request};
 
@@ -248,6 +248,14 @@ impl<'a> World<'a> {
         let is_poison = |job: &Job| job.generated == 0 && self.calls[job.call].body.defect == Some(Defect::Poison);
         if engine.ranks[rank].running.iter().any(is_poison) {
             let (pool, from_s) = (engine.pool, self.now / SECOND);
+            if engine.server == Server::Vllm {
+                // vLLM's server outlives its crashed core just long enough to answer what has not begun.
+                for call in Vec::from_iter(engine.ranks.iter().flat_map(Scheduler::jobs).map(|job| job.call)) {
+                    if self.calls[call].generated == 0 || !self.calls[call].body.is_streamed {
+                        self.reply(call, Reply::Error { status: 500, text: "EngineDeadError" });
+                    }
+                }
+            }
             let engine = number - self.first_engine(pool);
             return self.plan(Fault { pool, engine, from_s, to_s: Some(from_s + RESTART_S), ..Fault::default() });
         }

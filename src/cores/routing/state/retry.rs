@@ -150,9 +150,11 @@ impl RequestState {
             }
             // No other engine has the response that it continues.
             Cause::Aborted if self.demand.previous_response.is_some() => {}
-            // Its only chance is that the error does not recur.
-            Cause::ServerError if is_only_engine && !self.has_other_route(fleet, leg) => {}
             cause => self.exclude(fleet, leg, cause, is_rank_fault),
+        }
+        if failure.cause == Cause::ServerError && source.is_none() && !self.has_route(fleet) {
+            // Its only chance is that an error does not recur.
+            self.readmit(fleet, Mono(0));
         }
         self.failures += u32::from(is_retry);
         // The time on the engine was no wait.
@@ -184,15 +186,13 @@ impl RequestState {
         }
     }
 
-    /// Whether a request that has failed on the only engine for its leg can try another rank, pair or mode.
-    fn has_other_route(&self, fleet: &Fleet, leg: FailedLeg<'_>) -> bool {
-        leg.target().has_siblings()
-            || fleet.expects_engine(&self.demand, &self.failed_decode)
-            || match leg {
-                FailedLeg::Prefill { .. } => self.rules.allows_aggregated(fleet, &self.demand),
-                FailedLeg::Decode { .. } => true,
-                FailedLeg::Aggregated(_) => !self.is_pooled,
-            }
+    /// Whether an endpoint that has not failed the request could take its first leg, now or after a pause.
+    fn has_route(&self, fleet: &Fleet) -> bool {
+        let (placer, demand, any) = (fleet.placer(), &self.demand, Policy::RoundRobin);
+        let can_split = self.not_split.is_none() && placer.choose_prefill(demand, any, &self.failed_prefill).is_some();
+        let can_aggregate = self.rules.allows_aggregated(fleet, demand)
+            && placer.choose_aggregated(demand, any, &self.failed_decode).is_some();
+        can_split || can_aggregate || fleet.expects_engine(demand, &self.failed_decode)
     }
 
     /// Excludes the failed endpoints or pair from later attempts.
@@ -200,14 +200,14 @@ impl RequestState {
         match leg {
             FailedLeg::Prefill { prefill, .. } => self.failed_prefill.add(prefill, is_rank_fault),
             // A decode engine returns the same error when it cannot reach its prefill engine.
-            FailedLeg::Decode { prefill, decode } if cause == Cause::ServerError && !decode.has_siblings() => {
+            FailedLeg::Decode { prefill, decode } if cause == Cause::ServerError => {
                 let mut others = self.failed_prefill.clone();
                 others.add_engine(prefill.endpoint.engine);
                 let other = fleet.placer().choose_prefill(&self.demand, Policy::RoundRobin, &others);
                 if other.is_some_and(|pick| !pick.verdict.is_failing()) {
                     self.failed_prefill = others;
                 }
-                match prefill.engine.pairing.connector.is_concurrent() {
+                match prefill.engine.pairing.connector.is_concurrent() && !decode.has_siblings() {
                     true => self.failed_pairs.push((prefill.endpoint.engine, decode.endpoint.engine)),
                     false => self.failed_decode.add(decode, is_rank_fault),
                 }

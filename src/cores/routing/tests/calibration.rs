@@ -100,7 +100,7 @@ fn a_prompt_that_was_not_computed_is_not_cached() {
     let invalid = gateway.begin(&long('a'), "aggregated w0");
     gateway.send(Input::Invalid(invalid));
     let failing = gateway.begin(&long('b'), "aggregated w0");
-    gateway.next(failing, failed(Cause::ServerError));
+    while gateway.next(failing, failed(Cause::ServerError)) == "aggregated w0" {}
     assert_eq!(expected_cached(&gateway, ['a', 'b', 'c']), [512, 0, 0]);
 
     let mut gateway = Gateway::direct([("p0", prefill()), ("d0", decode())]);

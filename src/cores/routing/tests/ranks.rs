@@ -145,7 +145,7 @@ fn a_rank_unaware_route_avoids_engines_with_a_down_rank_and_retries_elsewhere() 
     gateway.change("w0", |status| status.ranks[1].state = State::Stuck);
     let request = gateway.begin(&responses(), "aggregated w1");
     assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated w0");
-    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "503 no_engine");
+    assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated w1");
 }
 
 #[test]

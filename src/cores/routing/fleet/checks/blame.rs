@@ -85,25 +85,31 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     /// Whether one side of an endpoint is at fault, given the partners with which it has `failed`.
     fn is_guilty(&self, (id, is_prefill): (EndpointId, bool), failed: &[(EndpointId, &Conviction)]) -> bool {
         let Some(engine) = self.engines.by_id(id.engine) else { return false };
-        let state = self.checks.of(id);
-        let passed_at = if is_prefill { state.sent_at } else { state.received_at };
-        let has_passed = |(_, it): &(_, &Conviction)| passed_at[it.kind] > it.at;
+        let passed_at = |id, is_prefill, it: &Conviction| match is_prefill {
+            true => self.checks.of(id).sent_at[it.kind],
+            false => self.checks.of(id).received_at[it.kind],
+        };
+        let has_passed = |(_, it): &(_, &Conviction)| passed_at(id, is_prefill, it) > it.at;
         if self.checks.culprits.contains(&if is_prefill { Culprit::Sender(id) } else { Culprit::Receiver(id) }) {
             // While a mended side's cases end one by one, the others are no faults of pairs.
             let has_failed_since = |it: &Conviction| {
                 let case = self.checks.cases.get(&(it.subject, it.kind));
-                case.is_some_and(|case| case.passes == 0 && case.checked_at > passed_at[it.kind])
+                case.is_some_and(|case| case.passes == 0 && case.checked_at > passed_at(id, is_prefill, it))
             };
             return !failed.iter().any(|it| has_passed(it) && has_failed_since(it.1));
         }
-        let Some((first, _)) = failed.first().filter(|_| !failed.iter().all(has_passed)) else { return false };
+        let failed = Vec::from_iter(failed.iter().filter(|it| !has_passed(it)));
+        let Some((first, _)) = failed.first() else { return false };
         let is_partner = |it: &&Engine| if is_prefill { engine.sends_to(it) } else { it.sends_to(engine) };
-        let mut partners = self.engines.iter().filter(is_partner);
-        match (partners.next(), partners.next()) {
+        let partners = Vec::from_iter(self.engines.iter().filter(is_partner));
+        // Several partners may be wrong themselves, unless one has since passed with another engine.
+        let has_right_partner = failed.iter().any(|(other, it)| passed_at(*other, !is_prefill, it) > it.at);
+        let fails_with_all = partners.iter().all(|it| failed.iter().any(|(other, _)| other.engine == it.id));
+        match partners[..] {
             // With one partner engine, only the ranks tell a side from the pair.
-            (Some(only), None) if only.endpoints.len() == 1 => engine.endpoints.len() > 1,
-            (Some(_), None) => failed.iter().any(|(other, _)| other != first),
-            _ => failed.iter().any(|(other, _)| other.engine != first.engine),
+            [only] if only.endpoints.len() == 1 => engine.endpoints.len() > 1,
+            [_] => failed.iter().any(|(other, _)| other != first),
+            _ => fails_with_all || has_right_partner && failed.iter().any(|(other, _)| other.engine != first.engine),
         }
     }
 

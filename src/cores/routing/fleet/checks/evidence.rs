@@ -261,7 +261,12 @@ impl Checker<'_, &mut Checks> {
             } else {
                 let engine = self.engines.by_id(own.engine).into_iter();
                 let others = engine.flat_map(|it| self.check_partners(it, is_prefill)).flat_map(Engine::ranks_up);
-                let others = others.map(|(id, _)| id).filter(|id| *id != partner && !self.checks.is_wrong(*id));
+                let is_unexplained = |id: &EndpointId| {
+                    let is_other_pair = id.engine != partner.engine;
+                    let is_known = is_other_pair && culprits.iter().any(|(_, it)| it.explains(join(own, *id)));
+                    *id != partner && !self.checks.is_wrong(*id) && !is_known
+                };
+                let others = others.map(|(id, _)| id).filter(is_unexplained);
                 others.min_by_key(|id| id.engine == partner.engine).map(|id| join(own, id)).into_iter().collect()
             };
             neighbours.into_iter().for_each(|neighbour| self.open_case(neighbour, kind, is_own));

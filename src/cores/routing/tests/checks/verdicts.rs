@@ -170,3 +170,14 @@ fn two_wrong_pairs_of_one_engine_do_not_condemn_its_third() {
     findings.sort();
     assert_eq!(findings, ["d0", "d1"].map(|to| format!("KV transfers from p0 to {to} give wrong output")));
 }
+
+#[test]
+fn two_wrong_decode_engines_never_get_their_prefill_engine_blamed() {
+    let mut gateway = Gateway::direct(["d0", "d1", "d2", "d3"].map(|it| (it, sglang(decode()))));
+    gateway.poll("p0", sglang(prefill()));
+    let mut lab = Lab::healthy(gateway);
+    lab.spoil(|it| it.ends_with("d0") || it.ends_with("d1")).run(120_000);
+    let mut findings = Vec::from_iter(lab.report().findings.iter().map(Finding::headline));
+    findings.sort();
+    assert_eq!(findings, ["d0", "d1"].map(|to| format!("KV transfers from p0 to {to} give wrong output")));
+}
