@@ -121,8 +121,9 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         comparison.judge_outcomes(&mut judgement);
         comparison.judge_waits(&seam, &mut judgement.losses);
         comparison.judge_checks(&seam, &mut judgement.losses);
-        for loss in judgement.losses.keys() {
-            let cause = probable_cause(*loss, incident, &incident.pools[pool], &Vec::from_iter(comparison.faults()));
+        for (loss, detail) in &judgement.losses {
+            let cause =
+                probable_cause((*loss, detail), incident, &incident.pools[pool], &Vec::from_iter(comparison.faults()));
             judgement.causes.entry(*loss).or_insert(cause);
         }
         judgement.losses.append(&mut earlier);
