@@ -64,7 +64,7 @@ use endpoint::Endpoint;
 use engine::Engine;
 pub use engine::EngineRole;
 pub(crate) use exclusions::{Admission, Exclusions};
-pub(super) use health::{ABORT_SETTLES_MS, BreakerKey, BrokenStreams, MAX_OPEN_MS, Verdict};
+pub(super) use health::{ABORT_SETTLES_MS, BreakerKey, BrokenStreams, MAX_CRASHES, MAX_OPEN_MS, Verdict};
 use health::{Health, Problem};
 pub use membership::StatusUpdate;
 pub(super) use move_budget::Claim;

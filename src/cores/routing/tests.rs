@@ -127,6 +127,12 @@ impl Gateway {
         self.send(status_input(None, engine, engine, status));
     }
 
+    /// Like `change`, for a report of token times, which are compared at the next upkeep.
+    fn change_speed(&mut self, engine: &str, change: impl FnOnce(&mut EngineStatus)) {
+        self.change(engine, change);
+        self.after(250);
+    }
+
     /// Repeats an engine's last report with a change.
     fn change(&mut self, engine: &str, change: impl FnOnce(&mut EngineStatus)) {
         let mut update = self.reports[&name(engine)].clone();

@@ -32,6 +32,7 @@ pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
 pub(super) use paths::Paths;
 use poison::{Failure, Poison};
+pub(crate) use poison::{MAX_CRASHES, NOTICED_WITHIN_MS};
 pub(super) use silence::Silence;
 pub(super) use speed::Speed;
 pub(crate) use verdict::{Problem, Verdict};
@@ -184,12 +185,5 @@ impl Health {
         speed::compare(engines, &self.thresholds);
         self.outliers.decay(engines, now, self.refreshed_at);
         silence::compare(engines, now, std::mem::replace(&mut self.refreshed_at, now));
-    }
-
-    /// Takes a new report into account.
-    pub(super) fn on_status(&self, engines: &mut Engines) {
-        if engines.len() <= speed::MAX_ENGINES_FOR_EAGER_REFRESH {
-            speed::compare(engines, &self.thresholds);
-        }
     }
 }

@@ -96,7 +96,6 @@ impl Fleet {
         if is_renewed {
             self.update_checks(|checker| checker.renew(id, started_at));
         }
-        self.health.on_status(&mut self.engines);
     }
 
     /// Prefixes an engine's name with its host if another agent already uses that name, as happens when agents are

@@ -21,8 +21,6 @@ const DOWN_SILENCE_MS: u64 = 1_000;
 const STALL_MS: u64 = 5_000;
 /// The prefill time that each endpoint may have queued for moves, in milliseconds.
 const ALLOWANCE_MS: u64 = 500;
-/// The least that one move counts for, in milliseconds.
-const MIN_MOVE_MS: u64 = 30;
 /// The request to evacuate an engine may arrive this many milliseconds before the status that shows its drain.
 const EVACUATION_GRACE_MS: u64 = 5_000;
 /// The engines that are asked in turn for the text of some tokens.
@@ -210,7 +208,7 @@ impl Fleet {
         let ms = demand.tokens.saturating_mul(computing.first()?.pace.usual_us) / 1_000;
         let free = decodes.iter().filter(|rank| rank.backoff_until <= now).map(|rank| rank.free_sessions());
         let sessions = free.fold(0, u32::saturating_add);
-        Some((ms.max(MIN_MOVE_MS), Allowance { prefill_ms: ALLOWANCE_MS * computing.len() as u64, sessions }))
+        Some((ms, Allowance { prefill_ms: ALLOWANCE_MS * computing.len() as u64, sessions }))
     }
 
     /// The best place for a continuation or a copy. `None` if the request would get no healthy decode endpoint.

@@ -9,14 +9,10 @@ use super::{Outcome, RequestState};
 use crate::base::core::Mono;
 use crate::cores::routing::cost::EXPECTED_TOKENS;
 use crate::cores::routing::demand::hash_of;
-use crate::cores::routing::fleet::{Admission, Claim, Dispatcher, Offer, SuspectedFailure, Trouble};
+use crate::cores::routing::fleet::{Admission, Claim, Dispatcher, MAX_CRASHES, Offer, SuspectedFailure, Trouble};
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, ResumeMode, Target};
 
-/// A request that was on this many engines as they failed may be the cause.
-const MAX_ENGINE_FAILURES: usize = 2;
 const MAX_MOVES: u8 = 8;
-/// A request that is slow on this many endpoints is slow by itself.
-const MAX_MOVES_FOR_SPEED: u8 = 2;
 /// A move for speed must save this many times its delay.
 const GAIN_FACTOR: f64 = 2.0;
 /// A drain that is not urgent waits for streams that end within this many milliseconds.
@@ -164,10 +160,10 @@ impl RequestState {
             },
         };
         let (failures, suspected) = self.engine_failures(fleet, granted.cause);
-        if usize::from(failures) + suspected.len() >= MAX_ENGINE_FAILURES {
+        if usize::from(failures) + suspected.len() >= MAX_CRASHES {
             return refuse("two engines have failed while they served it");
         }
-        if self.history.moves >= if granted.cause == MoveCause::Slow { MAX_MOVES_FOR_SPEED } else { MAX_MOVES } {
+        if self.history.moves >= MAX_MOVES {
             return refuse("it has been moved too often");
         }
         let is_optional = granted.cause != MoveCause::Failure;

@@ -70,8 +70,9 @@ fn running_prefills_claim_the_free_decode_sessions() {
 fn aggregated_requests_weigh_load_by_token_time() {
     for (token_time_ms, expected) in [(10.0, "aggregated d0"), (19.0, "aggregated d1"), (30.0, "aggregated d1")] {
         let mut gateway = mesh();
-        gateway.change("d0", |status| (status.load.running, status.load.token_time_ms) = (1, Some(token_time_ms)));
-        gateway.change("d1", |status| (status.load.running, status.load.token_time_ms) = (2, Some(10.0)));
+        gateway
+            .change_speed("d0", |status| (status.load.running, status.load.token_time_ms) = (1, Some(token_time_ms)));
+        gateway.change_speed("d1", |status| (status.load.running, status.load.token_time_ms) = (2, Some(10.0)));
         assert_eq!(gateway.route(&short()), expected, "{token_time_ms} ms");
     }
 }

@@ -68,9 +68,9 @@ fn a_rejected_prompt_is_not_a_sample_of_prefill_speed() {
 #[test]
 fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
     let mut gateway = pool();
-    gateway.change("w1", |it| it.load.token_time_ms = Some(10.0));
+    gateway.change_speed("w1", |it| it.load.token_time_ms = Some(10.0));
     let conditions = [25.0, 26.0, 12.0, 25.0, 26.0, 25.0, 26.0].map(|ms| {
-        gateway.after(1_000).change("w0", |it| it.load.token_time_ms = Some(ms));
+        gateway.after(750).change_speed("w0", |it| it.load.token_time_ms = Some(ms));
         gateway.conditions()[0]
     });
     assert_eq!(conditions, ["up", "up", "up", "up", "up", "up", "slow"]);
@@ -206,7 +206,7 @@ fn an_engine_that_reports_no_token_time_is_slow_if_all_its_recent_streams_were()
         .map(|engine| EndpointId { engine: gateway.fleet().engines.id_of(&name(engine)).unwrap(), rank: 0 });
     let mut time_streams = |wait_ms, times: &[(EndpointId, f64)]| {
         times.iter().for_each(|(endpoint, ms)| _ = gateway.send(Input::TokenTime(*endpoint, *ms)));
-        ["w0", "w1"].into_iter().for_each(|engine| gateway.after(wait_ms).change(engine, |_| {}));
+        ["w0", "w1"].into_iter().for_each(|engine| gateway.after(wait_ms).change_speed(engine, |_| {}));
         gateway.conditions()
     };
     assert_eq!(time_streams(0, &[(w0, 10.0), (w0, 90.0), (w0, 90.0), (w1, 10.0), (w1, 10.0)]), ["up", "up"]);

@@ -162,7 +162,7 @@ fn a_costly_engine_that_is_open_does_not_let_a_backlog_into_the_full_ones() {
 fn a_request_joins_a_full_engine_rather_than_a_slow_one_that_is_open() {
     let mut gateway = one_costly_opening(&short());
     for (engine, ms) in [("w0", 10.0), ("w1", 500.0)] {
-        gateway.change(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
+        gateway.change_speed(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
     }
     assert_eq!(gateway.conditions(), ["up", "slow"]);
     gateway.begin(&short(), "aggregated w0");
@@ -188,7 +188,7 @@ fn batch_work_leaves_the_queue_inside_an_engine_to_interactive_work() {
 fn a_slow_engine_works_once_the_wait_on_the_other_is_worse() {
     let mut gateway = reporting(["fast", "weak"]);
     for (engine, ms) in [("fast", 20.0), ("weak", 70.0)] {
-        gateway.change(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
+        gateway.change_speed(engine, |status| status.ranks[0].load.token_time_ms = Some(ms));
     }
     let demand = Demand { max_output_tokens: Some(100), is_streamed: false, ..short() };
     (0..12).for_each(|_| _ = gateway.begin(&demand, "aggregated fast"));
@@ -203,8 +203,9 @@ fn a_larger_batch_does_not_make_an_engine_slow() {
     for (running, expected) in [(100, "up"), (4, "slow")] {
         let mut gateway = reporting(["w0", "w1"]);
         for (engine, running, ms) in [("w1", 4, 10.0), ("w0", running, 35.0)] {
-            gateway
-                .change(engine, |it| (it.ranks[0].load.running, it.ranks[0].load.token_time_ms) = (running, Some(ms)));
+            gateway.change_speed(engine, |it| {
+                (it.ranks[0].load.running, it.ranks[0].load.token_time_ms) = (running, Some(ms))
+            });
         }
         assert_eq!(gateway.conditions(), [expected, "up"]);
     }

@@ -60,7 +60,7 @@ impl Gateway {
     }
 
     fn report_token_time(&mut self, engine: &str, ms: f64) {
-        self.change(engine, |status| status.load.token_time_ms = Some(ms));
+        self.change_speed(engine, |status| status.load.token_time_ms = Some(ms));
     }
 
     fn drain_now(&mut self, engine: &str) {
@@ -117,7 +117,7 @@ fn with_running(running: u32, mut status: EngineStatus) -> EngineStatus {
 #[test]
 fn a_broken_stream_continues_elsewhere_even_if_its_engine_is_the_least_loaded() {
     let (mut gateway, [request]) = broken_streams([100], with_running(3, worker()));
-    let granted = Move { cause: MoveCause::Failure, why: String::new(), delay_ms: 30, needs_warm_up: false };
+    let granted = Move { cause: MoveCause::Failure, why: String::new(), delay_ms: 20, needs_warm_up: false };
     assert_eq!(gateway.review(request, PROGRESS), Verdict::Move(granted));
     assert_eq!(gateway.route(&short()), "aggregated w0");
     gateway.move_stream(request, "w1");
@@ -385,20 +385,6 @@ fn a_slow_stream_moves_only_to_a_healthy_endpoint_with_capacity() {
     assert_eq!(gateway.review(request, PROGRESS), Verdict::Stay, "w1 is slow too, and the others are full");
     gateway.change("w3", |status| status.load.running = 3);
     gateway.move_stream(request, "w3");
-    gateway.assert_idle_after_all_end();
-}
-
-#[test]
-fn a_stream_moves_for_speed_at_most_twice() {
-    let (mut gateway, mut request) = slow_stream(ResumeMode::All);
-    for (from, to) in [("w0", "w1"), ("w1", "w0")] {
-        request = gateway.move_stream(request, to);
-        gateway.report_token_time(from, 10.0);
-        gateway.report_token_time(to, 50.0);
-    }
-    assert!(gateway.router.needs_review(request, 0));
-    assert_eq!(gateway.review(request, PROGRESS), Verdict::Stay);
-    gateway.break_stream(request, Cause::Disconnected).move_stream(request, "w1");
     gateway.assert_idle_after_all_end();
 }
 

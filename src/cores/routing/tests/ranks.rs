@@ -72,13 +72,13 @@ fn an_unhealthy_rank_is_avoided_while_its_siblings_serve() {
 fn a_slow_rank_is_used_only_when_its_siblings_are_full() {
     let mut gateway = two_ranks();
     assert_eq!(gateway.route(&long('a')), "aggregated w0 rank 0");
-    gateway.change("w0", |status| {
+    gateway.change_speed("w0", |status| {
         (status.ranks[0].load.token_time_ms, status.ranks[1].load.token_time_ms) = (Some(35.0), Some(10.0));
     });
     assert_eq!(gateway.conditions(), ["slow", "up"]);
     assert_eq!([(); 4].map(|()| gateway.start(&long('a'))), ["aggregated w0 rank 1"; 4]);
     assert_eq!(gateway.route(&short()), "aggregated w0 rank 0");
-    gateway.change("w0", |status| status.ranks[0].load.token_time_ms = Some(12.0));
+    gateway.change_speed("w0", |status| status.ranks[0].load.token_time_ms = Some(12.0));
     assert_eq!(gateway.conditions(), ["up", "up"]);
 }
 
@@ -195,7 +195,7 @@ fn requests_in_flight_survive_a_restart_with_another_rank_count() {
 fn a_retry_prefers_one_sibling_to_a_slow_engine_but_not_two() {
     let timed = |ms| EngineStatus { load: Load { token_time_ms: Some(ms), ..worker().load }, ..worker() };
     let mut gateway = Gateway::direct([("a", ranked(timed(10.0), 0..4)), ("slow", timed(100.0))]);
-    let request = gateway.begin(&short(), "aggregated a rank 0");
+    let request = gateway.after(250).begin(&short(), "aggregated a rank 0");
     assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated a rank 1");
     assert_eq!(gateway.next(request, failed(Cause::ServerError)), "aggregated slow");
 }
@@ -245,7 +245,7 @@ fn text_that_is_hard_to_predict_does_not_make_a_rank_slow() {
             status
         };
         let easy = status(6.0, Some(4.0));
-        let gateway = Gateway::direct([("w0", status(own_ms, None)), ("w1", easy.clone()), ("w2", easy)]);
-        assert_eq!(gateway.conditions(), [condition, "up", "up"]);
+        let mut gateway = Gateway::direct([("w0", status(own_ms, None)), ("w1", easy.clone()), ("w2", easy)]);
+        assert_eq!(gateway.after(250).conditions(), [condition, "up", "up"]);
     }
 }

@@ -11,14 +11,11 @@ use serde::{Deserialize, Serialize};
 use super::state::{ByKind, Checker, Checks};
 use crate::base::core::Mono;
 use crate::cores::routing::demand::hash_of;
+use crate::cores::routing::fleet::health::{MAX_CRASHES, NOTICED_WITHIN_MS};
 use crate::cores::routing::fleet::{Engine, EngineId};
 use crate::cores::routing::{CheckResult, Grade, Subject};
 use crate::engines::copy_prompt::PromptKind;
 
-/// The crashes in a row that pause a kind of prompt, and so the engines that get it until one has survived it.
-const MAX_CRASHES: usize = 2;
-/// An engine has crashed under a check if a poll shows that this many milliseconds after the check broke.
-const CRASH_SHOWS_MS: u64 = 5_000;
 /// The first pause in milliseconds. Each further one is four times as long, up to about two days.
 const FIRST_PAUSE_MS: u64 = 600_000;
 const MAX_PAUSE_STEPS: u32 = 4;
@@ -147,7 +144,7 @@ impl Checker<'_, &mut Checks> {
             let is_replaced = engine.contact.process != suspect.process && !status.is_balancer;
             if is_replaced || status.is_crashed() && !status.is_paused && !status.is_finishing {
                 self.count_crash(engine, suspect);
-            } else if self.now.ms_since(suspect.at) < CRASH_SHOWS_MS {
+            } else if self.now.ms_since(suspect.at) < NOTICED_WITHIN_MS {
                 self.checks.suspects.push(suspect);
             } else if let Some(trial) = self.trial(suspect.checkpoint, suspect.kind, suspect.is_chat) {
                 trial.is_harmless = true;

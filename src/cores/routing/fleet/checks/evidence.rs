@@ -10,8 +10,6 @@ use crate::engines::copy_prompt::PromptKind;
 
 /// The passes in a row that end a conviction.
 const PASSES_TO_ACQUIT: u32 = 5;
-/// A check without a grade counts as this many that have changed nothing, because it may have taken long.
-const UNGRADED_WEIGHT: u32 = 4;
 /// The longest time that a new endpoint waits for its first check, in milliseconds.
 const HOLD_MS: u64 = 2_000;
 /// Clients can cause the signs of wrong output, so an endpoint is checked for one at most this often.
@@ -144,7 +142,7 @@ impl Checker<'_, &mut Checks> {
             (case.checked_at, case.is_own) = (began, is_own);
         }
         let case = match (grade, case) {
-            (Grade::Right, case) => self.count_pass(model, outcome, case),
+            (Grade::Right, case) => self.count_pass(model, kind, case),
             (Grade::Wrong, Some(case)) => Some(self.count_failure(outcome, case)),
             (_, case) => {
                 self.checks.models.entry(model.to_owned()).or_default().is_rejected |= grade == Grade::Rejected;
@@ -154,7 +152,7 @@ impl Checker<'_, &mut Checks> {
                     None => case.failures == 0,
                 };
                 case.filter(|case| !is_void(case)).map(|case| Case {
-                    fruitless: case.fruitless.saturating_add(UNGRADED_WEIGHT),
+                    fruitless: case.fruitless.saturating_add(1),
                     passes: 0,
                     ..case
                 })
@@ -173,7 +171,7 @@ impl Checker<'_, &mut Checks> {
     }
 
     /// Returns the case if it stays open.
-    fn count_pass(&mut self, model: &str, Outcome { subject, kind, .. }: Outcome, case: Option<Case>) -> Option<Case> {
+    fn count_pass(&mut self, model: &str, kind: PromptKind, case: Option<Case>) -> Option<Case> {
         let record = self.checks.models.entry(model.to_owned()).or_default();
         let had_no_control = record.rates[kind].passed == 0 || record.failures >= FAILURES_TO_CONVICT;
         if kind == PromptKind::Short {
@@ -184,14 +182,7 @@ impl Checker<'_, &mut Checks> {
             Some(case) if case.conviction.is_some() && case.passes + 1 < PASSES_TO_ACQUIT => {
                 return Some(Case { passes: case.passes + 1, ..case });
             }
-            // What has mended this case may have mended the others of its engines.
-            Some(case) if case.conviction.is_some() => {
-                let is_related = |other: &Subject| {
-                    other.endpoints().any(|id| subject.endpoints().any(|own| own.engine == id.engine))
-                };
-                let convicted = cases.filter(|((other, _), case)| case.conviction.is_some() && is_related(other));
-                convicted.for_each(|(_, case)| case.fruitless = 0);
-            }
+            Some(case) if case.conviction.is_some() => {}
             case => {
                 record.rates[kind].add_pass(case.map_or(0, |case| case.failures));
                 if had_no_control {

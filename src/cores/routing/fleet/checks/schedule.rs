@@ -31,10 +31,8 @@ const FOLLOWER_DELAY_MS: u64 = 3_000;
 const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
 /// The cached and the long prompt are awaited by `seamctl check` for this long after an order or a start.
 const AWAITED_MS: u64 = 120_000;
-/// From this many confirmed failures on, which healthy endpoints rarely reach, a case makes its other checks at once, or
-/// a few at a time if they are long.
+/// From this many confirmed failures on, which healthy endpoints rarely reach, a case makes its other checks at once.
 const FAILURES_TO_HURRY: u32 = 2;
-const MAX_PARALLEL_LONG: u32 = 4;
 /// The timeout of one prompt, which is shorter than the time after which a silent endpoint gets requests again.
 const TIMEOUT_MS: u64 = 15_000;
 /// A prompt that waits behind other requests gets up to this much longer.
@@ -171,11 +169,6 @@ impl Planner<'_> {
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
-        let case = self.checker.checks.cases.get(&(subject, kind));
-        // In a full engine each prompt waits its turn, so the control does not wait for the result.
-        let is_failure_likely = case.map_or(kind == PromptKind::Short && self.checker.is_full(subject), |case| {
-            case.conviction.is_none() && (case.confirmed > 0 || self.checker.is_full(subject))
-        });
         self.due.push(Check {
             legs,
             model: model.to_owned(),
@@ -183,7 +176,6 @@ impl Planner<'_> {
             is_chat: checkpoint.is_chat,
             padding_tokens: engine.padding_tokens(kind),
             context_tokens,
-            is_failure_likely: is_failure_likely && checkpoint.trials[kind].is_harmless,
         });
         self.occupy(subject);
         Some(())
@@ -223,10 +215,9 @@ impl Planner<'_> {
         }
         // No more checks run than a conviction needs, so that none which would have passed is left out.
         let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
-        let most = if kind == PromptKind::Long { MAX_PARALLEL_LONG } else { FAILURES_TO_CONVICT };
         let is_hurried =
             case.confirmed + u32::from(checker.is_full(subject)) >= FAILURES_TO_HURRY && case.conviction.is_none();
-        let wanted = if is_hurried { needed.clamp(1, most) } else { 1 };
+        let wanted = if is_hurried { needed.max(1) } else { 1 };
         for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
             self.add(subject, kind, is_waiting);
         }
@@ -277,13 +268,11 @@ impl Planner<'_> {
     fn interval_ms(&self, model: &str, id: EndpointId) -> u64 {
         let (state, rate) = (self.checker.checks.of(id), self.checker.checks.rate(model, PromptKind::Short));
         let Some((checked_at, grade)) = state.last else { return 0 };
-        let since_asked_ms = checked_at.ms_since(state.asked_at);
         // Waiting as long again as the endpoint has not passed is an exponential backoff.
-        let backoff_ms = since_asked_ms.min(checked_at.ms_since(state.passed_at[PromptKind::Short]));
+        let backoff_ms = checked_at.ms_since(state.asked_at.max(state.passed_at[PromptKind::Short]));
         match grade {
             Grade::Wrong if rate.passed > 0 => INTERVAL_MS,
             Grade::Wrong | Grade::Rejected => backoff_ms.clamp(INTERVAL_MS, MAX_BACKOFF_MS),
-            Grade::Timeout | Grade::Failed if since_asked_ms < INTERVAL_MS => AVOIDED_INTERVAL_MS,
             Grade::Right | Grade::Timeout | Grade::Failed => INTERVAL_MS,
         }
     }

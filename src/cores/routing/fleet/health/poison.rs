@@ -10,13 +10,14 @@ use serde::{Deserialize, Serialize};
 use crate::base::core::Mono;
 use crate::cores::routing::EngineId;
 
-const MAX_CRASHES: usize = 2;
+/// The engines that one request, stream or kind of check may crash.
+pub(crate) const MAX_CRASHES: usize = 2;
 /// The maximum number of tracked fingerprints: more than the requests that several engines run at once.
 const MAX_FINGERPRINTS: usize = 16_384;
 /// The failures that are kept for one fingerprint.
 const MAX_FAILURES: usize = 8;
 /// A failure was a crash if its engine is found dead within this many milliseconds.
-const NOTICED_WITHIN_MS: u64 = 5_000;
+pub(crate) const NOTICED_WITHIN_MS: u64 = 5_000;
 /// A request that crashes engines does so at about the same point each time. One that has run this many times as long
 /// as it was on an engine that crashed, plus `NOTICED_WITHIN_MS`, was not the cause of that crash.
 const OUTLIVED_FACTOR: u64 = 3;

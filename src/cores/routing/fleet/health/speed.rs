@@ -21,8 +21,6 @@ const MIN_SLOW_MS: u64 = 3_000;
 const SEVERE_FACTOR: f64 = 1.5;
 /// A healthy engine's step takes twice as long with this many requests, or with this share of its KV memory in use.
 const DOUBLING_LOAD: (f64, f64) = (32.0, 0.33);
-/// Up to this many engines, slowdowns are recomputed on every status. Larger fleets wait for the next upkeep.
-pub(super) const MAX_ENGINES_FOR_EAGER_REFRESH: usize = 32;
 
 /// One rank's time per token, and how it compares.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
