@@ -16,7 +16,7 @@
 //!
 //! | modules | job |
 //! | --- | --- |
-//! | this file, `start`, `reload`, `launch` | wiring, startup, reload and shutdown |
+//! | this file, `start`, `reload`, `launch`, `survey` | wiring, startup, reload and shutdown |
 //! | `api` | the routes of the control API |
 //! | `service`, `gauges` | the API's operations, the RPC handler, and gauges |
 //! | `parts` | the list of all parts |
@@ -52,6 +52,7 @@ mod settings;
 mod start;
 mod store;
 mod supervisor;
+pub(crate) mod survey;
 mod traffic;
 
 use std::net::SocketAddr;

@@ -86,6 +86,11 @@ pub mod unstable {
         pub use crate::lab::replay::routing::*;
     }
 
+    #[cfg(feature = "agent")]
+    pub mod examine {
+        pub use crate::tools::examine::*;
+    }
+
     pub mod nics {
         pub use crate::cores::nics::*;
     }

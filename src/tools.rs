@@ -3,4 +3,5 @@
 pub mod client;
 pub mod demo;
 pub mod doctor;
+pub(crate) mod examine;
 pub mod setup;

@@ -42,6 +42,8 @@ mod orphans;
 mod output_tokens;
 mod pass_through;
 mod peers;
+mod prober;
+mod probes;
 mod proxy;
 mod relay;
 mod request_line;
@@ -83,6 +85,8 @@ pub(crate) use kv::{KvOffer, SIDE_CHANNEL};
 pub(crate) use log::Log;
 pub(crate) use members::follow;
 pub(crate) use peers::stream_updates;
+use prober::Prober;
+pub(crate) use probes::{ProbeLog, Probes};
 use shares::Pool;
 use state::Gateway;
 
@@ -105,20 +109,50 @@ pub(crate) struct Dependencies {
 pub(crate) async fn start(
     gateway: &GatewayConfig,
     config: watch::Receiver<Arc<AgentConfig>>,
-    Dependencies { cores, handle, log, engines }: Dependencies,
+    dependencies: Dependencies,
     (node, generation): (NodeName, Generation),
 ) -> Result<ApiServer, ApiError> {
     let current = config.borrow().clone();
+    let cores = dependencies.cores.clone();
     let connections = max_connections(getrlimit(Resource::Nofile).current);
     // One client may use 14/16 of the connections. The queue's limit is lower, so that an urgent request can still be
     // accepted: its class is known only after that.
     cores.router.step(Input::RequestLimit(connections * 13 / 16));
-    let protocols = handle.protocols();
+    let protocols = dependencies.handle.protocols();
+    let shared = start_shared(config, dependencies, (node, generation), connections, None);
+    // Boxed, so that a connection does not keep the future's memory while it streams or is idle.
+    let service = service_fn(move |request: Request<Incoming>| {
+        Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
+    });
+    let head_timeout = current.gateway_options.idle_timeout();
+    let limits = Limits { connections, head_timeout, grace: gateway.drain, ..Limits::default() };
+    let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
+    let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
+    let server = sockets.serve(service, state, protocols, "gateway_connections");
+    tracing::info!(address = %server.address(), max_connections = connections, "gateway is listening");
+    Ok(server)
+}
+
+/// Starts the output check alone, and keeps what its prompts show.
+pub(crate) fn start_prober(config: watch::Receiver<Arc<AgentConfig>>, dependencies: Dependencies) -> Prober {
+    let node = config.borrow().node.name.clone();
+    Prober(start_shared(config, dependencies, (node, 0), MAX_CONNECTIONS, Some(Mutex::default())))
+}
+
+/// Creates the state that requests share, and starts the tasks that live as long as it does.
+fn start_shared(
+    config: watch::Receiver<Arc<AgentConfig>>,
+    Dependencies { cores, handle, log, engines }: Dependencies,
+    (node, generation): (NodeName, Generation),
+    connections: usize,
+    probes: Option<Mutex<ProbeLog>>,
+) -> Arc<Gateway> {
+    let current = config.borrow().clone();
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
         leases: Arc::new(leases::Leases::start(cores.clone(), node.clone(), generation)),
         transfers: Mutex::default(),
-        cores: cores.clone(),
+        cores,
         engines,
         log,
         name_prefix: format!("{node}.{generation}.g"),
@@ -136,22 +170,13 @@ pub(crate) async fn start(
         transcript_memory: Pool::new(resume::MAX_TRANSCRIPTS_KIB),
         requests: AtomicU64::new(0),
         spans,
+        probes,
     });
     let [for_transfers, for_checks] = [(); 2].map(|()| Arc::downgrade(&shared));
     tokio::spawn(restarting("transfer reports", move || transfers::report(for_transfers.clone())));
     tokio::spawn(restarting("output checks", move || checks::run(for_checks.clone())));
     tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
-    // Boxed, so that a connection does not keep the future's memory while it streams or is idle.
-    let service = service_fn(move |request: Request<Incoming>| {
-        Box::pin(dispatch::handle(shared.clone(), body::lingering(request)))
-    });
-    let head_timeout = current.gateway_options.idle_timeout();
-    let limits = Limits { connections, head_timeout, grace: gateway.drain, ..Limits::default() };
-    let sockets = Sockets::bind("gateway.bind", gateway.bind).await?;
-    let state = ServerState::new(cores.metrics.clone(), limits, Access::default());
-    let server = sockets.serve(service, state, protocols, "gateway_connections");
-    tracing::info!(address = %server.address(), max_connections = connections, "gateway is listening");
-    Ok(server)
+    shared
 }
 
 /// The limit on clients' connections. Each may need a second file descriptor for its engine, and a sixteenth of the

@@ -6,7 +6,6 @@ use std::time::Duration;
 use super::reload::{ReloadError, Reloaded};
 use super::{Agent, StartError};
 use crate::cores::routing::EngineView;
-use crate::engines::State;
 use crate::io::config::AgentConfig;
 
 /// As [`Agent::start`].
@@ -36,15 +35,7 @@ pub fn shutdown_timeout(agent: &Agent) -> Duration {
 /// Waits up to `timeout` until every direct engine has been polled once, and returns the gateway's engines. Their first
 /// statuses are not logged until this returns, so that the caller can print them.
 pub async fn first_statuses(agent: &Agent, timeout: Duration) -> Vec<EngineView> {
-    let (parts, cores) = (&agent.parts, &agent.parts.cores);
-    let views = || cores.router.read(|fleet, now| fleet.views(now));
-    let mut changes = cores.router.subscribe();
-    let is_pending = |engine: &EngineView| engine.agent.is_none() && engine.state == State::Unknown;
-    let all_polled = async {
-        parts.direct.discovery.first_result().await;
-        while views().iter().any(is_pending) && changes.changed().await.is_ok() {}
-    };
-    let _ = tokio::time::timeout(timeout, all_polled).await;
-    parts.direct.logs_first_status.store(true, Ordering::Relaxed);
-    views()
+    let engines = agent.parts.direct.first_statuses(timeout).await;
+    agent.parts.direct.logs_first_status.store(true, Ordering::Relaxed);
+    engines
 }

@@ -11,6 +11,7 @@ pub(crate) mod vllm;
 use serde::{Deserialize, Serialize};
 
 use interface::TokenStreams;
+pub(crate) use interface::WantedFlag;
 pub(crate) use interface::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings};
 
 /// The route on which every kind lists its models, in OpenAI's form.

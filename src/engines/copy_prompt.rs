@@ -27,7 +27,7 @@ use crate::base::model::coded;
 pub(crate) const REQUEST_ID_PREFIX: &str = "seam-trial-";
 pub(super) const LIST: &str = "List: ";
 
-const OUTPUT_TOKENS: usize = 8;
+pub(crate) const OUTPUT_TOKENS: usize = 8;
 const EXAMPLE_WORDS: usize = 6;
 const LIST_WORDS: usize = 16;
 /// The prompt ends with at least this many of them. The number varies, and with it the position of the answer.

@@ -1,8 +1,9 @@
 """Damages a running engine from within, as the file in SEAM_DAMAGE_FILE says.
 
 The file has a JSON object. `weights` is a key of `FAULTS`, `rank` limits that to one data-parallel rank, and
-`transfers_from` makes a decode engine read the wrong blocks from the prefill engine with that name. When the engine has
-applied a change, it writes the same text to the file with the suffix `.RANK`.
+`transfers_from` makes a decode engine read the wrong blocks from the prefill engine with that name. `slow` makes each
+step of vLLM take so many times as long. When the engine has applied a change, it writes the same text to the file with
+the suffix `.RANK`.
 """
 
 import json
@@ -81,6 +82,15 @@ def prepare_vllm() -> None:
     operations._supports_onednn = False
     worker = import_module("vllm.v1.worker.cpu_worker").CPUWorker
     after_loading(worker, lambda it: watch(it.get_model(), it.parallel_config.data_parallel_index))
+    execute = worker.execute_model
+
+    def execute_slowly(*arguments: Any, **named: Any) -> Any:
+        factor, began = json.loads(Path(os.environ[VARIABLE]).read_text()).get("slow", 1), time.monotonic()
+        output = execute(*arguments, **named)
+        time.sleep((factor - 1) * (time.monotonic() - began))
+        return output
+
+    worker.execute_model = execute_slowly
 
     connector = import_module("vllm.distributed.kv_transfer.kv_connector.v1.nixl.connector").NixlBaseConnector
     allocated = connector.update_state_after_alloc

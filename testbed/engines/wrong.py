@@ -1,6 +1,7 @@
 """Tests the output check on real engines. It prints times, and fails only on a wrong verdict or answer.
 
 engines   vLLM: a NaN, zeroed layers and noise, under traffic and after a pause; one rank of two; clients' garbage
+examine   vLLM: `seamctl check --worker-urls` on three healthy engines, and then with noise in one and another slow
 pairs     vLLM with NIXL, two prefill and two decode engines: one pair reads the wrong blocks
 sglang    SGLang: noise
 routers   vLLM: the wrong answers through Seam and through vllm-router, with noise in one engine of two
@@ -9,6 +10,7 @@ healthy   vLLM: many checks of healthy engines under load, in pools that mix flo
 
 import argparse
 import json
+import subprocess
 import time
 import urllib.request
 from collections.abc import Callable
@@ -30,6 +32,7 @@ Culprit = tuple[str, str, list[int], str | None]
 """A finding's part, engine, ranks and decode engine."""
 
 ANSWERS_AFTER_VERDICT = 8
+SLOWDOWN = 4
 CHECKS = "seam_gateway_checks_total"
 
 
@@ -123,6 +126,28 @@ def check_engines(cluster: Cluster, _: argparse.Namespace) -> None:
     stop_all([gateway.agent.process])
     gateway = cluster.start_one_command([single, double])
     row("excluded after seconds", f"{wait_until(lambda: excluded(gateway) == [whole], TIMEOUT_S, 'it is found'):.1f}")
+
+
+def examine(cluster: Cluster, args: argparse.Namespace) -> None:
+    started, (_, damaged, slow) = start_pool(cluster, [1, 1, 1])
+
+    def expect(status: int, marks: list[list[str]]) -> None:
+        words = ["check", "--worker-urls", *(engine.url for engine in started)]
+        print("$ seamctl", *words, flush=True)
+        command = [args.programs / "seamctl", *words]
+        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+        print(f"{done.stdout}exit status {done.returncode}", flush=True)
+        rows = [line for line in done.stdout.splitlines() if line.startswith(" 127.0.0.1-")]
+        found = [[mark for mark in ("WRONG", "SLOW") if mark in line] for line in rows]
+        if (done.returncode, found) != (status, marks):
+            raise RuntimeError(f"expected the status {status} and the marks {marks}, found {found}")
+
+    heading("Three healthy engines")
+    expect(0, [[], [], []])
+    heading(f"The second has noise in its weights, and each step of the third takes {SLOWDOWN} times as long")
+    damaged.set(weights="noise")
+    slow.set(slow=SLOWDOWN)
+    expect(1, [[], ["WRONG"], ["SLOW"]])
 
 
 def check_pairs(cluster: Cluster, _: argparse.Namespace) -> None:
@@ -220,6 +245,7 @@ def check_healthy(cluster: Cluster, args: argparse.Namespace) -> None:
 
 PARTS = {
     "engines": check_engines,
+    "examine": examine,
     "pairs": check_pairs,
     "sglang": check_sglang,
     "routers": compare_routers,

@@ -287,3 +287,16 @@ async fn revisions_are_not_paired_and_a_worker_is_listed_only_if_it_has_a_server
     assert_eq!((old.legs(Leg::Decode), new.legs(Leg::Decode)), (0, 6));
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pods_are_examined_without_a_gateway() {
+    let (api, engine) = (ApiServer::start().await, Engines::default().start(aggregated()));
+    let server = format!("--set gateway.discovery.api_server=http://{}", api.address);
+    let flags = format!("{server} --selector app=llm --service-discovery-namespace llm");
+    let report = crate::examine::examine(&flags, 1).await;
+    assert!(report["notes"].to_string().contains("no pod"), "{report:#}");
+    api.put(&pod("a", "any", engine.address()));
+    let report = crate::examine::examine(&flags, 0).await;
+    assert_eq!((&report["engines"][0]["name"], &report["engines"][0]["output"]), (&json!("a"), &json!("right")));
+    assert_eq!(report["gateway_command"], format!("seam-agent {flags} --service-discovery"));
+}

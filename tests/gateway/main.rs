@@ -22,6 +22,7 @@ mod engine_keys;
 mod engines;
 mod errors;
 mod evacuation;
+mod examine;
 mod faults;
 mod further_routes;
 mod gray;

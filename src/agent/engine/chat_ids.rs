@@ -24,6 +24,11 @@ fn remedy(status: &EngineStatus) -> Option<&'static str> {
     (Version::parse(&status.version)? >= since).then(|| status.chat_ids_remedy())?
 }
 
+/// Whether its poller sends this engine the request of [`ask`].
+pub(crate) fn is_asked(status: &EngineStatus) -> bool {
+    !status.state.is_down() && !status.models.is_empty() && remedy(status).is_some()
+}
+
 /// What an engine that ignores the ids cannot do, and the remedy.
 pub(crate) fn problem(status: &EngineStatus) -> Option<String> {
     let remedy = remedy(status).filter(|_| status.ignores_chat_ids)?;

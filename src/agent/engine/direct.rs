@@ -22,8 +22,8 @@ use crate::agent::supervisor::restarting;
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::console::Kind;
-use crate::cores::routing::{Address, Input, StatusUpdate};
-use crate::engines::{Credentials, EngineStatus};
+use crate::cores::routing::{Address, EngineView, Input, StatusUpdate};
+use crate::engines::{Credentials, EngineStatus, State};
 use crate::io::config::{AgentConfig, EngineSpec, MAX_ENGINES};
 
 /// The engines that the gateway polls itself, except while an agent reports them.
@@ -59,6 +59,7 @@ struct DirectEngine {
     credentials: Credentials,
     number: u64,
     address: Mutex<Address>,
+    status: Mutex<Arc<EngineStatus>>,
 }
 
 impl DirectEngine {
@@ -239,7 +240,14 @@ impl DirectEngines {
         credentials: Credentials,
     ) -> Arc<DirectEngine> {
         let number = self.added.fetch_add(1, Ordering::Relaxed);
-        Arc::new(DirectEngine { origin, spec, credentials, number, address: Mutex::new(address) })
+        Arc::new(DirectEngine {
+            origin,
+            spec,
+            credentials,
+            number,
+            address: Mutex::new(address),
+            status: Mutex::default(),
+        })
     }
 
     /// Removes an engine, so that it gets no new requests. Returns false if no engine has this name.
@@ -276,6 +284,24 @@ impl DirectEngines {
             Some(_) => None,
             None => self.cores.router.report(Input::StatusOfRemoved(engine.spec.name.clone(), Box::new(status))),
         };
+    }
+
+    /// Waits up to `timeout` until every direct engine has been polled once, and returns the gateway's engines.
+    pub(crate) async fn first_statuses(&self, timeout: Duration) -> Vec<EngineView> {
+        let views = || self.cores.router.read(|fleet, now| fleet.views(now));
+        let mut changes = self.cores.router.subscribe();
+        let is_pending = |engine: &EngineView| engine.agent.is_none() && engine.state == State::Unknown;
+        let all_polled = async {
+            self.discovery.first_result().await;
+            while views().iter().any(is_pending) && changes.changed().await.is_ok() {}
+        };
+        let _ = tokio::time::timeout(timeout, all_polled).await;
+        views()
+    }
+
+    /// The result of an engine's last poll; `None` if it is not listed.
+    pub(crate) fn status(&self, name: &NodeName) -> Option<Arc<EngineStatus>> {
+        Some(self.engines.borrow().get(name)?.status.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
     /// An engine's `stuck_after`; `None` if it is not listed.

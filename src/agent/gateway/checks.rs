@@ -9,10 +9,11 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use super::probes::Timing;
 use super::state::Gateway;
 use crate::cores::routing::{Check, CheckResult, Fleet, Grade, Route, Sample, Subject, Target};
 use crate::engines::copy_prompt::{CopyPrompt, PromptKind};
-use exchange::{Exchange, NoOutput};
+use exchange::{Exchange, NoOutput, Output};
 
 /// How often the router is asked for checks, and the least pause after a result.
 const PLAN_INTERVAL: Duration = Duration::from_millis(250);
@@ -45,8 +46,7 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
 
 async fn perform(gateway: Arc<Gateway>, check: Check) {
     let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
-    let prompt =
-        CopyPrompt::padded(check.kind, seed, check.context_tokens, check.padding_tokens).in_form(check.is_chat);
+    let prompt = prompt_for(&check, seed);
     let (grade, output) = ask(&gateway, &check, &check.legs, &prompt).await;
     let is_wrong = grade == Grade::Wrong;
     let find_control = |fleet: &Fleet, _| fleet.checker().control_for((check.legs.ids(), check.kind), seed);
@@ -56,19 +56,32 @@ async fn perform(gateway: Arc<Gateway>, check: Check) {
         None => None,
     };
     let has_broken = output == Err(NoOutput::Broken);
-    let sample = output.ok().filter(|_| is_wrong).map(|received| Sample { expected: prompt.expected(), received });
+    let sample = sample(&prompt, grade, &output);
     let took_ms = began.elapsed().as_millis() as u64;
     let result = CheckResult { has_broken, ..check.result(grade, control, took_ms) };
     gateway.cores.router.record_check((result, sample), true);
 }
 
-/// Sends a prompt, and returns its grade and the start of the output.
-async fn ask(
-    gateway: &Arc<Gateway>,
-    check: &Check,
-    legs: &Subject<Target>,
-    prompt: &CopyPrompt,
-) -> (Grade, Result<String, NoOutput>) {
+/// Sends a check's kind of prompt again, only to time it.
+pub(super) async fn repeat(gateway: &Arc<Gateway>, check: &Check) -> Option<Timing> {
+    let prompt = prompt_for(check, getrandom::u64().unwrap_or_default());
+    let (_, output) = ask(gateway, check, &check.legs, &prompt).await;
+    output.ok().map(|(_, timing)| timing)
+}
+
+fn prompt_for(check: &Check, seed: u64) -> CopyPrompt {
+    CopyPrompt::padded(check.kind, seed, check.context_tokens, check.padding_tokens).in_form(check.is_chat)
+}
+
+/// The texts of a wrong answer.
+fn sample(prompt: &CopyPrompt, grade: Grade, output: &Output) -> Option<Sample> {
+    let (text, _) = output.as_ref().ok().filter(|_| grade == Grade::Wrong)?;
+    let received = text.trim_start_matches(' ').chars().take(MAX_RECEIVED_CHARS).collect();
+    Some(Sample { expected: prompt.expected(), received })
+}
+
+/// Sends a prompt, and grades the output.
+async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prompt: &CopyPrompt) -> (Grade, Output) {
     let (model, engine) = (&check.model, legs.target.engine.kind);
     let route = if check.is_chat { Route::Chat } else { Route::Completions };
     let output = async {
@@ -93,7 +106,7 @@ async fn ask(
         () = lateness => Err(NoOutput::Late),
     };
     let grade = match &output {
-        Ok(output) if prompt.is_answered_by(output) => Grade::Right,
+        Ok((text, _)) if prompt.is_answered_by(text) => Grade::Right,
         Ok(_) => Grade::Wrong,
         Err(NoOutput::Late) => Grade::Timeout,
         Err(NoOutput::Rejected) => Grade::Rejected,
@@ -102,5 +115,8 @@ async fn ask(
     let prefill = legs.prefill.as_ref().map(tracing::field::display);
     tracing::debug!(engine = %legs.target, prefill, prompt = %check.kind, %grade, "checked the output");
     gateway.cores.metrics.gateway_checked(check.kind.as_str(), grade.as_str());
-    (grade, output.map(|text| text.trim_start_matches(' ').chars().take(MAX_RECEIVED_CHARS).collect()))
+    if let Some(mut log) = gateway.probe_log() {
+        log.record(Check { legs: legs.clone(), ..check.clone() }, grade, sample(prompt, grade, &output));
+    }
+    (grade, output)
 }

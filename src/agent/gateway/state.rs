@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
@@ -11,6 +11,7 @@ use super::handles::GatewayHandle;
 use super::known_fields::KnownFields;
 use super::leases::Leases;
 use super::log::Log;
+use super::probes::ProbeLog;
 use super::shares::Pool;
 use super::uploads::Uploads;
 use crate::agent::actors::handles::Cores;
@@ -48,6 +49,8 @@ pub(super) struct Gateway {
     pub(super) transcript_memory: Arc<Pool>,
     pub(super) requests: AtomicU64,
     pub(super) spans: mpsc::Sender<(Span, RequestRecord)>,
+    /// `None` in a gateway that serves clients.
+    pub(super) probes: Option<Mutex<ProbeLog>>,
 }
 
 /// Marks a response that came from an engine, and so has that engine's CORS headers.
@@ -59,6 +62,10 @@ impl Gateway {
     pub(super) fn next_request(&self) -> (u64, String) {
         let number = self.requests.fetch_add(1, Ordering::Relaxed);
         (number, [self.name_prefix.as_str(), &number.to_string()].concat())
+    }
+
+    pub(super) fn probe_log(&self) -> Option<MutexGuard<'_, ProbeLog>> {
+        Some(self.probes.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Reads the current `[gateway]` section of the configuration.

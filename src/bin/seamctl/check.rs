@@ -1,10 +1,13 @@
 //! `seamctl check`: checks the output of engines and pairs now, and shows the evidence of wrong output.
 
+mod fleet;
+mod fleet_text;
+
 use std::time::{Duration, UNIX_EPOCH};
 
 use anyhow::anyhow;
-use clap::Args;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{ArgMatches, Args};
 use seam::api::Done;
 use seam::client::{Client, ClientError, segment};
 use seam::unstable::CheckOrder;
@@ -15,9 +18,14 @@ use crate::exit::{Failure, print, print_json};
 use crate::paint::one_line;
 use crate::query::QueryFlags;
 use crate::table::{count, paragraph, span};
+use fleet::Fleet;
 
 pub(crate) const PATH: &str = "/v1/checks";
 pub(crate) const EXAMPLES: &str = "Examples:
+  seamctl check --worker-urls http://gpu-0:8000 http://gpu-1:8000    # needs no gateway
+  seamctl check --prefill http://gpu-0:8000 --decode http://gpu-1:8000
+
+With a running gateway:
   seamctl check                     # after a rollout; the exit status is 1 if something is wrong
   seamctl check http://gpu-1:8000
   seamctl check --requests          # the requests that may have got wrong answers";
@@ -40,10 +48,15 @@ pub(crate) struct Check {
     requests: bool,
     #[command(flatten)]
     flags: QueryFlags,
+    #[command(flatten)]
+    fleet: Fleet,
 }
 
 impl Check {
-    pub(crate) async fn run(self) -> Result<(), Failure> {
+    pub(crate) async fn run(self, matches: &ArgMatches) -> Result<(), Failure> {
+        if Fleet::is_given(matches) {
+            return self.fleet.run(matches, self.flags.json).await;
+        }
         let client = self.flags.agent.client()?;
         let engine = self.engine.as_deref().map(|engine| format!("&engine={}", segment(engine))).unwrap_or_default();
         let path = format!("{PATH}?requests={}{engine}", self.requests);
@@ -180,6 +193,9 @@ fn print_requests(CheckReport { mode, findings, .. }: &CheckReport, engine: Opti
 fn failure(error: ClientError) -> Failure {
     if crate::mesh::is_unknown_route(&error) {
         return Failure::failed(anyhow!("this agent is too old for `seamctl check`, which needs Seam 0.4"));
+    }
+    if matches!(error, ClientError::Unreachable { .. }) {
+        eprintln!("To examine engines without a gateway: seamctl check --worker-urls URL...");
     }
     error.into()
 }

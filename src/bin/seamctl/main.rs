@@ -33,7 +33,7 @@ mod traffic;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use clap_complete::Shell;
 
 use exit::Failure;
@@ -85,9 +85,9 @@ enum Command {
     /// List the engines that a gateway routes to, or add or remove one.
     #[command(after_help = engines::EXAMPLES)]
     Engines(engines::Engines),
-    /// Check now whether engines and prefill/decode pairs give right answers.
+    /// Find engines that are wrong, slow or unlike their peers; or have a running gateway check their output.
     #[command(after_help = check::EXAMPLES)]
-    Check(check::Check),
+    Check(Box<check::Check>),
     /// List the members of the mesh.
     Members(query::QueryFlags),
     /// List the network paths and their health.
@@ -134,13 +134,13 @@ fn main() -> ExitCode {
     let matches =
         help::with_groups(Cli::command()).get_matches_from(query::with_agent_flags_last(std::env::args_os().collect()));
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
-    match run(cli.command) {
+    match run(cli.command, matches.subcommand().map_or(&matches, |(_, of_command)| of_command)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => failure.report(),
     }
 }
 
-fn run(command: Command) -> Result<(), Failure> {
+fn run(command: Command, matches: &ArgMatches) -> Result<(), Failure> {
     match command {
         Command::Demo(demo) => on_runtime(demo.run()),
         Command::MockEngine(engine) => on_runtime(engine.run()),
@@ -158,7 +158,7 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Status(mesh::Scope { flags, all: true }) => on_runtime(mesh::status(flags)),
         Command::Top(agent) => on_runtime(mesh::top(agent)),
         Command::Engines(engines) => on_runtime(engines.run()),
-        Command::Check(check) => on_runtime(check.run()),
+        Command::Check(check) => on_runtime(check.run(matches)),
         Command::Members(flags) => on_runtime(query::members(flags)),
         Command::Paths(mesh::Scope { flags, all: false }) => on_runtime(query::paths(flags)),
         Command::Paths(mesh::Scope { flags, all: true }) => on_runtime(mesh::paths(flags)),

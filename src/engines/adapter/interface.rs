@@ -10,6 +10,16 @@ use crate::engines::{
     AdapterSlots, Connector, EngineMetrics, Facts, Feature, Features, Health, Model, Priority, Version,
 };
 
+/// Advice about an engine's flags, by the sign that it is needed.
+pub(crate) enum WantedFlag {
+    /// The engine reports no load.
+    ForLoad(&'static str),
+    /// The engine reports no time per token, although it has generated some.
+    ForTokenTime(&'static str),
+    /// No status route shows whether the flag is set.
+    Always(&'static str),
+}
+
 /// The routes, parsers and limits of one kind of engine.
 pub(crate) struct Adapter {
     pub(super) name: &'static str,
@@ -27,6 +37,8 @@ pub(crate) struct Adapter {
     pub(crate) priority_header: Option<&'static str>,
     /// The field with the id that the engine logs, and the routes that have it; `None` if it reads `x-request-id`.
     pub(crate) request_id_field: Option<(&'static str, &'static [&'static str])>,
+    /// The changes to its flags that help a gateway.
+    pub(crate) wanted_flags: &'static [WantedFlag],
     /// Whether requests may have `ignore_eos`, which is not part of OpenAI's API.
     pub(crate) takes_ignore_eos: bool,
     /// Whether a chat may have `continue_final_message`, which is not part of it either.

@@ -14,6 +14,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     crash_message: None,
     priority_header: None,
     request_id_field: None,
+    wanted_flags: &[],
     takes_ignore_eos: false,
     continues_chats: false,
     fixed_connector: None,

@@ -4,7 +4,7 @@
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
+use super::{Adapter, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams, WantedFlag};
 use crate::base::model::Role;
 use crate::engines::aborts::{AbortSigns, MessageSign};
 use crate::engines::{
@@ -22,6 +22,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     crash_message: None,
     priority_header: None,
     request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
+    wanted_flags: &[WantedFlag::ForTokenTime("Add --enable-metrics, so that Seam notices when an engine is slow")],
     takes_ignore_eos: true,
     continues_chats: true,
     fixed_connector: Some(Connector::Sglang),

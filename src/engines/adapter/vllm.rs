@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Adapter, MODELS_ROUTE, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams};
+use super::{
+    Adapter, MODELS_ROUTE, Mode, PauseSignal, RankMetrics, RankSelector, Responses, Settings, TokenStreams, WantedFlag,
+};
 use crate::engines::aborts::{AbortSigns, MessageSign};
 use crate::engines::series::{self, Series};
 use crate::engines::{AdapterSlots, EngineMetrics, Facts, Feature, Health, MAX_RANKS, Version, parse_models};
@@ -30,6 +32,10 @@ pub(super) const ADAPTER: Adapter = Adapter {
     crash_message: Some("EngineCore encountered an issue"),
     priority_header: Some("x-vllm-priority"),
     request_id_field: None,
+    wanted_flags: &[
+        WantedFlag::ForLoad("Remove --disable-log-stats, so that Seam sees the load"),
+        WantedFlag::Always("Add --enable-prompt-tokens-details if it is not set, so that Seam sees cache hits"),
+    ],
     takes_ignore_eos: true,
     continues_chats: true,
     fixed_connector: None,

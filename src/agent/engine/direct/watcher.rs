@@ -1,8 +1,8 @@
 //! The task that keeps the status of one direct engine current. It polls the engine, unless an agent or another gateway
 //! does.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, sleep_until};
@@ -33,7 +33,7 @@ struct Watcher<'a> {
     poller: Poller,
     guard: Option<Guard>,
     channel: Channel<'a>,
-    last: EngineStatus,
+    last: Arc<EngineStatus>,
 }
 
 /// Watches an engine until it has been replaced, or has been removed and has finished its requests.
@@ -46,7 +46,7 @@ pub(super) async fn run(direct: Arc<DirectEngines>, engine: Arc<DirectEngine>) {
         poller: Poller::new(spec),
         guard: engine.pod().map(|pod| Guard::new(pod.clone(), spec)),
         channel: direct.cores.shared_polls.join(key()),
-        last: initial_status(spec),
+        last: initial_status(spec).into(),
     };
     let mut resolve_at = Instant::now();
     while direct.has(&engine) || direct.cores.router.read(|fleet, _| fleet.is_finishing(&spec.name)) {
@@ -100,8 +100,9 @@ impl Watcher<'_> {
         if self.direct.has(self.engine) {
             self.announce(&status);
         }
-        self.direct.report(self.engine, status.clone(), poll_began);
-        self.last = status;
+        self.last = Arc::new(status.clone());
+        *self.engine.status.lock().unwrap_or_else(PoisonError::into_inner) = self.last.clone();
+        self.direct.report(self.engine, status, poll_began);
     }
 
     /// Operators usually drain a host and then stop its agent, so an order that names the former agent still drains the
@@ -168,7 +169,7 @@ impl Watcher<'_> {
                     }
                     self.report(*status, since);
                 }
-                News::Unchanged if self.last.draining != self.is_drained() => self.report(self.last.clone(), since),
+                News::Unchanged if self.last.draining != self.is_drained() => self.report((*self.last).clone(), since),
                 News::Unchanged => {}
                 News::Doubt => break,
             }

@@ -12,11 +12,15 @@ use super::super::call::{Call, CallError, Outcome, Started};
 use super::super::caller::Caller;
 use super::super::concurrent_legs::{Pair, Stopped, build_legs};
 use super::super::kv::{HeldKv, KvOffer};
+use super::super::probes::Timing;
 use super::super::state::Gateway;
 use super::super::transfers::TimedTransfer;
 use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, Transfer};
 use crate::engines::EngineKind;
-use crate::engines::copy_prompt::{REQUEST_ID_PREFIX, output_text};
+use crate::engines::copy_prompt::{OUTPUT_TOKENS, REQUEST_ID_PREFIX, output_text};
+
+/// The text of a response, and its times.
+pub(super) type Output = Result<(String, Timing), NoOutput>;
 
 /// Why a prompt got no output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -59,29 +63,40 @@ impl<'a> Exchange<'a> {
     }
 
     /// Returns the output. `is_timed` says whether a KV transfer counts as a sample of its pair's path.
-    pub(super) async fn send(
-        self,
-        Subject { prefill, target }: &Subject<Target>,
-        is_timed: bool,
-    ) -> Result<String, NoOutput> {
-        let started = match prefill {
-            None => served(self.call(target).start_successfully(Leg::Aggregated).await)?,
+    pub(super) async fn send(self, Subject { prefill, target }: &Subject<Target>, is_timed: bool) -> Output {
+        if let Some(mut log) = self.gateway.probe_log() {
+            log.prompts += 1;
+        }
+        let (sent_at, started) = match prefill {
+            None => (Instant::now(), served(self.call(target).start_successfully(Leg::Aggregated).await)?),
             Some(prefill) if prefill.engine.pairing.connector.is_concurrent() => {
-                self.concurrent(prefill, target).await?
+                (Instant::now(), self.concurrent(prefill, target).await?)
             }
             Some(prefill) => self.sequential(prefill, target, is_timed).await?,
         };
+        let first_token_ms = sent_at.elapsed().as_secs_f64() * 1e3;
         let first_token = (Instant::now(), count_events(started.first.as_ref().and_then(|it| it.data_ref())));
         let response = self.call(target).finish(started).await.map_err(failed)?;
-        self.report_token_time(target, first_token, count_events(Some(&response)));
-        output_text(&response, self.request.demand.route == Route::Chat).ok_or(NoOutput::Broken)
+        let token_ms = token_ms(first_token, count_events(Some(&response)));
+        // Other kinds of engines have this time in their metrics.
+        if let Some(ms) = token_ms.filter(|_| target.engine.kind == Some(EngineKind::FALLBACK)) {
+            self.gateway.cores.router.step(Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0));
+        }
+        let text = output_text(&response, self.request.demand.route == Route::Chat).ok_or(NoOutput::Broken)?;
+        Ok((text, Timing { first_token_ms, token_ms }))
     }
 
     fn call<'b>(&'b self, target: &'b Target) -> Call<'b> {
         Call::new(self.gateway, target, &self.request, &self.caller, &self.name)
     }
 
-    async fn sequential(&self, prefill: &Target, decode: &Target, is_timed: bool) -> Result<Started, NoOutput> {
+    /// Also returns the time at which the decode leg was sent.
+    async fn sequential(
+        &self,
+        prefill: &Target,
+        decode: &Target,
+        is_timed: bool,
+    ) -> Result<(Instant, Started), NoOutput> {
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
         let leg = if returns_offer { Leg::Prefill } else { Leg::PrefillToCache };
         let response = served(self.call(prefill).prefill(leg).await)?;
@@ -108,6 +123,7 @@ impl<'a> Exchange<'a> {
         });
         let offer = held.offer.take();
         let leg = offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg);
+        let sent_at = Instant::now();
         let outcome = self.call(decode).start_successfully(leg).await;
         match &outcome {
             Ok(Outcome::Served(started)) => timed.iter_mut().for_each(|timed| timed.end(started.tokens)),
@@ -115,7 +131,7 @@ impl<'a> Exchange<'a> {
             Err(error) if error.failure.cause == Cause::Connect => held.offer = offer,
             Ok(Outcome::ClientError(_)) | Err(_) => {}
         }
-        served(outcome)
+        Ok((sent_at, served(outcome)?))
     }
 
     async fn concurrent(&self, prefill: &Target, decode: &Target) -> Result<Started, NoOutput> {
@@ -134,15 +150,12 @@ impl<'a> Exchange<'a> {
             Stopped::PrefillRejected(_) | Stopped::DecodeRejected(_) => NoOutput::Rejected,
         })
     }
+}
 
-    /// Times the tokens of an engine whose metrics do not. `first` is the time of the first bytes, and their events.
-    fn report_token_time(&self, target: &Target, (since, first): (Instant, usize), events: usize) {
-        const MIN_EVENTS: usize = 8;
-        if target.engine.kind == Some(EngineKind::FALLBACK) && first == 1 && events >= MIN_EVENTS {
-            let ms = since.elapsed().as_secs_f64() * 1e3 / (MIN_EVENTS - 1) as f64;
-            self.gateway.cores.router.step(Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0));
-        }
-    }
+/// The time per token of a response that has just ended, if its tokens came one by one. `since` is the time of its first
+/// bytes, which had `first` events.
+fn token_ms((since, first): (Instant, usize), events: usize) -> Option<f64> {
+    (first == 1 && events >= OUTPUT_TOKENS).then(|| since.elapsed().as_secs_f64() * 1e3 / (OUTPUT_TOKENS - 1) as f64)
 }
 
 fn count_events(stream: Option<&bytes::Bytes>) -> usize {

@@ -1,0 +1,60 @@
+//! What the prompts of the output check have shown about each endpoint and pair. Only a survey keeps this.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::cores::routing::{Check, Grade, NamedSubject, Sample};
+use crate::engines::copy_prompt::PromptKind;
+
+/// The limit on recorded endpoints and pairs. Further ones count as not checked.
+const MAX_SUBJECTS: usize = 65_536;
+
+/// The times of one response, in milliseconds.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Timing {
+    /// From the start of the leg that generates until its first token.
+    pub(crate) first_token_ms: f64,
+    /// `None` if the tokens arrived together.
+    pub(crate) token_ms: Option<f64>,
+}
+
+/// The prompts of one endpoint or pair.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Probes {
+    pub(crate) grades: BTreeSet<Grade>,
+    /// The texts of the last wrong answer.
+    pub(crate) sample: Option<Sample>,
+    /// The longest check that it has answered, which is therefore safe to repeat.
+    pub(crate) repeatable: Option<Check>,
+    /// The times of those repetitions.
+    pub(crate) timings: Vec<Timing>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ProbeLog {
+    /// The prompts that were sent. A split one counts once.
+    pub(crate) prompts: usize,
+    pub(crate) subjects: BTreeMap<NamedSubject, Probes>,
+}
+
+impl Probes {
+    pub(crate) fn repeats_long_prompt(&self) -> bool {
+        self.repeatable.as_ref().is_some_and(|check| check.kind == PromptKind::Long)
+    }
+}
+
+impl ProbeLog {
+    pub(super) fn record(&mut self, check: Check, grade: Grade, sample: Option<Sample>) {
+        let subject = check.legs.names();
+        if self.subjects.len() >= MAX_SUBJECTS && !self.subjects.contains_key(&subject) {
+            return;
+        }
+        let probes = self.subjects.entry(subject).or_default();
+        probes.grades.insert(grade);
+        probes.sample = sample.or(probes.sample.take());
+        let is_answered = matches!(grade, Grade::Right | Grade::Wrong);
+        if is_answered && check.kind != PromptKind::Cached && !probes.repeats_long_prompt() {
+            // The padding depends on the engine's settings, and times compare only if the prompts are alike.
+            probes.repeatable = Some(Check { padding_tokens: 0, ..check });
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Measures a fleet once, with the parts of a gateway that poll and check engines. It binds no socket and writes no file.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::engine::admin::EngineAdmin;
+use super::engine::{chat_ids, direct, discovery};
+use super::errors::StartError;
+use super::gateway::{self, ClientAccess, Dependencies, GatewayHandle, ProbeLog};
+use super::parts::Parts;
+use crate::base::model::NodeName;
+use crate::cores::routing::{CheckReport, EngineView, Input};
+use crate::engines::EngineStatus;
+use crate::io::config::AgentConfig;
+use crate::io::metrics::Metrics;
+
+/// The first polls end within the first share of the time, and the output check within the second.
+const POLLS_SHARE: f64 = 0.2;
+const CHECKS_SHARE: f64 = 0.7;
+const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Everything that was measured.
+pub(crate) struct Survey {
+    pub(crate) engines: Vec<(EngineView, Arc<EngineStatus>)>,
+    /// The engines that served other clients meanwhile.
+    pub(crate) busy: BTreeSet<NodeName>,
+    pub(crate) checks: CheckReport,
+    pub(crate) log: ProbeLog,
+    /// The pairs that the router finds slow by the decode engines' own metrics.
+    pub(crate) slow_pairs: BTreeSet<(NodeName, NodeName)>,
+    /// A sentence for each prefill or decode engine that fits no partner.
+    pub(crate) mismatches: Vec<String>,
+    /// Why pods are missing.
+    pub(crate) notes: Vec<String>,
+    pub(crate) is_timing_complete: bool,
+}
+
+/// Returns within `limit`. `progress` is called several times a second, with the current step and the prompts so far.
+pub(crate) async fn run(
+    config: AgentConfig,
+    limit: Duration,
+    progress: &dyn Fn(&'static str, usize),
+) -> Result<Survey, StartError> {
+    let began = Instant::now();
+    let parts = Parts::new(Arc::new(Metrics::new(config.policy.profile.as_str(), config.metrics.max_paths)));
+    let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&config)?));
+    let router = &parts.cores.router;
+    router.configure(&config);
+    parts.direct.configure(direct::load(&config)?);
+    let mut tasks = JoinSet::new();
+    tasks.spawn(direct::watch(parts.direct.clone()));
+    tasks.spawn(discovery::run(parts.direct.clone()));
+    tasks.spawn(gateway::follow(
+        parts.cores.clone(),
+        None,
+        config.node.name.clone(),
+        false,
+        parts.direct.common.subscribe(),
+    ));
+
+    progress("Reading the engines' settings", 0);
+    let first_views = parts.direct.first_statuses(limit.mul_f64(POLLS_SHARE)).await;
+
+    let (_sender, config) = watch::channel(Arc::new(config));
+    let engines = EngineAdmin { direct: parts.direct.clone(), config: config.clone() };
+    let dependencies = Dependencies { cores: parts.cores.clone(), handle, log: parts.gateway_log.clone(), engines };
+    let prober = gateway::start_prober(config, dependencies);
+    let report_while = async |step, goes_on: &dyn Fn() -> bool| {
+        while goes_on() {
+            progress(step, prober.read(|log| log.prompts));
+            sleep(REFRESH_INTERVAL).await;
+        }
+    };
+    router.step(Input::CheckNow { engine: None, is_quick: false });
+    let is_checking = || router.check_report(None).is_pending && began.elapsed() < limit.mul_f64(CHECKS_SHARE);
+    report_while("Checking their output", &is_checking).await;
+    let checks = router.check_report(None);
+
+    let is_timing_complete = tokio::select! {
+        timed = timeout_at(began + limit, prober.time_all()) => timed.is_ok(),
+        () = report_while("Timing them", &|| true) => false,
+    };
+
+    let views = router.read(|fleet, now| fleet.views(now));
+    // One request of a rank may be the survey's own.
+    let busy = first_views.iter().chain(&views).filter(|view| view.ranks.iter().any(|rank| rank.requests > 1));
+    let busy = busy.map(|view| view.name.clone()).collect();
+    let engines =
+        Vec::from_iter(views.into_iter().filter_map(|it| parts.direct.status(&it.name).map(|status| (it, status))));
+    let mut log = prober.read(ProbeLog::clone);
+    log.prompts += engines.iter().filter(|(_, status)| chat_ids::is_asked(status)).count();
+    let (slow_pairs, mismatches) = router.read(|fleet, _| {
+        (fleet.slow_pairs().map(|(from, to)| (from.clone(), to.clone())).collect(), fleet.engines.mismatches())
+    });
+    let notes = parts.direct.discovery.notes();
+    Ok(Survey { engines, busy, checks, log, slow_pairs, mismatches, notes, is_timing_complete })
+}

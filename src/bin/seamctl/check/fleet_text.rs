@@ -1,0 +1,89 @@
+//! Formats an examination. Much of its text comes from the engines, so it passes through `one_line`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use seam::console::names;
+use seam::unstable::examine::{EngineResult, Examination, Output, PairResult, Speed};
+
+use crate::paint::one_line;
+use crate::table::{count, grid, or_dash, paragraph, unwrapped};
+
+/// A matrix with more prefill engines than this continues below.
+const MAX_COLUMNS: usize = 3;
+
+pub(super) fn text(examination: &Examination, seconds: u64, gateway_command: &str) -> String {
+    let Examination { engines, pairs, problems, notes, flags, prompts } = examination;
+    let head = ["engine", "role", "model", "state", "output", "per token", "long prompt", "differs in"];
+    let flags = flags.iter().map(|(advice, which)| match which.len() == engines.len() {
+        true => format!("{advice}."),
+        false => format!("{advice} ({}).", names(which)),
+    });
+    let found = if problems.is_empty() { "no problem".to_owned() } else { count(problems.len(), "problem") };
+    let mut parts = vec![
+        if engines.is_empty() { String::new() } else { unwrapped(head, engines.iter().map(row)) },
+        matrix(pairs),
+        format!(
+            "Examined {} with {} in {seconds} s, and found {found}.\n",
+            count(engines.len(), "engine"),
+            count(*prompts, "prompt")
+        ),
+        list("What to do", problems),
+        list("Notes", notes),
+        list("Engine flags that would help Seam", &Vec::from_iter(flags)),
+        format!("To start a gateway for these engines:\n  {}\n", one_line(gateway_command)),
+    ];
+    parts.retain(|part| !part.is_empty());
+    parts.join("\n")
+}
+
+fn row(engine: &EngineResult) -> [String; 8] {
+    [
+        engine.name.to_string(),
+        engine.role.to_string(),
+        or_dash(engine.model.as_deref().map(one_line)),
+        format!("{}{}", engine.state, if engine.is_busy { ", busy" } else { "" }),
+        output(engine.output),
+        or_dash(engine.token.as_ref().map(speed)),
+        or_dash(engine.prefill.as_ref().map(speed)),
+        or_dash((!engine.differences.is_empty()).then(|| one_line(&engine.differences.join(", ")))),
+    ]
+}
+
+fn output(output: Output) -> String {
+    match output {
+        Output::Unchecked => "-".to_owned(),
+        Output::Right | Output::Rejected => output.to_string(),
+        Output::Doubtful | Output::Error | Output::Timeout | Output::Wrong => output.as_str().to_uppercase(),
+    }
+}
+
+fn speed(Speed { ms, ratio, is_slow, .. }: &Speed) -> String {
+    let ratio = ratio.map(|ratio| format!(" ({ratio:.1}x)")).unwrap_or_default();
+    format!("{ms:.*} ms{ratio}{}", usize::from(*ms < 10.0), if *is_slow { " SLOW" } else { "" })
+}
+
+/// Decode engines are the rows, because fleets have more of them.
+fn matrix(pairs: &[PairResult]) -> String {
+    let cell = |pair: &PairResult| match &pair.transfer {
+        Some(transfer) if pair.output == Output::Right => speed(transfer),
+        _ => output(pair.output),
+    };
+    let mut rows: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
+    for pair in pairs {
+        rows.entry(pair.decode.as_str()).or_default().insert(pair.prefill.as_str(), cell(pair));
+    }
+    let prefills = Vec::from_iter(BTreeSet::from_iter(pairs.iter().map(|pair| pair.prefill.as_str())));
+    let what = if pairs.iter().any(|pair| pair.includes_prefill) { "Prefill and KV transfer" } else { "KV transfer" };
+    let tables = prefills.chunks(MAX_COLUMNS).map(|columns| {
+        let rows = rows.iter().map(|(decode, cells)| {
+            [(*decode).to_owned()].into_iter().chain(columns.iter().map(|it| or_dash(cells.get(it)))).collect()
+        });
+        format!("{what} of a long prompt:\n{}", grid(&[&["to \\ from"], columns].concat(), rows))
+    });
+    Vec::from_iter(tables).join("\n")
+}
+
+fn list(title: &str, items: &[String]) -> String {
+    let item = |text: &String| format!("  - {}\n", paragraph(&one_line(text), 4).trim_end().replace('\n', "\n    "));
+    if items.is_empty() { String::new() } else { format!("{title}:\n{}", items.iter().map(item).collect::<String>()) }
+}

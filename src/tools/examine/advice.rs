@@ -1,0 +1,174 @@
+//! Decides what is at fault, and says what to do about it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::report::{EngineResult, Examination, Output, PairResult, Speed};
+use crate::agent::engine::chat_ids;
+use crate::agent::survey::Survey;
+use crate::base::model::NodeName;
+use crate::cores::console::names;
+use crate::cores::routing::{EngineRole, EngineView, Finding, Part, Sample};
+use crate::engines::adapter::WantedFlag;
+use crate::engines::{EngineKind, EngineStatus, State};
+
+pub(super) fn conclude(survey: &Survey, mut engines: Vec<EngineResult>, pairs: Vec<PairResult>) -> Examination {
+    let findings = Vec::from_iter(survey.checks.findings.iter().filter(|finding| finding.ended_ms.is_none()));
+    let mut problems = Vec::from_iter(findings.iter().map(|finding| wrong_output(finding)));
+    let mut flags: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
+    let passing =
+        BTreeSet::from_iter(engines.iter().filter(|it| it.output == Output::Right).map(|it| it.model.clone()));
+    for (engine, (view, status)) in engines.iter_mut().zip(&survey.engines) {
+        let problem = unusable(view, status)
+            .or_else(|| failed_prompts(engine, passing.contains(&engine.model)))
+            .or_else(|| slowness(engine));
+        let is_blamed = findings.iter().any(|it| it.part != Part::Pair && it.engine == engine.name);
+        engine.is_at_fault = problem.is_some() || is_blamed || engine.output == Output::Wrong;
+        problems.extend(problem.map(|problem| format!("{} {problem}", engine.name)));
+        wanted_flags(engine, status)
+            .into_iter()
+            .for_each(|flag| flags.entry(flag).or_default().push(engine.name.clone()));
+    }
+    problems.extend(pair_problems(&engines, &pairs));
+    problems.extend(survey.mismatches.iter().map(|mismatch| format!("{mismatch}. Start them alike.")));
+    if survey.checks.is_pending {
+        problems.push("The output check did not finish. Allow more time, as with --within 5m.".to_owned());
+    } else if engines.is_empty() {
+        problems.push("No engine was found. Check the selector, the namespace and the port.".to_owned());
+    } else if problems.is_empty() && passing.is_empty() {
+        problems.push(
+            "No engine's output could be checked. List engines that generate text, and both sides of pairs.".to_owned(),
+        );
+    }
+    Examination { notes: notes(survey, &engines), engines, pairs, problems, flags, prompts: survey.log.prompts }
+}
+
+fn evidence(sample: Option<&Sample>) -> String {
+    sample.map(|it| format!(": expected {:?}, received {:?}", it.expected, it.received)).unwrap_or_default()
+}
+
+fn wrong_output(finding: &Finding) -> String {
+    let remedy = match finding.part {
+        Part::Engine | Part::Model => "Take it out of your router, and restart it.",
+        Part::Sending | Part::Receiving | Part::Pair => "Check the network, and flush the decode engines' caches.",
+    };
+    format!("{}{}. {remedy}", finding.headline(), evidence(finding.sample.as_ref()))
+}
+
+/// Why a gateway could not use the engine as it is listed.
+fn unusable(view: &EngineView, status: &EngineStatus) -> Option<String> {
+    let (state, detail) = (view.state_text(), &view.detail);
+    let ranks_down = names(view.ranks.iter().filter(|rank| rank.state.is_down()).map(|rank| rank.rank));
+    Some(match view.state {
+        State::Unknown => "did not respond in time. Check its URL and its log.".to_owned(),
+        State::Dead if detail.contains("certificate") => {
+            format!("is not trusted: {detail}. Give its CA with --set engine.ca=FILE.")
+        }
+        State::Dead | State::Stuck => format!("is {state}: {detail}. Read its log."),
+        State::Asleep => "is asleep, so it was not examined. Wake it, or leave it out.".to_owned(),
+        State::Up if status.hides_models => "needs an API key. Give it with --set engine.token_file=FILE.".to_owned(),
+        State::Up if status.models.is_empty() => format!("lists no model: {detail}."),
+        State::Up if !ranks_down.is_empty() => {
+            format!("has ranks that are stuck or asleep: {ranks_down}. Read its log.")
+        }
+        State::Up if status.aggregated_only && view.role != EngineRole::Both => {
+            "cannot transfer KV caches. Start it with a KV connector, or list it with --worker-urls.".to_owned()
+        }
+        State::Up => return None,
+    })
+}
+
+fn failed_prompts(engine: &EngineResult, does_peer_pass: bool) -> Option<String> {
+    let evidence = evidence(engine.sample.as_ref());
+    Some(match (engine.output, does_peer_pass) {
+        (Output::Timeout, _) => slowness(engine)
+            .unwrap_or_else(|| "did not answer a prompt in time. Read its log, and restart it if it hangs.".to_owned()),
+        (Output::Error, _) => "failed a prompt with an error. Read its log.".to_owned(),
+        (Output::Rejected, true) => "rejects prompts that its peers answer. Compare their flags and keys.".to_owned(),
+        (Output::Doubtful, true) => {
+            format!(
+                "has passed no prompt, unlike its peers{evidence}. Compare their weights, and try a prompt of yours."
+            )
+        }
+        (Output::Doubtful, false) => format!(
+            "has passed no prompt{evidence}. It is broken, or its model cannot copy words: examine it together with a \
+             healthy engine of that model."
+        ),
+        (Output::Rejected, false) | (Output::Right | Output::Unchecked | Output::Wrong, _) => return None,
+    })
+}
+
+fn slowness(engine: &EngineResult) -> Option<String> {
+    [(&engine.token, "a token"), (&engine.prefill, "a long prompt")].into_iter().find_map(|(speed, what)| {
+        let Speed { ratio, rank, .. } = speed.as_ref().filter(|speed| speed.is_slow)?;
+        let rank = rank.map(|rank| format!("rank {rank} ")).unwrap_or_default();
+        Some(format!(
+            "{rank}is slow: {what} takes {:.1} times as long as on its peers. Look for a throttled GPU, or another \
+             process on its host.",
+            (*ratio)?
+        ))
+    })
+}
+
+/// The problems of pairs that no engine's fault explains, with one sentence for each kind.
+fn pair_problems(engines: &[EngineResult], pairs: &[PairResult]) -> Vec<String> {
+    let faulty = BTreeSet::from_iter(engines.iter().filter(|it| it.is_at_fault).map(|it| &it.name));
+    let mut by_problem: BTreeMap<&str, Vec<String>> = BTreeMap::new();
+    for pair in pairs.iter().filter(|it| !faulty.contains(&it.prefill) && !faulty.contains(&it.decode)) {
+        let is_slow = pair.transfer.as_ref().is_some_and(|speed| speed.is_slow);
+        let problem = match pair.output {
+            Output::Error | Output::Timeout | Output::Rejected => {
+                "fail. Check --kv-connector, and that decode engines reach the side channel or bootstrap port."
+            }
+            Output::Doubtful => "have passed no prompt. Check --kv-connector, and compare the engines' weights.",
+            Output::Right if is_slow && pair.includes_prefill => "are slow. Check the prefill engine, and the network.",
+            Output::Right if is_slow => "are slow. Check the network between them.",
+            Output::Right | Output::Unchecked | Output::Wrong => continue,
+        };
+        by_problem.entry(problem).or_default().push(format!("from {} to {}", pair.prefill, pair.decode));
+    }
+    by_problem.into_iter().map(|(problem, pairs)| format!("KV transfers {} {problem}", names(pairs))).collect()
+}
+
+fn wanted_flags(engine: &EngineResult, status: &EngineStatus) -> Vec<String> {
+    let Some(kind) = EngineKind::from_name(&status.kind).filter(|_| status.state == State::Up) else {
+        return Vec::new();
+    };
+    let wanted = kind.adapter().wanted_flags.iter().filter_map(|flag| match *flag {
+        WantedFlag::ForLoad(advice) => (!status.load.is_read).then_some(advice),
+        WantedFlag::ForTokenTime(advice) => {
+            (engine.token.is_some() && status.load.token_time_ms.is_none()).then_some(advice)
+        }
+        WantedFlag::Always(advice) => Some(advice),
+    });
+    let cache = status.lacks_prefix_cache.then_some("Turn on the prefix cache, so that routing by prefix pays");
+    let chat_ids = status.chat_ids_remedy().filter(|_| status.ignores_chat_ids);
+    let chat_ids = chat_ids.map(|remedy| format!("Use {remedy}, so that every chat can move to another engine"));
+    wanted.chain(cache).map(str::to_owned).chain(chat_ids).collect()
+}
+
+fn notes(survey: &Survey, engines: &[EngineResult]) -> Vec<String> {
+    let about = |is: fn(&EngineResult) -> bool, text: &str| {
+        let names = names(engines.iter().filter(|it| !it.is_at_fault && is(it)).map(|it| &it.name));
+        (!names.is_empty()).then(|| format!("{text}: {names}"))
+    };
+    let general = [
+        about(|it| it.is_busy, "Busy with other clients, so only the engine's own metrics can show that it is slow"),
+        about(
+            |it| it.token.is_some() && it.token.iter().chain(&it.prefill).all(|speed| speed.ratio.is_none()),
+            "Without a peer of the same model and role to compare with",
+        ),
+        about(|it| it.output == Output::Rejected, "Not checked, because it rejects requests for text"),
+        about(|it| it.output == Output::Unchecked, "Not checked, for lack of time, a partner or a single model"),
+        (!survey.is_timing_complete).then(|| "Not everything was timed in full; --within allows more time".to_owned()),
+    ];
+    let details = engines.iter().zip(&survey.engines).filter_map(|(engine, (_, status))| {
+        let is_news = !engine.is_at_fault && status.detail != chat_ids::problem(status).unwrap_or_default();
+        is_news.then(|| format!("{}: {}", engine.name, status.detail))
+    });
+    let models = survey.checks.models.iter().filter_map(|it| {
+        let why = it.warning.as_ref().or(it.cannot_be_checked.as_ref().filter(|_| it.passed > 0))?;
+        Some(format!("The model {} is not fully checked: {why}", it.model))
+    });
+    let all = survey.notes.iter().cloned().chain(details).chain(models).chain(general.into_iter().flatten());
+    all.map(|note| note + ".").collect()
+}
