@@ -14,6 +14,7 @@ from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 from incident import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, SLOW_NIC, TOKEN, Incident
 from lib.agents import programs_dir
 from lib.processes import until
+from watching import Watching, shows_only_engines
 
 SHOTS = Path("target/console")
 MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
@@ -244,7 +245,7 @@ def seamctl_agrees(incident: Incident) -> None:
     says(r"quarantined for", "paths", "--all")
     says(r"is put back", "put-back", f"{PREFILL[0]}>{SLOW}")
     says(r"is empty now, you can stop it", "drain", SLOW, "--wait")
-    says(r"is not drained", "undrain", SLOW)
+    says(r"is no longer drained|was not drained", "undrain", SLOW)
 
     incident.agents[PREFILL[2]].send_signal(signal.SIGSTOP)
     says(rf"{PREFILL[2]} (does not answer|is down)", "status", "--all")
@@ -267,6 +268,11 @@ def main() -> None:
             executable_path=shutil.which("chromium"),
             args=["--no-proxy-server", "--host-resolver-rules=MAP * 127.0.0.1"],
         )
+        with Watching() as watching:
+            watching.begin()
+            until("the gateway responds", lambda: watching.call("gateway", "GET", "status"))
+            with opened(browser, watching.api["gateway"]) as page:
+                shows_only_engines(watching, page, SHOTS)
         incident.begin()
         page = opened(browser, incident.api["gateway"])
         expect(page.get_by_role("heading", level=1)).to_contain_text("all well")

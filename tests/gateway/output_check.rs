@@ -80,6 +80,8 @@ async fn an_engine_that_garbles_is_found_avoided_shown_and_taken_back() {
         assert!(text.contains(&headline) && text.contains("received \"!!!!!!!!"), "{words}: {text}");
         assert!(found == status || words == "status --all", "{words}: {found}");
     }
+    assert!(gateway.seamctl("status").await.1.starts_with(&format!("Serving. {headline}.")));
+    assert!(gateway.seamctl("status --all").await.1.starts_with(&headline));
     assert!(!gateway.seamctl("explain right").await.1.contains("wrong"));
     assert_eq!(gateway.seamctl("check --requests").await, (0, "wrong\n".to_owned()));
     assert_eq!(gateway.seamctl(&format!("check {}", good.url())).await.0, 0);
@@ -235,5 +237,23 @@ async fn the_status_says_what_an_engine_is_doing_that_has_not_failed() {
     assert_eq!((&engines[0]["state"], &engines[0]["down_reason"]), (&json!("dead"), &json!("stopping")));
     engine.kill().await;
     begins("Not serving. 1 engine: 1 dead.").await;
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn draining_the_only_engine_by_its_url_fails_a_status_that_requires_serving() {
+    let engine = Engine::start(aggregated()).unwrap();
+    let gateway = Host::checking(&[(&engine, Both)], &[]).await;
+    let (status, text) = gateway.seamctl("status --all --require-serving").await;
+    assert!(status == 0 && text.contains(" both ") && !text.contains("admitted") && !text.contains("pairs"), "{text}");
+    assert_eq!(gateway.seamctl(&format!("drain {}/other", engine.url())).await.0, 1);
+    assert_eq!(gateway.seamctl(&format!("drain {}", engine.url())).await.0, 0);
+    for (words, status) in [("status", 0), ("status --require-serving", 1), ("status --json --require-serving", 1)] {
+        assert_eq!(gateway.seamctl(words).await.0, status, "{words}");
+    }
+    for expected in ["is no longer drained", "was not drained"] {
+        let (status, text) = gateway.seamctl(&format!("undrain {}", engine.address())).await;
+        assert!(status == 0 && text.contains(expected), "{text}");
+    }
     gateway.ends().await;
 }

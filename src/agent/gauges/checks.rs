@@ -30,7 +30,7 @@ pub(super) fn update(parts: &Parts, logged: &mut Logged) {
         history.record_shared(&new.engine, Kind::Engine, new.headline());
     }
     for old in logged.findings.iter().filter(|old| !findings.iter().any(|new| new.is_like(old))) {
-        let text = format!("no longer holds: {}", old.headline());
+        let text = format!("resolved: {}", old.headline());
         tracing::info!("{text}");
         history.record_shared(&old.engine, Kind::Engine, text);
     }

@@ -7,6 +7,7 @@ pub use crate::agent::engine::admin::NewEngine;
 use crate::agent::engine::drain::EngineWork;
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::model::{Action, NodeName, Role};
+use crate::cores::console::failures::WrongOutput;
 use crate::cores::console::{Condition, Host, Report, names};
 use crate::cores::routing::{CacheView, EngineRole, EngineView};
 use crate::engines::State;
@@ -129,6 +130,10 @@ impl ServiceInner {
         pending.describe().filter(|(count, _)| *count > 0).map(|(count, what)| format!("{what}: {count}")).collect()
     }
 
+    pub(super) fn wrong_output(&self) -> Vec<WrongOutput> {
+        self.cores.router.findings().iter().map(WrongOutput::from).collect()
+    }
+
     /// Problems that only the router knows of, and that no host's condition shows.
     pub(super) fn routing_notes(&self) -> Vec<String> {
         let mut notes = self.cores.router.read(|fleet, now| {
@@ -151,8 +156,6 @@ impl ServiceInner {
             let caches = fleet.cache_views().into_iter().filter_map(memory_note);
             outliers.chain(fleet.engines.mismatches()).chain(slow).chain(ejected).chain(caches).collect::<Vec<_>>()
         });
-        let findings = self.cores.router.findings();
-        notes.splice(..0, findings.iter().map(|finding| format!("{finding}; run seamctl check --requests")));
         notes.extend(self.parts.direct.discovery.notes());
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {
             if engine.agent.is_none() && !engine.detail.is_empty() {

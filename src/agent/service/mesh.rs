@@ -73,10 +73,12 @@ impl Service {
         let mut results =
             BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
         let (mut failures, mut assumed_gbps, mut nics) = (BTreeMap::new(), AssumedGbps::new(), NicsByHost::new());
+        let mut wrong = Vec::new();
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
                 Some(RpcResult::Response(host)) => {
-                    let HostReport { report, failures: failed, assumed_gbps: rails, nics: own } = *host;
+                    let HostReport { report, failures: failed, wrong_output, assumed_gbps: rails, nics: own } = *host;
+                    wrong.extend(wrong_output);
                     nics.extend((!own.is_empty()).then(|| (member.node.clone(), own)));
                     failures.extend(failed.map(|failed| (member.node.clone(), failed)));
                     assumed_gbps.extend((!rails.is_empty()).then(|| (member.node.clone(), rails)));
@@ -94,7 +96,7 @@ impl Service {
         let orders = OrderLine::all(&inner.parts.console.orders.shared(), now_ms);
         let history = inner.parts.console.history.shared();
         let mut mesh =
-            Overview::with_failures((inner.node.clone(), now_ms), members, (&failures, &nics), orders, history);
+            Overview::with_failures((inner.node.clone(), now_ms), members, (&failures, &wrong, &nics), orders, history);
         inner.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();

@@ -228,7 +228,8 @@ impl ServiceInner {
     /// Warnings about this host's engine and paths.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
         let failures = FailureSummary::of([(&self.node, &self.parts.gateway_log.failures())]);
-        let mut notes = Vec::from_iter(failures.map(|failures| failures.text));
+        let mut notes = Vec::from_iter(self.wrong_output().into_iter().map(|wrong| wrong.text));
+        notes.extend(failures.map(|failures| failures.text));
         if let Some(status) = self.parts.hosted.get().map(|hosted| hosted.summary())
             && !status.detail.is_empty()
         {

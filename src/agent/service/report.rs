@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
 use crate::base::api::{EngineLine, OverrideLine};
 use crate::base::model::{NodeName, RailName, Reason};
-use crate::cores::console::failures::Failures;
+use crate::cores::console::failures::{Failures, WrongOutput};
 use crate::cores::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
 use crate::cores::nics::Nic;
 use crate::cores::policy::explain::explain_candidate;
@@ -26,6 +26,8 @@ pub(crate) struct HostReport {
     /// The gateway's recent request failures; `None` if this host has no gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) failures: Option<Failures>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) wrong_output: Vec<WrongOutput>,
     /// The rails whose bandwidth is neither configured nor known from their device, and the default assumed for each.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) assumed_gbps: BTreeMap<RailName, f64>,
@@ -37,10 +39,11 @@ impl Service {
     pub(crate) async fn report(&self) -> Result<HostReport, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let (now_ms, history) = (cores.clock.now().wall_ms, &inner.parts.console.history);
+        let wrong_output = inner.wrong_output();
         let mut report = Report {
             now_ms,
             draining_since_ms: cores.drain.draining_since_ms(),
-            notes: inner.setup_notes(),
+            notes: wrong_output.iter().map(|it| it.text.clone()).chain(inner.setup_notes()).collect(),
             cells: Cell::all(&inner.path_details(None).await?),
             traffic: history.last_minute(cores.metrics.traffic()),
             refusal: inner.parts.store.last_refusal().and_then(|(record, is_newest)| {
@@ -85,6 +88,7 @@ impl Service {
         Ok(HostReport {
             report,
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
+            wrong_output,
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
             nics: inner.parts.nics.borrow().clone(),
         })

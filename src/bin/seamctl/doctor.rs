@@ -28,7 +28,7 @@ impl Doctor {
         if let Some(config) = &config {
             findings.extend(examine_secret(config));
             findings.extend(examine_gateway_tls(config));
-            findings.extend(examine_engines(config).await);
+            findings.splice(..0, examine_engines(config).await);
         }
         if self.json {
             print_json(&findings)?;

@@ -1,5 +1,6 @@
 //! `seamctl engines`: list, add and remove the engines that a gateway routes to.
 
+mod name_or_url;
 mod text;
 
 use std::path::{Path, PathBuf};
@@ -19,6 +20,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
 use crate::paint::printable;
 use crate::query::QueryFlags;
+pub(crate) use name_or_url::NameOrUrl;
 pub(crate) use text::{condition, problems, summary};
 
 pub(crate) const PATH: &str = "/v1/engines";

@@ -79,7 +79,7 @@ enum Command {
     /// Draw an incident timeline from journals: paths, decisions, members and processes.
     Timeline(timeline::Timeline),
     /// Show whether a gateway or agent is serving, and what is wrong; with --all, for the whole mesh.
-    Status(mesh::Scope),
+    Status(status::StatusFlags),
     /// Show `status --all`, updated live until interrupted.
     Top(query::Agent),
     /// List the engines that a gateway routes to, or add or remove one.
@@ -154,8 +154,7 @@ fn run(command: Command, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Journal(journal) => journal.run(),
         Command::Simulate(simulate) => simulate.run(),
         Command::Timeline(timeline) => timeline.run(),
-        Command::Status(mesh::Scope { flags, all: false }) => on_runtime(status::run(flags)),
-        Command::Status(mesh::Scope { flags, all: true }) => on_runtime(mesh::status(flags)),
+        Command::Status(status) => on_runtime(status.run()),
         Command::Top(agent) => on_runtime(mesh::top(agent)),
         Command::Engines(engines) => on_runtime(engines.run()),
         Command::Check(check) => on_runtime(check.run(matches)),

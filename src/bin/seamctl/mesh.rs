@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use seam::client::{Client, ClientError, segment};
 use seam::console::{Condition, Decisions, Host, Level, Overview, Paths, Why, clock, names};
-use seam::model::{Blame, NodeName};
+use seam::model::{Blame, NodeName, Role};
 use seam::unstable::AssumedGbps;
 use serde_json::Value;
 
@@ -61,7 +61,10 @@ fn overview(mesh: &Overview, traffic: &str) -> String {
     text.extend(first.and_then(|first| first.next.as_ref()).map(|next| format!("Next: {}\n", next.command())));
     text.push('\n');
     text.push_str(traffic);
-    text.extend(mesh.answers.iter().map(|one| format!("{} {}\n", one.question, one.answer)));
+    // Without agents there are no hosts or paths to ask about, so only the last question is left: what has changed.
+    let has_agents = !mesh.rows.is_empty() || mesh.hosts.iter().any(|host| host.pool.is_some());
+    let answers = mesh.answers.iter().skip(if has_agents { 0 } else { mesh.answers.len().saturating_sub(1) });
+    text.extend(answers.filter(|one| !one.is_all_clear()).map(|one| format!("{} {}\n", one.question, one.answer)));
     let others = mesh.findings.iter().filter(|finding| Some(*finding) != first).map(|finding| {
         let next = finding.next.as_ref().filter(|_| finding.level != Level::Notice);
         format!(
@@ -83,7 +86,7 @@ fn overview(mesh: &Overview, traffic: &str) -> String {
         [
             host.node.to_string(),
             host.words.clone(),
-            roles.join(", "),
+            if host.roles == [Role::Prefill, Role::Decode] { "both".to_owned() } else { roles.join(", ") },
             or_dash(host.sessions.map(|(used, max)| format!("{used}/{max}"))),
             or_dash(host.waiting),
             or_dash(host.kv_used.map(|share| format!("{:.0} %", share * 100.0))),
@@ -110,8 +113,7 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
                 "the agent stopped sending updates, so the output above is stale; try another member with --agent"
             )));
         };
-        let mut mesh: Overview = event.json().map_err(Failure::failed)?;
-        mesh.answers.retain(|answer| !answer.is_all_clear());
+        let mesh: Overview = event.json().map_err(Failure::failed)?;
         // An agent of 0.2 has no such route.
         let traffic = with_timeout(client.get("/v1/mesh/traffic?minutes=1")).await.ok();
         let traffic = traffic.as_ref().map(traffic::text).unwrap_or_default();

@@ -14,6 +14,7 @@ use seam::unstable::Evacuation;
 use serde::Serialize;
 use serde_json::json;
 
+use crate::engines::NameOrUrl;
 use crate::exit::{Failure, print, print_json};
 use crate::mesh::{is_unknown_route, with_timeout};
 use crate::query::QueryFlags;
@@ -166,9 +167,9 @@ impl PutBack {
 #[derive(Args)]
 #[command(group = ArgGroup::new("terms").args(["ttl", "reason"]).multiple(true).requires("host"))]
 pub(crate) struct Drain {
-    /// The member to drain, or an engine as `seamctl engines` names it, until --for expires or it restarts [default:
+    /// The member to drain, or an engine's name or URL, until --for expires or it restarts [default:
     /// the agent's own host, until `undrain` or a restart].
-    host: Option<NodeName>,
+    host: Option<NameOrUrl>,
     #[command(flatten)]
     common: OrderFlags,
     #[command(flatten)]
@@ -213,6 +214,7 @@ impl Drain {
             }
             return confirmed;
         };
+        let host = host.resolve(&client).await?;
         let request = OrderRequest { host: Some(host.clone()), ..self.common.request(Action::Drain) };
         let ordered: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
         if !json {
@@ -321,19 +323,33 @@ async fn remaining_work(client: &Client, node: &NodeName) -> Result<Option<Strin
 /// The flags of `seamctl undrain`.
 #[derive(Args)]
 pub(crate) struct Undrain {
-    /// The member to undrain [default: the agent's own host].
-    host: Option<NodeName>,
+    /// The member to undrain, or an engine's name or URL [default: the agent's own host].
+    host: Option<NameOrUrl>,
     #[command(flatten)]
     flags: QueryFlags,
 }
 
 impl Undrain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
-        if self.host.is_some() {
-            return send_order(&self.flags, &OrderRequest { host: self.host, ..OrderRequest::of(Action::Undrain) })
-                .await;
+        let client = self.flags.agent.client()?;
+        if let Some(host) = self.host {
+            let host = host.resolve(&client).await?;
+            let before: Overview = with_timeout(client.get("/v1/mesh")).await?;
+            let request = OrderRequest { host: Some(host.clone()), ..OrderRequest::of(Action::Undrain) };
+            let ordered: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
+            match (self.flags.json, is_drained(&before, &host)) {
+                (true, _) => print_json(&ordered)?,
+                (false, true) => print(&format!("{host} is no longer drained\n"))?,
+                (false, false) => print(&format!("{host} was not drained, so nothing has changed\n"))?,
+            }
+            return check_confirmed(&ordered);
         }
-        let done: Done = self.flags.agent.client()?.delete("/v1/drain").await?;
+        let done: Done = client.delete("/v1/drain").await?;
         if self.flags.json { print_json(&done) } else { print(&format!("{}\nNext: seamctl status\n", done.detail)) }
     }
+}
+
+fn is_drained(mesh: &Overview, host: &NodeName) -> bool {
+    mesh.orders.iter().any(|it| it.order.action == Action::Drain && it.order.host.as_ref() == Some(host))
+        || mesh.host(host).is_some_and(|it| matches!(it.condition, Condition::Draining | Condition::Empty))
 }

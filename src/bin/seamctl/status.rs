@@ -1,5 +1,7 @@
 //! `seamctl status`: the state of one agent. For a gateway, its traffic, engines and problems come first.
 
+use anyhow::anyhow;
+use clap::Args;
 use seam::api::Status;
 use seam::client::Client;
 use seam::model::Role;
@@ -10,14 +12,46 @@ use serde_json::Value;
 
 use crate::engines;
 use crate::exit::{Failure, print, print_json};
-use crate::mesh::with_timeout;
-use crate::paint::printable;
+use crate::mesh::{self, Scope, with_timeout};
+use crate::paint::{one_line, printable};
 use crate::query::QueryFlags;
 use crate::table::{bytes, count, or_dash, pairs, paragraph, role_name, span};
 
 type Rows = Vec<(&'static str, String)>;
 
-pub(crate) async fn run(flags: QueryFlags) -> Result<(), Failure> {
+#[derive(Args)]
+pub(crate) struct StatusFlags {
+    #[command(flatten)]
+    scope: Scope,
+    /// Exit with status 1 if this gateway is "Not serving": each engine is down or drained, and none is asleep.
+    #[arg(long)]
+    require_serving: bool,
+}
+
+impl StatusFlags {
+    pub(crate) async fn run(self) -> Result<(), Failure> {
+        let Scope { flags, all } = self.scope;
+        let client = flags.agent.client()?;
+        if all { mesh::status(flags).await } else { show(flags).await }?;
+        if self.require_serving {
+            let engines: Vec<EngineView> = client.get(engines::PATH).await?;
+            if !engines.iter().any(|engine| takes_requests(engine) || is_asleep(engine)) {
+                return Err(Failure::failed(anyhow!("the gateway is not serving")));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn takes_requests(engine: &EngineView) -> bool {
+    engine.state == State::Up && !engine.draining
+}
+
+fn is_asleep(engine: &EngineView) -> bool {
+    engines::condition(engine) == "asleep"
+}
+
+async fn show(flags: QueryFlags) -> Result<(), Failure> {
     let client = flags.agent.client()?;
     if flags.json {
         return print_json(&client.get::<Value>("/v1/status").await?);
@@ -43,21 +77,23 @@ pub(crate) async fn run(flags: QueryFlags) -> Result<(), Failure> {
     print(&format!("{headline}\n\n{}{notes}{details}\nNext: {next}\n", traffic(&client).await))
 }
 
-/// Whether the gateway can serve, and with what.
+/// Whether the gateway can serve, which engine is wrong or slow, and the states of all.
 fn headline(engines: &[EngineView], findings: &[Finding]) -> String {
     if engines.is_empty() {
         return "Not serving: the gateway has no engines.".to_owned();
     }
-    let has = |word: &str| engines.iter().any(|engine| engines::condition(engine) == word);
     let reaches_clients =
         |it: &Finding| it.ended_ms.is_none() && it.not_excluded.is_some_and(|why| why != NotExcluded::Drained);
-    let state = match engines.iter().any(|engine| engine.state == State::Up && !engine.draining) {
+    let state = match engines.iter().any(takes_requests) {
         true if findings.iter().any(reaches_clients) => "Serving, with wrong answers",
         true => "Serving",
-        false if has("asleep") => "Holding requests until an engine wakes",
+        false if engines.iter().any(is_asleep) => "Holding requests until an engine wakes",
         false => "Not serving",
     };
-    format!("{state}. {}.", engines::summary(engines))
+    let wrong = findings.iter().find(|it| it.ended_ms.is_none()).map(Finding::headline);
+    let slow = engines.iter().find(|it| engines::condition(it) == "slow").map(|it| format!("{} is slow", it.name));
+    let cause = wrong.or(slow).map(|cause| format!(" {}.", one_line(&cause))).unwrap_or_default();
+    format!("{state}.{cause} {}.", engines::summary(engines))
 }
 
 /// The last minute of all gateways of the mesh.

@@ -1,9 +1,10 @@
-//! Requests that failed at a gateway in the last minute.
+//! Requests that failed at a gateway in the last minute, and wrong output, which may be their cause.
 
 use serde::{Deserialize, Serialize};
 
 use super::text::{counted, names};
 use crate::base::model::NodeName;
+use crate::cores::routing::{Finding, NotExcluded, Part};
 
 /// One gateway's requests that ended in the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +24,34 @@ pub(crate) struct LastFailure {
     pub(crate) error: String,
     /// The request's id; `None` if the request was rejected before it had a record.
     pub(crate) request_id: Option<String>,
+}
+
+/// A finding of a gateway's output check.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct WrongOutput {
+    /// What is wrong. Gateways that have found the same thing agree on it.
+    pub(crate) headline: String,
+    /// The same with the evidence and the next step. It is also a note of the report, which older consoles show.
+    pub(crate) text: String,
+    /// The engine that gets no requests because of it.
+    pub(crate) excluded: Option<NodeName>,
+    pub(crate) is_drained: bool,
+}
+
+impl From<&Finding> for WrongOutput {
+    fn from(finding: &Finding) -> Self {
+        let is_whole_engine = finding.part == Part::Engine && finding.ranks.is_empty();
+        // A gateway that only observes may have no clients, and so no requests to list.
+        let is_observing = finding.not_excluded == Some(NotExcluded::Observing);
+        let next = if is_observing { "take it out of service" } else { "run seamctl check --requests" };
+        Self {
+            headline: finding.headline(),
+            text: format!("{finding}; {next}"),
+            excluded: (is_whole_engine && finding.not_excluded.is_none()).then(|| finding.engine.clone()),
+            is_drained: finding.not_excluded == Some(NotExcluded::Drained),
+        }
+    }
 }
 
 /// The failures of several gateways as one finding.

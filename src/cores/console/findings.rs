@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::failures::{FailureSummary, Failures};
+use super::failures::{FailureSummary, Failures, WrongOutput};
 use super::refusals::{causes, grouped, is_refused_only_for_path_health};
 use super::text::{counted, names, since};
 use super::{Cell, Condition, Host, OrderRequest, Overview, Report};
@@ -21,7 +21,7 @@ const CHECK_NIC: &str = "check its cable, switch port and slot";
 coded!(
     /// The severity of a finding.
     Level {
-        /// Requests fail.
+        /// Requests fail, or an engine gives wrong output.
         Critical = "critical",
         /// A problem that Seam works around.
         Warning = "warning",
@@ -36,6 +36,9 @@ pub(super) enum Subject {
     /// Path scoring keeps requests away from hosts that have capacity.
     PathScoring,
     Admission,
+    /// Wrong output comes before failed requests, because the gateway ends the streams of a wrong engine.
+    Output,
+    Failures,
     Paths,
     Host,
     /// An agent itself.
@@ -67,14 +70,16 @@ impl<'a> Findings<'a> {
         mesh: &'a Overview,
         reports: &BTreeMap<&NodeName, &Report>,
         failures: &BTreeMap<NodeName, Failures>,
+        wrong: &[WrongOutput],
         nics: &NicsByHost,
     ) -> Vec<(Subject, Finding)> {
         let mut found = Self { mesh, all: Vec::new() };
         found.admission(reports);
+        found.wrong_output(wrong);
         found.failures(reports, failures);
         found.paths(reports, nics);
         mesh.hosts.iter().for_each(|host| found.host(host));
-        found.agents(reports);
+        found.agents(reports, wrong);
         found.all.sort_by_key(|(subject, finding)| (finding.level, *subject));
         found.all.truncate(MAX_FINDINGS);
         found.all
@@ -116,6 +121,14 @@ impl<'a> Findings<'a> {
         }
     }
 
+    fn wrong_output(&mut self, wrong: &[WrongOutput]) {
+        let mut seen = BTreeSet::new();
+        for WrongOutput { text, is_drained, .. } in wrong.iter().filter(|it| seen.insert(&it.headline)) {
+            let level = if *is_drained { Level::Warning } else { Level::Critical };
+            self.add(level, Subject::Output, "SeamWrongOutput", (text.clone(), None));
+        }
+    }
+
     fn failures(&mut self, reports: &BTreeMap<&NodeName, &Report>, failures: &BTreeMap<NodeName, Failures>) {
         // A Seam 0.2 gateway reports only how many responses had a 5xx status.
         let counts = |it: &Report| Failures { requests: it.traffic.requests, failed: it.traffic.failed, last: None };
@@ -125,7 +138,7 @@ impl<'a> Findings<'a> {
         let Some(FailureSummary { text, is_critical }) = FailureSummary::of(all) else { return };
         // A small number of failures is listed after the other warnings, because one of those may name the cause.
         let (level, subject) =
-            if is_critical { (Level::Critical, Subject::Admission) } else { (Level::Warning, Subject::Other) };
+            if is_critical { (Level::Critical, Subject::Failures) } else { (Level::Warning, Subject::Other) };
         self.add(level, subject, "SeamGatewayFailures", (text, None));
     }
 
@@ -251,7 +264,7 @@ impl<'a> Findings<'a> {
             Condition::Ready | Condition::Full => return,
             Condition::EngineSlow => {
                 let (level, advice) = self.drain(node, format!("{node}: {words}"));
-                return self.add(level, Subject::Host, "", advice);
+                return self.add(level, Subject::Host, "SeamEngineSlow", advice);
             }
             Condition::EngineDown => {
                 let detail = detail.map(|detail| format!(" ({detail})")).unwrap_or_default();
@@ -285,7 +298,7 @@ impl<'a> Findings<'a> {
         self.add(level, Subject::Host, alert, (text, None));
     }
 
-    fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
+    fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>, wrong: &[WrongOutput]) {
         let which = |is: fn(&Report) -> bool| names(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| node));
         let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
         if !frozen.is_empty() {
@@ -299,7 +312,8 @@ impl<'a> Findings<'a> {
         }
         let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
         for (node, report) in reports {
-            report.notes.iter().for_each(|note| notes.entry(note).or_default().push(node));
+            let others = report.notes.iter().filter(|note| wrong.iter().all(|it| it.text != **note));
+            others.for_each(|note| notes.entry(note).or_default().push(node));
         }
         for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
             self.add(Level::Warning, Subject::Other, "", (format!("{}: {note}", names(nodes)), None));

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::failures::Failures;
+use super::failures::{Failures, WrongOutput};
 use super::findings::{Findings, Subject};
 use super::text::{clock, counted, names};
 use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
@@ -115,14 +115,14 @@ impl Overview {
         orders: Vec<OrderLine>,
         history: Vec<Happening>,
     ) -> Self {
-        Self::with_failures(asked, members, (&BTreeMap::new(), &NicsByHost::new()), orders, history)
+        Self::with_failures(asked, members, (&BTreeMap::new(), &[], &NicsByHost::new()), orders, history)
     }
 
-    /// As [`of`](Self::of), with the failed requests that gateways have reported, and the hosts' NICs.
+    /// As [`of`](Self::of), with the failed requests and wrong output that gateways have reported, and the hosts' NICs.
     pub(crate) fn with_failures(
         (by, now_ms): (NodeName, u64),
         mut members: Vec<(MemberLine, Heard)>,
-        (failures, nics): (&BTreeMap<NodeName, Failures>, &NicsByHost),
+        (failures, wrong, nics): (&BTreeMap<NodeName, Failures>, &[WrongOutput], &NicsByHost),
         mut orders: Vec<OrderLine>,
         mut history: Vec<Happening>,
     ) -> Self {
@@ -168,7 +168,13 @@ impl Overview {
             history,
         };
         let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
-        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures, nics);
+        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures, wrong, nics);
+        // This follows the findings, which would otherwise report such an engine as down too.
+        for host in mesh.hosts.iter_mut().filter(|host| host.takes_work()) {
+            if wrong.iter().any(|it| it.excluded.as_ref() == Some(&host.node)) {
+                (host.condition, host.words) = (Condition::EngineDown, "wrong output".to_owned());
+            }
+        }
         mesh.answers = mesh.answers(&findings);
         mesh.findings = findings.into_iter().map(|(_, finding)| finding).collect();
         mesh.headline = mesh.headline();
@@ -234,7 +240,9 @@ impl Overview {
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
-        let admitted = first(&|subject, _| subject <= Subject::Admission).unwrap_or_else(|| {
+        let has_cause = findings.iter().any(|(subject, _)| *subject == Subject::Output);
+        let is_refusal = |subject| subject <= Subject::Admission || subject == Subject::Failures && !has_cause;
+        let admitted = first(&|subject, _| is_refusal(subject)).unwrap_or_else(|| {
             format!("{ADMITTED} {taking} of {all} decode hosts accept requests, and {decided}{caveat}")
         });
         let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));

@@ -72,7 +72,8 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
             serde_json::from_value(json!({"d1": [nic("eno1", None), nic("mlx5_0", Some("InfiniBand"))]})).unwrap();
         let gray = gray("d1", "destination");
         let members = [("p0", gray.clone()), ("p1", gray), ("d0", json!({})), ("d1", json!({}))];
-        let (members, more) = (members.map(|(name, report)| member(name, report)).into(), (&Default::default(), &nics));
+        let (members, more) =
+            (members.map(|(name, report)| member(name, report)).into(), (&Default::default(), &[][..], &nics));
         let mesh = Overview::with_failures((node("p0"), NOW_MS), members, more, Vec::new(), Vec::new());
         assert_eq!(mesh.answers.iter().filter(|answer| !answer.is_all_clear()).count(), 2);
         Vec::from_iter(mesh.findings.into_iter().map(|finding| finding.text))
@@ -130,7 +131,7 @@ fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
     let both = Overview::with_failures(
         (node("p0"), NOW_MS),
         members,
-        (&failures, &Default::default()),
+        (&failures, &[], &Default::default()),
         Vec::new(),
         Vec::new(),
     );
@@ -359,4 +360,25 @@ proptest! {
         };
         prop_assert_eq!(modes(&given), modes(&shuffled));
     }
+}
+
+#[test]
+fn wrong_output_is_reported_once_and_before_the_failures_that_it_causes() {
+    use super::failures::{Failures, WrongOutput};
+
+    let wrong = ["d1 gives wrong output: !!!", "d1 gives wrong output: ???"].map(|text| WrongOutput {
+        headline: "d1 gives wrong output".to_owned(),
+        text: text.to_owned(),
+        excluded: Some(node("d1")),
+        is_drained: false,
+    });
+    let gateways = ["p0", "p1"].into_iter().zip(&wrong).map(|(name, it)| member(name, json!({"notes": [it.text]})));
+    let members = gateways.chain(["d0", "d1"].map(|name| member(name, json!({})))).collect();
+    let failures = [(node("p0"), Failures { requests: 9, failed: 3, last: None })].into();
+    let more = (&failures, &wrong[..], &Default::default());
+    let mesh = Overview::with_failures((node("p0"), NOW_MS), members, more, Vec::new(), Vec::new());
+    assert_eq!(mesh.headline, wrong[0].text);
+    let alerts = Vec::from_iter(mesh.findings.iter().map(|finding| finding.alert.as_deref()));
+    assert_eq!(alerts, [Some("SeamWrongOutput"), Some("SeamGatewayFailures")]);
+    assert!(answer(&mesh, "Why is nothing").contains("1 of 2 decode hosts"), "{:?}", mesh.answers);
 }

@@ -43,7 +43,7 @@ function showEngines(engines) {
       const troubles = paces.flatMap(([look, condition], at) => (look === "well" ? [] : [[engine.ranks[at].rank, condition]]));
       const isWhole = troubles.length === paces.length && troubles.every(([, condition]) => condition === troubles[0][1]);
       const note = isWhole ? troubles[0][1] : troubles.map(([rank, condition]) => `rank ${rank} ${condition}`).join(", ");
-      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", make("small", null, engine.role === "both" ? "aggregated" : engine.role), " ", note);
+      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", make("small", null, engine.role), " ", note);
       return { engine, isWell: !troubles.length, element: make("div", null, head, make("div", { className: "ranks" }, engine.ranks.map(cell))) };
     };
     const order = new Intl.Collator("en", { numeric: true }).compare;

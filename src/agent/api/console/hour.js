@@ -7,7 +7,7 @@ const MAX_LINES = 200;
 /** The class that colours an event; empty if it is neither good nor bad news. */
 function severity({ kind, text, path }) {
   if (path) return ["healthy", "restored"].includes(path[2]) ? "well" : "warning";
-  if (kind === "start" || / (up|has recovered)$/.test(text)) return "well";
+  if (kind === "start" || /^resolved: | (up|has recovered)$/.test(text)) return "well";
   if (/ (left|discovered|removed)$/.test(text)) return "";
   return { gone: "critical", engine: "critical", other: "warning" }[kind] ?? "";
 }

@@ -27,7 +27,12 @@ function draw(mesh) {
   show($("findings"), others, () => others.map((finding) =>
     make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", finding.text, " ", steps(finding))));
   const notable = mesh.answers.filter(({ question }) => !mesh.all_clear.includes(question));
-  $("answers").parentElement.hidden = !notable.length;
+  // The questions, modes and decisions are about hosts and their paths, which only agents report.
+  const hasAgents = mesh.rows.length > 0 || mesh.hosts.some((host) => host.pool);
+  $("answers").parentElement.hidden = !hasAgents || !notable.length;
+  $("orders").parentElement.hidden = !hasAgents && !mesh.orders.length;
+  $("advise").hidden = $("recent").hidden = !hasAgents;
+  $("h-hosts").textContent = hasAgents ? "Hosts" : "Engines and gateways";
   show($("answers"), notable, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
   show($("orders"), mesh.orders.map(({ text, by, end }) => ({ text, by, end })), (orders) => {
     const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "Cancel order"));
@@ -49,7 +54,7 @@ function showHosts(hosts, nics) {
     return [
       [node, nics.has(node) && nicTags(nics.get(node))],
       make("span", { className: `tag ${condition}` }, words),
-      roles.join(", ") + (pool ? ` (${pool})` : ""),
+      roles.join(", ").replace("prefill, decode", "both").replace("router", "gateway") + (pool ? ` (${pool})` : ""),
       engine && [engine.state, ...engine.models.slice(0, 1)].join(", "),
       sessions?.join(" of "),
       waiting?.toString(),

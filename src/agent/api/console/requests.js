@@ -1,6 +1,10 @@
 // Notable requests: their list, and each one's waterfall with the reason for every choice.
 
 const stageName = (kind) => kind.replaceAll("_", " ");
+const MAX_ID_CHARS = 24;
+/** Leaves out the middle of a long id, because generated ones differ only at their end. */
+const shortId = (id) => (id.length > MAX_ID_CHARS ? `${id.slice(0, 8)}…${id.slice(9 - MAX_ID_CHARS)}` : id);
+const enginesOf = (attempt) => [attempt?.prefill, attempt?.decode].filter(Boolean).join(" → ") || null;
 const took = (stage) => stage.end_ms - stage.start_ms;
 
 /** The stages as bars on the request's own time axis. */
@@ -57,8 +61,9 @@ function showRequests(requests) {
   show($("requests"), requests, () => {
     const time = (ms) => (ms == null ? null : duration(ms));
     const row = (request) => [
-      button(request.request_id, `${request.request_id} at ${request.ts}`, () => detail(`Request ${request.request_id}`, async () => waterfall(request))),
+      button(shortId(request.request_id), `${request.request_id} at ${request.ts}`, () => detail(`Request ${request.request_id}`, async () => waterfall(request))),
       clock(request.ts, true),
+      enginesOf(request.tries.at(-1)),
       make("span", { className: request.is_failed ? "tag critical" : "", title: request.ended }, request.is_failed && request.status < 400 ? "broken" : String(request.status || "left")),
       time(request.first_byte_ms),
       time(request.per_token_ms),
@@ -66,7 +71,7 @@ function showRequests(requests) {
       bars(request, request.stages),
       [mostly(request), request.tries.length > 1 && `${request.tries.length} attempts`].filter(Boolean).join(", "),
     ];
-    const heads = ["request", "arrived", "status", "first token", "per token", "total", "stages", "mostly"];
+    const heads = ["request", "arrived", "engine", "status", "first token", "per token", "total", "stages", "mostly"];
     return requests.length ? table(heads, requests.map(row)) : make("caption", null, "No request has ended in this range.");
   });
 }
