@@ -154,6 +154,13 @@ groups:
         annotations:
           summary: "{{ $labels.node }}: {{ $labels.kind }} engine is dead, asleep or stuck"
           runbook: docs/operations.md#seamenginedown
+      - alert: SeamEngineSlow
+        expr: max by (cluster, namespace, node) (seam_gateway_endpoints{state="slow"}) > 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }}: engines or ranks are far slower than their peers (slow: {{ $value }})"
+          runbook: docs/operations.md#seamengineslow
       - alert: SeamEngineSilent
         expr: max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
         for: 1m

@@ -511,6 +511,22 @@ tests:
               summary: "g0: gateway has no available engine"
               runbook: docs/operations.md#seamgatewaynoengine
 
+  - name: SeamEngineSlow on a gateway without requests
+    interval: 15s
+    input_series:
+      - {series: 'seam_gateway_endpoints{node="g0", state="slow"}', values: "0x4 1x12 0x8"}
+      - {series: 'seam_gateway_endpoints{node="g0", state="up"}', values: "4x4 3x12 4x8"}
+    alert_rule_test:
+      - {eval_time: 2m, alertname: SeamEngineSlow, exp_alerts: []}
+      - eval_time: 4m
+        alertname: SeamEngineSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0}
+            exp_annotations:
+              summary: "g0: engines or ranks are far slower than their peers (slow: 1)"
+              runbook: docs/operations.md#seamengineslow
+      - {eval_time: 6m, alertname: SeamEngineSlow, exp_alerts: []}
+
   - name: SeamWrongOutput while the output check has a finding
     interval: 15s
     input_series:
