@@ -17,7 +17,7 @@ use crate::base::core::Now;
 use crate::base::model::Role;
 use crate::cores::routing::{Additions, Cause, EngineRole, Leg, Request, Route};
 use crate::engines::adapter::MODELS_ROUTE;
-use crate::engines::{Credentials, EngineKind, EngineStatus, Health, Secret, State};
+use crate::engines::{Credentials, EngineKind, EngineStatus, Health, State};
 use crate::io::config::{AgentConfig, Config, EngineSpec, EngineUrl};
 use crate::io::net::http_origin;
 
@@ -203,8 +203,7 @@ impl Checker {
         }
     }
 
-    fn to_engine(&self) -> (&EngineClient, Option<&Secret>) {
-        (&self.engines, self.credentials.ca.as_ref())
+    fn to_engine(&self) -> (&EngineClient, &Credentials) { (&self.engines, &self.credentials)
     }
 
     fn client(&self, url: &EngineUrl) -> StatusClient<'_> {
