@@ -203,7 +203,8 @@ impl Checker {
         }
     }
 
-    fn to_engine(&self) -> (&EngineClient, &Credentials) { (&self.engines, &self.credentials)
+    fn to_engine(&self) -> (&EngineClient, &Credentials) {
+        (&self.engines, &self.credentials)
     }
 
     fn client(&self, url: &EngineUrl) -> StatusClient<'_> {

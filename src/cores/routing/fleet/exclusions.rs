@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{EndpointId, EngineId, Target};
+use super::{BreakerKey, EndpointId, EngineId, Target};
 
 /// How full an endpoint may be when a request is sent there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,6 +44,15 @@ impl Exclusions {
 
     pub(crate) fn remove_engine(&mut self, engine: EngineId) {
         self.failed.retain(|excluded| *excluded != (engine, None));
+    }
+
+    /// Lifts the exclusion of the engine or rank that a failure was counted against.
+    pub(crate) fn remove(&mut self, key: BreakerKey) {
+        match key {
+            BreakerKey::Engine(engine) => self.remove_engine(engine),
+            BreakerKey::Rank(id) => self.failed.retain(|excluded| *excluded != (id.engine, Some(id.rank))),
+            BreakerKey::Pair { .. } => {}
+        }
     }
 
     /// Excludes the target's rank if `is_rank_fault` and the request selected it, and otherwise its whole engine.

@@ -13,6 +13,8 @@ use crate::cores::routing::fleet::{Admission, Claim, Dispatcher, MAX_CRASHES, Of
 use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, ResumeMode, Target};
 
 const MAX_MOVES: u8 = 8;
+/// A request that is slow on this many endpoints is slow by itself. It keeps its other moves for failures.
+const MAX_MOVES_FOR_SPEED: u8 = 2;
 /// A move for speed must save this many times its delay.
 const GAIN_FACTOR: f64 = 2.0;
 /// A drain that is not urgent waits for streams that end within this many milliseconds.
@@ -163,7 +165,7 @@ impl RequestState {
         if usize::from(failures) + suspected.len() >= MAX_CRASHES {
             return refuse("two engines have failed while they served it");
         }
-        if self.history.moves >= MAX_MOVES {
+        if self.history.moves >= if granted.cause == MoveCause::Slow { MAX_MOVES_FOR_SPEED } else { MAX_MOVES } {
             return refuse("it has been moved too often");
         }
         let is_optional = granted.cause != MoveCause::Failure;

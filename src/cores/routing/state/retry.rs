@@ -154,7 +154,10 @@ impl RequestState {
         }
         if failure.cause == Cause::ServerError && source.is_none() && !self.has_route(fleet) {
             // Its only chance is that an error does not recur.
-            self.readmit(fleet, Mono(0));
+            for key in &self.suspects {
+                self.failed_prefill.remove(*key);
+                self.failed_decode.remove(*key);
+            }
         }
         self.failures += u32::from(is_retry);
         // The time on the engine was no wait.

@@ -310,7 +310,8 @@ impl RequestState {
         }
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
         let best = fleet.placer().best_decode(self.decode_search(prefill.endpoint.engine, &excluded, Scope::Any));
-        let is_best_full = best.is_some_and(|best| best.is_held && !best.verdict.is_failing());
+        let may_fall_back = !excluded.is_retry && self.rules.allows_aggregated(fleet, &self.demand);
+        let is_best_full = !may_fall_back && best.is_some_and(|best| best.is_held && !best.verdict.is_failing());
         if is_short_of_leases || is_best_full || fleet.placer().is_decode_full(&self.demand, excluded.admission) {
             self.unplaced = 0;
             return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);

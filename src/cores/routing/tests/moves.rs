@@ -389,6 +389,20 @@ fn a_slow_stream_moves_only_to_a_healthy_endpoint_with_capacity() {
 }
 
 #[test]
+fn a_stream_moves_for_speed_at_most_twice() {
+    let (mut gateway, mut request) = slow_stream(ResumeMode::All);
+    for (from, to) in [("w0", "w1"), ("w1", "w0")] {
+        request = gateway.move_stream(request, to);
+        gateway.report_token_time(from, 10.0);
+        gateway.report_token_time(to, 50.0);
+    }
+    assert!(gateway.router.needs_review(request, 0));
+    assert_eq!(gateway.review(request, PROGRESS), Verdict::Stay);
+    gateway.break_stream(request, Cause::Disconnected).move_stream(request, "w1");
+    gateway.assert_idle_after_all_end();
+}
+
+#[test]
 fn each_mode_moves_a_flowing_stream_for_its_own_reasons() {
     // The causes with "off", "failures" and "all".
     let causes = |silent_ms: u64, trouble: fn(&mut Gateway)| {

@@ -104,12 +104,13 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
         let partners = Vec::from_iter(self.engines.iter().filter(is_partner));
         // Several partners may be wrong themselves, unless one has since passed with another engine.
         let has_right_partner = failed.iter().any(|(other, it)| passed_at(*other, !is_prefill, it) > it.at);
-        let fails_with_all = partners.iter().all(|it| failed.iter().any(|(other, _)| other.engine == it.id));
+        let fails_with_all =
+            self.check_partners(engine, is_prefill).all(|it| failed.iter().any(|(other, _)| other.engine == it.id));
         match partners[..] {
             // With one partner engine, only the ranks tell a side from the pair.
             [only] if only.endpoints.len() == 1 => engine.endpoints.len() > 1,
             [_] => failed.iter().any(|(other, _)| other != first),
-            _ => fails_with_all || has_right_partner && failed.iter().any(|(other, _)| other.engine != first.engine),
+            _ => (fails_with_all || has_right_partner) && failed.iter().any(|(other, _)| other.engine != first.engine),
         }
     }
 

@@ -33,6 +33,8 @@ const FOLLOWER_ROUTINE_DELAY_MS: u64 = 13_000;
 const AWAITED_MS: u64 = 120_000;
 /// From this many confirmed failures on, which healthy endpoints rarely reach, a case makes its other checks at once.
 const FAILURES_TO_HURRY: u32 = 2;
+/// More long prompts at once would stall the engine's streams.
+const MAX_PARALLEL_LONG: u32 = 4;
 /// The timeout of one prompt, which is shorter than the time after which a silent endpoint gets requests again.
 const TIMEOUT_MS: u64 = 15_000;
 /// A prompt that waits behind other requests gets up to this much longer.
@@ -111,7 +113,8 @@ impl Checker<'_, &Checks> {
 
     /// Whether any gateway has a check to make that is not routine, for this engine or for any.
     pub(super) fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
-        !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
+        // Checks are held back until a poll has shown whether the last ones have crashed their engines.
+        !self.checks.suspects.is_empty() || !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
     }
 
     fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
@@ -215,9 +218,10 @@ impl Planner<'_> {
         }
         // No more checks run than a conviction needs, so that none which would have passed is left out.
         let needed = FAILURES_TO_CONVICT.saturating_sub(case.confirmed);
+        let most = if kind == PromptKind::Long { MAX_PARALLEL_LONG } else { FAILURES_TO_CONVICT };
         let is_hurried =
             case.confirmed + u32::from(checker.is_full(subject)) >= FAILURES_TO_HURRY && case.conviction.is_none();
-        let wanted = if is_hurried { needed.max(1) } else { 1 };
+        let wanted = if is_hurried { needed.clamp(1, most) } else { 1 };
         for _ in self.running.get(&subject).copied().unwrap_or(0)..wanted {
             self.add(subject, kind, is_waiting);
         }

@@ -124,7 +124,8 @@ impl<'a> Placer<'a> {
             verdict => verdict,
         };
         // A 429 or 503 may come from the server that all ranks share.
-        let is_overloaded = search.excluded.is_retry && engine.endpoints.iter().any(|rank| rank.backoffs > 0);
+        let is_overloaded = search.excluded.is_retry
+            && engine.endpoints.iter().any(|rank| rank.backoffs > 0 && rank.backoff_until > self.now);
         (verdict.max(own).max(of_engine))
             .max(Problem::FailedOthers.last_resort_if(is_overloaded))
             .max(Problem::SickRank.last_resort_if(!engine.obeys_rank(search.demand) && has_sick_rank()))
@@ -144,7 +145,7 @@ impl<'a> Placer<'a> {
                 Verdict::LastResort(Problem::DeadNic)
             }
             Verdict::Usable if excluded.is_retry => {
-                Problem::FailedOthers.last_resort_if(self.health.has_failed(id, purpose.source()))
+                Problem::FailedOthers.last_resort_if(rank.backoffs > 0 || self.health.has_failed(id, purpose.source()))
             }
             verdict => verdict,
         }

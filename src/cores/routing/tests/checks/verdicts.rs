@@ -181,3 +181,11 @@ fn two_wrong_decode_engines_never_get_their_prefill_engine_blamed() {
     findings.sort();
     assert_eq!(findings, ["d0", "d1"].map(|to| format!("KV transfers from p0 to {to} give wrong output")));
 }
+
+#[test]
+fn the_only_sender_is_blamed_although_one_of_its_partners_is_down() {
+    let mut lab =
+        Lab::healthy(Gateway::direct([("p0", prefill()), ("d0", decode()), ("d1", decode()), ("d2", decode())]));
+    lab.gateway().change("d2", |status| status.state = State::Dead);
+    assert_eq!(lab.spoil(|it| it.contains('>')).run(45_000).findings(), ["KV transfers from p0 give wrong output"]);
+}
