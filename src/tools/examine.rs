@@ -19,7 +19,10 @@ use crate::base::model::NodeName;
 use crate::cores::routing::{EngineView, Finding, Grade, Part};
 use crate::engines::{EngineStatus, State};
 use crate::io::config::AgentConfig;
-pub use report::{EngineResult, Examination, Output, PairResult, Speed};
+pub use report::{Answers, EngineResult, Examination, Output, PairResult, Speed};
+
+/// Fewer wrong answers of an engine, or right ones of its peers, may be chance.
+const MIN_ANSWERS: usize = 5;
 
 /// Examines the engines of `config` within `limit`. `progress` gets the current step and the prompts sent so far. The
 /// future is boxed, so that the gateway's code is not compiled into the caller again.
@@ -36,6 +39,7 @@ pub fn examine(
         let survey = survey::run(config, limit, progress).await?;
         let mut engines = Vec::from_iter(survey.engines.iter().map(|(view, status)| engine(&survey, view, status)));
         let mut pairs = pairs(&survey);
+        doubt_frequent_failures(&mut engines);
         settings::compare(&mut engines);
         speed::compare_engines(&survey, slow_ratio, &mut engines);
         speed::compare_pairs(&survey, slow_ratio, &engines, &mut pairs);
@@ -61,6 +65,7 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
     let best_pair = split.iter().map(|(_, probes)| output_of(&[probes])).min();
     let output = if is_wrong { Output::Wrong } else { worst_rank.or(best_pair).unwrap_or(Output::Unchecked) };
     let sample = aggregated.iter().chain(&split).find_map(|(_, probes)| probes.sample.clone());
+    let count = |grade| aggregated.iter().filter_map(|(_, probes)| probes.grades.get(&Some(grade))).sum();
     EngineResult {
         name: view.name.clone(),
         url: view.url.clone(),
@@ -69,6 +74,7 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
         state: view.state_text(),
         is_busy: survey.busy.contains(&view.name),
         output,
+        answers: Answers { right: count(Grade::Right), wrong: count(Grade::Wrong) },
         sample: sample.filter(|_| matches!(output, Output::Wrong | Output::Doubtful)),
         token: None,
         prefill: None,
@@ -76,6 +82,28 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
         differences: Vec::new(),
         is_at_fault: false,
     }
+}
+
+/// The output check finds only engines that fail every prompt.
+fn doubt_frequent_failures(engines: &mut [EngineResult]) {
+    let is_right = |engine: &EngineResult| engine.output == Output::Right;
+    let mut totals = BTreeMap::<_, Answers>::new();
+    for engine in engines.iter().filter(|it| is_right(it)) {
+        let total = totals.entry(engine.model.clone()).or_default();
+        total.right += engine.answers.right;
+        total.wrong += engine.answers.wrong;
+    }
+    for engine in engines.iter_mut().filter(|it| is_right(it)) {
+        if totals.get(&engine.model).is_some_and(|total| stands_out(engine.answers, *total)) {
+            engine.output = Output::Doubtful;
+        }
+    }
+}
+
+/// Whether most of an engine's answers are wrong, and at most a tenth of its peers'. `total` includes its own.
+fn stands_out(own: Answers, total: Answers) -> bool {
+    let peers = Answers { right: total.right - own.right, wrong: total.wrong - own.wrong };
+    own.wrong > own.right && own.wrong.min(peers.right) >= MIN_ANSWERS && 9 * peers.wrong <= peers.right
 }
 
 fn pairs(survey: &Survey) -> Vec<PairResult> {
@@ -100,15 +128,37 @@ fn pairs(survey: &Survey) -> Vec<PairResult> {
     probes.into_iter().map(pair).collect()
 }
 
-/// Sums up prompts that led to no finding. Healthy models fail some, so one pass outweighs wrong answers.
+/// Sums up prompts that led to no finding. Healthy models fail some, and busy engines shed some, so a pass outweighs both.
 fn output_of(probes: &[&Probes]) -> Output {
     let by_priority = [
-        (Grade::Timeout, Output::Timeout),
-        (Grade::Failed, Output::Error),
-        (Grade::Right, Output::Right),
-        (Grade::Wrong, Output::Doubtful),
-        (Grade::Rejected, Output::Rejected),
+        (Some(Grade::Timeout), Output::Timeout),
+        (Some(Grade::Failed), Output::Error),
+        (Some(Grade::Right), Output::Right),
+        (Some(Grade::Wrong), Output::Doubtful),
+        (Some(Grade::Rejected), Output::Rejected),
+        (None, Output::Error),
     ];
-    let seen = by_priority.into_iter().find(|(grade, _)| probes.iter().any(|it| it.grades.contains(grade)));
+    let seen = by_priority.into_iter().find(|(grade, _)| probes.iter().any(|it| it.grades.contains_key(grade)));
     seen.map_or(Output::Unchecked, |(_, output)| output)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn frequent_wrong_answers_stand_out_only_beside_peers_that_are_right() {
+        let beside = |right: usize, wrong: usize| {
+            stands_out(Answers { right: 3, wrong: 7 }, Answers { right: right + 3, wrong: wrong + 7 })
+        };
+        assert_eq!([beside(26, 1), beside(12, 15), beside(0, 0)], [true, false, false]);
+    }
+
+    #[test]
+    fn overload_is_an_error_only_if_nothing_was_answered() {
+        let output = |grades: &[Option<Grade>]| {
+            output_of(&[&Probes { grades: grades.iter().map(|grade| (*grade, 1)).collect(), ..Probes::default() }])
+        };
+        assert_eq!([output(&[None, Some(Grade::Right)]), output(&[None])], [Output::Right, Output::Error]);
+    }
 }

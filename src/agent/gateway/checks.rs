@@ -110,13 +110,14 @@ async fn ask(gateway: &Arc<Gateway>, check: &Check, legs: &Subject<Target>, prom
         Ok(_) => Grade::Wrong,
         Err(NoOutput::Late) => Grade::Timeout,
         Err(NoOutput::Rejected) => Grade::Rejected,
-        Err(NoOutput::Unserved | NoOutput::Broken) => Grade::Failed,
+        Err(NoOutput::Overloaded | NoOutput::Unserved | NoOutput::Broken) => Grade::Failed,
     };
     let prefill = legs.prefill.as_ref().map(tracing::field::display);
     tracing::debug!(engine = %legs.target, prefill, prompt = %check.kind, %grade, "checked the output");
     gateway.cores.metrics.gateway_checked(check.kind.as_str(), grade.as_str());
     if let Some(mut log) = gateway.probe_log() {
-        log.record(Check { legs: legs.clone(), ..check.clone() }, grade, sample(prompt, grade, &output));
+        let unless_overloaded = (output != Err(NoOutput::Overloaded)).then_some(grade);
+        log.record(Check { legs: legs.clone(), ..check.clone() }, unless_overloaded, sample(prompt, grade, &output));
     }
     (grade, output)
 }

@@ -1,6 +1,6 @@
 //! What the prompts of the output check have shown about each endpoint and pair. Only a survey keeps this.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use crate::cores::routing::{Check, Grade, NamedSubject, Sample};
 use crate::engines::copy_prompt::PromptKind;
@@ -20,7 +20,8 @@ pub(crate) struct Timing {
 /// The prompts of one endpoint or pair.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Probes {
-    pub(crate) grades: BTreeSet<Grade>,
+    /// The number of prompts with each grade. `None` stands for a 429 or 503.
+    pub(crate) grades: BTreeMap<Option<Grade>, usize>,
     /// The texts of the last wrong answer.
     pub(crate) sample: Option<Sample>,
     /// The longest check that it has answered, which is therefore safe to repeat.
@@ -43,15 +44,15 @@ impl Probes {
 }
 
 impl ProbeLog {
-    pub(super) fn record(&mut self, check: Check, grade: Grade, sample: Option<Sample>) {
+    pub(super) fn record(&mut self, check: Check, grade: Option<Grade>, sample: Option<Sample>) {
         let subject = check.legs.names();
         if self.subjects.len() >= MAX_SUBJECTS && !self.subjects.contains_key(&subject) {
             return;
         }
         let probes = self.subjects.entry(subject).or_default();
-        probes.grades.insert(grade);
+        *probes.grades.entry(grade).or_default() += 1;
         probes.sample = sample.or(probes.sample.take());
-        let is_answered = matches!(grade, Grade::Right | Grade::Wrong);
+        let is_answered = matches!(grade, Some(Grade::Right | Grade::Wrong));
         if is_answered && check.kind != PromptKind::Cached && !probes.repeats_long_prompt() {
             // The padding depends on the engine's settings, and times compare only if the prompts are alike.
             probes.repeatable = Some(Check { padding_tokens: 0, ..check });

@@ -42,11 +42,10 @@ fn worker_type(role: EngineRole) -> &'static str {
     }
 }
 
-fn is_healthy(gateway: &Gateway, engine: &EngineView) -> bool {
+fn is_serving(gateway: &Gateway, engine: &EngineView) -> bool {
     let hides_models =
         || gateway.cores.router.read(|fleet, _| fleet.engines_with_hidden_models().any(|it| it.name == engine.name));
-    let is_wrong = engine.ranks.iter().any(|rank| rank.wrong);
-    engine.state == State::Up && !engine.draining && !is_wrong && (!engine.models.is_empty() || hides_models())
+    engine.state == State::Up && !engine.draining && (!engine.models.is_empty() || hides_models())
 }
 
 fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
@@ -55,7 +54,7 @@ fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
         "url": engine.url,
         "model_id": engine.models.first().map_or("unknown", String::as_str),
         "worker_type": worker_type(engine.role),
-        "is_healthy": is_healthy(gateway, engine),
+        "is_healthy": is_serving(gateway, engine) && engine.ranks.iter().all(|rank| !rank.wrong),
         "load": engine.requests(),
         "dp_size": engine.ranks.len(),
     })
@@ -66,18 +65,16 @@ fn worker(gateway: &Gateway, engine: &EngineView) -> Value {
 pub(super) fn list(gateway: &Gateway) -> Response {
     let engines = gateway.cores.router.read(|fleet, now| fleet.views(now));
     let lists_ranks = gateway.option(|options| options.list_ranks);
-    let size = |engine: &EngineView| if lists_ranks { engine.ranks.len() } else { 1 };
-    let count = |role| engines.iter().filter(|it| it.role == role && is_healthy(gateway, it)).map(size).sum::<usize>();
-    let stats = json!({
-        "prefill_count": count(EngineRole::Prefill),
-        "decode_count": count(EngineRole::Decode),
-        "regular_count": count(EngineRole::Both),
-    });
     let mut workers = Vec::new();
     for engine in &engines {
         let whole = worker(gateway, engine);
+        let is_serving = is_serving(gateway, engine);
         let of_rank = |(index, rank): (usize, &RankView)| {
-            let own = [("url", format!("{}@{index}", engine.url).into()), ("load", rank.requests.into())];
+            let own = [
+                ("url", format!("{}@{index}", engine.url).into()),
+                ("load", rank.requests.into()),
+                ("is_healthy", (is_serving && !rank.wrong).into()),
+            ];
             let fields = whole.as_object().into_iter().flatten().map(|(name, value)| (name.as_str(), value.clone()));
             Value::from_iter(fields.chain(own))
         };
@@ -86,6 +83,13 @@ pub(super) fn list(gateway: &Gateway) -> Response {
             false => workers.push(whole),
         }
     }
+    let count =
+        |role| workers.iter().filter(|it| it["worker_type"] == worker_type(role) && it["is_healthy"] == true).count();
+    let stats = json!({
+        "prefill_count": count(EngineRole::Prefill),
+        "decode_count": count(EngineRole::Decode),
+        "regular_count": count(EngineRole::Both),
+    });
     json(StatusCode::OK, &json!({"total": workers.len(), "workers": workers, "stats": stats}))
 }
 

@@ -48,7 +48,8 @@ fn evidence(sample: Option<&Sample>) -> String {
 
 fn wrong_output(finding: &Finding) -> String {
     let remedy = match finding.part {
-        Part::Engine | Part::Model => "Take it out of your router, and restart it.",
+        Part::Engine => "Take it out of your router, and restart it.",
+        Part::Model => "Check the weights and the build that they share.",
         Part::Sending | Part::Receiving | Part::Pair => "Check the network, and flush the decode engines' caches.",
     };
     format!("{}{}. {remedy}", finding.headline(), evidence(finding.sample.as_ref()))
@@ -61,7 +62,7 @@ fn unusable(view: &EngineView, status: &EngineStatus) -> Option<String> {
     Some(match view.state {
         State::Unknown => "did not respond in time. Check its URL and its log.".to_owned(),
         State::Dead if detail.contains("certificate") => {
-            format!("is not trusted: {detail}. Give its CA with --set engine.ca=FILE.")
+            format!("is not trusted: {detail}. If its CA is private, give that with --set engine.ca=FILE.")
         }
         State::Dead | State::Stuck => format!("is {state}: {detail}. Read its log."),
         State::Asleep => "is asleep, so it was not examined. Wake it, or leave it out.".to_owned(),
@@ -84,6 +85,11 @@ fn failed_prompts(engine: &EngineResult, does_peer_pass: bool) -> Option<String>
             .unwrap_or_else(|| "did not answer a prompt in time. Read its log, and restart it if it hangs.".to_owned()),
         (Output::Error, _) => "failed a prompt with an error. Read its log.".to_owned(),
         (Output::Rejected, true) => "rejects prompts that its peers answer. Compare their flags and keys.".to_owned(),
+        (Output::Doubtful, _) if engine.answers.right > 0 => format!(
+            "has answered {} of {} prompts wrongly, unlike its peers. Check it again, and restart it if that recurs.",
+            engine.answers.wrong,
+            engine.answers.wrong + engine.answers.right
+        ),
         (Output::Doubtful, true) => {
             format!(
                 "has passed no prompt, unlike its peers{evidence}. Compare their weights, and try a prompt of yours."

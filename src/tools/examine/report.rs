@@ -41,6 +41,8 @@ pub struct EngineResult {
     pub is_busy: bool,
     /// The result of the output check.
     pub output: Output,
+    /// Its answers without a KV transfer.
+    pub answers: Answers,
     /// The texts of an answer, if its output is wrong or doubtful.
     pub sample: Option<Sample>,
     /// The time per output token of its slowest rank.
@@ -53,6 +55,15 @@ pub struct EngineResult {
     pub differences: Vec<String>,
     /// One of the problems is this engine's.
     pub is_at_fault: bool,
+}
+
+/// Counts of graded answers.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub struct Answers {
+    /// Those that have passed.
+    pub right: usize,
+    /// Those that have not.
+    pub wrong: usize,
 }
 
 /// A prefill and a decode engine.
@@ -79,7 +90,7 @@ coded!(
         Unchecked = "unchecked",
         /// It has rejected every prompt.
         Rejected = "rejected",
-        /// It has never passed, but no peer proves that its model can.
+        /// It fails most prompts, unlike its peers; or all, and no peer proves that its model can pass.
         Doubtful = "doubtful",
         /// A prompt ended with an error.
         Error = "error",

@@ -27,6 +27,7 @@ pub(super) type Output = Result<(String, Timing), NoOutput>;
 pub(super) enum NoOutput {
     Rejected,
     Late,
+    Overloaded,
     /// It failed in a way that no crash under it would cause.
     Unserved,
     Broken,
@@ -174,6 +175,7 @@ fn failed(error: CallError) -> NoOutput {
     match error.failure.cause {
         _ if error.response.is_some_and(|response| response.status() == 501) => NoOutput::Rejected,
         Cause::Disconnected | Cause::ServerError => NoOutput::Broken,
+        Cause::Overloaded => NoOutput::Overloaded,
         _ => NoOutput::Unserved,
     }
 }
