@@ -47,17 +47,23 @@ pub(super) async fn run(gateway: Weak<Gateway>) {
 async fn perform(gateway: Arc<Gateway>, check: Check) {
     let (began, seed) = (Instant::now(), getrandom::u64().unwrap_or_default());
     let prompt = prompt_for(&check, seed);
-    let (grade, output) = ask(&gateway, &check, &check.legs, &prompt).await;
-    let is_wrong = grade == Grade::Wrong;
-    let find_control = |fleet: &Fleet, _| fleet.checker().control_for((check.legs.ids(), check.kind), seed);
-    let control = is_wrong.then(|| gateway.cores.router.read(find_control)).flatten();
-    let control = match &control {
-        Some(legs) => Some((legs, ask(&gateway, &check, legs, &prompt).await.0)),
-        None => None,
+    let ask_control = |is_needed: bool| {
+        let find = |fleet: &Fleet, _| fleet.checker().control_for((check.legs.ids(), check.kind), seed);
+        let legs = is_needed.then(|| gateway.cores.router.read(find)).flatten();
+        let (gateway, check, prompt) = (&gateway, &check, &prompt);
+        async move {
+            let (grade, _) = ask(gateway, check, legs.as_ref()?, prompt).await;
+            Some((legs?, grade))
+        }
     };
+    let ((grade, output), control) =
+        tokio::join!(ask(&gateway, &check, &check.legs, &prompt), ask_control(check.is_failure_likely));
+    let is_wrong = grade == Grade::Wrong;
+    let control = if control.is_some() { control } else { ask_control(is_wrong).await };
     let has_broken = output == Err(NoOutput::Broken);
     let sample = sample(&prompt, grade, &output);
     let took_ms = began.elapsed().as_millis() as u64;
+    let control = control.as_ref().map(|(legs, grade)| (legs, *grade));
     let result = CheckResult { has_broken, ..check.result(grade, control, took_ms) };
     gateway.cores.router.record_check((result, sample), true);
 }

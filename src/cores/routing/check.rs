@@ -101,6 +101,8 @@ pub struct Check {
     pub padding_tokens: u64,
     /// The prompt and its output have to fit into this many tokens.
     pub context_tokens: u64,
+    /// The control gets the prompt at the same time, and not only after a failure.
+    pub is_failure_likely: bool,
 }
 
 impl Check {

@@ -43,6 +43,9 @@ impl Seam {
             };
             self.checks.insert(id, RunningCheck { gateway, check: check.clone(), body, probes: Vec::new() });
             self.probe(world, id, check.legs);
+            if check.is_failure_likely {
+                self.probe_control(world, id);
+            }
         }
     }
 

@@ -172,6 +172,11 @@ impl Planner<'_> {
         // The prompt has to fit the control too.
         let peers = engines.iter().filter(|engine| kind != PromptKind::Short && engine.base_model() == Some(model));
         let context_tokens = peers.map(|it| it.max_model_len.min(it.max_prompt_tokens())).fold(u64::MAX, u64::min);
+        let case = self.checker.checks.cases.get(&(subject, kind));
+        // In a full engine each prompt waits its turn, so the control does not wait for the result.
+        let is_failure_likely = case.map_or(kind == PromptKind::Short && self.checker.is_full(subject), |case| {
+            case.conviction.is_none() && (case.confirmed > 0 || self.checker.is_full(subject))
+        });
         self.due.push(Check {
             legs,
             model: model.to_owned(),
@@ -179,6 +184,7 @@ impl Planner<'_> {
             is_chat: checkpoint.is_chat,
             padding_tokens: engine.padding_tokens(kind),
             context_tokens,
+            is_failure_likely: is_failure_likely && checkpoint.trials[kind].is_harmless,
         });
         self.occupy(subject);
         Some(())
