@@ -60,9 +60,13 @@ def readme(state: Path, started: list[Process]) -> None:
     subprocess.run(["mount", "--bind", state / "hosts", "/etc/hosts"], check=True)
     for host in "127.0.0.2", "127.0.0.3":
         started.append(Process(host, ["seamctl", "mock-engine", "--host", host, "--port", "8000"], state / "readme.log"))
-    install, gateway = next(text for language, text in blocks("README.md") if language == "sh").splitlines()
+    install, examine, watch, gateway, *_ = (text.strip() for _, text in blocks("README.md"))
     if install != "cargo install --locked --path .":
         raise RuntimeError(f"the README begins with {install!r}")
+    started.append(Process("the watcher", ["bash", "-ec", watch], state / "readme.log"))
+    wait_until(is_calm, TIMEOUT_S, "the watcher of the README has checked the engines", started)
+    stop_all([started.pop()])
+    subprocess.run(["bash", "-ec", examine], timeout=TIMEOUT_S, check=True)
     started.append(Process("the gateway", ["bash", "-ec", gateway], state / "readme.log"))
     wait_until(is_calm, TIMEOUT_S, "the gateway of the README is ready", started)
     status, response = post("http://127.0.0.1:7985/v1/completions", {"model": "tiny", "prompt": "Once"})
