@@ -190,6 +190,12 @@ impl Fleet {
         self.engines.endpoint_mut(id).into_iter().for_each(|endpoint| endpoint.speed.record_stream(self.now, ms));
     }
 
+    /// Whether the request with this fingerprint has seen one crash, and has failed on another engine since its last poll.
+    pub(crate) fn awaits_crash_report(&self, fingerprint: u64) -> bool {
+        let is_unpolled = |(id, at)| self.engines.by_id(id).is_some_and(|engine| engine.polled_at <= at);
+        self.health.poison.unconfirmed(fingerprint).any(is_unpolled)
+    }
+
     /// The first of two engines that have crashed under the request with this fingerprint, if it has restarted while the
     /// request was running on the second, from `sent_at`. It may only have waited there, unless the metrics showed no queue.
     pub(crate) fn restarted_after(&self, fingerprint: u64, sent_at: Mono) -> Option<EngineId> {

@@ -124,6 +124,11 @@ impl Engines {
         self.iter().any(|it| it.is_serving() && it.can_decode(demand) && !excluded.covers_engine(it.id))
     }
 
+    /// As `has_healthy_decode`, but an engine also counts if it is only a last resort.
+    pub(crate) fn has_available_decode(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+        self.iter().any(|it| it.can_decode(demand) && !excluded.covers_engine(it.id))
+    }
+
     /// Whether there is a prefill engine, but no decode engine that can pair with one.
     pub(crate) fn has_only_unpaired_prefill(&self, demand: &Demand) -> bool {
         self.iter().any(|engine| engine.can_prefill(demand, 0)) && !self.can_split(demand)

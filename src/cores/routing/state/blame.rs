@@ -19,10 +19,10 @@ impl RequestState {
         let is_certain = is_outlier || failure.signature.is_none();
         // A second 500 may be the last response of a second engine that the request has crashed.
         let own = leg.target().endpoint.engine;
-        let mut untried = self.failed_decode.clone();
-        untried.add_engine(own);
+        let mut tried = self.failed_decode.clone();
+        tried.add_engine(own);
         let is_second = failure.signature.is_some() && self.suspects.iter().any(|key| key.engine() != own);
-        if is_second && self.rules.poison_ttl_ms > 0 && fleet.engines.has_healthy_decode(&self.demand, &untried) {
+        if is_second && self.rules.poison_ttl_ms > 0 && fleet.engines.has_available_decode(&self.demand, &tried) {
             self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
         self.suspects.extend(fleet.charge((leg.target(), leg.source()), failure.cause, is_certain));
@@ -41,6 +41,14 @@ impl RequestState {
         fleet.forget_outlived_crashes(&self.demand, leg.target(), self.sent_at);
         fleet.record_crash((fingerprint, self.sent_at, until), (leg.target(), is_certain), leg.partner());
         if leg.partner().is_some() && cause != Cause::ServerError && fleet.engines.can_split(&self.demand) {
+            self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
+        }
+    }
+
+    /// Prolongs the wait after a second failure if the poll is late. The failure's record expires, which ends the wait.
+    pub(super) fn await_late_poll(&mut self, fleet: &Fleet) {
+        let has_waited = self.failures > 1 && self.sent_at < self.not_before && self.not_before <= fleet.now;
+        if has_waited && fleet.awaits_crash_report(self.demand.fingerprint) {
             self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
     }

@@ -66,6 +66,7 @@ impl RequestState {
             }
             None => return self.pause(fleet, next, fleet.now.plus_ms(BACKOFF_MS)),
         }
+        self.await_late_poll(fleet);
         if fleet.now < self.not_before {
             // This wait protects the engines, so `gateway.wait` does not shorten it.
             self.stage = Stage::Waiting(next);

@@ -54,6 +54,12 @@ impl Poison {
         failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))
     }
 
+    /// The engine and the time of each failure that could still prove to be the request's second crash.
+    pub(crate) fn unconfirmed(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
+        let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.iter().any(|it| it.is_crash));
+        failures.into_iter().flatten().filter(|it| !it.is_crash).map(|it| (it.engine, it.at))
+    }
+
     pub(super) fn last_failure(&self, fingerprint: u64, engine: EngineId) -> Option<Mono> {
         Some(self.by_fingerprint.get(&fingerprint)?.iter().rfind(|it| it.engine == engine)?.at)
     }
