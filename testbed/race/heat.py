@@ -59,6 +59,7 @@ def run(race: Race, is_seam: bool, sessions: list[Session]) -> dict[str, Any]:
         "late_s": round(late_s, 3),
         "client_cpu_percent": round(100 * cpu_s / seconds),
         "hit_percent": hit_percent,
+        "engine_prompt_tokens": after[1] - before[1] if before and after else 0,
         "output_tokens": output_tokens,
         "tokens_per_s": round(output_tokens / seconds, 1),
         "first_ms": [outcome.first_ms for outcome in served],

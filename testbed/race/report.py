@@ -11,6 +11,7 @@ OTHER = "your router"
 MAX_CPU_PERCENT = 75
 MAX_LATE_S = 1
 OUTPUT_TOKENS = Figure("output tokens", "output_tokens", sum)
+PROMPT_TOKENS = Figure("prompt tokens in the engines' counters", "engine_prompt_tokens", sum)
 COUNTS = (
     Figure("cache hits, %", "hit_percent"),
     Figure("requests", "requests", sum),
@@ -31,6 +32,13 @@ def markdown(heats: list[Any]) -> str:
     warnings = dict.fromkeys(warning for heat in heats for warning in _warnings(heat))
     if not math.isclose(OUTPUT_TOKENS.of(ours), OUTPUT_TOKENS.of(theirs), rel_tol=0.05):
         warnings["The routers delivered different numbers of tokens, so whole answers are not comparable."] = None
+    if not math.isclose(PROMPT_TOKENS.of(ours), PROMPT_TOKENS.of(theirs), rel_tol=0.1):
+        warnings[
+            f"The engines counted {PROMPT_TOKENS.of(ours):,.0f} prompt tokens with Seam, and "
+            f"{PROMPT_TOKENS.of(theirs):,.0f} with your router. It may have other engines, or they other clients."
+        ] = None
+    if len(ours) == 1:
+        warnings["One round gives no interval, so these ratios may be chance. Raise --rounds."] = None
     notes = "".join(f"- {warning}\n" for warning in warnings)
     return "\n".join(filter(None, [table(["", SEAM, OTHER, f"{SEAM} / {OTHER}"], rows), LEGEND, notes]))
 

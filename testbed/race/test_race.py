@@ -76,6 +76,12 @@ class RaceTest(unittest.TestCase):
         done = self.race(f"--worker-urls {engine} --router {engine} --yes --trace trace --no-flush --json")
         self.assertEqual(json.loads(done.stdout)[1]["hit_percent"], [0])
 
+    def test_a_router_with_other_engines_and_a_single_round_are_pointed_out(self) -> None:
+        self.write_trace((0, 512))
+        table = self.race(f"--worker-urls {self.engine()} --router {self.engine()} --yes --trace trace").stdout
+        self.assertIn("and 0 with your router. It may have other engines", table)
+        self.assertIn("One round gives no interval", table)
+
     def test_a_trace_is_replayed_on_a_pair_and_its_failures_are_reported(self) -> None:
         fleet = " ".join(f"--{it} {self.engine(f'--role {it} --max-model-len 4096')}" for it in ("prefill", "decode"))
         self.write_trace((0, 600), (10, 9000), (20, 700), (5000, 600))
