@@ -25,8 +25,8 @@ use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
 
 use crate::engines::State;
-use breaker::{Breakers, Key};
-pub(crate) use breaker::{Key as BreakerKey, MAX_OPEN_MS};
+use breaker::Breakers;
+pub(crate) use breaker::{BreakerKey, MAX_OPEN_MS};
 pub(crate) use broken_streams::BrokenStreams;
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
@@ -60,7 +60,7 @@ impl Health {
     /// The verdict on all ranks of an engine.
     #[inline]
     pub(super) fn of_engine(&self, now: Mono, engine: &Engine) -> Verdict {
-        engine.verdict().max(self.of_breaker(now, Key::Engine(engine.id)))
+        engine.verdict().max(self.of_breaker(now, BreakerKey::Engine(engine.id)))
     }
 
     /// The verdict on one rank. That on its engine applies too.
@@ -72,7 +72,7 @@ impl Health {
             State::Dead => Verdict::LastResort(Problem::Dead),
             State::Stuck => Verdict::LastResort(Problem::Stuck),
             _ if rank.silence.is_silent() => Verdict::LastResort(Problem::Silent),
-            State::Up | State::Unknown if self.breakers.is_open(now, Key::Rank(id)) => {
+            State::Up | State::Unknown if self.breakers.is_open(now, BreakerKey::Rank(id)) => {
                 Verdict::LastResort(Problem::Ejected)
             }
             State::Up | State::Unknown if self.outliers.sits_out(id) => Verdict::LastResort(Problem::Outlier),
@@ -110,17 +110,17 @@ impl Health {
     pub(super) fn of_pair(&self, now: Mono, prefill: EngineId, decode: EngineId) -> Verdict {
         match self.output.excludes(Culprit::Pair(prefill, decode)) {
             true => Verdict::Out(Problem::Wrong),
-            false => self.of_breaker(now, Key::Pair { prefill, decode }),
+            false => self.of_breaker(now, BreakerKey::Pair { prefill, decode }),
         }
     }
 
     #[inline]
-    fn of_breaker(&self, now: Mono, key: Key) -> Verdict {
+    fn of_breaker(&self, now: Mono, key: BreakerKey) -> Verdict {
         Problem::Ejected.last_resort_if(self.breakers.is_open(now, key))
     }
 
     pub(super) fn is_ejected(&self, now: Mono, engine: EngineId) -> bool {
-        self.breakers.is_open(now, Key::Engine(engine))
+        self.breakers.is_open(now, BreakerKey::Engine(engine))
     }
 
     /// Whether some pair is ejected, slow or wrong.
@@ -135,16 +135,16 @@ impl Health {
 
     /// Whether an endpoint, or its pair with `source`, has failed a request and served none since.
     pub(super) fn has_failed(&self, id: EndpointId, source: Option<EngineId>) -> bool {
-        Key::all(id, source).any(|key| self.breakers.has_errors(key))
+        BreakerKey::all(id, source).any(|key| self.breakers.has_errors(key))
     }
 
     /// Records that a leg is sent. `source` is the prefill endpoint of a decode leg, here and below.
     pub(super) fn record_start(&mut self, now: Mono, target: &Target, source: Option<&Target>) {
-        Key::of_leg(target, source).for_each(|key| self.breakers.start_request(now, key));
+        BreakerKey::of_leg(target, source).for_each(|key| self.breakers.start_request(now, key));
     }
 
     pub(super) fn record_success(&mut self, target: &Target, source: Option<&Target>) {
-        Key::of_leg(target, source).for_each(|key| self.breakers.close(key, target.choice));
+        BreakerKey::of_leg(target, source).for_each(|key| self.breakers.close(key, target.choice));
     }
 
     /// Records that the request with this fingerprint has failed on `engine`, for the detection of poison requests.
@@ -157,7 +157,7 @@ impl Health {
     ) {
         // The breaker alone does not show a restart, because the other requests of this crash have charged it again.
         let has_restarted = self.poison.last_failure(fingerprint, engine).is_some_and(|at| at < up_since);
-        let has_recovered = has_restarted || !self.breakers.has_errors(Key::Engine(engine));
+        let has_recovered = has_restarted || !self.breakers.has_errors(BreakerKey::Engine(engine));
         self.poison.record(fingerprint, Failure { engine, sent_at, at: now, choices, is_crash, until }, has_recovered);
     }
 

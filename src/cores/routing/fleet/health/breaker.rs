@@ -18,7 +18,7 @@ const MAX_BREAKERS: usize = 4_096;
 
 /// The engine, rank or pair that a breaker protects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(crate) enum Key {
+pub(crate) enum BreakerKey {
     Engine(EngineId),
     Rank(EndpointId),
     /// The KV transfer between two engines, which may both work well with others. The last variant, so that pairs sort
@@ -29,7 +29,7 @@ pub(crate) enum Key {
     },
 }
 
-impl Key {
+impl BreakerKey {
     /// The keys of all breakers that apply to a leg on this endpoint; `source` is the prefill engine of a decode leg.
     pub(super) fn all(id: EndpointId, source: Option<EngineId>) -> impl Iterator<Item = Self> {
         let pair = source.map(|prefill| Self::Pair { prefill, decode: id.engine });
@@ -53,7 +53,7 @@ impl Key {
 
 /// One breaker for each key that has failed and not succeeded since.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Breakers(BTreeMap<Key, Breaker>);
+pub(crate) struct Breakers(BTreeMap<BreakerKey, Breaker>);
 
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 struct Breaker {
@@ -79,28 +79,28 @@ impl Breaker {
 
 impl Breakers {
     #[inline]
-    pub(super) fn is_open(&self, now: Mono, key: Key) -> bool {
+    pub(super) fn is_open(&self, now: Mono, key: BreakerKey) -> bool {
         !self.0.is_empty() && self.0.get(&key).is_some_and(|breaker| breaker.open_until > now)
     }
 
-    pub(super) fn has_errors(&self, key: Key) -> bool {
+    pub(super) fn has_errors(&self, key: BreakerKey) -> bool {
         self.0.contains_key(&key)
     }
 
     pub(super) fn has_pairs(&self) -> bool {
-        matches!(self.0.last_key_value(), Some((Key::Pair { .. }, _)))
+        matches!(self.0.last_key_value(), Some((BreakerKey::Pair { .. }, _)))
     }
 
     /// The prefill and the decode engine of each pair whose breaker is open.
     pub(super) fn open_pairs(&self, now: Mono) -> impl Iterator<Item = (EngineId, EngineId)> {
         self.0.iter().filter(move |(_, breaker)| breaker.open_until > now).filter_map(|(key, _)| match *key {
-            Key::Pair { prefill, decode } => Some((prefill, decode)),
-            Key::Engine(_) | Key::Rank(_) => None,
+            BreakerKey::Pair { prefill, decode } => Some((prefill, decode)),
+            BreakerKey::Engine(_) | BreakerKey::Rank(_) => None,
         })
     }
 
     /// Starts a trial if the breaker's open period has ended: it stays open until the outcome, for up to `OPEN_MS`.
-    pub(super) fn start_request(&mut self, now: Mono, key: Key) {
+    pub(super) fn start_request(&mut self, now: Mono, key: BreakerKey) {
         if let Some(breaker) = self.0.get_mut(&key).filter(|it| it.times_opened > 0 && it.open_until <= now) {
             (breaker.open_until, breaker.has_trial) = (now.plus_ms(OPEN_MS), true);
         }
@@ -115,11 +115,11 @@ impl Breakers {
         source: Option<&Target>,
         cause: Cause,
         is_certain: bool,
-    ) -> Vec<Key> {
+    ) -> Vec<BreakerKey> {
         let decode = target.endpoint.engine;
-        let own = if target.has_siblings() { Key::Rank(target.endpoint) } else { Key::Engine(decode) };
-        let (keys, errors) = match (cause, source.map(|it| Key::Pair { prefill: it.endpoint.engine, decode })) {
-            (Cause::Connect | Cause::Disconnected, _) => (vec![Key::Engine(decode)], MAX_ERRORS),
+        let own = if target.has_siblings() { BreakerKey::Rank(target.endpoint) } else { BreakerKey::Engine(decode) };
+        let (keys, errors) = match (cause, source.map(|it| BreakerKey::Pair { prefill: it.endpoint.engine, decode })) {
+            (Cause::Connect | Cause::Disconnected, _) => (vec![BreakerKey::Engine(decode)], MAX_ERRORS),
             (Cause::Lost, _) => (vec![own], MAX_ERRORS),
             (_, Some(pair)) if !target.has_siblings() => (vec![pair], 1),
             // Only a rank's first error also counts against the pair, because the pair is at fault only if several
@@ -138,14 +138,14 @@ impl Breakers {
     }
 
     /// Confirms that the counted errors were not the request's fault.
-    pub(crate) fn confirm(&mut self, now: Mono, key: Key) {
+    pub(crate) fn confirm(&mut self, now: Mono, key: BreakerKey) {
         if self.0.get(&key).is_some_and(|breaker| !breaker.is_confirmed) {
             self.trip(now, key);
         }
     }
 
     /// Opens a breaker whose errors are its own fault, if there are enough of them.
-    fn trip(&mut self, now: Mono, key: Key) {
+    fn trip(&mut self, now: Mono, key: BreakerKey) {
         let Some(breaker) = self.0.get_mut(&key) else { return };
         breaker.is_confirmed = true;
         if breaker.errors >= MAX_ERRORS {
@@ -153,7 +153,7 @@ impl Breakers {
         }
     }
 
-    fn entry(&mut self, key: Key, first_failure: u64) -> &mut Breaker {
+    fn entry(&mut self, key: BreakerKey, first_failure: u64) -> &mut Breaker {
         if self.0.len() >= MAX_BREAKERS && !self.0.contains_key(&key) {
             let first_due = self.0.iter().min_by_key(|(_, breaker)| breaker.open_until).map(|(key, _)| *key);
             first_due.and_then(|key| self.0.remove(&key));
@@ -164,7 +164,7 @@ impl Breakers {
     /// Closes a breaker after the attempt with this sequence number has succeeded. One from before the failures proves
     /// nothing: an engine that drains finishes its old requests, and fails all new ones.
     #[inline]
-    pub(super) fn close(&mut self, key: Key, choice: u64) {
+    pub(super) fn close(&mut self, key: BreakerKey, choice: u64) {
         if self.0.get(&key).is_some_and(|breaker| breaker.first_failure < choice) {
             self.0.remove(&key);
         }
@@ -180,15 +180,15 @@ impl Breakers {
 mod tests {
     use super::*;
 
-    const ENGINE: Key = Key::Engine(EngineId(1));
+    const ENGINE: BreakerKey = BreakerKey::Engine(EngineId(1));
 
     impl Breakers {
-        fn fail(&mut self, now: Mono, key: Key, errors: u32) {
+        fn fail(&mut self, now: Mono, key: BreakerKey, errors: u32) {
             self.entry(key, 1).errors += errors;
             self.trip(now, key);
         }
 
-        fn open(&mut self, now: Mono, key: Key) {
+        fn open(&mut self, now: Mono, key: BreakerKey) {
             self.fail(now, key, MAX_ERRORS);
         }
     }
