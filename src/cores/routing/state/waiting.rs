@@ -68,7 +68,9 @@ impl RequestState {
         }
         self.await_late_poll(fleet);
         if fleet.now < self.not_before {
-            // This wait protects the engines, so `gateway.wait` does not shorten it.
+            // This wait protects the engines, so `gateway.wait` does not shorten it. Nor does free capacity, for
+            // which the queue would wake the request again and again.
+            self.leave_queue(fleet, false);
             self.stage = Stage::Waiting(next);
             return Step::Wait(self.deadline.into_iter().fold(self.not_before, Mono::min));
         }
