@@ -65,6 +65,9 @@ pub(crate) fn probable_cause(
             "broken streams wait for the move budget"
         }
         Held if has_500s => "retries wait for a poll, or avoid an idle engine whose last request has failed",
+        Held | Lopsided | Slower if count(|kind| matches!(kind, Garbage | Wrong(_))) > 0 => {
+            "an engine that was wrong stays excluded until it has passed its checks"
+        }
         _ => "unknown",
     }
 }

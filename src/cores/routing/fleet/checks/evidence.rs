@@ -193,16 +193,18 @@ impl Checker<'_, &mut Checks> {
         None
     }
 
-    fn count_failure(&mut self, Outcome { subject, kind, is_confirmed, .. }: Outcome, case: Case) -> Case {
+    fn count_failure(&mut self, Outcome { subject, kind, is_confirmed, began, .. }: Outcome, case: Case) -> Case {
         let is_convicted = case.conviction.is_some();
         if kind == PromptKind::Short && !is_convicted {
             let record = self.checks.models.entry(case.model.clone()).or_default();
             (record.failures, record.last_failure) = (record.failures.saturating_add(1), Some(subject));
         }
+        // The checks that were still running at the conviction must not lengthen the backoff.
+        let is_evidence = case.conviction.map_or(is_confirmed, |(at, _)| began < at);
         Case {
             failures: case.failures.saturating_add(1),
             confirmed: case.confirmed.saturating_add(is_confirmed.into()),
-            fruitless: if is_confirmed && !is_convicted { 0 } else { case.fruitless.saturating_add(1) },
+            fruitless: if is_evidence { 0 } else { case.fruitless.saturating_add(1) },
             passes: 0,
             ..case
         }
