@@ -278,11 +278,14 @@ impl Planner<'_> {
     fn interval_ms(&self, model: &str, id: EndpointId) -> u64 {
         let (state, rate) = (self.checker.checks.of(id), self.checker.checks.rate(model, PromptKind::Short));
         let Some((checked_at, grade)) = state.last else { return 0 };
+        let since_asked_ms = checked_at.ms_since(state.asked_at);
         // Waiting as long again as the endpoint has not passed is an exponential backoff.
-        let backoff_ms = checked_at.ms_since(state.asked_at.max(state.passed_at[PromptKind::Short]));
+        let backoff_ms = since_asked_ms.min(checked_at.ms_since(state.passed_at[PromptKind::Short]));
         match grade {
             Grade::Wrong if rate.passed > 0 => INTERVAL_MS,
             Grade::Wrong | Grade::Rejected => backoff_ms.clamp(INTERVAL_MS, MAX_BACKOFF_MS),
+            // An operator's abort also ends checks, and would leave a new endpoint unchecked for a whole interval.
+            Grade::Timeout | Grade::Failed if since_asked_ms < INTERVAL_MS => AVOIDED_INTERVAL_MS,
             Grade::Right | Grade::Timeout | Grade::Failed => INTERVAL_MS,
         }
     }
