@@ -17,6 +17,8 @@ const MAX_SAMPLES: usize = 10;
 const MIN_TOKENS: f64 = 6.0;
 const MIN_STEPS: f64 = 3.0;
 const MIN_SAMPLES: usize = 2;
+/// One sample is enough if it covers this many milliseconds, as it does on an engine whose metrics are costly.
+const LONG_SAMPLE_MS: u64 = 2_000;
 /// This many prompt tokens usually double the time of a step: about the ratio of a GPU's compute to its memory
 /// bandwidth. With more of them in the mean step, the engine's time per token cannot be told.
 const DOUBLING_TOKENS: f64 = 256.0;
@@ -40,6 +42,7 @@ const POLLS_APART: u32 = 2;
 
 #[derive(Clone, Debug)]
 struct Sample {
+    at: Mono,
     metrics: EngineMetrics,
     /// The running total of decode steps.
     steps: f64,
@@ -79,7 +82,7 @@ pub(super) fn add_to_ranks<'a>(
     ranks: impl Iterator<Item = (&'a mut RecentRates, &'a EngineMetrics)>,
     steps_together: &mut bool,
 ) {
-    let mut ranks = Vec::from_iter(ranks.map(|(rates, metrics)| (rates.push(metrics), rates)));
+    let mut ranks = Vec::from_iter(ranks.map(|(rates, metrics)| (rates.push(now, metrics), rates)));
     let shortest_ms = ranks.iter().filter_map(|(interval, _)| interval.step_ms).fold(f64::MAX, f64::min);
     let (most, second_most) = ranks.iter().fold((0.0, 0.0), |(most, second): (f64, f64), (it, _)| {
         (most.max(it.prompt_tokens), second.max(most.min(it.prompt_tokens)))
@@ -104,17 +107,17 @@ pub(super) fn add_to_ranks<'a>(
 
 impl RecentRates {
     pub(super) fn add(&mut self, now: Mono, metrics: &EngineMetrics) {
-        if self.push(metrics).step_ms.is_some() {
+        if self.push(now, metrics).step_ms.is_some() {
             self.measure(now, false);
         }
     }
 
-    fn push(&mut self, metrics: &EngineMetrics) -> Interval {
+    fn push(&mut self, at: Mono, metrics: &EngineMetrics) -> Interval {
         if self.samples.front().is_some_and(|last| metrics.token_count < last.metrics.token_count) {
             // The counter was reset, so the engine restarted.
             *self = Self::default();
         }
-        let mut sample = Sample { metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0, sibling_tokens: 0.0 };
+        let mut sample = Sample { at, metrics: *metrics, steps: 0.0, unfinished_tokens: 0.0, sibling_tokens: 0.0 };
         let mut interval = Interval::default();
         if let Some(last) = self.samples.front() {
             let latencies = (metrics.latencies() - last.metrics.latencies()).max(0.0);
@@ -139,8 +142,9 @@ impl RecentRates {
         let end = self.samples.front()?;
         let count_since = |start: &Sample| end.metrics.latencies() - start.metrics.latencies();
         let is_enough = |start: &Sample| count_since(start) >= MIN_TOKENS && end.steps - start.steps >= MIN_STEPS;
-        let enough = self.samples.iter().skip(MIN_SAMPLES).position(is_enough);
-        let length = enough.map_or(self.samples.len() - 1, |further| MIN_SAMPLES + further);
+        let shortest = if now.ms_since(self.samples.get(1)?.at) >= LONG_SAMPLE_MS { 1 } else { MIN_SAMPLES };
+        let enough = self.samples.iter().skip(shortest).position(is_enough);
+        let length = enough.map_or(self.samples.len() - 1, |further| shortest + further);
         let start = self.samples.get(length)?;
         let mean = Some((end.metrics.token_seconds - start.metrics.token_seconds) / count_since(start));
         let mean = mean.filter(|mean| (0.0..f64::INFINITY).contains(mean))?;
@@ -156,8 +160,8 @@ impl RecentRates {
         let tokens_per_step = round((end.metrics.token_count - start.metrics.token_count) / count_since(start));
         // The effect of prompts is uncertain, so the last figure stands for as long as the window does not rule it out.
         self.step_time = match (self.step_time, per_step <= DOUBLING_TOKENS) {
-            (None, true) => Some((now, without_prompts(DOUBLING_TOKENS))),
-            (Some((_, last)), true) => Some((now, last.max(without_prompts(MIN_DOUBLING_TOKENS)).min(ms(mean)))),
+            (Some((_, last)), true) if last >= without_prompts(MIN_DOUBLING_TOKENS) => Some((now, last.min(ms(mean)))),
+            (_, true) => Some((now, without_prompts(DOUBLING_TOKENS))),
             (last, false) => last.map(|(at, last)| (at, last.min(ms(mean)))),
         };
         self.tokens_per_step = Some(tokens_per_step).filter(|tokens| *tokens > 1.0);

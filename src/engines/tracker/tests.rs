@@ -116,6 +116,20 @@ fn steps_that_compute_prompts_do_not_change_the_token_time() {
 }
 
 #[test]
+fn one_poll_after_a_long_interval_shows_a_whole_slowdown_beside_prompts() {
+    let mut tracker = StatusTracker::new(EngineStatus::default());
+    let mut metrics = EngineMetrics { running: 10, ..EngineMetrics::default() };
+    // The last steps would take 80 ms, and 64 prompt tokens in each add a quarter.
+    for (second, steps, prompt_tokens) in [(0, 200.0, 0.0), (4, 200.0, 0.0), (8, 200.0, 0.0), (12, 40.0, 2_560.0)] {
+        metrics.token_seconds += 40.0;
+        metrics.token_count += steps * 10.0;
+        metrics.computed_tokens += prompt_tokens;
+        tracker.update(at(second), LIMITS, healthy(metrics));
+    }
+    assert_eq!(tracker.status().load.token_time_ms, Some(80.0));
+}
+
+#[test]
 fn the_wait_of_a_preempted_request_does_not_raise_the_token_time() {
     let mut tracker = StatusTracker::new(EngineStatus::default());
     let mut metrics = EngineMetrics { running: 1, ..EngineMetrics::default() };

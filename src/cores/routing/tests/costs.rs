@@ -76,6 +76,21 @@ fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
     assert_eq!(conditions, ["up", "up", "up", "up", "up", "up", "slow"]);
 }
 
+#[test]
+fn a_steady_token_time_is_compared_at_the_current_load() {
+    for (peer_running, expected) in [(32, "slow"), (1, "up")] {
+        let mut gateway = pool();
+        gateway.change_speed("w1", |it| it.load.token_time_ms = Some(10.0));
+        for (engine, ms, running) in [("w1", 10.0, peer_running), ("w0", 25.0, 32), ("w0", 25.0, 32)] {
+            gateway.after(3_000).change_speed(engine, |it| {
+                (it.load.token_time_ms, it.load.running) = (Some(ms), running);
+                (it.load.is_read, it.load.max_sessions) = (true, 0);
+            });
+        }
+        assert_eq!(gateway.conditions()[0], expected, "beside {peer_running} requests");
+    }
+}
+
 fn by_cost(engines: [(&str, EngineStatus); 4]) -> Gateway {
     let engines = engines.map(|(engine, status)| (engine, unlimited(status)));
     Gateway::direct(engines).with_rules(Rules { splits_by_cost: true, ..Rules::default() })

@@ -55,7 +55,8 @@ impl Speed {
     pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32) {
         let running = if load.is_read { load.running } else { load.running.max(responses) };
         // An idle engine repeats its last value, which belongs to the load that it had then.
-        if std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms {
+        let has_changed = std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms;
+        if has_changed || load.is_read && running > 0 {
             let strain = (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
             // The requests that the time was measured with may have just ended.
             self.strain = if running == 0 { self.strain.max(1.0) } else { 1.0 + strain };
