@@ -40,7 +40,11 @@ impl RequestState {
         };
         fleet.forget_outlived_crashes(&self.demand, leg.target(), self.sent_at);
         fleet.record_crash((fingerprint, self.sent_at, until), (leg.target(), is_certain), leg.partner());
-        if leg.partner().is_some() && cause != Cause::ServerError && fleet.engines.can_split(&self.demand) {
+        let needs_poll = match cause {
+            Cause::ServerError => fleet.awaits_crash_report(fingerprint),
+            _ => leg.partner().is_some() && fleet.engines.can_split(&self.demand),
+        };
+        if needs_poll {
             self.not_before = fleet.now.plus_ms(NEXT_POLL_MS);
         }
     }

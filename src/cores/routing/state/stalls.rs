@@ -47,15 +47,18 @@ impl RequestState {
                     .offer(&self.demand, may_aggregate, &self.without(fleet, target))
                     .is_some_and(|offer| offer.makes_progress && (may_wait || !offer.is_held))
         };
+        // A leg that is closed is lost, so its retry must not run into a short limit on waiting.
+        let abandon = |why| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS).then_some(Remedy::Abandon(why));
         if self.stalled_leg().is_none() {
-            // A leg that is closed is lost, so its retry must not run into a short limit on waiting.
-            return loss.filter(|_| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS)).map(Remedy::Abandon);
+            return abandon(loss?);
         }
-
-        loss.as_deref()
-            .or_else(is_ignored)
-            .filter(|_| can_go_elsewhere(self.rules.wait_ms > 0))
-            .map(|why| Remedy::Copy(format!("{target}: {why}")))
+        let why = loss.as_deref().or_else(is_ignored)?;
+        // After one crash, a leg and its copy could cause two more. A hang counts as the second, which stops the copy.
+        let mut crashes = fleet.health.poison.crashes(self.demand.fingerprint);
+        if crashes.any(|(engine, _)| engine != target.endpoint.engine) && !fleet.engines.has_hung(fleet.now, target) {
+            return abandon(why.to_owned());
+        }
+        can_go_elsewhere(self.rules.wait_ms > 0).then(|| Remedy::Copy(format!("{target}: {why}")))
     }
 
     /// The reason to give up a response that has begun and has had no byte for `silent_ms`, if there is one.
