@@ -54,7 +54,7 @@ pub(super) struct Checkpoint {
 pub(super) struct Suspect {
     engine: EngineId,
     process: u64,
-    checkpoint: u64,
+    pub(super) checkpoint: u64,
     kind: PromptKind,
     is_chat: bool,
     at: Mono,

@@ -114,7 +114,9 @@ impl Checker<'_, &Checks> {
     /// Whether any gateway has a check to make that is not routine, for this engine or for any.
     pub(super) fn has_pending_checks(&self, now: Mono, engine: Option<EngineId>) -> bool {
         // Checks are held back until a poll has shown whether the last ones have crashed their engines.
-        !self.checks.suspects.is_empty() || !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
+        let checkpoint = engine.and_then(|id| self.engines.by_id(id)).map(|it| it.checkpoint());
+        let is_held = self.checks.suspects.iter().any(|it| checkpoint.is_none_or(|own| own == it.checkpoint));
+        is_held || !self.plan(now, &[], 0, Wanted::Pending(engine)).is_empty()
     }
 
     fn plan(&self, now: Mono, running: &[Subject], delay_ms: u64, wanted: Wanted) -> Vec<Check> {
