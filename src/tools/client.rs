@@ -237,8 +237,12 @@ impl Client {
         Err(match serde_json::from_slice(&body) {
             Ok(problem) => ClientError::Refused { url, problem: Box::new(problem) },
             Err(_) => {
-                let text: String = String::from_utf8_lossy(&body).chars().take(200).collect();
-                ClientError::Unexpected { url, detail: format!("{status} {text}") }
+                let text = String::from_utf8_lossy(&body);
+                let detail = match text.contains(r#""code":"unknown_url""#) {
+                    true => "from a gateway's port for clients; use its api.bind (port 7980 by default)".to_owned(),
+                    false => text.chars().take(200).collect(),
+                };
+                ClientError::Unexpected { url, detail: format!("{status} {detail}") }
             }
         })
     }

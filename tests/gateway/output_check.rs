@@ -257,3 +257,15 @@ async fn draining_the_only_engine_by_its_url_fails_a_status_that_requires_servin
     }
     gateway.ends().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_status_call_on_the_port_for_clients_names_the_right_port() {
+    let engine = Engine::start(aggregated()).unwrap();
+    let gateway = Host::direct(&[(&engine, Both)], &[]).await;
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seamctl"));
+    command.args(["status", "--agent", &format!("http://{}", gateway.agent.gateway_addr().unwrap())]);
+    let done = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    let error = String::from_utf8(done.stderr).unwrap();
+    assert!(!done.status.success() && error.contains("port for clients; use its api.bind"), "{error}");
+    gateway.ends().await;
+}

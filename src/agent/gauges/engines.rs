@@ -124,7 +124,7 @@ fn report_changes(history: &History, engines: &[EngineView], avoided: &mut Avoid
             if previous != Some(&condition) {
                 tracing::warn!(
                     %engine, rank, token_time_ms = view.token_time_ms,
-                    "endpoint is {condition}; avoiding it"
+                    "endpoint is {condition}; requests through Seam avoid it"
                 );
                 history.record_shared(engine, Kind::Other, format!("{engine}: rank {rank} is {condition}"));
             }
