@@ -24,6 +24,9 @@ const LONG_SAMPLE_MS: u64 = 2_000;
 const DOUBLING_TOKENS: f64 = 256.0;
 /// On no engine do fewer prompt tokens double it.
 const MIN_DOUBLING_TOKENS: f64 = 64.0;
+/// A step time that has certainly grown by more than this factor is estimated anew. Its lower bound would hide half of a
+/// slowdown.
+const MAX_DRIFT: f64 = 1.25;
 /// A prompt is counted when it begins, and is assumed to be computed in chunks of this many tokens. Engines use larger
 /// ones, so it is certainly done when it is taken to be.
 const CHUNK_TOKENS: f64 = 512.0;
@@ -159,8 +162,9 @@ impl RecentRates {
         let without_prompts = |doubling: f64| ms(mean / (1.0 + per_step / doubling));
         let tokens_per_step = round((end.metrics.token_count - start.metrics.token_count) / count_since(start));
         // The effect of prompts is uncertain, so the last figure stands for as long as the window does not rule it out.
+        let least = without_prompts(MIN_DOUBLING_TOKENS);
         self.step_time = match (self.step_time, per_step <= DOUBLING_TOKENS) {
-            (Some((_, last)), true) if last >= without_prompts(MIN_DOUBLING_TOKENS) => Some((now, last.min(ms(mean)))),
+            (Some((_, last)), true) if least <= last * MAX_DRIFT => Some((now, last.max(least).min(ms(mean)))),
             (_, true) => Some((now, without_prompts(DOUBLING_TOKENS))),
             (last, false) => last.map(|(at, last)| (at, last.min(ms(mean)))),
         };

@@ -111,6 +111,8 @@ fn steps_that_compute_prompts_do_not_change_the_token_time() {
     assert_eq!(mixed[2..], [Some(20.0); 4], "whether prompts cost this engine more or less than usual");
     let late = token_times(&[decoding, decoding, decoding, (50.0, 25_000.0), (5.0, 0.0), (5.0, 0.0)]);
     assert_eq!(late[2..], [Some(20.0); 4], "a long prompt began just before a poll");
+    let drift = token_times(&[decoding, decoding, decoding, (16.0, 2_048.0), (16.0, 2_048.0)]);
+    assert_eq!(drift[4], Some(20.83), "prompts cost this engine much, and its steps have grown a little");
     let slow = token_times(&[decoding, decoding, decoding, (5.0, 0.0), (5.0, 0.0)]);
     assert_eq!(slow[4], Some(200.0), "the same steps without prompts");
 }

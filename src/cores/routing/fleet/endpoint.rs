@@ -164,7 +164,7 @@ impl Endpoint {
             self.all_running = (is_generating && load.waiting == 0).then_some((since, now));
         }
         self.speed.tokens_per_step = rank.tokens_per_step;
-        self.speed.report(now, &load, self.responses);
+        self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
 

@@ -54,9 +54,11 @@ impl RequestState {
         }
         let why = loss.as_deref().or_else(is_ignored)?;
         // After one crash, a leg and its copy could cause two more. A hang counts as the second, which stops the copy.
-        let mut crashes = fleet.health.poison.crashes(self.demand.fingerprint);
-        if crashes.any(|(engine, _)| engine != target.endpoint.engine) && !fleet.engines.has_hung(fleet.now, target) {
-            return abandon(why.to_owned());
+        if fleet.health.poison.has_crashed_another(self.demand.fingerprint, target.endpoint.engine)
+            && !fleet.engines.has_hung(fleet.now, target)
+            && let Some(remedy) = abandon(why.to_owned())
+        {
+            return Some(remedy);
         }
         can_go_elsewhere(self.rules.wait_ms > 0).then(|| Remedy::Copy(format!("{target}: {why}")))
     }

@@ -77,17 +77,19 @@ fn a_moderate_slowdown_counts_only_once_it_has_lasted() {
 }
 
 #[test]
-fn a_steady_token_time_is_compared_at_the_current_load() {
-    for (peer_running, expected) in [(32, "slow"), (1, "up")] {
-        let mut gateway = pool();
-        gateway.change_speed("w1", |it| it.load.token_time_ms = Some(10.0));
-        for (engine, ms, running) in [("w1", 10.0, peer_running), ("w0", 25.0, 32), ("w0", 25.0, 32)] {
+fn a_steady_token_time_is_compared_at_its_first_load_or_a_higher_current_one() {
+    for (peers_load, own_load, expected) in [(32, 32, "slow"), (1, 32, "up"), (1, 1, "up")] {
+        let mut status = ranked(unlimited(worker()), 0..1);
+        (status.ranks[0].load.is_read, status.ranks[0].is_generating) = (true, true);
+        let mut gateway = Gateway::direct(["w0", "w1"].map(|it| (it, status.clone())));
+        let (peer, own) =
+            ([1, peers_load].map(|it| ("w1", 10.0, it)), [32, own_load, own_load].map(|it| ("w0", 25.0, it)));
+        for (engine, ms, running) in peer.into_iter().chain(own) {
             gateway.after(3_000).change_speed(engine, |it| {
-                (it.load.token_time_ms, it.load.running) = (Some(ms), running);
-                (it.load.is_read, it.load.max_sessions) = (true, 0);
+                (it.ranks[0].load.token_time_ms, it.ranks[0].load.running) = (Some(ms), running);
             });
         }
-        assert_eq!(gateway.conditions()[0], expected, "beside {peer_running} requests");
+        assert_eq!(gateway.conditions()[0], expected, "{own_load} requests beside {peers_load}");
     }
 }
 

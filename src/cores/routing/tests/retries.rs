@@ -20,7 +20,7 @@ fn a_request_avoids_a_failed_decode_engine_after_its_breaker_has_closed() {
     let request = gateway.begin(&long('a'), "prefill p0");
     gateway.next(request, prefilled_for("d0"));
     assert_eq!(gateway.next(request, failed(Cause::Disconnected)), "prefill p0");
-    assert_eq!(gateway.at(9_000).next(request, prefill_failed(Cause::ServerError)), "prefill p1");
+    assert_eq!(gateway.at(9_000).next(request, prefill_failed(Cause::Connect)), "prefill p1");
     assert_eq!(gateway.query(request).unwrap().exclude, [name("d0")]);
     assert_eq!(gateway.excluded_hosts(), []);
 }

@@ -54,6 +54,10 @@ impl Poison {
         failures.into_iter().flatten().filter(|it| it.is_crash).map(|it| (it.engine, it.at))
     }
 
+    pub(crate) fn has_crashed_another(&self, fingerprint: u64, engine: EngineId) -> bool {
+        self.by_fingerprint.get(&fingerprint).into_iter().flatten().any(|it| it.is_crash && it.engine != engine)
+    }
+
     /// The engine and the time of each failure that could still prove to be the request's second crash.
     pub(crate) fn unconfirmed(&self, fingerprint: u64) -> impl Iterator<Item = (EngineId, Mono)> {
         let failures = self.by_fingerprint.get(&fingerprint).filter(|failures| failures.iter().any(|it| it.is_crash));

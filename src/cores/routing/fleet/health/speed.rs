@@ -31,6 +31,8 @@ pub(crate) struct Speed {
     measured_at: Mono,
     /// The factor by which its load at that time would slow down a healthy rank.
     strain: f64,
+    /// The strain when `ms` was new. It still counts, because a value is also repeated while prompts hide the true one.
+    first_strain: f64,
     slowdown: Option<f64>,
     /// The time at which `slowdown` rose above the threshold.
     slow_since: Option<Mono>,
@@ -52,16 +54,18 @@ impl Speed {
     }
 
     /// `responses` is the gateway's own count, for an engine that reports no load.
-    pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32) {
+    pub(crate) fn report(&mut self, now: Mono, load: &Load, responses: u32, is_generating: bool) {
         let running = if load.is_read { load.running } else { load.running.max(responses) };
+        let strain = 1.0 + (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
         // An idle engine repeats its last value, which belongs to the load that it had then.
-        let has_changed = std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms;
-        if has_changed || load.is_read && running > 0 {
-            let strain = (f64::from(running) / DOUBLING_LOAD.0).max(load.kv_use() / DOUBLING_LOAD.1);
+        if std::mem::replace(&mut self.ms, load.token_time_ms) != load.token_time_ms {
             // The requests that the time was measured with may have just ended.
-            self.strain = if running == 0 { self.strain.max(1.0) } else { 1.0 + strain };
-            self.measured_at = now;
+            self.first_strain = if running == 0 { self.strain.max(1.0) } else { strain };
+        } else if !is_generating {
+            return;
         }
+        self.strain = self.first_strain.max(strain);
+        self.measured_at = now;
     }
 
     /// The rank's time per token divided by the median, as far as a larger load does not explain it; 1 if unknown.
