@@ -24,8 +24,8 @@ const LONG_SAMPLE_MS: u64 = 2_000;
 const DOUBLING_TOKENS: f64 = 256.0;
 /// On no engine do fewer prompt tokens double it.
 const MIN_DOUBLING_TOKENS: f64 = 64.0;
-/// A step time that has certainly grown by more than this factor is estimated anew. Its lower bound would hide half of a
-/// slowdown.
+/// A step time that has certainly grown by more than this factor is estimated again. Its lower bound would hide half of
+/// a slowdown.
 const MAX_DRIFT: f64 = 1.25;
 /// A prompt is counted when it begins, and is assumed to be computed in chunks of this many tokens. Engines use larger
 /// ones, so it is certainly done when it is taken to be.
