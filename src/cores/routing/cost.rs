@@ -152,7 +152,7 @@ fn weighted(us: u64, percent: u32) -> u64 {
 impl Quote<'_> {
     /// The cost of a prompt of this many tokens. No product of tokens and a pace overflows: a body has at most 2^35
     /// tokens, and a token takes at most a second.
-    #[inline]
+    #[inline(always)]
     pub(super) fn cost(&self, tokens: u64, hits: Hits) -> Cost {
         let (weights, uncached_tokens) = (self.weights, tokens - hits.tokens);
         let common = Cost {

@@ -259,7 +259,7 @@ impl Endpoint {
         self.prompts.remaining_us(now, &self.pace).saturating_add(of_peers).min(MAX_QUEUE_US)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn quote<'a>(
         &self,
         (now, weights): (Mono, &'a Weights),

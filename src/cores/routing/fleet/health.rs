@@ -64,7 +64,7 @@ impl Health {
     }
 
     /// The verdict on one rank. That on its engine applies too.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of_rank(&self, now: Mono, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
         match rank.state {
             State::Asleep => Verdict::Out(Problem::Asleep),
@@ -81,7 +81,7 @@ impl Health {
     }
 
     /// Like [`of_rank`](Self::of_rank), for one kind of leg.
-    #[inline]
+    #[inline(always)]
     pub(super) fn of_leg(&self, now: Mono, rank @ (id, _): (EndpointId, &Endpoint), purpose: Purpose) -> Verdict {
         match purpose {
             Purpose::Prefill if self.output.excludes(Culprit::Sender(id)) => Verdict::Out(Problem::Wrong),

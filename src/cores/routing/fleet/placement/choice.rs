@@ -45,8 +45,10 @@ impl<'a> Placer<'a> {
             if !engine.can_prefill(demand, context) || engine.no_kv_until.is_some_and(|until| until > self.now) {
                 return None;
             }
-            let &(_, (verdict, is_stranded)) =
-                groups.iter().find(|(group, _)| group.is_interchangeable(engine, demand))?;
+            let &(_, (verdict, is_stranded)) = match groups.as_slice() {
+                [only] => only,
+                several => several.iter().find(|(group, _)| group.is_interchangeable(engine, demand))?,
+            };
             let all_partners =
                 |is_so: &dyn Fn(&Engine) -> bool| has_bad_pairs && engines.partners(engine, demand, context).all(is_so);
             let of_pair = |partner: &Engine| {
@@ -169,8 +171,9 @@ impl<'a> Placer<'a> {
                     && !rank.is_unavailable_to_agents(self.now)
                     && (!is_copy || rank.makes_progress())
             });
+            let terms = self.terms(search.into(), candidate);
             let costs = ranks.map(|(id, rank)| {
-                let quote = self.quote(search.into(), self.terms(search.into(), candidate), (id, rank), session);
+                let quote = self.quote(search.into(), terms, (id, rank), session);
                 quote.cost(demand.tokens, rank.hits(demand)).total_us()
             });
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))

@@ -1,4 +1,7 @@
 //! Finds the best endpoint among candidates: by [`Verdict`], then by [`Cost`], then by how long ago it was last chosen.
+//!
+//! What runs for every rank is `#[inline(always)]`. The release profile optimises for size, and would otherwise pass
+//! each quote and cost through memory.
 
 use std::hash::BuildHasher;
 
@@ -133,7 +136,7 @@ impl<'a> Placer<'a> {
     }
 
     /// The verdict on a rank for one request, apart from that on its engine.
-    #[inline]
+    #[inline(always)]
     pub(super) fn judge_rank(self, search: Search<'_>, (id, rank): (EndpointId, &Endpoint)) -> Verdict {
         let Search { purpose, demand, excluded, .. } = search;
         let is_at_home = || !excluded.is_retry && self.history.affinity.has_served(demand, purpose, (id, rank));
@@ -244,7 +247,7 @@ impl<'a> Placer<'a> {
         Some(Scan { pick, least_load_us, is_over_limit })
     }
 
-    #[inline]
+    #[inline(always)]
     pub(super) fn quote(
         self,
         search: Search<'_>,
@@ -287,7 +290,7 @@ impl<'a> Placer<'a> {
 ///
 /// This is branch and bound: one lookup rules out an endpoint that cannot win, where finding its longest prefix takes
 /// several.
-#[inline]
+#[inline(always)]
 fn cost_if_below(
     to_beat: u64,
     demand: &Demand,
