@@ -307,6 +307,15 @@ mod tests {
     }
 
     #[test]
+    fn the_timeouts_of_connections_wait_for_the_next_start() {
+        let [old, new] = ["", "connect_timeout = '9s'\nidle_timeout = '9s'\nread_timeout = '9s'"]
+            .map(|keys| AgentConfig::from_toml(&format!("{OLD}[gateway]\n{keys}"), "d0").unwrap());
+        let running = running(&old, &new);
+        assert_eq!(differences(&old, &running), ["gateway.read_timeout"]);
+        assert_eq!(differences(&running, &new), ["gateway.connect_timeout", "gateway.idle_timeout"]);
+    }
+
+    #[test]
     fn a_split_threshold_can_be_set_and_unset() {
         let [unset, set] = ["", "local_below_tokens = 256"]
             .map(|key| AgentConfig::from_toml(&format!("{OLD}[gateway]\n{key}"), "d0").unwrap());

@@ -382,7 +382,8 @@ impl AgentConfig {
         }
     }
 
-    /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts.
+    /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts, and the
+    /// timeouts with which the gateway's listener and client were built.
     pub(crate) fn reload_added(&mut self, new: &Self) {
         let identity =
             |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
@@ -398,7 +399,8 @@ impl AgentConfig {
         }
         // A gateway whose section was removed keeps its settings until the next start.
         if new.gateway.is_some() {
-            self.gateway_options.clone_from(&new.gateway_options);
+            let GatewayOptions { connect_timeout, idle_timeout, .. } = self.gateway_options;
+            self.gateway_options = GatewayOptions { connect_timeout, idle_timeout, ..new.gateway_options.clone() };
             self.has_split_threshold = new.has_split_threshold;
             self.has_wait = new.has_wait;
         }
