@@ -16,7 +16,7 @@ use super::parts::Parts;
 use crate::base::model::NodeName;
 use crate::cores::routing::{CheckReport, EngineView, Input};
 use crate::engines::EngineStatus;
-use crate::io::config::AgentConfig;
+use crate::io::config::{AgentConfig, OPEN_GATEWAY};
 use crate::io::metrics::Metrics;
 
 /// The first polls end within the first share of the time, and the output check within the second.
@@ -35,7 +35,7 @@ pub(crate) struct Survey {
     pub(crate) slow_pairs: BTreeSet<(NodeName, NodeName)>,
     /// A sentence for each prefill or decode engine that fits no partner.
     pub(crate) mismatches: Vec<String>,
-    /// Why pods are missing.
+    /// Why pods or listed engines are missing.
     pub(crate) notes: Vec<String>,
     pub(crate) is_timing_complete: bool,
 }
@@ -66,6 +66,9 @@ pub(crate) async fn run(
     progress("Reading the engines' settings", 0);
     let first_views = parts.direct.first_statuses(limit.mul_f64(POLLS_SHARE)).await;
 
+    // The survey opens no port for clients.
+    let mut notes = Vec::from_iter(config.warnings.iter().filter(|warning| *warning != OPEN_GATEWAY).cloned());
+    let listed = config.direct_engines();
     let (_sender, config) = watch::channel(Arc::new(config));
     let engines = EngineAdmin { direct: parts.direct.clone(), config: config.clone() };
     let dependencies = Dependencies { cores: parts.cores.clone(), handle, log: parts.gateway_log.clone(), engines };
@@ -97,6 +100,8 @@ pub(crate) async fn run(
     let (slow_pairs, mismatches) = router.read(|fleet, _| {
         (fleet.slow_pairs().map(|(from, to)| (from.clone(), to.clone())).collect(), fleet.engines.mismatches())
     });
-    let notes = parts.direct.discovery.notes();
+    let dropped = listed.iter().filter(|spec| parts.direct.status(&spec.name).is_none());
+    notes.extend(dropped.map(|spec| format!("duplicate engine {}: an earlier URL has the same address", spec.address)));
+    notes.extend(parts.direct.discovery.notes());
     Ok(Survey { engines, busy, checks, log, slow_pairs, mismatches, notes, is_timing_complete })
 }

@@ -45,7 +45,7 @@ pub use sections::{
     ApiConfig, ApiTls, ArenaConfig, DecodeConfig, EngineConfig, EngineKind, JournalConfig, MeshConfig, MetricsConfig,
     NodeConfig, ProbeConfig, RailConfig, RecordsConfig, TlsConfig, TransferConfig,
 };
-pub(crate) use source::ConfigSource;
+pub(crate) use source::{ConfigSource, OPEN_GATEWAY};
 pub(crate) use suggest::unknown_key;
 pub use units::{format_size, parse_duration, parse_size};
 

@@ -75,6 +75,17 @@ async fn engines_are_compared_only_within_a_model_and_every_prompt_is_counted() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_engine_that_is_listed_again_is_examined_once_with_a_note() {
+    let engine = Engine::start(aggregated()).unwrap();
+    let (url, alias) = (engine.url(), engine.url().replace("127.0.0.1", "localhost"));
+    let report = examine(&format!("--worker-urls {url} {url} {alias}"), 0).await;
+    assert_eq!(column(&report, "/name"), json!([name(&engine)]));
+    for repeated in [url, alias] {
+        assert!(report["notes"].to_string().contains(&format!("duplicate engine {repeated}")), "{report:#}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn load_from_other_clients_is_not_a_fault() {
     let mocks = Engines::default();
     let engines = [(); 2].map(|()| mocks.start(aggregated().scale_time(10.0)));

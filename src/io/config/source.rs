@@ -16,8 +16,8 @@ use crate::io::net::Secrets;
 pub(crate) use defaults::Fallbacks;
 
 const COMMAND_LINE: &str = "command line";
-const OPEN_GATEWAY: &str = "clients need no key: the gateway sends --api-key to the engines for anyone who can reach it; \
-    use --set gateway.token_file=FILE to require keys";
+pub(crate) const OPEN_GATEWAY: &str = "clients need no key: the gateway sends --api-key to the engines for anyone who \
+    can reach it; use --set gateway.token_file=FILE to require keys";
 
 /// A file, and the flags that override it.
 #[derive(Clone, Debug, Default)]
