@@ -123,6 +123,7 @@ async fn one_engine_with_a_key_and_a_ca_is_examined_and_its_key_is_not_printed()
     let flags = format!("{flags} --api-key sesame");
     let (status, out, err) = check(&flags).await;
     assert!(status == 0 && out.contains("found no problem") && out.contains("Without a peer"), "{out}{err}");
+    assert!(out.ends_with("add --set gateway.output_check=observe.\n"), "{out}");
     assert!(err.contains("Checking their output") && !(out + &err).contains("sesame"));
 
     engine.set_faults(|faults| faults.garble = true);

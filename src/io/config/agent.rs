@@ -202,8 +202,8 @@ impl AgentConfig {
             match is_new {
                 true => seen.push(entry.url.clone()),
                 false => self.warnings.push(format!(
-                    "duplicate engine {}: it is listed again with the role {}; using the first entry",
-                    entry.url, entry.role
+                    "duplicate engine {}: it is listed more than once; using the first entry and its role",
+                    entry.url
                 )),
             }
             is_new

@@ -31,6 +31,7 @@ pub(super) fn text(examination: &Examination, seconds: u64, gateway_command: &st
         list("Notes", notes),
         list("Engine flags that would help Seam", &Vec::from_iter(flags)),
         format!("To start a gateway for these engines:\n  {}\n", one_line(gateway_command)),
+        "To only watch them beside your router, add --set gateway.output_check=observe.\n".to_owned(),
     ];
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
