@@ -83,8 +83,7 @@ impl Library<'_> {
         assert!(p0.log().contains("rail uses a transfer library"), "{}", p0.log());
         for &(count, bytes) in cases {
             let blocks: Vec<Extent> = (0..count).map(|at| Extent { offset: at * (bytes + 13) + 5, bytes }).collect();
-            let granted = p0.route(&request("batch", count * bytes)).await.unwrap();
-            let lease = granted.lease.clone().unwrap_or_else(|| panic!("{granted:?}"));
+            let lease = p0.granted(&request("batch", count * bytes)).await;
             let report = send_blocks(&p0, &lease.id, blocks.clone()).await;
             assert_eq!(report.result, TransferResult::Delivered, "{count} of {bytes}: {report:?}");
             let source = pattern(self.large);
@@ -103,7 +102,7 @@ impl Library<'_> {
     pub(crate) async fn a_paused_sender_does_not_resume_writing(&self) {
         let site = Site::new();
         let (_hosts, p0) = self.start(&site, &["d0", "d1"], 2).await;
-        let granted = p0.route(&request("batch", self.large)).await.unwrap().lease.unwrap();
+        let granted = p0.granted(&request("batch", self.large)).await;
         let (lease, landing) = (granted.id, granted.extents[0].offset);
         let stop = async {
             self.bytes_land(&site, &lease, landing).await;
@@ -133,7 +132,7 @@ impl Library<'_> {
     pub(crate) async fn a_transfer_whose_host_is_killed_fails_over(&self) {
         let site = Site::new();
         let (mut hosts, p0) = self.start(&site, &["d0", "d1"], 2).await;
-        let granted = p0.route(&request("batch", self.large)).await.unwrap().lease.unwrap();
+        let granted = p0.granted(&request("batch", self.large)).await;
         let (lease, landing) = (granted.id, granted.extents[0].offset);
         let victim = usize::from(lease.node.as_str() == "d1");
         let began = Instant::now();

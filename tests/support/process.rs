@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use seam::api::{LeaseLine, MemberLine, PathLine, RouteRequest, Status, TransferReport, TransferRequest};
 use seam::client::{Client, ClientError};
-use seam::model::{Extent, LeaseId, PathState};
+use seam::model::{Extent, Lease, LeaseId, PathState};
 use seam::policy::record::DecisionRecord;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
@@ -299,15 +299,19 @@ impl Process {
         self.client.post("/v1/route", request).await
     }
 
-    /// Routes until a lease is granted.
     pub(crate) async fn leased(&self, request: &RouteRequest) -> LeaseId {
+        self.granted(request).await.id
+    }
+
+    /// Routes until a lease is granted. On a slow machine, a decode host may miss the timeout of a lease request.
+    pub(crate) async fn granted(&self, request: &RouteRequest) -> Lease {
         let mut lease = None;
         until(&format!("{} is granted a lease", self.name), async || {
             lease = self.route(request).await.unwrap().lease;
             lease.is_some()
         })
         .await;
-        lease.unwrap().id
+        lease.unwrap()
     }
 
     pub(crate) async fn transfer(&self, lease: &LeaseId, bytes: u64) -> Result<TransferReport, ClientError> {
