@@ -140,18 +140,19 @@ impl Library<'_> {
             self.bytes_land(&site, &lease, landing).await;
             let killed = began.elapsed();
             hosts[victim].kill();
-            killed
+            (killed, began.elapsed())
         };
         let blocks = self.all();
         let transfer = async { (send_blocks(&p0, &lease, blocks).await, began.elapsed()) };
-        let ((report, reported), killed) = tokio::join!(transfer, kill);
+        let ((report, reported), (killed, exited)) = tokio::join!(transfer, kill);
         assert_eq!((report.result, report.attempts.len()), (TransferResult::Delivered, 2), "{report:?}");
         assert_eq!(report.attempts[0].result, TransferResult::Failed);
         let second = Duration::from_secs_f64(report.attempts[1].elapsed_ms / 1000.0);
         // Assume that the second attempt started immediately and that the report came at its end.
         let failed = reported.saturating_sub(second);
         assert!(failed > killed, "failed after {failed:?}, killed after {killed:?}: {report:?}");
-        let known = (failed - killed).as_millis();
+        // A queue pair outlives the signal until the kernel has closed the process's files, which is slow in an emulator.
+        let known = failed.saturating_sub(exited).as_millis();
         println!("killed in flight: the attempt failed {known} ms later: {}", first_error(&report));
         assert_eq!(report.hash.as_deref(), Some(blake3::hash(&pattern(self.large)).to_hex().as_str()));
     }
