@@ -16,7 +16,7 @@ PENS = (("#2f81f7", "none"), ("#d4760a", "8 4"), ("#8b949e", "2 4"), ("#2da44e",
 def svg(lines: Mapping[str, Mapping[int, float]], title: str, subtitle: str, x_title: str, notes: Sequence[str]) -> str:
     """The first line is emphasized. The vertical axis starts at zero."""
     xs = sorted({x for points in lines.values() for x in points})
-    ticks = _ticks(max(y for points in lines.values() for y in points.values()))
+    ticks = ticks_up_to(max(y for points in lines.values() for y in points.values()))
     height = BOTTOM + 64 + LINE_HEIGHT * len(notes)
 
     def across(x: int) -> float:
@@ -52,7 +52,7 @@ def svg(lines: Mapping[str, Mapping[int, float]], title: str, subtitle: str, x_t
     return "\n".join([*parts, "</svg>\n"])
 
 
-def _ticks(highest: float) -> list[int]:
+def ticks_up_to(highest: float) -> list[int]:
     steps = (digit * 10**power for power in itertools.count() for digit in (1, 2, 5))
     step = next(step for step in steps if step * MAX_TICKS >= highest)
     return [step * number for number in range(math.ceil(highest / step) + 1)]

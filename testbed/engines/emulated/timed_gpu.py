@@ -66,6 +66,8 @@ class TimedGpu(Executor):  # type: ignore[misc]
         # For each request: its prompt's length, the seed of its answer, and the real model's answer.
         self.prompts: dict[str, tuple[int, int, list[int]]] = {}
         self.busy_until = 0.0
+        # What each request added to the last step, in an H100's seconds.
+        self.costs: dict[str, float] = {}
         self.factor = Path(os.environ["TIMED_GPU_FACTOR"])
 
     def execute_model(self, scheduled: SchedulerOutput, non_block: bool = False) -> Any:
@@ -83,11 +85,11 @@ class TimedGpu(Executor):  # type: ignore[misc]
         for id, computed, generated in zip(known.req_ids, known.num_computed_tokens, known.num_output_tokens):
             progress[id] = (computed, generated)
 
-        seconds, sampled = STEP if progress else 0.0, []
+        self.costs, sampled = {}, []
         for id, count in scheduled.num_scheduled_tokens.items():
             (computed, generated), (prompt_length, seed, answer) = progress[id], self.prompts[id]
-            seconds += count * PER_TOKEN + computed * PER_CONTEXT_TOKEN
-            seconds += (count - 1) * (computed + count / 2) * PER_ATTENTION_PAIR
+            self.costs[id] = count * PER_TOKEN + computed * PER_CONTEXT_TOKEN
+            self.costs[id] += (count - 1) * (computed + count / 2) * PER_ATTENTION_PAIR
             is_caught_up = computed + count >= prompt_length + generated
             token = answer[generated] if generated < len(answer) else self.words[hash((seed, generated)) % len(self.words)]
             sampled.append([token] if is_caught_up else [])
@@ -95,6 +97,7 @@ class TimedGpu(Executor):  # type: ignore[misc]
         ids = list(scheduled.num_scheduled_tokens)
         indices = {"req_id_to_index": {id: at for at, id in enumerate(ids)}} if OUTPUT_HAS_INDICES else {}
         output = ModelRunnerOutput(req_ids=ids, sampled_token_ids=sampled, **indices)
+        seconds = (STEP if progress else 0.0) + sum(self.costs.values())
         self.busy_until = max(self.busy_until, time.monotonic()) + seconds * float(self.factor.read_bytes())
         self.step = Step(output, self.busy_until)
         return self.sample_tokens(None, non_block)

@@ -1,0 +1,42 @@
+"""`counts.py results.jsonl` judges Seam's heats by counts alone, so that the verdict holds on a busy machine."""
+
+import math
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import results
+from results import Heat
+
+# The requests that are already on their way when a fault begins cannot avoid it.
+MAX_HITS = 5
+
+
+def checks(heat: Heat) -> Iterator[tuple[str, bool]]:
+    errors = [it.error for it in heat.requests if it.error]
+    yield f"{len(errors)} of {len(heat.requests)} requests failed {sorted(set(errors)) or ''}", not errors
+    alarms = heat.false_alarms()
+    yield f"{len(alarms)} findings blamed a healthy part {alarms or ''}", not alarms
+    abandoned, _ = heat.fields["unfreed_blocks"]
+    yield f"{abandoned} KV blocks were left on prefill engines", not abandoned
+    if not heat.pairs:
+        return
+    interactive = heat.during("interactive")
+    hits = sum(any(pull.is_slow and pull.pair in heat.pairs for pull in it.pulls) for it in interactive)
+    yield f"{hits} of {len(interactive)} interactive requests were hit, and {MAX_HITS} may be", hits <= MAX_HITS
+    # A router may happen not to use one pair while it is faulty.
+    if (named := heat.named_s()) is not None:
+        yield "status named the faulty part", math.isfinite(named)
+    yield "strict requests returned after the repair", math.isfinite(heat.back_s())
+
+
+def main() -> None:
+    heats = [heat for heat in results.read(Path(sys.argv[1])) if heat.is_seam]
+    verdicts = [(f"{heat.fault}, {heat.contender}: {what}", ok) for heat in heats for what, ok in checks(heat)]
+    for what, ok in verdicts:
+        print(f"{'ok' if ok else 'FAILED'}: {what}".rstrip())
+    sys.exit(not verdicts or not all(ok for _, ok in verdicts))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,63 @@
+"""The faults that the kernel gives the KV network."""
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from dataclasses import dataclass
+
+from network import BUFFER, HOSTS, MBIT, Host, run, set_rate
+
+P0, D0 = HOSTS["p0"], HOSTS["d0"]
+
+
+@dataclass(frozen=True)
+class Fault:
+    cause: Callable[[], AbstractContextManager[None]]
+    pairs: tuple[str, ...]
+    """The pairs that it affects."""
+    host: str = ""
+    """The host to blame, if the fault is not that of one pair."""
+
+
+@contextmanager
+def slow_nic(host: Host) -> Iterator[None]:
+    set_rate(host, MBIT // 10)
+    yield
+    set_rate(host, MBIT)
+
+
+@contextmanager
+def own_queue(match: str, mbit: int) -> Iterator[None]:
+    """On the switch's port to d0, the frames that match wait in a queue with this rate. All others overtake them."""
+    run(
+        "tc qdisc replace dev kv-d0 parent 1:1 handle 2: htb",
+        f"tc class add dev kv-d0 parent 2: classid 2:1 htb rate {mbit}mbit burst 64kb cburst 64kb quantum 9014",
+        f"tc filter add dev kv-d0 parent 2: protocol ip u32 match ip {match} flowid 2:1",
+    )
+    yield
+    run(f"tc qdisc replace dev kv-d0 parent 1:1 handle 3: bfifo limit {BUFFER}")
+
+
+@contextmanager
+def slow_nic_with_classes() -> Iterator[None]:
+    """Probes do not wait behind KV caches, as where RDMA has a traffic class of its own."""
+    with own_queue("protocol 6 0xff", MBIT), slow_nic(D0):
+        yield
+
+
+@contextmanager
+def dropping(which: str) -> Iterator[None]:
+    run(f"nft add rule bridge faults switch ip saddr {P0.kv} ip daddr {D0.kv} '{which}' drop")
+    yield
+    run("nft flush chain bridge faults switch")
+
+
+FAULTS = {
+    "none": Fault(nullcontext, ()),
+    "decode-nic": Fault(lambda: slow_nic(D0), ("p0>d0", "p1>d0"), "d0"),
+    "decode-nic-classes": Fault(slow_nic_with_classes, ("p0>d0", "p1>d0"), "d0"),
+    "prefill-nic": Fault(lambda: slow_nic(P0), ("p0>d0", "p0>d1", "p0>d2"), "p0"),
+    "pair": Fault(lambda: own_queue(f"src {P0.kv}", MBIT // 10), ("p0>d0",)),
+    "loss": Fault(lambda: dropping("numgen random mod 100 < 3"), ("p0>d0",)),
+    "jumbo": Fault(lambda: dropping("ip length > 1500"), ("p0>d0",)),
+    "large": Fault(lambda: dropping("ip length > 1000"), ("p0>d0",)),
+}

@@ -1,0 +1,25 @@
+"""The shapes of the load, and what each needs of the engines and routers."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Shape:
+    rate: float = 4.5
+    """Requests a second. A mean prompt takes a prefill engine 0.27 s, so 4.5 keep two busy for 60 % of the time."""
+    output_tokens: int = 24
+    release_share: float = 0
+    is_streamed: bool = True
+    turns: int = 1
+    gateways: int = 1
+    decode_sessions: int | None = None
+    """A decode engine's `--max-num-seqs`, if it is to matter."""
+
+
+SHAPES = {
+    "chat": Shape(),
+    # An answer takes 5.4 s. Strict requests then fill 13 of two engines' 16 sessions, and all requests 19.4 of 24.
+    "limit": Shape(rate=3.6, output_tokens=220, release_share=1 / 6, gateways=2, decode_sessions=8),
+    "unstreamed": Shape(is_streamed=False),
+    "conversations": Shape(turns=5),
+}
