@@ -79,7 +79,7 @@ def serving(contender: Contender, shape: Shape, program: Path, state: Path, fold
                 wait_until(partial(_responds, f"{url}/readiness"), START_TIMEOUT_S, "the gateway is ready", processes)
             if contender.kind == "smg":
                 wait_until(partial(_responds, f"{url}/workers"), START_TIMEOUT_S, "smg listens", processes)
-                _register(url)
+                _register(url, shape)
             wait_until(partial(_serves, url), START_TIMEOUT_S, f"{contender.label} serves", processes)
         yield processes
 
@@ -116,11 +116,12 @@ def _seam(contender: Contender, shape: Shape, program: Path, state: Path) -> Map
     return commands
 
 
-def _register(smg: str) -> None:
-    """smg moves KV only for engines that are registered with their connector."""
+def _register(smg: str, shape: Shape) -> None:
+    """smg moves KV only for engines that are registered with their connector. Like Seam, it is told their limit."""
     for host in HOSTS.values():
         worker = {"url": host.url, "worker_type": host.role, "runtime_type": "vllm", "kv_connector": "NixlConnector"}
-        call(f"{smg}/workers", worker)
+        limit = {"max_num_seqs": str(shape.decode_sessions)} if host.role == "decode" and shape.decode_sessions else {}
+        call(f"{smg}/workers", worker | {"labels": limit})
 
 
 def _responds(url: str) -> bool:

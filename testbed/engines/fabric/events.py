@@ -54,8 +54,10 @@ class Events:
         return {tuple(it["tag"]) for it in self._by_kind["prompt"]} - split
 
     def cached_share(self) -> float:
-        """The share of the load's prompt tokens that the prefill engines had cached."""
-        prompts = [it for it in self._prompts.values() if it["tag"]]
+        """The share of the load's prompt tokens that were cached on the engine that computed them."""
+        unsplit = self.unsplit()
+        prompts = [it for it in self._by_kind["prompt"] if it["id"] in self._prompts or tuple(it["tag"]) in unsplit]
+        prompts = [it for it in prompts if it["tag"]]
         return float(sum(it["cached"] for it in prompts) / max(1, sum(it["tokens"] for it in prompts)))
 
     def untagged_s(self, start: float, end: float) -> dict[str, float]:

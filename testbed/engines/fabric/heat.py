@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+import blame
 import clients
 import contenders
 import cpu
@@ -86,6 +87,8 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         times = [time_s and round(time_s, 3) for time_s in (answer.first_s, answer.last_s)]
         served = [answer.error, int(request.tag in unsplit), pulls.get(request.tag, [])]
         rows.append([round(request.at, 2), request.workload, request.tokens, *times, *served])
+    # While a gateway starts, it reports the engines that it has not polled yet.
+    findings = [it for it in observer.findings(zero) if it[1] >= -before or blame.parts(it[2])]
     return job.key() | {
         "kind": job.contender.kind,
         "release": job.contender.release,
@@ -98,7 +101,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         "cached": round(events.cached_share(), 2),
         "untagged_s": events.untagged_s(zero - before, zero + during + after),
         "unfreed_blocks": [events.blocks(ids) for ids in events.unfreed()],
-        "findings": observer.findings(zero) if apis else None,
+        "findings": findings if apis else None,
         "gfs": observer.gfs(zero),
         "other_pulls": pulls.get((), []),
         "requests": rows,

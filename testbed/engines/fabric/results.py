@@ -33,6 +33,12 @@ class Request(NamedTuple):
     is_unsplit: int
     pulls: list[Pull]
 
+    @classmethod
+    def parse(cls, row: list[Any]) -> "Request":
+        at, workload, tokens, first, last, error, is_unsplit, pulls = row
+        pulls = [Pull(*it) for it in pulls]
+        return cls(at, workload, tokens, first or math.inf, last or math.inf, error, is_unsplit, pulls)
+
     @property
     def is_hit(self) -> bool:
         return any(pull.is_slow for pull in self.pulls)
@@ -51,10 +57,7 @@ class Heat:
         self.after_s: int = fields["seconds"][2]
         self.pairs: list[str] = fields["pairs"]
         self.is_seam = fields["findings"] is not None
-        self.requests = [
-            Request(at, workload, tokens, first or math.inf, last or math.inf, error, unsplit, [Pull(*it) for it in own])
-            for at, workload, tokens, first, last, error, unsplit, own in fields["requests"]
-        ]
+        self.requests = [Request.parse(row) for row in fields["requests"]]
 
     def during(self, workload: str = "", skip: float = 0) -> list[Request]:
         """The requests of a class, or of all, that arrived during the fault, but for the first share `skip` of it."""

@@ -1,0 +1,44 @@
+"""Sends a streamed completion to engines with a real model, and times its first token."""
+
+import json
+import random
+import time
+import urllib.request
+from dataclasses import dataclass
+from http.client import HTTPException
+
+from lib.loopback import open_url
+
+# Each is one token for both models.
+WORDS = "air art book city day door fire food game hand home king land light line map moon road sea ship star tree"
+OUTPUT_TOKENS = 2
+TIMEOUT_S = 60
+
+
+@dataclass
+class Request:
+    id: str
+    """It is also the start of the prompt, so that either engine's log has it."""
+    phase: str
+    at: float
+    first_s: float | None = None
+    error: str = ""
+    route: str = ""
+
+
+def send(url: str, model: str, tokens: int, request: Request) -> None:
+    prompt = " ".join([request.id, *random.Random(request.id).choices(WORDS.split(), k=tokens)])
+    body = {"model": model, "prompt": prompt, "max_tokens": OUTPUT_TOKENS, "temperature": 0, "stream": True}
+    headers = {"content-type": "application/json", "x-request-id": request.id}
+    post = urllib.request.Request(f"{url}/v1/completions", json.dumps(body).encode(), headers)
+    began, is_finished = time.monotonic(), False
+    try:
+        with open_url(post, timeout=TIMEOUT_S) as response:
+            for line in response:
+                for choice in json.loads(line[6:]).get("choices", []) if line.startswith(b"data: {") else []:
+                    request.first_s = request.first_s or round(time.monotonic() - began, 2)
+                    is_finished |= choice.get("finish_reason") in ("length", "stop")
+    except (OSError, HTTPException) as error:
+        request.error = str(error)
+    if not is_finished:
+        request.error = request.error or "cut short"
