@@ -205,6 +205,11 @@ fn the_routing_log_of_0_4_still_opens_whole() {
     assert_opens_whole(Path::new("tests/data/routing-log-6cb6844"), 12);
 }
 
+#[test]
+fn the_routing_log_of_0_5_still_opens_whole() {
+    assert_opens_whole(Path::new("tests/data/routing-log-e7ad922"), 12);
+}
+
 fn assert_opens_whole(log: &Path, requests: usize) {
     let files = &lines(log, "journal verify --json")[0]["files"];
     assert!(files.as_array().unwrap().iter().all(|file| file["state"] == "sound"), "{files}");

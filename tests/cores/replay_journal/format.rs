@@ -225,6 +225,20 @@ fn every_journal_command_accepts_first_release_journals() {
     assert!(dir.path().join("picture.svg").metadata().unwrap().len() > 1_000);
 }
 
+/// A gateway, a prefill and a decode host of 0.5 served twelve split requests.
+#[test]
+fn the_journals_of_0_5_open_whole_and_replay() {
+    let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-e7ad922"));
+    let print = |args: &[&str]| {
+        let output = seamctl(dir, args);
+        assert_eq!(output.status.code(), Some(0), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap()
+    };
+    assert_eq!(print(&["journal", "verify", "--json", "."]).matches(r#""sound""#).count(), 3);
+    assert!(print(&["journal", "cat", "--snapshots", "."]).contains(r#""Handover""#));
+    assert!(!print(&["replay", "--verify", "."]).contains("this build decided"));
+}
+
 /// Covers the sync messages of the first release and the records in them.
 #[test]
 fn the_exchanges_of_the_first_release_are_read_and_written_byte_for_byte() {
