@@ -43,6 +43,7 @@ mod gauges;
 pub(crate) mod http;
 pub(crate) mod launch;
 mod nics;
+mod pair_reports;
 mod parts;
 pub mod reload;
 mod rpc;
@@ -213,6 +214,10 @@ impl Agent {
         let prober = probe::Settings { config: current.clone(), seed: random()?, has_hosted_engines: hosted.is_some() };
         supervise(&supervisor, "probe", probe::starter(parts.traffic.clone(), prober))?;
         tasks.spawn(supervisor::vital("gauges", gauges::run(parts.clone(), node.clone())));
+        if config.has_role(Role::Prefill) {
+            let reports = pair_reports::apply(parts.clone(), executor.clone(), current.clone());
+            tasks.spawn(supervisor::vital("pair reports", reports));
+        }
         if config.has_role(Role::Prefill) || config.has_role(Role::Decode) {
             tasks.spawn(supervisor::vital("nics", nics::watch(parts.clone(), executor, current.clone())));
         }

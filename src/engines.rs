@@ -42,7 +42,7 @@ pub use feature::{Feature, Features};
 pub use health::Health;
 pub use histogram::{Histogram, add_to_bucket};
 pub use incarnation::Incarnation;
-pub use metrics::{EngineMetrics, Prefills};
+pub use metrics::{EngineMetrics, Prefills, TransferFailures};
 pub(crate) use models::parse_models;
 pub use models::{AdapterSlots, Model};
 pub use pairing::{Facts, Pairing};

@@ -151,7 +151,7 @@ fn start_shared(
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
         leases: Arc::new(leases::Leases::start(cores.clone(), node.clone(), generation)),
-        transfers: Mutex::default(),
+        overdue: Arc::default(),
         cores,
         engines,
         log,
@@ -172,8 +172,9 @@ fn start_shared(
         spans,
         probes,
     });
-    let [for_transfers, for_checks] = [(); 2].map(|()| Arc::downgrade(&shared));
-    tokio::spawn(restarting("transfer reports", move || transfers::report(for_transfers.clone())));
+    let [for_tests, for_reports, for_checks] = [(); 3].map(|()| Arc::downgrade(&shared));
+    tokio::spawn(restarting("test transfers", move || transfers::test(for_tests.clone())));
+    tokio::spawn(restarting("reports of gray pairs", move || transfers::report(for_reports.clone())));
     tokio::spawn(restarting("output checks", move || checks::run(for_checks.clone())));
     tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
     shared

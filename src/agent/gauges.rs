@@ -4,6 +4,7 @@ mod checks;
 mod counters;
 mod engines;
 mod mesh;
+mod pairs;
 mod rails;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use std::time::Duration;
 use crate::agent::actors::handles::Cores;
 use crate::agent::parts::Parts;
 use crate::base::model::{NodeName, PathId, PathState};
+use crate::base::stats::median;
 use crate::cores::console::unknown::known_kv_bytes;
 use crate::cores::ledger::Stage;
 use counters::Totals;
@@ -123,16 +125,6 @@ fn weighted_mean(lines: &[PathGauges], held: &BTreeMap<NodeName, u32>) -> Option
     }
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
-    values.sort_by(f64::total_cmp);
-    let middle = values.len() / 2;
-    match values.len() {
-        0 => None,
-        odd if odd % 2 == 1 => values.get(middle).copied(),
-        _ => Some((values.get(middle - 1)? + values.get(middle)?) / 2.0),
-    }
-}
-
 /// Exports each pool's excluded fraction. Logs once when a pool exceeds the limit `share`, and once when it recovers.
 fn excluded(cores: &Cores, lines: &[PathGauges], share: f64, over_limit: &mut BTreeSet<String>) {
     let mut pools: BTreeMap<&str, (u32, u32, u32)> = BTreeMap::new();
@@ -237,12 +229,5 @@ mod tests {
         assert_eq!(weighted_mean(&lines, &BTreeMap::new()), Some(0.2));
         let held = BTreeMap::from([("d0".parse().unwrap(), 3), ("d1".parse().unwrap(), 1)]);
         assert!((weighted_mean(&lines, &held).unwrap() - 0.3).abs() < 1e-12);
-    }
-
-    #[test]
-    fn the_median_of_an_even_number_lies_between_the_middle_two() {
-        assert_eq!(median(vec![]), None);
-        assert_eq!(median(vec![0.3, 0.1, 0.2]), Some(0.2));
-        assert_eq!(median(vec![0.4, 0.0, 0.2, 0.0]), Some(0.1));
     }
 }

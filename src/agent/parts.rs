@@ -33,6 +33,7 @@ pub(crate) struct Parts {
     pub(crate) gateway_log: Arc<Log>,
     /// This host's NICs at their last reading.
     pub(crate) nics: watch::Sender<Vec<Nic>>,
+    pub(crate) pair_reports: watch::Sender<super::pair_reports::Reports>,
 }
 
 impl Parts {
@@ -50,6 +51,7 @@ impl Parts {
             gateway: OnceLock::new(),
             gateway_log: Arc::default(),
             nics: watch::Sender::default(),
+            pair_reports: watch::Sender::default(),
             cores,
             console,
         }

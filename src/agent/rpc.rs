@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::pair_reports::GrayPair;
 use crate::agent::store::DecisionFilter;
 use crate::base::api::SampleReport;
 use crate::base::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName};
@@ -37,8 +38,10 @@ pub(crate) enum Rpc {
     Cancel { request_id: RequestId },
     /// The requests of these leases have reached this decode host's engine: [`Ack`].
     Begun { leases: Vec<LeaseId> },
-    /// Timings of KV transfers from this prefill host to decode hosts: [`Ack`].
+    /// Timings of KV transfers from this prefill host to decode hosts, which gateways up to 0.5 send: [`Ack`].
     Handovers { to: Vec<(NodeName, Handover)> },
+    /// All pairs of this prefill host that a gateway finds gray: [`Ack`]. Agents of 0.5 do not know this RPC.
+    GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
     /// Samples of KV fetches from this prefill host, by a decode engine whose scheduler steps take `step_ms`: a
     /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
@@ -90,6 +93,7 @@ impl Rpc {
             | Self::Begun { .. }
             | Self::Handovers { .. } => true,
             Self::Engine
+            | Self::GrayPairs { .. }
             | Self::Pulls { .. }
             | Self::News { .. }
             | Self::Polls

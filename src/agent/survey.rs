@@ -31,7 +31,7 @@ pub(crate) struct Survey {
     pub(crate) busy: BTreeSet<NodeName>,
     pub(crate) checks: CheckReport,
     pub(crate) log: ProbeLog,
-    /// The pairs that the router finds slow by the decode engines' own metrics.
+    /// The pairs that the router finds gray.
     pub(crate) slow_pairs: BTreeSet<(NodeName, NodeName)>,
     /// A sentence for each prefill or decode engine that fits no partner.
     pub(crate) mismatches: Vec<String>,
@@ -98,7 +98,8 @@ pub(crate) async fn run(
     let mut log = prober.read(ProbeLog::clone);
     log.prompts += engines.iter().filter(|(_, status)| chat_ids::is_asked(status)).count();
     let (slow_pairs, mismatches) = router.read(|fleet, _| {
-        (fleet.slow_pairs().map(|(from, to)| (from.clone(), to.clone())).collect(), fleet.engines.mismatches())
+        let gray = fleet.pair_views().into_iter().filter(|view| view.health.state.is_degraded());
+        (gray.map(|view| (view.prefill, view.decode)).collect(), fleet.engines.mismatches())
     });
     let dropped = listed.iter().filter(|spec| parts.direct.status(&spec.name).is_none());
     notes.extend(dropped.map(|spec| format!("duplicate engine {}: an earlier URL has the same address", spec.address)));

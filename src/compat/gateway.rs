@@ -2,16 +2,17 @@
 
 mod ask;
 mod fleet;
+mod handovers;
 mod life;
 
 pub use crate::cores::routing::{
     Attempt as Try, BYTES_PER_TOKEN, BadBody, Blocks, Class, MergeError as Unjoined, NoPlacement as NoPlace,
-    NotSplit as Why, PeerUpdate as News, PendingTransfer as UnderWay, Phase as Standing, Pieces, Placement as Place,
-    RequestRecord, ResponseMerger as Join, ServingMode as Way, Span, Transfer as Moving, TransferTimer as Handovers,
-    explain,
+    NotSplit as Why, PeerUpdate as News, Phase as Standing, Pieces, Placement as Place, RequestRecord,
+    ResponseMerger as Join, ServingMode as Way, Span, explain,
 };
 pub use ask::{Ask, Errand, Parts, Route};
 pub use fleet::{Chosen, Fleet};
+pub use handovers::{PendingTransfer as UnderWay, Transfer as Moving, TransferTimer as Handovers};
 pub use life::{Failure, Life, Refusal, Rules, Step, Told};
 
 /// The message of a request that found the queue full.

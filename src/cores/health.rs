@@ -34,5 +34,6 @@ pub use profile::ProfileTrack;
 pub use sample::{Discard, Handover, Sample, SampleKind, SampleOutcome};
 pub use score::Thresholds;
 pub use settings::{InvalidSettings, MAX_PATHS, Settings};
+pub(crate) use state::gfs_of_state;
 pub use track::Track;
 pub use validation::{MAX_ELAPSED_MS, MIN_WIRE_MS, RAIL_QUEUE_BYTES};

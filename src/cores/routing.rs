@@ -39,7 +39,6 @@ mod span;
 mod state;
 mod step;
 mod timing;
-mod transfers;
 mod usage;
 mod weights;
 
@@ -53,8 +52,8 @@ pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(crate) use fleet::{CacheView, Exclusions};
 pub use fleet::{
-    Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, PeerUpdate, Proof, RankView,
-    StatusUpdate, Target, TimedPair, WaitReason,
+    Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, PairView, PathFinding, PeerUpdate, Proof,
+    RankView, StatusUpdate, Target, TestEvent, TransferTest, WaitReason,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;
@@ -69,7 +68,7 @@ pub(crate) use resume::end_of_events;
 pub use resume::{Cut, CutSearch, Interruption, Mismatch, Search, TextSearch, Transcript, glance};
 pub use route::Route;
 pub use router::{Input, Output, Router};
-pub use rules::{Policy, QueueMode, ResumeMode, Rules};
+pub use rules::{HedgeMode, Policy, QueueMode, ResumeMode, Rules};
 pub(crate) use signs::Signs;
 pub use span::Span;
 pub use state::{Move, MoveCause, Progress, Remedy, Verdict};
@@ -78,7 +77,6 @@ pub use step::{
     Cause, Failure, NoPlacement, Placement, PlacementQuery, RejectReason, Rejection, Step, StepResult, Trace,
 };
 pub use timing::{Stage, StageKind, TimedRequest};
-pub use transfers::{PendingTransfer, Transfer, TransferTimer};
 pub use usage::Usage;
 pub(crate) use usage::response_key;
 pub use weights::Weights;

@@ -16,6 +16,16 @@ pub struct Prefills {
     pub ms: u64,
 }
 
+/// The KV transfers that have gone wrong since an engine's start. No engine says with which peer.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct TransferFailures {
+    /// The fetches that have failed, also those whose prompts the engine has then computed itself.
+    pub failed: u64,
+    /// The KV caches that it has freed because no decode engine fetched them in time.
+    pub expired: u64,
+}
+
 /// One sample of the metrics of a data-parallel rank, or of a whole engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct EngineMetrics {
@@ -57,6 +67,8 @@ pub struct EngineMetrics {
     pub fetched_tokens: f64,
     /// The duration of each KV transfer, in seconds.
     pub fetch_seconds: Histogram,
+    /// `None` unless the engine both times its transfers and counts their failures.
+    pub transfer_failures: Option<TransferFailures>,
     /// The engine has no KV connector, so it can neither send nor receive a KV cache.
     pub keeps_kv: bool,
 }
@@ -85,6 +97,10 @@ impl EngineMetrics {
             total.fetched_bytes += rank.fetched_bytes;
             total.fetched_tokens += rank.fetched_tokens;
             total.fetch_seconds.merge(&rank.fetch_seconds);
+            if let Some(TransferFailures { failed, expired }) = rank.transfer_failures {
+                let all = total.transfer_failures.get_or_insert_default();
+                (all.failed, all.expired) = (all.failed.saturating_add(failed), all.expired.saturating_add(expired));
+            }
             total.keeps_kv |= rank.keeps_kv;
         }
         total

@@ -7,7 +7,9 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{AdapterSlots, EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, Version};
+use super::{
+    AdapterSlots, EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, TransferFailures, Version,
+};
 use crate::base::api::EngineLine;
 use crate::base::model::Role;
 
@@ -113,6 +115,9 @@ pub struct EngineStatus {
     /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics, or its agent runs Seam 0.2.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ranks: Vec<RankStatus>,
+    /// `None` if the engine does not count them, or its agent runs Seam 0.5 or older.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transfer_failures: Option<TransferFailures>,
     /// The faults of the NICs that carry the engine's KV caches. Only an agent on its host knows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nic_faults: Vec<NicFault>,
@@ -165,6 +170,16 @@ impl EngineStatus {
     /// does that, and never while the engine says that it is paused or asleep.
     pub(crate) fn gives_up_requests(&self) -> bool {
         !self.has_default_timeout && self.state != State::Asleep
+    }
+
+    /// Whether the engine has a prefill engine free its KV cache after it has rejected a decode leg on this route.
+    pub(crate) fn frees_rejected_kv(&self, route: &str) -> bool {
+        let Some((since, routes)) = EngineKind::from_name(&self.kind).and_then(|it| it.adapter().frees_rejected_kv)
+        else {
+            return false;
+        };
+        // Only the default frontend is known to.
+        !self.takes_global_ranks && routes.contains(&route) && Version::parse(&self.version) >= Some(since)
     }
 
     /// The features that the engine's kind and version cannot split.

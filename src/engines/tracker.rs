@@ -196,6 +196,7 @@ impl StatusTracker {
     fn add_metrics(&mut self, now: Mono, limits: Limits, ranks: &[(u32, EngineMetrics)]) -> (State, String) {
         let total = EngineMetrics::sum(ranks.iter().map(|(_, metrics)| metrics));
         self.status.aggregated_only = total.keeps_kv;
+        self.status.transfer_failures = total.transfer_failures;
         self.measure_token_size(&total);
         self.total_rates.add(now, &total);
         self.status.load = load(now, &total, &self.total_rates, self.status.load.bytes_per_token);

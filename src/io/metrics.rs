@@ -23,7 +23,8 @@ use std::time::Duration;
 use metrics::{Counter, Histogram, Label};
 
 use crate::base::model::{
-    BackendKind, LeaseRefusal, Outcome, PathId, PathState, PoolName, RailName, Reason, WorkloadName,
+    BackendKind, LeaseRefusal, NodeName, Outcome, PathHealth, PathId, PathState, PoolName, RailName, Reason,
+    WorkloadName,
 };
 use crate::cores::health::Discard;
 use family::{Durations, Family, Grid};
@@ -264,6 +265,16 @@ impl Metrics {
         if !self.gauges.path(path, pool, series) {
             self.omitted.increment(1);
         }
+    }
+
+    /// Sets the verdicts that the series of these paths are no better than.
+    pub(crate) fn limit_paths(&self, limits: BTreeMap<PathId, PathHealth>) {
+        self.gauges.limit_paths(limits);
+    }
+
+    /// Replaces the series of all pairs of engines that have no agents: the prefill and the decode engine of each.
+    pub(crate) fn pairs(&self, pairs: Vec<(NodeName, NodeName, PathHealth)>) {
+        self.omitted.increment(self.gauges.pairs(pairs) as u64);
     }
 
     /// Removes the series of a path.

@@ -16,7 +16,7 @@ use crate::agent::clock::Clock;
 use crate::base::core::{Core as _, Mono};
 use crate::base::model::NodeName;
 use crate::cores::routing::{
-    CheckReport, Decision, Finding, Fleet, Input, Output, PeerUpdate, Router, SharedCheck, Step, StepResult, TimedPair,
+    CheckReport, Decision, Finding, Fleet, Input, Output, PeerUpdate, Router, SharedCheck, Step, StepResult,
 };
 use crate::io::config::AgentConfig;
 use crate::io::journal::routing::RoutingEntry;
@@ -26,7 +26,7 @@ use last_errors::LastErrors;
 use lock::{Held, Lock};
 use samples::Samples;
 
-/// The most transfer times, and the most results of checks, that wait for the next update of a peer gateway.
+/// The most results of checks that wait for the next update of a peer gateway.
 const MAX_SHARED: usize = 1_024;
 
 /// The owner of the [`Router`].
@@ -41,8 +41,6 @@ pub(crate) struct RouterHandle {
     key: OnceLock<HashKey>,
     changed: watch::Sender<()>,
     polls_wanted_at: watch::Sender<Mono>,
-    /// The transfers that this gateway has timed, for its peers.
-    pub(crate) transfers: broadcast::Sender<TimedPair>,
     /// The output checks that this gateway has made, for its peers.
     pub(crate) checks: broadcast::Sender<SharedCheck>,
     samples: Samples,
@@ -75,7 +73,6 @@ impl RouterHandle {
             key: OnceLock::new(),
             changed: watch::Sender::default(),
             polls_wanted_at: watch::Sender::default(),
-            transfers: broadcast::Sender::new(MAX_SHARED),
             checks: broadcast::Sender::new(MAX_SHARED),
             samples: Samples::default(),
             last_errors: LastErrors::default(),

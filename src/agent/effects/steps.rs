@@ -1,5 +1,6 @@
 //! Performs the steps that [`host`](crate::cores::host) derives from the cores' outputs.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::{Semaphore, mpsc};
@@ -11,7 +12,7 @@ use crate::agent::clock::wall_ms;
 use crate::agent::console::Console;
 use crate::agent::store::{Event, Store};
 use crate::agent::traffic::state::TrafficState;
-use crate::base::model::{NodeName, ObservedPath, PathsRecord};
+use crate::base::model::{NodeName, ObservedPath, PathHealth, PathsRecord};
 use crate::cores::console::Kind;
 use crate::cores::host::directory::Directory;
 use crate::cores::host::{Step, Told};
@@ -48,11 +49,12 @@ pub(crate) struct Executor {
     unhealthy_paths: Mutex<UnhealthyPaths>,
 }
 
-/// The two parts of the one list of paths that a host publishes.
+/// The parts of the one list of paths that a host publishes.
 #[derive(Default)]
 struct UnhealthyPaths {
     measured: Vec<PathsRecord>,
     over_faulty_nics: Vec<ObservedPath>,
+    of_gray_pairs: Vec<ObservedPath>,
 }
 
 impl Executor {
@@ -114,16 +116,33 @@ impl Executor {
         self.publish_paths(|all| all.over_faulty_nics = incoming);
     }
 
+    /// Reports the paths of this host, `node`, whose engines' transfers are gray: to its policy, its metrics and the mesh.
+    pub(crate) fn report_gray_pairs(&self, node: NodeName, paths: Vec<ObservedPath>) {
+        // Chunk 0 has the faulty NICs.
+        let record = PathsRecord { chunk: 1, paths: paths.clone() };
+        self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
+        self.cores.metrics.limit_paths(paths.iter().map(|it| (it.path.clone(), it.health)).collect());
+        self.publish_paths(|all| all.of_gray_pairs = paths);
+    }
+
     fn publish_paths(&self, change: impl FnOnce(&mut UnhealthyPaths)) {
         // Publish under the lock, so that the newest list comes last.
         let mut all = self.unhealthy_paths.lock().unwrap_or_else(PoisonError::into_inner);
         change(&mut all);
         let Some(mesh) = self.cores.mesh.get() else { return };
-        if all.over_faulty_nics.is_empty() {
+        if all.over_faulty_nics.is_empty() && all.of_gray_pairs.is_empty() {
             return mesh.publish_paths(all.measured.clone());
         }
         let measured = all.measured.iter().flat_map(|chunk| &chunk.paths);
-        mesh.publish_paths(chunk_paths(&Vec::from_iter(measured.chain(&all.over_faulty_nics).cloned())));
+        let mut outgoing = BTreeMap::new();
+        for ObservedPath { path, health } in measured.chain(&all.of_gray_pairs) {
+            outgoing
+                .entry(path)
+                .and_modify(|known: &mut PathHealth| *known = known.limited_by(health))
+                .or_insert(*health);
+        }
+        let outgoing = outgoing.into_iter().map(|(path, health)| ObservedPath { path: path.clone(), health });
+        mesh.publish_paths(chunk_paths(&Vec::from_iter(outgoing.chain(all.over_faulty_nics.iter().cloned()))));
     }
 
     fn deliver(&self, message: Told) {

@@ -1,6 +1,6 @@
 //! Runs the output checks that the router finds due, and reports their results.
 
-mod exchange;
+pub(super) mod exchange;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};

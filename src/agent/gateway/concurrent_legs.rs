@@ -63,7 +63,7 @@ impl Pair {
         let (protocol, pair) = (self.prefill.engine.pairing.connector.protocol(), Arc::new(self));
         let cleanup = if protocol.prefill_must_finish { Cleanup::Finish } else { Cleanup::Close };
         let mut leg = PrefillLeg { pair: pair.clone(), running: Some(Box::pin(pair.clone().prefill())), cleanup };
-        let call = pair.call(decode);
+        let call = pair.call(decode).with_handover();
         let both = async {
             let prefilled = async {
                 let Some(running) = &mut leg.running else { return Ok(Bytes::new()) };

@@ -20,6 +20,9 @@ use crate::engines::aborts::{ABORTED, has_abort_reason};
 /// An engine frees a KV cache that was not fetched after this long.
 pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
 
+/// A model name in JSON that makes an engine reject a leg, and free its KV cache without a transfer.
+const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
+
 /// The remedy for a KV cache that other hosts cannot fetch.
 pub(crate) const SIDE_CHANNEL: &str =
     "start it with VLLM_NIXL_SIDE_CHANNEL_HOST set to the address at which other hosts reach this one";
@@ -128,13 +131,18 @@ impl Drop for HeldKv {
         let (gateway, request, caller) = (self.gateway.clone(), self.request.clone(), self.caller.clone());
         let (prefill, attempt) = (self.prefill.clone(), format!("{}.0", self.attempt));
         self.gateway.cores.runtime.spawn(async move {
-            let target =
-                gateway.cores.router.read(|fleet, _| fleet.discarder(&request.demand, prefill.endpoint.engine));
+            let (demand, source) = (&request.demand, prefill.endpoint.engine);
+            let target = gateway.cores.router.read(|fleet, _| fleet.discarder(demand, source));
             let is_reachable =
                 |target: &Target| offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_none();
             let Some(target) = target.filter(is_reachable) else { return };
             let (parameters, tokens) = (offer.parameters.as_str(), offer.tokens.as_deref());
-            if request.demand.features.intersects(Features::NEED_OUTPUT) {
+            if gateway.cores.router.read(|fleet, _| fleet.discards_by_rejection(demand, source, target.endpoint.engine))
+            {
+                let invalid = Request::clone(&request).with_field("model", UNKNOWN_MODEL);
+                let call = Call::new(&gateway, &target, &invalid, &caller, &attempt);
+                let _ = timeout(KV_EXPIRY, call.read_whole(Leg::Discard { parameters, tokens })).await;
+            } else if request.demand.features.intersects(Features::NEED_OUTPUT) {
                 // The engine would reject this request with a limit of one output token. Instead, open a stream and
                 // close it after its first token.
                 let stream = Request::clone(&request).with_field("stream", "true");

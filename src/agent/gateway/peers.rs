@@ -1,4 +1,4 @@
-//! Exchanges recent prompts, load, transfer times and the results of output checks with the other gateways of the mesh.
+//! Exchanges recent prompts, load, the state of KV paths and the results of output checks with the other gateways of the mesh.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -37,11 +37,11 @@ pub(super) fn is_joining(gateway: &Gateway) -> bool {
 /// Sends updates to another gateway for as long as it listens.
 pub(crate) async fn stream_updates(cores: &Cores, hash_version: u32, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
-    let (mut transfers, mut checks) = (cores.router.transfers.subscribe(), cores.router.checks.subscribe());
+    let mut checks = cores.router.checks.subscribe();
     loop {
         let (mut update, mut missed) = cores.router.peer_update(&mut cursor);
         update.keep_hashes_of(hash_version);
-        missed += take_all(&mut transfers, &mut update.transfers) + take_all(&mut checks, &mut update.checks);
+        missed += take_all(&mut checks, &mut update.checks);
         if missed > 0 {
             cores.metrics.dropped_many("gateway_news", missed as u64);
         }

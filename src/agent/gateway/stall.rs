@@ -5,19 +5,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
+use crate::cores::routing::Remedy;
+
 #[derive(Clone, Default)]
 pub(super) struct Stall(Arc<Signal>);
 
 #[derive(Default)]
 struct Signal {
     raised: Notify,
-    why: Mutex<String>,
+    remedy: Mutex<Option<Remedy>>,
 }
 
 impl Stall {
     /// Has no effect while nobody waits, which is while a copy is running.
-    pub(super) fn raise(&self, why: String) {
-        *self.0.why.lock().unwrap_or_else(PoisonError::into_inner) = why;
+    pub(super) fn raise(&self, remedy: Remedy) {
+        *self.0.remedy.lock().unwrap_or_else(PoisonError::into_inner) = Some(remedy);
         self.0.raised.notify_waiters();
     }
 
@@ -26,7 +28,8 @@ impl Stall {
         self.0.raised.notified()
     }
 
-    pub(super) fn why(&self) -> String {
-        self.0.why.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    /// The kind of copy that the last signal asked for.
+    pub(super) fn take_remedy(&self) -> Option<Remedy> {
+        self.0.remedy.lock().unwrap_or_else(PoisonError::into_inner).take()
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use super::handles::GatewayHandle;
@@ -18,7 +18,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::base::model::{NodeName, Workload, WorkloadName};
-use crate::cores::routing::{Demand, EngineId, RequestRecord, ResumeMode, Span, TransferTimer};
+use crate::cores::routing::{Demand, EngineId, RequestRecord, ResumeMode, Span};
 use crate::io::config::{AgentConfig, GatewayConfig, GatewayOptions};
 
 /// A running gateway.
@@ -35,7 +35,8 @@ pub(super) struct Gateway {
     pub(super) classes: Mutex<(Weak<AgentConfig>, Arc<[Workload]>)>,
     pub(super) pool: EngineClient,
     pub(super) leases: Arc<Leases>,
-    pub(super) transfers: Mutex<TransferTimer>,
+    /// Wakes the task of the test transfers when a handover is overdue.
+    pub(super) overdue: Arc<Notify>,
     pub(super) handle: Arc<GatewayHandle>,
     /// The requests in flight. Each takes a connection, so this keeps one client from taking all of those.
     pub(super) in_flight: Arc<Pool>,

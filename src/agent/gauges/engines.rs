@@ -21,7 +21,8 @@ type Avoided = BTreeMap<(NodeName, u32), &'static str>;
 pub(super) struct Previous {
     avoided: Avoided,
     checks: super::checks::Logged,
-    forgotten: [u64; 5],
+    pairs: super::pairs::Previous,
+    forgotten: [u64; 6],
     waits: [u64; WaitReason::ALL.len()],
 }
 
@@ -45,11 +46,12 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
     }
     update_models(parts, interval);
     super::checks::update(parts, &mut previous.checks);
+    super::pairs::update(parts, &mut previous.pairs);
     let (forgotten, waits) = cores.router.read(|fleet, _| {
         let (sessions, blocks) = (fleet.forgotten_sessions(), fleet.forgotten_blocks());
         let (crashes, models) = (fleet.forgotten_crashes(), fleet.forgotten_models());
         (
-            [sessions, blocks, crashes, models, fleet.checks.dropped],
+            [sessions, blocks, crashes, models, fleet.checks.dropped, fleet.paths.dropped],
             WaitReason::ALL.map(|(reason, _)| fleet.waits(reason)),
         )
     });
@@ -60,8 +62,14 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
             cores.metrics.gateway_deferred(count);
         }
     }
-    let queues =
-        ["gateway_sessions", "gateway_conversations", "gateway_fingerprints", "gateway_models", "gateway_checks"];
+    let queues = [
+        "gateway_sessions",
+        "gateway_conversations",
+        "gateway_fingerprints",
+        "gateway_models",
+        "gateway_checks",
+        "gateway_transfers",
+    ];
     for ((queue, count), before) in
         queues.into_iter().zip(forgotten).zip(std::mem::replace(&mut previous.forgotten, forgotten))
     {

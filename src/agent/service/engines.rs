@@ -137,11 +137,7 @@ impl ServiceInner {
     /// Problems that only the router knows of, and that no host's condition shows.
     pub(super) fn routing_notes(&self) -> Vec<String> {
         let mut notes = self.cores.router.read(|fleet, now| {
-            let slow = fleet.slow_pairs().map(|(prefill, decode)| {
-                format!(
-                    "KV transfers from {prefill} to {decode} are slow, so requests avoid that pair: check their network"
-                )
-            });
+            let gray = fleet.path_findings().into_iter().map(|finding| finding.to_string());
             let pairs = names(fleet.ejected_pairs(now).map(|(prefill, decode)| format!("{prefill} to {decode}")));
             let ejected = (!pairs.is_empty()).then(|| {
                 format!(
@@ -154,7 +150,7 @@ impl ServiceInner {
                 format!("{numbers}{}: check its log and its flags", error.unwrap_or_default())
             });
             let caches = fleet.cache_views().into_iter().filter_map(memory_note);
-            outliers.chain(fleet.engines.mismatches()).chain(slow).chain(ejected).chain(caches).collect::<Vec<_>>()
+            outliers.chain(fleet.engines.mismatches()).chain(gray).chain(ejected).chain(caches).collect::<Vec<_>>()
         });
         notes.extend(self.parts.direct.discovery.notes());
         for engine in self.engine_views().iter().filter(|engine| engine.state == State::Up) {

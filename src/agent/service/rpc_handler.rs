@@ -67,6 +67,10 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             to.iter().for_each(|(decode, handover)| record_handover(cores, decode, *handover));
             let _ = respond(&responses, &Ack::default()).await;
         }
+        Rpc::GrayPairs { gateway, pairs } => {
+            crate::agent::pair_reports::receive(parts, gateway, pairs);
+            let _ = respond(&responses, &Ack::default()).await;
+        }
         Rpc::Pulls { reports, step_ms } => {
             if let Ok(verdicts) = service.pulls(&reports, step_ms).await {
                 let _ = respond(&responses, &verdicts).await;

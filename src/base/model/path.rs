@@ -110,6 +110,16 @@ impl PathHealth {
         bandwidth_ratio: None,
         failed_bytes: 0,
     };
+
+    /// This health, with a state, a GFS and a bandwidth that are no better than those of `limit`.
+    pub(crate) fn limited_by(self, limit: &Self) -> Self {
+        Self {
+            state: if limit.state.severity() > self.state.severity() { limit.state } else { self.state },
+            gfs: self.gfs.max(limit.gfs),
+            bandwidth_ratio: self.bandwidth_ratio.into_iter().chain(limit.bandwidth_ratio).reduce(f64::min),
+            ..self
+        }
+    }
 }
 
 /// A path between two hosts, with its destination address and bandwidth.

@@ -182,7 +182,13 @@ impl Fleet {
 
     #[must_use]
     pub fn moving(&self, ask: &Ask, prefill: &Chosen, decode: &NodeName) -> Moving {
-        self.real.transfer(&ask.demand(), &prefill.target, decode)
+        let per_token = self.real.load(decode).map_or(0, |load| load.bytes_per_token);
+        Moving {
+            prefill: prefill.target.engine.name.clone(),
+            decode: decode.clone(),
+            bytes: per_token.saturating_mul(ask.demand().tokens),
+            new_bytes: per_token.saturating_mul(prefill.target.uncached_tokens),
+        }
     }
 
     #[must_use]

@@ -27,7 +27,7 @@ use serde::{Deserialize, Serialize};
 use super::score::gfs;
 use super::validation::ValidSample;
 use super::window::Point;
-use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
+use super::{Discard, Handover, Sample, SampleKind, SampleOutcome, Settings, Thresholds, gfs_of_state};
 use crate::base::core::Mono;
 use crate::base::model::{PathHealth, PathState};
 
@@ -200,23 +200,13 @@ impl MeshTrack {
         Some(self.health(thresholds))
     }
 
-    /// The state that follows from handovers alone, after dropping those that are too old by `now`.
-    pub(crate) fn settle_handovers(&mut self, thresholds: &Thresholds, now: Mono) -> PathState {
-        self.handovers.settle(thresholds, now);
-        self.handovers.state()
-    }
-
-    pub(crate) fn is_last_handover_slow(&self, thresholds: &Thresholds) -> bool {
-        self.handovers.newest_share().is_some_and(|share| share < thresholds.bandwidth_degraded)
-    }
-
     /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.
     #[must_use]
     pub fn health(&self, thresholds: &Thresholds) -> PathHealth {
         let stats = self.stats(thresholds).stats;
         PathHealth {
             state: self.state(),
-            gfs: gfs(thresholds, &stats),
+            gfs: gfs(thresholds, &stats).max(gfs_of_state(self.handovers.state())),
             p99_latency_ms: stats.p99_latency_ms,
             jitter_ms: stats.jitter_ms,
             mean_drop_rate: stats.mean_drop_rate,

@@ -27,6 +27,16 @@ pub const QUARANTINE_ABOVE: f64 = 0.65;
 /// quarantined.
 pub const RELEASE_BELOW: f64 = 0.15;
 
+/// The GFS that stands for a state which other evidence than latency and loss has caused: the middle of its band.
+pub(crate) fn gfs_of_state(state: PathState) -> f64 {
+    match state {
+        PathState::Healthy | PathState::Restored => 0.0,
+        PathState::DegradedUsable => BAD_ABOVE.midpoint(RESTRICTED_ABOVE),
+        PathState::DegradedRestricted => RESTRICTED_ABOVE.midpoint(QUARANTINE_ABOVE),
+        PathState::QuarantineCandidate | PathState::Quarantined => QUARANTINE_ABOVE.midpoint(1.0),
+    }
+}
+
 /// A path's state and the windows that led to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateTrack {

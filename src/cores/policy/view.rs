@@ -1,12 +1,13 @@
 //! The view: the merged table of paths and decode hosts from which each decision takes its candidates.
 //!
 //! This node's own samples take precedence, and other observers' reports fill the gaps. A faulty NIC at either end
-//! limits a path's health. A host's headroom is its report with the highest revision, from gossip or a lease quote,
+//! limits a path's health, and so does a gateway's verdict on its engines' transfers.
+//! A host's headroom is its report with the highest revision, from gossip or a lease quote,
 //! plus this node's pending lease requests to it.
 
 mod blame_cache;
 mod candidates;
-mod nic_faults;
+mod limits;
 mod peer;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use crate::base::model::{
 };
 use crate::cores::health::PathReport;
 use blame_cache::BlameCache;
-use nic_faults::{NicFaults, measured};
+use limits::{Limits, measured};
 pub(super) use peer::Demand;
 use peer::{Load, Peer};
 
@@ -66,7 +67,7 @@ pub struct View {
     observed: Observed,
     /// Derived from `observed`.
     #[serde(skip)]
-    nic_faults: NicFaults,
+    limits: Limits,
     /// Cached blame data, derived from the degraded paths.
     #[serde(skip)]
     blame_cache: BlameCache,
@@ -123,7 +124,7 @@ impl View {
             rows: Vec::new(),
             index: BTreeMap::new(),
             observed: BTreeMap::new(),
-            nic_faults: NicFaults::default(),
+            limits: Limits::default(),
             blame_cache: BlameCache::default(),
             token_medians: BTreeMap::new(),
             medians_are_stale: false,
@@ -134,7 +135,7 @@ impl View {
     /// Rebuilds the derived fields after deserialisation.
     pub(super) fn restored(mut self) -> Self {
         self.reindex();
-        self.nic_faults = NicFaults::of(&self.observed, &self.own.node, &self.own.node);
+        self.limits = Limits::of(&self.observed, &self.own.node, &self.own.node);
         self.peers_changed();
         self
     }
@@ -296,7 +297,7 @@ impl View {
                 load.map_or(0, |load| load.record.inbound_bytes).saturating_add(bytes)
             }
         };
-        Some(predicted_ms(&row.spec, &self.nic_faults.limit(path, row.health), all_bytes))
+        Some(predicted_ms(&row.spec, &self.limits.limit(path, row.health), all_bytes))
     }
 
     /// Returns the size in bytes of the largest failed transfer on a path, until one of that size succeeds; otherwise
@@ -322,7 +323,7 @@ impl View {
         self.rows.iter().map(move |row| ViewedPath {
             spec: row.spec.clone(),
             target: row.target.clone(),
-            health: self.nic_faults.limit(&row.spec.id, row.health),
+            health: self.limits.limit(&row.spec.id, row.health),
             evidence: row.evidence,
             age_ms: row.heard.map(|heard| now.mono.ms_since(heard.mono)),
         })
@@ -358,7 +359,7 @@ impl View {
     #[must_use]
     pub fn blame(&self, path: &PathId, state: PathState) -> Option<Blame> {
         let ((degraded_pairs, narrow), (sources, destinations)) = (self.blame_data(), self.witnesses);
-        self.nic_faults.blame(path).or_else(|| narrow.blame(path, self.own.rails.len(), destinations)).or_else(|| {
+        self.limits.blame(path).or_else(|| narrow.blame(path, self.own.rails.len(), destinations)).or_else(|| {
             state.is_degraded().then(|| degraded_pairs.blame(&path.source, &path.destination, sources, destinations))?
         })
     }
@@ -456,7 +457,7 @@ impl View {
 
     /// Uses other observers' reports for paths on which this node has no samples.
     fn fill_from_observers(&mut self) {
-        self.nic_faults = NicFaults::of(&self.observed, &self.own.node, &self.own.node);
+        self.limits = Limits::of(&self.observed, &self.own.node, &self.own.node);
         let observed = worst(measured(&self.observed, &self.own.node), &self.own.node);
         for row in self.rows.iter_mut().filter(|row| row.evidence != Evidence::Own) {
             (row.health, row.evidence) = match observed.get(&row.spec.id) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::model::{Workload, WorkloadName};
+use crate::base::model::{STRICT_FROM, Workload, WorkloadName};
 
 /// The priority of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -18,6 +18,11 @@ pub struct Class {
 impl Class {
     /// A class that yields to no other.
     pub const FIRST: Self = Self { urgency: 100, leaves: 0.0 };
+
+    /// Whether the class is kept off gray paths.
+    pub(crate) fn is_strict(self) -> bool {
+        self.urgency >= hundredths(STRICT_FROM)
+    }
 
     /// The priority of `workload` among `all`, given the shares that are reserved for them.
     #[must_use]

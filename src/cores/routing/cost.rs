@@ -8,7 +8,7 @@ use super::Weights;
 const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
-const DOUBT_US: u64 = 1_000_000;
+pub(super) const DOUBT_US: u64 = 1_000_000;
 /// The cost of an endpoint that gives wrong output and cannot be excluded, so that it takes only what would wait long.
 const WRONG_US: u64 = 120_000_000;
 /// The wait inside a full engine counts this many times, because the request also delays those that come after it.
@@ -23,8 +23,9 @@ pub(super) const SPLIT_US: u64 = 20_000;
 pub(super) enum Work {
     /// Compute the prompt.
     Prefill,
-    /// Fetch the KV cache over a path that takes this long per token, and generate the response.
-    Decode { transfer_us: u64 },
+    /// Fetch the KV cache over a path that takes this long per token, and generate the response. With `takes_headroom`,
+    /// a tolerant request uses capacity that strict ones need.
+    Decode { transfer_us: u64, takes_headroom: bool },
     /// Prefill and decode, on an aggregated engine.
     Aggregated,
     /// Prefill and decode, on a decode engine. This stalls the streams that disaggregation is meant to protect.
@@ -62,6 +63,7 @@ pub(super) struct Hits {
 pub(super) struct Terms {
     pub(super) work: Work,
     pub(super) doubts: u64,
+    pub(super) path_us: u64,
     pub(super) lockstep: Lockstep,
 }
 
@@ -102,8 +104,10 @@ pub(super) struct Quote<'a> {
     /// The request belongs to a session on another endpoint.
     pub(super) leaves_session: bool,
     pub(super) has_faulty_nic: bool,
-    /// The number of these that apply: a slow path, a lost agent, and a sibling rank that has failed the request.
+    /// The number of these that apply: a blamed host, a lost agent, and a sibling rank that has failed the request.
     pub(super) doubts: u64,
+    /// The cost of a KV path that is in doubt, gray or far, in microseconds.
+    pub(super) path_us: u64,
     pub(super) lockstep: Lockstep,
     pub(super) is_wrong: bool,
 }
@@ -125,6 +129,10 @@ pub(crate) struct Cost {
     stall: u64,
     /// Fetching the KV cache of the tokens that are not cached.
     transfer: u64,
+    /// Taking a bad KV path, and waiting for the transfers ahead on it.
+    path: u64,
+    /// See [`Work::Decode`].
+    headroom: u64,
     /// Sharing the batch.
     batch: u64,
     /// Reading the batch's KV memory in each decode step.
@@ -179,8 +187,11 @@ impl Quote<'_> {
         };
         let nic = u64::from(self.has_faulty_nic) * DOUBT_US;
         match self.work {
-            Work::Prefill => prompt(Cost { nic, ..common }),
-            Work::Decode { transfer_us } => response(Cost { transfer: uncached_tokens * transfer_us, nic, ..common }),
+            Work::Prefill => prompt(Cost { nic, path: self.path_us, ..common }),
+            Work::Decode { transfer_us, takes_headroom } => {
+                let headroom = if takes_headroom { DOUBT_US } else { 0 };
+                response(Cost { transfer: uncached_tokens * transfer_us, path: self.path_us, headroom, nic, ..common })
+            }
             Work::Aggregated | Work::Local => {
                 let stalled_us = uncached_tokens.saturating_sub(UNNOTICED_TOKENS) * self.pace_us;
                 let stall = stalled_us.saturating_mul(self.stall_percent()) / 100 + self.lockstep.queue_us;
@@ -204,7 +215,7 @@ impl Quote<'_> {
     /// The most that one cached token saves, in microseconds. At least 1.
     #[inline]
     pub(super) fn max_saving_us(&self) -> u64 {
-        if let Work::Decode { transfer_us } = self.work {
+        if let Work::Decode { transfer_us, .. } = self.work {
             return transfer_us.max(1);
         }
         let stall = (self.pace_us * self.stall_percent()).div_ceil(100);
@@ -218,7 +229,7 @@ impl Cost {
     #[inline]
     pub(super) fn total_us(&self) -> u64 {
         let prompt = self.compute + self.cache + self.evict + self.offload + self.stall + self.transfer;
-        self.handicap_us() + prompt + self.session + self.adapter
+        self.handicap_us() + prompt + self.session + self.adapter + self.headroom
     }
 
     /// The part that no cached prefix lowers: other requests, and the endpoint's faults.
@@ -228,12 +239,21 @@ impl Cost {
     }
 
     pub(super) fn has_penalty(&self) -> bool {
-        self.slow + self.doubt + self.wrong > 0
+        self.slow + self.doubt + self.wrong + self.path > 0
     }
 
     /// The part that avoids a gray failure.
     pub(super) fn fault_us(&self) -> u64 {
-        self.slow + self.doubt + self.wrong + self.nic
+        self.slow + self.doubt + self.wrong + self.nic + self.path
+    }
+
+    /// The part that depends on the KV path.
+    pub(super) fn path_us(&self) -> u64 {
+        self.transfer + self.path
+    }
+
+    pub(super) fn stall_us(&self) -> u64 {
+        self.stall
     }
 
     /// The part that is the request's own time until its first token.
@@ -255,6 +275,8 @@ impl fmt::Display for Cost {
             ("offload ", self.offload),
             ("stall ", self.stall),
             ("transfer ", self.transfer),
+            ("path ", self.path),
+            ("headroom ", self.headroom),
             ("batch ", self.batch),
             ("context ", self.context),
             ("slow ", self.slow),
@@ -296,6 +318,7 @@ mod tests {
         slow_us: 0,
         has_faulty_nic: false,
         doubts: 0,
+        path_us: 0,
         lockstep: Lockstep { responses: 0, queue_us: 0 },
         is_wrong: false,
     };
@@ -304,7 +327,7 @@ mod tests {
     fn each_kind_of_work_has_its_own_terms() {
         let text = |work| Quote { work, ..BUSY }.cost(1_256, Hits::default()).to_string();
         assert_eq!(text(Work::Prefill), "823 ms = queue 70 + compute 251 + cache 502");
-        assert_eq!(text(Work::Decode { transfer_us: 4 }), "155 ms = transfer 5 + batch 150");
+        assert_eq!(text(Work::Decode { transfer_us: 4, takes_headroom: false }), "155 ms = transfer 5 + batch 150");
         assert_eq!(text(Work::Aggregated), "1013 ms = queue 70 + compute 251 + cache 502 + stall 40 + batch 150");
         assert_eq!(text(Work::Local), "1973 ms = queue 70 + compute 251 + cache 502 + stall 1000 + batch 150");
         assert_eq!(Quote { queue_us: 0, ..BUSY }.cost(0, Hits::default()).to_string(), "0 ms");
@@ -328,7 +351,7 @@ mod tests {
         #[test]
         fn cached_tokens_never_save_more_than_the_bound(
             work in prop::sample::select(vec![
-                Work::Prefill, Work::Decode { transfer_us: 7 }, Work::Aggregated, Work::Local,
+                Work::Prefill, Work::Decode { transfer_us: 7, takes_headroom: false }, Work::Aggregated, Work::Local,
             ]),
             (pace_us, usual_pace_us, responses) in (1..5_000_u64, 1..5_000_u64, 1..600_u64),
             (uncached, cached) in (0..100_000_u64, 0..100_000_u64),

@@ -32,6 +32,7 @@ mod outcomes;
 mod outside_traffic;
 mod pace;
 mod pairs;
+mod paths;
 mod peers;
 mod placement;
 mod pods;
@@ -72,7 +73,10 @@ use move_budget::MoveBudget;
 pub(super) use moves::{Offer, SuspectedFailure, Trouble};
 pub use orphans::Proof;
 pub(super) use outcomes::BACKOFF_MS;
-pub use peers::{PeerUpdate, TimedPair};
+use paths::Paths;
+pub(super) use paths::{Owner, Pair};
+pub use paths::{PairView, PathFinding, TestEvent, TransferTest};
+pub use peers::PeerUpdate;
 pub(super) use placement::{Choice, DecodeSearch, Pick, Scope};
 use placement::{History, Placer};
 pub(super) use protection::PinnedPrompt;
@@ -93,6 +97,7 @@ const STARTUP_MS: u64 = 10_000;
 pub struct Fleet {
     pub(crate) engines: Engines,
     pub(super) health: Health,
+    pub(crate) paths: Paths,
     pub(super) placement: History,
     pub(crate) queue: Queue,
     pub(super) weights: Weights,
@@ -125,8 +130,8 @@ impl Fleet {
     }
 
     pub(super) fn placer(&self) -> Placer<'_> {
-        let Self { now, engines, health, placement: history, weights, .. } = self;
-        Placer { now: *now, engines, health, history, weights }
+        let Self { now, engines, health, paths, placement: history, weights, .. } = self;
+        Placer { now: *now, engines, health, paths, history, weights }
     }
 
     /// An engine that is up or resting, preferably a watched one, for requests that any engine can answer.

@@ -49,6 +49,7 @@ impl Input {
             | Self::TokenTime(..)
             | Self::Blamed(_)
             | Self::Transfer { .. }
+            | Self::Test(..)
             | Self::PrefillDone(_)
             | Self::Invalid(_)
             | Self::FirstByte(_)
@@ -57,6 +58,8 @@ impl Input {
             | Self::Broken(..)
             | Self::Review(..)
             | Self::Copy { .. }
+            | Self::Hedge { .. }
+            | Self::Overdue(_)
             | Self::AbandonMove(_)
             | Self::Evacuate(_)
             | Self::End(_)
@@ -70,6 +73,8 @@ impl Input {
             Self::Begin { request, .. }
             | Self::Continue { request, .. }
             | Self::Copy { request, .. }
+            | Self::Hedge { request, .. }
+            | Self::Overdue(request)
             | Self::Result(request, _)
             | Self::PrefillDone(request)
             | Self::Invalid(request)
@@ -107,6 +112,7 @@ impl Input {
             | Self::Peer(..)
             | Self::PeerPrefixes(..)
             | Self::Transfer { .. }
+            | Self::Test(..)
             | Self::Evacuate(_) => None,
         }
     }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::copy_on_write::CopyOnWrite;
+use super::fleet::Owner;
 use super::{
     Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy,
-    RequestState, Rules, StatusUpdate, Step, StepResult, Subject, Target, Trace, Usage, Verdict,
+    RequestState, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, Trace, Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
@@ -79,7 +80,7 @@ pub enum Input {
     Peer(NodeName, PeerUpdate),
     /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
     PeerPrefixes(NodeName, u16, Vec<(u64, u64)>),
-    /// The time of a KV transfer between two engines.
+    /// The time of a KV transfer between two engines, which only gateways up to Seam 0.5 recorded. It has no effect.
     Transfer {
         /// The name of the sending engine.
         prefill: NodeName,
@@ -88,6 +89,10 @@ pub enum Input {
         /// The transfer's duration and size.
         handover: Handover,
     },
+    /// The progress of a transfer that no client waits for. The number is unique among such transfers in flight.
+    Test(u64, TestEvent),
+    /// A request's leg is still in flight at the time of `Fleet::handover_due`, or later.
+    Overdue(u64),
     /// A request has arrived.
     Begin {
         /// The request's id in later inputs and outputs.
@@ -133,6 +138,15 @@ pub enum Input {
     },
     /// A copy begins of a request that has stalled, after `Router::remedy` has asked for one.
     Copy {
+        /// The number of the new request.
+        request: u64,
+        /// As for `Begin`.
+        name: String,
+        /// The number of the request that it copies.
+        origin: u64,
+    },
+    /// As `Copy`, after [`Remedy::Hedge`]. It has no output if the copy is no longer wanted.
+    Hedge {
         /// The number of the new request.
         request: u64,
         /// As for `Begin`.
@@ -270,6 +284,7 @@ impl Router {
         let mut state = state?;
         state.number = request;
         let step = state.begin(&mut self.fleet.dispatcher(None));
+        state.time_step(&mut self.fleet.dispatcher(None), &step);
         let output = Output::Step { request, attempt: state.attempt_name().to_owned(), step };
         self.requests.insert(request, state.into());
         if self.request_limit.is_some_and(|limit| self.requests.len() > limit) {
@@ -280,6 +295,7 @@ impl Router {
 
     fn end(&mut self, request: u64, is_cancelled: bool) -> Option<Output> {
         let mut state = self.requests.remove(&request)?;
+        self.fleet.dispatcher(None).end_handover(request, false);
         if is_cancelled {
             state.cancel(&mut self.fleet.dispatcher(None));
         } else {
@@ -339,25 +355,29 @@ impl Core for Router {
             Input::Blamed(hosts) => fleet.set_blamed(&hosts),
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
-            Input::Transfer { prefill, decode, handover } => {
-                fleet.record_transfer((&prefill, &decode), &handover, None)
-            }
+            Input::Transfer { .. } => {}
+            Input::Test(test, event) => fleet.record_test(test, event),
+            Input::Overdue(request) => fleet.review_transfer(Owner::Request(request)),
             Input::Begin { request, name, demand, class, deadline } => {
                 out.extend(self.begin(request, Some(RequestState::new(demand, self.rules, name, class, deadline))));
             }
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {
+                    fleet.dispatcher(None).end_handover(request, false);
                     let step = state.advance(&mut fleet.dispatcher(None), result);
+                    state.time_step(&mut fleet.dispatcher(None), &step);
                     out.push(Output::Step { request, attempt: state.attempt_name().to_owned(), step });
                 }
             }
             Input::PrefillDone(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
+                    state.time_prefill_end(&mut fleet.dispatcher(None));
                     state.finish_concurrent_prefill(&mut fleet.dispatcher(None));
                 }
             }
             Input::Invalid(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
+                    fleet.dispatcher(None).end_handover(request, false);
                     state.mark_invalid(&mut fleet.dispatcher(None));
                 }
             }
@@ -380,6 +400,11 @@ impl Core for Router {
                     self.requests.get_mut(&origin).and_then(|origin| origin.copy(&mut fleet.dispatcher(None), name));
                 out.extend(self.begin(request, state));
             }
+            Input::Hedge { request, name, origin } => {
+                let state =
+                    self.requests.get_mut(&origin).and_then(|origin| origin.hedge(&mut fleet.dispatcher(None), name));
+                out.extend(self.begin(request, state));
+            }
             Input::AbandonMove(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.abandon_move(&mut fleet.dispatcher(None));
@@ -392,6 +417,7 @@ impl Core for Router {
             }
             Input::FirstByte(request) => {
                 if let Some(state) = self.requests.get_mut(&request) {
+                    fleet.dispatcher(None).end_handover(request, true);
                     state.start_response(&mut fleet.dispatcher(None));
                     out.extend(state.take_trace().map(|trace| Output::Routed(request, trace)));
                 }

@@ -45,6 +45,17 @@ pub enum QueueMode {
     Engine,
 }
 
+/// The requests that get a copy if their KV transfer is overdue.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HedgeMode {
+    /// Those of strict classes.
+    #[default]
+    Strict,
+    /// None.
+    Off,
+}
+
 /// The settings of `[gateway]` that the router needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
@@ -84,6 +95,9 @@ pub struct Rules {
     /// Whether a request for a model of `gateway.models` waits while that has no engine.
     #[serde(default)]
     pub awaits_models: bool,
+    /// Which overdue requests get a copy.
+    #[serde(default)]
+    pub hedge: HedgeMode,
 }
 
 impl Default for Rules {
@@ -104,6 +118,7 @@ impl Default for Rules {
             output_check: CheckMode::default(),
             queue: QueueMode::default(),
             awaits_models: false,
+            hedge: HedgeMode::default(),
         }
     }
 }

@@ -15,6 +15,7 @@
 
 mod blame;
 mod deferral;
+mod handover;
 mod moves;
 mod rejections;
 mod retry;
@@ -101,6 +102,8 @@ pub(crate) struct RequestState {
     /// The only engine that may get its next attempt, after two crashes.
     confined_to: Option<EngineId>,
     copy_of: Option<u64>,
+    /// The request has had a copy because its handover was overdue, or is such a copy.
+    is_hedged: bool,
     /// The key that matches its client's retry, kept because `demand.blocks` is freed when the response begins.
     retry_key: u64,
     /// The engine that its first attempt avoids, because that has broken the client's last stream.
@@ -172,6 +175,7 @@ impl NextAttempt {
 impl RequestState {
     pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
         let mut excluded = Exclusions::default();
+        excluded.is_tolerant = !class.is_strict();
         excluded.admission = match rules.queue {
             _ if demand.route.only_tokenizes() => Admission::Exempt,
             _ if class.leaves > 0.0 => Admission::BelowReserve,
@@ -214,6 +218,7 @@ impl RequestState {
             sent_at: Mono(0),
             confined_to: None,
             copy_of: None,
+            is_hedged: false,
             retry_key: 0,
             avoided: None,
             history: MoveHistory::default(),
@@ -249,6 +254,7 @@ impl RequestState {
         self.not_split = match self.demand.unsplittable {
             _ if self.is_pooled => Some(NotSplit::NoPrefill),
             Some(_) => Some(NotSplit::CannotSplit),
+            None if self.is_hedged => self.not_split,
             None => (is_short && self.rules.allows_aggregated(fleet, &self.demand)).then_some(NotSplit::Short),
         };
         self.avoid_broken_engine(fleet);
@@ -489,6 +495,7 @@ impl RequestState {
             _ if self.is_pooled => "",
             NotSplit::Short => "the prompt is short",
             NotSplit::NoPrefill => "no prefill engine is available",
+            NotSplit::NoPath if self.is_hedged && self.is_copy() => "the KV path of its original is gray",
             NotSplit::NoPath if fleet.engines.has_only_unpaired_prefill(&self.demand) => NO_PARTNER,
             NotSplit::NoPath => "no decode engine could take the KV cache",
             NotSplit::CannotSplit => self.demand.unsplittable.map_or("it cannot be split", |why| why.as_str()),
@@ -496,7 +503,11 @@ impl RequestState {
         let not_split = self.local_costs.map_or_else(
             || not_split.to_owned(),
             |(local, split)| {
-                format!("most of the prompt is cached on a decode engine: cost {local} ms there, {split} ms if split")
+                let why = match reason {
+                    NotSplit::NoPath => "a KV path is gray, so a decode engine computes the prompt",
+                    _ => "most of the prompt is cached on a decode engine",
+                };
+                format!("{why}: cost {local} ms there, {split} ms if split")
             },
         );
         self.start_attempt();

@@ -33,6 +33,8 @@ pub(crate) struct Adapter {
     pub(crate) may_have_model: fn(&str, &[Model]) -> bool,
     /// The message of the error that all requests get when the engine has crashed, if there is one.
     pub(crate) crash_message: Option<&'static str>,
+    /// The oldest version that is known to free the KV cache of a decode leg that it rejects, and the routes on which.
+    pub(crate) frees_rejected_kv: Option<(Version, &'static [&'static str])>,
     /// The header with a request's priority, for routes whose bodies have no such field.
     pub(crate) priority_header: Option<&'static str>,
     /// The field with the id that the engine logs, and the routes that have it; `None` if it reads `x-request-id`.

@@ -12,6 +12,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     split_limits: &[],
     may_have_model: |_, listed| validates_names(listed),
     crash_message: None,
+    frees_rejected_kv: None,
     priority_header: None,
     request_id_field: None,
     wanted_flags: &[],

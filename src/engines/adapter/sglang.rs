@@ -20,6 +20,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // SGLang serves its model under any name, so only the placeholder from its documentation is sure to mean it.
     may_have_model: |name, _| name == "default",
     crash_message: None,
+    frees_rejected_kv: None,
     priority_header: None,
     request_id_field: Some(("rid", &["/v1/chat/completions", "/v1/completions", "/generate"])),
     wanted_flags: &[WantedFlag::ForTokenTime("Add --enable-metrics, so that Seam notices when an engine is slow")],

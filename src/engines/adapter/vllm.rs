@@ -30,6 +30,7 @@ pub(super) const ADAPTER: Adapter = Adapter {
     // With a LoRA resolver, the first request for an adapter loads it.
     may_have_model: |_, _| true,
     crash_message: Some("EngineCore encountered an issue"),
+    frees_rejected_kv: Some((Version(0, 32, 0), &["/v1/chat/completions", "/v1/completions", "/v1/responses"])),
     priority_header: Some("x-vllm-priority"),
     request_id_field: None,
     wanted_flags: &[
@@ -226,6 +227,12 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "nixl_xfer_time_seconds_bucket" => |rank, series| {
             series.bound().into_iter().for_each(|bound| rank.metrics.fetch_seconds.add(bound, series.value));
         },
+        "nixl_num_failed_transfers_total" => {
+            |rank, series| rank.metrics.transfer_failures.get_or_insert_default().failed = series.value as u64
+        }
+        "nixl_num_kv_expired_reqs_total" => {
+            |rank, series| rank.metrics.transfer_failures.get_or_insert_default().expired = series.value as u64
+        }
         _ if name.starts_with("nixl_") && !name.ends_with("_bucket") => |_, _| {},
         _ => return None,
     })

@@ -14,6 +14,8 @@ pub(crate) struct Protocol {
     pub(crate) holds_cancelled_slots: bool,
     /// Whether a decode engine keeps the KV blocks of a cancelled request until its prefill leg has ended by itself.
     pub(crate) prefill_must_finish: bool,
+    /// Whether a prefill leg ends only when its KV cache has been transferred.
+    pub(crate) prefill_awaits_transfer: bool,
     /// Copies the prompt logprobs from the prefill response into the decode response, if the connector allows that.
     /// Returns `None` if the prefill response lacks them.
     pub(crate) add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,

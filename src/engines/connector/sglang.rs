@@ -19,6 +19,7 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     serves_aggregated: false,
     holds_cancelled_slots: true,
     prefill_must_finish: false,
+    prefill_awaits_transfer: true,
     add_prompt_logprobs: Some(add_prompt_logprobs),
     counts_running_prefills: false,
     rank_directory: None,

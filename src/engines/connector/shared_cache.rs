@@ -8,6 +8,7 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     serves_aggregated: true,
     holds_cancelled_slots: false,
     prefill_must_finish: false,
+    prefill_awaits_transfer: false,
     add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: None,

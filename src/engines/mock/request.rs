@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::error::ApiError;
 use super::logprobs::{self, Logprobs};
 use super::options::{DEFAULT_MODEL, DEFAULT_OUTPUT_TOKENS};
-use super::prompt::{Prompt, Sequence, Tokenizer};
+use super::prompt::{Prompt, Sequence, Tokenizer, hash_text};
 use super::{Kind, Options, Role, field};
 
 const MAX_CHOICES: usize = 64;
@@ -169,12 +169,15 @@ impl Request {
         let is_rendered = rendered.is_some()
             || flag(body, "continue_final_message")?
             || body.pointer("/prompt/0").is_some_and(Value::is_number);
-        let prompts = match rendered {
+        let mut prompts = match rendered {
             Some(prompt) if route == Route::Chat && options.kind == Kind::Vllm => vec![prompt],
             _ => route.prompts(body, &tokenizer).ok_or_else(|| {
                 ApiError::bad_request(format!("{}: missing, empty or of the wrong type", route.prompt_field()))
             })?,
         };
+        if let Some(salt) = field(body, "cache_salt").as_str().map(hash_text) {
+            prompts.iter_mut().flat_map(|prompt| &mut prompt.blocks).for_each(|block| *block ^= salt);
+        }
         let max_tokens = route.max_tokens(body)?;
         let choices = count(route.sampling(body), "n", 1)?.unwrap_or(1);
         // The model ends at the same point if the start of its output comes back as part of the prompt.

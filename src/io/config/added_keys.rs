@@ -1,13 +1,14 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 29] = [
+pub(super) const ADDED_KEYS: [&str; 30] = [
     "engines",
     "engine_tls",
     "gateway.policy",
     "gateway.prefill_policy",
     "gateway.decode_policy",
     "gateway.retries",
+    "gateway.hedge",
     "gateway.resume",
     "gateway.hold_tool_calls",
     "gateway.output_check",

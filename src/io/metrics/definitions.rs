@@ -65,7 +65,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_node_gfs",
         None,
         &["perspective"],
-        "Gray Failure Score of this node, by perspective: source (session-weighted mean over its outgoing paths) or destination (median of the scores that other nodes report for it).",
+        "Gray Failure Score of this node, by perspective: source (session-weighted mean over its outgoing paths) or destination (median of the scores that other nodes report for it). For an engine without an agent, a gateway adds the label engine.",
     ),
     gauge(
         "seam_node_late_ratio",
@@ -79,7 +79,12 @@ pub const DEFINITIONS: &[Definition] = &[
         &[],
         "1 while CPU scheduling delays this agent for most samples, so that it cannot time its paths, else 0.",
     ),
-    gauge("seam_path_gfs", None, PATH, "Gray Failure Score of a path, 0 to 1."),
+    gauge(
+        "seam_path_gfs",
+        None,
+        PATH,
+        "Gray Failure Score of a path, 0 to 1. For two engines without agents, a gateway exports this, the severity and the bandwidth ratio with the labels source and peer.",
+    ),
     gauge("seam_path_severity", None, PATH, "Severity of a path's state, 0 (healthy) to 1 (quarantined)."),
     gauge(
         "seam_path_latency_p99_seconds",
@@ -265,6 +270,13 @@ pub const DEFINITIONS: &[Definition] = &[
         None,
         &["prompt", "result"],
         "Prompts of the output check that this gateway has sent, by kind (short, cached, long) and result: right, wrong, timeout, failed or rejected. Healthy engines get some wrong.",
+    ),
+    counter("seam_gateway_hedges_total", None, &[], "Copies of strict requests whose KV transfers were overdue."),
+    counter(
+        "seam_gateway_transfer_tests_total",
+        None,
+        &["result"],
+        "Test transfers over KV paths that are in doubt or gray, by result: done (however slowly), failed or timeout.",
     ),
     gauge(
         "seam_gateway_wrong_output",

@@ -93,6 +93,16 @@ impl Metrics {
         self.registry.counter("seam_gateway_checks_total", labels).increment(1);
     }
 
+    /// Counts copies of requests whose KV transfers were overdue.
+    pub(crate) fn gateway_hedged(&self, count: u64) {
+        self.registry.counter("seam_gateway_hedges_total", Vec::new()).increment(count);
+    }
+
+    /// Counts a test transfer.
+    pub(crate) fn gateway_tested(&self, result: &'static str) {
+        self.registry.counter("seam_gateway_transfer_tests_total", vec![Label::new("result", result)]).increment(1);
+    }
+
     /// Counts the outcome of a stream's move to another endpoint.
     pub(crate) fn gateway_moved(&self, cause: &'static str, result: &'static str) {
         let labels = vec![Label::new("cause", cause), Label::new("result", result)];

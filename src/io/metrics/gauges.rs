@@ -7,7 +7,8 @@ use metrics::Label;
 
 use super::registry::Registry;
 use super::{DEFINITIONS, Kind};
-use crate::base::model::{PathHealth, PathId, PoolName};
+use crate::base::model::{NodeName, PathHealth, PathId, PoolName};
+use crate::base::stats::median;
 
 /// The `version` label of `seam_build_info`.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -30,6 +31,9 @@ pub(super) struct Gauges {
 #[derive(Default)]
 struct Values {
     paths: BTreeMap<PathId, (Option<PoolName>, PathSeries)>,
+    /// At most one for each of `paths`.
+    limits: BTreeMap<PathId, PathHealth>,
+    pairs: Vec<(NodeName, NodeName, PathHealth)>,
     others: BTreeMap<&'static str, BTreeMap<Vec<String>, f64>>,
     series: usize,
 }
@@ -58,6 +62,21 @@ impl Gauges {
         }
         values.paths.insert(path.clone(), (pool.cloned(), series));
         true
+    }
+
+    pub(super) fn limit_paths(&self, limits: BTreeMap<PathId, PathHealth>) {
+        self.values().limits = limits;
+    }
+
+    /// Returns the number of pairs that were omitted because of the path limit. Those are the healthiest.
+    pub(super) fn pairs(&self, mut pairs: Vec<(NodeName, NodeName, PathHealth)>) -> usize {
+        let omitted = pairs.len().saturating_sub(self.max_paths);
+        if omitted > 0 {
+            let (gray, healthy) = pairs.into_iter().partition::<Vec<_>, _>(|(.., health)| health.state.is_degraded());
+            pairs = gray.into_iter().chain(healthy).take(self.max_paths).collect();
+        }
+        self.values().pairs = pairs;
+        omitted
     }
 
     pub(super) fn path_gone(&self, path: &PathId) {
@@ -117,7 +136,7 @@ impl Gauges {
                 Label::new("rail", path.rail.to_string()),
                 Label::new("backend", path.backend.as_str()),
             ];
-            let health = &series.health;
+            let health = values.limits.get(path).map_or(series.health, |limit| series.health.limited_by(limit));
             let always = [
                 ("seam_path_gfs", health.gfs),
                 ("seam_path_severity", health.state.severity()),
@@ -130,6 +149,7 @@ impl Gauges {
                 registry.gauge(name, labels.clone()).set(value);
             }
         }
+        render_pairs(&registry, &values.pairs);
         for (name, family) in &values.others {
             let names = DEFINITIONS.iter().find(|definition| definition.name == *name).map_or(&[][..], |d| d.labels);
             for (labels, value) in family {
@@ -143,5 +163,25 @@ impl Gauges {
 
     fn values(&self) -> MutexGuard<'_, Values> {
         self.values.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Renders each pair as a path, and each of their engines as a node. Transfers measure neither latency nor loss.
+fn render_pairs(registry: &Registry, pairs: &[(NodeName, NodeName, PathHealth)]) {
+    let mut scores = BTreeMap::<(&NodeName, &'static str), Vec<f64>>::new();
+    for (source, peer, health) in pairs {
+        let labels = vec![Label::new("source", source.to_string()), Label::new("peer", peer.to_string())];
+        let known = health.bandwidth_ratio.map(|ratio| ("seam_path_bandwidth_ratio", ratio));
+        let always = [("seam_path_gfs", health.gfs), ("seam_path_severity", health.state.severity())];
+        for (name, value) in always.into_iter().chain(known) {
+            registry.gauge(name, labels.clone()).set(value);
+        }
+        for end in [(source, "source"), (peer, "destination")] {
+            scores.entry(end).or_default().push(health.gfs);
+        }
+    }
+    for ((engine, perspective), scores) in scores {
+        let labels = vec![Label::new("perspective", perspective), Label::new("engine", engine.to_string())];
+        registry.gauge("seam_node_gfs", labels).set(median(scores).unwrap_or(0.0));
     }
 }

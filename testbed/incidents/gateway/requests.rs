@@ -246,7 +246,7 @@ impl Seam {
                 self.report(world, id, Input::Copy { request: copy, name: String::new(), origin: id });
                 return;
             }
-            Some((_, Remedy::Copy(_))) | None => return,
+            Some((_, Remedy::Copy(_) | Remedy::Hedge(_))) | None => return,
         };
         self.fail_leg(world, id, call, Failure { cause, detail, signature: None });
     }

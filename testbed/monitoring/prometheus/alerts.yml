@@ -35,21 +35,21 @@ groups:
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "path from {{ $labels.node }} to {{ $labels.peer }} on rail {{ $labels.rail }} is gray (severity {{ $value }})"
+          summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
           runbook: docs/operations.md#seampathgray
       - alert: SeamPathQuarantined
         expr: seam:path_severity:max >= 0.8
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "path from {{ $labels.node }} to {{ $labels.peer }} on rail {{ $labels.rail }} is quarantined or about to be"
+          summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is quarantined or about to be"
           runbook: docs/operations.md#seampathquarantined
       - alert: SeamNodeGfsHigh
-        expr: max by (cluster, namespace, node, perspective) (seam_node_gfs) >= 0.4
+        expr: max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
         for: 30s
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
+          summary: "{{ or $labels.engine $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
           runbook: docs/operations.md#seamnodegfshigh
       - alert: SeamNicFault
         expr: max by (cluster, namespace, node, nic) (seam_nic_fault) > 0

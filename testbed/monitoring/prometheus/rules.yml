@@ -4,11 +4,12 @@ groups:
   - name: seam-rules
     rules:
       # Path severity: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
+      # Only the series of engines without agents have a source. Their node is the gateway.
       - record: seam:path_severity:max
-        expr: max by (cluster, namespace, node, peer, pool, rail) (seam_path_severity)
+        expr: max by (cluster, namespace, node, source, peer, pool, rail) (seam_path_severity)
       # Share of a host's outgoing and incoming paths that are gray, to locate a fault.
       - record: seam:source_gray:ratio
-        expr: avg by (cluster, namespace, node) (seam:path_severity:max >= bool 0.2)
+        expr: avg by (cluster, namespace, node, source) (seam:path_severity:max >= bool 0.2)
       - record: seam:destination_gray:ratio
         expr: avg by (cluster, namespace, peer) (seam:path_severity:max >= bool 0.2)
       - record: seam:decisions:rate1m

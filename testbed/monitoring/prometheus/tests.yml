@@ -203,6 +203,23 @@ tests:
           - exp_labels: {severity: warning, node: d1, perspective: destination}
             exp_annotations: {summary: "d1: incoming paths are degraded (gray failure score 0.45)", runbook: docs/operations.md#seamnodegfshigh}
 
+  - name: a gateway's series name the engines that have no agents, within a minute
+    interval: 5s
+    input_series:
+      - {series: 'seam_node_gfs{node="g0", engine="p0", perspective="source"}', values: "0x1 0.525x10"}
+      - {series: 'seam_path_severity{node="g0", source="p0", peer="d0"}', values: "0x1 0.55x10"}
+    alert_rule_test:
+      - eval_time: 60s
+        alertname: SeamNodeGfsHigh
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0, engine: p0, perspective: source}
+            exp_annotations: {summary: "p0: outgoing paths are degraded (gray failure score 0.525)", runbook: docs/operations.md#seamnodegfshigh}
+      - eval_time: 60s
+        alertname: SeamPathGray
+        exp_alerts:
+          - exp_labels: {severity: warning, node: g0, source: p0, peer: d0}
+            exp_annotations: {summary: "path from p0 to d0 is gray (severity 0.55)", runbook: docs/operations.md#seampathgray}
+
   - name: SeamHeadroomNearlyGone uses the highest headroom that any agent reports
     interval: 5s
     input_series:

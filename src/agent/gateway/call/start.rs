@@ -9,7 +9,7 @@ use hyper::body::{Body as _, Frame};
 use super::super::aborts;
 use super::super::end_guard::EndGuard;
 use super::super::headers;
-use super::super::stream_start::{StreamStart, failed_response, output_tokens, stream_start};
+use super::super::stream_start::{StreamStart, failed_response, stream_start};
 use super::super::tokenizer::Tokenizer;
 use super::{Call, CallError, MAX_BUFFERED, Outcome, Started, collect_body, error_response};
 use crate::agent::http::ResponseBody;
@@ -79,9 +79,8 @@ impl Call<'_> {
         if !parts.status.is_success() {
             self.keep_error(parts.status, &start);
         }
-        let tokens = if is_stream { Some(1) } else { output_tokens(&start) };
         let first = (!start.is_empty()).then(|| Frame::data(start));
-        Ok(Outcome::Served(Started { parts, first, rest, tokens, extras }))
+        Ok(Outcome::Served(Started { parts, first, rest, extras }))
     }
 
     async fn is_aborted(&self, end: End) -> bool {

@@ -1,4 +1,4 @@
-//! One request of a check, sent as a client's would be: through the same legs and connections, but past the router, so
+//! One request of a check or of a test transfer, sent as a client's would be: through the same legs and connections, but past the router, so
 //! that it is neither queued nor retried nor counted.
 
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use super::super::concurrent_legs::{Pair, Stopped, build_legs};
 use super::super::kv::{HeldKv, KvOffer};
 use super::super::probes::Timing;
 use super::super::state::Gateway;
-use super::super::transfers::TimedTransfer;
-use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, Transfer};
+use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, TestEvent};
 use crate::engines::EngineKind;
+use crate::engines::connector::LegFields;
 use crate::engines::copy_prompt::{OUTPUT_TOKENS, REQUEST_ID_PREFIX, output_text};
 
 /// The text of a response, and its times.
@@ -24,7 +24,7 @@ pub(super) type Output = Result<(String, Timing), NoOutput>;
 
 /// Why a prompt got no output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NoOutput {
+pub(in crate::agent::gateway) enum NoOutput {
     Rejected,
     Late,
     Overloaded,
@@ -33,7 +33,43 @@ pub(super) enum NoOutput {
     Broken,
 }
 
-pub(super) struct Exchange<'a> {
+/// Reports a KV transfer to the router, which times it. If it is dropped before the KV has arrived, it has failed.
+pub(in crate::agent::gateway) struct Timed<'a> {
+    gateway: &'a Gateway,
+    id: u64,
+    /// The event of its start, until that is reported.
+    start: Option<TestEvent>,
+    has_ended: bool,
+}
+
+impl<'a> Timed<'a> {
+    pub(in crate::agent::gateway) fn new(gateway: &'a Gateway, legs: &Subject<Target>, tokens: u64) -> Self {
+        let (id, start) = (getrandom::u64().unwrap_or_default(), Some(TestEvent::Began(legs.ids(), tokens)));
+        Self { gateway, id, start, has_ended: false }
+    }
+
+    fn begin(&mut self) {
+        if let Some(start) = self.start.take() {
+            self.gateway.cores.router.step(Input::Test(self.id, start));
+        }
+    }
+
+    fn end(&mut self, event: TestEvent) {
+        if !std::mem::replace(&mut self.has_ended, true) {
+            // The router also has to learn of a test whose prefill leg has failed.
+            self.begin();
+            self.gateway.cores.router.step(Input::Test(self.id, event));
+        }
+    }
+}
+
+impl Drop for Timed<'_> {
+    fn drop(&mut self) {
+        self.end(TestEvent::Failed);
+    }
+}
+
+pub(in crate::agent::gateway) struct Exchange<'a> {
     gateway: &'a Arc<Gateway>,
     caller: Arc<Caller>,
     request: Arc<Request>,
@@ -41,7 +77,11 @@ pub(super) struct Exchange<'a> {
 }
 
 impl<'a> Exchange<'a> {
-    pub(super) fn new(gateway: &'a Arc<Gateway>, route: Route, body: &Value) -> Result<Self, NoOutput> {
+    pub(in crate::agent::gateway) fn new(
+        gateway: &'a Arc<Gateway>,
+        route: Route,
+        body: &Value,
+    ) -> Result<Self, NoOutput> {
         let request = Request::parse(route, body.to_string().into()).map_err(|_| NoOutput::Rejected)?;
         let name = format!("{REQUEST_ID_PREFIX}{:016x}", getrandom::u64().unwrap_or_default());
         let caller = Caller {
@@ -64,17 +104,16 @@ impl<'a> Exchange<'a> {
     }
 
     /// Returns the output. `is_timed` says whether a KV transfer counts as a sample of its pair's path.
-    pub(super) async fn send(self, Subject { prefill, target }: &Subject<Target>, is_timed: bool) -> Output {
+    pub(super) async fn send(self, legs: &Subject<Target>, is_timed: bool) -> Output {
+        let target = &legs.target;
         if let Some(mut log) = self.gateway.probe_log() {
             log.prompts += 1;
         }
-        let (sent_at, started) = match prefill {
-            None => (Instant::now(), served(self.call(target).start_successfully(Leg::Aggregated).await)?),
-            Some(prefill) if prefill.engine.pairing.connector.is_concurrent() => {
-                (Instant::now(), self.concurrent(prefill, target).await?)
-            }
-            Some(prefill) => self.sequential(prefill, target, is_timed).await?,
-        };
+        let mut timed = None;
+        if is_timed && legs.prefill.is_some() {
+            timed = Some(Timed::new(self.gateway, legs, self.request.demand.tokens));
+        }
+        let (sent_at, started) = self.start(legs, timed, None).await?;
         let first_token_ms = sent_at.elapsed().as_secs_f64() * 1e3;
         let first_token = (Instant::now(), count_events(started.first.as_ref().and_then(|it| it.data_ref())));
         let response = self.call(target).finish(started).await.map_err(failed)?;
@@ -87,16 +126,42 @@ impl<'a> Exchange<'a> {
         Ok((text, Timing { first_token_ms, token_ms }))
     }
 
+    /// Makes the decode engine fetch the whole prompt, even if it has that cached.
+    pub(in crate::agent::gateway) async fn transfer(
+        self,
+        legs: &Subject<Target>,
+        timed: Timed<'_>,
+    ) -> Result<(), NoOutput> {
+        let salt = format!(r#""{:016x}""#, getrandom::u64().unwrap_or_default());
+        let (_, started) = self.start(legs, Some(timed), Some(salt)).await?;
+        self.call(&legs.target).finish(started).await.map(drop).map_err(failed)
+    }
+
+    /// Also returns the time at which the last leg was sent. `salt` is the decode leg's `cache_salt` in JSON.
+    async fn start(
+        &self,
+        Subject { prefill, target }: &Subject<Target>,
+        timed: Option<Timed<'_>>,
+        salt: Option<String>,
+    ) -> Result<(Instant, Started), NoOutput> {
+        Ok(match prefill {
+            None => (Instant::now(), served(self.call(target).start_successfully(Leg::Aggregated).await)?),
+            Some(prefill) if prefill.engine.pairing.connector.is_concurrent() => {
+                (Instant::now(), self.concurrent((prefill, target), timed, salt).await?)
+            }
+            Some(prefill) => self.sequential((prefill, target), timed, salt).await?,
+        })
+    }
+
     fn call<'b>(&'b self, target: &'b Target) -> Call<'b> {
         Call::new(self.gateway, target, &self.request, &self.caller, &self.name)
     }
 
-    /// Also returns the time at which the decode leg was sent.
     async fn sequential(
         &self,
-        prefill: &Target,
-        decode: &Target,
-        is_timed: bool,
+        (prefill, decode): (&Target, &Target),
+        mut timed: Option<Timed<'_>>,
+        salt: Option<String>,
     ) -> Result<(Instant, Started), NoOutput> {
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
         let leg = if returns_offer { Leg::Prefill } else { Leg::PrefillToCache };
@@ -116,18 +181,17 @@ impl<'a> Exchange<'a> {
         {
             return Err(NoOutput::Unserved);
         }
-        let mut timed = is_timed.then(|| {
-            let demand = &self.request.demand;
-            let transfer =
-                self.gateway.cores.router.read(|fleet, _| fleet.transfer(demand, prefill, &decode.engine.name));
-            TimedTransfer::begin(self.gateway, Transfer { new_bytes: transfer.bytes, ..transfer })
-        });
+        let salted = salt.map(|salt| Request::clone(&self.request).with_field("cache_salt", salt));
+        let call = Call::new(self.gateway, decode, salted.as_ref().unwrap_or(&self.request), &self.caller, &self.name);
+        if let Some(timed) = &mut timed {
+            timed.begin();
+        }
         let offer = held.offer.take();
         let leg = offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg);
         let sent_at = Instant::now();
-        let outcome = self.call(decode).start_successfully(leg).await;
+        let outcome = call.start_successfully(leg).await;
         match &outcome {
-            Ok(Outcome::Served(started)) => timed.iter_mut().for_each(|timed| timed.end(started.tokens)),
+            Ok(Outcome::Served(_)) => timed.iter_mut().for_each(|timed| timed.end(TestEvent::Arrived)),
             // The engine has not seen the offer, so another has to free its KV cache.
             Err(error) if error.failure.cause == Cause::Connect => held.offer = offer,
             Ok(Outcome::ClientError(_)) | Err(_) => {}
@@ -135,7 +199,16 @@ impl<'a> Exchange<'a> {
         Ok((sent_at, served(outcome)?))
     }
 
-    async fn concurrent(&self, prefill: &Target, decode: &Target) -> Result<Started, NoOutput> {
+    async fn concurrent(
+        &self,
+        (prefill, decode): (&Target, &Target),
+        mut timed: Option<Timed<'_>>,
+        salt: Option<String>,
+    ) -> Result<Started, NoOutput> {
+        let mut legs = build_legs(prefill).ok_or(NoOutput::Unserved)?;
+        if let (Some(salt), LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = (salt, &mut legs.decode) {
+            fields.extend([r#","cache_salt":"#, &salt]);
+        }
         let pair = Pair {
             gateway: self.gateway.clone(),
             caller: self.caller.clone(),
@@ -143,13 +216,26 @@ impl<'a> Exchange<'a> {
             number: None,
             name: self.name.clone(),
             prefill: prefill.clone(),
-            legs: build_legs(prefill).ok_or(NoOutput::Unserved)?,
+            legs,
             needs_new_connection: false,
         };
-        pair.exchange(decode, |_| ()).await.map_err(|stopped| match stopped {
+        let prefill_awaits_transfer = prefill.engine.pairing.connector.protocol().prefill_awaits_transfer;
+        if let Some(timed) = timed.as_mut().filter(|_| prefill_awaits_transfer) {
+            timed.begin();
+        }
+        let on_prefilled = |_: &_| match &mut timed {
+            Some(timed) if prefill_awaits_transfer => timed.end(TestEvent::Arrived),
+            Some(timed) => timed.begin(),
+            None => {}
+        };
+        let started = pair.exchange(decode, on_prefilled).await.map_err(|stopped| match stopped {
             Stopped::Prefill(error) | Stopped::Decode(error) => failed(error),
             Stopped::PrefillRejected(_) | Stopped::DecodeRejected(_) => NoOutput::Rejected,
-        })
+        })?;
+        if let Some(timed) = &mut timed {
+            timed.end(TestEvent::Arrived);
+        }
+        Ok(started)
     }
 }
 

@@ -10,7 +10,7 @@ use super::super::caller::Caller;
 use super::super::stall::Stall;
 use super::super::state::Gateway;
 use super::{Proxy, Unserved};
-use crate::cores::routing::{Cause, Input, Request};
+use crate::cores::routing::{Cause, Input, Remedy, Request};
 
 /// What a copy needs of its original, which is borrowed while it is routed.
 struct Origin {
@@ -22,14 +22,20 @@ struct Origin {
 
 impl Origin {
     /// Routes a copy until its response begins; `None` if it fails.
-    async fn copy(&self, request: &Arc<Request>, why: String) -> Option<(Box<Proxy>, Started)> {
+    async fn copy(&self, request: &Arc<Request>, why: &str, is_hedge: bool) -> Option<(Box<Proxy>, Started)> {
         let (permit, accounting) =
             (body::reserve(&self.gateway, self.caller.client, 0).ok()?, self.accounting.for_continuation());
         let (mut copy, name) =
             Proxy::new(self.gateway.clone(), self.caller.clone(), &request.demand, accounting, permit);
-        tracing::warn!(request_id = name, why, "a request shows no progress; sending a copy to another endpoint");
-        self.gateway.cores.metrics.gateway_retried(Cause::Lost.label());
-        let started = copy.route(Input::Copy { request: copy.id, name, origin: self.id }, request, None).await.ok()?;
+        let input = if is_hedge {
+            tracing::info!(request_id = name, why, "a KV transfer is overdue; hedging the request");
+            Input::Hedge { request: copy.id, name, origin: self.id }
+        } else {
+            tracing::warn!(request_id = name, why, "a request shows no progress; sending a copy to another endpoint");
+            self.gateway.cores.metrics.gateway_retried(Cause::Lost.label());
+            Input::Copy { request: copy.id, name, origin: self.id }
+        };
+        let started = copy.route(input, request, None).await.ok()?;
         started.parts.status.is_success().then_some((copy, started))
     }
 }
@@ -44,6 +50,7 @@ impl Proxy {
         let (gateway, caller, accounting) =
             (self.gateway.clone(), self.caller.clone(), self.accounting.for_continuation());
         let (origin, stall) = (Origin { id: self.id, gateway, caller, accounting }, Stall::default());
+        let mut why;
         let (mut copy, started) = {
             let mut original = pin!(self.route(input, request, Some(&stall)));
             loop {
@@ -52,7 +59,13 @@ impl Proxy {
                     result = &mut original => return result,
                     () = stall.raised() => {}
                 }
-                let mut copy = Box::pin(origin.copy(request, stall.why()));
+                let is_hedge;
+                (why, is_hedge) = match stall.take_remedy() {
+                    Some(Remedy::Copy(why)) => (why, false),
+                    Some(Remedy::Hedge(why)) => (why, true),
+                    Some(Remedy::Abandon(_) | Remedy::Discard(_)) | None => continue,
+                };
+                let mut copy = Box::pin(origin.copy(request, &why, is_hedge));
                 tokio::select! {
                     biased;
                     result = &mut original => match result {
@@ -64,7 +77,7 @@ impl Proxy {
             }
         };
         self.release(Input::End(self.id));
-        self.end_attempt(format!("{}; a copy was served instead", stall.why()));
+        self.end_attempt(format!("{why}; a copy was served instead"));
         std::mem::swap(&mut self.accounting, &mut copy.accounting);
         std::mem::swap(self, &mut copy);
         Ok(started)

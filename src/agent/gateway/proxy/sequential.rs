@@ -5,7 +5,6 @@ use futures_util::future::OptionFuture;
 
 use super::super::call::{CallError, Outcome};
 use super::super::kv::{HeldKv, KvOffer, SIDE_CHANNEL};
-use super::super::transfers::TimedTransfer;
 use super::handover::OwnedCall;
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target};
@@ -78,22 +77,18 @@ impl Proxy {
         // Use the offer only once: after an engine may have fetched the KV cache, a second fetch could return another
         // prompt's cache.
         let offer = self.kv.as_mut().and_then(|kv| kv.offer.take());
-        let (router, demand) = (&self.gateway.cores.router, &attempt.request.demand);
-        let transfer = router.read_router(|router| router.fleet().transfer(demand, prefill, &decode.engine.name));
-        let mut timed = TimedTransfer::begin(&self.gateway, transfer);
         let started = self.run_leg((attempt, decode), offer.is_some(), |owned| async move {
-            let outcome = owned.call().start(offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg)).await;
+            let outcome =
+                owned.call().with_handover().start(offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg)).await;
             (outcome, offer)
         });
         let (outcome, offer) = started.await;
         match (&outcome, &mut self.kv) {
             (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.offer = offer,
-            (Ok(Outcome::Served(started)), _) => timed.end(started.tokens),
             // The engine has not seen the offer, so another one can still use it.
             (Err(error), Some(kv)) if error.failure.cause == Cause::Connect => kv.offer = offer,
             _ => {}
         }
-        drop(timed);
         self.on_response(decode, outcome)
     }
 }

@@ -107,10 +107,6 @@ impl BandwidthTrack {
         self.median().filter(|_| self.newest.len() >= PROOF_SAMPLES)
     }
 
-    pub(super) fn newest_share(&self) -> Option<f64> {
-        self.newest.back().map(|bulk| bulk.share)
-    }
-
     /// Sets the baseline.
     pub(super) fn set_baseline(&mut self, proven: Option<f64>) {
         self.proven = proven;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::nic_faults::{NicFaults, measured};
+use super::limits::{Limits, measured};
 use super::peer::{Demand, Peer};
 use super::{View, predicted_ms, target, worst};
 use crate::base::core::Now;
@@ -15,7 +15,7 @@ impl View {
         let mut found = Vec::with_capacity(self.rows.len());
         found.extend(self.rows.iter().filter_map(|row| {
             let peer = self.peers.get(&row.spec.id.destination)?;
-            let health = self.nic_faults.limit(&row.spec.id, row.health);
+            let health = self.limits.limit(&row.spec.id, row.health);
             Some(self.candidate(now, &demand, peer, &row.spec, &row.target, health, row.evidence, row.heard))
         }));
         found
@@ -31,11 +31,11 @@ impl View {
     ) -> Option<Vec<Candidate>> {
         let rails = &self.peers.get(source)?.record.rails;
         let (mut found, observed) = (Vec::new(), worst(measured(&self.observed, &self.own.node), source));
-        let nic_faults = NicFaults::of(&self.observed, &self.own.node, source);
+        let limits = Limits::of(&self.observed, &self.own.node, source);
         for peer in self.peers.values().filter(|peer| peer.record.has_role(Role::Decode)) {
             for spec in paths_between(source, rails, &peer.record).into_iter().take(self.max_paths - found.len()) {
                 // A source reports only its unhealthy paths.
-                let health = nic_faults.limit(&spec.id, observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN));
+                let health = limits.limit(&spec.id, observed.get(&spec.id).copied().unwrap_or(PathHealth::UNKNOWN));
                 let Some(target) = target(&spec, &peer.record) else { continue };
                 found.push(self.candidate(now, &demand, peer, &spec, &target, health, Evidence::Observed, None));
             }

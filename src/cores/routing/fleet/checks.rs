@@ -29,17 +29,12 @@ use crate::cores::routing::{CheckResult, Grade};
 impl Fleet {
     /// The output check, for reading.
     pub fn checker(&self) -> Checker<'_, &Checks> {
-        Checker { now: self.now, engines: &self.engines, paths: &self.health.paths, checks: &self.checks }
+        Checker { now: self.now, engines: &self.engines, checks: &self.checks }
     }
 
     /// Gives the output check an input, and passes its verdicts on to health and placement.
     pub(crate) fn update_checks(&mut self, input: impl FnOnce(&mut Checker<'_, &mut Checks>)) {
-        input(&mut Checker {
-            now: self.now,
-            engines: &self.engines,
-            paths: &self.health.paths,
-            checks: &mut self.checks,
-        });
+        input(&mut Checker { now: self.now, engines: &self.engines, checks: &mut self.checks });
         if self.checks.verdicts != self.health.output {
             for culprit in &self.checks.verdicts.excluded - &self.health.output.excluded {
                 self.checks.exclusions += 1;

@@ -85,6 +85,10 @@ pub(crate) struct Endpoint {
     /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
     all_running: Option<(Mono, Mono)>,
     pub(super) queue: EngineQueue,
+    /// The requests that waited for capacity at the last report; `None` if the engine does not say.
+    pub(super) queued: Option<u32>,
+    /// The running requests with which it last had such a queue, unless it has had more since.
+    full_at: Option<u32>,
     #[serde(default)]
     pub(super) adapters: Adapters,
     pub(super) silence: Silence,
@@ -137,6 +141,12 @@ impl Endpoint {
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
         let RankStatus { state, mut load, queued, is_generating, offload_tokens, prefills, .. } = rank;
         self.offload.report(offload_tokens);
+        self.queued = queued;
+        if queued > Some(0) && load.running > 0 {
+            self.full_at = Some(load.running);
+        } else if Some(load.running) > self.full_at {
+            self.full_at = None;
+        }
         self.hit_alignment = rank.hit_alignment.or(self.hit_alignment);
         self.pace.report(now, prefills);
         if let Some(tokens) = rank.decoded_tokens {
@@ -169,6 +179,18 @@ impl Endpoint {
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
 
         (self.state, self.load) = (state, load);
+    }
+
+    /// The most requests that the endpoint runs at once, if that is known.
+    pub(super) fn batch_limit(&self) -> Option<u32> {
+        let max_sessions = Some(self.load.max_sessions).filter(|limit| *limit > 0);
+        self.full_at.into_iter().chain(max_sessions).min()
+    }
+
+    /// Whether less than a quarter of its batch or of its KV memory is free.
+    pub(super) fn is_nearly_full(&self) -> bool {
+        self.batch_limit().is_some_and(|limit| self.batch_size() >= limit - limit / 4)
+            || self.load.kv_tokens_free < self.load.kv_tokens / 4
     }
 
     /// For how long a request that was sent at this time has certainly been running, in milliseconds.
@@ -263,7 +285,7 @@ impl Endpoint {
     pub(super) fn quote<'a>(
         &self,
         (now, weights): (Mono, &'a Weights),
-        Terms { work, doubts, lockstep }: Terms,
+        Terms { work, doubts, path_us, lockstep }: Terms,
         demand: &Demand,
         leaves_session: bool,
     ) -> Quote<'a> {
@@ -285,6 +307,7 @@ impl Endpoint {
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
+            path_us,
             lockstep,
             is_wrong: false,
         }

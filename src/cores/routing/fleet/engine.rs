@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{Contact, Endpoint, EndpointId, EngineId};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role, coded};
-use crate::cores::routing::demand::key_of;
+use crate::cores::routing::demand::{hash_of, key_of};
 use crate::cores::routing::{Address, Demand, Lookup, Route};
 use crate::engines::{EngineKind, EngineStatus, Features, State};
 
@@ -74,6 +74,8 @@ pub(crate) struct Engine {
     pub(super) endpoints: Vec<Endpoint>,
     /// The engine's host is blamed for its degraded outgoing network paths.
     pub(super) is_blamed: bool,
+    /// The time in which its model's pairs usually transfer the KV cache of a token, in microseconds; 0 if unknown.
+    pub(super) transfer_us: u64,
     /// The engine gets no prefill legs until this time, because one returned no usable KV cache.
     pub(super) no_kv_until: Option<Mono>,
     /// The features that the engine's kind and version cannot split. Until `learned_until`, also the routes on which it
@@ -154,6 +156,10 @@ impl Engine {
     /// The engine's base model, as opposed to its adapters. Engines are compared only if they have the same base model.
     pub(super) fn base_model(&self) -> Option<&str> {
         self.status.models.iter().find(|model| model.parent.is_none()).map(|model| model.id.as_str())
+    }
+
+    pub(super) fn model_key(&self) -> u64 {
+        hash_of(self.base_model())
     }
 
     /// Whether both have the same base model, and a role in common.

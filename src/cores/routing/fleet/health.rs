@@ -1,14 +1,13 @@
 //! Health: takes the evidence about engines, and gives one [`Verdict`] for each endpoint and pair.
 //!
 //! The evidence is the watchers' reports, the outcomes of legs (breaker.rs and outliers.rs), the time that requests go
-//! unanswered (silence.rs), the times of tokens (speed.rs) and of KV transfers (paths.rs), and the output check
-//! (../checks.rs). Slowness is no verdict: placement reads it as a cost.
+//! unanswered (silence.rs), the times of tokens (speed.rs), and the output check (../checks.rs). Slowness is no
+//! verdict: placement reads it as a cost, as it does a gray path (../paths.rs).
 
 mod breaker;
 mod broken_streams;
 mod error_rate;
 mod outliers;
-mod paths;
 mod poison;
 mod silence;
 mod speed;
@@ -30,7 +29,6 @@ pub(crate) use breaker::{BreakerKey, MAX_OPEN_MS};
 pub(crate) use broken_streams::BrokenStreams;
 pub(super) use error_rate::ErrorRate;
 use outliers::Outliers;
-pub(super) use paths::Paths;
 use poison::{Failure, Poison};
 pub(crate) use poison::{MAX_CRASHES, NOTICED_WITHIN_MS};
 pub(super) use silence::Silence;
@@ -47,7 +45,6 @@ pub(crate) struct Health {
     pub(crate) thresholds: Thresholds,
     pub(super) breakers: Breakers,
     pub(super) outliers: Outliers,
-    pub(super) paths: Paths,
     pub(crate) poison: Poison,
     pub(super) broken_streams: BrokenStreams,
     pub(super) output: Verdicts,
@@ -123,9 +120,9 @@ impl Health {
         self.breakers.is_open(now, BreakerKey::Engine(engine))
     }
 
-    /// Whether some pair is ejected, slow or wrong.
+    /// Whether some pair is ejected or wrong.
     pub(super) fn has_bad_pairs(&self) -> bool {
-        self.paths.slow_pairs().next().is_some() || self.breakers.has_pairs() || !self.output.excluded.is_empty()
+        self.breakers.has_pairs() || !self.output.excluded.is_empty()
     }
 
     /// The prefill and the decode engine of each pair whose circuit breaker is open.
@@ -181,7 +178,6 @@ impl Health {
         self.aborts.retain(|_, at| now.ms_since(*at) < 2 * ABORT_SETTLES_MS);
         self.poison.expire(now);
         self.broken_streams.expire(now);
-        self.paths.refresh(now, &self.thresholds);
         speed::compare(engines, &self.thresholds);
         self.outliers.decay(engines, now, self.refreshed_at);
         silence::compare(engines, now, std::mem::replace(&mut self.refreshed_at, now));

@@ -1,8 +1,8 @@
 //! What the gateway needs to know in order to send the legs of a split request.
 
-use super::{DecodeSearch, EngineId, Exclusions, Fleet, Pick, Scope, Target, Verdict};
+use super::{DecodeSearch, Engine, EngineId, Exclusions, Fleet, Pick, Scope, Target, Verdict};
 use crate::base::model::{NodeName, Role};
-use crate::cores::routing::{Demand, PlacementQuery, Policy, Transfer};
+use crate::cores::routing::{Demand, PlacementQuery, Policy};
 
 /// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
 const MAX_QUERY_HOSTS: usize = 1_000;
@@ -32,22 +32,17 @@ impl Fleet {
         PlacementQuery { kv_bytes: self.engines.kv_bytes(search.demand), exclude, costs }
     }
 
-    /// The KV transfer of a request from `prefill` to the engine named `decode`.
-    pub(crate) fn transfer(&self, demand: &Demand, prefill: &Target, decode: &NodeName) -> Transfer {
-        let per_token = self.load(decode).map_or(0, |load| load.bytes_per_token);
-        Transfer {
-            prefill: prefill.engine.name.clone(),
-            decode: decode.clone(),
-            bytes: per_token.saturating_mul(demand.tokens),
-            new_bytes: per_token.saturating_mul(prefill.uncached_tokens),
-        }
-    }
-
     /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
     pub(crate) fn discarder(&self, demand: &Demand, prefill: EngineId) -> Option<Target> {
         let (policy, excluded) = (Policy::Seam, &Exclusions::default());
         let pick =
             self.placer().choose_decode(DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;
         Some(pick.choice(demand).target)
+    }
+
+    /// Whether `decode` should free an abandoned KV cache by rejecting its leg, because a fetch would take a bad path.
+    pub(crate) fn discards_by_rejection(&self, demand: &Demand, prefill: EngineId, decode: EngineId) -> bool {
+        let frees = |engine: &Engine| engine.status.frees_rejected_kv(demand.route.path());
+        !self.paths.is_clear((prefill, decode)) && self.engines.by_id(decode).is_some_and(frees)
     }
 }

@@ -75,6 +75,7 @@ impl Fleet {
             if has_lost_state || is_replaced {
                 engine.endpoints.iter_mut().for_each(Endpoint::reset);
                 engine.learned_until = None;
+                self.paths.record_restart(engine.id);
             }
             if has_recovered {
                 self.health.close_breakers(engine.id);
@@ -93,6 +94,7 @@ impl Fleet {
             // The prefill engine has no requests and no KV cache, so it is not writing to any decode slot.
             self.free_cancelled_slots(|at, prefill| prefill == id && now.ms_since(at) >= CANCEL_NOTICED_MS);
         }
+        self.read_transfer_metrics(id);
         if is_renewed {
             self.update_checks(|checker| checker.renew(id, started_at));
         }
@@ -204,6 +206,7 @@ impl Fleet {
             max_model_len: u64::MAX,
             endpoints: vec![Endpoint::default()],
             is_blamed: false,
+            transfer_us: 0,
             no_kv_until: None,
             unsplittable: Features::default(),
             learned_until: None,
@@ -226,8 +229,7 @@ impl Fleet {
             self.engines.by_agent_name.retain(|_, known| *known != id);
             self.engines.by_direct_name.retain(|_, known| *known != id);
             self.health.close_breakers(id);
-            self.health.paths.forget(id);
-
+            self.paths.forget(id, &self.engines);
             self.find_unreported_hosts();
         }
     }
@@ -265,6 +267,7 @@ impl Fleet {
         self.expire_orphans(now);
         self.free_cancelled_slots(|at, _| now.ms_since(at) >= CANCELLED_SLOT_MS);
         self.health.refresh(now, &mut self.engines);
+        self.refresh_paths();
         self.refresh_paces(now);
         self.expire_token_ratios();
         self.refresh_protection(now);
@@ -300,9 +303,10 @@ impl Fleet {
     /// Whether the engine with this name has been sent a request since its last status, or has one of any gateway.
     pub(crate) fn has_work_since_status(&self, name: &NodeName) -> bool {
         let is_busy = |rank: &Endpoint| rank.work().responses > 0 || rank.work().prefills > 0;
-        self.engines
-            .named(name)
-            .is_some_and(|it| it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank)))
+        self.engines.named(name).is_some_and(|it| {
+            it.endpoints.iter().any(|rank| rank.last_chosen > it.choices_at_status || is_busy(rank))
+                || self.paths.awaits_poll(it.id)
+        })
     }
 
     /// Whether routing depends on news of the engine with this name: it has got a burst of requests that it may have no
@@ -312,11 +316,6 @@ impl Fleet {
             |rank: &Endpoint| rank.load.is_read && rank.queue.has_unknown_capacity(rank.silence.unanswered());
         self.health.has_recent_aborts()
             || self.engines.named(name).is_some_and(|it| it.endpoints.iter().any(is_untried))
-    }
-
-    /// When the last status of the engine with this name was read.
-    pub(crate) fn polled_at(&self, name: &NodeName) -> Option<Mono> {
-        self.engines.named(name).map(|engine| engine.polled_at)
     }
 
     /// Whether no agent reports the engine that was configured with this name, and it is not ejected.

@@ -2,8 +2,6 @@
 
 use super::{BreakerKey, Dispatcher, EndpointId, EngineId, Fleet, Target};
 use crate::base::core::Mono;
-use crate::base::model::NodeName;
-use crate::cores::health::Handover;
 use crate::cores::routing::{Cause, Demand};
 use crate::engines::{Features, State};
 
@@ -208,22 +206,5 @@ impl Fleet {
             .all(|rank| rank.load.is_read && rank.load.waiting == 0 && rank.quiet_since.is_none());
         let has_third = self.engines.peers_of(first).any(|peer| peer.id != second.id);
         (has_run && has_third && first.is_serving() && first.up_since > crashed_at.max(sent_at)).then_some(first.id)
-    }
-
-    /// Records a KV transfer: updates the pair's cost, and checks its path for slowness.
-    /// `peer` is the gateway that timed it, if that is another.
-    pub(crate) fn record_transfer(
-        &mut self,
-        names: (&NodeName, &NodeName),
-        sample: &Handover,
-        peer: Option<&NodeName>,
-    ) {
-        let Some((prefill, decode)) = self.engines.named(names.0).zip(self.engines.named(names.1)) else { return };
-        let tokens = sample.bytes.checked_div(decode.status.load.bytes_per_token).unwrap_or(0);
-        let (pair, has_agents) = ((prefill.id, decode.id), prefill.live_agent().and(decode.live_agent()).is_some());
-        if self.health.paths.admit(self.now, pair, peer) {
-            self.health.paths.record_cost(self.now, pair, sample, tokens);
-            self.health.paths.assess(self.now, (pair, has_agents), sample, &self.health.thresholds);
-        }
     }
 }

@@ -1,5 +1,5 @@
-//! State that gateways exchange so that several route as one: where prompts were sent, the work in flight, how long KV
-//! transfers took, and the results of output checks.
+//! State that gateways exchange so that several route as one: where prompts were sent, the work in flight, the state of
+//! KV paths, and the results of output checks.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::checks::SharedVerdict;
 use super::demand_meter::Backlogs;
 use super::endpoint::Work;
+use super::paths::SharedPair;
 use super::placement::RecentPrompts;
 use super::{Endpoint, EndpointId, Fleet};
 use crate::base::model::{NodeName, Role};
 use crate::cores::health::Handover;
 use crate::cores::routing::prefix::samples;
 use crate::cores::routing::{Blocks, CheckMode, PREFIX_HASH_VERSION, SharedCheck};
-
-/// A timed KV transfer: the names of its prefill and its decode engine, and its duration and size.
-pub type TimedPair = (NodeName, NodeName, Handover);
 
 /// One gateway's update for another. Later versions may add fields.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -37,9 +35,12 @@ pub struct PeerUpdate {
     /// The requests queued in the gateway itself.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     backlogs: Backlogs,
-    /// The KV transfers since the last update that no agent assesses.
+    /// The times of KV transfers, which only gateways up to Seam 0.5 send. They are kept for their routing logs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) transfers: Vec<TimedPair>,
+    transfers: Vec<(NodeName, NodeName, Handover)>,
+    /// The pairs that are in doubt, gray or just restored.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pairs: Vec<SharedPair>,
     /// Set if the gateway checks output. The one with the lowest ticket goes first.
     #[serde(skip_serializing_if = "Option::is_none")]
     check_ticket: Option<u64>,
@@ -90,6 +91,7 @@ impl Fleet {
             sent_ranks,
             check_ticket,
             verdicts: self.checker().shared_verdicts(),
+            pairs: self.shared_pairs(),
             backlogs: self.demand.backlogs.clone(),
             ..PeerUpdate::default()
         };
@@ -109,9 +111,7 @@ impl Fleet {
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
-        for (prefill, decode, sample) in update.transfers.iter().filter(|(.., sample)| sample.is_valid()) {
-            self.record_transfer((prefill, decode), sample, Some(gateway));
-        }
+        self.adopt_pairs(&update.pairs);
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.

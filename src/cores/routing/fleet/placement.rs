@@ -3,13 +3,14 @@
 
 mod affinity;
 mod choice;
+mod path_terms;
 mod pick;
 mod recent_prompts;
 mod search;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Engines, Health, Target};
+use super::{Engines, Health, Paths, Target};
 use crate::base::core::Mono;
 use crate::cores::routing::{Demand, Weights};
 use affinity::Affinity;
@@ -55,6 +56,7 @@ pub(crate) struct Placer<'a> {
     pub(super) now: Mono,
     pub(super) engines: &'a Engines,
     pub(super) health: &'a Health,
+    pub(super) paths: &'a Paths,
     pub(super) history: &'a History,
     pub(super) weights: &'a Weights,
 }

@@ -18,6 +18,9 @@ impl Dispatcher<'_> {
         self.fleet.health.record_start(now, target, source);
         self.fleet.health.outliers.record_attempt(&mut self.fleet.engines, target.endpoint);
         self.fleet.placement.record(now, demand, choice);
+        if source.is_none() {
+            self.fleet.delay_transfers(target.endpoint, target.uncached_tokens);
+        }
         let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) else { return };
         *if *purpose == Purpose::Prefill { &mut endpoint.prefills } else { &mut endpoint.responses } += 1;
         endpoint.queue.record_sent();

@@ -148,11 +148,6 @@ impl Fleet {
         self.health.ejected_pairs(now).filter_map(|pair| self.names(pair))
     }
 
-    /// The names of the prefill and the decode engine of each slow pair.
-    pub(crate) fn slow_pairs(&self) -> impl Iterator<Item = (&NodeName, &NodeName)> {
-        self.health.paths.slow_pairs().filter_map(|pair| self.names(*pair))
-    }
-
     fn names(&self, (prefill, decode): (EngineId, EngineId)) -> Option<(&NodeName, &NodeName)> {
         Some((&self.engines.by_id(prefill)?.contact.name, &self.engines.by_id(decode)?.contact.name))
     }

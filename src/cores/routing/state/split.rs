@@ -40,7 +40,12 @@ impl RequestState {
             let has_failed = |prefill, decode| self.excluded_decodes(prefill).covers_engine(decode);
             fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
         }
-        let (choice, why) = match fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded) {
+        let best = fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded);
+        if let Some(costs) = best.as_ref().and_then(|best| self.avoids_gray_unsplit(fleet, best)) {
+            self.local_costs = Some(costs);
+            return self.aggregate(fleet, NotSplit::NoPath);
+        }
+        let (choice, why) = match best {
             Some(pick) if self.prefers_aggregated(fleet, pick.verdict, pick.is_held) => {
                 return self.aggregate(fleet, if pick.is_own_fault() { NotSplit::NoPrefill } else { NotSplit::NoPath });
             }
@@ -159,7 +164,7 @@ impl RequestState {
             (DecodePlan::Router, _) => self.choose_decode(fleet, &prefill, (Scope::Any, "")),
         };
         match choice {
-            Ok(choice) => self.decode(fleet, prefill, choice),
+            Ok(choice) => self.hand_over(fleet, prefill, choice),
             Err(message) => self.on_no_decode(fleet, &prefill, message),
         }
     }

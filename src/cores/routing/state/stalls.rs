@@ -17,6 +17,8 @@ const STUCK_RESPONSE_MS: u64 = 300_000;
 pub enum Remedy {
     /// Begin a copy, unless one is running. Whichever responds first is served, and the other is cancelled.
     Copy(String),
+    /// Likewise, for a strict request whose KV transfer is overdue. Begin the copy with `Input::Hedge`.
+    Hedge(String),
     /// Close the leg, and report it as lost.
     Abandon(String),
     /// Close the leg, because its output will be wrong.
@@ -31,7 +33,15 @@ impl RequestState {
         if let Some(why) = self.wrong_output(fleet).filter(|_| is_responder) {
             return Some(Remedy::Discard(why));
         }
-        let is_ignored = || fleet.engines.is_ignored(fleet.now, target).then_some("the engine answers no requests");
+        if let Some(why) = self.hedge_reason(fleet) {
+            return Some(Remedy::Hedge(why));
+        }
+        let hangs = is_responder && fleet.overdue_handover(self.number).is_some_and(|it| it.hangs);
+        let is_ignored = || match fleet.engines.is_ignored(fleet.now, target) {
+            true => Some("the engine answers no requests"),
+            false if hangs => Some("the KV transfer hangs"),
+            false => None,
+        };
         let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
         // Nothing is lost with a copy or an optional move, because the original is still running.
         if loss.is_some()
@@ -95,8 +105,12 @@ impl RequestState {
         (is_original && leg.partner().is_none() && self.demand.route != Route::Responses).then_some(leg)
     }
 
+    pub(super) fn can_be_copied(&self) -> bool {
+        self.stalled_leg().is_some()
+    }
+
     pub(super) fn is_copy(&self) -> bool {
-        self.failed_decode.is_copy
+        self.copy_of.is_some()
     }
 
     fn without(&self, fleet: &Fleet, target: &Target) -> Exclusions {
@@ -113,7 +127,10 @@ impl RequestState {
         let target = self.stalled_leg()?.target().clone();
 
         self.failures += 1;
-        self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
+        // A KV transfer that hangs is no sign of a crash, unless the engine has stopped too.
+        if fleet.overdue_handover(self.number).is_none() || fleet.engines.has_hung(fleet.now, &target) {
+            self.suspect_crash(fleet, FailedLeg::Aggregated(&target), Cause::Lost);
+        }
         let excluded = self.without(fleet, &target);
         let copy = Self::new(self.demand.clone(), Rules { retries: 0, ..self.rules }, name, self.class, self.deadline);
         let copy = Self { copy_of: Some(self.number), ..copy };
@@ -122,7 +139,7 @@ impl RequestState {
 
     /// The original of a copy that has waited and reached no engine.
     pub(crate) fn original_if_unused(&self) -> Option<u64> {
-        self.copy_of.filter(|_| self.attempt_count == 0 && self.waiting_since.is_some())
+        self.copy_of.filter(|_| self.attempt_count == 0 && self.waiting_since.is_some() && !self.is_hedged)
     }
 
     /// Returns the retry of such a copy. The request could otherwise stay on its stalled engine for ever.

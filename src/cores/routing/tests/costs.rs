@@ -1,7 +1,6 @@
 //! The terms of the cost, and the choice between splitting and serving locally.
 
 use super::*;
-use crate::cores::health::Handover;
 
 /// Lets both engines of a pool compute four prompts each, at 100 and `w1_us` microseconds per token.
 fn measured_pool(w1_us: u64) -> Gateway {
@@ -163,18 +162,6 @@ fn a_decode_leg_goes_where_less_has_to_be_transferred() {
 }
 
 #[test]
-fn one_slow_transfer_raises_the_cost_of_its_pair_for_a_while() {
-    let mut gateway = by_cost(two_pairs());
-    let handover = Handover { least_ms: 900.0, most_ms: 950.0, bytes: 30_000, new_bytes: 30_000, beside_bytes: 0 };
-    gateway.send(Input::Transfer { prefill: name("p0"), decode: name("d0"), handover });
-    for (ms, expected) in [(0, "decode d1 from p0"), (30_000, "decode d0 from p0")] {
-        let mut gateway = gateway.clone();
-        let request = gateway.at(ms).begin(&long('a'), "prefill p0");
-        assert_eq!(gateway.next(request, prefilled()), expected);
-    }
-}
-
-#[test]
 fn a_placement_query_has_the_cost_of_each_decode_host() {
     let mut gateway = mesh();
     let first = gateway.begin(&runs(&[('a', 10_000)]), "prefill p0");
@@ -193,18 +180,6 @@ fn a_stream_that_is_overtaken_measures_nothing_and_stops_counting() {
     }
     gateway.after(5_000).send(Input::FirstByte(downloading));
     assert!(why(gateway.after(250), &long('z')).contains(" 0 tokens queued at 10000 a second"));
-}
-
-#[test]
-fn with_agents_slow_transfers_raise_the_cost_but_do_not_mark_the_pair_slow() {
-    let mut gateway = mesh();
-    for least_ms in [20.0; 16].into_iter().chain([500.0; 5]) {
-        let handover = Handover { least_ms, most_ms: least_ms, bytes: 20_000, new_bytes: 20_000, beside_bytes: 0 };
-        gateway.send(Input::Transfer { prefill: name("p0"), decode: name("d0"), handover });
-    }
-    let request = gateway.begin(&long('a'), "prefill p0");
-    assert_eq!(gateway.query(request).unwrap().costs, [(name("d0"), 262), (name("d1"), 24)]);
-    assert_eq!(gateway.fleet().slow_pairs().count(), 0);
 }
 
 #[test]

@@ -38,15 +38,6 @@ fn a_prefill_engine_with_a_slow_nic_relieves_a_long_queue_but_one_whose_nic_is_d
 }
 
 #[test]
-fn a_degraded_pair_is_better_than_a_nic_that_is_down() {
-    let mut gateway = Gateway::direct(two_pairs());
-    super::slow_pairs::slow_down(&mut gateway, ("p0", "d1"));
-    set_fault(&mut gateway, "d0", &[0], true);
-    let request = gateway.begin(&long('a'), "prefill p0");
-    assert_eq!(gateway.next(request, prefilled()), "decode d1 from p0");
-}
-
-#[test]
 fn an_agent_is_told_the_cost_of_a_faulty_nic_while_it_lasts() {
     let mut gateway = mesh();
     let costs = |gateway: &Gateway| {

@@ -1,7 +1,6 @@
 //! Engines whose agent is gone: how they are verified, and how their state is cleaned up.
 
 use super::*;
-use crate::cores::health::Handover;
 use crate::engines::{Incarnation, Secret};
 
 pub(super) const PROCESS: Incarnation = Incarnation { start: 7, tokens: 0 };
@@ -192,8 +191,6 @@ fn a_thousand_replacements_leave_nothing_behind() {
         let request = gateway.begin(&long('a'), "prefill p0");
         let result = if ending == 0 { prefilled() } else { prefilled_for(&pod) };
         assert_eq!(gateway.next(request, result), format!("decode {pod} from p0"));
-        let handover = Handover { least_ms: 9.0, most_ms: 9.0, bytes: 100, new_bytes: 100, beside_bytes: 0 };
-        gateway.send(Input::Transfer { prefill: name("p0"), decode: name(&pod), handover });
         let update = json!({"work": {"p0": {"tokens": 9}, &pod: {"answering": 1}}, "backlogs": {"m": {"requests": 1}}});
         gateway.send(Input::Peer(peer.clone(), serde_json::from_value(update).unwrap()));
         gateway.send(Input::FirstByte(request));

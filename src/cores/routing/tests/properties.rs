@@ -7,7 +7,6 @@ use rand_chacha::ChaCha8Rng;
 
 use super::orphans::PROCESS;
 use super::*;
-use crate::cores::health::Handover;
 
 const SEEDS: u64 = 18;
 const INPUTS: usize = 500;
@@ -119,9 +118,10 @@ impl Simulation {
             4 => Input::Peer(name("g1"), self.gateway.fleet().peer_update(&mut Some(self.log.len() / 8)).0),
             5 => Input::PeerPrefixes(name(engine), 0, self.gateway.fleet().prefixes(&name("p0"), 1)),
             6 => {
-                let ms = self.pick(&[20.0, 500.0]);
-                let handover = Handover { least_ms: ms, most_ms: ms, bytes: 100, new_bytes: 100, beside_bytes: 0 };
-                Input::Transfer { prefill: name("p0"), decode: name("d0"), handover }
+                let due = self.gateway.fleet().due_tests(self.gateway.now, &[]).pop();
+                let began = due.map(|test| TestEvent::Began(test.legs.ids(), test.tokens));
+                let ended = self.pick(&[TestEvent::Arrived, TestEvent::Failed]);
+                Input::Test(self.below(2) as u64, began.unwrap_or(ended))
             }
             7 => {
                 let policies = [Policy::Seam, Policy::Seam, Policy::RoundRobin, Policy::Random];

@@ -17,8 +17,6 @@ const AVOIDED_INTERVAL_MS: u64 = 5_000;
 /// A prefill engine checks all its pairs in this time, if that fits its budget, and one at least that often.
 const PAIR_ROUND_MS: u64 = 40_000;
 const MAX_PAIR_INTERVAL_MS: u64 = 15_000;
-/// It times a pair whose transfers are slow this often, whatever its budget, so that the samples stay valid.
-const SLOW_PAIR_INTERVAL_MS: u64 = 10_000;
 /// The backoff of a convicted case starts at `AVOIDED_INTERVAL_MS`, and doubles up to this.
 const MAX_RECHECK_MS: u64 = 60_000;
 /// The longest interval for an endpoint that cannot be checked.
@@ -55,7 +53,6 @@ impl Engine {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
     Asked,
-    Slow,
     Rotation,
 }
 
@@ -309,7 +306,7 @@ impl Planner<'_> {
 
     /// Plans at most one check for a pair of this prefill engine.
     fn plan_pairs(&mut self, prefill: &Engine, model: &str) {
-        let (checker, checks, paths) = (self.checker, self.checker.checks, self.checker.paths);
+        let (checker, checks) = (self.checker, self.checker.checks);
         let Some((from, rank)) = self.next_rank(prefill).filter(|_| self.free > 0) else { return };
         let (is_graded, timed_at) =
             (checks.rate(model, PromptKind::Short).passed > 0, checks.latest(prefill, |it| it.timed_at));
@@ -319,7 +316,6 @@ impl Planner<'_> {
         let may_check = is_graded && self.has_come_for_routine(turn_at);
         let may_time =
             self.has_come_for_routine(timed_at.plus_ms(prefill.earning_ms(rank, PromptKind::Long).max(INTERVAL_MS)));
-        let may_time_slow = self.has_come(timed_at.plus_ms(SLOW_PAIR_INTERVAL_MS));
         let asked =
             |engine: &Engine| (checks.latest(engine, |it| it.asked_at), checks.latest(engine, |it| it.ordered_at));
         let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
@@ -328,11 +324,10 @@ impl Planner<'_> {
             let (short_at, long_at) = (began_at[PromptKind::Short], began_at[PromptKind::Long]);
             let (asked_at, ordered_at) = asked(decode);
             let asked = (asked_at.max(own_asked_at), ordered_at.max(own_ordered_at));
-            let is_slow = paths.is_doubted(prefill.id, decode.id);
             // An idle engine is left alone, unless it is idle because requests avoid it.
             let is_in_use = |since: Mono| {
                 let serves = |it: &Engine| it.endpoints.iter().any(|rank| rank.has_served_since(since));
-                let is_avoided = |it: &Engine| is_slow || it.ranks().any(|(id, _)| checks.is_wrong(id));
+                let is_avoided = |it: &Engine| it.ranks().any(|(id, _)| checks.is_wrong(id));
                 // A prefill engine generates no tokens, so only its partners show another router's traffic.
                 decode.endpoints.iter().any(|rank| rank.outside_traffic.seen_at > since)
                     || (serves(prefill) || serves(decode))
@@ -345,8 +340,6 @@ impl Planner<'_> {
                 && [prefill, decode].iter().any(|it| long_at < checks.latest(it, |it| it.long_ordered_at))
             {
                 (Reason::Asked, PromptKind::Long)
-            } else if may_time_slow && is_slow && is_in_use(long_at) {
-                (Reason::Slow, PromptKind::Long)
             } else if may_check && is_stale && is_in_use(short_at) {
                 (Reason::Rotation, PromptKind::Short)
             } else if may_time && is_in_use(timed_at.max(asked.0)) {

@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 use super::checkpoints::{Checkpoint, Suspect};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
-use crate::cores::routing::fleet::health::Paths;
 use crate::cores::routing::fleet::{EndpointId, Engine, EngineId, Engines};
 use crate::cores::routing::{CheckMode, Finding, Grade, NamedSubject, NotExcluded, Subject};
 use crate::engines::copy_prompt::PromptKind;
@@ -234,7 +233,6 @@ impl Verdicts {
 pub struct Checker<'a, C> {
     pub(super) now: Mono,
     pub(super) engines: &'a Engines,
-    pub(super) paths: &'a Paths,
     pub(super) checks: C,
 }
 

@@ -38,14 +38,14 @@ impl Engine {
         kind.padding_tokens(block_tokens().unwrap_or(0), Some(self.max_model_len).filter(|it| *it < u64::MAX))
     }
 
-    pub(super) fn ranks_up(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> {
+    pub(in crate::cores::routing::fleet) fn ranks_up(&self) -> impl Iterator<Item = (EndpointId, &Endpoint)> {
         self.ranks().filter(|(_, rank)| rank.state == State::Up)
     }
 }
 
 impl Endpoint {
     /// Whether it has had a client's request since this time. Checks do not count, or they would keep each other going.
-    pub(super) fn has_served_since(&self, since: Mono) -> bool {
+    pub(in crate::cores::routing::fleet) fn has_served_since(&self, since: Mono) -> bool {
         self.served_at.max(self.outside_traffic.seen_at) > since || self.responses > 0
     }
 }
@@ -65,7 +65,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 
     /// The engines that `engine` can be checked with: its decode engines if `is_prefill`, and else its prefill engines.
-    pub(super) fn check_partners<'a>(
+    pub(in crate::cores::routing::fleet) fn check_partners<'a>(
         &'a self,
         engine: &'a Engine,
         is_prefill: bool,
@@ -93,7 +93,7 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 
     /// Where to send a check; `None` if one of the endpoints cannot take one now.
-    pub(super) fn legs(&self, subject: Subject) -> Option<Subject<Target>> {
+    pub(in crate::cores::routing::fleet) fn legs(&self, subject: Subject) -> Option<Subject<Target>> {
         subject.try_map(|id| {
             let engine = self.engines.by_id(id.engine).filter(|engine| self.model_to_check(engine).is_some())?;
             let rank = engine.endpoints.get(usize::from(id.rank)).filter(|rank| rank.state == State::Up)?;

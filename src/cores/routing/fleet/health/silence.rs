@@ -77,6 +77,13 @@ impl Silence {
         self.position(choice).and_then(|at| self.awaited.get(at)).is_some_and(|it| it.due < now)
     }
 
+    /// Keeps a request from being overdue, because it waits for something other than the endpoint.
+    pub(crate) fn excuse(&mut self, choice: u64) {
+        if let Some(awaited) = self.position(choice).and_then(|at| self.awaited.get_mut(at)) {
+            awaited.due = Mono(u64::MAX);
+        }
+    }
+
     /// Stops waiting for the request with this sequence number.
     pub(crate) fn release(&mut self, choice: u64) {
         self.position(choice).and_then(|at| self.awaited.remove(at));
@@ -96,6 +103,10 @@ impl Silence {
         (self.overdue_ms, self.first_overdue, self.abandoned, self.until) = (0, None, 0, None);
     }
 
+    fn oldest(&self) -> Option<Awaited> {
+        self.awaited.iter().find(|awaited| awaited.due < Mono(u64::MAX)).copied()
+    }
+
     fn position(&self, choice: u64) -> Option<usize> {
         self.awaited.binary_search_by_key(&choice, |awaited| awaited.choice).ok()
     }
@@ -104,7 +115,7 @@ impl Silence {
     fn advance(&mut self, now: Mono, since: Mono, is_generating: bool) {
         if is_generating && self.abandoned < MAX_ABANDONED {
             (self.overdue_ms, self.first_overdue, self.until) = (0, None, None);
-        } else if let Some(oldest) = self.awaited.front().filter(|oldest| oldest.due < now) {
+        } else if let Some(oldest) = self.oldest().filter(|oldest| oldest.due < now) {
             self.overdue_ms += now.ms_since(oldest.due.max(since));
             self.first_overdue.get_or_insert(oldest.choice);
         }
@@ -140,7 +151,7 @@ impl Silence {
         } else {
             // Without metrics, nothing else shows that the endpoint has stopped.
             self.abandoned = MAX_ABANDONED;
-            let since = self.awaited.front().map_or(now, |oldest| oldest.due.max(self.answered_at));
+            let since = self.oldest().map_or(now, |oldest| oldest.due.max(self.answered_at));
             self.overdue_ms = self.overdue_ms.max(now.ms_since(since));
         }
     }

@@ -36,7 +36,7 @@ pub(crate) enum Scope<'a> {
 impl<'a> Placer<'a> {
     /// Chooses a prefill endpoint. Its verdict and whether it is held cover its decode partners too.
     pub(crate) fn choose_prefill(self, demand: &Demand, policy: Policy, excluded: &Exclusions) -> Option<Pick<'a>> {
-        let (engines, paths, context) = (self.engines, &self.health.paths, self.engines.needed_context(demand));
+        let (engines, context) = (self.engines, self.engines.needed_context(demand));
         let outlook =
             |group| (group, self.outlook(engines.partners(group, demand, context), demand, excluded.admission));
         let groups: Vec<_> = engines.prefill_groups(demand, context).into_iter().map(outlook).collect();
@@ -60,15 +60,16 @@ impl<'a> Placer<'a> {
                     self.health.of_pair(self.now, engine.id, partner.id)
                 }
             };
-            let has_slow_path =
-                engine.is_blamed || all_partners(&|it| paths.is_slow(engine.id, it.id) || of_pair(it).is_failing());
+            let path_us = if policy == Policy::Seam { self.best_path_us(engine, demand, excluded) } else { 0 };
+            // The agents also blame a host for what its own records have told them, which must not count twice.
+            let has_slow_path = engine.is_blamed && path_us == 0 || all_partners(&|it| of_pair(it).is_failing());
             let verdict = match has_slow_path && has_bad_pairs {
                 true => {
                     engines.partners(engine, demand, context).map(of_pair).min().map_or(verdict, |it| it.max(verdict))
                 }
                 false => verdict,
             };
-            Some(Candidate { engine, verdict, has_slow_path, is_stranded, is_leased: false })
+            Some(Candidate { engine, verdict, has_slow_path, path_us, is_stranded, is_leased: false })
         });
         self.best(Search { purpose: Purpose::Prefill, policy, demand, excluded }, candidates)
     }
@@ -152,11 +153,12 @@ impl<'a> Placer<'a> {
                 && engine.serves(demand)
                 && source.pairs_with(engine, demand, context)
         };
-        Some(self.engines.iter().filter(fits).map(move |engine| Candidate {
-            has_slow_path: self.health.paths.is_slow(prefill, engine.id),
-            is_leased: matches!(scope, Scope::Host(_)),
-            ..engine.into()
-        }))
+        Some(
+            self.engines
+                .iter()
+                .filter(fits)
+                .map(move |engine| Candidate { is_leased: matches!(scope, Scope::Host(_)), ..engine.into() }),
+        )
     }
 
     /// For the agent of the prefill engine: the cost in milliseconds of each endpoint that has an agent, a free slot,
@@ -178,7 +180,12 @@ impl<'a> Placer<'a> {
             });
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
         };
-        let mut costs: Vec<_> = self.decode_candidates(search).into_iter().flatten().filter_map(host_cost).collect();
+        // The router decides whether the request takes a bad path, because only the router knows what that spares.
+        let is_clear = |decode: &Engine| self.paths.is_clear((search.prefill, decode.id));
+        let wants_clear = self.paths.is_all_clear() || self.best_decode(search).is_none_or(|it| is_clear(it.engine));
+        let candidates = self.decode_candidates(search).into_iter().flatten();
+        let mut costs: Vec<_> =
+            candidates.filter(|it| is_clear(it.engine) == wants_clear).filter_map(host_cost).collect();
         costs.sort_unstable();
         costs.dedup_by(|later, first| later.0 == first.0);
         costs

@@ -68,6 +68,11 @@ impl Pick<'_> {
         demand.tokens - self.cached_tokens
     }
 
+    /// What the path of this decode leg costs beyond the usual, in microseconds.
+    pub(crate) fn path_excess_us(&self, demand: &Demand) -> u64 {
+        self.cost.path_us().saturating_sub(self.uncached_tokens(demand) * self.engine.usual_transfer_us())
+    }
+
     pub(crate) fn is_prefill(&self) -> bool {
         self.purpose == Purpose::Prefill
     }
@@ -123,9 +128,22 @@ impl Pick<'_> {
             {
                 let _ = write!(text, "; its NIC {}", fault.text);
             }
+            if let Some(path) = self.path_problem(demand, self.engine) {
+                let _ = write!(text, "; {path}");
+            }
             self.write_avoided(demand, &mut text);
         }
         text
+    }
+
+    /// What is wrong with the KV path that this leg would take on `engine`.
+    fn path_problem(&self, demand: &Demand, engine: &Engine) -> Option<String> {
+        match self.purpose {
+            _ if self.placer.paths.is_all_clear() => None,
+            Purpose::Prefill => self.placer.paths.describe(self.placer.least_bad_pair(engine, demand)?),
+            Purpose::Decode { prefill } => self.placer.paths.describe((prefill, engine.id)),
+            Purpose::Aggregated => None,
+        }
     }
 
     /// Lists the other endpoints for this leg that are unhealthy or slow.
@@ -144,7 +162,8 @@ impl Pick<'_> {
             let of_pair =
                 self.purpose.source().map(|from| health.of_pair(now, from, engine.id)).filter(|it| it.is_out());
             let of_engine = of_pair.unwrap_or_else(|| health.of_engine(now, engine));
-            if let Some(fault) = of_engine.fault().filter(|_| engine.id != self.id.engine) {
+            let path = self.path_problem(demand, engine);
+            if let Some(fault) = of_engine.fault().or(path.as_deref()).filter(|_| engine.id != self.id.engine) {
                 add(&engine.contact.name, None, fault);
                 continue;
             }

@@ -10,6 +10,7 @@ use foldhash::quality::FixedState;
 use super::{History, Pick, Placer, PrefixUse};
 use crate::base::model::Role;
 use crate::cores::routing::cost::{Cost, Hits, Lockstep, Quote, Terms, Work};
+use crate::cores::routing::fleet::paths::PathCost;
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 
@@ -29,8 +30,10 @@ pub(super) struct Search<'a> {
 pub(super) struct Candidate<'a> {
     pub(super) engine: &'a Engine,
     pub(super) verdict: Verdict,
-    /// The KV transfer would be slow.
+    /// The agents blame this prefill engine's host, or all its pairs are failing.
     pub(super) has_slow_path: bool,
+    /// What the best path of this prefill engine costs beyond the usual, in microseconds.
+    pub(super) path_us: u64,
     /// All decode endpoints that can pair with this prefill engine are full.
     pub(super) is_stranded: bool,
     /// The request holds a lease on the engine's host, so a drain waits for it.
@@ -39,7 +42,14 @@ pub(super) struct Candidate<'a> {
 
 impl<'a> From<&'a Engine> for Candidate<'a> {
     fn from(engine: &'a Engine) -> Self {
-        Self { engine, verdict: Verdict::Usable, has_slow_path: false, is_stranded: false, is_leased: false }
+        Self {
+            engine,
+            verdict: Verdict::Usable,
+            has_slow_path: false,
+            path_us: 0,
+            is_stranded: false,
+            is_leased: false,
+        }
     }
 }
 
@@ -265,11 +275,15 @@ impl<'a> Placer<'a> {
     }
 
     #[inline]
-    pub(super) fn terms(self, search: Search<'_>, Candidate { engine, has_slow_path, .. }: Candidate<'_>) -> Terms {
+    pub(super) fn terms(self, search: Search<'_>, candidate: Candidate<'_>) -> Terms {
+        let Candidate { engine, has_slow_path, mut path_us, .. } = candidate;
         let work = match search.purpose {
             Purpose::Prefill => Work::Prefill,
             Purpose::Decode { prefill } => {
-                Work::Decode { transfer_us: self.health.paths.transfer_us(self.now, prefill, engine.id) }
+                let PathCost { token_us, penalty_us } = self.paths.cost(prefill, engine, !search.excluded.is_tolerant);
+                path_us = penalty_us;
+                let takes_headroom = search.excluded.is_tolerant && self.takes_headroom(prefill, engine);
+                Work::Decode { transfer_us: token_us, takes_headroom }
             }
             Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
             Purpose::Aggregated => Work::Local,
@@ -281,7 +295,7 @@ impl<'a> Placer<'a> {
             responses: 1 + ranks.clone().map(|rank| u64::from(rank.batch_size())).sum::<u64>(),
             queue_us: ranks.map(|rank| rank.queue_us(self.now)).max().unwrap_or(0),
         });
-        Terms { work, doubts, lockstep: lockstep.unwrap_or_default() }
+        Terms { work, doubts, path_us, lockstep: lockstep.unwrap_or_default() }
     }
 }
 

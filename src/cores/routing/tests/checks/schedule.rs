@@ -1,7 +1,6 @@
 //! When checks are made, and what they cost.
 
 use super::*;
-use crate::cores::routing::tests::slow_pairs::slow_down;
 
 fn tokens(lab: &Lab, engine: &str) -> u64 {
     let own = lab.prompts.iter().filter(|(_, subject, _)| subject.starts_with(engine));
@@ -100,15 +99,6 @@ fn an_operator_gets_a_result_also_for_an_idle_or_drained_engine() {
         assert!(steps < 20, "{steps}");
         assert_eq!(lab.findings(), expected);
     }
-}
-
-#[test]
-fn a_slow_pair_is_timed_while_requests_avoid_it() {
-    let mut lab = Lab::healthy(Gateway::direct(two_pairs()));
-    slow_down(lab.gateway(), ("p0", "d1"));
-    lab.spoil(|_| false).run(45_000);
-    let timed = |subject| lab.prompts.iter().filter(|it| (&*it.1, it.2) == (subject, PromptKind::Long)).count();
-    assert_eq!((timed("p0>d1"), timed("p0>d0")), (5, 0));
 }
 
 #[test]

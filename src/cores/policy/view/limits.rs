@@ -1,13 +1,14 @@
-//! The paths of one source that cross a faulty NIC, as the NIC's host reports them (see `nics/paths.rs`).
+//! The paths of one source whose health is worse than its probes show. Either they cross a faulty NIC, as the NIC's host
+//! reports (see `nics/paths.rs`), or a gateway has found the engines' transfers gray, which the source reports to itself.
 
 use std::collections::BTreeMap;
 
 use super::Observed;
 use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId};
 
-/// For each such path: the end that has the fault, and the best health that the fault allows.
+/// For each such path: the end that has a faulty NIC, if one has, and the best health that the fault allows.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct NicFaults(BTreeMap<PathId, (Blame, PathHealth)>);
+pub(super) struct Limits(BTreeMap<PathId, (Option<Blame>, PathHealth)>);
 
 /// The end of a path whose NIC a report is about; `None` if the report is a measurement. `own` is this node, because a
 /// source does not gossip the faults of its NICs.
@@ -29,13 +30,16 @@ pub(super) fn measured<'a>(
     })
 }
 
-impl NicFaults {
+impl Limits {
     pub(super) fn of(observed: &Observed, own: &NodeName, source: &NodeName) -> Self {
         let mut faults = Self::default();
         for ((observer, _), reports) in observed {
             for report in reports.iter().filter(|report| report.path.source == *source) {
-                let Some(end) = faulty_end(own, observer, report) else { continue };
-                let health = faults.limit(&report.path, report.health);
+                let end = faulty_end(own, observer, report);
+                if end.is_none() && observer != own {
+                    continue;
+                }
+                let (end, health) = (end.or(faults.blame(&report.path)), faults.limit(&report.path, report.health));
                 faults.0.insert(report.path.clone(), (end, health));
             }
         }
@@ -43,18 +47,12 @@ impl NicFaults {
     }
 
     pub(super) fn blame(&self, path: &PathId) -> Option<Blame> {
-        self.0.get(path).map(|(end, _)| *end)
+        self.0.get(path).and_then(|(end, _)| *end)
     }
 
-    /// A path's measured health, with a state and a bandwidth that are no better than its NICs allow.
+    /// A path's measured health, made no better than its limit.
     #[inline]
-    pub(super) fn limit(&self, path: &PathId, mut health: PathHealth) -> PathHealth {
-        if let Some((_, limit)) = self.0.get(path) {
-            if limit.state.severity() > health.state.severity() {
-                health.state = limit.state;
-            }
-            health.bandwidth_ratio = health.bandwidth_ratio.into_iter().chain(limit.bandwidth_ratio).reduce(f64::min);
-        }
-        health
+    pub(super) fn limit(&self, path: &PathId, health: PathHealth) -> PathHealth {
+        self.0.get(path).map_or(health, |(_, limit)| health.limited_by(limit))
     }
 }

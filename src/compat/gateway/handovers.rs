@@ -1,4 +1,4 @@
-//! Estimates the network time of each KV transfer between two engines.
+//! The released timer of KV transfers, for programs that give an agent [`Handover`]s themselves.
 //!
 //! An engine knows how long its transfers take, but not their source. The gateway knows both engines, but only the time
 //! until the response began. Together these separate the path's share from the engine's queueing and decoding.
@@ -10,8 +10,8 @@ use crate::base::model::NodeName;
 use crate::cores::health::Handover;
 use crate::engines::Load;
 
-/// The decode engine's status includes a finished transfer after this many milliseconds, if it was read since. It is read
-/// within the second time, however costly its polls are.
+/// The decode engine's status includes a finished transfer after this many milliseconds. Without a status, the transfer
+/// is dropped after the second time.
 const POLLED_AFTER_MS: u64 = 1_000;
 const POLLED_WITHIN_MS: u64 = 5_000;
 /// The maximum number of unreported transfers per pair. It equals the number of samples that determine a path's state.
@@ -92,21 +92,11 @@ impl TransferTimer {
         now: Mono,
         load: impl Fn(&NodeName) -> Option<&'a Load>,
     ) -> BTreeMap<NodeName, Vec<(NodeName, Handover)>> {
-        self.due_once_polled(now, |engine| Some((load(engine)?, now)))
-    }
-
-    /// As [`due`](Self::due), where `load` also returns when the status was read.
-    pub(crate) fn due_once_polled<'a>(
-        &mut self,
-        now: Mono,
-        load: impl Fn(&NodeName) -> Option<(&'a Load, Mono)>,
-    ) -> BTreeMap<NodeName, Vec<(NodeName, Handover)>> {
         let mut due = BTreeMap::<_, Vec<_>>::new();
         self.unreported.retain(|(prefill, decode), unreported| {
-            let (load, polled_at) = load(decode).unzip();
-            let read = unreported.partition_point(|Finished { at, .. }| {
-                now.ms_since(*at) >= if polled_at >= Some(*at) { POLLED_AFTER_MS } else { POLLED_WITHIN_MS }
-            });
+            let load = load(decode);
+            let wait_ms = if load.is_some() { POLLED_AFTER_MS } else { POLLED_WITHIN_MS };
+            let read = unreported.partition_point(|Finished { at, .. }| now.ms_since(*at) >= wait_ms);
             for handover in unreported.drain(..read).filter_map(|finished| finished.network_time(load?)) {
                 due.entry(prefill.clone()).or_default().push((decode.clone(), handover));
             }
@@ -141,11 +131,12 @@ impl Finished {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{NOW, name as node};
     use super::*;
 
+    const NOW: Mono = Mono(1_000_000_000);
+
     fn transfer(prefill: &str, decode: &str) -> Transfer {
-        Transfer { prefill: node(prefill), decode: node(decode), bytes: 100, new_bytes: 100 }
+        Transfer { prefill: prefill.parse().unwrap(), decode: decode.parse().unwrap(), bytes: 100, new_bytes: 100 }
     }
 
     fn reported(handovers: &mut TransferTimer, now: Mono, fetch_ms: Option<(f64, f64)>) -> Vec<Handover> {
@@ -185,15 +176,5 @@ mod tests {
         let found = reported(&mut handovers, NOW.plus_ms(1_001), Some((0.0, 1.0)));
         assert_eq!(found.iter().map(|found| found.beside_bytes).collect::<Vec<_>>(), [600]);
         assert!(handovers.bytes.is_empty() && handovers.unreported.is_empty());
-    }
-
-    #[test]
-    fn a_transfer_waits_for_a_poll_that_includes_it() {
-        let (mut handovers, load) = (TransferTimer::default(), Load { fetch_ms: Some((0.0, 1.0)), ..Load::default() });
-        let pending = handovers.begin(NOW, transfer("p0", "d0"));
-        handovers.end(NOW.plus_ms(10), pending, Some(1));
-        let due = [0, 3_000]
-            .map(|ms| handovers.due_once_polled(NOW.plus_ms(3_000), |_| Some((&load, NOW.plus_ms(ms)))).len());
-        assert_eq!(due, [0, 1]);
     }
 }

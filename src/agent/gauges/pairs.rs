@@ -1,0 +1,45 @@
+//! The gauges and counters of the gateway's KV paths, and a log line and an event when one turns gray or recovers.
+
+use crate::agent::parts::Parts;
+use crate::cores::console::Kind;
+use crate::cores::routing::PathFinding;
+
+/// What the last update found.
+#[derive(Default)]
+pub(super) struct Previous {
+    findings: Vec<PathFinding>,
+    hedges: u64,
+}
+
+pub(super) fn update(parts: &Parts, previous: &mut Previous) {
+    let (cores, history) = (&parts.cores, &parts.console.history);
+    let (views, findings, hedges) =
+        cores.router.read(|fleet, _| (fleet.pair_views(), fleet.path_findings(), fleet.paths.hedges));
+    cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));
+    // The prefill host's agent exports the others.
+    let without_agents = views.into_iter().filter(|view| view.hosts.is_none());
+    cores.metrics.pairs(without_agents.map(|view| (view.prefill, view.decode, view.health)).collect());
+
+    let is_same =
+        |one: &PathFinding, other: &PathFinding| (&one.prefill, &one.decode) == (&other.prefill, &other.decode);
+    let record = |finding: &PathFinding, text: String| {
+        if let Some(engine) = finding.prefill.as_ref().or(finding.decode.as_ref()) {
+            history.record_shared(engine, Kind::Other, text);
+        }
+    };
+    for new in findings.iter().filter(|new| !previous.findings.iter().any(|old| is_same(old, new))) {
+        tracing::warn!("{new}");
+        record(new, new.headline());
+    }
+    // A finding about a pair may have become one about its host, or the reverse.
+    let overlaps = |old: &PathFinding, new: &PathFinding| {
+        let covers = |one: &Option<_>, other: &Option<_>| one.is_none() || other.is_none() || one == other;
+        covers(&old.prefill, &new.prefill) && covers(&old.decode, &new.decode)
+    };
+    for old in previous.findings.iter().filter(|old| !findings.iter().any(|new| overlaps(old, new))) {
+        let text = format!("resolved: {}", old.headline());
+        tracing::info!("{text}");
+        record(old, text);
+    }
+    previous.findings = findings;
+}

@@ -1,0 +1,166 @@
+//! The path between each prefill engine and each decode engine. One [`Record`] for each pair gives its cost, its state,
+//! its Gray Failure Score and its sentence in `status`.
+//!
+//! ```text
+//! handovers ──┐                                ┌──▶ costs.rs: placement avoids the pair, by class
+//! tests ──────┼─▶ timing.rs ─▶ record.rs ──────┼──▶ schedule.rs: the next test transfers
+//! polls ──────┘   polls.rs         ▲           └──▶ report.rs: status, metrics, agents
+//!                 baseline.rs      └── sharing.rs: other gateways
+//! ```
+//!
+//! One overdue transfer cannot tell a bad pair from a bad NIC at either end. So both of its engines are *suspects*,
+//! each until another of its pairs has carried a good transfer.
+
+mod baseline;
+mod costs;
+mod polls;
+mod record;
+mod report;
+mod schedule;
+mod sharing;
+mod timing;
+mod transfer;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Engine, EngineId, Engines};
+use crate::base::core::Mono;
+use baseline::Samples;
+pub(crate) use costs::PathCost;
+use polls::Counters;
+use record::{Record, Trouble};
+pub use report::{PairView, PathFinding};
+pub use schedule::TransferTest;
+pub(super) use sharing::SharedPair;
+pub use timing::TestEvent;
+pub(crate) use transfer::Owner;
+use transfer::Transfer;
+
+/// The prefill and the decode engine. All their ranks share one record.
+pub(crate) type Pair = (EngineId, EngineId);
+
+/// The most pairs that have a record, and the most transfers that wait for a poll. Further ones are not judged.
+const MAX_PAIRS: usize = 16_384;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Paths {
+    records: BTreeMap<Pair, Record>,
+    /// The pairs that are in doubt or gray, if both engines are up.
+    troubled: BTreeSet<Pair>,
+    /// Each suspect, with the pair that made it one.
+    suspects: BTreeMap<EngineId, Pair>,
+    /// The latest good transfers of all pairs, by the hash of their base model.
+    of_model: BTreeMap<u64, Samples>,
+    in_flight: BTreeMap<Owner, Transfer>,
+    /// The transfers that have ended, until a poll of their decode engine has shown what happened there.
+    unsettled: BTreeMap<EngineId, Vec<Transfer>>,
+    counters: BTreeMap<EngineId, Counters>,
+    /// The handovers that must begin before the budget for copies is full again.
+    copy_debt: u32,
+    /// The copies of overdue requests since startup.
+    pub(crate) hedges: u64,
+    /// The transfers since startup that were not judged for lack of space.
+    pub(crate) dropped: u64,
+}
+
+impl Paths {
+    fn trouble(&self, pair: Pair) -> Option<&Trouble> {
+        self.records.get(&pair)?.trouble.as_ref()
+    }
+
+    /// Whether no pair is in doubt or gray.
+    #[inline]
+    pub(crate) fn is_all_clear(&self) -> bool {
+        self.troubled.is_empty()
+    }
+
+    /// Whether the pair itself is in doubt or gray.
+    pub(crate) fn is_troubled(&self, pair: Pair) -> bool {
+        self.troubled.contains(&pair)
+    }
+
+    /// Whether the pair is not troubled, and neither of its engines is a suspect.
+    pub(crate) fn is_clear(&self, pair: Pair) -> bool {
+        self.culprit(pair).is_none()
+    }
+
+    /// The troubled pair for whose sake `pair` is avoided: itself, or one that shares a suspect with it.
+    #[inline]
+    fn culprit(&self, pair: Pair) -> Option<Pair> {
+        if self.is_all_clear() {
+            return None;
+        }
+        self.troubled.get(&pair).or_else(|| self.suspects.get(&pair.0)).or_else(|| self.suspects.get(&pair.1)).copied()
+    }
+
+    pub(crate) fn is_gray(&self, pair: Pair) -> bool {
+        self.is_troubled(pair) && self.trouble(pair).is_some_and(|trouble| trouble.is_gray)
+    }
+
+    pub(crate) fn gray_pairs(&self) -> impl Iterator<Item = Pair> + Clone {
+        self.troubled.iter().copied().filter(|pair| self.is_gray(*pair))
+    }
+
+    /// Whether the engine's own end is at fault: several of its pairs are gray, and none has been good since.
+    fn is_blamed(&self, engine: EngineId) -> bool {
+        self.suspects.contains_key(&engine) && self.gray_pairs().filter(|pair| has(*pair, engine)).nth(1).is_some()
+    }
+
+    /// Derives `troubled` and `suspects` from the records. `changed` may have become troubled.
+    fn reindex(&mut self, engines: &Engines, changed: impl IntoIterator<Item = Pair>) {
+        let is_up = |id| engines.by_id(id).is_some_and(Engine::is_up);
+        let pairs = std::mem::take(&mut self.troubled).into_iter().chain(changed);
+        let pairs = pairs.filter(|pair| is_up(pair.0) && is_up(pair.1));
+        let mut oldest_first = Vec::from_iter(pairs.filter_map(|pair| Some((self.trouble(pair)?.since, pair))));
+        oldest_first.sort_unstable();
+        self.suspects.clear();
+        for (_, pair) in oldest_first {
+            self.troubled.insert(pair);
+            let Some(&Trouble { is_prefill_cleared, is_decode_cleared, .. }) = self.trouble(pair) else { continue };
+            // An earlier suspect explains the pair, so its other engine does not become one.
+            if self.suspects.contains_key(&pair.0) || self.suspects.contains_key(&pair.1) {
+                continue;
+            }
+            if !is_prefill_cleared {
+                self.suspects.insert(pair.0, pair);
+            }
+            if !is_decode_cleared {
+                self.suspects.insert(pair.1, pair);
+            }
+        }
+    }
+
+    /// Drops the doubts that nothing has confirmed, and notices the engines that have gone down or come up.
+    fn refresh(&mut self, now: Mono, engines: &Engines) {
+        let mut troubled = Vec::new();
+        for (pair, record) in &mut self.records {
+            record.expire(now);
+            if record.trouble.is_some() {
+                troubled.push(*pair);
+            }
+        }
+        self.reindex(engines, troubled);
+    }
+
+    /// Notes that an engine has restarted. Its pairs connect again, and those that are gray stay so.
+    pub(super) fn record_restart(&mut self, id: EngineId) {
+        for (_, record) in self.records.iter_mut().filter(|(pair, _)| has(**pair, id)) {
+            record.connected_at = None;
+        }
+    }
+
+    pub(super) fn forget(&mut self, id: EngineId, engines: &Engines) {
+        self.records.retain(|pair, _| !has(*pair, id));
+        self.in_flight.retain(|_, transfer| !has(transfer.pair(), id));
+        self.unsettled.remove(&id);
+        self.counters.remove(&id);
+        self.of_model.retain(|model, _| engines.iter().any(|engine| engine.model_key() == *model));
+        self.reindex(engines, []);
+    }
+}
+
+fn has((prefill, decode): Pair, engine: EngineId) -> bool {
+    prefill == engine || decode == engine
+}

@@ -1,0 +1,124 @@
+//! What a path costs a request of each class, and when an overdue request may be copied.
+
+use super::baseline::HANGS_AFTER_MS;
+use super::timing::MAX_BESIDE;
+use super::transfer::Owner;
+use super::{Pair, Paths};
+use crate::cores::routing::cost::DOUBT_US;
+use crate::cores::routing::fleet::{Dispatcher, Engine, EngineId, Fleet};
+
+/// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
+const MIN_TRANSFER_US: u64 = 4;
+/// The time of a bad transfer counts this many times for a strict request. For a tolerant request it is divided by this,
+/// because that leaves the healthy paths to others.
+const CLASS_WEIGHT: u64 = 3;
+/// While no pair is gray, one request in this many is copied or rerouted at most, after a burst of `COPY_BURST`.
+const HANDOVERS_PER_COPY: u32 = 125;
+const COPY_BURST: u32 = 5;
+
+/// The terms that a path adds to the cost of a decode leg, in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct PathCost {
+    pub(crate) token_us: u64,
+    pub(crate) penalty_us: u64,
+}
+
+/// A request's handover that is late.
+pub(crate) struct Overdue {
+    pub(crate) pair: Pair,
+    pub(crate) elapsed_ms: u64,
+    pub(crate) expected_ms: u64,
+    /// It is far later than the pair's slowness explains.
+    pub(crate) hangs: bool,
+}
+
+impl Engine {
+    /// The usual time to fetch the KV cache of one token, in microseconds.
+    #[inline]
+    pub(crate) fn usual_transfer_us(&self) -> u64 {
+        self.transfer_us.max(MIN_TRANSFER_US)
+    }
+}
+
+impl Paths {
+    #[inline]
+    pub(crate) fn cost(&self, prefill: EngineId, decode: &Engine, is_strict: bool) -> PathCost {
+        let pair = (prefill, decode.id);
+        let token_us = decode.usual_transfer_us() + self.records.get(&pair).map_or(0, |record| record.extra_us);
+        match self.culprit(pair) {
+            None => PathCost { token_us, penalty_us: 0 },
+            Some(culprit) => self.cost_of_trouble((pair, culprit), token_us, is_strict),
+        }
+    }
+
+    fn cost_of_trouble(&self, (pair, culprit): (Pair, Pair), usual_us: u64, is_strict: bool) -> PathCost {
+        let Some(fault) = self.trouble(culprit).map(|it| it.fault) else {
+            return PathCost { token_us: usual_us, penalty_us: 0 };
+        };
+        let sharing = self.in_flight.values().rev().take(MAX_BESIDE).filter(|other| {
+            let shares = |engine| self.suspects.contains_key(&engine) && super::has(other.pair(), engine);
+            other.pair() == pair || shares(pair.0) || shares(pair.1)
+        });
+        // On average, half of each transfer in flight is left.
+        let backlog_us = sharing.map(|other| other.new_tokens).sum::<u64>().saturating_mul(fault.token_us()) / 2;
+        let (token_us, doubts) = if is_strict || fault.is_total() {
+            let is_own = pair == culprit || self.is_blamed(pair.0) || self.is_blamed(pair.1);
+            (fault.token_us() * CLASS_WEIGHT, if is_own { 2 } else { 1 })
+        } else {
+            (fault.token_us() / CLASS_WEIGHT, 0)
+        };
+        PathCost { token_us: token_us.max(usual_us), penalty_us: doubts * DOUBT_US + backlog_us.min(1 << 50) }
+    }
+
+    /// Whether the pair costs no more than its peers.
+    #[inline]
+    pub(crate) fn is_free(&self, pair: Pair) -> bool {
+        self.is_clear(pair) && self.records.get(&pair).is_none_or(|record| record.extra_us == 0)
+    }
+
+    /// Whether all pairs of this prefill engine may cost more than their peers. One that does not is enough to say no.
+    #[inline]
+    pub(crate) fn may_cost_more(&self, prefill: EngineId) -> bool {
+        let mut own = self.records.range((prefill, EngineId(0))..).take_while(|(pair, _)| pair.0 == prefill);
+        !self.is_all_clear() || own.next().is_some_and(|(_, record)| record.extra_us > 0)
+    }
+
+    /// The microseconds that each token queued on a prefill engine will hold its link for, if that is suspected.
+    pub(crate) fn suspected_token_us(&self, prefill: EngineId) -> u64 {
+        self.suspects.get(&prefill).and_then(|pair| self.trouble(*pair)).map_or(0, |it| it.fault.token_us())
+    }
+
+    /// Whether a gray pair is the reason to avoid this one.
+    pub(crate) fn is_avoided_for_gray(&self, pair: Pair) -> bool {
+        let is_gray = |culprit: Option<&Pair>| culprit.is_some_and(|it| self.is_gray(*it));
+        self.is_gray(pair) || is_gray(self.suspects.get(&pair.0)) || is_gray(self.suspects.get(&pair.1))
+    }
+
+    /// Whether a request on this pair may be computed a second time. Doubts also arise in overload, so they get a budget.
+    pub(crate) fn may_repeat(&self, pair: Pair) -> bool {
+        self.copy_debt <= (COPY_BURST - 1) * HANDOVERS_PER_COPY || self.is_avoided_for_gray(pair)
+    }
+}
+
+impl Fleet {
+    pub(crate) fn overdue_handover(&self, request: u64) -> Option<Overdue> {
+        let transfer = self.paths.in_flight.get(&Owner::Request(request)).filter(|it| it.is_late && !it.has_failed)?;
+        let (pair, elapsed_ms) = (transfer.pair(), transfer.elapsed_ms(self.now));
+        let hangs = elapsed_ms >= transfer.limit_ms().saturating_mul(2).saturating_add(HANGS_AFTER_MS);
+        Some(Overdue { pair, elapsed_ms, expected_ms: transfer.expected_ms(), hangs })
+    }
+}
+
+impl Dispatcher<'_> {
+    /// Charges the budget for a request on this pair that is computed a second time.
+    pub(crate) fn charge_repeat(&mut self, pair: Pair) {
+        let paths = &mut self.fleet.paths;
+        if !paths.is_avoided_for_gray(pair) {
+            paths.copy_debt += HANDOVERS_PER_COPY;
+        }
+    }
+
+    pub(crate) fn count_hedge(&mut self) {
+        self.fleet.paths.hedges += 1;
+    }
+}

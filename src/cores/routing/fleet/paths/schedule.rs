@@ -1,0 +1,155 @@
+//! Decides which test transfers are due.
+//!
+//! A test needs almost no GPU time: the prefill engine has its prompt cached, and a new `cache_salt` makes the decode
+//! engine fetch all of it. But it evicts its size from the decode engine's cache, and it takes the link from clients.
+
+use super::baseline::HANGS_AFTER_MS;
+use super::record::{DOUBT_HOLDS_MS, TEST_TOKENS, Trouble};
+use super::{Pair, has};
+use crate::base::core::Mono;
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId, Fleet, Target};
+use crate::cores::routing::{Demand, Route, Subject};
+
+/// The pause between the tests of a pair that is in doubt, and between those of a gray pair that passes, in milliseconds.
+const DOUBT_PAUSE_MS: u64 = 200;
+const PASS_PAUSE_MS: u64 = 1_000;
+/// The interval between the tests of a gray pair or host is a quarter of its fault's age, within these milliseconds.
+const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 6_000);
+/// The limit on a gateway's tests in flight.
+const MAX_TESTS: usize = 32;
+/// A test leaves this many tokens of the context to special tokens and to its output.
+const SPARE_TOKENS: u64 = 32;
+
+/// A test transfer that is due.
+#[derive(Clone, Debug)]
+pub struct TransferTest {
+    /// The prefill and the decode endpoint.
+    pub legs: Subject<Target>,
+    /// The model to ask for.
+    pub model: String,
+    /// The size of the prompt.
+    pub tokens: u64,
+}
+
+/// A pair that needs a test.
+struct Wanted {
+    pair: Pair,
+    ranks: (u16, u16),
+    tokens: u64,
+    /// It is one of the tests that share the interval of this suspect.
+    paced_by: Option<EngineId>,
+}
+
+impl Fleet {
+    /// The tests to begin now, besides those that are `running`. Report each by [`TestEvent`](super::TestEvent)s.
+    #[must_use]
+    pub fn due_tests(&self, now: Mono, running: &[Subject]) -> Vec<TransferTest> {
+        let pair_of = |subject: &Subject| Some((subject.prefill?.engine, subject.target.engine));
+        let mut taken = Vec::from_iter(running.iter().filter_map(pair_of));
+        // A test waits for its result in a poll, or the next one would confuse the engine's counters.
+        let unsettled = self.paths.unsettled.values().flatten().filter(|it| it.is_test());
+        taken.extend(unsettled.filter(|it| self.paths.has_recent_failures(now, it.decode.engine)).map(|it| it.pair()));
+        // Tests of one engine would slow each other. One that is already late does not hold up the others, though.
+        let is_late =
+            |pair: Pair| self.paths.in_flight.values().any(|it| it.is_test() && it.is_late && it.pair() == pair);
+        let mut busy = Vec::from_iter(taken.iter().filter(|pair| !is_late(**pair)).flat_map(|pair| [pair.0, pair.1]));
+        let mut due = Vec::new();
+        for Wanted { pair, ranks, tokens, paced_by } in self.wanted_tests(now) {
+            let is_paced =
+                paced_by.is_some_and(|engine| taken.iter().any(|it| has(*it, engine) && !self.has_hung(*it)));
+            if taken.len() >= MAX_TESTS || is_paced || taken.contains(&pair) || busy.iter().any(|it| has(pair, *it)) {
+                continue;
+            }
+            if let Some(test) = self.test_of(now, pair, ranks, tokens) {
+                due.push(test);
+                taken.push(pair);
+                busy.extend([pair.0, pair.1]);
+            }
+        }
+        due
+    }
+
+    fn has_hung(&self, pair: Pair) -> bool {
+        let mut tests = self.paths.in_flight.values().filter(|it| it.is_test() && it.pair() == pair);
+        tests.any(|it| it.elapsed_ms(self.now) >= HANGS_AFTER_MS)
+    }
+
+    /// Most urgent first.
+    fn wanted_tests(&self, now: Mono) -> Vec<Wanted> {
+        let paths = &self.paths;
+        let tested_at = |pair: Pair| paths.records.get(&pair).and_then(|record| record.tested_at);
+        let has_paused = |pair: Pair, ms: u64| tested_at(pair).is_none_or(|at| at.plus_ms(ms) <= now);
+        let interval_ms = |it: &Trouble| (now.ms_since(it.since) / 4).clamp(GRAY_INTERVAL_MS.0, GRAY_INTERVAL_MS.1);
+        let troubled_of = |engine: EngineId| paths.troubled.iter().copied().filter(move |pair| has(*pair, engine));
+        let mut wanted = Vec::new();
+        let mut want = |urgency: u8, it: Wanted| wanted.push((urgency, tested_at(it.pair), it));
+
+        for (pair, trouble) in paths.troubled.iter().filter_map(|pair| Some((*pair, paths.trouble(*pair)?))) {
+            let test = Wanted { pair, ranks: trouble.fault.ranks, tokens: trouble.test_tokens, paced_by: None };
+            let blamed = [pair.0, pair.1].into_iter().find(|engine| paths.is_blamed(*engine));
+            match blamed {
+                _ if trouble.passes > 0 && has_paused(pair, PASS_PAUSE_MS) => want(1, test),
+                None if !trouble.is_gray && has_paused(pair, DOUBT_PAUSE_MS) => want(0, test),
+                None if has_paused(pair, interval_ms(trouble)) => want(3, test),
+                Some(engine) if troubled_of(engine).all(|it| has_paused(it, interval_ms(trouble))) => {
+                    want(3, Wanted { paced_by: blamed, ..test });
+                }
+                Some(_) | None => {}
+            }
+        }
+        for (&suspect, &culprit) in &paths.suspects {
+            let Some((engine, trouble)) = self.engines.by_id(suspect).zip(paths.trouble(culprit)) else { continue };
+            // A second bad pair is enough to blame the engine, so its other pairs then share one interval.
+            let is_alone = troubled_of(suspect).nth(1).is_none();
+            if !troubled_of(suspect).all(|it| has_paused(it, if is_alone { 0 } else { interval_ms(trouble) })) {
+                continue;
+            }
+            let (is_prefill, (from, to)) = (suspect == culprit.0, trouble.fault.ranks);
+            for partner in self.checker().check_partners(engine, is_prefill) {
+                let (pair, ranks) =
+                    if is_prefill { ((suspect, partner.id), (from, 0)) } else { ((partner.id, suspect), (0, to)) };
+                let is_independent = !paths.is_troubled(pair) && !paths.suspects.contains_key(&partner.id);
+                if is_independent
+                    && has_paused(pair, if trouble.is_gray { interval_ms(trouble) } else { PASS_PAUSE_MS })
+                {
+                    let paced_by = if is_alone { None } else { Some(suspect) };
+                    want(if is_alone { 2 } else { 3 }, Wanted { pair, ranks, tokens: trouble.test_tokens, paced_by });
+                }
+            }
+        }
+        // KV has expired on these prefill engines, so a decode engine may have been unable to fetch it.
+        let expired = paths.counters.iter().filter_map(|(engine, counters)| Some((*engine, counters.expired_at?)));
+        for (engine, at) in expired.filter(|(_, at)| now.ms_since(*at) < DOUBT_HOLDS_MS) {
+            let own = paths.records.range((engine, EngineId(0))..).take_while(|(pair, _)| pair.0 == engine);
+            for (&pair, record) in own {
+                let is_unproven =
+                    record.passed_at < Some(record.used_at) && at.ms_since(record.used_at) < 6 * DOUBT_HOLDS_MS;
+                if is_unproven && record.trouble.is_none() && has_paused(pair, 6 * DOUBT_HOLDS_MS) {
+                    want(4, Wanted { pair, ranks: (0, 0), tokens: TEST_TOKENS.0, paced_by: None });
+                }
+            }
+        }
+        wanted.sort_unstable_by_key(|(urgency, tested_at, it)| (*urgency, *tested_at, it.pair));
+        wanted.into_iter().map(|(.., it)| it).collect()
+    }
+
+    /// The test of a pair; `None` if it would harm clients, if it would show nothing, or if the fleet is idle.
+    fn test_of(&self, now: Mono, pair: Pair, (from, to): (u16, u16), tokens: u64) -> Option<TransferTest> {
+        let (prefill, decode) = self.engines.by_id(pair.0).zip(self.engines.by_id(pair.1))?;
+        let since = Mono(now.0.saturating_sub(3 * DOUBT_HOLDS_MS * 1_000_000));
+        let is_serving = |engine: &Engine| engine.endpoints.iter().any(|rank| rank.has_served_since(since));
+        if !self.engines.iter().any(|it| it.base_model() == decode.base_model() && is_serving(it)) {
+            return None;
+        }
+        let context = [prefill, decode].map(|it| it.max_model_len.min(it.max_prompt_tokens())).into_iter().min()?;
+        let tokens = tokens.min(context.saturating_sub(SPARE_TOKENS));
+        let demand = Demand { tokens, ..Demand::empty(Route::Completions) };
+        let pick = |engine: &Engine, position: u16| {
+            let (id, rank): (EndpointId, &Endpoint) = engine.ranks_up().min_by_key(|(id, _)| id.rank != position)?;
+            let is_full = engine.id == pair.1 && (rank.may_queue(2 * tokens) || rank.free_sessions() == 0);
+            if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }
+        };
+        let legs = self.checker().legs(Subject::split(pick(prefill, from)?, pick(decode, to)?))?;
+        Some(TransferTest { legs, model: decode.base_model()?.to_owned(), tokens })
+    }
+}

@@ -1,0 +1,196 @@
+//! Keeps a strict request off a bad KV path: before its prompt is computed, between its legs, and while its handover is
+//! overdue.
+
+use super::split::DecodeChoice;
+use super::{NextAttempt, RequestState, Stage};
+use crate::cores::routing::cost::SPLIT_US;
+use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, Verdict};
+use crate::cores::routing::{Exclusions, Fleet, HedgeMode, NotSplit, Policy, Rules, Step, Target};
+
+/// Another way for a request whose prompt has been computed once. Times are in microseconds.
+#[derive(Clone, Copy)]
+struct Detour {
+    /// The time until its first token.
+    delay_us: u64,
+    /// The cost of its own path, and of the streams that it stalls.
+    harm_us: u64,
+    is_split: bool,
+}
+
+fn is_ready(pick: &Pick<'_>) -> bool {
+    pick.verdict == Verdict::Usable && !pick.is_held
+}
+
+fn prefill_awaits_transfer(prefill: &Target) -> bool {
+    prefill.engine.pairing.connector.protocol().prefill_awaits_transfer
+}
+
+impl RequestState {
+    /// Begins to time the request's handover if `step` starts it.
+    pub(crate) fn time_step(&self, fleet: &mut Dispatcher<'_>, step: &Step) {
+        match step {
+            Step::Decode { prefill, decode, .. } => fleet.begin_handover(self.number, &self.demand, prefill, decode),
+            Step::Concurrent { prefill, decode, .. } if prefill_awaits_transfer(prefill) => {
+                fleet.begin_handover(self.number, &self.demand, prefill, decode);
+            }
+            _ => {}
+        }
+    }
+
+    /// The end of a concurrent prefill leg is the end of the handover or its start, depending on the connector.
+    pub(crate) fn time_prefill_end(&self, fleet: &mut Dispatcher<'_>) {
+        match &self.stage {
+            Stage::Concurrent { prefill, .. } if prefill_awaits_transfer(prefill) => {
+                fleet.end_handover(self.number, true)
+            }
+            Stage::Concurrent { prefill, decode } => fleet.begin_handover(self.number, &self.demand, prefill, decode),
+            _ => {}
+        }
+    }
+
+    fn is_routed_by_cost(&self) -> bool {
+        [self.rules.policy, self.rules.prefill_policy, self.rules.decode_policy] == [Policy::Seam; 3]
+    }
+
+    /// The decode endpoint that would serve the request unsplit, if it may avoid a gray path in that way.
+    fn unsplit_candidate<'a>(&self, fleet: &'a Fleet) -> Option<Pick<'a>> {
+        if !self.rules.splits_by_cost || !self.is_routed_by_cost() || !self.rules.allows_aggregated(fleet, &self.demand)
+        {
+            return None;
+        }
+        fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)
+    }
+
+    /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
+    /// gray paths. `prefill` is the best prefill endpoint.
+    pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<(u64, u64)> {
+        if fleet.paths.is_all_clear() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+            return None;
+        }
+        let local_us = self.unsplit_candidate(fleet)?.cost.total_us();
+        let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
+        // The cost of a prefill endpoint already includes that of its best path.
+        let split_us =
+            SPLIT_US + prefill.cost.total_us() + decode.cost.total_us() - decode.path_excess_us(&self.demand);
+        if local_us < split_us { Some((local_us / 1_000, split_us / 1_000)) } else { None }
+    }
+
+    fn search_by_cost<'a>(&'a self, prefill: &Pick<'_>, excluded: &'a Exclusions) -> DecodeSearch<'a> {
+        DecodeSearch {
+            demand: &self.demand,
+            prefill: prefill.id.engine,
+            policy: Policy::Seam,
+            excluded,
+            scope: Scope::Any,
+        }
+    }
+
+    /// The best way that avoids `pair` and has capacity now. `excluded` applies to its prefill leg.
+    fn detour(&self, fleet: &Fleet, pair: Pair, excluded: &Exclusions) -> Option<Detour> {
+        if !self.is_routed_by_cost() || !fleet.queue.is_empty() || !fleet.paths.may_repeat(pair) {
+            return None;
+        }
+        let placer = fleet.placer();
+        let prefill = placer.choose_prefill(&self.demand, Policy::Seam, excluded).filter(is_ready);
+        let split = prefill.and_then(|prefill| {
+            let excluded = self.excluded_decodes(prefill.id.engine);
+            let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
+            if fleet.paths.is_troubled((prefill.id.engine, decode.id.engine)) {
+                return None;
+            }
+            let harm_us = decode.path_excess_us(&self.demand);
+            let delay_us = SPLIT_US + prefill.cost.delay_us() + decode.cost.delay_us().saturating_sub(harm_us);
+            Some(Detour { delay_us, harm_us, is_split: true })
+        });
+        let mut unsplit = None;
+        if fleet.paths.is_avoided_for_gray(pair) {
+            unsplit = self.unsplit_candidate(fleet).map(|pick| Detour {
+                delay_us: pick.cost.delay_us(),
+                harm_us: pick.cost.stall_us(),
+                is_split: false,
+            });
+        }
+        split.into_iter().chain(unsplit).min_by_key(|detour| detour.delay_us + detour.harm_us)
+    }
+
+    /// Sends the decode leg, unless its path has turned bad while the prompt was computed and there is a better way.
+    pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
+        let pair_of = |it: &DecodeChoice| (prefill.endpoint.engine, it.choice.target.endpoint.engine);
+        if fleet.paths.is_clear(pair_of(&choice)) {
+            return self.decode(fleet, prefill, choice);
+        }
+        if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
+            && let Ok(own) = self.choose_decode(fleet, &prefill, (Scope::Any, &format!("the agent chose {host}")))
+            && pair_of(&own) != pair_of(&choice)
+        {
+            choice = own;
+        }
+        let (pair, mut others) = (pair_of(&choice), self.failed_prefill.clone());
+        let may_leave = self.class.is_strict() && self.attempt_count == 1 && !self.is_copy();
+        let Some(why) = fleet.paths.describe(pair).filter(|_| may_leave) else {
+            return self.decode(fleet, prefill, choice);
+        };
+        others.add_engine(pair.0);
+        let stay_us = fleet.placer().path_delay_us(pair, choice.choice.target.uncached_tokens);
+        let Some(detour) = self.detour(fleet, pair, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
+            return self.decode(fleet, prefill, choice);
+        };
+        fleet.charge_repeat(pair);
+        let target = &choice.choice.target;
+        self.update_attempt(|attempt| attempt.failed = Some(format!("not sent to {target}: {why}")));
+        if !detour.is_split {
+            self.local_costs = Some(((detour.delay_us + detour.harm_us) / 1_000, stay_us / 1_000));
+            return self.aggregate(fleet, NotSplit::NoPath);
+        }
+        // The prefill engine has not failed the request, so a later retry may use it.
+        let earlier = std::mem::replace(&mut self.failed_prefill, others);
+        let step = self.proceed(fleet, NextAttempt::Split);
+        self.failed_prefill = earlier;
+        step
+    }
+
+    /// The way for a copy of a strict request whose handover is overdue, and the reason for that copy.
+    ///
+    /// The request first waits as long as the copy would take. Then the copy at most doubles the work of a transfer
+    /// that is only slow (the ski rental problem).
+    fn hedge_detour(&self, fleet: &Fleet) -> Option<(Pair, Detour, String)> {
+        let overdue = fleet.overdue_handover(self.number)?;
+        let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.class.is_strict();
+        let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
+        let Stage::Decoding { prefill, decode } = &self.stage else { return None };
+        if !is_wanted || !is_first || !self.can_be_copied() || !fleet.paths.is_troubled(overdue.pair) {
+            return None;
+        }
+        let detour = self.detour(fleet, overdue.pair, &self.failed_prefill)?;
+        if overdue.elapsed_ms < overdue.expected_ms + detour.delay_us / 1_000 {
+            return None;
+        }
+        let (elapsed_ms, expected_ms) = (overdue.elapsed_ms, overdue.expected_ms);
+        let why =
+            format!("the KV transfer from {prefill} to {decode} took over {elapsed_ms} ms, against {expected_ms} ms");
+        Some((overdue.pair, detour, why))
+    }
+
+    pub(super) fn hedge_reason(&self, fleet: &Fleet) -> Option<String> {
+        self.hedge_detour(fleet).map(|(.., why)| why)
+    }
+
+    /// The state of a copy that avoids the request's pair. It never waits, has no retries, and uses none of the request's.
+    pub(crate) fn hedge(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
+        let (pair, detour, _) = self.hedge_detour(fleet)?;
+        self.is_hedged = true;
+        fleet.charge_repeat(pair);
+        fleet.count_hedge();
+        let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
+        let copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        let not_split = if detour.is_split { None } else { Some(NotSplit::NoPath) };
+        Some(Self {
+            copy_of: Some(self.number),
+            is_hedged: true,
+            was_admitted: true,
+            failed_pairs: vec![pair],
+            not_split,
+            ..copy
+        })
+    }
+}

@@ -1,0 +1,189 @@
+//! Which pairs and hosts turn gray, and which do not.
+
+use super::*;
+use crate::base::model::PathState;
+
+#[test]
+fn the_faulty_pair_or_host_is_named_within_five_seconds() {
+    for (part, ms, expected) in [
+        ("p0>d0", SLOW_MS, "KV transfers from p0 to d0 are slow"),
+        ("p0>", SLOW_MS, "KV transfers from p0 are slow"),
+        (">d1", SLOW_MS, "KV transfers to d1 are slow"),
+        ("p1>d2", HANGS, "KV transfers from p1 to d2 are hanging"),
+    ] {
+        let mut lab = Lab::warm(by_cost());
+        lab.break_pairs(part, ms);
+        assert_eq!(lab.findings(), [expected]);
+    }
+}
+
+#[test]
+fn a_finding_has_its_figures_and_the_score_agrees_with_the_state() {
+    let mut lab = Lab::warm(by_cost());
+    lab.break_pairs("p0>d0", SLOW_MS);
+    assert_eq!(
+        lab.gateway.fleet().path_findings()[0].to_string(),
+        "KV transfers from p0 to d0 are slow (2048 tokens took 1000 ms, against 100 ms before), so strict requests avoid \
+         them: check the network between them"
+    );
+    let health = Vec::from_iter(lab.gateway.fleet().pair_views().iter().map(|it| (it.health.state, it.health.gfs)));
+    assert_eq!(health[..2], [(PathState::DegradedRestricted, 0.525), (PathState::Healthy, 0.0)]);
+}
+
+#[test]
+fn one_slow_handover_is_cleared_by_one_test() {
+    let mut lab = Lab::warm(by_cost());
+    lab.set("p0>d0", SLOW_MS);
+    lab.begin_over(("p0", "d0"), Class::FIRST, true);
+    lab.set("p0>d0", USUAL_MS);
+    lab.run(10_000);
+    assert_eq!((lab.tested(), lab.is_all_clear()), (vec!["p0>d0"], true));
+}
+
+#[test]
+fn a_delay_inside_the_decode_engine_does_not_count_against_the_path() {
+    let mut lab = Lab::warm(by_cost());
+    lab.engine_delay_ms = SLOW_MS;
+    for _ in 0..20 {
+        lab.transfer_over(("p0", "d0"));
+        assert_eq!(lab.findings(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_leg_that_waits_in_a_full_engine_is_not_overdue() {
+    let mut lab = Lab::warm(by_cost());
+    lab.gateway.change("d0", |status| (status.ranks[0].queued, status.ranks[0].load.running) = (Some(3), 8));
+    lab.engine_delay_ms = 20_000;
+    let request = lab.begin_over(("p0", "d0"), Class::FIRST, true);
+    lab.run(25_000);
+    assert_eq!((lab.gateway.fleet().handover_due(request), lab.tests.len(), lab.is_all_clear()), (None, 0, true));
+}
+
+#[test]
+fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
+    let mut lab = Lab::warm(by_cost());
+    lab.failing.push(names(("p1", "d0")));
+    // The counter names no peer, and may be about either request.
+    lab.transfer_over(("p0", "d0"));
+    lab.transfer_over(("p1", "d0"));
+    lab.run(4_500);
+    assert_eq!(lab.findings(), ["KV transfers from p1 to d0 are failing"]);
+    lab.run(10_000);
+    assert_eq!(lab.findings(), ["KV transfers from p1 to d0 are failing"], "its tests are quick too, and do not pass");
+}
+
+#[test]
+fn a_pair_that_is_slow_from_the_start_is_judged_against_its_peers_and_against_computing() {
+    for (part, ms, expected) in [
+        ("p0>d0", 600, Some("against 100 ms on other pairs")),
+        (">", 2_000, Some("against 400 ms to compute them")),
+        ("p0>d0", 250, None),
+    ] {
+        let mut lab = Lab::new(Gateway::direct(five_engines()));
+        lab.set(part, ms);
+        (0..3).for_each(|_| [("p1", "d1"), ("p0", "d0")].into_iter().for_each(|pair| lab.transfer_over(pair)));
+        (0..3).for_each(|_| lab.transfer_over(("p0", "d0")));
+        lab.run(10_000);
+        let found = lab.gateway.fleet().path_findings().first().map(PathFinding::to_string);
+        assert_eq!(found.as_ref().map(|it| it.contains(expected.unwrap())), expected.map(|_| true), "{found:?}");
+    }
+}
+
+#[test]
+fn a_farther_pair_costs_more() {
+    let mut lab = Lab::new(Gateway::direct(five_engines()).with_rules(by_cost()));
+    lab.set(">d0", 250);
+    lab.warm_up();
+    (0..3).for_each(|_| ["p0", "p1"].into_iter().for_each(|prefill| lab.transfer_over((prefill, "d0"))));
+    assert!((0..8).all(|_| !lab.serve(Class::FIRST).contains("d0")));
+}
+
+#[test]
+fn the_handshake_of_a_new_pair_is_no_fault() {
+    let mut lab = Lab::new(Gateway::direct(five_engines()));
+    (0..5).for_each(|_| lab.transfer_over(("p1", "d1")));
+    lab.set("p0>d0", 6_000);
+    lab.begin_over(("p0", "d0"), Class::FIRST, true);
+    lab.run(5_900);
+    assert_eq!(lab.findings(), [""; 0]);
+    lab.set("p0>d0", USUAL_MS);
+    lab.run(2_000);
+    assert!(lab.is_all_clear());
+}
+
+#[test]
+fn the_polls_show_that_the_transfer_of_an_unstreamed_request_hangs() {
+    let mut lab = Lab::warm(by_cost());
+    lab.engine_delay_ms = 3_000;
+    lab.begin_over(("p1", "d1"), Class::FIRST, false);
+    lab.run(4_000);
+    assert_eq!(lab.tested(), [""; 0], "a long response is no slow transfer");
+    lab.engine_delay_ms = 0;
+    lab.set("p0>d0", HANGS);
+    lab.begin_over(("p0", "d0"), Class::FIRST, false);
+    lab.run(3_000);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+}
+
+#[test]
+fn a_pair_that_hangs_does_not_make_its_decode_engine_silent() {
+    let mut lab = Lab::warm(by_cost());
+    lab.gateway.change("d0", |status| status.ranks[0].is_generating = false);
+    lab.break_pairs("p0>d0", HANGS);
+    for _ in 0..30 {
+        lab.transfer_over(("p1", "d1"));
+        assert_eq!(lab.gateway.conditions(), ["up"; 5]);
+    }
+}
+
+#[test]
+fn the_concurrent_legs_of_sglang_are_timed_and_get_no_copy() {
+    let mut lab = Lab::new(Gateway::direct(two_pairs().map(|(engine, status)| (engine, sglang(unlimited(status))))));
+    lab.warm_up();
+    lab.set("p0>d0", 2_000);
+    let request = lab.begin_over(("p0", "d0"), Class::FIRST, true);
+    lab.run(2_000);
+    let Step::Concurrent { decode, .. } = lab.gateway.step(request) else { panic!("it has two legs") };
+    assert_eq!(lab.gateway.router.remedy(Some(request), decode, (NOW, false)), None);
+    lab.run(4_000);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+    assert!((0..8).all(|_| lab.serve(Class::FIRST) != "concurrent p0 and d0"));
+}
+
+#[test]
+fn a_removed_engine_is_forgotten_and_a_restarted_one_stays_gray() {
+    let mut lab = Lab::warm(by_cost());
+    lab.break_pairs("p0>d0", SLOW_MS);
+    lab.gateway.change("d0", |status| status.state = State::Dead);
+    lab.run(500);
+    assert_eq!(lab.findings(), [""; 0], "the engine has a finding of its own");
+    lab.gateway.change("d0", |status| status.state = State::Up);
+    lab.run(500);
+    assert_eq!(lab.findings().len(), 1);
+    lab.gateway.send(Input::EngineRemoved(name("d0")));
+    assert_eq!((lab.findings().len(), lab.gateway.fleet().pair_views().len()), (0, 4));
+}
+
+#[test]
+fn gateways_share_a_verdict_and_its_end() {
+    let (mut lab, mut other) = (Lab::warm(by_cost()), Lab::new(Gateway::direct(five_engines())));
+    let mut share = |lab: &Lab| {
+        let update = serde_json::to_value(lab.gateway.fleet().peer_update(&mut None).0).unwrap();
+        other.gateway.send(peer_input(update));
+        other.findings()
+    };
+    lab.break_pairs("p0>", SLOW_MS);
+    assert_eq!(share(&lab), ["KV transfers from p0 are slow"]);
+    lab.set("p0>", USUAL_MS);
+    lab.run(8_000);
+    assert_eq!(share(&lab), [""; 0]);
+}
+
+#[test]
+fn a_pool_of_aggregated_engines_has_no_records() {
+    let mut lab = Lab::new(pool());
+    lab.gateway.serve(&long('a'), 60_000);
+    lab.run(1_000);
+    assert_eq!((lab.gateway.fleet().pair_views(), lab.tests.len()), (vec![], 0));
+}
