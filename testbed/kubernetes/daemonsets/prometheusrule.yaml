@@ -10,11 +10,12 @@ spec:
     - name: seam-rules
       rules:
         # Path severity: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
+        # Only the series of engines without agents have a source. Their node is the gateway.
         - record: seam:path_severity:max
-          expr: max by (cluster, namespace, node, peer, pool, rail) (seam_path_severity)
+          expr: max by (cluster, namespace, node, source, peer, pool, rail) (seam_path_severity)
         # Share of a host's outgoing and incoming paths that are gray, to locate a fault.
         - record: seam:source_gray:ratio
-          expr: avg by (cluster, namespace, node) (seam:path_severity:max >= bool 0.2)
+          expr: avg by (cluster, namespace, node, source) (seam:path_severity:max >= bool 0.2)
         - record: seam:destination_gray:ratio
           expr: avg by (cluster, namespace, peer) (seam:path_severity:max >= bool 0.2)
         - record: seam:decisions:rate1m
@@ -133,21 +134,21 @@ spec:
           for: 30s
           labels: {severity: warning}
           annotations:
-            summary: "path from {{ $labels.node }} to {{ $labels.peer }} on rail {{ $labels.rail }} is gray (severity {{ $value }})"
+            summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
             runbook: docs/operations.md#seampathgray
         - alert: SeamPathQuarantined
           expr: seam:path_severity:max >= 0.8
           for: 15s
           labels: {severity: critical}
           annotations:
-            summary: "path from {{ $labels.node }} to {{ $labels.peer }} on rail {{ $labels.rail }} is quarantined or about to be"
+            summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is quarantined or about to be"
             runbook: docs/operations.md#seampathquarantined
         - alert: SeamNodeGfsHigh
-          expr: max by (cluster, namespace, node, perspective) (seam_node_gfs) >= 0.4
+          expr: max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
           for: 30s
           labels: {severity: warning}
           annotations:
-            summary: "{{ $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
+            summary: "{{ or $labels.engine $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
             runbook: docs/operations.md#seamnodegfshigh
         - alert: SeamNicFault
           expr: max by (cluster, namespace, node, nic) (seam_nic_fault) > 0

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::super::call::{Call, CallError, Outcome, Started};
 use super::super::caller::Caller;
 use super::super::concurrent_legs::{Pair, Stopped, build_legs};
-use super::super::kv::{HeldKv, KvOffer};
+use super::super::kv::{HeldKv, KvOffer, KvOwner};
 use super::super::probes::Timing;
 use super::super::state::Gateway;
 use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, TestEvent};
@@ -166,14 +166,15 @@ impl<'a> Exchange<'a> {
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
         let leg = if returns_offer { Leg::Prefill } else { Leg::PrefillToCache };
         let response = served(self.call(prefill).prefill(leg).await)?;
-        let mut held = HeldKv {
-            offer: returns_offer.then(|| KvOffer::parse(&response)).transpose().map_err(|_| NoOutput::Unserved)?,
+        let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose().map_err(|_| NoOutput::Unserved)?;
+        let owner = KvOwner {
             gateway: self.gateway.clone(),
             prefill: prefill.clone(),
             request: self.request.clone(),
             caller: self.caller.clone(),
             attempt: self.name.clone(),
         };
+        let mut held = HeldKv::new(offer, owner);
         if held
             .offer
             .as_ref()
@@ -186,14 +187,17 @@ impl<'a> Exchange<'a> {
         if let Some(timed) = &mut timed {
             timed.begin();
         }
-        let offer = held.offer.take();
-        let leg = offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg);
+        let offer = held.send_to(decode);
+        let leg = offer.as_deref().map_or(Leg::Aggregated, KvOffer::leg);
         let sent_at = Instant::now();
         let outcome = call.start_successfully(leg).await;
         match &outcome {
-            Ok(Outcome::Served(_)) => timed.iter_mut().for_each(|timed| timed.end(TestEvent::Arrived)),
+            Ok(Outcome::Served(_)) => {
+                held.has_response = true;
+                timed.iter_mut().for_each(|timed| timed.end(TestEvent::Arrived));
+            }
             // The engine has not seen the offer, so another has to free its KV cache.
-            Err(error) if error.failure.cause == Cause::Connect => held.offer = offer,
+            Err(error) if error.failure.cause == Cause::Connect => held.take_back(),
             Ok(Outcome::ClientError(_)) | Err(_) => {}
         }
         Ok((sent_at, served(outcome)?))

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use futures_util::future::OptionFuture;
 
 use super::super::call::{CallError, Outcome};
-use super::super::kv::{HeldKv, KvOffer, SIDE_CHANNEL};
+use super::super::kv::{HeldKv, KvOffer, KvOwner, SIDE_CHANNEL};
 use super::handover::OwnedCall;
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target};
@@ -74,19 +74,15 @@ impl Proxy {
             return Next::Report(StepResult::Failed(Cause::KvUnreachable.because(detail)));
         }
         self.activate_lease(is_placed);
-        // Use the offer only once: after an engine may have fetched the KV cache, a second fetch could return another
-        // prompt's cache.
-        let offer = self.kv.as_mut().and_then(|kv| kv.offer.take());
+        let offer = self.kv.as_mut().and_then(|kv| kv.send_to(decode));
         let started = self.run_leg((attempt, decode), offer.is_some(), |owned| async move {
-            let outcome =
-                owned.call().with_handover().start(offer.as_ref().map_or(Leg::Aggregated, KvOffer::leg)).await;
-            (outcome, offer)
+            owned.call().with_handover().start(offer.as_deref().map_or(Leg::Aggregated, KvOffer::leg)).await
         });
-        let (outcome, offer) = started.await;
+        let outcome = started.await;
         match (&outcome, &mut self.kv) {
-            (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.offer = offer,
-            // The engine has not seen the offer, so another one can still use it.
-            (Err(error), Some(kv)) if error.failure.cause == Cause::Connect => kv.offer = offer,
+            (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.take_back(),
+            (Ok(Outcome::Served(_)), Some(kv)) => kv.has_response = true,
+            (Err(error), Some(kv)) if error.failure.cause == Cause::Connect => kv.take_back(),
             _ => {}
         }
         self.on_response(decode, outcome)
@@ -101,6 +97,6 @@ async fn compute(owned: OwnedCall, returns_offer: bool) -> Result<Outcome<(Bytes
     };
     let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose()?;
     let OwnedCall { gateway, target: prefill, request, caller, attempt, .. } = owned;
-    let held = offer.map(|offer| HeldKv { offer: Some(offer), gateway, prefill, request, caller, attempt });
+    let held = offer.map(|offer| HeldKv::new(Some(offer), KvOwner { gateway, prefill, request, caller, attempt }));
     Ok(Outcome::Served((response, held)))
 }

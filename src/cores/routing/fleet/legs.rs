@@ -1,6 +1,6 @@
 //! What the gateway needs to know in order to send the legs of a split request.
 
-use super::{DecodeSearch, Engine, EngineId, Exclusions, Fleet, Pick, Scope, Target, Verdict};
+use super::{DecodeSearch, EngineId, Exclusions, Fleet, Pick, Scope, Target, Verdict};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::{Demand, PlacementQuery, Policy};
 
@@ -40,9 +40,8 @@ impl Fleet {
         Some(pick.choice(demand).target)
     }
 
-    /// Whether `decode` should free an abandoned KV cache by rejecting its leg, because a fetch would take a bad path.
-    pub(crate) fn discards_by_rejection(&self, demand: &Demand, prefill: EngineId, decode: EngineId) -> bool {
-        let frees = |engine: &Engine| engine.status.frees_rejected_kv(demand.route.path());
-        !self.paths.is_clear((prefill, decode)) && self.engines.by_id(decode).is_some_and(frees)
+    /// Whether this engine has its prefill engine free a KV cache by rejecting the request's leg, which takes no transfer.
+    pub(crate) fn frees_by_rejection(&self, demand: &Demand, decode: EngineId) -> bool {
+        self.engines.by_id(decode).is_some_and(|engine| engine.status.frees_rejected_kv(demand.route.path()))
     }
 }

@@ -3,7 +3,7 @@
 
 use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
-use crate::cores::routing::cost::SPLIT_US;
+use crate::cores::routing::cost::{DOUBT_US, SPLIT_US};
 use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, Verdict};
 use crate::cores::routing::{Exclusions, Fleet, HedgeMode, NotSplit, Policy, Rules, Step, Target};
 
@@ -65,6 +65,10 @@ impl RequestState {
     /// gray paths. `prefill` is the best prefill endpoint.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<(u64, u64)> {
         if fleet.paths.is_all_clear() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+            return None;
+        }
+        // A tolerant request would rather take a slow path than stall the streams of strict ones.
+        if !self.class.is_strict() && prefill.cost.fault_us() < DOUBT_US {
             return None;
         }
         let local_us = self.unsplit_candidate(fleet)?.cost.total_us();

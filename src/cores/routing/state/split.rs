@@ -109,11 +109,12 @@ impl RequestState {
     }
 
     /// Whether cost decides between splitting and serving aggregated on a decode engine. That applies only to a
-    /// request's first attempt.
+    /// request's first attempt: later, a decode engine is credited with a prompt that may never have arrived.
     fn may_stay_local(&self, fleet: &Fleet) -> bool {
         let Rules { splits_by_cost, policy, prefill_policy, decode_policy, .. } = self.rules;
         splits_by_cost
             && self.attempt_count == 0
+            && !self.is_hedged
             && [policy, prefill_policy, decode_policy] == [Policy::Seam; 3]
             && self.rules.allows_aggregated(fleet, &self.demand)
     }

@@ -15,7 +15,7 @@ const PREFILL_MS: u64 = 400;
 const USUAL_MS: u64 = 100;
 const SLOW_MS: u64 = 1_000;
 const HANGS: u64 = u64::MAX;
-const STEP_MS: u64 = 10;
+const STEP_MS: u64 = 50;
 
 type Names = (String, String);
 
@@ -40,6 +40,8 @@ struct Lab {
     fetched: Vec<(String, Mono, u64)>,
     failures: BTreeMap<String, u64>,
     runs_tests: bool,
+    /// The engine that repeats its last metrics.
+    stalled: Option<&'static str>,
     /// The pair and the size of each test.
     tests: Vec<(String, u64)>,
     prompts: u64,
@@ -78,6 +80,7 @@ impl Lab {
             fetched,
             failures,
             runs_tests: true,
+            stalled: None,
             tests,
             prompts: 0,
         }
@@ -220,6 +223,10 @@ impl Lab {
     fn poll(&mut self) {
         let now = self.gateway.now;
         for engine in self.gateway.engine_names() {
+            if self.stalled == Some(&engine) {
+                self.gateway.change(&engine, |_| ());
+                continue;
+            }
             let fetching =
                 self.fetches.iter().filter(|it| it.pair.1 == engine && now.ms_since(it.since) < it.ms).count();
             let recent = self.fetched.iter().filter(|(to, at, _)| *to == engine && now.ms_since(*at) < 5_000);

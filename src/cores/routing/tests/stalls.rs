@@ -19,7 +19,7 @@ impl Gateway {
 
     fn remedy(&self, request: u64, target: &Target) -> &'static str {
         match self.router.remedy(Some(request), target, (NOW, false)) {
-            Some(Remedy::Copy(_)) => "copy",
+            Some(Remedy::Copy(_) | Remedy::Hedge(_)) => "copy",
             Some(Remedy::Abandon(_)) => "abandon",
             Some(Remedy::Discard(_)) => "discard",
             None => "stay",

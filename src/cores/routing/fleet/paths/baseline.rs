@@ -166,7 +166,6 @@ impl Limit {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cores::routing::EngineId;
 
     fn size(tokens: u64, beside_tokens: u64) -> Size {
         Size { tokens, beside_tokens }
@@ -175,7 +174,7 @@ mod tests {
     fn samples(all: impl IntoIterator<Item = (u64, u64)>) -> Samples {
         let mut samples = Samples::default();
         for (tokens, ms) in all {
-            samples.add(Sample { pair: (EngineId(1), EngineId(2)), size: size(tokens, 0), ms }, OWN_SAMPLES);
+            samples.add(Sample { pair: Pair::default(), size: size(tokens, 0), ms }, OWN_SAMPLES);
         }
         samples
     }

@@ -1,6 +1,7 @@
 //! What a path costs a request of each class, and when an overdue request may be copied.
 
 use super::baseline::HANGS_AFTER_MS;
+use super::record::Trouble;
 use super::timing::MAX_BESIDE;
 use super::transfer::Owner;
 use super::{Pair, Paths};
@@ -52,7 +53,7 @@ impl Paths {
     }
 
     fn cost_of_trouble(&self, (pair, culprit): (Pair, Pair), usual_us: u64, is_strict: bool) -> PathCost {
-        let Some(fault) = self.trouble(culprit).map(|it| it.fault) else {
+        let Some(trouble @ Trouble { fault, .. }) = self.trouble(culprit) else {
             return PathCost { token_us: usual_us, penalty_us: 0 };
         };
         let sharing = self.in_flight.values().rev().take(MAX_BESIDE).filter(|other| {
@@ -61,7 +62,9 @@ impl Paths {
         });
         // On average, half of each transfer in flight is left.
         let backlog_us = sharing.map(|other| other.new_tokens).sum::<u64>().saturating_mul(fault.token_us()) / 2;
-        let (token_us, doubts) = if is_strict || fault.is_total() {
+        let (token_us, doubts) = if is_strict && trouble.is_weak() {
+            (fault.token_us(), 0)
+        } else if is_strict || fault.is_total() {
             let is_own = pair == culprit || self.is_blamed(pair.0) || self.is_blamed(pair.1);
             (fault.token_us() * CLASS_WEIGHT, if is_own { 2 } else { 1 })
         } else {
@@ -86,6 +89,11 @@ impl Paths {
     /// The microseconds that each token queued on a prefill engine will hold its link for, if that is suspected.
     pub(crate) fn suspected_token_us(&self, prefill: EngineId) -> u64 {
         self.suspects.get(&prefill).and_then(|pair| self.trouble(*pair)).map_or(0, |it| it.fault.token_us())
+    }
+
+    /// Whether the pair's transfers hang or fail.
+    pub(crate) fn is_failing(&self, pair: Pair) -> bool {
+        self.trouble(pair).is_some_and(|trouble| trouble.fault.is_total())
     }
 
     /// Whether a gray pair is the reason to avoid this one.

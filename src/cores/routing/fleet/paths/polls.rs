@@ -85,6 +85,9 @@ impl Fleet {
         let hidden = transfers.iter().filter(|it| may_be_hidden(it)).count() as u32;
         // The requests that wait for KV although their responses might have begun.
         let unexplained = fetching.saturating_sub(transfers.len() as u32 - hidden).saturating_sub(of_peers);
+        // An engine that has stalled repeats its last metrics, which lack the transfers that have begun since.
+        let late = transfers.iter().filter(|it| it.is_late && !it.has_failed && polled_at >= it.due()).count() as u32;
+        let are_all_fetching = fetching >= late.max(1);
         for mut transfer in transfers {
             let (owner, age_ms) = (transfer.owner, polled_at.ms_since(transfer.since));
             if is_full && transfer.strikes == 0 {
@@ -102,7 +105,7 @@ impl Fleet {
                 }
             }
             let is_overdue = transfer.is_late && polled_at >= transfer.due();
-            if is_overdue && fetching > 0 && self.paths.counts_transfers(id.engine) {
+            if is_overdue && are_all_fetching && self.paths.counts_transfers(id.engine) {
                 self.strike(&mut transfer, age_ms);
                 self.excuse(&transfer);
             }
@@ -176,6 +179,7 @@ impl Fleet {
                 }
             } else if transfer.is_timed() {
                 if longest_ms >= took_ms.saturating_sub(transfer.expected_ms()) / 2 {
+                    self.change_record(transfer.pair(), |record| record.record_slow(transfer.fault(took_ms)));
                     self.strike(&mut transfer, took_ms);
                 } else {
                     self.change_record(transfer.pair(), |record| record.withdraw(&transfer));

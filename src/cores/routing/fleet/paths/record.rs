@@ -13,10 +13,12 @@
 use serde::{Deserialize, Serialize};
 
 use super::baseline::{LARGE_TOKENS, Reference, Samples};
-use super::transfer::{Signal, Transfer};
+use super::transfer::Transfer;
 use crate::base::core::Mono;
 
-const STRIKES_TO_GRAY: u8 = 3;
+pub(super) const STRIKES_TO_GRAY: u8 = 3;
+/// A fault must also have lasted this many milliseconds, which is longer than an engine usually stalls.
+pub(super) const MIN_FAULT_MS: u64 = 1_500;
 /// A gray pair needs this many passes, and twice as many after each relapse.
 const PASSES: u8 = 2;
 const MAX_DOUBLINGS: u8 = 3;
@@ -90,6 +92,12 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
+    /// Whether it rests on one transfer that has ended only a little late, as noise makes some.
+    pub(super) fn is_weak(&self) -> bool {
+        let Fault { symptom, took_ms, usual_ms, .. } = self.fault;
+        self.strikes == 0 && symptom == Symptom::Slow && took_ms / 3 < usual_ms
+    }
+
     /// Whether a good transfer was large enough to show the fault, and began after it.
     pub(super) fn is_refuted_by(&self, transfer: &Transfer) -> bool {
         let needed = self.fault.tokens.min(self.test_tokens);
@@ -151,9 +159,14 @@ impl Record {
         };
         (trouble.passes, trouble.judged_at) = (0, now);
         trouble.failed_at = trouble.failed_at.max(transfer.since);
-        // A lower bound replaces only a smaller figure.
-        let is_exact = matches!(fault.symptom, Symptom::Slow | Symptom::Failed);
-        if is_exact || fault.token_us() > trouble.fault.token_us() {
+        let is_news = match fault.symptom {
+            Symptom::Failed => true,
+            // A transfer that has failed seems slow until the next poll.
+            Symptom::Slow | Symptom::Overdue | Symptom::Hanging if trouble.fault.is_total() => false,
+            Symptom::Slow | Symptom::Hanging => true,
+            Symptom::Overdue => fault.token_us() > trouble.fault.token_us(),
+        };
+        if is_news {
             trouble.fault = fault;
         }
         if transfer.is_test() && fault.symptom == Symptom::Slow && fault.took_ms / 4 >= transfer.limit_ms() {
@@ -172,16 +185,27 @@ impl Record {
         if !is_connected || is_outdated || transfer.strikes == 0 && transfer.since < trouble.strikes_from {
             return;
         }
-        // A slow GPU would explain a time that includes the prompt, so only a cached prompt gives the last strike.
-        let is_ambiguous = transfer.signal == Signal::PrefillEnd && !transfer.is_prompt_cached;
-        let most = if is_ambiguous { trouble.strikes.max(STRIKES_TO_GRAY - 1) } else { STRIKES_TO_GRAY };
+        let most = if transfer.can_prove_fault() { STRIKES_TO_GRAY } else { trouble.strikes.max(STRIKES_TO_GRAY - 1) };
         trouble.strikes = trouble.strikes.saturating_add(total.saturating_sub(transfer.strikes)).min(most);
         trouble.strikes_from = trouble.strikes_from.max(transfer.due().min(transfer.ended_at.unwrap_or(now)));
         transfer.strikes = transfer.strikes.max(total);
-        if trouble.strikes >= STRIKES_TO_GRAY && !trouble.is_gray {
+        if trouble.strikes >= STRIKES_TO_GRAY && now.ms_since(trouble.since) >= MIN_FAULT_MS {
+            self.mark_gray(now);
+        }
+    }
+
+    pub(super) fn mark_gray(&mut self, now: Mono) {
+        if let Some(trouble) = self.trouble.as_mut().filter(|trouble| !trouble.is_gray) {
             trouble.is_gray = true;
             let has_relapsed = self.restored_at.is_some_and(|at| now.ms_since(at) < MEMORY_MS);
             self.relapses = if has_relapsed { self.relapses.saturating_add(1) } else { 0 };
+        }
+    }
+
+    /// Takes a late transfer that has certainly not failed.
+    pub(super) fn record_slow(&mut self, fault: Fault) {
+        if let Some(trouble) = self.trouble.as_mut().filter(|trouble| trouble.fault.is_total()) {
+            trouble.fault = fault;
         }
     }
 

@@ -12,9 +12,9 @@ use crate::cores::routing::{Demand, Route, Subject};
 
 /// The pause between the tests of a pair that is in doubt, and between those of a gray pair that passes, in milliseconds.
 const DOUBT_PAUSE_MS: u64 = 200;
-const PASS_PAUSE_MS: u64 = 1_000;
+const PASS_PAUSE_MS: u64 = 500;
 /// The interval between the tests of a gray pair or host is a quarter of its fault's age, within these milliseconds.
-const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 6_000);
+const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 4_000);
 /// The limit on a gateway's tests in flight.
 const MAX_TESTS: usize = 32;
 /// A test leaves this many tokens of the context to special tokens and to its output.
@@ -110,7 +110,7 @@ impl Fleet {
                     if is_prefill { ((suspect, partner.id), (from, 0)) } else { ((partner.id, suspect), (0, to)) };
                 let is_independent = !paths.is_troubled(pair) && !paths.suspects.contains_key(&partner.id);
                 if is_independent
-                    && has_paused(pair, if trouble.is_gray { interval_ms(trouble) } else { PASS_PAUSE_MS })
+                    && has_paused(pair, if trouble.is_gray { interval_ms(trouble) } else { 2 * PASS_PAUSE_MS })
                 {
                     let paced_by = if is_alone { None } else { Some(suspect) };
                     want(if is_alone { 2 } else { 3 }, Wanted { pair, ranks, tokens: trouble.test_tokens, paced_by });

@@ -4,11 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::baseline::{HANGS_AFTER_MS, LARGE_TOKENS, LATE_FACTOR, Limit, OWN_SAMPLES, Sample, Size};
-use super::record::{DOUBT_HOLDS_MS, Record};
+use super::record::{DOUBT_HOLDS_MS, MIN_FAULT_MS, Record, STRIKES_TO_GRAY};
 use super::transfer::{Owner, Signal, Transfer};
 use super::{MAX_PAIRS, Pair, has};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{Dispatcher, Endpoint, EndpointId, Engine, Fleet, Target};
+use crate::cores::routing::fleet::{Dispatcher, Endpoint, EndpointId, Engine, EngineId, Fleet, Target};
 use crate::cores::routing::{Demand, Subject};
 use crate::engines::connector::Calls;
 
@@ -246,6 +246,9 @@ impl Fleet {
         let fault = transfer.fault(transfer.elapsed_ms(now));
         self.change_record(transfer.pair(), |record| record.doubt(now, transfer, fault, is_first));
         if !self.paths.counts_transfers(transfer.decode.engine) {
+            if transfer.is_complete {
+                self.change_record(transfer.pair(), |record| record.record_slow(fault));
+            }
             self.strike(transfer, fault.took_ms);
         }
     }
@@ -253,7 +256,26 @@ impl Fleet {
     /// Adds the strikes of a transfer that has certainly spent much of `took_ms` on its path.
     pub(super) fn strike(&mut self, transfer: &mut Transfer, took_ms: u64) {
         let (now, total) = (self.now, if took_ms / LATE_FACTOR >= transfer.limit_ms() { 2 } else { 1 });
-        self.change_record(transfer.pair(), |record| record.strike(now, transfer, total));
+        let (pair, before) = (transfer.pair(), transfer.strikes);
+        self.change_record(pair, |record| record.strike(now, transfer, total));
+        // A test is independent of the stall that may have delayed the others.
+        if transfer.is_test() && transfer.strikes > before && transfer.can_prove_fault() {
+            [pair.0, pair.1].into_iter().for_each(|engine| self.pool_strikes(engine));
+        }
+    }
+
+    /// The strikes of a suspect's pairs count together, because one fault at its end would cause them all.
+    fn pool_strikes(&mut self, engine: EngineId) {
+        let (now, paths) = (self.now, &self.paths);
+        let Some(first) = paths.suspects.get(&engine).and_then(|pair| paths.trouble(*pair)) else { return };
+        let own = paths.troubled.iter().filter(|pair| has(**pair, engine));
+        let struck =
+            own.filter_map(|pair| Some((*pair, paths.trouble(*pair)?.strikes))).filter(|(_, strikes)| *strikes > 0);
+        let (pairs, strikes): (Vec<Pair>, Vec<u8>) = struck.unzip();
+        let total = strikes.into_iter().fold(0, u8::saturating_add);
+        if total >= STRIKES_TO_GRAY && now.ms_since(first.since) >= MIN_FAULT_MS {
+            pairs.into_iter().for_each(|pair| self.change_record(pair, |record| record.mark_gray(now)));
+        }
     }
 
     /// Keeps a decode leg that waits for its KV cache from making its endpoint silent.

@@ -77,6 +77,11 @@ impl Transfer {
         matches!(self.signal, Signal::FirstToken | Signal::PrefillEnd)
     }
 
+    /// Whether it may give the last strike. A slow GPU would explain a time that includes computing the prompt.
+    pub(super) fn can_prove_fault(&self) -> bool {
+        self.signal != Signal::PrefillEnd || self.is_prompt_cached
+    }
+
     /// The endpoint whose other prompts delay the signal.
     pub(super) fn delayed_by(&self) -> EndpointId {
         if self.signal == Signal::PrefillEnd { self.prefill } else { self.decode }

@@ -26,6 +26,7 @@ fn an_overdue_strict_request_gets_one_copy_that_avoids_its_pair() {
     lab.run(250);
     assert_eq!(remedy(&lab, request), None, "it is not overdue yet");
     lab.run(750);
+    assert_eq!(lab.findings(), [""; 0], "the pair is only in doubt");
     let why = "the KV transfer from p0 to d0 took over 1000 ms, against 100 ms".to_owned();
     assert_eq!(remedy(&lab, request), Some(Remedy::Hedge(why)));
     let copy = hedge(&mut lab, request).unwrap();

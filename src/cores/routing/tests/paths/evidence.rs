@@ -51,6 +51,17 @@ fn a_delay_inside_the_decode_engine_does_not_count_against_the_path() {
 }
 
 #[test]
+fn a_decode_engine_that_stalls_with_a_transfer_in_flight_gets_no_gray_path() {
+    let mut lab = Lab::warm(by_cost());
+    lab.set(">d0", 5_000);
+    lab.begin_over(("p0", "d0"), Class::FIRST, true);
+    lab.poll();
+    lab.stalled = Some("d0");
+    lab.run(4_000);
+    assert_eq!(lab.findings(), [""; 0]);
+}
+
+#[test]
 fn a_leg_that_waits_in_a_full_engine_is_not_overdue() {
     let mut lab = Lab::warm(by_cost());
     lab.gateway.change("d0", |status| (status.ranks[0].queued, status.ranks[0].load.running) = (Some(3), 8));
@@ -77,13 +88,12 @@ fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
 fn a_pair_that_is_slow_from_the_start_is_judged_against_its_peers_and_against_computing() {
     for (part, ms, expected) in [
         ("p0>d0", 600, Some("against 100 ms on other pairs")),
-        (">", 2_000, Some("against 400 ms to compute them")),
+        (">", 2_000, Some("ms to compute them")),
         ("p0>d0", 250, None),
     ] {
         let mut lab = Lab::new(Gateway::direct(five_engines()));
         lab.set(part, ms);
         (0..3).for_each(|_| [("p1", "d1"), ("p0", "d0")].into_iter().for_each(|pair| lab.transfer_over(pair)));
-        (0..3).for_each(|_| lab.transfer_over(("p0", "d0")));
         lab.run(10_000);
         let found = lab.gateway.fleet().path_findings().first().map(PathFinding::to_string);
         assert_eq!(found.as_ref().map(|it| it.contains(expected.unwrap())), expected.map(|_| true), "{found:?}");

@@ -18,7 +18,7 @@ fn a_gray_pair_returns_by_its_tests_and_not_by_time() {
         let before = lab.tests.len();
         keep_busy(&mut lab, 120_000);
         assert_eq!(lab.findings().len(), 1, "{part}");
-        assert!(lab.tests.len() - before <= 30, "{part}: {:?}", lab.tested());
+        assert!(lab.tests.len() - before <= 40, "{part}: {:?}", lab.tested());
         lab.set(part, USUAL_MS);
         lab.run(10_000);
         assert!(lab.is_all_clear(), "{part}");
