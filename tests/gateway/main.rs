@@ -26,6 +26,7 @@ mod examine;
 mod faults;
 mod further_routes;
 mod gray;
+mod gray_pairs;
 mod intake;
 mod interruptions;
 mod listener;

@@ -1,0 +1,58 @@
+//! A KV path that hangs between two healthy engines, seen by a gateway without agents.
+
+use seam::api::Status;
+use seam::unstable::routing::EngineRole::{Decode, Prefill};
+use serde_json::json;
+
+use crate::engines::{Engines, expected_text, options};
+use crate::mesh::{Host, PLAIN, plain, text, with};
+use crate::support::common::until;
+
+/// The sum of the series whose lines begin with `start`.
+async fn metric(gateway: &Host, start: &str) -> f64 {
+    let text = gateway.client.text("/metrics").await.unwrap();
+    let value = |line: &str| line.rsplit_once(' ').unwrap().1.parse::<f64>().unwrap();
+    text.lines().filter(|line| line.starts_with(start)).map(value).sum()
+}
+
+async fn names_a_pair(gateway: &Host) -> bool {
+    let status: Status = gateway.client.get("/v1/status").await.unwrap();
+    status.notes.iter().any(|note| note.contains("KV transfers from"))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_hanging_pair_is_copied_around_named_and_restored_and_holds_no_kv() {
+    let engines = Engines::default();
+    let [p0, d0, d1] = [(); 3].map(|()| engines.start(options()));
+    let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode), (&d1, Decode)], &["gateway.local=false"]).await;
+    let mut number = 0;
+    let mut serve = async || {
+        number += 1;
+        let body = with(plain(number), &json!({"stream": true}));
+        assert_eq!(text(&gateway.ask(PLAIN, &body).await, true), expected_text(&body));
+    };
+
+    d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 600_000));
+    until("the pair is named", async || {
+        serve().await;
+        names_a_pair(&gateway).await
+    })
+    .await;
+    until("the metrics show the copy, the tests and the path's score", async || {
+        metric(&gateway, "seam_gateway_hedges_total").await > 0.0
+            && metric(&gateway, "seam_gateway_transfer_tests_total").await > 0.0
+            && metric(&gateway, "seam_path_gfs{").await > 0.5
+    })
+    .await;
+    gateway.shows("seam_gateway_engines{state=\"up\"} 3").await;
+
+    d0.clear_faults();
+    until("the pair is restored", async || {
+        serve().await;
+        !names_a_pair(&gateway).await
+    })
+    .await;
+    until("no KV is held", async || engines.kv().held == 0).await;
+    assert_eq!(engines.kv().expired, 0);
+    gateway.ends().await;
+}
