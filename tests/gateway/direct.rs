@@ -107,22 +107,14 @@ async fn a_slow_engine_is_avoided_and_used_again_when_it_recovers() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_pair_with_slow_transfers_is_avoided() {
     let engines = Engines::default();
-    // The gateway takes at most five samples of a pair per second, so faster requests would not all count.
-    let [p0, d0, d1] =
-        [(); 3].map(|()| engines.start(Options { prefill_time: Duration::from_millis(350), ..options() }));
-    let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode), (&d1, Decode)], &[]).await;
+    let [p0, d0, d1] = [(); 3].map(|()| engines.start(options()));
+    let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode), (&d1, Decode)], &["gateway.local=false"]).await;
     let pair = async |number| {
         let reply = gateway.ask(PLAIN, &with(plain(number), &json!({"stream": true}))).await;
         reply.events().iter().find_map(|event| event["system_fingerprint"].as_str().map(str::to_owned)).unwrap()
     };
     let (slow, mut number) = (format!("{}>{}", p0.name(), d0.name()), 0);
-    // A pair is compared with its own history, which needs eight samples.
-    let mut seen = 0;
-    while seen < 12 {
-        number += 1;
-        seen += usize::from(pair(number).await == slow);
-    }
-    d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 900));
+    d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 3_000));
     until("the pair counts as slow", async || {
         number += 1;
         pair(number).await;
@@ -139,17 +131,15 @@ async fn a_pair_with_slow_transfers_is_avoided() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_gateway_without_traffic_learns_of_a_slow_pair_from_another() {
     let (mut mesh, engines) = (Mesh::new(), Engines::default());
-    let [p0, d0] = [(); 2].map(|()| engines.start(Options { prefill_time: Duration::from_millis(350), ..options() }));
+    let [p0, d0] = [(); 2].map(|()| engines.start(options()));
     let entry = |url, role| format!("\n[[engines]]\nurl = '{url}'\nrole = '{role}'\n");
-    let listed = entry(p0.url(), "prefill") + &entry(d0.url(), "decode");
+    let listed = "local = false\n".to_owned() + &entry(p0.url(), "prefill") + &entry(d0.url(), "decode");
     let (busy, idle) = (mesh.gateway_with("g0", &listed).await, mesh.gateway_with("g1", &listed).await);
     tokio::join!(busy.knows(2), idle.knows(2));
     let mut number = 0;
-    // Until the gateways have met, samples are lost, so alternate until the idle one has a baseline and then slow ones.
+    d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 3_000));
     until("the idle gateway counts the pair as slow", async || {
         number += 1;
-        let fetch_ms = if number % 20 < 14 { 0 } else { 900 };
-        d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), fetch_ms));
         assert_eq!(busy.ask(PLAIN, &with(plain(number), &json!({"stream": true}))).await.status, 200);
         let status: Status = idle.client.get("/v1/status").await.unwrap();
         status.notes.iter().any(|note| note.contains("KV transfers from"))

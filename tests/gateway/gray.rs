@@ -58,31 +58,25 @@ async fn an_agent_detects_its_slow_engines_recovery_without_client_traffic() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn slow_kv_transfers_count_only_against_the_path_between_the_two_engines() {
     let mut mesh = Mesh::new();
-    // Without bulk probes, only handovers measure bandwidth.
-    let small = "[probe]\nbulk_interval = \"1h\"\n";
-    let p0 = mesh.host_with("p0", "prefill", options(), small).await;
-    let p1 = mesh.host_with("p1", "prefill", options(), small).await;
+    let (p0, p1) = (mesh.host("p0", "prefill").await, mesh.host("p1", "prefill").await);
     let d0 = mesh.host("d0", "decode").await;
-    let gateway = mesh.gateway().await;
+    let gateway = mesh.gateway_with("g0", "local = false").await;
     gateway.knows(3).await;
-    let ratio = async |prefill| seen(prefill, "d0").await.and_then(|line| line.health.bandwidth_ratio);
+    let is_admissible = async |prefill| seen(prefill, "d0").await.map(|line| line.admissible);
+    until("both paths are admissible", async || {
+        (is_admissible(&p0).await, is_admissible(&p1).await) == (Some(true), Some(true))
+    })
+    .await;
     let mut number = 0;
-    let slow_fetch = |from: &Host, ms| {
-        d0.engine().set_faults(|faults| _ = faults.slow_fetch_ms.insert(from.engine().name().to_owned(), ms));
-    };
-    slow_fetch(&p1, 200);
-    until("both paths have a bandwidth baseline", async || {
-        ask(&gateway, &mut number, 1).await;
-        ratio(&p0).await.is_some() && ratio(&p1).await.is_some()
-    })
-    .await;
-    slow_fetch(&p0, 2_000);
-    until("one path is slow, and the other is not", async || {
+    d0.engine().set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.engine().name().to_owned(), 3_000));
+    until("one path is gray with a score to match, and the other is not", async || {
         ask(&gateway, &mut number, 2).await;
-        ratio(&p0).await.is_some_and(|ratio| ratio < 0.4) && ratio(&p1).await.is_some_and(|ratio| ratio >= 0.6)
+        let metrics = p0.client.text("/metrics").await.unwrap();
+        let scores = metrics.lines().filter(|line| line.starts_with("seam_path_gfs{") && line.contains("d0"));
+        let is_high = scores.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).any(|gfs| gfs > 0.5);
+        is_high && (is_admissible(&p0).await, is_admissible(&p1).await) == (Some(false), Some(true))
     })
     .await;
-    assert!(!seen(&p0, "d0").await.unwrap().admissible);
     for host in [gateway, p0, p1, d0] {
         host.ends().await;
     }

@@ -32,7 +32,7 @@ async fn a_hanging_pair_is_copied_around_named_and_restored_and_holds_no_kv() {
         assert_eq!(text(&gateway.ask(PLAIN, &body).await, true), expected_text(&body));
     };
 
-    d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 600_000));
+    d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 6_000));
     until("the pair is named", async || {
         serve().await;
         names_a_pair(&gateway).await

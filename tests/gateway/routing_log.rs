@@ -219,7 +219,9 @@ fn assert_opens_whole(log: &Path, requests: usize) {
 
     let entries = lines(log, "journal cat --snapshots");
     let last = entries.iter().rfind(|line| line["entry"]["kind"] == "snapshot").unwrap();
-    let engines = last["entry"]["snapshot"]["fleet"]["engines"].as_array().unwrap();
+    let engines = &last["entry"]["snapshot"]["fleet"]["engines"];
+    // Up to 0.4 they are a plain list.
+    let engines = engines.get("all").unwrap_or(engines);
     assert!(engines[0]["status"]["url"].is_string(), "a snapshot is shown as its build wrote it");
 }
 

@@ -161,7 +161,7 @@ impl Drop for HeldKv {
         if let Some(offer) = self.offer.take() {
             cores.runtime.spawn(self.owner.clone().discard(offer));
         } else if let Some((offer, decode)) = self.sent.take()
-            && cores.router.read(|fleet, _| fleet.paths.is_troubled((source, decode)))
+            && cores.router.read(|fleet, _| fleet.has_had_trouble((source, decode)))
         {
             cores.runtime.spawn(self.owner.clone().free_after_failure(offer, decode, self.has_response));
         }

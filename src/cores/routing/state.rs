@@ -104,6 +104,8 @@ pub(crate) struct RequestState {
     copy_of: Option<u64>,
     /// The request has had a copy because its handover was overdue, or is such a copy.
     is_hedged: bool,
+    /// The `retries` and `wait_ms` that such a copy gets back if it responds, so that its stream can be resumed.
+    suspended_limits: Option<(u32, u64)>,
     /// The key that matches its client's retry, kept because `demand.blocks` is freed when the response begins.
     retry_key: u64,
     /// The engine that its first attempt avoids, because that has broken the client's last stream.
@@ -219,6 +221,7 @@ impl RequestState {
             confined_to: None,
             copy_of: None,
             is_hedged: false,
+            suspended_limits: None,
             retry_key: 0,
             avoided: None,
             history: MoveHistory::default(),
@@ -321,6 +324,9 @@ impl RequestState {
 
     /// Records that the first bytes of the response have arrived.
     pub(crate) fn start_response(&mut self, fleet: &mut Dispatcher<'_>) {
+        if let Some(limits) = self.suspended_limits.take() {
+            (self.rules.retries, self.rules.wait_ms) = limits;
+        }
         match &self.stage {
             // An engine that can generate nothing may still reject requests, and count tokens.
             _ if self.outcome == Outcome::Invalid || self.demand.route.only_tokenizes() => {}

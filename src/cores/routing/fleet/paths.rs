@@ -51,6 +51,8 @@ pub(crate) struct Paths {
     troubled: BTreeSet<Pair>,
     /// Each suspect, with the pair that made it one.
     suspects: BTreeMap<EngineId, Pair>,
+    /// The suspects whose own end is at fault: several of their pairs are gray, and none has been good since.
+    blamed: BTreeSet<EngineId>,
     /// The latest good transfers of all pairs, by the hash of their base model.
     of_model: BTreeMap<u64, Samples>,
     in_flight: BTreeMap<Owner, Transfer>,
@@ -103,12 +105,11 @@ impl Paths {
         self.troubled.iter().copied().filter(|pair| self.is_gray(*pair))
     }
 
-    /// Whether the engine's own end is at fault: several of its pairs are gray, and none has been good since.
     fn is_blamed(&self, engine: EngineId) -> bool {
-        self.suspects.contains_key(&engine) && self.gray_pairs().filter(|pair| has(*pair, engine)).nth(1).is_some()
+        self.blamed.contains(&engine)
     }
 
-    /// Derives `troubled` and `suspects` from the records. `changed` may have become troubled.
+    /// Derives `troubled`, `suspects` and `blamed` from the records. `changed` may have become troubled.
     fn reindex(&mut self, engines: &Engines, changed: impl IntoIterator<Item = Pair>) {
         let is_up = |id| engines.by_id(id).is_some_and(Engine::is_up);
         let pairs = std::mem::take(&mut self.troubled).into_iter().chain(changed);
@@ -130,6 +131,9 @@ impl Paths {
                 self.suspects.insert(pair.1, pair);
             }
         }
+        let mut seen = BTreeSet::new();
+        let ends = self.gray_pairs().flat_map(|(prefill, decode)| [prefill, decode]);
+        self.blamed = ends.filter(|engine| self.suspects.contains_key(engine) && !seen.insert(*engine)).collect();
     }
 
     /// Drops the doubts that nothing has confirmed, and notices the engines that have gone down or come up.
@@ -144,10 +148,14 @@ impl Paths {
         self.reindex(engines, troubled);
     }
 
-    /// Notes that an engine has restarted. Its pairs connect again, and those that are gray stay so.
+    /// Notes that an engine has restarted. Its pairs connect again, and those that are gray stay so. The others lose
+    /// their past, because the engine's settings may have changed.
     pub(super) fn record_restart(&mut self, id: EngineId) {
         for (_, record) in self.records.iter_mut().filter(|(pair, _)| has(**pair, id)) {
             record.connected_at = None;
+            if record.trouble.is_none() {
+                record.samples = Samples::default();
+            }
         }
     }
 

@@ -67,7 +67,7 @@ impl RequestState {
         if fleet.paths.is_all_clear() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
-        // A tolerant request would rather take a slow path than stall the streams of strict ones.
+        // A tolerant request would rather take a usable slow path than stall the streams of strict ones.
         if !self.class.is_strict() && prefill.cost.fault_us() < DOUBT_US {
             return None;
         }
@@ -162,7 +162,7 @@ impl RequestState {
         let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.class.is_strict();
         let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
         let Stage::Decoding { prefill, decode } = &self.stage else { return None };
-        if !is_wanted || !is_first || !self.can_be_copied() || !fleet.paths.is_troubled(overdue.pair) {
+        if !is_wanted || !is_first || !self.can_be_copied() {
             return None;
         }
         let detour = self.detour(fleet, overdue.pair, &self.failed_prefill)?;
@@ -192,6 +192,7 @@ impl RequestState {
             copy_of: Some(self.number),
             is_hedged: true,
             was_admitted: true,
+            suspended_limits: Some((self.rules.retries, self.rules.wait_ms)),
             failed_pairs: vec![pair],
             not_split,
             ..copy

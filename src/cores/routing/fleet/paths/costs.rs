@@ -1,7 +1,7 @@
 //! What a path costs a request of each class, and when an overdue request may be copied.
 
 use super::baseline::HANGS_AFTER_MS;
-use super::record::Trouble;
+use super::record::{DOUBT_HOLDS_MS, Record, Trouble};
 use super::timing::MAX_BESIDE;
 use super::transfer::Owner;
 use super::{Pair, Paths};
@@ -109,6 +109,12 @@ impl Paths {
 }
 
 impl Fleet {
+    /// Whether the pair is in doubt or gray, or has just been. A transfer of that time may still hang.
+    pub(crate) fn has_had_trouble(&self, pair: Pair) -> bool {
+        let has_changed = |record: &Record| record.version > 0 && self.now.ms_since(record.changed_at) < DOUBT_HOLDS_MS;
+        self.paths.is_troubled(pair) || self.paths.records.get(&pair).is_some_and(has_changed)
+    }
+
     pub(crate) fn overdue_handover(&self, request: u64) -> Option<Overdue> {
         let transfer = self.paths.in_flight.get(&Owner::Request(request)).filter(|it| it.is_late && !it.has_failed)?;
         let (pair, elapsed_ms) = (transfer.pair(), transfer.elapsed_ms(self.now));

@@ -105,7 +105,9 @@ impl Fleet {
                 }
             }
             let is_overdue = transfer.is_late && polled_at >= transfer.due();
-            if is_overdue && are_all_fetching && self.paths.counts_transfers(id.engine) {
+            // An engine may not say why its requests wait. A test is sent only if there is room for it.
+            let is_fetching = are_all_fetching && (tells_fetching || transfer.is_test());
+            if is_overdue && is_fetching && self.paths.counts_transfers(id.engine) {
                 self.strike(&mut transfer, age_ms);
                 self.excuse(&transfer);
             }

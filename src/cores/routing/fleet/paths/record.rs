@@ -92,6 +92,12 @@ pub(super) struct Trouble {
 }
 
 impl Trouble {
+    /// The part whose changes matter to placement and to other gateways. The times of an overdue transfer always change.
+    pub(super) fn verdict(&self) -> impl PartialEq + use<> {
+        let fault = (self.fault.symptom, self.fault.token_us().checked_ilog2());
+        (self.is_gray, self.strikes, self.passes, self.is_prefill_cleared, self.is_decode_cleared, fault)
+    }
+
     /// Whether it rests on one transfer that has ended only a little late, as noise makes some.
     pub(super) fn is_weak(&self) -> bool {
         let Fault { symptom, took_ms, usual_ms, .. } = self.fault;
@@ -107,6 +113,8 @@ impl Trouble {
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Record {
+    /// The hash of the model that its transfers were of. Another model's KV cache has another size.
+    pub(super) model: Option<u64>,
     pub(super) samples: Samples,
     /// The last time that the gateway's own clock gave a sample.
     pub(super) timed_at: Option<Mono>,
@@ -136,13 +144,15 @@ impl Record {
         PASSES << self.relapses.min(MAX_DOUBLINGS)
     }
 
-    /// Takes a bad transfer, unless a later one has been good. `is_first` is set if it has not been reported before.
+    /// Takes a bad transfer. `is_first` is set if it has not been reported before.
+    ///
+    /// A later good transfer does not prevent a doubt, because that may have been smaller, or between other ranks.
     pub(super) fn doubt(&mut self, now: Mono, transfer: &Transfer, fault: Fault, is_first: bool) {
         let is_outdated = self.passed_at.is_some_and(|at| at > transfer.since);
         let trouble = match &mut self.trouble {
             Some(_) if is_outdated => return,
             Some(trouble) => trouble,
-            None if is_outdated && fault.symptom != Symptom::Failed || !is_first => return,
+            None if !is_first => return,
             none => none.insert(Trouble {
                 fault,
                 is_gray: false,
@@ -185,11 +195,11 @@ impl Record {
         if !is_connected || is_outdated || transfer.strikes == 0 && transfer.since < trouble.strikes_from {
             return;
         }
-        let most = if transfer.can_prove_fault() { STRIKES_TO_GRAY } else { trouble.strikes.max(STRIKES_TO_GRAY - 1) };
-        trouble.strikes = trouble.strikes.saturating_add(total.saturating_sub(transfer.strikes)).min(most);
+        trouble.strikes = trouble.strikes.saturating_add(total.saturating_sub(transfer.strikes)).min(STRIKES_TO_GRAY);
         trouble.strikes_from = trouble.strikes_from.max(transfer.due().min(transfer.ended_at.unwrap_or(now)));
         transfer.strikes = transfer.strikes.max(total);
-        if trouble.strikes >= STRIKES_TO_GRAY && now.ms_since(trouble.since) >= MIN_FAULT_MS {
+        let has_lasted = now.ms_since(trouble.since) >= MIN_FAULT_MS;
+        if trouble.strikes >= STRIKES_TO_GRAY && has_lasted && transfer.can_prove_fault(now) {
             self.mark_gray(now);
         }
     }

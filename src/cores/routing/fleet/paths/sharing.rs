@@ -23,6 +23,8 @@ pub(crate) struct SharedPair {
     version: u64,
     /// Its times are zero, because each gateway has its own clock.
     trouble: Option<Trouble>,
+    /// The latest evidence is a test's.
+    is_tested: bool,
 }
 
 impl Trouble {
@@ -44,6 +46,7 @@ impl Fleet {
                 decode: identify(self.engines.by_id(pair.1)?),
                 version: record.version,
                 trouble: record.trouble.map(|trouble| trouble.with_times(Mono(0), Mono(0))),
+                is_tested: record.test_judged_at == Some(record.changed_at),
             })
         });
         shared.collect()
@@ -51,7 +54,7 @@ impl Fleet {
 
     pub(crate) fn adopt_pairs(&mut self, shared: &[SharedPair]) {
         let now = self.now;
-        for SharedPair { prefill, decode, version, trouble } in shared.iter().take(MAX_SHARED) {
+        for SharedPair { prefill, decode, version, trouble, is_tested } in shared.iter().take(MAX_SHARED) {
             let find = |(name, process): &(NodeName, u64)| {
                 self.engines.named(name).filter(|engine| engine.contact.process == *process).map(|engine| engine.id)
             };
@@ -65,13 +68,21 @@ impl Fleet {
                 continue;
             }
             let known = record.trouble;
+            if known.is_some_and(|it| it.is_gray) && trouble.is_some_and(|it| !it.is_gray) {
+                // The other gateway has not heard the verdict yet.
+                (record.version, record.changed_at) = (version.saturating_add(1), now);
+                continue;
+            }
             record.trouble = trouble.map(|trouble| Trouble {
                 test_tokens: trouble.test_tokens.clamp(TEST_TOKENS.0, TEST_TOKENS.1),
                 ..trouble.with_times(known.map_or(now, |known| known.since), now)
             });
             (record.version, record.changed_at) = (*version, now);
-            record.tested_at = record.tested_at.max(Some(now.plus_ms(FOLLOWER_DELAY_MS)));
-            (record.test_judged_at, record.connected_at) = (Some(now), Some(Mono(0)));
+            record.connected_at = Some(Mono(0));
+            if *is_tested || known.is_none() {
+                record.tested_at = record.tested_at.max(Some(now.plus_ms(FOLLOWER_DELAY_MS)));
+                record.test_judged_at = Some(now);
+            }
             match trouble {
                 // Without a baseline, this gateway would let any test pass.
                 Some(Trouble { fault, .. }) if record.samples.len() == 0 && fault.reference != Reference::None => {

@@ -106,8 +106,12 @@ impl Fleet {
             self.paths.dropped += 1;
             return None;
         }
+        let model = self.engines.by_id(decode.engine)?.model_key();
+        if self.paths.records.get(&pair).is_some_and(|record| record.model.is_some_and(|known| known != model)) {
+            self.change_record(pair, |record| *record = Record { version: record.version, ..Record::default() });
+        }
         let record = self.paths.records.entry(pair).or_default();
-        record.used_at = now;
+        (record.model, record.used_at) = (Some(model), now);
         record.connected_at.get_or_insert(now.plus_ms(DOUBT_HOLDS_MS));
 
         let (engine, rank) = (self.engines.by_id(decode.engine)?, self.engines.endpoint(decode)?);
@@ -259,7 +263,7 @@ impl Fleet {
         let (pair, before) = (transfer.pair(), transfer.strikes);
         self.change_record(pair, |record| record.strike(now, transfer, total));
         // A test is independent of the stall that may have delayed the others.
-        if transfer.is_test() && transfer.strikes > before && transfer.can_prove_fault() {
+        if transfer.is_test() && transfer.strikes > before && transfer.can_prove_fault(now) {
             [pair.0, pair.1].into_iter().for_each(|engine| self.pool_strikes(engine));
         }
     }
@@ -349,10 +353,13 @@ impl Fleet {
     /// Changes a record. If that changes its trouble, placement and the other gateways learn of it.
     pub(super) fn change_record(&mut self, pair: Pair, change: impl FnOnce(&mut Record)) {
         let Some(record) = self.paths.records.get_mut(&pair) else { return };
-        let before = record.trouble;
+        let (verdict, test_judged_at) = (record.trouble.map(|it| it.verdict()), record.test_judged_at);
         change(record);
-        if record.trouble != before {
+        let has_changed = record.trouble.map(|it| it.verdict()) != verdict;
+        if has_changed || record.test_judged_at != test_judged_at {
             (record.version, record.changed_at) = (self.checks.wall_ms.max(record.version.saturating_add(1)), self.now);
+        }
+        if has_changed {
             self.paths.reindex(&self.engines, [pair]);
         }
     }

@@ -77,9 +77,11 @@ impl Transfer {
         matches!(self.signal, Signal::FirstToken | Signal::PrefillEnd)
     }
 
-    /// Whether it may give the last strike. A slow GPU would explain a time that includes computing the prompt.
-    pub(super) fn can_prove_fault(&self) -> bool {
-        self.signal != Signal::PrefillEnd || self.is_prompt_cached
+    /// Whether it may make a pair gray. A slow GPU would explain a time that includes computing the prompt, unless
+    /// that is a test which hangs.
+    pub(super) fn can_prove_fault(&self, now: Mono) -> bool {
+        let is_hanging_test = self.is_test() && self.fault(self.elapsed_ms(now)).symptom == Symptom::Hanging;
+        self.signal != Signal::PrefillEnd || self.is_prompt_cached || is_hanging_test
     }
 
     /// The endpoint whose other prompts delay the signal.

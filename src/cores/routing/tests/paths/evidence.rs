@@ -162,6 +162,46 @@ fn the_concurrent_legs_of_sglang_are_timed_and_get_no_copy() {
 }
 
 #[test]
+fn an_sglang_pair_that_hangs_turns_gray_although_no_test_has_left_its_prompt_cached() {
+    let mut lab = Lab::new(Gateway::direct(two_pairs().map(|(engine, status)| (engine, sglang(unlimited(status))))));
+    lab.warm_up();
+    lab.set("p0>d0", HANGS);
+    lab.begin_over(("p0", "d0"), Class::FIRST, true);
+    lab.run(8_000);
+    assert_eq!(lab.gateway.fleet().paths.gray_pairs().count(), 1);
+}
+
+#[test]
+fn a_later_good_transfer_does_not_hide_a_late_one() {
+    let mut lab = Lab::warm(by_cost());
+    let small = prompt("a short prompt");
+    let request = lab.only(("p0", "d0"), |lab| lab.gateway.begin_as(&small, BATCH, None).0);
+    lab.set("p0>d0", SLOW_MS);
+    lab.begin_over(("p0", "d0"), BATCH, true);
+    lab.run(STEP_MS);
+    lab.only(("p0", "d0"), |lab| {
+        lab.gateway.next(request, prefilled());
+        [Input::FirstByte, Input::End].map(|it| lab.gateway.send(it(request)))
+    });
+    lab.run(4_500);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+}
+
+#[test]
+fn engines_that_restart_with_a_larger_model_are_not_judged_by_their_past() {
+    let mut lab = Lab::warm(Rules::default());
+    for state in [State::Dead, State::Up] {
+        for engine in lab.gateway.engine_names() {
+            lab.gateway.change(&engine, |status| status.state = state);
+        }
+    }
+    lab.set(">", 7 * USUAL_MS / 2);
+    (0..4).for_each(|_| lab.transfer_over(("p0", "d0")));
+    lab.run(10_000);
+    assert_eq!(lab.findings(), [""; 0]);
+}
+
+#[test]
 fn a_removed_engine_is_forgotten_and_a_restarted_one_stays_gray() {
     let mut lab = Lab::warm(by_cost());
     lab.break_pairs("p0>d0", SLOW_MS);
