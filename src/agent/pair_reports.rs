@@ -1,11 +1,11 @@
 //! Takes the gateways' verdicts on the KV transfers from this prefill host. They limit the health of its paths, because
 //! good probes say nothing about the network that the engines use.
 
-use std::collections::BTreeMap;
+mod report;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -13,21 +13,12 @@ use super::effects::steps::Executor;
 use super::parts::Parts;
 use crate::base::model::{NodeName, ObservedPath, PathHealth, Profile};
 use crate::io::config::AgentConfig;
+pub(crate) use report::{GrayPair, Reports};
 
 /// A gateway repeats its report this often. One that has not for `EXPIRY` is gone.
 pub(super) const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
 const EXPIRY: Duration = Duration::from_secs(10);
 const MAX_GATEWAYS: usize = 256;
-
-/// A decode host to which the transfers are gray.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) struct GrayPair {
-    pub(crate) to: NodeName,
-    pub(crate) health: PathHealth,
-}
-
-/// The latest report of each gateway that has gray pairs.
-pub(crate) type Reports = BTreeMap<NodeName, (Instant, Vec<GrayPair>)>;
 
 pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>) {
     let is_share = |value: f64| (0.0..=1.0).contains(&value);

@@ -27,9 +27,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Engine, EngineId, Engines};
 use crate::base::core::Mono;
+use crate::engines::TransferFailures;
 use baseline::Samples;
 pub(crate) use costs::PathCost;
-use polls::Counters;
 use record::{Record, Trouble};
 pub use report::{PairView, PathFinding};
 pub use schedule::TransferTest;
@@ -43,6 +43,14 @@ pub(crate) type Pair = (EngineId, EngineId);
 
 /// The most pairs that have a record, and the most transfers that wait for a poll. Further ones are not judged.
 const MAX_PAIRS: usize = 16_384;
+
+/// An engine's counters at its last poll, and the times at which they have last risen.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Counters {
+    totals: TransferFailures,
+    failed_at: Option<Mono>,
+    expired_at: Option<Mono>,
+}
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Paths {

@@ -6,26 +6,15 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
-
-use super::Paths;
 use super::baseline::HANGS_AFTER_MS;
 use super::record::{Fault, MEMORY_MS, Symptom};
 use super::transfer::{Signal, Transfer};
+use super::{Counters, Paths};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{EndpointId, EngineId, Fleet};
-use crate::engines::TransferFailures;
 
 /// A poll shows what has happened at least this many milliseconds before it.
 const POLL_LAG_MS: u64 = 150;
-
-/// An engine's counters at its last poll, and the times at which they have last risen.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(super) struct Counters {
-    totals: TransferFailures,
-    failed_at: Option<Mono>,
-    pub(super) expired_at: Option<Mono>,
-}
 
 impl Paths {
     /// Whether the engine's metrics time its transfers, and count those that fail.
