@@ -285,8 +285,14 @@ impl Agent {
             tasks.spawn(supervisor::vital("trials", trials));
         }
         if has_gateway || config.has_role(Role::Router) {
-            let follow =
-                gateway::follow(cores.clone(), hosted, node.clone(), has_gateway, parts.direct.common.subscribe());
+            let follow = gateway::follow(
+                cores.clone(),
+                parts.console.clone(),
+                hosted,
+                node.clone(),
+                has_gateway,
+                parts.direct.common.subscribe(),
+            );
             tasks.spawn(supervisor::vital("hosts", follow));
         }
         let gateway = match &config.gateway {

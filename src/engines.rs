@@ -40,7 +40,7 @@ pub use connector::Connector;
 pub(crate) use feature::MAX_TRANSFERRED_LOGPROBS;
 pub use feature::{Feature, Features};
 pub use health::Health;
-pub use histogram::{Histogram, add_to_bucket};
+pub use histogram::{Histogram, add_to_bucket, observe};
 pub use incarnation::Incarnation;
 pub use metrics::{EngineMetrics, Prefills, TransferFailures};
 pub(crate) use models::parse_models;

@@ -95,6 +95,11 @@ pub mod unstable {
         pub use crate::cores::nics::*;
     }
 
+    pub mod policy {
+        pub use crate::cores::policy::costs::step_with_costs;
+        pub use crate::cores::policy::objections::{Objection, blamed_senders, has_objections, objections};
+    }
+
     pub mod traffic {
         pub use crate::cores::console::traffic::*;
     }

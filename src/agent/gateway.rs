@@ -10,6 +10,7 @@
 
 mod aborts;
 mod accounting;
+mod agent_call;
 mod anthropic_errors;
 mod body;
 mod call;

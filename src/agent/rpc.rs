@@ -17,6 +17,7 @@ use crate::base::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcom
 use crate::cores::console::traffic::TrafficQuery;
 use crate::cores::health::Handover;
 use crate::cores::policy::Costs;
+use crate::cores::policy::objections::Objection;
 use crate::cores::policy::record::DecisionRecord;
 
 /// The heartbeat interval. A receiver treats five seconds of silence as a broken stream.
@@ -147,6 +148,9 @@ pub(crate) struct RouteResponse {
     pub(crate) node: Option<NodeName>,
     pub(crate) lease: Option<LeaseId>,
     pub(crate) ttl_ms: u64,
+    /// Set if no host was chosen, or one that costs the gateway more than another. Agents before 0.6 never set it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) objections: Option<Vec<(NodeName, Objection)>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) record: Option<Arc<DecisionRecord>>,
     #[serde(skip_serializing_if = "Option::is_none")]

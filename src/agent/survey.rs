@@ -57,6 +57,7 @@ pub(crate) async fn run(
     tasks.spawn(discovery::run(parts.direct.clone()));
     tasks.spawn(gateway::follow(
         parts.cores.clone(),
+        parts.console.clone(),
         None,
         config.node.name.clone(),
         false,

@@ -27,3 +27,6 @@ pub(crate) use reason::coded;
 pub use reason::{Outcome, Reason};
 pub use records::{HostEngine, HostRecord, LoadRecord, NodeRecord, ObservedPath, PathsRecord, RailRecord, Role};
 pub use workload::{Mode, OnNoAdmissible, STRICT_FROM, Workload, builtin_workloads};
+
+/// The name of the rail that an agent has if none is configured. It runs over the management network.
+pub(crate) const DEFAULT_RAIL: &str = "mesh";

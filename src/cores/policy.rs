@@ -18,7 +18,7 @@ mod candidate;
 mod core;
 #[cfg(feature = "agent")]
 mod costed;
-mod costs;
+pub(crate) mod costs;
 pub mod decide;
 mod demand;
 mod exclude;
@@ -28,6 +28,7 @@ pub mod late;
 mod lease_requests;
 mod messages;
 mod narrow;
+pub(crate) mod objections;
 pub mod overrides;
 pub mod record;
 mod requests;

@@ -18,6 +18,13 @@ pub fn add_to_bucket(histogram: &mut Histogram, bound: f64, count: f64) {
     histogram.add(bound, count);
 }
 
+/// Records one observation of a simulated engine, whose buckets have these bounds.
+pub fn observe(histogram: &mut Histogram, bounds: &[f64], value: f64) {
+    histogram.sum += value;
+    histogram.count += 1.0;
+    bounds.iter().for_each(|bound| histogram.add(*bound, f64::from(value <= *bound)));
+}
+
 impl Histogram {
     /// Adds one series' observations up to `bound`.
     pub(super) fn add(&mut self, bound: f64, count: f64) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
+use super::agent_call::AgentCall;
 use crate::agent::actors::handles::Cores;
 use crate::agent::actors::ledger::LedgerServer;
 use crate::agent::actors::mesh::LeaseServer as _;
@@ -17,9 +18,11 @@ use crate::agent::rpc::{Ack, RouteResponse, RouteRpc, Rpc};
 use crate::base::model::{
     Generation, LeaseAsk, LeaseCall, LeaseCallReply, LeaseId, LeaseRefusal, LeaseReply, NodeName, RequestId,
 };
-use crate::cores::routing::{NoPlacement, Placement};
+use crate::cores::policy::objections::Objection;
+use crate::cores::routing::{LeaseTerms, NoPlacement, Placement};
 
-const LEASE_TIMEOUT: Duration = Duration::from_millis(500);
+/// A grant that arrives within this time is at least released. The request itself waits much less.
+const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The TTL of a lease whose request has not reached the engine yet, in milliseconds.
 const TTL_MS: u64 = 10_000;
 /// The limit on unsent notices: more than the requests that can be in flight.
@@ -32,6 +35,18 @@ const MAX_BATCH: usize = 1_024;
 /// The first id of the gateway's lease requests. It avoids collisions with the policy on the same host, whose ids start
 /// at 1.
 const FIRST_LEASE_REQUEST: u64 = 1 << 62;
+
+/// An agent's response to a placement query.
+pub(super) struct Placed {
+    pub(super) result: Result<HeldPlacement, NoPlacement>,
+    pub(super) objections: Option<Vec<(NodeName, Objection)>>,
+}
+
+impl From<Result<HeldPlacement, NoPlacement>> for Placed {
+    fn from(result: Result<HeldPlacement, NoPlacement>) -> Self {
+        Self { result, objections: None }
+    }
+}
 
 /// A placement whose lease a prefill host holds. If it is dropped unused, the lease is released.
 pub(super) struct HeldPlacement {
@@ -103,12 +118,22 @@ impl Leases {
     }
 
     /// Asks the agent on `prefill` for a decode host.
-    pub(super) async fn place(
+    pub(super) fn place(self: &Arc<Self>, prefill: NodeName, rpc: RouteRpc) -> AgentCall<Placed> {
+        let (leases, host) = (self.clone(), prefill.clone());
+        let call = async move {
+            let mut response: Option<RouteResponse> =
+                call_one(&leases.cores, &leases.node, &host, &Rpc::Route(rpc)).await;
+            let objections = response.as_mut().and_then(|response| response.objections.take());
+            Placed { result: leases.hold(&host, response), objections }
+        };
+        AgentCall::new(self.cores.clone(), prefill, Box::pin(call))
+    }
+
+    fn hold(
         self: &Arc<Self>,
         prefill: &NodeName,
-        rpc: RouteRpc,
+        response: Option<RouteResponse>,
     ) -> Result<HeldPlacement, NoPlacement> {
-        let response: Option<RouteResponse> = call_one(&self.cores, &self.node, prefill, &Rpc::Route(rpc)).await;
         let routed = response.ok_or(NoPlacement::Silent)?;
         if let Some(error) = routed.error {
             // An error that names no field means that the agent is shutting down or overloaded, and made no decision.
@@ -135,12 +160,18 @@ impl Leases {
     /// Asks a decode host for a lease for an aggregated request. `Ok(None)` if its agent does not respond, or grants no
     /// leases: its engine may still be able to serve the request.
     pub(super) async fn acquire(
-        &self,
-        host: &NodeName,
+        self: &Arc<Self>,
+        terms: LeaseTerms,
         attempt: &str,
-        kv_bytes: u64,
     ) -> Result<Option<ActiveLease>, String> {
         let Ok(request_id) = RequestId::new(attempt) else { return Ok(None) };
+        let (leases, host) = (self.clone(), terms.host.clone());
+        let call = Box::pin(async move { leases.request_lease(terms, request_id).await });
+        AgentCall::new(self.cores.clone(), host, call).finish().await.unwrap_or(Ok(None))
+    }
+
+    async fn request_lease(&self, terms: LeaseTerms, request_id: RequestId) -> Result<Option<ActiveLease>, String> {
+        let LeaseTerms { ref host, kv_bytes, has_limit } = terms;
         let call = LeaseCall::Ask(LeaseAsk {
             holder: self.node.clone(),
             holder_generation: self.generation,
@@ -165,6 +196,7 @@ impl Leases {
                 | LeaseRefusal::Unreachable
                 | LeaseRefusal::Size
                 | LeaseRefusal::Recovering => Ok(None),
+                LeaseRefusal::Sessions if !has_limit => Ok(None),
                 refusal => Err(format!("{host} refused the lease: {refusal}")),
             },
             Some(LeaseCallReply::Changed(_)) | None => Ok(None),

@@ -11,12 +11,14 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::dropped_secrets::LastRecords;
 use super::{orphans, peers};
 use crate::agent::actors::handles::Cores;
+use crate::agent::console::Console;
 use crate::agent::engine::credentials::with_common;
 use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
 use crate::agent::rpc::Rpc;
 use crate::agent::supervisor::{restarting, vital};
-use crate::base::model::{Generation, NodeName, Role};
-use crate::cores::routing::{Address, Input, StatusUpdate};
+use crate::base::model::{Action, Generation, NodeName, NodeRecord, Order, Role};
+use crate::cores::policy::objections::blamed_senders;
+use crate::cores::routing::{Address, Input, Restrictions, StatusUpdate};
 use crate::engines::Credentials;
 
 /// How often the members are compared with the subscriptions.
@@ -34,6 +36,7 @@ const MAX_FAILURES: u32 = 3;
 /// Keeps the router's view of the mesh current; never returns. `common` has the contents of `[engine_tls]`.
 pub(crate) async fn follow(
     cores: Arc<Cores>,
+    console: Arc<Console>,
     hosted: Option<Arc<HostedEngines>>,
     node: NodeName,
     has_gateway: bool,
@@ -56,6 +59,7 @@ pub(crate) async fn follow(
     }
     let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
     let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
+    let mut restrictions = Restrictions::default();
     let mut rounds = interval(RECONCILE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in (1..=ROUNDS_PER_BLAME).cycle() {
@@ -76,7 +80,12 @@ pub(crate) async fn follow(
             }
         }
         last_records.abandon_untrusted_orphans(&cores);
-        checks.start_missing(&cores);
+        checks.start_missing(&cores, &node);
+        let current = read_restrictions(&cores, &console);
+        if current != restrictions {
+            cores.router.step(Input::Restrictions(current.clone()));
+            restrictions = current;
+        }
         let decoding = BTreeSet::from_iter(cores.hosts(|record| record.has_role(Role::Decode)).into_keys());
         if decoding != decode_hosts {
             cores.router.step(Input::DecodeHosts(decoding.clone()));
@@ -104,13 +113,27 @@ pub(crate) async fn follow(
         }
         if round == ROUNDS_PER_BLAME
             && let Some(policy) = cores.policy.get()
-            && let Ok(Some(hosts)) = policy.read(|core, _| core.view().blamed_sources()).await
+            && let Ok(Some(hosts)) = policy.read(|core, _| blamed_senders(core)).await
             && !(hosts.is_empty() && blamed.is_empty())
         {
             blamed.clone_from(&hosts);
             cores.router.step(Input::Blamed(hosts));
         }
     }
+}
+
+fn read_restrictions(cores: &Cores, console: &Console) -> Restrictions {
+    let tag = |record: &NodeRecord| Some((record.node.clone(), record.compat.as_ref()?.to_string()));
+    let mut tags: BTreeMap<_, _> =
+        cores.read_directory(|directory| directory.peers().values().filter_map(|peer| tag(&peer.record)).collect());
+    tags.extend(cores.own_record().as_ref().and_then(tag));
+    let book = console.orders.book();
+    let orders = book.holding(cores.clock.now().mono);
+    let is_undone = |order: &Order| {
+        orders.clone().any(|(later, _)| later.action.is_end() && later.covers(order) && later.given_ms > order.given_ms)
+    };
+    let in_effect = orders.clone().map(|(order, _)| order).filter(|it| it.action == Action::TakeOut && !is_undone(it));
+    Restrictions { taken_out: in_effect.filter_map(|order| order.host.clone().zip(order.to.clone())).collect(), tags }
 }
 
 /// The `node.model` of each member whose engine is not up.

@@ -1,4 +1,5 @@
-//! Checks whether an engine whose agent is gone is still the same process, and reports each result to the router.
+//! Checks whether an engine whose agent is gone is still the same process, polls it if so, and reports each result to
+//! the router.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,17 +10,19 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::identity::read_incarnation;
 use crate::agent::actors::handles::Cores;
-use crate::agent::engine::{StatusClient, list_models};
+use crate::agent::engine::Poller;
 use crate::agent::http::EngineClient;
+use crate::base::model::NodeName;
 use crate::cores::routing::{Contact, EngineId, Input, Proof};
-use crate::engines::{Health, Incarnation};
+use crate::engines::{Health, Incarnation, State};
+use crate::io::config::EngineSpec;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The timeout of each request of a check. It is shorter than the connect timeout, so that an unresponsive host counts
+/// The timeout for reading the identity. It is shorter than the connect timeout, so that an unresponsive host counts
 /// as a timeout, not as a failed connection.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
 
-/// One task for each orphan that can be checked.
+/// One task for each engine that needs checks.
 #[derive(Default)]
 pub(super) struct Checks {
     pool: Arc<EngineClient>,
@@ -27,9 +30,9 @@ pub(super) struct Checks {
 }
 
 impl Checks {
-    pub(super) fn start_missing(&mut self, cores: &Arc<Cores>) {
+    pub(super) fn start_missing(&mut self, cores: &Arc<Cores>, own: &NodeName) {
         self.tasks.retain(|_, task| !task.is_finished());
-        for id in cores.router.read(|fleet, _| Vec::from_iter(fleet.provable_orphans())) {
+        for id in cores.router.read(|fleet, _| Vec::from_iter(fleet.engines_to_check(own))) {
             let start = || AbortOnDropHandle::new(tokio::spawn(keep_checking(cores.clone(), self.pool.clone(), id)));
             self.tasks.entry(id).or_insert_with(start);
         }
@@ -37,10 +40,10 @@ impl Checks {
 }
 
 async fn keep_checking(cores: Arc<Cores>, pool: Arc<EngineClient>, id: EngineId) {
-    let mut has_served = false;
+    let (mut has_served, mut poller) = (false, None);
     while let Some((contact, expected)) = cores.router.read(|fleet, _| fleet.expected_process(id)) {
         let (engine, url) = (&contact.name, &contact.url);
-        let proof = check(&pool, &contact, expected).await;
+        let proof = check(&cores, &pool, &mut poller, &contact, expected).await;
         match &proof {
             Proof::Shown { .. } if !std::mem::replace(&mut has_served, true) => {
                 tracing::info!(%engine, %url, "the engine's agent is gone; the same process still answers");
@@ -53,10 +56,17 @@ async fn keep_checking(cores: Arc<Cores>, pool: Arc<EngineClient>, id: EngineId)
     }
 }
 
-/// Checks an orphan's identity, health and models. Its API key is sent only after the process has been recognized.
-async fn check(pool: &EngineClient, contact: &Contact, expected: Incarnation) -> Proof {
-    let Some(kind) = contact.kind else { return Proof::Refuted("its kind is unknown".to_owned()) };
-    let adapter = kind.adapter();
+/// Checks an orphan's identity, and then polls it. Its API key is sent only after the process has been recognized.
+async fn check(
+    cores: &Cores,
+    pool: &EngineClient,
+    poller: &mut Option<Poller>,
+    contact: &Contact,
+    expected: Incarnation,
+) -> Proof {
+    let Some((kind, url)) = contact.kind.zip(contact.url.parse().ok()) else {
+        return Proof::Refuted("its kind or its URL is unknown".to_owned());
+    };
     let incarnation = match read_incarnation(pool, contact, TIMEOUT).await {
         Ok(incarnation) => incarnation,
         Err(Health::Broken(error)) => return Proof::Refuted(format!("reading its metrics failed ({error})")),
@@ -65,15 +75,12 @@ async fn check(pool: &EngineClient, contact: &Contact, expected: Incarnation) ->
     if !expected.is_continued_by(incarnation) {
         return Proof::Refuted("another process answers at its address".to_owned());
     }
-    let client =
-        StatusClient { pool, credentials: &contact.credentials, base_url: contact.url.clone(), timeout: TIMEOUT };
-    let (health, models) = tokio::join!(client.get(adapter.health_route), list_models(&client));
-    let is_healthy = health.as_ref().err().is_none_or(|error| error.is_route_closed());
-    match models {
-        Ok(mut models) if is_healthy => {
-            models.iter_mut().for_each(adapter.normalize_model);
-            Proof::Shown { incarnation, models: models.into_iter().map(|model| model.id).collect() }
-        }
-        _ => Proof::Missing,
+    let spec = EngineSpec::with_defaults(contact.name.clone(), url, kind);
+    let poller = poller.get_or_insert_with(|| Poller::new(&spec));
+    let status = poller.poll(&spec, &contact.credentials, || cores.clock.now()).await.status;
+    if status.state == State::Unknown || status.models.is_empty() {
+        return Proof::Missing;
     }
+    let models = status.models.iter().map(|model| model.id.clone()).collect();
+    Proof::Shown { incarnation, models, poll: Some(Box::new(status)) }
 }

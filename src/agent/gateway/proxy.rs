@@ -16,11 +16,12 @@ use hyper::body::Frame;
 use tokio::time::Instant;
 
 use super::accounting::{Accounting, Ending};
+use super::agent_call::AgentCall;
 use super::call::{self, Call, CallError, Outcome, Started};
 use super::caller::Caller;
 use super::error::GatewayError;
 use super::kv::HeldKv;
-use super::leases::{ActiveLease, HeldPlacement};
+use super::leases::{ActiveLease, HeldPlacement, Placed};
 use super::shares::Claim;
 use super::stall::Stall;
 use super::state::Gateway;
@@ -191,7 +192,7 @@ impl Proxy {
                 Step::Reject(rejection) => return Err(Unserved::Rejected(rejection)),
                 Step::Place { prefill, query } => {
                     self.set_phase(Some(Phase::Waiting));
-                    let placed = Box::pin(self.place(attempt, &prefill, query)).await;
+                    let placed = Box::pin(await_placement(self.place(attempt, &prefill, query))).await;
                     Next::Report(StepResult::Placed(self.hold(placed)))
                 }
                 Step::Prefill { prefill, query } => self.prefill(attempt, prefill, query).await,
@@ -267,17 +268,12 @@ impl Proxy {
     }
 
     /// Asks the agent of `prefill` for a decode host.
-    async fn place(
-        &self,
-        attempt: Attempt<'_>,
-        prefill: &Target,
-        query: PlacementQuery,
-    ) -> Result<HeldPlacement, NoPlacement> {
-        let host = prefill.engine.agent.as_ref().ok_or(NoPlacement::Silent)?;
+    fn place(&self, attempt: Attempt<'_>, prefill: &Target, query: PlacementQuery) -> Option<AgentCall<Placed>> {
+        let host = prefill.engine.agent.clone()?;
         let rpc = RouteRpc {
             workload: self.caller.workload.clone(),
             kv_bytes: query.kv_bytes,
-            request_id: RequestId::new(attempt.name).map_err(|error| NoPlacement::Refused(error.to_string()))?,
+            request_id: RequestId::new(attempt.name).ok()?,
             model: None,
             exclude: query.exclude,
             transfer_budget_ms: None,
@@ -287,12 +283,15 @@ impl Proxy {
             with_record: false,
             costs: query.costs.into(),
         };
-        self.gateway.leases.place(host, rpc).await
+        Some(self.gateway.leases.place(host, rpc))
     }
 
     /// Keeps a placement's lease for this attempt.
-    fn hold(&mut self, placed: Result<HeldPlacement, NoPlacement>) -> Result<Placement, NoPlacement> {
-        Ok(self.placement.insert(placed?).placement.clone())
+    fn hold(&mut self, placed: Placed) -> Result<Placement, NoPlacement> {
+        if let Some(objections) = placed.objections {
+            self.gateway.cores.router.step(Input::Objections(self.id, objections));
+        }
+        Ok(self.placement.insert(placed.result?).placement.clone())
     }
 
     /// Uses the held lease for the decode leg if that goes to its host, and releases it otherwise.
@@ -302,11 +301,12 @@ impl Proxy {
 
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
         self.set_phase(Some(Phase::Answering));
-        // An agent grants no lease while its engine is down.
-        let needs_lease = !target.is_failing && !self.route.only_tokenizes();
-        if let Some(host) = target.engine.agent.as_ref().filter(|_| needs_lease) {
-            let kv_bytes = self.gateway.cores.router.read(|fleet, _| fleet.engines.kv_bytes(&attempt.request.demand));
-            match Box::pin(self.gateway.leases.acquire(host, attempt.name, kv_bytes)).await {
+        // The check for an agent spares other requests the router's lock.
+        if target.engine.agent.is_some()
+            && let Some(terms) =
+                self.gateway.cores.router.read(|fleet, _| fleet.lease_terms(&attempt.request.demand, target))
+        {
+            match Box::pin(self.gateway.leases.acquire(terms, attempt.name)).await {
                 Ok(lease) => self.lease = lease,
                 Err(message) => return Next::Report(StepResult::LeaseRefused(message)),
             }
@@ -448,6 +448,14 @@ impl Proxy {
         }
         self.record_trace(self.gateway.cores.router.step(last_input));
     }
+}
+
+async fn await_placement(call: Option<AgentCall<Placed>>) -> Placed {
+    let placed = match call {
+        Some(call) => call.finish().await,
+        None => None,
+    };
+    placed.unwrap_or(Err(NoPlacement::Silent).into())
 }
 
 impl Drop for Proxy {

@@ -17,6 +17,8 @@ use crate::base::model::{LeaseId, NodeName};
 use crate::cores::console::Decided;
 use crate::cores::health::{self, Handover};
 use crate::cores::ledger;
+use crate::cores::policy::Costs;
+use crate::cores::policy::objections::{Objection, has_objections, objections};
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::routing::{self, PREFIX_HASH_VERSION};
 
@@ -39,7 +41,7 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
     let (parts, cores, service) = (&inner.parts, &inner.cores, Service::new(inner.clone()));
     match rpc {
         Rpc::Engine => stream_engine_reports(parts, responses).await,
-        Rpc::Route(rpc) => _ = respond(&responses, &route(&service, rpc).await).await,
+        Rpc::Route(rpc) => _ = respond(&responses, &route(&service, cores, rpc).await).await,
         Rpc::Renew { leases, ttl_ms } => {
             let mut changed = 0;
             for lease in leases {
@@ -146,8 +148,8 @@ async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) 
     }
 }
 
-async fn route(service: &Service, rpc: RouteRpc) -> RouteResponse {
-    let with_record = rpc.with_record;
+async fn route(service: &Service, cores: &Cores, rpc: RouteRpc) -> RouteResponse {
+    let (with_record, costs) = (rpc.with_record, rpc.costs.clone());
     match decide(service, rpc).await {
         Ok(record) => RouteResponse {
             decision: Some(record.id.clone()),
@@ -155,6 +157,7 @@ async fn route(service: &Service, rpc: RouteRpc) -> RouteResponse {
             node: record.chosen.as_ref().and_then(|chosen| chosen.node.clone()),
             lease: record.lease.as_ref().map(|lease| lease.id.clone()),
             ttl_ms: record.lease.as_ref().map_or(0, |lease| lease.ttl_ms),
+            objections: explain_choice(cores, &record, costs).await,
             record: with_record.then_some(record),
             error: None,
         },
@@ -170,6 +173,18 @@ async fn route(service: &Service, rpc: RouteRpc) -> RouteResponse {
             }
         }
     }
+}
+
+async fn explain_choice(
+    cores: &Cores,
+    record: &Arc<DecisionRecord>,
+    costs: Costs,
+) -> Option<Vec<(NodeName, Objection)>> {
+    if !has_objections(record, costs.as_slice()) {
+        return None;
+    }
+    let record = record.clone();
+    cores.policy.get()?.read(move |policy, _| objections(policy, &record, costs.as_slice())).await.ok()?
 }
 
 async fn decide(service: &Service, rpc: RouteRpc) -> Result<Arc<DecisionRecord>, ServiceError> {

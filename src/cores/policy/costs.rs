@@ -10,6 +10,8 @@ use super::record::{DecisionRecord, cost_text};
 use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::{Rank, Skipped};
 use super::slow::is_slow;
+use super::{Input, Output, Policy};
+use crate::base::core::Now;
 use crate::base::model::{Mover, NodeName, PathId};
 
 /// Maximum number of hosts with a cost; the rest are dropped.
@@ -48,6 +50,17 @@ impl Costs {
     pub(super) fn unequal(&self, one: &NodeName, other: &NodeName) -> Option<(u32, u32)> {
         self.of(one).zip(self.of(other)).filter(|(one, other)| one != other)
     }
+}
+
+/// Steps the policy of a simulated agent with a gateway's costs. A public method would become part of the released API.
+pub fn step_with_costs(
+    policy: &mut Policy,
+    now: Now,
+    input: Input,
+    costs: Vec<(NodeName, u32)>,
+    out: &mut Vec<Output>,
+) {
+    policy.step_with_costs(now, input, costs.into(), out);
 }
 
 /// A candidate whose path has the same state as the one chosen without costs, and is neither slow nor a last resort.

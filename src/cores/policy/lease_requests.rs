@@ -307,6 +307,14 @@ impl Policy {
     }
 }
 
+/// The `detail` of the candidates on a host that gave no lease.
+pub(super) fn describe_refusal(node: &NodeName, refusal: LeaseRefusal) -> String {
+    match refusal {
+        LeaseRefusal::Unreachable => format!("{node} did not answer the lease ask in time"),
+        refusal => format!("{node} refused the lease: {refusal}"),
+    }
+}
+
 impl Bar {
     fn refused(node: NodeName, refusal: LeaseRefusal, quote: Option<&Quote>, kv_bytes: u64) -> Self {
         let (observed, limit) = match (refusal, quote) {
@@ -316,10 +324,7 @@ impl Bar {
             (LeaseRefusal::KvBytes, Some(quote)) => (Some(quote.kv_bytes_free as f64), Some(kv_bytes as f64)),
             _ => (None, None),
         };
-        let why = match refusal {
-            LeaseRefusal::Unreachable => format!("{node} did not answer the lease ask in time"),
-            refusal => format!("{node} refused the lease: {refusal}"),
-        };
+        let why = describe_refusal(&node, refusal);
         let verdict = Verdict { code: Reason::RejectedLeaseRefused, observed, limit };
         Self { node, path: None, verdict, why: why.into() }
     }

@@ -105,6 +105,14 @@ impl Overrides {
         self.find(path).map(|(_, (state, ..))| *state)
     }
 
+    /// Whether an override keeps some class off a path to this host.
+    pub(super) fn restricts(&self, host: &NodeName) -> bool {
+        self.held.iter().any(|(target, (state, ..))| {
+            let (OverrideTarget::Path(PathId { destination: to, .. }) | OverrideTarget::Node(to)) = target;
+            to == host && *state != PathState::Healthy
+        })
+    }
+
     /// Finds the override on a path, or else the one on its destination.
     fn find(&self, path: &PathId) -> Option<(&OverrideTarget, &(PathState, String, Mono))> {
         if self.held.is_empty() {

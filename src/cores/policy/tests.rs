@@ -6,6 +6,7 @@ mod late;
 mod lease_requests;
 mod names;
 mod nic_faults;
+mod objections;
 mod serve;
 mod transfers;
 

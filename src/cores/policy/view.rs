@@ -245,6 +245,19 @@ impl View {
         }
     }
 
+    /// Whether a peer's model or tag rules out this node's KV caches.
+    pub(super) fn is_incompatible(&self, node: &NodeName) -> bool {
+        self.peers.get(node).is_some_and(|peer| !peer.is_compatible(&self.own, None))
+    }
+
+    pub(super) fn rails_of(&self, node: &NodeName) -> &[RailRecord] {
+        self.peers.get(node).map_or(&[], |peer| &peer.record.rails)
+    }
+
+    pub(super) fn is_draining(&self, node: &NodeName) -> bool {
+        self.peers.get(node).and_then(|peer| peer.load.as_ref()).is_some_and(|load| load.record.draining)
+    }
+
     /// Updates one of this node's paths from its own health report.
     pub fn report(&mut self, now: Now, report: &PathReport) {
         if let Some(row) = self.index.get(&report.path).and_then(|&at| self.rows.get_mut(at)) {

@@ -8,6 +8,8 @@
 //! when, but never fails it. The other modules keep the list of engines and their load current.
 
 mod adapters;
+mod agent_pause;
+mod agents;
 mod cache;
 mod cache_misses;
 mod calibration;
@@ -42,6 +44,7 @@ mod queue;
 mod readiness;
 mod registry;
 mod reservations;
+mod restrictions;
 mod reuse;
 mod scaling;
 mod target;
@@ -57,6 +60,7 @@ use super::{Demand, Weights};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::{Load, State};
+pub use agents::LeaseTerms;
 use catalog::Catalog;
 use checks::{Checks, Culprit, Verdicts};
 use demand_meter::DemandMeter;
@@ -84,6 +88,7 @@ use queue::Queue;
 pub use queue::WaitReason;
 pub(super) use queue::{LaneId, Ticket};
 use registry::Engines;
+pub use restrictions::Restrictions;
 use reuse::Protection;
 pub use target::{Contact, EndpointId, EngineId, Target};
 pub(crate) use view::CacheView;
@@ -107,6 +112,7 @@ pub struct Fleet {
     decode_hosts: BTreeSet<NodeName>,
     /// The part of `decode_hosts` that has reported no engine yet.
     unreported_hosts: BTreeSet<NodeName>,
+    pub(super) restrictions: Restrictions,
     first_status_at: Option<Mono>,
     /// Engines that are down are polled at once, unless a poll has begun since this time.
     pub polls_wanted_at: Mono,

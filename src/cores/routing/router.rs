@@ -10,11 +10,13 @@ use super::copy_on_write::CopyOnWrite;
 use super::fleet::Owner;
 use super::{
     Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy,
-    RequestState, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, Trace, Usage, Verdict,
+    RequestState, Restrictions, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, Trace, Usage,
+    Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
 use crate::cores::health::{Handover, Thresholds};
+use crate::cores::policy::objections::Objection;
 use crate::engines::{EngineStatus, Incarnation};
 
 /// How often expired state is dropped, in milliseconds.
@@ -37,7 +39,14 @@ pub enum Input {
     AgentGone(NodeName),
     /// An agent has left the mesh cleanly.
     AgentLeft(NodeName),
-    /// The gateway has checked an engine whose agent is gone.
+    /// A request has had to wait for the agent of this host.
+    SlowAgent(NodeName),
+    /// The pairs of hosts that operators have ruled out.
+    Restrictions(Restrictions),
+    /// Why an agent has passed over decode hosts for a request. It precedes the result that has the agent's response.
+    /// Agents before 0.6 give no reasons, so their refusals rule out all hosts.
+    Objections(u64, Vec<(NodeName, Objection)>),
+    /// The gateway has checked an engine whose agent is gone, or has stopped reporting.
     Proof(EngineId, Proof),
     /// The identity of the process found at the address of an engine whose agent has stopped reporting.
     ProcessFound(EngineId, Incarnation),
@@ -332,6 +341,13 @@ impl Core for Router {
             Input::StatusOfRemoved(name, status) => fleet.update_removed(now, &name, *status),
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
+            Input::SlowAgent(host) => fleet.pause_agent(&host),
+            Input::Restrictions(restrictions) => fleet.restrictions = restrictions,
+            Input::Objections(request, objections) => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.objections = Some(objections);
+                }
+            }
             Input::Proof(engine, proof) => fleet.record_proof(now, engine, proof),
             Input::ProcessFound(engine, found) => fleet.record_process(now, engine, found),
             Input::DecodeHosts(hosts) => fleet.set_decode_hosts(hosts),

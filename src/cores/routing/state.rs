@@ -17,6 +17,7 @@ mod blame;
 mod deferral;
 mod handover;
 mod moves;
+mod placed;
 mod rejections;
 mod retry;
 mod split;
@@ -33,6 +34,8 @@ use super::{
     ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
 };
 use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::cores::policy::objections::Objection;
 
 use moves::MoveHistory;
 pub use moves::{Move, MoveCause, Progress, Verdict};
@@ -87,6 +90,8 @@ pub(crate) struct RequestState {
     unplaced: u32,
     /// The decode endpoint on which the request counts while an agent places it.
     expected_on: Option<EndpointId>,
+    /// See [`Input::Objections`](super::Input::Objections). They apply to the current attempt.
+    pub(super) objections: Option<Vec<(NodeName, Objection)>>,
     /// The endpoint that has aborted the request, and when.
     aborted: Option<(Target, Mono)>,
     /// The request's place while it is in the queue.
@@ -211,6 +216,7 @@ impl RequestState {
             not_before: Mono(0),
             unplaced: 0,
             expected_on: None,
+            objections: None,
             aborted: None,
             ticket: None,
             waiting_since: None,

@@ -2,6 +2,7 @@
 
 mod adapters;
 mod affinity;
+mod agents;
 mod blame;
 mod calibration;
 mod checks;

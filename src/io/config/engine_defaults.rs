@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use super::sections::{default_pool, default_soft_fraction};
 use super::{Config, DecodeConfig, EngineConfig, EngineUrl, Problem, RailConfig};
-use crate::base::model::{BackendKind, Mover, RailName, Role};
+use crate::base::model::{BackendKind, DEFAULT_RAIL, Mover, RailName, Role};
 
 /// The limit on running and waiting requests per rank, unless `decode.max_sessions` is set. It is vLLM's default batch
 /// limit on large GPUs.
@@ -59,7 +59,8 @@ impl Config {
     fn mesh_rail(&self) -> Option<RailConfig> {
         let bind = self.mesh.bind;
         let port = probe_port(bind.port());
-        let rail = RailConfig::plain(RailName::new("mesh").ok()?, BackendKind::Quic, SocketAddr::new(bind.ip(), port));
+        let rail =
+            RailConfig::plain(RailName::new(DEFAULT_RAIL).ok()?, BackendKind::Quic, SocketAddr::new(bind.ip(), port));
         Some(RailConfig { advertise: self.mesh.advertise.is_some().then(|| self.mesh_host()), ..rail })
     }
 

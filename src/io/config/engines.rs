@@ -150,6 +150,31 @@ pub(crate) struct EngineSpec {
     pub(crate) is_section: bool,
 }
 
+impl EngineSpec {
+    /// The settings for polling an engine of which only this much is known.
+    pub(crate) fn with_defaults(name: NodeName, url: EngineUrl, kind: EngineKind) -> Self {
+        let entry = EngineEntry {
+            url: url.clone(),
+            role: default_role(),
+            name: None,
+            kind: Some(kind),
+            advertise: None,
+            token_file: None,
+            key: None,
+            ca: None,
+            tls: EngineTls::default(),
+            stuck_after: None,
+            kv_bytes_per_token: default_bytes_per_token(),
+            priority: false,
+            connector: None,
+            bootstrap: None,
+            facts: Facts::new(),
+            nics: Vec::new(),
+        };
+        Self { name, roles: vec![entry.mesh_role()], entry, address: url, max_sessions: None, is_section: false }
+    }
+}
+
 /// A name for the engine at `url`, such as `gpu-0-8000`. If `agent` is given, the name starts with the agent's name and
 /// omits a loopback host.
 pub(super) fn derived_name(agent: Option<&NodeName>, url: &EngineUrl) -> NodeName {

@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 
+use super::super::agent_call::AgentCall;
 use super::super::call::{CallError, Outcome};
 use super::super::kv::{HeldKv, KvOffer, KvOwner, SIDE_CHANNEL};
+use super::super::leases::Placed;
 use super::handover::OwnedCall;
-use super::{Attempt, Next, Proxy};
+use super::{Attempt, Next, Proxy, await_placement};
 use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target};
 
 impl Proxy {
@@ -19,34 +21,33 @@ impl Proxy {
     ) -> Next {
         self.set_phase(Some(Phase::Prefill));
         let returns_offer = prefill.engine.pairing.connector.returns_parameters();
-        let (asks, mut held) = (query.is_some(), self.placement.take().map(Ok));
+        let (asks, mut held) = (query.is_some(), self.placement.take().map(|held| Placed::from(Ok(held))));
+        let mut placing = query.and_then(|query| self.place(attempt, &prefill, query));
         let outcome = {
             let mut prefilling = self.run_leg((attempt, &prefill), returns_offer, |call| compute(call, returns_offer));
-            let mut placing = OptionFuture::from(query.map(|query| Box::pin(self.place(attempt, &prefill, query))));
-            let outcome = loop {
+            loop {
                 let leased =
-                    held.as_ref().and_then(|held| held.as_ref().ok()).filter(|it| it.placement.lease.is_some());
+                    held.as_ref().and_then(|held| held.result.as_ref().ok()).filter(|it| it.placement.lease.is_some());
                 let ttl = leased.map(|held| held.ttl);
                 let renewal = async { tokio::time::sleep(ttl.unwrap_or_default() / 2).await };
                 tokio::select! {
                     outcome = &mut prefilling => break outcome,
-                    placed = &mut placing, if asks && held.is_none() => held = placed,
+                    Some(placed) = OptionFuture::from(placing.as_mut().map(AgentCall::response)) => held = Some(placed),
                     () = renewal, if ttl.is_some() => {
-                        if let Some(Ok(held)) = &held {
+                        if let Some(Placed { result: Ok(held), .. }) = &held {
                             held.renew();
                         }
                     }
                 }
-            };
-            if asks && held.is_none() {
-                held = placing.await;
             }
-            outcome
         };
         match outcome {
             Ok(Outcome::Served((response, kv))) => {
                 self.kv = kv;
                 self.read_usage(&response);
+                if asks && held.is_none() {
+                    held = Some(Box::pin(await_placement(placing)).await);
+                }
                 Next::Report(StepResult::Prefilled(held.map(|placed| self.hold(placed))))
             }
             Ok(Outcome::ClientError(response)) => Next::ClientError(response),

@@ -7,7 +7,7 @@ fn costs(of: &[(&str, u32)]) -> Costs {
     Vec::from_iter(of.iter().map(|(host, ms)| (name(host), *ms))).into()
 }
 
-fn serve(harness: &mut Harness, id: &str, workload: &str, of: &[(&str, u32)]) -> Vec<Output> {
+pub(super) fn serve(harness: &mut Harness, id: &str, workload: &str, of: &[(&str, u32)]) -> Vec<Output> {
     let input = Input::Serve { key: 1, request_id: id.parse().unwrap(), request: request(workload), traceparent: None };
     let mut out = Vec::new();
     harness.policy.step_with_costs(harness.now, input, costs(of), &mut out);

@@ -92,6 +92,12 @@ impl Peer {
         }
     }
 
+    /// Whether this host can take a KV cache from `own`, for `model` or else for the model of `own`.
+    pub(super) fn is_compatible(&self, own: &Own, model: Option<&ModelName>) -> bool {
+        let models = model.or(own.model.as_ref()).zip(self.record.model.as_ref());
+        self.record.compat == own.compat && models.is_none_or(|(wanted, served)| wanted == served)
+    }
+
     /// Returns a refusal if this host cannot serve the request, whatever its path's health.
     pub(super) fn bar(&self, now: Now, own: &Own, demand: &Demand<'_>) -> Option<Verdict> {
         let plain = |code| Some(Verdict { code, observed: None, limit: None });
@@ -99,10 +105,7 @@ impl Peer {
         if demand.exclude.contains(&record.node) {
             return plain(Reason::RejectedOverride);
         }
-        let wanted = demand.model.or(own.model.as_ref());
-        if record.compat != own.compat
-            || (wanted.is_some() && record.model.is_some() && record.model.as_ref() != wanted)
-        {
+        if !self.is_compatible(own, demand.model) {
             return plain(Reason::RejectedIncompatible);
         }
         let Some(Load { record: load, .. }) = &self.load else {

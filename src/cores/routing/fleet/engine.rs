@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::agent_pause::Pause;
 use super::{Contact, Endpoint, EndpointId, EngineId};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, Role, coded};
@@ -31,10 +32,9 @@ pub(super) struct AgentWatch {
     pub(super) name: NodeName,
     /// The last time that a report, or a check by the gateway, confirmed which process listens at the engine's address.
     pub(super) confirmed_at: Mono,
-    /// Set once the agent is gone. The engine's status is then only its last report.
+    /// Set once the agent is gone, or has stopped reporting.
     pub(super) orphan: Option<Box<Orphan>>,
-    /// The agent gets no placement queries until this time, because one timed out.
-    pub(super) silent_until: Option<Mono>,
+    pub(super) pause: Pause,
 }
 
 /// The record of an engine whose agent is gone. `orphans.rs` has the transitions.
@@ -48,9 +48,18 @@ pub(super) struct Orphan {
 /// Whether an orphan has proved to be the process that its agent last reported.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) enum OrphanState {
-    Unproven { since: Mono },
-    Proven { until: Mono },
-    Abandoned { since: Mono, why: String },
+    Unproven {
+        since: Mono,
+    },
+    /// With `is_polled`, the gateway also reads the engine's state and load.
+    Proven {
+        until: Mono,
+        is_polled: bool,
+    },
+    Abandoned {
+        since: Mono,
+        why: String,
+    },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -104,7 +113,7 @@ impl Engine {
 
     /// Whether an agent or the gateway polls the engine, so that its status is current.
     pub(super) fn is_watched(&self) -> bool {
-        self.direct_name.is_some() || self.live_agent().is_some()
+        self.direct_name.is_some() || self.live_agent().is_some() || self.is_polled_orphan()
     }
 
     /// Whether the engine has been removed. It stays in the fleet while it has requests, or may return.

@@ -1,6 +1,6 @@
 //! What the gateway needs to know in order to send the legs of a split request.
 
-use super::{DecodeSearch, EngineId, Exclusions, Fleet, Pick, Scope, Target, Verdict};
+use super::{DecodeSearch, EngineId, Exclusions, Fleet, Scope, Target, Verdict};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::{Demand, PlacementQuery, Policy};
 
@@ -8,15 +8,6 @@ use crate::cores::routing::{Demand, PlacementQuery, Policy};
 const MAX_QUERY_HOSTS: usize = 1_000;
 
 impl Fleet {
-    /// Whether the agent of `prefill` chooses the decode host. An agent knows only hosts with agents, and leases only
-    /// on those that are up, so the router chooses if its own `best` endpoint is none of these.
-    pub(crate) fn defers_to_agent(&self, prefill: EngineId, best: Option<&Pick<'_>>) -> bool {
-        let agent = self.engines.by_id(prefill).and_then(|engine| engine.agent.as_ref());
-        let is_responsive =
-            agent.is_some_and(|it| it.orphan.is_none() && it.silent_until.is_none_or(|at| at <= self.now));
-        is_responsive && best.is_none_or(|pick| pick.engine.agent.is_some() && !pick.verdict.is_failing())
-    }
-
     /// The query for the agent of the prefill engine. An agent decides by paths and leases alone, so the query excludes
     /// the hosts that have no suitable endpoint with a verdict as good as `best`.
     pub(crate) fn placement_query(&self, search: DecodeSearch<'_>, best: Verdict) -> PlacementQuery {

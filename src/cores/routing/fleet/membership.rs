@@ -42,7 +42,7 @@ pub struct StatusUpdate {
 
 impl Fleet {
     pub(crate) fn update(&mut self, now: Mono, mut update: StatusUpdate) {
-        let started_at = *self.first_status_at.get_or_insert(now);
+        self.first_status_at.get_or_insert(now);
         self.qualify_name(&mut update);
         update.status.draining |= self.is_unready_pod(&update.address);
         let id = match update.agent.clone() {
@@ -50,9 +50,17 @@ impl Fleet {
             None => self.admit_direct(&update),
         };
         let Some(engine) = id.and_then(|id| self.engines.by_id_mut(id)) else { return };
-        let StatusUpdate { address, status, poll_began, credentials, .. } = update;
-        (engine.address, engine.choices_at_status, engine.poll_began) = (address, self.placement.choices, poll_began);
-        engine.polled_at = poll_began.unwrap_or(now);
+        let (id, StatusUpdate { address, status, poll_began, credentials, .. }) = (engine.id, update);
+        (engine.address, engine.poll_began) = (address, poll_began);
+        self.accept_status(now, id, status, credentials);
+    }
+
+    /// Takes the status of an engine from the watcher that is in charge of it.
+    pub(super) fn accept_status(&mut self, now: Mono, id: EngineId, status: EngineStatus, credentials: Credentials) {
+        let started_at = self.first_status_at.unwrap_or(now);
+        let Some(engine) = self.engines.by_id_mut(id) else { return };
+        engine.choices_at_status = self.placement.choices;
+        engine.polled_at = engine.poll_began.unwrap_or(now);
         let mut is_renewed = false;
         // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
@@ -88,7 +96,6 @@ impl Fleet {
         } else {
             engine.refresh_contact(engine.contact.credentials.clone());
         }
-        let id = engine.id;
         let holds_slots = engine.status.pairing.connector.protocol().holds_cancelled_slots;
         if holds_slots && engine.is_up() && engine.has_role(Role::Prefill) && engine.idle_since().is_some() {
             // The prefill engine has no requests and no KV cache, so it is not writing to any decode slot.
@@ -156,7 +163,9 @@ impl Fleet {
         let name = update.name.clone();
         let engine = self.engines.by_id_mut(id)?;
         engine.last_host = Some(host.clone());
-        engine.agent = Some(AgentWatch { host, name, confirmed_at: now, orphan: None, silent_until: None });
+        // A starved agent still reports, so a report does not end a pause.
+        let pause = engine.agent.as_ref().map(|agent| agent.pause).unwrap_or_default();
+        engine.agent = Some(AgentWatch { host, name, confirmed_at: now, orphan: None, pause });
         Some(id)
     }
 
@@ -325,7 +334,7 @@ impl Fleet {
     }
 
     /// The host whose agent has taken over the engine that was configured with this name.
-    pub(crate) fn agent_of_direct(&self, name: &NodeName) -> Option<&NodeName> {
+    pub fn agent_of_direct(&self, name: &NodeName) -> Option<&NodeName> {
         self.engines.by_id(*self.engines.by_direct_name.get(name)?)?.live_agent()
     }
 
@@ -348,7 +357,7 @@ impl Engine {
             self.endpoints.iter_mut().for_each(Endpoint::reset);
         }
         let counts_prefills = status.pairing.connector.protocol().counts_running_prefills;
-        let mut ranks = ranks.into_iter();
+        let (mut ranks, has_agent) = (ranks.into_iter(), self.live_agent().is_some());
         for (rank, endpoint) in (0..).zip(&mut self.endpoints) {
             let reported = ranks.next();
             endpoint.global_rank = reported.as_ref().map(|rank| rank.id);
@@ -364,7 +373,7 @@ impl Engine {
             let is_idle = endpoint.load.is_read && endpoint.load.requests() == 0 && has_no_prefill;
             endpoint.idle_since = is_idle.then(|| endpoint.idle_since.unwrap_or(now));
             endpoint.nic_is_down = status.nic_fault(rank).map(|fault| fault.is_down);
-            (endpoint.has_agent, endpoint.has_default_limit) = (self.agent.is_some(), status.has_default_limit);
+            (endpoint.has_agent, endpoint.has_default_limit) = (has_agent, status.has_default_limit);
         }
         self.down_since = (status.state.is_down() && !status.is_finishing).then(|| self.down_since.unwrap_or(now));
         self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);

@@ -1,15 +1,17 @@
 //! Orphans: engines whose agent is gone.
 //!
 //! Such an engine may be alive, because only its agent restarts. Its address may also belong to somebody else by now.
-//! So it gets requests only while the gateway's checks prove it to be the process that the agent last reported.
+//! So it gets requests only while the gateway's checks prove it to be the process that the agent last reported. Those
+//! checks also poll the engine. They begin as soon as the agent's reports stop, because the mesh takes longer to declare
+//! a host down than a gateway takes to find an engine dead.
 //!
 //! ```text
 //! agent gone ──▶ UNPROVEN ◀──▶ PROVEN
-//!                    └────┬──────┘  another process, a failed request, or no proof for too long
+//!                    └────┬──────┘  another process, or no proof for too long
 //!                     ABANDONED ──▶ dropped: at once if the agent left cleanly, and otherwise after ten minutes
 //! ```
 //!
-//! A new report from an agent ends the orphan state. Only a proven orphan has the state `Up`, so endpoint selection
+//! A new report from an agent ends the orphan state. Only a proven orphan can have the state `Up`, so endpoint selection
 //! needs no separate check.
 
 use std::sync::Arc;
@@ -20,7 +22,7 @@ use super::engine::{Orphan, OrphanState};
 use super::{Contact, Engine, EngineId, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
-use crate::engines::{Incarnation, State};
+use crate::engines::{EngineStatus, Incarnation, State};
 
 /// Beyond this many orphans, the oldest abandoned ones are dropped early.
 const MAX_ORPHANS: usize = 1_024;
@@ -40,14 +42,17 @@ const LISTED_MS: u64 = 600_000;
 const REPLACED: &str = "another process answers at its address";
 
 /// The result of one check of an engine whose agent is gone.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Proof {
-    /// A healthy engine answers at its address.
+    /// An engine answers at its address.
     Shown {
         /// The identity of the process, from its metrics.
         incarnation: Incarnation,
         /// The names of its models and adapters.
         models: Vec<String>,
+        /// The gateway's own poll of it, of which the state and the load count. Earlier releases recorded none.
+        #[serde(default)]
+        poll: Option<Box<EngineStatus>>,
     },
     /// The check timed out, or the engine is not ready.
     Missing,
@@ -59,17 +64,23 @@ impl Fleet {
     /// Records that an agent is gone. The gateway takes over polling the agent's engines that are in its own
     /// configuration; the others become orphans.
     pub(crate) fn mark_agent_gone(&mut self, now: Mono, host: &NodeName) {
-        for engine in self.engines.all.iter_mut().filter(|engine| engine.live_agent() == Some(host)) {
-            if engine.direct_name.is_none() && !engine.status.models.is_empty() {
-                engine.become_orphan(now);
-            } else if let Some(agent) = engine.agent.take() {
-                self.engines.by_agent_name.remove(&agent.name);
-                engine.is_blamed = false;
-            }
-            engine.refresh_contact(engine.contact.credentials.clone());
+        let engines = self.engines.iter().filter(|engine| engine.live_agent() == Some(host));
+        for id in Vec::from_iter(engines.map(|engine| engine.id)) {
+            self.detach_agent(now, id);
         }
-        self.find_unreported_hosts();
         self.expire_orphans(now);
+    }
+
+    fn detach_agent(&mut self, now: Mono, id: EngineId) {
+        let Some(engine) = self.engines.all.iter_mut().find(|engine| engine.id == id) else { return };
+        if engine.direct_name.is_none() && !engine.status.models.is_empty() {
+            engine.become_orphan(now);
+        } else if let Some(agent) = engine.agent.take() {
+            self.engines.by_agent_name.remove(&agent.name);
+        }
+        engine.is_blamed = false;
+        engine.refresh_contact(engine.contact.credentials.clone());
+        self.find_unreported_hosts();
     }
 
     /// Like [`mark_agent_gone`](Self::mark_agent_gone), for an agent that has left cleanly. It may already count as
@@ -85,7 +96,7 @@ impl Fleet {
 
     /// Returns the process identity to verify before sending a request to an engine whose agent has stopped reporting.
     /// `None` if the last report is recent, or if nothing identifies the process.
-    pub(crate) fn unconfirmed_process(&self, now: Mono, name: &NodeName) -> Option<(EngineId, Incarnation)> {
+    pub fn unconfirmed_process(&self, now: Mono, name: &NodeName) -> Option<(EngineId, Incarnation)> {
         let engine = self.engines.named(name).filter(|engine| !engine.status.incarnation.is_unknown())?;
         let is_stale = now.ms_since(engine.agent.as_ref()?.confirmed_at) > REPORT_VALID_MS;
         is_stale.then_some((engine.id, engine.status.incarnation))
@@ -113,40 +124,61 @@ impl Fleet {
         lost.filter_map(|engine| Some(&engine.agent.as_ref()?.host))
     }
 
-    /// The orphans that are not abandoned and have a known process identity, so that a check could verify them.
-    pub(crate) fn provable_orphans(&self) -> impl Iterator<Item = EngineId> {
-        self.engines.iter().filter(|engine| engine.is_provable()).map(|engine| engine.id)
+    /// The engines whose process the gateway on the host `own` has to check. Its own agent reports only changes.
+    pub fn engines_to_check(&self, own: &NodeName) -> impl Iterator<Item = EngineId> {
+        let is_silent = move |it: &Engine| it.live_agent() != Some(own) && it.has_silent_agent(self.now);
+        self.engines.iter().filter(move |engine| engine.is_provable() || is_silent(engine)).map(|engine| engine.id)
     }
 
-    /// Like [`provable_orphans`](Self::provable_orphans), with the host of each orphan's last agent.
+    /// The orphans that a check could verify, each with the host of its last agent.
     pub(crate) fn provable_orphans_with_hosts(&self) -> impl Iterator<Item = (EngineId, &NodeName)> {
         self.engines.iter().filter(|it| it.is_provable()).filter_map(|it| Some((it.id, &it.agent.as_ref()?.host)))
     }
 
-    /// An orphan's contact details and expected process identity. `None` if it can no longer be verified.
-    pub(crate) fn expected_process(&self, id: EngineId) -> Option<(Arc<Contact>, Incarnation)> {
-        let engine = self.engines.by_id(id).filter(|engine| engine.is_provable())?;
+    /// The contact details and the expected process of an engine. `None` if it needs no further check.
+    pub fn expected_process(&self, id: EngineId) -> Option<(Arc<Contact>, Incarnation)> {
+        let engine = self.engines.by_id(id).filter(|it| it.is_provable() || it.has_silent_agent(self.now))?;
         Some((engine.contact.clone(), engine.status.incarnation))
     }
 
     pub(crate) fn record_proof(&mut self, now: Mono, id: EngineId, proof: Proof) {
+        if let Some(engine) = self.engines.by_id_mut(id).filter(|engine| engine.has_silent_agent(now)) {
+            // A host that is short of CPU time may still serve, so its engine stays a last resort.
+            if proof == Proof::Missing {
+                return engine.mark_late(now);
+            }
+            // A drained engine gets no requests, and the gateway's own polls would end its drain.
+            if !engine.status.draining {
+                self.detach_agent(now, id);
+            }
+        }
         let Some(engine) = self.engines.by_id_mut(id).filter(|engine| engine.is_provable()) else { return };
         match proof {
             Proof::Shown { incarnation, .. } if !engine.status.incarnation.is_continued_by(incarnation) => {
                 engine.abandon(now, REPLACED);
             }
-            Proof::Shown { incarnation, models } => {
-                // A process may rename its model. A token counter alone is too weak a proof that this has happened.
-                if incarnation.start != 0 || engine.base_model().is_none_or(|base| models.iter().any(|it| it == base)) {
-                    engine.status.models.retain(|model| model.parent.is_none() || models.contains(&model.id));
-                    engine.status.incarnation = incarnation;
-                    engine.set_orphan_state(OrphanState::Proven { until: now.plus_ms(PROOF_VALID_MS) });
-                } else {
-                    engine.abandon(now, "the engine now serves other models");
+            // A process may rename its model. A token counter alone is too weak a proof that this has happened.
+            Proof::Shown { incarnation, models, .. }
+                if incarnation.start == 0
+                    && engine.base_model().is_some_and(|base| models.iter().all(|it| it != base)) =>
+            {
+                engine.abandon(now, "the engine now serves other models");
+            }
+            Proof::Shown { incarnation, models, poll } => {
+                engine.status.models.retain(|model| model.parent.is_none() || models.contains(&model.id));
+                engine.status.incarnation = incarnation;
+                let status = poll.and_then(|poll| engine.status_after(*poll));
+                let is_polled = status.is_some();
+                engine.set_orphan_state(OrphanState::Proven { until: now.plus_ms(PROOF_VALID_MS), is_polled });
+                if let Some(status) = status {
+                    let credentials = engine.contact.credentials.clone();
+                    self.accept_status(now, id, status, credentials);
                 }
             }
-            Proof::Missing if engine.is_up() => engine.set_orphan_state(OrphanState::Unproven { since: now }),
-            Proof::Missing => {}
+            Proof::Missing => {
+                engine.mark_late(now);
+                engine.expire_proof(now);
+            }
             Proof::Refuted(why) => engine.abandon(now, &why),
         }
         self.expire_orphans(now);
@@ -159,15 +191,25 @@ impl Fleet {
         if let Some(engine) =
             self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)).filter(|it| it.is_awaited(now))
         {
-            engine.set_orphan_state(OrphanState::Proven { until: Mono(u64::MAX) });
+            engine.set_orphan_state(OrphanState::Proven { until: Mono(u64::MAX), is_polled: false });
         }
     }
 
-    /// Abandons the engine if it is an orphan. No agent would report its recovery, so its first failure is final.
-    pub(super) fn abandon_if_orphan(&mut self, id: EngineId) {
+    /// Abandons an orphan that has failed a request, unless the gateway polls it and so would see it recover.
+    pub(super) fn abandon_if_unpolled(&mut self, id: EngineId) {
         let now = self.now;
-        if let Some(engine) = self.engines.by_id_mut(id).filter(|engine| engine.orphan().is_some()) {
+        if let Some(engine) = self.engines.by_id_mut(id).filter(|engine| !engine.is_polled_orphan()) {
             engine.abandon(now, "a request to the engine failed");
+        }
+    }
+
+    /// Demands a new proof of an orphan that could not be reached, because its address may have passed to another.
+    pub(super) fn revoke_proof(&mut self, id: EngineId) {
+        let now = self.now;
+        match self.engines.by_id_mut(id) {
+            Some(engine) if engine.is_polled_orphan() => engine.expire_proof(now),
+            Some(engine) if engine.is_up() => engine.abandon(now, "a request to the engine failed"),
+            Some(_) | None => {}
         }
     }
 
@@ -178,7 +220,7 @@ impl Fleet {
         for engine in self.engines.all.iter_mut() {
             match engine.orphan().map(|orphan| &orphan.standing) {
                 None => continue,
-                Some(&OrphanState::Proven { until }) if until <= now => {
+                Some(&OrphanState::Proven { until, .. }) if until <= now => {
                     engine.set_orphan_state(OrphanState::Unproven { since: until });
                 }
                 Some(&OrphanState::Unproven { since }) if now.ms_since(since) >= MAX_UNPROVEN_MS => {
@@ -219,6 +261,10 @@ impl Engine {
     /// The status text that operators see for an orphan.
     pub(super) fn orphan_detail(&self) -> Option<String> {
         Some(match &self.orphan()?.standing {
+            OrphanState::Proven { is_polled: true, .. } if self.is_up() => {
+                "its agent is gone; it is still the same process, and the gateway polls it".to_owned()
+            }
+            OrphanState::Proven { is_polled: true, .. } => format!("its agent is gone; {}", self.status.detail),
             OrphanState::Proven { .. } => {
                 "its agent is gone; it is still the same process, and is used only when the others are busy".to_owned()
             }
@@ -234,8 +280,66 @@ impl Engine {
         self.orphan().is_some_and(is_open) && !self.status.incarnation.is_unknown()
     }
 
+    pub(super) fn is_polled_orphan(&self) -> bool {
+        self.orphan().is_some_and(|orphan| matches!(orphan.standing, OrphanState::Proven { is_polled: true, .. }))
+    }
+
+    /// Whether the engine's agent has stopped reporting, and a check could take its place.
+    fn has_silent_agent(&self, now: Mono) -> bool {
+        self.live_agent().is_some()
+            && now.ms_since(self.polled_at) > REPORT_VALID_MS
+            && self.may_be_running()
+            && !self.status.incarnation.is_unknown()
+    }
+
+    /// Whether the last report shows a process that has served, and has not exited.
+    fn may_be_running(&self) -> bool {
+        let status = &self.status;
+        !status.is_crashed() && status.state != State::Unknown && !status.models.is_empty()
+    }
+
+    /// The engine's status after a poll by the gateway, which does not know the agent's settings. `None` if the poll has
+    /// not found the same ranks.
+    fn status_after(&self, poll: EngineStatus) -> Option<EngineStatus> {
+        let EngineStatus { state, since_ms, detail, mut load, mut ranks, .. } = poll;
+        if ranks.len().max(1) != self.endpoints.len() || state == State::Unknown {
+            return None;
+        }
+        let loads = ranks.iter_mut().map(|rank| &mut rank.load).zip(self.endpoints.iter().map(|rank| &rank.load));
+        for (new, known) in loads.chain([(&mut load, &self.status.load)]) {
+            new.max_sessions = known.max_sessions;
+            new.bytes_per_token = known.bytes_per_token;
+        }
+        Some(EngineStatus {
+            state,
+            since_ms,
+            detail,
+            load,
+            ranks,
+            is_late: poll.is_late,
+            is_finishing: poll.is_finishing,
+            is_paused: poll.is_paused,
+            accepts_connections: poll.accepts_connections,
+            ..self.status.clone()
+        })
+    }
+
+    /// Records that a check has timed out. The engine's requests then go elsewhere as they do after late polls.
+    fn mark_late(&mut self, now: Mono) {
+        self.status.state = State::Dead;
+        self.status.is_late = true;
+        "its agent does not report, and the gateway's check has failed".clone_into(&mut self.status.detail);
+        self.down_since.get_or_insert(now);
+    }
+
+    fn expire_proof(&mut self, now: Mono) {
+        if self.orphan().is_some_and(|orphan| matches!(orphan.standing, OrphanState::Proven { .. })) {
+            self.set_orphan_state(OrphanState::Unproven { since: now });
+        }
+    }
+
     fn become_orphan(&mut self, now: Mono) {
-        let standing = if self.is_serving() {
+        let standing = if self.may_be_running() && !self.status.draining {
             OrphanState::Unproven { since: now }
         } else {
             let last = if self.is_up() { "draining" } else { self.status.state.as_str() };
@@ -260,10 +364,18 @@ impl Engine {
     }
 
     fn set_orphan_state(&mut self, standing: OrphanState) {
+        let was_polled = self.is_polled_orphan();
         let Some(orphan) = self.agent.as_mut().and_then(|agent| agent.orphan.as_mut()) else { return };
         self.status.state = match standing {
+            OrphanState::Unproven { .. } if self.status.is_late => State::Dead,
             OrphanState::Unproven { .. } => State::Unknown,
-            OrphanState::Proven { .. } => State::Up,
+            // The poll that follows is compared with the last state.
+            OrphanState::Proven { is_polled: true, .. } if was_polled || self.status.is_late => self.status.state,
+            OrphanState::Proven { .. } => {
+                self.down_since = None;
+                self.status.is_late = false;
+                State::Up
+            }
             OrphanState::Abandoned { .. } if orphan.has_left => State::Unknown,
             OrphanState::Abandoned { .. } if self.status.state.is_down() => self.status.state,
             OrphanState::Abandoned { .. } => State::Dead,

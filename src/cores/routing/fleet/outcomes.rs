@@ -15,8 +15,6 @@ const NO_KV_MS: u64 = 30_000;
 /// The same pause, if the engine may lack KV transfer on the request's route. It is longer, because only another
 /// version of the engine would fix that.
 const NO_KV_ON_ROUTE_MS: u64 = 600_000;
-/// The time for which an agent that timed out is not asked for placements, in milliseconds.
-const SILENT_AGENT_MS: u64 = 3_000;
 
 impl Dispatcher<'_> {
     /// Records that a leg has succeeded; `source` is the prefill endpoint of a decode leg.
@@ -77,7 +75,7 @@ impl Dispatcher<'_> {
     pub(crate) fn confirm(&mut self, suspects: &[BreakerKey]) {
         for key in suspects {
             self.fleet.health.breakers.confirm(self.fleet.now, *key);
-            self.fleet.abandon_if_orphan(key.engine());
+            self.fleet.abandon_if_unpolled(key.engine());
         }
     }
 
@@ -127,7 +125,7 @@ impl Dispatcher<'_> {
     /// Opens the breaker of an engine that could not be reached.
     pub(crate) fn eject_engine(&mut self, target: &Target) {
         self.charge((target, None), Cause::Connect, true);
-        self.fleet.abandon_if_orphan(target.endpoint.engine);
+        self.fleet.revoke_proof(target.endpoint.engine);
     }
 
     /// Backs off briefly from an engine whose request got no lease.
@@ -163,14 +161,6 @@ impl Dispatcher<'_> {
                 engine.learned_until = Some(self.fleet.now.plus_ms(NO_KV_ON_ROUTE_MS));
             }
             None => engine.no_kv_until = Some(self.fleet.now.plus_ms(NO_KV_MS)),
-        }
-    }
-
-    pub(crate) fn mark_agent_silent(&mut self, target: &Target) {
-        if let Some(agent) =
-            self.fleet.engines.by_id_mut(target.endpoint.engine).and_then(|engine| engine.agent.as_mut())
-        {
-            agent.silent_until = Some(self.fleet.now.plus_ms(SILENT_AGENT_MS));
         }
     }
 }

@@ -62,6 +62,7 @@ impl RequestState {
         fleet.reserve(&self.demand, &choice, None);
         let prefill = choice.target;
         self.not_split = None;
+        self.objections = None;
         self.start_attempt();
         self.update_attempt(|attempt| {
             (attempt.prefill, attempt.prefill_why) = (Some(prefill.engine.name.clone()), why)
@@ -138,7 +139,7 @@ impl RequestState {
             }
             Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
             Err(refusal) => {
-                let (scope, message) = fallback(fleet, &prefill, refusal);
+                let (scope, message) = self.fallback(fleet, &prefill, refusal);
                 self.split_without_agent(fleet, prefill, (scope, &message))
             }
         }
@@ -159,7 +160,7 @@ impl RequestState {
                 self.choose_on_host(fleet, &prefill, placement)
             }
             (DecodePlan::Agent, Err(refusal)) => {
-                let (scope, message) = fallback(fleet, &prefill, refusal);
+                let (scope, message) = self.fallback(fleet, &prefill, refusal);
                 self.choose_decode(fleet, &prefill, (scope, &message))
             }
             (DecodePlan::Router, _) => self.choose_decode(fleet, &prefill, (Scope::Any, "")),
@@ -202,7 +203,7 @@ impl RequestState {
         (scope, context): (Scope<'_>, &str),
     ) -> Step {
         if !prefill.engine.pairing.connector.is_concurrent() {
-            let excluded = self.excluded_decodes(prefill.endpoint.engine);
+            let excluded = self.forbidden_decodes(fleet, prefill.endpoint.engine);
             // Only existence matters here, and round robin computes no costs.
             let any = DecodeSearch {
                 policy: Policy::RoundRobin,
@@ -265,24 +266,6 @@ impl RequestState {
         (target, is_placed)
     }
 
-    /// The best endpoint on the host that an agent chose, or on another if that host has none up any more.
-    fn choose_on_host(
-        &self,
-        fleet: &Fleet,
-        prefill: &Target,
-        mut placement: Placement,
-    ) -> Result<DecodeChoice, String> {
-        let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Host(&placement.node));
-        let Some(pick) = fleet.placer().choose_decode(search) else {
-            let context = format!("the agent chose {}, where no engine is up any more", placement.node);
-            return self.choose_decode(fleet, prefill, (Scope::Any, &context));
-        };
-        let outcome = std::mem::take(&mut placement.why);
-        let why = if pick.has_alternatives() { format!("{outcome}; {}", pick.explain(&self.demand)) } else { outcome };
-        Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
-    }
-
     /// Chooses a decode endpoint without an agent. `context` says why no agent chose, and becomes the error if no
     /// endpoint is found.
     pub(super) fn choose_decode(
@@ -291,7 +274,7 @@ impl RequestState {
         prefill: &Target,
         (scope, context): (Scope<'_>, &str),
     ) -> Result<DecodeChoice, String> {
-        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let excluded = self.forbidden_decodes(fleet, prefill.endpoint.engine);
         let pick = fleet.placer().choose_decode(self.decode_search(prefill.endpoint.engine, &excluded, scope));
         let pick = pick.filter(|pick| !self.prefers_aggregated(fleet, pick.verdict, false));
         let pick = pick.ok_or_else(|| if context.is_empty() { NO_DECODE } else { context }.to_owned())?;
@@ -303,14 +286,24 @@ impl RequestState {
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: None })
     }
 
-    fn decode_search<'a>(&'a self, prefill: EngineId, excluded: &'a Exclusions, scope: Scope<'a>) -> DecodeSearch<'a> {
+    pub(super) fn decode_search<'a>(
+        &'a self,
+        prefill: EngineId,
+        excluded: &'a Exclusions,
+        scope: Scope<'a>,
+    ) -> DecodeSearch<'a> {
         DecodeSearch { demand: &self.demand, prefill, policy: self.rules.decode_policy, excluded, scope }
     }
 
     /// Waits or falls back to aggregated serving when the decode endpoints are all full, or none can be reached.
     fn on_no_decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, message: String) -> Step {
         self.update_attempt(|attempt| attempt.failed = Some(message));
-        let is_short_of_leases = fleet.engines.is_short_of_leases(&self.demand);
+        if fleet.back_off_from_full_hosts(&self.demand, self.objections.as_deref().unwrap_or_default()) {
+            // An aggregated request would need a lease there too. The next attempt asks before it computes the prompt.
+            self.unplaced = 1;
+            return self.wait(fleet, NextAttempt::Split, WaitReason::Capacity);
+        }
+        let is_short_of_leases = self.objections.is_none() && fleet.engines.is_short_of_leases(&self.demand);
         if is_short_of_leases {
             fleet.back_off_for_leases(prefill.endpoint.engine);
         }
@@ -326,17 +319,6 @@ impl RequestState {
         match self.unplaced > MAX_UNPLACED || self.rules.allows_aggregated(fleet, &self.demand) {
             true => self.aggregate(fleet, NotSplit::NoPath),
             false => self.pause(fleet, NextAttempt::Split, fleet.now.plus_ms(BACKOFF_MS)),
-        }
-    }
-}
-
-/// The decode engines that the router may choose from after an agent chose none, and the reason.
-fn fallback(fleet: &mut Dispatcher<'_>, prefill: &Target, refusal: NoPlacement) -> (Scope<'static>, String) {
-    match refusal {
-        NoPlacement::Refused(message) => (Scope::WithoutAgent, message),
-        NoPlacement::Silent => {
-            fleet.mark_agent_silent(prefill);
-            (Scope::Any, format!("the agent of {} did not respond", prefill.engine.name))
         }
     }
 }

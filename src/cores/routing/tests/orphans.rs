@@ -10,7 +10,7 @@ fn known(status: EngineStatus) -> EngineStatus {
 }
 
 fn shown(incarnation: Incarnation, models: &[&str]) -> Proof {
-    Proof::Shown { incarnation, models: models.iter().map(|id| (*id).to_owned()).collect() }
+    Proof::Shown { incarnation, models: models.iter().map(|id| (*id).to_owned()).collect(), poll: None }
 }
 
 impl Gateway {
@@ -95,7 +95,7 @@ fn another_process_gets_nothing_even_if_no_engine_is_left() {
         let request = gateway.begin(&short(), "503 no_engine");
         assert!(gateway.message(request).contains("d0 has lost its agent"));
         assert!(gateway.views()[0].detail.contains(why), "{:?}", gateway.views());
-        assert_eq!((gateway.fleet().any_engine(), gateway.fleet().provable_orphans().count()), (None, 0));
+        assert_eq!((gateway.fleet().any_engine(), gateway.fleet().engines_to_check(&name("g")).count()), (None, 0));
     }
 }
 
@@ -219,4 +219,60 @@ fn a_thousand_replacements_leave_nothing_behind() {
     }
     assert_eq!((gateway.engine_names(), sizes[0]), (vec!["p0".to_owned()], sizes[1]));
     assert!(gateway.fleet().is_idle());
+}
+
+fn polled(change: impl FnOnce(&mut EngineStatus)) -> Proof {
+    let mut poll = unlimited(decode());
+    change(&mut poll);
+    Proof::Shown { incarnation: PROCESS, models: vec!["m".to_owned()], poll: Some(Box::new(poll)) }
+}
+
+#[test]
+fn a_polled_orphan_competes_by_its_load_within_the_limit_of_its_agent() {
+    let mut gateway = Gateway::with_agents([("d0", known(decode())), ("d1", decode())]);
+    gateway.change("d1", |status| status.load.running = 2);
+    gateway.send(Input::AgentGone(name("d0")));
+    assert_eq!(gateway.check("d0", polled(|_| ())).route(&short()), "aggregated d0");
+    assert_eq!(gateway.check("d0", polled(|poll| poll.load.running = 3)).route(&short()), "aggregated d1");
+    gateway.change("d1", |status| status.load.running = 4);
+    assert_eq!(gateway.check("d0", polled(|poll| poll.load.running = 4)).route(&short()), "wait");
+}
+
+#[test]
+fn a_polled_orphan_serves_again_after_a_sleep_or_a_failed_connection() {
+    let mut gateway = orphaned(Input::AgentGone);
+    assert_eq!(gateway.check("d0", polled(|poll| poll.state = State::Asleep)).route(&short()), "wait");
+    let request = gateway.check("d0", polled(|_| ())).begin(&short(), "aggregated d0");
+    gateway.next(request, failed(Cause::Connect));
+    gateway.end(request);
+    assert_eq!(gateway.route(&short()), "wait");
+    assert_eq!(gateway.check("d0", polled(|_| ())).route(&short()), "aggregated d0");
+}
+
+#[test]
+fn the_gateway_checks_an_engine_as_soon_as_the_reports_of_another_host_stop() {
+    let mut gateway = Gateway::with_agents([("d0", known(decode())), ("d1", decode())]);
+    let checks = |gateway: &Gateway, own| gateway.fleet().engines_to_check(&name(own)).count();
+    assert_eq!(checks(gateway.at(1_500), "g"), 0);
+    assert_eq!(checks(gateway.at(1_501), "g"), 1, "nothing identifies the process of d1");
+    assert_eq!(checks(&gateway, "d0"), 0);
+    gateway.check("d0", polled(|poll| poll.load.running = 3));
+    assert_eq!(gateway.requests(), [3, 0]);
+    gateway.report("d0", known(decode()));
+    assert_eq!(checks(&gateway, "g"), 0);
+}
+
+#[test]
+fn a_request_leaves_a_host_without_power_as_soon_as_after_late_polls() {
+    for is_draining in [false, true] {
+        let mut gateway = Gateway::with_agents([("d0", known(decode())), ("d1", decode())]);
+        let request = gateway.begin(&short(), "aggregated d0");
+        gateway.change("d0", |status| status.draining = is_draining);
+        gateway.at(3_000).check("d0", Proof::Missing);
+        assert_eq!(gateway.route(&short()), "aggregated d1");
+        gateway.at(6_000).send(Input::AgentGone(name("d0")));
+        let remedy = |gateway: &Gateway| gateway.router.remedy(Some(request), &gateway.target(request), (NOW, false));
+        assert_eq!(remedy(gateway.at(12_750)), None);
+        assert!(remedy(gateway.at(13_000)).is_some());
+    }
 }

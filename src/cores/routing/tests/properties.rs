@@ -132,9 +132,10 @@ impl Simulation {
             }
             8 => Input::AgentLeft(name(engine)),
             9 => {
-                let shown = Proof::Shown { incarnation: PROCESS, models: vec!["m".to_owned()] };
+                let poll = self.pick(&[None, Some(Box::new(decode()))]);
+                let shown = Proof::Shown { incarnation: PROCESS, models: vec!["m".to_owned()], poll };
                 let proof = self.pick(&[shown.clone(), shown, Proof::Missing, Proof::Refuted(String::new())]);
-                Input::Proof(self.gateway.fleet().provable_orphans().next().unwrap_or_default(), proof)
+                Input::Proof(self.gateway.fleet().engines_to_check(&name("g")).next().unwrap_or_default(), proof)
             }
             _ => self.status(engine),
         }

@@ -62,12 +62,13 @@ fn an_unreachable_kv_cache_counts_against_the_prefill_engine() {
 #[test]
 fn a_failed_connect_redirects_the_kv_cache() {
     let mut gateway = mesh();
-    for _ in 0..20 {
-        let request = gateway.begin(&long('a'), "prefill p0");
-        assert_eq!(gateway.next(request, prefilled_for("d1")), "decode d1 from p0");
-        assert_eq!(gateway.next(request, failed(Cause::Connect)), "decode d0 from p0");
-        assert_eq!(gateway.end(request).attempts.len(), 2);
-    }
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.next(request, prefilled_for("d1")), "decode d1 from p0");
+    assert_eq!(gateway.next(request, failed(Cause::Connect)), "decode d0 from p0");
+    assert_eq!(gateway.end(request).attempts.len(), 2);
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.next(request, prefilled_for("d1")), "decode d0 from p0", "d1 is ejected");
+    gateway.end(request);
     assert!(gateway.fleet().is_idle());
 }
 

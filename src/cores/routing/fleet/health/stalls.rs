@@ -18,7 +18,8 @@ const MIN_LOST_AFTER_MS: u64 = 5_000;
 
 impl Engines {
     pub(crate) fn watched(&self, endpoint: EndpointId) -> Option<&Engine> {
-        self.by_id(endpoint.engine).filter(|engine| engine.is_watched() || engine.is_removed())
+        self.by_id(endpoint.engine)
+            .filter(|engine| engine.is_watched() || engine.is_removed() || engine.down_since.is_some())
     }
 
     /// Whether the operator has limited the time that requests stay on this endpoint without progress.

@@ -115,6 +115,12 @@ impl Paths {
 }
 
 impl Fleet {
+    /// Whether some pair is in doubt or gray.
+    #[must_use]
+    pub fn has_troubled_pairs(&self) -> bool {
+        !self.paths.is_all_clear()
+    }
+
     /// The pairs about which something is known. One that is in doubt still has its last verdict.
     #[must_use]
     pub fn pair_views(&self) -> Vec<PairView> {

@@ -1,0 +1,56 @@
+//! A call to an agent on which a request depends. The request can do without the response, so it waits only briefly.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, timeout_at};
+
+use crate::agent::actors::handles::Cores;
+use crate::base::model::NodeName;
+use crate::cores::routing::Input;
+
+/// If a request has to wait for a call that is older than this, the router stops relying on that agent for a while.
+const SLOW_AFTER: Duration = Duration::from_millis(200);
+/// No request waits for a call that is older than this. It allows for one lease request that times out.
+const MAX_WAIT: Duration = Duration::from_millis(500);
+
+/// A call that is dropped early runs on, so that a lease in its late response is released.
+pub(super) struct AgentCall<T: Send + 'static> {
+    cores: Arc<Cores>,
+    host: NodeName,
+    began: Instant,
+    /// `None` once the call has ended.
+    call: Option<BoxFuture<'static, T>>,
+}
+
+impl<T: Send + 'static> AgentCall<T> {
+    pub(super) fn new(cores: Arc<Cores>, host: NodeName, call: BoxFuture<'static, T>) -> Self {
+        Self { cores, host, began: Instant::now(), call: Some(call) }
+    }
+
+    /// Waits for the response without a limit, while the request has other work. It is cancel safe.
+    pub(super) async fn response(&mut self) -> T {
+        let Some(call) = &mut self.call else { return std::future::pending().await };
+        let response = call.await;
+        self.call = None;
+        response
+    }
+
+    /// Waits for the response while the request has nothing else to do. Returns `None` if it is late.
+    pub(super) async fn finish(mut self) -> Option<T> {
+        if let Ok(response) = timeout_at(self.began + SLOW_AFTER, self.response()).await {
+            return Some(response);
+        }
+        self.cores.router.report(Input::SlowAgent(self.host.clone()));
+        timeout_at(self.began + MAX_WAIT, self.response()).await.ok()
+    }
+}
+
+impl<T: Send + 'static> Drop for AgentCall<T> {
+    fn drop(&mut self) {
+        if let Some(call) = self.call.take() {
+            self.cores.runtime.spawn(async move { drop(call.await) });
+        }
+    }
+}

@@ -1,0 +1,103 @@
+//! Why a decision passed over the decode hosts that a gateway prefers.
+//!
+//! The policy takes only a host that has granted a lease, and an agent can fail to get one while the engine there is
+//! healthy. So the gateway is told which of the reasons are orders and limits, and which are estimates or ignorance.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::Policy;
+use super::lease_requests::describe_refusal;
+use super::record::{CandidateRecord, DecisionRecord};
+use crate::base::model::{DEFAULT_RAIL, LeaseRefusal, NodeName, PathState, Profile, Reason};
+
+/// The reason that an agent did not choose a decode host, from the weakest to the strongest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Objection {
+    /// Nothing shows a fault of the engine or of the KV network. Its agent may be slow, unknown or unreachable.
+    Unconfirmed,
+    /// The path on a KV rail is worse than another.
+    Gray,
+    /// The host's ledger has no free session.
+    Full,
+    /// The host is draining.
+    Draining,
+    /// An operator has ruled the pair out, by an override or by the hosts' tags. Objections of later versions count as
+    /// this one.
+    #[serde(other)]
+    Forbidden,
+}
+
+/// Whether a decision has chosen no host, or one that costs the gateway more than another.
+pub fn has_objections(record: &DecisionRecord, costs: &[(NodeName, u32)]) -> bool {
+    record.chosen.is_none() || costs.iter().any(|(_, ms)| is_passed_over(record, costs, *ms))
+}
+
+/// The objection to each host that cannot take the request, and to each that would have cost less than the chosen one.
+pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, u32)]) -> Vec<(NodeName, Objection)> {
+    // The host's best path decides.
+    let mut of_paths = BTreeMap::<&NodeName, Objection>::new();
+    for candidate in &record.candidates {
+        if let Some(host) = &candidate.target.node {
+            let objection = objection_to(host, candidate);
+            of_paths.entry(host).and_modify(|least| *least = objection.min(*least)).or_insert(objection);
+        }
+    }
+    let cheaper =
+        Vec::from_iter(costs.iter().filter(|(_, ms)| is_passed_over(record, costs, *ms)).map(|(host, _)| host));
+    for host in &cheaper {
+        of_paths.entry(host).or_insert(Objection::Unconfirmed);
+    }
+    let mut all = Vec::new();
+    for (host, mut objection) in of_paths {
+        // A candidate has one verdict, so a timeout may hide these.
+        if policy.overrides.restricts(host) || policy.view.is_incompatible(host) {
+            objection = Objection::Forbidden;
+        } else if policy.view.is_draining(host) {
+            objection = objection.max(Objection::Draining);
+        }
+        if Some(host) != chosen_host(record) && (objection >= Objection::Full || cheaper.contains(&host)) {
+            all.push((host.clone(), objection));
+        }
+    }
+    all
+}
+
+/// The prefill hosts that are blamed for their paths, without those that probe only the management network.
+pub fn blamed_senders(policy: &Policy) -> Vec<NodeName> {
+    let mut hosts = policy.view.blamed_sources();
+    hosts.retain(|host| policy.view.rails_of(host).iter().any(|rail| rail.name.as_str() != DEFAULT_RAIL));
+    hosts
+}
+
+fn chosen_host(record: &DecisionRecord) -> Option<&NodeName> {
+    record.chosen.as_ref()?.node.as_ref()
+}
+
+/// Whether the gateway would rather have a host with this cost. The reference profile ignores costs.
+fn is_passed_over(record: &DecisionRecord, costs: &[(NodeName, u32)], cost_ms: u32) -> bool {
+    let Some(chosen) = chosen_host(record) else { return true };
+    let chosen_ms = costs.binary_search_by(|(host, _)| host.cmp(chosen)).ok().and_then(|at| costs.get(at));
+    record.profile == Profile::Mesh && chosen_ms.is_some_and(|(_, chosen_ms)| cost_ms < *chosen_ms)
+}
+
+fn objection_to(host: &NodeName, candidate: &CandidateRecord) -> Objection {
+    let has_refused = |refusal| candidate.detail.as_deref() == Some(&describe_refusal(host, refusal));
+    let is_on_kv_rail = candidate.target.path.as_ref().is_some_and(|path| path.rail.as_str() != DEFAULT_RAIL);
+    match candidate.code {
+        Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
+        Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,
+        Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Sessions) => Objection::Full,
+        Reason::RejectedCapacity if candidate.capacity.remaining == 0 => Objection::Full,
+        _ if is_on_kv_rail && candidate.path_state != PathState::Healthy => Objection::Gray,
+        Reason::RejectedLeaseRefused
+        | Reason::RejectedCapacity
+        | Reason::RejectedRecovering
+        | Reason::RejectedUnproven
+        | Reason::RejectedStale => Objection::Unconfirmed,
+        _ if is_on_kv_rail => Objection::Gray,
+        _ => Objection::Unconfirmed,
+    }
+}

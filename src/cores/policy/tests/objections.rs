@@ -1,0 +1,64 @@
+//! What a gateway is told about the hosts that a decision has passed over.
+
+use super::costs::serve;
+use super::lease_requests::{asks, harness};
+use super::*;
+use crate::base::model::DEFAULT_RAIL;
+use crate::cores::policy::objections::{Objection, has_objections, objections};
+use crate::cores::policy::overrides::{Override, OverrideTarget};
+
+const COSTS: [(&str, u32); 2] = [("d0", 10), ("d1", 20)];
+
+/// The objection to d0, the cheaper host, if it answers its lease request in this way and d1 grants one.
+fn objection(mut harness: Harness, refusal: Option<LeaseRefusal>) -> Option<Objection> {
+    let mut out = serve(&mut harness, "a", "interactive", &COSTS);
+    if let Some(refusal) = refusal {
+        out = harness.refuse_ask(&asks(&out)[0].1, refusal);
+    }
+    let record = answer(&harness.grant(&out), 1).unwrap();
+    let costs = COSTS.map(|(host, ms)| (name(host), ms));
+    let found = objections(&harness.policy, &record, &costs);
+    assert_eq!(has_objections(&record, &costs), !found.is_empty());
+    found.first().map(|(_, objection)| *objection)
+}
+
+#[test]
+fn a_refusal_is_an_objection_of_its_own_kind_and_a_timeout_is_none() {
+    for (refusal, expected) in [
+        (None, None),
+        (Some(LeaseRefusal::Unreachable), Some(Objection::Unconfirmed)),
+        (Some(LeaseRefusal::Recovering), Some(Objection::Unconfirmed)),
+        (Some(LeaseRefusal::KvBytes), Some(Objection::Unconfirmed)),
+        (Some(LeaseRefusal::Sessions), Some(Objection::Full)),
+        (Some(LeaseRefusal::Draining), Some(Objection::Draining)),
+        (Some(LeaseRefusal::Model), Some(Objection::Forbidden)),
+    ] {
+        assert_eq!(objection(harness(&["d0", "d1"]), refusal), expected, "{refusal:?}");
+    }
+}
+
+#[test]
+fn an_override_holds_for_a_host_that_the_agent_does_not_know() {
+    let mut harness = harness(&["d1"]);
+    let said = Override { target: OverrideTarget::Node(name("d0")), state: PathState::Quarantined, reason: "r".into() };
+    harness.step(Input::Override { key: 9, said, ttl_ms: 1_000 });
+    assert_eq!(objection(harness, None), Some(Objection::Forbidden));
+    assert_eq!(objection(super::lease_requests::harness(&["d1"]), None), Some(Objection::Unconfirmed));
+}
+
+#[test]
+fn only_probes_of_a_kv_rail_make_a_path_gray() {
+    for (rail_name, expected) in [("r0", Objection::Gray), (DEFAULT_RAIL, Objection::Unconfirmed)] {
+        let rails = vec![RailRecord { name: rail_name.parse().unwrap(), ..rail() }];
+        let mut harness = harness(&[]);
+        let own = Own { node: name("p0"), rails: rails.clone(), model: None, compat: None };
+        harness.policy = Policy::new(5, own, harness.policy.settings().clone());
+        for (host, state) in [("d0", PathState::Quarantined), ("d1", PathState::Healthy)] {
+            harness.peer_with(host, 1, rails.clone());
+            let path = format!("p0>{host}/{rail_name}/mock").parse().unwrap();
+            let health = PathHealth { state, sample_count: 10, ..PathHealth::UNKNOWN };
+            harness.step(Input::Report(PathReport { path, version: 1, age_ms: 0, health }));
+        }
+        assert_eq!(objection(harness, None), Some(expected), "{rail_name}");
+    }
+}

@@ -1,0 +1,118 @@
+//! When the router relies on agents, and which decode engines it may choose in their place.
+//!
+//! An agent's orders and limits are binding. Its silence and its estimates are not, because a request must not fare
+//! worse than it would without agents.
+
+use super::engine::AgentWatch;
+use super::{Dispatcher, Engine, EngineId, Exclusions, Fleet, Pick, Restrictions, Target};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+use crate::cores::policy::objections::Objection;
+use crate::cores::routing::Demand;
+
+/// The lease that an aggregated request asks for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LeaseTerms {
+    /// The host of the engine.
+    pub host: NodeName,
+    /// The size of the request's KV cache.
+    pub kv_bytes: u64,
+    /// An operator has set the session limit. Otherwise a refusal for lack of sessions is only an estimate.
+    pub has_limit: bool,
+}
+
+impl Engine {
+    /// The engine's agent, unless that is gone or has just been slow.
+    fn responsive_agent(&self, now: Mono) -> Option<&AgentWatch> {
+        self.agent.as_ref().filter(|agent| agent.orphan.is_none() && agent.pause.until <= now)
+    }
+
+    fn objection(&self, objections: &[(NodeName, Objection)]) -> Option<Objection> {
+        let host = &self.agent.as_ref()?.host;
+        objections.iter().find(|(other, _)| other == host).map(|(_, objection)| *objection)
+    }
+
+    /// Whether an agent has found the engine's host draining, or at the operator's limit on sessions.
+    fn lacks_capacity(&self, objections: &[(NodeName, Objection)]) -> bool {
+        match self.objection(objections) {
+            Some(Objection::Draining) => self.live_agent().is_some(),
+            Some(Objection::Full) => self.live_agent().is_some() && !self.status.has_default_limit,
+            Some(Objection::Unconfirmed | Objection::Gray | Objection::Forbidden) | None => false,
+        }
+    }
+}
+
+impl Fleet {
+    /// Whether the agent of `prefill` chooses the decode host. It can lease only on hosts whose agents respond and whose
+    /// engines are up, so the router chooses if its own `best` endpoint is on no such host.
+    pub(crate) fn defers_to_agent(&self, prefill: EngineId, best: Option<&Pick<'_>>) -> bool {
+        self.engines.by_id(prefill).is_some_and(|engine| engine.responsive_agent(self.now).is_some())
+            && best.is_none_or(|pick| pick.engine.responsive_agent(self.now).is_some() && !pick.verdict.is_failing())
+    }
+
+    /// The lease for an aggregated request; `None` if the request is sent without one.
+    pub fn lease_terms(&self, demand: &Demand, target: &Target) -> Option<LeaseTerms> {
+        // An agent grants no lease while its engine is down.
+        if target.engine.agent.is_none() || target.is_failing || demand.route.only_tokenizes() {
+            return None;
+        }
+        let engine = self.engines.by_id(target.endpoint.engine)?;
+        let host = engine.responsive_agent(self.now)?.host.clone();
+        Some(LeaseTerms { host, kv_bytes: self.engines.kv_bytes(demand), has_limit: !engine.status.has_default_limit })
+    }
+
+    pub(crate) fn pause_agent(&mut self, host: &NodeName) {
+        let agents = self.engines.all.iter_mut().filter_map(|engine| engine.agent.as_mut());
+        agents.filter(|agent| agent.host == *host).for_each(|agent| agent.pause.begin(self.now));
+    }
+
+    /// Excludes the decode engines that an order or a limit keeps from `prefill`.
+    pub(crate) fn exclude_forbidden(
+        &self,
+        prefill: EngineId,
+        objections: &[(NodeName, Objection)],
+        from: &mut Exclusions,
+    ) {
+        let Some(source) = self.engines.by_id(prefill).and_then(|engine| engine.last_host.as_ref()) else { return };
+        let Restrictions { taken_out, tags } = &self.restrictions;
+        let has_live_source = self.engines.by_id(prefill).is_some_and(|engine| engine.live_agent().is_some());
+        for engine in self.engines.iter() {
+            let is_taken_out =
+                taken_out.iter().any(|(from, to)| from == source && Some(to) == engine.last_host.as_ref());
+            let is_unlike =
+                has_live_source && engine.live_agent().is_some_and(|host| tags.get(host) != tags.get(source));
+            let is_refused =
+                engine.objection(objections) == Some(Objection::Forbidden) || engine.lacks_capacity(objections);
+            if is_taken_out || is_unlike || is_refused {
+                from.add_engine(engine.id);
+            }
+        }
+    }
+
+    /// Excludes all engines but those to which an agent's objection is at most `strongest`.
+    pub(crate) fn exclude_all_but(
+        &self,
+        objections: &[(NodeName, Objection)],
+        strongest: Objection,
+        from: &mut Exclusions,
+    ) {
+        let others = self.engines.iter().filter(|it| it.objection(objections).is_none_or(|found| found > strongest));
+        others.for_each(|engine| from.add_engine(engine.id));
+    }
+}
+
+impl Dispatcher<'_> {
+    pub(crate) fn mark_agent_silent(&mut self, target: &Target) {
+        if let Some(host) = &target.engine.agent {
+            self.fleet.pause_agent(host);
+        }
+    }
+
+    /// Backs off from the request's decode engines that lack capacity by these objections. Returns whether there is one.
+    pub(crate) fn back_off_from_full_hosts(&mut self, demand: &Demand, objections: &[(NodeName, Objection)]) -> bool {
+        let full = self.engines.paired_decodes(demand).filter(|engine| engine.lacks_capacity(objections));
+        let full = Vec::from_iter(full.map(|engine| engine.id));
+        full.iter().for_each(|engine| self.back_off_for_leases(*engine));
+        !full.is_empty()
+    }
+}

@@ -1,0 +1,89 @@
+//! What the router makes of an agent's response to a placement query.
+//!
+//! The router takes the agent's host, unless the agent passed over a better one without proof. If the agent found no
+//! host, the router chooses among those that no order and no limit rules out.
+
+use super::RequestState;
+use super::split::DecodeChoice;
+use crate::base::model::NodeName;
+use crate::cores::policy::objections::Objection;
+use crate::cores::routing::fleet::{Dispatcher, EngineId, Pick, Scope, Verdict};
+use crate::cores::routing::{Exclusions, Fleet, NoPlacement, Placement, Target};
+
+impl RequestState {
+    fn objections(&self) -> &[(NodeName, Objection)] {
+        self.objections.as_deref().unwrap_or_default()
+    }
+
+    /// The decode endpoints that the router may not choose for `prefill` without its agent.
+    pub(super) fn forbidden_decodes(&self, fleet: &Fleet, prefill: EngineId) -> Exclusions {
+        let mut excluded = self.excluded_decodes(prefill);
+        fleet.exclude_forbidden(prefill, self.objections(), &mut excluded);
+        excluded
+    }
+
+    /// The decode engines that the router may choose from after an agent chose none, and the reason.
+    pub(super) fn fallback(
+        &self,
+        fleet: &mut Dispatcher<'_>,
+        prefill: &Target,
+        refusal: NoPlacement,
+    ) -> (Scope<'static>, String) {
+        match refusal {
+            NoPlacement::Refused(message) if self.objections.is_some() => (Scope::Any, message),
+            NoPlacement::Refused(message) => (Scope::WithoutAgent, message),
+            NoPlacement::Silent => {
+                fleet.mark_agent_silent(prefill);
+                (Scope::Any, format!("the agent of {} did not respond", prefill.engine.name))
+            }
+        }
+    }
+
+    /// The best endpoint on the host that an agent chose, or a better one elsewhere.
+    pub(super) fn choose_on_host(
+        &self,
+        fleet: &Fleet,
+        prefill: &Target,
+        mut placement: Placement,
+    ) -> Result<DecodeChoice, String> {
+        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Host(&placement.node));
+        let Some(pick) = fleet.placer().choose_decode(search) else {
+            let context = format!("the agent chose {}, where no engine is up any more", placement.node);
+            return self.choose_decode(fleet, prefill, (Scope::Any, &context));
+        };
+        if let Some((other, reason)) = self.better_decode(fleet, prefill.endpoint.engine, &pick) {
+            let why = format!("the agent chose {}, {reason}; {}", placement.node, other.explain(&self.demand));
+            return Ok(DecodeChoice { choice: other.choice(&self.demand), why, placement: None });
+        }
+        let outcome = std::mem::take(&mut placement.why);
+        let why = if pick.has_alternatives() { format!("{outcome}; {}", pick.explain(&self.demand)) } else { outcome };
+        Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
+    }
+
+    /// An endpoint that is worth giving up the lease on `placed` for, and the reason.
+    fn better_decode<'a>(
+        &self,
+        fleet: &'a Fleet,
+        prefill: EngineId,
+        placed: &Pick<'_>,
+    ) -> Option<(Pick<'a>, &'static str)> {
+        let has_failed = placed.verdict.fault().is_some();
+        if !has_failed && self.objections().is_empty() {
+            return None;
+        }
+        let mut excluded = self.forbidden_decodes(fleet, prefill);
+        let reason = if has_failed {
+            "which has since shown a fault"
+        } else if placed.is_held {
+            fleet.exclude_all_but(self.objections(), Objection::Full, &mut excluded);
+            "which has no capacity"
+        } else {
+            fleet.exclude_all_but(self.objections(), Objection::Unconfirmed, &mut excluded);
+            "but had no evidence against a cheaper host"
+        };
+        let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
+        let rank = |pick: &Pick<'_>| -> (Verdict, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
+        if rank(&other) < rank(placed) { Some((other, reason)) } else { None }
+    }
+}
