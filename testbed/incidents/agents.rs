@@ -88,7 +88,7 @@ impl Options {
             settings: Vec::from_iter((prefills > 0).then_some(Setting::AlwaysSplit)),
             gateways: vec![Period { from_s: 0, to_s: None }; self.gateways - 1],
             pools: vec![pool],
-            faults: Vec::new(),
+            ..Incident::default()
         }
     }
 }

@@ -27,13 +27,14 @@ pub(crate) fn probable_cause(
     use FaultKind::*;
     use Loss::{CutStreams, Failures, Held, Lopsided, Slower, Stranded, Undetected, WrongAnswers};
     let count = |is_kind: fn(FaultKind) -> bool| faults.iter().filter(|fault| is_kind(fault.kind)).count();
-    let stops = count(|kind| matches!(kind, Crash | Hang | Stall));
+    let stops = count(|kind| matches!(kind, Crash | Hang | Stall | PowerLoss));
     let outage = worst_outage(pool, faults);
     let has_bad_metrics = count(|kind| matches!(kind, LateMetrics | LatePolls | FrozenMetrics | PhantomLoad)) > 0;
     let is_late_at_start = faults.iter().any(|it| it.from_s == 0 && matches!(it.kind, Hang | LatePolls));
     let has_backlog = pool.load >= 80 || pool.arrivals == Arrivals::Bursts;
     let has_500s = pool.faulty > 0 || count(|kind| matches!(kind, Flaky(_) | Status(500) | Drain | BrokenPair)) > 0;
     match loss {
+        _ if loss >= Loss::GrayPath => "unknown",
         CutStreams => "streams that cannot move are cut",
         Failures if detail.contains("two engines") => "an innocent request is on two engines that stop",
         Failures if is_late_at_start && outage > 0.5 => "the engines have not yet answered a poll with their models",

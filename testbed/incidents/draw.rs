@@ -2,12 +2,18 @@
 //! rare combinations would drown if all were always on.
 
 use crate::dice::Dice;
-use crate::incident::{Arrivals, Fault, FaultKind, Incident, Period, Pool, Server, Setting};
+use crate::incident::{Agents, Arrivals, Fault, FaultKind, Incident, Period, Pool, Server, Setting};
 use crate::traffic::request_count;
 
 const MAX_ENDPOINTS: usize = 64;
 /// A pool that would get more requests gets longer answers instead, which keeps its load and bounds the time of a play.
 const MAX_REQUESTS: u64 = 2_000;
+/// Larger incidents get no agents, which bounds the time of their play.
+const MAX_AGENTS: usize = 12;
+const MAX_ENDPOINTS_WITH_AGENTS: usize = 24;
+/// The streams of chance for KV paths and for agents. The pools' traffic has the low numbers.
+const PATH_STREAM: u64 = 1 << 32;
+const AGENT_STREAM: u64 = PATH_STREAM + 1;
 
 pub(crate) fn draw(seed: u64) -> Incident {
     let dice = &mut Dice::new(seed, 0);
@@ -30,7 +36,58 @@ pub(crate) fn draw(seed: u64) -> Incident {
         Setting::EngineQueue,
     ];
     let settings = all.into_iter().filter(|_| dice.chance(10)).collect();
-    Incident { seed, settings, gateways, pools, faults }
+    let mut incident = Incident { seed, settings, gateways, agents: None, pools, faults };
+    add_paths(&mut Dice::new(seed, PATH_STREAM), &mut incident);
+    add_agents(&mut Dice::new(seed, AGENT_STREAM), &mut incident);
+    incident
+}
+
+fn add_paths(dice: &mut Dice, incident: &mut Incident) {
+    use FaultKind::*;
+    for (number, pool) in incident.pools.iter_mut().enumerate().filter(|(_, pool)| pool.prefills > 0) {
+        pool.transfer_us = dice.pick(&[5, 5, 30]);
+        if dice.chance(50) {
+            let factor = dice.pick(&[10, 30, 100]);
+            let kind =
+                dice.pick(&[SlowNic(factor), SlowNic(factor), SlowPair(factor), HangingPair, FailingPair, SilentPair]);
+            let is_at_prefill = !kind.is_of_pair() && dice.chance(50);
+            let engine = if is_at_prefill { pool.engines } else { dice.index(pool.engines) };
+            let from_s = if dice.chance(25) { 0 } else { dice.within(10..60) };
+            let to_s = dice.chance(50).then(|| from_s + dice.within(20..60));
+            incident.faults.push(Fault { kind, pool: number, engine, rank: None, from_s, to_s });
+        }
+    }
+}
+
+fn add_agents(dice: &mut Dice, incident: &mut Incident) {
+    use FaultKind::*;
+    let pools = &incident.pools;
+    // A server without metrics cannot prove its identity, so it needs its agent by design.
+    let fits = pools.iter().map(Pool::size).sum::<usize>() <= MAX_AGENTS
+        && pools.iter().map(|pool| pool.size() * pool.ranks).sum::<usize>() <= MAX_ENDPOINTS_WITH_AGENTS
+        && pools.iter().all(|it| it.server != Server::Plain);
+    if !fits || !dice.chance(if pools.iter().any(|pool| pool.prefills > 0) { 70 } else { 15 }) {
+        return;
+    }
+    incident.agents = Some(dice.vary(Agents::Reporting, 25, &[Agents::Listed]));
+    for _ in 0..dice.pick(&[0, 1, 1, 1, 2]) {
+        let slow = SlowAgent(dice.pick(&[100, 400, 1_000, 3_000]));
+        let kind = dice.pick(&[
+            slow,
+            slow,
+            DeadAgent,
+            StoppedAgent,
+            CutFromGateways,
+            CutFromAgents,
+            IsolatedAgent,
+            PowerLoss,
+            PowerLoss,
+        ]);
+        let number = dice.index(pools.len());
+        // A gateway knows an engine only once its agent has reported it.
+        let faults = outbreak(dice, kind, number, &pools[number]).into_iter().filter(|fault| fault.from_s > 0);
+        incident.faults.extend(faults);
+    }
 }
 
 fn pool(dice: &mut Dice, max_endpoints: usize) -> Pool {

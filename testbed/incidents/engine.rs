@@ -1,6 +1,6 @@
 //! A modelled engine: its ranks, its present faults, and what its server answers.
 
-use seam::unstable::engines::{EngineMetrics, Health};
+use seam::unstable::engines::{EngineMetrics, Health, Histogram};
 
 use crate::dice::Dice;
 use crate::incident::{Fault, FaultKind, Pool, Server};
@@ -11,6 +11,7 @@ pub(crate) struct Engine {
     pub(crate) pool: usize,
     pub(crate) server: Server,
     pub(crate) is_prefill: bool,
+    has_connector: bool,
     slowness: f64,
     pub(crate) ranks: Vec<Scheduler>,
     pub(crate) faults: Vec<Fault>,
@@ -27,6 +28,7 @@ impl Engine {
             pool: pool_number,
             server: pool.server,
             is_prefill: number >= pool.engines,
+            has_connector: pool.prefills > 0,
             slowness: pool.slowness * if pool.unlike && number % 2 == 1 { 1.5 } else { 1.0 },
             ranks: Vec::new(),
             faults: Vec::new(),
@@ -52,8 +54,13 @@ impl Engine {
     }
 
     pub(crate) fn is_frozen(&self, rank: usize) -> bool {
-        self.faults_of(rank)
-            .any(|kind| matches!(kind, FaultKind::Hang | FaultKind::Stall | FaultKind::Sleep | FaultKind::Pause))
+        use FaultKind::*;
+        self.faults_of(rank).any(|kind| matches!(kind, Hang | Stall | Sleep | Pause | PowerLoss))
+    }
+
+    pub(crate) fn nic_slowness(&self) -> f64 {
+        let factor = |fault: &Fault| if let FaultKind::SlowNic(factor) = fault.kind { factor } else { 1 };
+        self.faults.iter().map(factor).max().unwrap_or(1).into()
     }
 
     pub(crate) fn slowness(&self, rank: usize) -> f64 {
@@ -88,6 +95,7 @@ impl Engine {
     pub(crate) fn health(&self) -> Health {
         let is_resting = self.has(FaultKind::Sleep) || self.has(FaultKind::Pause);
         match self.server {
+            _ if self.has(FaultKind::PowerLoss) => Health::Late("timeout".to_owned()),
             _ if self.process.is_none() => Health::Broken("connection refused".to_owned()),
             _ if self.has(FaultKind::Hang) || self.has(FaultKind::LatePolls) => Health::Late("timeout".to_owned()),
             Server::Sglang if is_resting || self.has(FaultKind::Drain) => Health::Broken("503".to_owned()),
@@ -109,7 +117,12 @@ impl Engine {
             if self.server == Server::Sglang {
                 metrics.queued = None;
                 metrics.computed_tokens = 0.0;
+                metrics.fetch_seconds = Histogram::default();
+                metrics.transfer_failures = None;
             } else {
+                if self.has_connector {
+                    metrics.transfer_failures.get_or_insert_default();
+                }
                 metrics.asleep = self.has(FaultKind::Sleep) || self.has(FaultKind::Pause);
             }
             (number as u32, metrics)

@@ -2,9 +2,12 @@
 //! `src/agent/engine` do around it, with the same intervals, and decides nothing.
 
 mod checks;
+mod leases;
+mod members;
 mod polls;
 mod requests;
 mod streams;
+mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write as _;
@@ -12,13 +15,16 @@ use std::io::Write as _;
 use seam::core::{Core as _, Mono, Now};
 use seam::model::NodeName;
 use seam::unstable::routing::{
-    Input, Output, PeerUpdate, QueueMode, ResumeMode, Router, Rules, Step, StepResult, Target, WaitReason,
+    EngineId, Input, Output, PeerUpdate, Proof, QueueMode, ResumeMode, Router, Rules, StatusUpdate, Step, StepResult,
+    Target, WaitReason,
 };
 
 use self::checks::RunningCheck;
 use self::polls::Watcher;
 use self::requests::{Flow, FlowId};
-use crate::incident::{Incident, Period, Setting};
+use self::transfers::RunningTest;
+use crate::incident::{Agents, Incident, Period, Setting};
+use crate::mesh::Mesh;
 use crate::play::{Front, Response};
 use crate::traffic::Request;
 use crate::world::{Call, CallId, Event, MS, Reply, SECOND, Time, World};
@@ -34,6 +40,13 @@ enum Timer {
     WaitEnds(FlowId, Mono),
     Recover(FlowId),
     MoveTimesOut(FlowId),
+    ReviewHandover(FlowId),
+    PlanTests(usize),
+    TestTimesOut(usize),
+    CallIsSlow(u64),
+    CallTimesOut(u64),
+    CheckOrphan(usize, EngineId),
+    OrphanCheckTimesOut(usize, EngineId),
 }
 
 /// What a call belongs to.
@@ -41,6 +54,7 @@ enum Timer {
 enum Owner {
     Flow(FlowId),
     Check(usize),
+    Test(usize),
     Trial,
 }
 
@@ -51,18 +65,31 @@ struct Gateway {
     is_running: bool,
     cursor: Option<usize>,
     last_update: PeerUpdate,
+    /// The next time at which it looks for due test transfers.
+    tests_at: Time,
+    /// The prefill hosts that it has told of gray pairs.
+    warned_hosts: BTreeSet<NodeName>,
 }
 
 pub(crate) struct Seam {
     rules: Rules,
     gateways: Vec<Gateway>,
+    /// The gateways' watcher of each engine, and then the agents'.
     watchers: Vec<Watcher>,
+    mesh: Option<Mesh>,
+    /// The last report of each agent that the gateways follow, and when it arrived.
+    reports: BTreeMap<usize, (Time, Box<StatusUpdate>)>,
+    /// All calls to agents, each with its flow and its host.
+    agent_calls: BTreeMap<u64, (FlowId, NodeName)>,
+    /// The engines that each gateway checks in place of their agents.
+    orphans: BTreeMap<(usize, EngineId), Option<Watcher>>,
     flows: BTreeMap<FlowId, Box<Flow>>,
     /// The flow that answers each client's request.
     flow_of: BTreeMap<usize, FlowId>,
     /// The [`Request::parent`] of each conversation that has one.
     parents: BTreeMap<u64, (u64, u64)>,
     checks: BTreeMap<usize, RunningCheck>,
+    tests: BTreeMap<usize, RunningTest>,
     last_id: usize,
     /// The steps that the routers have given, and that have yet to be performed.
     steps: VecDeque<(FlowId, Step)>,
@@ -71,6 +98,8 @@ pub(crate) struct Seam {
     responses: Vec<(usize, Response)>,
     /// The engines that a gateway has called wrong.
     pub(crate) called_wrong: BTreeSet<usize>,
+    /// The prefill and the decode engine of each finding about a KV path. One that names an engine lacks the other.
+    pub(crate) called_gray: BTreeSet<(Option<usize>, Option<usize>)>,
     pub(crate) is_tracing: bool,
 }
 
@@ -93,12 +122,21 @@ fn mono(time: Time) -> Mono {
     Mono((time + SECOND) * 1_000)
 }
 
-fn time_of(mono: Mono) -> Time {
+pub(crate) fn time_of(mono: Mono) -> Time {
     mono.0.div_ceil(1_000).saturating_sub(SECOND)
 }
 
-fn clock(time: Time) -> Now {
+pub(crate) fn clock(time: Time) -> Now {
     Now { mono: mono(time), wall_ms: time / MS }
+}
+
+/// The name of an engine, and of its host.
+pub(crate) fn engine_name(number: usize) -> NodeName {
+    format!("e{number}").parse().unwrap()
+}
+
+pub(crate) fn engine_number(name: &NodeName) -> usize {
+    name.as_str()[1..].parse().unwrap()
 }
 
 /// An engine's URL is its number.
@@ -109,6 +147,17 @@ fn call_to(target: &Target, body: Request) -> Call {
 
 impl Seam {
     pub(crate) fn new(world: &mut World<'_>, rules: Rules) -> Self {
+        Self::start(world, rules, true)
+    }
+
+    pub(crate) fn with_agents(world: &mut World<'_>, rules: Rules, agents: Agents) -> Self {
+        let mut seam = Self::start(world, rules, agents == Agents::Listed);
+        seam.watchers.extend((0..world.engines.len()).map(|engine| Watcher::new(world, engine)));
+        seam.mesh = Some(Mesh::new(world));
+        seam
+    }
+
+    fn start(world: &mut World<'_>, rules: Rules, lists_engines: bool) -> Self {
         let periods = [Period { from_s: 0, to_s: None }].into_iter().chain(world.incident.gateways.iter().copied());
         let gateway = |(number, period)| Gateway {
             name: format!("g{number}").parse().unwrap(),
@@ -117,21 +166,29 @@ impl Seam {
             is_running: false,
             cursor: None,
             last_update: PeerUpdate::default(),
+            tests_at: 0,
+            warned_hosts: BTreeSet::new(),
         };
         let mut seam = Self {
             rules,
             gateways: periods.enumerate().map(gateway).collect(),
             watchers: (0..world.engines.len()).map(|engine| Watcher::new(world, engine)).collect(),
+            mesh: None,
+            reports: BTreeMap::new(),
+            agent_calls: BTreeMap::new(),
+            orphans: BTreeMap::new(),
             flows: BTreeMap::new(),
             flow_of: BTreeMap::new(),
             parents: BTreeMap::new(),
             checks: BTreeMap::new(),
+            tests: BTreeMap::new(),
             last_id: 0,
             steps: VecDeque::new(),
             owners: Vec::new(),
             timers: Vec::new(),
             responses: Vec::new(),
             called_wrong: BTreeSet::new(),
+            called_gray: BTreeSet::new(),
             is_tracing: false,
         };
         for gateway in 0..seam.gateways.len() {
@@ -139,7 +196,9 @@ impl Seam {
         }
         for engine in 0..world.engines.len() {
             let at = world.dice.within(MS..500 * MS);
-            seam.watch_at(world, at, engine);
+            if lists_engines {
+                seam.watch_at(world, at, engine);
+            }
         }
         seam.at(world, TICK, Timer::Tick);
         seam
@@ -169,7 +228,7 @@ impl Seam {
         (0..self.gateways.len()).filter(|gateway| self.gateways[*gateway].is_running).collect()
     }
 
-    fn trace(&self, now: Time, text: impl FnOnce() -> String) {
+    pub(crate) fn trace(&self, now: Time, text: impl FnOnce() -> String) {
         // A reader such as `head` may have seen enough.
         if self.is_tracing && writeln!(std::io::stdout(), "{:8.3} {}", now as f64 / 1e6, text()).is_err() {
             std::process::exit(0);
@@ -210,14 +269,18 @@ impl Seam {
         self.gateways[gateway].is_running = true;
         self.gateways.iter_mut().for_each(|peer| peer.last_update = PeerUpdate::default());
         self.step(world.now, gateway, Input::Configure(self.rules, Box::default()));
-        for update in Vec::from_iter(self.watchers.iter().filter_map(|watcher| watcher.last.clone())) {
+        let polled = self.watchers.iter().filter_map(|watcher| watcher.last.clone());
+        for update in Vec::from_iter(polled.chain(self.reports.values().map(|(_, update)| update.clone()))) {
             self.step(world.now, gateway, Input::Status(update));
         }
     }
 
     fn tick(&mut self, world: &mut World<'_>) {
+        self.follow_members(world);
         for gateway in self.running() {
             self.step(world.now, gateway, Input::Tick);
+            self.plan_tests(world, gateway);
+            self.report_gray_pairs(world, gateway);
             self.plan_checks(world, gateway);
             if self.gateways.len() > 1 {
                 self.update_peers(world.now, gateway);
@@ -268,6 +331,7 @@ impl Front for Seam {
         match self.owners[call] {
             Owner::Flow(flow) => self.on_flow_reply(world, flow, call, reply),
             Owner::Check(check) => self.on_check_reply(world, check, call, reply),
+            Owner::Test(test) => self.on_test_reply(world, test, call, reply),
             // The next poll looks at the call.
             Owner::Trial => {}
         }
@@ -283,6 +347,27 @@ impl Front for Seam {
             Timer::WaitEnds(flow, until) => self.end_wait(world, flow, until),
             Timer::Recover(flow) => self.recover(world, flow),
             Timer::MoveTimesOut(flow) => self.time_out_move(world, flow),
+            Timer::ReviewHandover(flow) => self.review_handover(world, flow),
+            Timer::PlanTests(gateway) if self.gateways[gateway].tests_at == world.now => {
+                self.plan_tests(world, gateway)
+            }
+            Timer::PlanTests(_) => {}
+            Timer::TestTimesOut(test) => self.end_test(world, test),
+            Timer::CallIsSlow(key) => self.report_slow_call(world, key),
+            Timer::CallTimesOut(key) => self.time_out_call(world, key),
+            Timer::CheckOrphan(gateway, engine) => self.check_orphan(world, gateway, engine),
+            Timer::OrphanCheckTimesOut(gateway, engine) => {
+                self.end_orphan_check(world, gateway, engine, Proof::Missing)
+            }
+        }
+        self.perform_steps(world);
+    }
+
+    fn on_message(&mut self, world: &mut World<'_>, message: usize) {
+        let mesh = self.mesh.as_mut().unwrap();
+        mesh.deliver(world, message);
+        for notice in std::mem::take(&mut mesh.notices) {
+            self.on_notice(world, notice);
         }
         self.perform_steps(world);
     }

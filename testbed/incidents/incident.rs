@@ -5,6 +5,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::world::{SECOND, Time};
+
 /// Requests arrive for this many seconds.
 pub(crate) const TRAFFIC_S: u64 = 120;
 
@@ -16,9 +18,21 @@ pub(crate) struct Incident {
     pub(crate) settings: Vec<Setting>,
     /// The gateways beside the first, which runs throughout.
     pub(crate) gateways: Vec<Period>,
+    /// If set, the incident is also played with an agent beside each engine.
+    pub(crate) agents: Option<Agents>,
     /// Each pool has a model of its own.
     pub(crate) pools: Vec<Pool>,
     pub(crate) faults: Vec<Fault>,
+}
+
+/// How gateways know the engines that have agents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Agents {
+    /// Only from the agents' reports.
+    Reporting,
+    /// The gateways also list the engines, and poll those that have lost their agents.
+    Listed,
 }
 
 /// A setting that the manual recommends for some use.
@@ -71,6 +85,8 @@ pub(crate) struct Pool {
     pub(crate) kv_tokens: u64,
     /// The factor on the step times of an H100 with a model of 8 billion parameters.
     pub(crate) slowness: f64,
+    /// The time in which a healthy NIC transfers the KV cache of one token.
+    pub(crate) transfer_us: u64,
     /// Every second engine takes half as long again.
     pub(crate) unlike: bool,
     /// Gateways poll less often if metrics are costly.
@@ -110,6 +126,7 @@ impl Default for Pool {
             slots: 8,
             kv_tokens: 1 << 20,
             slowness: 3.0,
+            transfer_us: 5,
             unlike: false,
             poll_ms: 500,
             load: 50,
@@ -160,6 +177,12 @@ pub(crate) struct Fault {
     pub(crate) to_s: Option<u64>,
 }
 
+impl Fault {
+    pub(crate) fn covers(&self, time: Time) -> bool {
+        (self.from_s..self.to_s.unwrap_or(u64::MAX)).contains(&(time / SECOND))
+    }
+}
+
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum FaultKind {
@@ -190,6 +213,16 @@ pub(crate) enum FaultKind {
     BrokenPair,
     /// They give wrong output.
     CorruptPair,
+    /// They take this many times as long.
+    SlowPair(u32),
+    /// They hang, and fail after 7 s. vLLM then computes the prompt itself.
+    HangingPair,
+    /// They fail in that way at once.
+    FailingPair,
+    /// They hang for as long as the fault lasts.
+    SilentPair,
+    /// The engine's NICs take this many times as long for each byte.
+    SlowNic(u32),
     /// The metrics time out, and the health check does not.
     LateMetrics,
     /// All status routes time out, and requests are served.
@@ -198,8 +231,40 @@ pub(crate) enum FaultKind {
     FrozenMetrics,
     /// The metrics count requests that do not exist.
     PhantomLoad,
-    /// The engine is not in the list of engines. It finishes its requests.
+    /// The engine is not in the list of engines, or its agent is drained. It finishes its requests.
     Unlisted,
+    /// The engine and its agent vanish, and nothing resets their connections. Both start again at the end.
+    PowerLoss,
+    /// The agent gets the CPU only once in this many milliseconds.
+    SlowAgent(u32),
+    /// The agent is killed. A new one starts at the end.
+    DeadAgent,
+    /// The agent drains and leaves the mesh. A new one starts at the end.
+    StoppedAgent,
+    /// The management network loses the agent's packets to and from gateways, other agents, or both.
+    CutFromGateways,
+    CutFromAgents,
+    IsolatedAgent,
+}
+
+impl FaultKind {
+    /// Whether it concerns only the KV transfers from the pool's first prefill engine.
+    pub(crate) fn is_of_pair(self) -> bool {
+        use FaultKind::*;
+        matches!(self, BrokenPair | CorruptPair | SlowPair(_) | HangingPair | FailingPair | SilentPair)
+    }
+
+    /// Whether it delays KV transfers.
+    pub(crate) fn is_of_path(self) -> bool {
+        use FaultKind::*;
+        matches!(self, SlowNic(_) | SlowPair(_) | HangingPair | FailingPair | SilentPair)
+    }
+
+    /// Whether it leaves the engine alone.
+    pub(crate) fn is_of_agent(self) -> bool {
+        use FaultKind::*;
+        matches!(self, SlowAgent(_) | DeadAgent | StoppedAgent | CutFromGateways | CutFromAgents | IsolatedAgent)
+    }
 }
 
 impl Incident {
@@ -221,6 +286,7 @@ impl Incident {
                 ("ranks", pool.ranks as u64),
                 ("slots", pool.slots as u64),
                 ("kv_tokens", pool.kv_tokens),
+                ("transfer_us", pool.transfer_us),
                 ("poll_ms", pool.poll_ms),
                 ("load", pool.load.into()),
                 ("prompt_tokens", pool.prompt_tokens),
@@ -250,6 +316,9 @@ impl Incident {
             let (value, least, most) = match fault.kind {
                 FaultKind::Status(status) => (status.into(), 400, 599),
                 FaultKind::Slow(value) | FaultKind::Flaky(value) | FaultKind::Wrong(value) => (value, 1, 100),
+                FaultKind::SlowNic(value) | FaultKind::SlowPair(value) | FaultKind::SlowAgent(value) => {
+                    (value, 1, 10_000)
+                }
                 _ => (0, 0, 0),
             };
             if !(least..=most).contains(&value) {
@@ -283,6 +352,9 @@ impl fmt::Display for Incident {
         }
         if !self.gateways.is_empty() {
             write!(f, r#""gateways":{},"#, serde_json::json!(self.gateways))?;
+        }
+        if let Some(agents) = self.agents {
+            write!(f, r#""agents":{},"#, serde_json::json!(agents))?;
         }
         writeln!(f, r#""pools":[{}],"#, lines(&self.pools, &["engines"]))?;
         write!(f, r#" "faults":[{}]}}"#, lines(&self.faults, &["kind", "engine"]))

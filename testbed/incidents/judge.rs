@@ -1,6 +1,9 @@
 //! Plays an incident through Seam and through the plain proxy, and judges each model's requests by themselves. The
 //! judge knows none of Seam's rules: it sees what clients and engines have seen, and what Seam shows to operators.
 
+mod agents;
+mod paths;
+
 use std::collections::BTreeMap;
 use std::fmt;
 
@@ -51,6 +54,15 @@ pub(crate) enum Loss {
     Undetected,
     FalseVerdict,
     Crashes,
+    GrayPath,
+    FalseGray,
+    /// These compare the play with agents to the one without.
+    AgentFailures,
+    AgentSlower,
+    AgentDelays,
+    AgentUnsplit,
+    AgentStranded,
+    AgentIdle,
     Leak,
     Panic,
 }
@@ -95,6 +107,7 @@ pub(crate) struct Judgement {
     pub(crate) is_won: bool,
     pub(crate) seam: Tally,
     pub(crate) proxy: Tally,
+    pub(crate) with_agents: Tally,
 }
 
 pub(crate) fn judge(incident: &Incident, is_tracing: bool) -> Judgement {
@@ -110,6 +123,14 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
     let mut seam = Seam::new(&mut ours.world, gateway::rules(incident));
     seam.is_tracing = is_tracing;
     ours.run(&mut seam);
+    let meshed = incident.agents.map(|agents| {
+        let mut play = Play::new(incident, &requests);
+        let mut seam = Seam::with_agents(&mut play.world, gateway::rules(incident), agents);
+        seam.is_tracing = is_tracing;
+        seam.trace(0, || "the same incident with agents".to_owned());
+        play.run(&mut seam);
+        (play, seam)
+    });
     let mut theirs = Play::new(incident, &requests);
     let mut proxy = Proxy::new(&mut theirs.world);
     theirs.run(&mut proxy);
@@ -121,6 +142,13 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         comparison.judge_outcomes(&mut judgement);
         comparison.judge_waits(&seam, &mut judgement.losses);
         comparison.judge_checks(&seam, &mut judgement.losses);
+        comparison.judge_paths(&mut judgement.losses);
+        comparison.judge_findings(&seam, &mut judgement.losses);
+        if let Some((play, _)) = &meshed {
+            let comparison = Comparison { incident, pool, ours: play, theirs: &ours };
+            comparison.judge_agents(&mut judgement.losses);
+            judgement.with_agents.add(&comparison.tally(play));
+        }
         for (loss, detail) in &judgement.losses {
             let cause =
                 probable_cause((*loss, detail), incident, &incident.pools[pool], &Vec::from_iter(comparison.faults()));
@@ -128,7 +156,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         }
         judgement.losses.append(&mut earlier);
     }
-    if !seam.is_idle() {
+    if !seam.is_idle() || meshed.is_some_and(|(_, seam)| !seam.is_idle()) {
         judgement.losses.insert(Loss::Leak, "a count has not returned to zero".to_owned());
     }
     judgement
@@ -225,8 +253,8 @@ impl Comparison<'_> {
                 format!("{served} answers took {} each against {}", seconds(our_mean), seconds(their_mean)),
             );
         }
-        let crashes =
-            self.faults().count() - self.incident.faults.iter().filter(|fault| fault.pool == self.pool).count();
+        let planned = self.incident.faults.iter().filter(|fault| fault.pool == self.pool && !fault.kind.is_of_agent());
+        let crashes = self.faults().count() - planned.count();
         if crashes > MAX_CRASHES_BY_ONE_REQUEST {
             losses.insert(Loss::Crashes, format!("one request crashed {crashes} engines"));
         }

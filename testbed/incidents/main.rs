@@ -10,6 +10,7 @@ mod engine;
 mod gateway;
 mod incident;
 mod judge;
+mod mesh;
 mod observer;
 mod play;
 mod proxy;
@@ -30,10 +31,13 @@ use judge::{Loss, Tally, judge};
 const KNOWN_LOSSES: &str = include_str!("known-losses.txt");
 
 const USAGE: &str = "\
-usage: testbed/incidents/run search FROM..TO   plays these seeds, and lists the incidents that Seam loses
+usage: testbed/incidents/run search FROM..TO [agents|paths]
+                                               plays these seeds, or those with agents or with faults of KV paths,
+                                               and lists the incidents that Seam loses
        testbed/incidents/run play INCIDENT     prints an incident and its judgement
        testbed/incidents/run trace INCIDENT    also prints each of Seam's decisions
-       testbed/incidents/run shrink INCIDENT   prints the simplest incident that is lost in the same way
+       testbed/incidents/run shrink INCIDENT [LOSS]
+                                               prints the simplest incident that is lost in the same way
        testbed/incidents/run export INCIDENT   prints an incident with all its requests, as `live` reads it
        testbed/incidents/run tune SEEDS        varies the weights of [gateway.cost], on this many seeds
        testbed/incidents/run agents TRACE [NAME=NUMBER]...
@@ -55,11 +59,20 @@ fn main() -> ExitCode {
 fn run(arguments: &[&str]) -> Result<bool, String> {
     match *arguments {
         ["search", seeds] => return Ok(search(parse_seeds(seeds)?).is_empty()),
+        ["search", seeds, topic @ ("agents" | "paths")] => {
+            let is_wanted = |incident: Incident| match topic {
+                "agents" => incident.agents.is_some(),
+                _ => incident.faults.iter().any(|fault| fault.kind.is_of_path()),
+            };
+            return Ok(search(parse_seeds(seeds)?.filter(|seed| is_wanted(draw::draw(*seed)))).is_empty());
+        }
         ["play", name] => return Ok(report(&load(name)?, false)),
         ["trace", name] => return Ok(report(&load(name)?, true)),
-        ["shrink", name] => {
+        ["shrink", name] | ["shrink", name, _] => {
             let incident = load(name)?;
-            let loss = judge(&incident, false).losses.into_keys().next().ok_or(format!("Seam does not lose {name}"))?;
+            let is_wanted = |loss: &Loss| arguments.get(2).is_none_or(|wanted| format!("{loss:?}") == *wanted);
+            let loss = judge(&incident, false).losses.into_keys().find(is_wanted);
+            let loss = loss.ok_or(format!("Seam does not lose {}", arguments[1..].join(" by ")))?;
             report(&shrink::shrink(incident, loss), false);
         }
         ["export", name] => {
@@ -95,12 +108,15 @@ fn report(incident: &Incident, is_tracing: bool) -> bool {
     let judgement = judge(incident, is_tracing);
     println!("{incident}");
     eprintln!("Seam:  {}\nproxy: {}", judgement.seam, judgement.proxy);
+    if incident.agents.is_some() {
+        eprintln!("with agents: {}", judgement.with_agents);
+    }
     judgement.losses.iter().for_each(|(loss, detail)| eprintln!("lost: {loss:?}: {detail}"));
     judgement.losses.is_empty()
 }
 
 /// Returns the losses that are not known.
-fn search(seeds: Range<u64>) -> Vec<(u64, Loss)> {
+fn search(seeds: impl Iterator<Item = u64> + Clone) -> Vec<(u64, Loss)> {
     let mut unknown = Vec::new();
     let mut counts = BTreeMap::<Loss, usize>::new();
     let (mut seam, mut proxy, mut won, mut lost) = (Tally::default(), Tally::default(), 0, 0);

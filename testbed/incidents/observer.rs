@@ -1,7 +1,7 @@
 //! Looks into the engines twice a second, for what the requests' outcomes do not show.
 
 use crate::engine::Engine;
-use crate::incident::{Incident, Server, Setting};
+use crate::incident::{FaultKind, Incident, Server, Setting};
 use crate::play::{Outcome, SAMPLE_INTERVAL};
 use crate::scheduler::Scheduler;
 use crate::traffic::{Request, batch_size};
@@ -35,6 +35,10 @@ pub(crate) struct Observer {
     pub(crate) lopsided: Vec<Streak>,
     /// For each request: it is only on ranks that have stopped, although healthy ones exist.
     pub(crate) stranded: Vec<Streak>,
+    /// For each pool: the longest such time, of the requests that were on hosts without power.
+    pub(crate) without_power: Vec<Time>,
+    /// For each request: it has waited in the router while all healthy ranks were at the operator's limit on sessions.
+    pub(crate) has_met_limit: Vec<bool>,
     /// The requests that have arrived, and had not ended at the last sample.
     pub(crate) in_flight: Vec<usize>,
 }
@@ -51,6 +55,8 @@ impl Observer {
             held: streaks(incident.pools.len()),
             lopsided: streaks(incident.pools.len()),
             stranded: streaks(requests),
+            without_power: vec![0; incident.pools.len()],
+            has_met_limit: vec![false; requests],
             in_flight: Vec::new(),
         }
     }
@@ -69,6 +75,7 @@ impl Observer {
                 healthy(false).any(fits) && (pool.prefills == 0 || healthy(true).any(fits))
             };
             let can_serve = has_route(|_| true);
+            let is_at_limit = incident.has(Setting::MaxSessions) && healthy(false).all(|rank| rank.len() >= pool.slots);
             let mut is_holding = false;
             for &at in
                 self.in_flight.iter().filter(|at| requests[**at].pool == number && requests[**at].defect.is_none())
@@ -78,10 +85,14 @@ impl Observer {
                 let is_in_engine = open().next().is_some();
                 let is_kept_back = requests[at].is_batch && incident.has(Setting::Reserve);
                 is_holding |= !is_in_engine && !is_kept_back;
+                self.has_met_limit[at] |= !is_in_engine && is_at_limit;
                 let has_stopped = is_in_engine
                     && open().all(|call| call.rank.is_some_and(|rank| world.engines[call.engine].is_frozen(rank)));
                 let may_leave = || outcome.first_byte_at.is_none() || can_move(incident, number);
                 self.stranded[at].sample(now, has_stopped && can_serve && may_leave());
+                if has_stopped && open().all(|call| world.engines[call.engine].has(FaultKind::PowerLoss)) {
+                    self.without_power[number] = self.without_power[number].max(self.stranded[at].current);
+                }
             }
             self.held[number].sample(now, is_holding && has_route(Scheduler::is_half_idle));
             let has_backlog = healthy(false).any(|rank| rank.waiting.len() as f64 >= 2.0 * batch_size(pool));

@@ -15,6 +15,7 @@ pub(crate) trait Front {
     fn leave(&mut self, world: &mut World<'_>, request: usize);
     fn on_reply(&mut self, world: &mut World<'_>, call: CallId, reply: Reply);
     fn on_timer(&mut self, world: &mut World<'_>, timer: usize);
+    fn on_message(&mut self, _: &mut World<'_>, _message: usize) {}
     /// Takes what has been sent to clients since the last call.
     fn responses(&mut self) -> Vec<(usize, Response)>;
 }
@@ -125,6 +126,7 @@ impl<'a> Play<'a> {
             }
             Event::Reply(..) => {}
             Event::Timer(timer) => front.on_timer(world, timer),
+            Event::Message(message) => front.on_message(world, message),
             Event::Sample => {
                 self.observer.sample(world, self.requests, &self.outcomes);
                 world.at(world.now + SAMPLE_INTERVAL, Event::Sample);

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use seam::unstable::engines::{EngineMetrics, add_to_bucket};
+use seam::unstable::engines::{EngineMetrics, add_to_bucket, observe};
 
 use crate::traffic::Request;
 use crate::world::{CallId, Time};
@@ -17,6 +17,9 @@ const BATCH_TOKENS: u64 = 8_192;
 const MAX_PASS_US: Time = 400_000;
 /// The first bounds of vLLM's histogram of the time between tokens, in seconds.
 const BUCKETS: [f64; 10] = [0.01, 0.025, 0.05, 0.075, 0.1, 0.15, 0.2, 0.3, 0.5, 1.0];
+/// The bounds of its histogram of the time of KV transfers.
+const FETCH_BUCKETS: [f64; 12] = [0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.2, 0.3, 0.5, 0.75, 1.0, 5.0];
+pub(crate) const BYTES_PER_TOKEN: u64 = 1 << 17;
 
 /// A request inside a rank.
 #[derive(Clone, Copy, Debug, Default)]
@@ -121,6 +124,16 @@ impl Scheduler {
             add_to_bucket(&mut metrics.token_buckets, bound, below);
         }
         metrics
+    }
+
+    pub(crate) fn record_fetch(&mut self, tokens: u64, time: Time) {
+        self.metrics.fetched_tokens += tokens as f64;
+        self.metrics.fetched_bytes += (tokens * BYTES_PER_TOKEN) as f64;
+        observe(&mut self.metrics.fetch_seconds, &FETCH_BUCKETS, time as f64 / 1e6);
+    }
+
+    pub(crate) fn record_failed_fetch(&mut self) {
+        self.metrics.transfer_failures.get_or_insert_default().failed += 1;
     }
 
     pub(crate) fn remove(&mut self, call: CallId) {

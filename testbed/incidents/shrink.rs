@@ -38,6 +38,7 @@ fn simpler(incident: &Incident) -> Vec<Incident> {
     (0..incident.pools.len()).for_each(|at| add(&|it| remove_pool(it, at)));
     (0..incident.gateways.len()).for_each(|at| add(&|it| _ = it.gateways.remove(at)));
     (0..incident.settings.len()).for_each(|at| add(&|it| _ = it.settings.remove(at)));
+    add(&|it| it.agents = None);
     for at in 0..incident.faults.len() {
         add(&|it| _ = it.faults.remove(at));
         add(&|it| it.faults[at].rank = None);

@@ -1,8 +1,12 @@
 //! Simulated time, the engines with their faults, and the calls that a router makes to them.
 
+mod fetches;
+
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
+use self::fetches::Fetch;
+pub(crate) use self::fetches::healthy_fetch_time;
 use crate::dice::Dice;
 use crate::engine::Engine;
 use crate::incident::{Fault, FaultKind, Incident, Server};
@@ -17,7 +21,9 @@ pub(crate) type CallId = usize;
 
 /// The time from a router to a scheduler, which includes tokenizing.
 const CALL_TIME: Time = 10 * MS;
-const TRANSFER_US_PER_TOKEN: Time = 5;
+/// The timeout of a new connection, and the time in which TCP keepalives find an open one dead.
+const CONNECT_TIMEOUT: Time = 2 * SECOND;
+const KEEPALIVE_TIMEOUT: Time = 30 * SECOND;
 /// An engine that a request has crashed restarts after this many seconds.
 const RESTART_S: u64 = 20;
 
@@ -42,6 +48,8 @@ pub(crate) enum Event {
     Reply(CallId, Reply),
     /// A router's timer, by its own number.
     Timer(usize),
+    /// A message to or from an agent, by its number in the mesh.
+    Message(usize),
     Sample,
     Engine(EngineEvent),
 }
@@ -49,7 +57,7 @@ pub(crate) enum Event {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EngineEvent {
     Submit(CallId),
-    Fetched(CallId),
+    FetchesEnd,
     PassEnds(usize, usize),
     FaultBegins(usize),
     FaultEnds(usize),
@@ -71,6 +79,9 @@ pub(crate) struct Call {
     pub(crate) is_open: bool,
     pub(crate) generated: u64,
     pub(crate) cached: u64,
+    pub(crate) fetch_began_at: Option<Time>,
+    pub(crate) fetch_ended_at: Option<Time>,
+    pub(crate) has_failed_fetch: bool,
     pub(crate) first_token_at: Time,
     pub(crate) last_token_at: Time,
     /// The output is wrong on a rank whose share of wrong output is above this number.
@@ -94,6 +105,7 @@ pub(crate) struct World<'a> {
     pub(crate) faults: Vec<Fault>,
     /// The last time that a client's request has got a token.
     pub(crate) progress_at: Time,
+    fetches: Vec<Fetch>,
     events: BinaryHeap<Reverse<(Time, u64, Event)>>,
     sequence: u64,
 }
@@ -109,10 +121,11 @@ impl<'a> World<'a> {
             calls: Vec::new(),
             faults: Vec::new(),
             progress_at: 0,
+            fetches: Vec::new(),
             events: BinaryHeap::new(),
             sequence: 0,
         };
-        incident.faults.iter().for_each(|fault| world.plan(*fault));
+        incident.faults.iter().filter(|fault| !fault.kind.is_of_agent()).for_each(|fault| world.plan(*fault));
         world
     }
 
@@ -139,6 +152,13 @@ impl<'a> World<'a> {
         self.calls.len() - 1
     }
 
+    /// Adds a call that fails after this time, without reaching its engine.
+    pub(crate) fn fail_unsent(&mut self, call: Call, reply: Reply, delay: Time) -> CallId {
+        self.calls.push(Call { sent_at: self.now, is_open: true, ..call });
+        self.at(self.now + delay, Event::Reply(self.calls.len() - 1, reply));
+        self.calls.len() - 1
+    }
+
     /// Closes a call's connection, after which it gets no reply.
     pub(crate) fn close(&mut self, id: CallId) {
         let call = &mut self.calls[id];
@@ -146,15 +166,16 @@ impl<'a> World<'a> {
             && let Call { engine, rank: Some(rank), .. } = *call
         {
             self.engines[engine].ranks[rank].remove(id);
+            self.cancel_fetch(id);
             self.wake(engine, rank);
         }
     }
 
     pub(crate) fn handle(&mut self, event: EngineEvent) {
         match event {
-            EngineEvent::Submit(call) | EngineEvent::Fetched(call) if !self.calls[call].is_open => {}
+            EngineEvent::Submit(call) if !self.calls[call].is_open => {}
             EngineEvent::Submit(call) => self.submit(call),
-            EngineEvent::Fetched(call) => self.end_fetch(call),
+            EngineEvent::FetchesEnd => self.end_fetches(),
             EngineEvent::PassEnds(engine, rank) => self.end_pass(engine, rank),
             EngineEvent::FaultBegins(fault) => self.begin_fault(self.faults[fault]),
             EngineEvent::FaultEnds(fault) => self.end_fault(self.faults[fault]),
@@ -170,6 +191,13 @@ impl<'a> World<'a> {
         let engine = &mut self.engines[number];
         let rank = rank.or_else(|| (0..engine.ranks.len()).min_by_key(|rank| engine.ranks[*rank].len())).unwrap();
         self.calls[id].rank = Some(rank);
+        if let Some(fault) = engine.faults.iter().find(|fault| fault.kind == FaultKind::PowerLoss).copied() {
+            // The first calls find connections in the pool.
+            if self.now < fault.from_s * SECOND + CONNECT_TIMEOUT {
+                return self.hang(id, fault);
+            }
+            return self.at(self.now + CONNECT_TIMEOUT, Event::Reply(id, Reply::Refused));
+        }
         if engine.process.is_none() {
             return self.reply(id, Reply::Refused);
         }
@@ -189,29 +217,6 @@ impl<'a> World<'a> {
                 self.calls[source].sink = Some(id);
                 self.begin_fetch(source);
             }
-        }
-        self.wake(number, rank);
-    }
-
-    /// Transfers the KV cache of a prefill leg, if that is done and its decode leg has arrived.
-    fn begin_fetch(&mut self, source: CallId) {
-        if let Call { sink: Some(sink), generated: 1.., body, .. } = self.calls[source] {
-            self.at(self.now + body.prompt * TRANSFER_US_PER_TOKEN, Event::Engine(EngineEvent::Fetched(sink)));
-        }
-    }
-
-    fn end_fetch(&mut self, id: CallId) {
-        let Call { engine: number, rank: Some(rank), source: Some(source), body, .. } = self.calls[id] else { return };
-        let source = self.calls[source];
-        let is_lost = self.engines[source.engine].process.is_none();
-        let is_first = source.engine == self.first_engine(body.pool) + self.incident.pools[body.pool].engines;
-        let engine = &mut self.engines[number];
-        let Some(job) = engine.ranks[rank].fetching.extract_if(.., |job| job.call == id).next() else { return };
-        self.calls[id].is_wrong = source.is_wrong || is_first && engine.has(FaultKind::CorruptPair);
-        if is_lost || is_first && engine.has(FaultKind::BrokenPair) {
-            self.reply(id, Reply::Error { status: 500, text: "the KV transfer failed" });
-        } else {
-            engine.ranks[rank].waiting.push_back(job);
         }
         self.wake(number, rank);
     }
@@ -279,7 +284,9 @@ impl<'a> World<'a> {
             }
         });
         for (call, reply) in replies {
-            self.reply(call, reply);
+            if !self.awaits_transfer(call) {
+                self.reply(call, reply);
+            }
             if reply == Reply::Done {
                 self.begin_fetch(call);
             }
@@ -305,10 +312,15 @@ impl<'a> World<'a> {
                 engine.process = None;
                 self.drop_jobs(number, Reply::Cut);
             }
+            FaultKind::PowerLoss => {
+                engine.process = None;
+                self.take_jobs(number).into_iter().for_each(|call| self.hang(call, fault));
+            }
             FaultKind::Abort => self.drop_jobs(number, Reply::Aborted),
             FaultKind::FrozenMetrics => engine.frozen_metrics = engine.ranks.iter().map(Scheduler::metrics).collect(),
             _ => {}
         }
+        self.share_links();
         (0..self.engines[number].ranks.len()).for_each(|rank| self.wake(number, rank));
     }
 
@@ -317,20 +329,31 @@ impl<'a> World<'a> {
         let engine = &mut self.engines[number];
         engine.faults.retain(|other| *other != fault);
         engine.healed_at = Some(self.now);
-        let exits = [FaultKind::Crash, FaultKind::Drain];
+        let exits = [FaultKind::Crash, FaultKind::Drain, FaultKind::PowerLoss];
         if exits.contains(&fault.kind) && !exits.iter().any(|kind| engine.has(*kind)) {
             self.drop_jobs(number, Reply::Cut);
             self.engines[number].start(self.now, &self.incident.pools[fault.pool]);
         }
+        self.share_links();
         (0..self.engines[number].ranks.len()).for_each(|rank| self.wake(number, rank));
     }
 
+    /// Leaves a call's connection open until its keepalives fail, or the host is back and resets it.
+    fn hang(&mut self, call: CallId, outage: Fault) {
+        let back_at = outage.to_s.map_or(Time::MAX, |to_s| (to_s + 1) * SECOND);
+        self.at(back_at.min(self.now + KEEPALIVE_TIMEOUT), Event::Reply(call, Reply::Cut));
+    }
+
     fn drop_jobs(&mut self, number: usize, reply: Reply) {
-        for rank in 0..self.engines[number].ranks.len() {
-            for call in Vec::from_iter(self.engines[number].ranks[rank].jobs().map(|job| job.call)) {
-                self.engines[number].ranks[rank].remove(call);
-                self.reply(call, reply);
-            }
+        self.take_jobs(number).into_iter().for_each(|call| self.reply(call, reply));
+    }
+
+    fn take_jobs(&mut self, number: usize) -> Vec<CallId> {
+        let calls = Vec::from_iter(self.engines[number].ranks.iter().flat_map(Scheduler::jobs).map(|job| job.call));
+        for call in &calls {
+            self.engines[number].ranks.iter_mut().for_each(|rank| rank.remove(*call));
+            self.cancel_fetch(*call);
         }
+        calls
     }
 }

@@ -1,4 +1,5 @@
 //! Polls the engines, and derives their status with the real tracker. The first gateway polls for all, as in a mesh.
+//! Each agent polls its own engine in the same way.
 
 use seam::model::{NodeName, Role};
 use seam::unstable::engines::{
@@ -6,18 +7,22 @@ use seam::unstable::engines::{
 };
 use seam::unstable::routing::{Address, Input, StatusUpdate};
 
-use super::{Owner, Seam, Timer, clock, mono};
+use super::{Owner, Seam, TICK, Timer, clock, engine_name, mono};
 use crate::incident::{FaultKind, Server, Setting};
+use crate::mesh::Mesh;
+use crate::scheduler::BYTES_PER_TOKEN;
 use crate::traffic::Request;
 use crate::world::{Call, CallId, MS, Time, World};
 
 const INTERVAL: Time = 500 * MS;
 const MIN_INTERVAL: Time = 50 * MS;
-const TIMEOUT: Time = 1_400 * MS;
+pub(super) const TIMEOUT: Time = 1_400 * MS;
 const DEFAULT_SESSIONS_PER_RANK: usize = 1_024;
 
 pub(super) struct Watcher {
     name: NodeName,
+    engine: usize,
+    state: State,
     tracker: StatusTracker,
     has_served: bool,
     process: u64,
@@ -54,7 +59,9 @@ impl Watcher {
         status.adapter_slots =
             (engine.server != Server::Plain).then(|| AdapterSlots { count: 1, ..AdapterSlots::default() });
         Self {
-            name: format!("e{number}").parse().unwrap(),
+            name: engine_name(number),
+            engine: number,
+            state: State::Unknown,
             tracker: StatusTracker::new(status),
             has_served: false,
             process: 0,
@@ -65,19 +72,15 @@ impl Watcher {
         }
     }
 
-    fn state(&self) -> State {
-        self.last.as_ref().map_or(State::Unknown, |last| last.status.state)
-    }
-
-    fn poll(&mut self, world: &World<'_>, number: usize) -> EngineStatus {
-        let engine = &world.engines[number];
+    pub(super) fn poll(&mut self, world: &World<'_>) -> EngineStatus {
+        let engine = &world.engines[self.engine];
         let pool = &world.incident.pools[engine.pool];
         let health = engine.health();
         let ranks = if matches!(health, Health::Late(_)) { Vec::new() } else { engine.metrics() };
         let is_unavailable = engine.process.is_some() && matches!(health, Health::Broken(_));
         let is_paused = !ranks.is_empty() && (is_unavailable || engine.has(FaultKind::Pause));
         self.process = engine.process.filter(|_| !ranks.is_empty()).unwrap_or(self.process);
-        let models = (health == Health::Well && self.state() != State::Up).then(|| {
+        let models = (health == Health::Well && self.state != State::Up).then(|| {
             let base = Model { id: model_name(engine.pool, None), ..Model::default() };
             let adapters = (0..pool.adapters).filter(|_| pool.adapter > 0).map(|number| Model {
                 id: model_name(engine.pool, Some(number)),
@@ -89,33 +92,61 @@ impl Watcher {
         let knows_limit = world.incident.has(Setting::MaxSessions) || engine.server == Server::Sglang;
         let sessions = pool.ranks * if knows_limit { pool.slots } else { DEFAULT_SESSIONS_PER_RANK };
         let max_sessions = if engine.is_prefill { 0 } else { sessions as u32 };
-        let limits = Limits { stuck_after_ms: 30_000, bytes_per_token: 1 << 17, max_sessions };
+        let limits = Limits { stuck_after_ms: 30_000, bytes_per_token: BYTES_PER_TOKEN, max_sessions };
         let mut status = self.tracker.update(clock(world.now), limits, Poll { health, ranks, models }).clone();
         status.aggregated_only = status.is_pooled;
         status.incarnation.start = self.process;
         let condition = Condition { is_reachable: is_unavailable, is_unavailable, is_paused, is_balancer: false };
         condition.add_to(&mut status, &mut self.has_served);
+        self.state = status.state;
         status
     }
 }
 
 impl Seam {
-    pub(super) fn watch_at(&mut self, world: &mut World<'_>, time: Time, engine: usize) {
-        self.watchers[engine].next_at = Some(time.max(world.now));
-        self.at(world, time, Timer::Watch(engine));
+    /// The host of a watcher that is an agent.
+    fn host_of(world: &World<'_>, watcher: usize) -> Option<usize> {
+        watcher.checked_sub(world.engines.len())
+    }
+
+    pub(super) fn watch_at(&mut self, world: &mut World<'_>, time: Time, watcher: usize) {
+        let time = time.max(world.now);
+        let time = Self::host_of(world, watcher).map_or(time, |host| Mesh::runs_at(world, host, time));
+        self.watchers[watcher].next_at = Some(time);
+        self.at(world, time, Timer::Watch(watcher));
+    }
+
+    pub(super) fn restart_agent_watcher(&mut self, world: &mut World<'_>, host: usize) {
+        let number = world.engines.len() + host;
+        if let Some(watcher) = self.watchers.get_mut(number) {
+            *watcher = Watcher::new(world, host);
+            self.watch_at(world, world.now + (1 + host as Time) * 37 * MS, number);
+        }
     }
 
     /// Checks an engine's health, and polls it if that has changed, a poll is due, or the router wants one.
     pub(super) fn watch(&mut self, world: &mut World<'_>, number: usize) {
+        let (running, host) = (self.running(), Self::host_of(world, number));
         let watcher = &mut self.watchers[number];
         if watcher.next_at.take_if(|at| *at == world.now).is_none() {
             return;
         }
-        let engine = &world.engines[number];
+        let has_agent =
+            |gateway: &usize| self.gateways[*gateway].router.fleet().agent_of_direct(&watcher.name).is_some();
+        match (&self.mesh, host) {
+            (Some(mesh), Some(host)) if !mesh.is_running(host) => return,
+            (Some(_), None) if running.iter().all(has_agent) => {
+                *watcher = Watcher { last: watcher.last.take(), ..Watcher::new(world, watcher.engine) };
+                return self.watch_at(world, world.now + TICK, number);
+            }
+            _ => {}
+        }
+        let engine = &world.engines[watcher.engine];
         let is_unchanged =
-            watcher.state() == State::Up && engine.health() == Health::Well && !engine.has(FaultKind::Unlisted);
+            watcher.state == State::Up && engine.health() == Health::Well && !engine.has(FaultKind::Unlisted);
         let is_due = world.now >= watcher.poll_began + world.incident.pools[engine.pool].poll_ms * MS;
-        if is_unchanged && !is_due && !self.gateways[0].router.fleet().needs_poll(&watcher.name) {
+        let is_needed = || host.is_none() && self.gateways[0].router.fleet().needs_poll(&watcher.name);
+        if is_unchanged && !is_due && !is_needed() {
             return self.watch_at(world, world.now + INTERVAL, number);
         }
         watcher.poll_began = world.now;
@@ -128,16 +159,31 @@ impl Seam {
 
     pub(super) fn end_poll(&mut self, world: &mut World<'_>, number: usize) {
         let watcher = &mut self.watchers[number];
-        let status = watcher.poll(world, number);
-        let (name, began, before, state) = (watcher.name.clone(), watcher.poll_began, watcher.state(), status.state);
-        let input = if !world.engines[number].has(FaultKind::Unlisted) {
+        let (engine, began, before) = (watcher.engine, watcher.poll_began, watcher.state);
+        let status = watcher.poll(world);
+        let (state, is_unlisted) = (status.state, world.engines[engine].has(FaultKind::Unlisted));
+        if before != state {
+            self.trace(world.now, || format!("e{engine} is {}", state.as_str()));
+        }
+        match (&mut self.mesh, Self::host_of(world, number)) {
+            (Some(mesh), Some(host)) => mesh.on_poll(world, host, EngineStatus { draining: is_unlisted, ..status }),
+            _ => self.report_poll(world, number, status, is_unlisted),
+        }
+        self.try_if_stuck(world, number, state);
+        self.watch_at(world, began + INTERVAL, number);
+    }
+
+    fn report_poll(&mut self, world: &World<'_>, number: usize, status: EngineStatus, is_unlisted: bool) {
+        let watcher = &mut self.watchers[number];
+        let name = watcher.name.clone();
+        let input = if !is_unlisted {
             let address = Address { host: name.to_string(), ..Address::default() };
             let update = StatusUpdate {
                 name,
                 agent: None,
                 address,
                 status,
-                poll_began: Some(mono(began)),
+                poll_began: Some(mono(watcher.poll_began)),
                 credentials: Default::default(),
             };
             Input::Status(watcher.last.insert(Box::new(update)).clone())
@@ -146,31 +192,30 @@ impl Seam {
         } else {
             Input::StatusOfRemoved(name, Box::new(status))
         };
-        if before != self.watchers[number].state() {
-            self.trace(world.now, || format!("e{number} is {}", self.watchers[number].state().as_str()));
+        if is_unlisted {
+            watcher.state = State::Unknown;
         }
         for gateway in self.running().into_iter().skip(1) {
             self.step(world.now, gateway, input.clone());
         }
         self.step(world.now, 0, input);
-        self.try_if_stuck(world, number, state);
-        self.watch_at(world, began + INTERVAL, number);
     }
 
     /// Brings the polls of engines that are down forward, if a request waits for them.
     pub(super) fn hurry_polls(&mut self, world: &mut World<'_>, gateway: usize) {
         let wanted_at = self.gateways[gateway].router.fleet().polls_wanted_at;
-        for number in 0..self.watchers.len() {
+        for number in 0..world.engines.len() {
             let watcher = &self.watchers[number];
             let at = world.now.max(watcher.poll_began + MIN_INTERVAL);
-            if mono(watcher.poll_began) < wanted_at && watcher.state() == State::Dead && watcher.next_at > Some(at) {
+            if mono(watcher.poll_began) < wanted_at && watcher.state == State::Dead && watcher.next_at > Some(at) {
                 self.watch_at(world, at, number);
             }
         }
     }
 
-    fn try_if_stuck(&mut self, world: &mut World<'_>, engine: usize, state: State) {
-        let watcher = &mut self.watchers[engine];
+    fn try_if_stuck(&mut self, world: &mut World<'_>, number: usize, state: State) {
+        let watcher = &mut self.watchers[number];
+        let engine = watcher.engine;
         let pool = &world.incident.pools[world.engines[engine].pool];
         let serves_aggregated = pool.prefills == 0 || pool.server == Server::Vllm;
         if let Some(call) = watcher.trial.take_if(|call| !world.calls[*call].is_open || state == State::Dead) {
@@ -182,7 +227,7 @@ impl Seam {
         {
             let body = Request { conversation: u64::MAX, prompt: 8, output: 1, ..Request::default() };
             let call = self.send(world, Owner::Trial, Call { engine, rank: Some(rank), body, ..Call::default() });
-            self.watchers[engine].trial = Some(call);
+            self.watchers[number].trial = Some(call);
         }
     }
 }

@@ -8,6 +8,7 @@ use seam::unstable::routing::{
     Cause, Class, Decision, Demand, Failure, Input, Output, Remedy, Route, Step, StepResult, Target,
 };
 
+use super::leases::Holdings;
 use super::polls::model_name;
 use super::{Owner, Seam, Timer, call_to, mono, time_of};
 use crate::incident::Setting;
@@ -41,6 +42,9 @@ pub(super) struct Flow {
     pub(super) phase: Phase,
     pub(super) prefill: Option<(CallId, Target)>,
     pub(super) responder: Option<(CallId, Target)>,
+    pub(super) holdings: Holdings,
+    /// The next look at its handover, if one is planned.
+    pub(super) review_at: Option<Time>,
     /// The flow that this one may replace, and the one that may replace this.
     pub(super) origin: Option<FlowId>,
     pub(super) successor: Option<FlowId>,
@@ -91,6 +95,8 @@ impl Seam {
             phase: Phase::Routing,
             prefill: None,
             responder: None,
+            holdings: Holdings::default(),
+            review_at: None,
             origin: None,
             successor: None,
         };
@@ -121,7 +127,7 @@ impl Seam {
 
     pub(super) fn perform(&mut self, world: &mut World<'_>, id: FlowId, step: Step) {
         let Some(flow) = self.flows.get_mut(&id) else { return };
-        let Flow { gateway, request, body, .. } = **flow;
+        let Flow { gateway, request, .. } = **flow;
         let phase = if let Step::Wait(until) = step { Phase::Waiting(until) } else { Phase::Routing };
         if std::mem::replace(&mut flow.phase, phase) == phase && phase != Phase::Routing {
             return self.hurry_polls(world, gateway);
@@ -130,29 +136,63 @@ impl Seam {
             let decision = Decision::of(&Output::Step { request: id, attempt: String::new(), step: step.clone() });
             format!("flow {id} of request {request} at g{gateway}: {}", decision.unwrap())
         });
-        let (prefill, responder) = match step {
+        // A decode leg continues its attempt, and so does the prefill leg after a placement.
+        if !matches!(step, Step::Decode { .. } | Step::Concurrent { .. } | Step::Prefill { query: None, .. }) {
+            self.release_leases(world, id);
+        }
+        match step {
             Step::Aggregated { target } => {
                 self.flow(id).prefill = None;
-                (None, Some(target))
+                self.lease_and_send(world, id, target);
             }
-            Step::Prefill { prefill, .. } => (Some(prefill), None),
-            Step::Decode { decode, .. } => (None, Some(decode)),
-            Step::Concurrent { prefill, decode, .. } => (Some(prefill), Some(decode)),
+            Step::Place { prefill, query } => self.place(world, id, &prefill, query, true),
+            Step::Prefill { prefill, query } => {
+                if let Some(query) = query {
+                    self.place(world, id, &prefill, query, false);
+                }
+                self.send_legs(world, id, Some(prefill), None);
+            }
+            Step::Decode { decode, is_placed, .. } => {
+                self.use_placement(world, id, is_placed);
+                self.send_legs(world, id, None, Some(decode));
+                self.watch_handover(world, id);
+            }
+            Step::Concurrent { prefill, decode, is_placed } => {
+                self.use_placement(world, id, is_placed);
+                self.send_legs(world, id, Some(prefill), Some(decode));
+            }
             Step::Wait(until) => {
                 self.hurry_polls(world, gateway);
-                return self.at(world, time_of(until), Timer::WaitEnds(id, until));
+                self.at(world, time_of(until), Timer::WaitEnds(id, until));
             }
-            Step::Reject(_) if self.flow(id).successor.is_some() => return self.flow(id).phase = Phase::Rejected,
-            Step::Reject(rejection) => return self.fail(world, id, rejection.message),
-            Step::Place { .. } => panic!("no engine has an agent"),
-        };
+            Step::Reject(_) if self.flow(id).successor.is_some() => self.flow(id).phase = Phase::Rejected,
+            Step::Reject(rejection) => self.fail(world, id, rejection.message),
+        }
+    }
+
+    pub(super) fn send_legs(
+        &mut self,
+        world: &mut World<'_>,
+        id: FlowId,
+        prefill: Option<Target>,
+        responder: Option<Target>,
+    ) {
+        let Flow { request, body, .. } = *self.flow(id);
         let call = |target: &Target| Call { request: Some(request), ..call_to(target, body) };
         if let Some(target) = prefill {
-            self.flow(id).prefill = Some((self.send(world, Owner::Flow(id), call(&target).for_prefill()), target));
+            self.flow(id).prefill = Some((self.send_leg(world, id, &target, call(&target).for_prefill()), target));
         }
         let source = self.flow(id).prefill.as_ref().map(|(call, _)| *call);
         self.flow(id).responder =
-            responder.map(|target| (self.send(world, Owner::Flow(id), Call { source, ..call(&target) }), target));
+            responder.map(|target| (self.send_leg(world, id, &target, Call { source, ..call(&target) }), target));
+    }
+
+    fn send_leg(&mut self, world: &mut World<'_>, id: FlowId, target: &Target, call: Call) -> CallId {
+        self.owners.push(Owner::Flow(id));
+        match self.confirm(world, self.flows[&id].gateway, target) {
+            Ok(()) => world.send(call),
+            Err((reply, delay)) => world.fail_unsent(call, reply, delay),
+        }
     }
 
     pub(super) fn end_wait(&mut self, world: &World<'_>, id: FlowId, until: Mono) {
@@ -172,11 +212,11 @@ impl Seam {
             Reply::Done if is_prefill => {
                 let is_concurrent = flow.responder.is_some();
                 self.report_usage(world, id, call);
-                self.report(
-                    world,
-                    id,
-                    if is_concurrent { Input::PrefillDone(id) } else { Input::Result(id, StepResult::Prefilled(None)) },
-                );
+                if is_concurrent {
+                    self.report(world, id, Input::PrefillDone(id));
+                } else {
+                    self.on_prefilled(world, id);
+                }
                 return;
             }
             Reply::Begun if self.gateways[flow.gateway].router.wrong_output(id).is_some() => Cause::WrongOutput,
@@ -212,7 +252,8 @@ impl Seam {
         self.report(world, id, Input::Result(id, result));
     }
 
-    pub(super) fn close_legs(&self, world: &mut World<'_>, id: FlowId) {
+    pub(super) fn close_legs(&mut self, world: &mut World<'_>, id: FlowId) {
+        self.release_leases(world, id);
         let flow = &self.flows[&id];
         flow.prefill.iter().chain(&flow.responder).for_each(|(call, _)| world.close(*call));
     }
@@ -224,14 +265,18 @@ impl Seam {
         ) {
             self.perform_steps(world);
             match self.flows.get(&id).map(|flow| flow.phase) {
-                Some(Phase::Routing) => self.review_legs(world, id),
+                Some(Phase::Routing) => {
+                    self.renew_placement(world, id);
+                    self.watch_handover(world, id);
+                    self.review_legs(world, id);
+                }
                 Some(Phase::Responding) => self.review_stream(world, id),
                 _ => {}
             }
         }
     }
 
-    fn review_legs(&mut self, world: &mut World<'_>, id: FlowId) {
+    pub(super) fn review_legs(&mut self, world: &mut World<'_>, id: FlowId) {
         let flow = &self.flows[&id];
         let router = &self.gateways[flow.gateway].router;
         let mut legs = flow.prefill.iter().chain(&flow.responder).filter(|(call, _)| world.calls[*call].is_open);
@@ -244,6 +289,12 @@ impl Seam {
             Some((_, Remedy::Copy(_))) if flow.successor.is_none() && flow.origin.is_none() => {
                 let copy = self.add_successor(id, 0);
                 self.report(world, id, Input::Copy { request: copy, name: String::new(), origin: id });
+                return;
+            }
+            Some((_, Remedy::Hedge(why))) if flow.successor.is_none() && flow.origin.is_none() => {
+                self.trace(world.now, || format!("flow {id} is hedged: {why}"));
+                let copy = self.add_successor(id, 0);
+                self.report(world, id, Input::Hedge { request: copy, name: String::new(), origin: id });
                 return;
             }
             Some((_, Remedy::Copy(_) | Remedy::Hedge(_))) | None => return,

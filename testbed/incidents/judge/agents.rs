@@ -1,0 +1,93 @@
+//! The rule that an incident is not worse with agents than without. `ours` is the play with agents here.
+
+use std::collections::BTreeMap;
+
+use super::{Comparison, Loss, allowed, seconds};
+use crate::play::{Ending, Play};
+use crate::world::{MS, SECOND, Time};
+
+/// The mean answer may take this many times as long with agents, plus `SLOWER_BY`.
+const SLOWER_TIMES: f64 = 1.25;
+const SLOWER_BY: Time = 500 * MS;
+/// A request is delayed if it spends this long on no engine before its response begins.
+const DELAY: Time = 200 * MS;
+/// One request in this many may be delayed or unsplit only because there are agents.
+const TOLERATED_ONE_IN: usize = 20;
+/// A request may stay this much longer on a host without power.
+const MAX_STRANDED_BY: Time = 5 * SECOND;
+/// An engine whose agent has a fault must keep one in this many of its requests, if it would have had `MIN_REQUESTS`.
+const MIN_SHARE_ONE_IN: usize = 4;
+const MIN_REQUESTS: usize = 20;
+
+impl Comparison<'_> {
+    pub(super) fn judge_agents(&self, losses: &mut BTreeMap<Loss, String>) {
+        let (ours, theirs) = (self.tally(self.ours), self.tally(self.theirs));
+        let total = ours.requests;
+        if ours.unserved() > allowed(theirs.unserved(), total) {
+            let detail =
+                format!("{} against {} of {total}: {}", ours.unserved(), theirs.unserved(), self.usual_failure());
+            losses.insert(Loss::AgentFailures, detail);
+        }
+        if theirs.unserved() > allowed(ours.unserved(), total) {
+            // The play that fails more requests has less work, so its speed is no measure.
+            return;
+        }
+        let served = self.requests().filter(|request| self.is_served_by_both(*request)).count().max(1) as u64;
+        let (our_mean, their_mean) = (ours.time / served, theirs.time / served);
+        if our_mean > (their_mean as f64 * SLOWER_TIMES) as Time + SLOWER_BY {
+            let detail = format!("{served} answers took {} each against {}", seconds(our_mean), seconds(their_mean));
+            losses.insert(Loss::AgentSlower, detail);
+        }
+        let mut compare = |loss, what: &str, is_counted: fn(&Play<'_>, usize) -> bool| {
+            let [ours, theirs] =
+                [self.ours, self.theirs].map(|it| self.requests().filter(|at| is_counted(it, *at)).count());
+            if ours > allowed(theirs, total) + total / TOLERATED_ONE_IN {
+                losses.insert(loss, format!("{ours} against {theirs} of {total} {what}"));
+            }
+        };
+        // A wait in the gateway is no loss if it replaces a longer one in an engine.
+        if our_mean > their_mean {
+            compare(Loss::AgentDelays, "waited in the gateway", |play, at| {
+                time_in_gateway(play, at) > DELAY && !play.observer.has_met_limit[at]
+            });
+        }
+        if self.incident.pools[self.pool].prefills > 0 {
+            compare(Loss::AgentUnsplit, "were not split", is_unsplit);
+        }
+        let [ours, theirs] = [self.ours, self.theirs].map(|play| play.observer.without_power[self.pool]);
+        if ours > theirs + MAX_STRANDED_BY {
+            let detail =
+                format!("a request stayed for {} against {} on a host without power", seconds(ours), seconds(theirs));
+            losses.insert(Loss::AgentStranded, detail);
+        }
+        self.judge_shares(losses);
+    }
+
+    fn judge_shares(&self, losses: &mut BTreeMap<Loss, String>) {
+        for fault in self.incident.faults.iter().filter(|fault| fault.pool == self.pool && fault.kind.is_of_agent()) {
+            let engine = self.ours.world.first_engine(self.pool) + fault.engine;
+            let [ours, theirs] = [self.ours, self.theirs].map(|play| {
+                let calls = play.world.calls.iter().filter(|call| call.engine == engine && call.request.is_some());
+                calls.filter(|call| fault.covers(call.sent_at)).count()
+            });
+            let is_healthy = self.faults().all(|other| other.engine != fault.engine);
+            if is_healthy && theirs >= MIN_REQUESTS && ours * MIN_SHARE_ONE_IN < theirs {
+                let detail = format!("the healthy engine {} got {ours} requests against {theirs}", fault.engine);
+                losses.insert(Loss::AgentIdle, detail);
+            }
+        }
+    }
+}
+
+fn is_unsplit(play: &Play<'_>, request: usize) -> bool {
+    let outcome = &play.outcomes[request];
+    outcome.ending == Some(Ending::Served) && play.world.calls[outcome.relayed[0]].source.is_none()
+}
+
+/// The time before a request's first leg, and between its prefill leg and its decode leg.
+fn time_in_gateway(play: &Play<'_>, request: usize) -> Time {
+    let (outcome, calls) = (&play.outcomes[request], &play.world.calls);
+    let before = outcome.calls.first().map_or(outcome.ended_at, |call| calls[*call].sent_at) - outcome.sent_at.unwrap();
+    let between = |call: &usize| Some(calls[*call].sent_at.saturating_sub(calls[calls[*call].source?].last_token_at));
+    before + outcome.relayed.first().and_then(between).unwrap_or(0)
+}

@@ -1,0 +1,88 @@
+//! The rule that strict requests leave a faulty KV path, and the rule that no healthy path is called gray.
+
+use std::collections::BTreeMap;
+
+use super::{Comparison, Loss};
+use crate::gateway::Seam;
+use crate::incident::{Fault, FaultKind, Server, Setting};
+use crate::play::Outcome;
+use crate::world::{Call, SECOND, Time, healthy_fetch_time};
+
+/// A transfer is hit if it fails, or takes this many times its healthy time plus `HIT_AFTER`.
+const HIT_TIMES: Time = 5;
+const HIT_AFTER: Time = SECOND;
+/// The time from a pool's first hit until the requests count.
+const DETECTION: Time = 10 * SECOND;
+/// After that, this many strict requests may be hit, plus the share in percent.
+const MAX_HITS: usize = 2;
+const MAX_HIT_PERCENT: usize = 3;
+
+impl Comparison<'_> {
+    pub(super) fn judge_paths(&self, losses: &mut BTreeMap<Loss, String>) {
+        let world = &self.ours.world;
+        let is_hit = |call: &Call| {
+            let (Some(began), Some(source)) = (call.fetch_began_at, call.source) else { return false };
+            let is_late = |at| at > began + HIT_TIMES * healthy_fetch_time(world, call) + HIT_AFTER;
+            let is_there =
+                |fault: &Fault| fault.covers(began) && self.affects(fault, world.calls[source].engine, call.engine);
+            call.fetch_ended_at.is_some_and(|at| call.has_failed_fetch || is_late(at)) && self.faults().any(is_there)
+        };
+        let strict =
+            || self.requests().filter(|at| !self.ours.requests[*at].is_batch).map(|at| &self.ours.outcomes[at]);
+        // A request that a copy has served in time is not hit.
+        let answer = |outcome: &Outcome| outcome.relayed.first().or(outcome.calls.last()).map(|it| &world.calls[*it]);
+        let hits = Vec::from_iter(strict().filter_map(answer).filter(|call| is_hit(call)).map(|call| call.sent_at));
+        let Some(first) = hits.iter().min() else { return };
+        let late = hits.iter().filter(|at| **at > first + DETECTION).count();
+        let total = strict().count();
+        if late > MAX_HITS + total * MAX_HIT_PERCENT / 100 && self.has_healthy_route() {
+            losses.insert(
+                Loss::GrayPath,
+                format!("{late} of {total} strict requests took a path that was known to be faulty"),
+            );
+        }
+    }
+
+    pub(super) fn judge_findings(&self, seam: &Seam, losses: &mut BTreeMap<Loss, String>) {
+        let (pool, first) = (&self.incident.pools[self.pool], self.ours.world.first_engine(self.pool));
+        let is_healthy = |engine: usize| self.faults().all(|fault| first + fault.engine != engine);
+        for &(from, to) in &seam.called_gray {
+            // A finding about one engine is about its pairs with all others.
+            let senders = from.map_or(first + pool.engines..first + pool.size(), |engine| engine..engine + 1);
+            let receivers = to.map_or(first..first + pool.engines, |engine| engine..engine + 1);
+            let is_here = self.ours.world.engines[from.or(to).unwrap()].pool == self.pool;
+            if is_here && senders.chain(receivers).all(is_healthy) {
+                let name = |engine: Option<usize>| engine.map_or("any".to_owned(), |it| (it - first).to_string());
+                losses.insert(
+                    Loss::FalseGray,
+                    format!("the healthy path from {} to {} was called gray", name(from), name(to)),
+                );
+            }
+        }
+    }
+
+    /// Whether a fault is one of the path between two engines.
+    fn affects(&self, fault: &Fault, from: usize, to: usize) -> bool {
+        let first = self.ours.world.first_engine(self.pool);
+        let is_first_prefill = from == first + self.incident.pools[self.pool].engines;
+        match fault.kind {
+            FaultKind::SlowNic(_) => [from, to].contains(&(first + fault.engine)),
+            kind => kind.is_of_path() && is_first_prefill && to == first + fault.engine,
+        }
+    }
+
+    /// Whether the pairs and engines that never have a fault could carry the whole load at four fifths of their capacity.
+    fn has_healthy_route(&self) -> bool {
+        let (pool, first) = (&self.incident.pools[self.pool], self.ours.world.first_engine(self.pool));
+        let is_up = |engine: &usize| self.faults().all(|fault| fault.engine != *engine || fault.kind.is_of_path());
+        let is_good =
+            |from: usize, to: usize| !self.faults().any(|fault| self.affects(fault, first + from, first + to));
+        let (decodes, prefills) = ((0..pool.engines).filter(is_up), (pool.engines..pool.size()).filter(is_up));
+        let carries = |healthy: usize, all: usize| pool.load as usize * all <= 80 * healthy;
+        let receivers = decodes.clone().filter(|to| prefills.clone().any(|from| is_good(from, *to))).count();
+        let senders = prefills.clone().filter(|from| decodes.clone().any(|to| is_good(*from, to))).count();
+        let may_aggregate = pool.server == Server::Vllm && !self.incident.has(Setting::AlwaysSplit);
+        carries(receivers, pool.engines) && carries(senders, pool.prefills)
+            || may_aggregate && pool.load <= 25 && decodes.count() == pool.engines
+    }
+}

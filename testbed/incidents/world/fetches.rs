@@ -1,0 +1,168 @@
+//! The KV transfers between engines. Each rank has a NIC, which its concurrent transfers share equally.
+
+use std::collections::BTreeMap;
+
+use super::{Call, CallId, EngineEvent, Event, Reply, SECOND, Time, World};
+use crate::incident::{FaultKind, Server};
+use crate::scheduler::Job;
+
+/// A fetch that gets no byte fails after this long.
+const FETCH_TIMEOUT: Time = 7 * SECOND;
+
+/// A decode leg's transfer that is in flight.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Fetch {
+    call: CallId,
+    /// The engine and the rank at each end.
+    from: (usize, usize),
+    to: (usize, usize),
+    began: Time,
+    /// The part of the prompt that the decode engine has not cached.
+    tokens: u64,
+    /// The time that the rest would take alone on a healthy path, in microseconds.
+    left_us: f64,
+    /// The share of a healthy path's speed that it gets, since `updated_at`.
+    speed: f64,
+    updated_at: Time,
+    fails_at: Option<Time>,
+}
+
+impl Fetch {
+    fn ends_at(&self) -> Option<Time> {
+        if self.speed == 0.0 {
+            return self.fails_at;
+        }
+        Some(self.updated_at + (self.left_us / self.speed).ceil() as Time)
+    }
+}
+
+/// The time that a call's transfer takes alone on a healthy path.
+pub(crate) fn healthy_fetch_time(world: &World<'_>, call: &Call) -> Time {
+    call.body.prompt * world.incident.pools[call.body.pool].transfer_us
+}
+
+impl World<'_> {
+    /// The faults that affect transfers between two engines now.
+    pub(crate) fn path_faults(&self, from: usize, to: usize) -> impl Iterator<Item = FaultKind> {
+        let pool = self.engines[to].pool;
+        let is_first = from == self.first_engine(pool) + self.incident.pools[pool].engines;
+        let kinds = |engine: usize| self.engines[engine].faults.iter().map(|fault| fault.kind);
+        let of_source = kinds(from).filter(|kind| matches!(kind, FaultKind::SlowNic(_) | FaultKind::PowerLoss));
+        of_source
+            .chain(kinds(to).filter(move |kind| matches!(kind, FaultKind::SlowNic(_)) || is_first && kind.is_of_pair()))
+    }
+
+    /// Whether a call is a prefill leg that ends only with its transfer, as in SGLang.
+    pub(super) fn awaits_transfer(&self, call: CallId) -> bool {
+        self.calls[call].sink.is_some() && self.engines[self.calls[call].engine].server == Server::Sglang
+    }
+
+    /// Transfers the KV cache of a prefill leg, if that is done and its decode leg has arrived.
+    pub(super) fn begin_fetch(&mut self, source: CallId) {
+        let Call { sink: Some(sink), generated: 1.., engine, rank: Some(rank), .. } = self.calls[source] else {
+            return;
+        };
+        let call = &self.calls[sink];
+        let (decode, prompt) = (&self.engines[call.engine], call.body.prompt);
+        let mut tokens = prompt;
+        if decode.server == Server::Vllm
+            && let Some((_, cached)) = decode.ranks[call.rank.unwrap()].find(&Job::new(sink, call.body))
+        {
+            tokens = prompt.saturating_sub(cached).max(1);
+        }
+        self.fetches.push(Fetch {
+            call: sink,
+            from: (engine, rank),
+            to: (call.engine, call.rank.unwrap()),
+            began: self.now,
+            tokens,
+            left_us: (healthy_fetch_time(self, call) * tokens / prompt) as f64,
+            speed: 0.0,
+            updated_at: self.now,
+            fails_at: None,
+        });
+        self.calls[sink].fetch_began_at = Some(self.now);
+        self.share_links();
+    }
+
+    pub(super) fn cancel_fetch(&mut self, call: CallId) {
+        if self.fetches.extract_if(.., |fetch| fetch.call == call).count() > 0 {
+            self.share_links();
+        }
+    }
+
+    /// Gives each transfer its speed, after the transfers or the faults have changed.
+    pub(super) fn share_links(&mut self) {
+        let mut fetches = std::mem::take(&mut self.fetches);
+        let mut users = BTreeMap::<_, f64>::new();
+        for fetch in &mut fetches {
+            fetch.left_us -= fetch.speed * (self.now - fetch.updated_at) as f64;
+            fetch.updated_at = self.now;
+            let stop = self.path_faults(fetch.from.0, fetch.to.0).find_map(|kind| match kind {
+                FaultKind::FailingPair => Some(Some(self.now)),
+                FaultKind::HangingPair | FaultKind::PowerLoss => {
+                    Some(fetch.fails_at.or(Some(self.now + FETCH_TIMEOUT)))
+                }
+                FaultKind::SilentPair => Some(None),
+                _ => None,
+            });
+            fetch.fails_at = stop.flatten();
+            fetch.speed = if stop.is_some() { 0.0 } else { 1.0 };
+            for link in [(fetch.from, fetch.from), (fetch.to, fetch.to), (fetch.from, fetch.to)] {
+                *users.entry(link).or_default() += fetch.speed;
+            }
+        }
+        for fetch in fetches.iter_mut().filter(|fetch| fetch.speed > 0.0) {
+            let Fetch { from, to, .. } = *fetch;
+            let of_pair = |kind| if let FaultKind::SlowPair(factor) = kind { factor } else { 1 };
+            let slowness = [
+                users[&(from, from)] * self.engines[from.0].nic_slowness(),
+                users[&(to, to)] * self.engines[to.0].nic_slowness(),
+                users[&(from, to)] * f64::from(self.path_faults(from.0, to.0).map(of_pair).max().unwrap_or(1)),
+            ];
+            fetch.speed = 1.0 / slowness.into_iter().fold(1.0, f64::max);
+        }
+        if let Some(at) = fetches.iter().filter_map(Fetch::ends_at).min() {
+            self.at(at, Event::Engine(EngineEvent::FetchesEnd));
+        }
+        self.fetches = fetches;
+    }
+
+    pub(super) fn end_fetches(&mut self) {
+        let now = self.now;
+        let ended = Vec::from_iter(self.fetches.extract_if(.., |fetch| fetch.ends_at().is_some_and(|at| at <= now)));
+        if !ended.is_empty() {
+            ended.into_iter().for_each(|fetch| self.end_fetch(fetch));
+            self.share_links();
+        }
+    }
+
+    fn end_fetch(&mut self, Fetch { call: id, from, to: (number, rank), began, tokens, fails_at, .. }: Fetch) {
+        let has = |wanted| self.path_faults(from.0, number).any(|kind| kind == wanted);
+        let is_broken = self.engines[from.0].process.is_none() || has(FaultKind::BrokenPair);
+        let source = self.calls[id].source.unwrap();
+        let is_wrong = self.calls[source].is_wrong || has(FaultKind::CorruptPair);
+        let engine = &mut self.engines[number];
+        let scheduler = &mut engine.ranks[rank];
+        let Some(mut job) = scheduler.fetching.extract_if(.., |job| job.call == id).next() else { return };
+        let call = &mut self.calls[id];
+        call.fetch_ended_at = Some(self.now);
+        call.has_failed_fetch = is_broken || fails_at.is_some();
+        if is_broken || fails_at.is_some() && engine.server != Server::Vllm {
+            scheduler.record_failed_fetch();
+            self.reply(id, Reply::Error { status: 500, text: "the KV transfer failed" });
+        } else if fails_at.is_some() {
+            scheduler.record_failed_fetch();
+            job.cached = 0;
+            scheduler.waiting.push_back(job);
+        } else {
+            call.is_wrong = is_wrong;
+            scheduler.record_fetch(tokens, self.now - began);
+            scheduler.waiting.push_back(job);
+            if self.awaits_transfer(source) {
+                self.reply(source, Reply::Done);
+            }
+        }
+        self.wake(number, rank);
+    }
+}
