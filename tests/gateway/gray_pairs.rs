@@ -4,7 +4,7 @@ use seam::api::Status;
 use seam::unstable::routing::EngineRole::{Decode, Prefill};
 use serde_json::json;
 
-use crate::engines::{Engines, expected_text, options};
+use crate::engines::{Engines, Leg, expected_text, options};
 use crate::mesh::{Host, PLAIN, plain, text, with};
 use crate::support::common::until;
 
@@ -32,6 +32,11 @@ async fn a_hanging_pair_is_copied_around_named_and_restored_and_holds_no_kv() {
         assert_eq!(text(&gateway.ask(PLAIN, &body).await, true), expected_text(&body));
     };
 
+    until("the pair has a past", async || {
+        serve().await;
+        d0.legs(Leg::Decode) >= 16
+    })
+    .await;
     d0.set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.name().to_owned(), 6_000));
     until("the pair is named", async || {
         serve().await;

@@ -5,7 +5,7 @@ use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
 use crate::cores::routing::cost::{DOUBT_US, SPLIT_US};
 use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, Verdict};
-use crate::cores::routing::{Exclusions, Fleet, HedgeMode, NotSplit, Policy, Rules, Step, Target};
+use crate::cores::routing::{Exclusions, Fleet, HedgeMode, NotSplit, Policy, RejectReason, Rules, Step, Target};
 
 /// Another way for a request whose prompt has been computed once. Times are in microseconds.
 #[derive(Clone, Copy)]
@@ -90,13 +90,15 @@ impl RequestState {
     }
 
     /// The best way that avoids `pair` and has capacity now. `excluded` applies to its prefill leg.
+    ///
+    /// While others queue, the request takes no second prefill slot. Unsplit, it needs only the slot that it would take.
     fn detour(&self, fleet: &Fleet, pair: Pair, excluded: &Exclusions) -> Option<Detour> {
-        if !self.is_routed_by_cost() || !fleet.queue.is_empty() || !fleet.paths.may_repeat(pair) {
+        if !self.is_routed_by_cost() || !fleet.paths.may_repeat(pair) {
             return None;
         }
         let placer = fleet.placer();
         let prefill = placer.choose_prefill(&self.demand, Policy::Seam, excluded).filter(is_ready);
-        let split = prefill.and_then(|prefill| {
+        let split = prefill.filter(|_| fleet.queue.is_empty()).and_then(|prefill| {
             let excluded = self.excluded_decodes(prefill.id.engine);
             let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
             if fleet.paths.is_troubled((prefill.id.engine, decode.id.engine)) {
@@ -130,6 +132,10 @@ impl RequestState {
             choice = own;
         }
         let (pair, mut others) = (pair_of(&choice), self.failed_prefill.clone());
+        if self.is_hedged && self.is_copy() && fleet.paths.is_troubled(pair) {
+            // It would only slow the transfers that are on that path already, among them perhaps its original's.
+            return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
+        }
         let may_leave = self.class.is_strict() && self.attempt_count == 1 && !self.is_copy();
         let Some(why) = fleet.paths.describe(pair).filter(|_| may_leave) else {
             return self.decode(fleet, prefill, choice);
@@ -162,7 +168,11 @@ impl RequestState {
         let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.class.is_strict();
         let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
         let Stage::Decoding { prefill, decode } = &self.stage else { return None };
-        if !is_wanted || !is_first || !self.can_be_copied() {
+        if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
+            return None;
+        }
+        // A new pair may still be connecting, or may only be farther away than its peers.
+        if !fleet.paths.has_past(overdue.pair) && !fleet.paths.is_avoided_for_gray(overdue.pair) {
             return None;
         }
         let detour = self.detour(fleet, overdue.pair, &self.failed_prefill)?;
@@ -173,6 +183,14 @@ impl RequestState {
         let why =
             format!("the KV transfer from {prefill} to {decode} took over {elapsed_ms} ms, against {expected_ms} ms");
         Some((overdue.pair, detour, why))
+    }
+
+    /// Whether the request's handover is overdue on a gray pair, and a copy of it would get no better one.
+    pub(super) fn has_only_gray_paths(&self, fleet: &Fleet) -> bool {
+        let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
+        fleet.overdue_handover(self.number).is_some_and(|overdue| fleet.paths.is_gray(overdue.pair))
+            && !self.rules.allows_aggregated(fleet, &self.demand)
+            && best().is_none_or(|pick| pick.cost.fault_us() >= DOUBT_US)
     }
 
     pub(super) fn hedge_reason(&self, fleet: &Fleet) -> Option<String> {

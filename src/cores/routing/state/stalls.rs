@@ -63,6 +63,10 @@ impl RequestState {
             return abandon(loss?);
         }
         let why = loss.as_deref().or_else(is_ignored)?;
+        // One copy may try other ranks of the same pair. The last retries are kept until there is a good path.
+        if hangs && loss.is_none() && self.failures > 0 && self.has_only_gray_paths(fleet) {
+            return None;
+        }
         // After one crash, a leg and its copy could cause two more. A hang counts as the second, which stops the copy.
         if fleet.health.poison.has_crashed_another(self.demand.fingerprint, target.endpoint.engine)
             && !fleet.engines.has_hung(fleet.now, target)

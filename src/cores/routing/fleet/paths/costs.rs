@@ -1,6 +1,6 @@
 //! What a path costs a request of each class, and when an overdue request may be copied.
 
-use super::baseline::HANGS_AFTER_MS;
+use super::baseline::{HANGS_AFTER_MS, MIN_SAMPLES};
 use super::record::{DOUBT_HOLDS_MS, Record, Trouble};
 use super::timing::MAX_BESIDE;
 use super::transfer::Owner;
@@ -94,6 +94,11 @@ impl Paths {
     /// Whether the pair's transfers hang or fail.
     pub(crate) fn is_failing(&self, pair: Pair) -> bool {
         self.trouble(pair).is_some_and(|trouble| trouble.fault.is_total())
+    }
+
+    /// Whether the pair has carried enough good transfers to know its own usual time.
+    pub(crate) fn has_past(&self, pair: Pair) -> bool {
+        self.records.get(&pair).is_some_and(|record| record.samples.len() >= MIN_SAMPLES)
     }
 
     /// Whether a gray pair is the reason to avoid this one.

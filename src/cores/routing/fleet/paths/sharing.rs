@@ -10,8 +10,9 @@ use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::fleet::{Engine, Fleet};
 
-/// A gateway leaves the next test to the one whose evidence it has taken, by this many milliseconds.
-const FOLLOWER_DELAY_MS: u64 = 1_000;
+/// A gateway leaves the next test to the one whose evidence it has taken, by this many milliseconds. That
+/// is longer than a late test takes to show, because the tests of several gateways would choke a slow link.
+const FOLLOWER_DELAY_MS: u64 = 3_000;
 /// The most pairs in one update.
 const MAX_SHARED: usize = 256;
 
@@ -30,6 +31,14 @@ pub(crate) struct SharedPair {
 impl Trouble {
     fn with_times(self, since: Mono, now: Mono) -> Self {
         Self { since, failed_at: since, strikes_from: now, judged_at: now, ..self }
+    }
+
+    /// Another gateway's state of a pair, with the strikes and times that this one has.
+    fn merged_with(self, known: Option<Self>, now: Mono) -> Self {
+        let new =
+            Self { test_tokens: self.test_tokens.clamp(TEST_TOKENS.0, TEST_TOKENS.1), ..self.with_times(now, now) };
+        let Some(Self { strikes, since, failed_at, strikes_from, .. }) = known else { return new };
+        Self { strikes: strikes.max(new.strikes), since, failed_at, strikes_from, ..new }
     }
 }
 
@@ -73,10 +82,7 @@ impl Fleet {
                 (record.version, record.changed_at) = (version.saturating_add(1), now);
                 continue;
             }
-            record.trouble = trouble.map(|trouble| Trouble {
-                test_tokens: trouble.test_tokens.clamp(TEST_TOKENS.0, TEST_TOKENS.1),
-                ..trouble.with_times(known.map_or(now, |known| known.since), now)
-            });
+            record.trouble = trouble.map(|trouble| trouble.merged_with(known, now));
             (record.version, record.changed_at) = (*version, now);
             record.connected_at = Some(Mono(0));
             if *is_tested || known.is_none() {

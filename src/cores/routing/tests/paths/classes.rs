@@ -85,6 +85,21 @@ fn a_strict_request_leaves_a_prefill_engine_that_comes_into_doubt_while_it_compu
 }
 
 #[test]
+fn a_strict_request_that_has_only_a_gray_path_left_is_computed_behind_it_although_batch_queues() {
+    let mut lab = Lab::warm(by_cost());
+    lab.break_pairs(">d0", SLOW_MS);
+    let (strict, batch) = (lab.new_prompt(), lab.new_prompt());
+    let request = lab.gateway.begin_as(&strict, Class::FIRST, None).0;
+    for (engine, running) in [("d0", 1), ("d1", 4), ("d2", 4)] {
+        lab.gateway.change(engine, |it| (it.ranks[0].load.max_sessions, it.ranks[0].load.running) = (4, running));
+    }
+    let (_, step) = lab.gateway.begin_as(&batch, Class { leaves: 0.5, ..BATCH }, None);
+    assert!(step.starts_with("wait"), "{step}");
+    let step = lab.gateway.next(request, prefilled());
+    assert!(step.starts_with("aggregated d0"), "{step}");
+}
+
+#[test]
 fn explain_names_the_avoided_path_with_its_figures() {
     let mut lab = Lab::warm(by_cost());
     lab.break_pairs("p0>", SLOW_MS);

@@ -52,6 +52,31 @@ fn batch_and_the_settings_allow_no_copy_until_the_transfer_hangs() {
 }
 
 #[test]
+fn a_copy_is_dropped_if_only_a_path_in_doubt_is_left_for_it() {
+    let mut lab = Lab::warm(Rules::default());
+    lab.runs_tests = false;
+    let request = hang(&mut lab, Class::FIRST);
+    lab.set("p1>d1", HANGS);
+    lab.transfer_over(("p1", "d2"));
+    lab.run(1_000);
+    lab.gateway.change("p0", |status| status.draining = true);
+    let copy = hedge(&mut lab, request).unwrap();
+    lab.begin_over(("p1", "d1"), BATCH, true);
+    lab.run(1_500);
+    let step = lab.only(("p1", "d1"), |lab| lab.gateway.next(copy, prefilled()));
+    assert!(matches!(lab.gateway.step(copy), Step::Reject(_)), "{step}");
+}
+
+#[test]
+fn the_first_transfer_of_a_pair_gets_no_copy_while_that_is_only_in_doubt() {
+    let mut lab = Lab::new(Gateway::direct(five_engines()).with_rules(by_cost()));
+    (0..5).for_each(|_| lab.transfer_over(("p1", "d1")));
+    let request = hang(&mut lab, Class::FIRST);
+    lab.run(2_000);
+    assert_eq!((lab.is_all_clear(), remedy(&lab, request)), (false, None));
+}
+
+#[test]
 fn a_copy_never_queues() {
     let mut lab = Lab::warm(by_cost());
     let request = hang(&mut lab, Class::FIRST);

@@ -231,6 +231,19 @@ fn gateways_share_a_verdict_and_its_end() {
 }
 
 #[test]
+fn the_later_doubt_of_another_gateway_does_not_replace_a_verdict() {
+    let (mut lab, mut other) = (Lab::warm(by_cost()), Lab::warm(by_cost()));
+    lab.break_pairs("p0>d0", SLOW_MS);
+    other.set("p0>d0", SLOW_MS);
+    other.begin_over(("p0", "d0"), BATCH, true);
+    other.run(400);
+    let mut update = serde_json::to_value(other.gateway.fleet().peer_update(&mut None).0).unwrap();
+    update["pairs"][0]["version"] = (u64::MAX / 2).into();
+    lab.gateway.send(peer_input(update));
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+}
+
+#[test]
 fn a_pool_of_aggregated_engines_has_no_records() {
     let mut lab = Lab::new(pool());
     lab.gateway.serve(&long('a'), 60_000);
