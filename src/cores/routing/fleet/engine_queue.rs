@@ -76,7 +76,17 @@ impl EngineQueue {
     }
 
     pub(super) fn record_ended(&mut self) {
-        self.waiting = self.waiting.saturating_sub(1);
+        match self.waiting.checked_sub(1) {
+            Some(waiting) => self.waiting = waiting,
+            None => self.mark_empty(),
+        }
+    }
+
+    /// Overrules the last report, because a request has ended and none was waiting to take its slot.
+    pub(super) fn mark_empty(&mut self) {
+        self.waiting = 0;
+        self.is_full = false;
+        self.own_delay_us = 0;
     }
 
     /// The time for which a further request would wait, in microseconds. An endpoint's own delay falls as it is sent more

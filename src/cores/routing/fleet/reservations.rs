@@ -102,6 +102,9 @@ impl Dispatcher<'_> {
     pub(crate) fn release_decode_claim(&mut self, prefill: &Target) {
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(prefill.endpoint) {
             endpoint.prefills = endpoint.prefills.saturating_sub(1);
+            if endpoint.is_idle() {
+                endpoint.queue.mark_empty();
+            }
         }
     }
 

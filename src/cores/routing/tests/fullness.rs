@@ -236,3 +236,18 @@ fn an_engine_that_a_long_prompt_has_held_up_is_polled_early_and_refilled_at_its_
     gateway.after(500).report_load("w0", 33, 0);
     assert_eq!(gateway.hand_off().len(), 122);
 }
+
+#[test]
+fn a_burst_is_shared_evenly_once_the_queue_of_the_last_poll_has_ended() {
+    for still_running in [0, 2] {
+        let mut gateway = reporting(["w0", "w1"]);
+        (0..12).for_each(|_| _ = gateway.start(&short()));
+        for _ in 0..2 {
+            gateway.after(500).report_load("w0", 4, 2);
+            gateway.report_load("w1", 6, 0);
+        }
+        (still_running..12).for_each(|request| _ = gateway.end(request));
+        let on_first = (0..36).filter(|_| gateway.start(&short()) == "aggregated w0").count();
+        assert!((17..=19).contains(&on_first), "{on_first} of 36, with {still_running} still running");
+    }
+}
