@@ -83,6 +83,8 @@ pub(crate) struct RequestState {
     overloads: u32,
     /// An engine has responded that it does not have the model.
     is_model_missing: bool,
+    /// The engine whose error response the client gets if there is no further attempt.
+    error_from: Option<EngineId>,
     outcome: Outcome,
     /// No attempt starts before this time.
     not_before: Mono,
@@ -212,6 +214,7 @@ impl RequestState {
             suspects: Vec::new(),
             overloads: 0,
             is_model_missing: false,
+            error_from: None,
             outcome: Outcome::Pending,
             not_before: Mono(0),
             unplaced: 0,

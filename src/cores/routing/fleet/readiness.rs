@@ -1,6 +1,6 @@
 //! Whether engines can serve now or soon: the gateway's readiness check, and the wait of a request that finds none.
 
-use super::{Dispatcher, Engine, Exclusions, Fleet};
+use super::{Dispatcher, Engine, EngineId, Exclusions, Fleet};
 use crate::base::core::Mono;
 use crate::base::model::Role;
 use crate::cores::routing::Demand;
@@ -41,9 +41,13 @@ impl Fleet {
     }
 
     /// Whether an engine for the request is expected back: it is paused or asleep, or its identity is being checked.
-    pub(crate) fn expects_engine(&self, demand: &Demand, excluded: &Exclusions) -> bool {
+    ///
+    /// `error_from` has answered the request with an error. While that engine serves, the others may be spares that
+    /// sleep for hours, so the error is not held for them.
+    pub(crate) fn expects_engine(&self, demand: &Demand, excluded: &Exclusions, error_from: Option<EngineId>) -> bool {
+        let has_response = error_from.and_then(|id| self.engines.by_id(id)).is_some_and(Engine::is_serving);
         let mut engines = self.engines.iter().filter(|engine| !excluded.covers_engine(engine.id));
-        engines.any(|it| (it.is_resting() || it.is_awaited(self.now)) && it.serves(demand))
+        engines.any(|it| (it.is_resting() && !has_response || it.is_awaited(self.now)) && it.serves(demand))
     }
 
     /// The time after which the engines that are down need another poll before a request is refused; `None` if each has

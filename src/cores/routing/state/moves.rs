@@ -151,7 +151,7 @@ impl RequestState {
         }
         let Some((prefill_ms, allowance)) = fleet.move_allowance(fleet.now, &demand, &excluded) else {
             let may_recover =
-                is_broken && progress.silent_ms < self.rules.wait_ms && fleet.expects_engine(&demand, &excluded);
+                is_broken && progress.silent_ms < self.rules.wait_ms && fleet.expects_engine(&demand, &excluded, None);
             return if may_recover { Verdict::Wait } else { refuse(Verdict::NO_ENGINE) };
         };
         let granted = match is_broken {

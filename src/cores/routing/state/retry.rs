@@ -64,6 +64,11 @@ impl RequestState {
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
         self.readmit(fleet, self.failed_at);
         self.failed_at = fleet.now;
+        self.error_from = match failure.cause {
+            Cause::ServerError => Some(target.endpoint.engine),
+            Cause::Unsupported if !is_prefill => Some(target.endpoint.engine),
+            _ => None,
+        };
 
         // An engine's ranks share its server, routes and connector, so only some causes concern a single rank.
         let (is_retry, is_rank_fault) = match failure.cause {
@@ -195,7 +200,7 @@ impl RequestState {
         let can_split = self.not_split.is_none() && placer.choose_prefill(demand, any, &self.failed_prefill).is_some();
         let can_aggregate = self.rules.allows_aggregated(fleet, demand)
             && placer.choose_aggregated(demand, any, &self.failed_decode).is_some();
-        can_split || can_aggregate || fleet.expects_engine(demand, &self.failed_decode)
+        can_split || can_aggregate || fleet.expects_engine(demand, &self.failed_decode, self.error_from)
     }
 
     /// Excludes the failed endpoints or pair from later attempts.

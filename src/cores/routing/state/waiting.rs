@@ -27,7 +27,7 @@ impl RequestState {
         };
         let is_engine_expected = || {
             self.awaits_model(fleet)
-                || fleet.expects_engine(&self.demand, &self.failed_decode)
+                || fleet.expects_engine(&self.demand, &self.failed_decode, self.error_from)
                 || self.failures == 0 && fleet.wanted_polls(self.arrived).is_some()
         };
         let can_wait_for_right = || fleet.now.ms_since(self.arrived) < WAIT_FOR_RIGHT_MS.min(self.rules.wait_ms / 2);

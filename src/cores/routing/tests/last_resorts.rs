@@ -88,3 +88,17 @@ fn a_retry_waits_for_an_engine_that_is_asleep_and_the_tokenizer_does_not() {
     gateway.change("w1", |status| status.state = State::Up);
     assert_eq!(gateway.hand_off(), [request]);
 }
+
+#[test]
+fn an_error_response_is_not_held_for_an_engine_that_is_asleep() {
+    let spare = EngineStatus { state: State::Asleep, ..worker() };
+    let mut gateway = Gateway::direct([("w0", worker()), ("w1", spare)]);
+    let request = gateway.begin(&short(), "aggregated w0");
+    assert_eq!(gateway.clone().next(request, failed(Cause::Unsupported)), "503 no_engine");
+    let mut failing = gateway.clone();
+    let steps = [(); 3].map(|()| failing.next(request, server_error(0)));
+    assert_eq!(steps, ["aggregated w0", "aggregated w0", "502 engines_failed"]);
+
+    gateway.change("w0", |status| status.state = State::Asleep);
+    assert_eq!(gateway.next(request, server_error(0)), "wait", "going to sleep may have caused the error");
+}
