@@ -113,9 +113,12 @@ fn read_load(responses: &Responses, settings: &mut Settings) -> RankMetrics {
 /// vLLM keeps a series for each set of adapters that it has had, whose value is the time at which that was last true.
 /// All ranks write the same series, and both labels name the running and the waiting adapters alike.
 fn parse_adapter_slots(text: &str, ranks: &RankMetrics) -> Option<AdapterSlots> {
+    // Several API servers add their times up, and no sum shows which set is the newest. No time before 2077 is so large.
+    const MIN_SUM_OF_TIMES: f64 = 3.4e9;
     let all = series::select(text, "vllm:", |name| name == "lora_requests_info");
     let newest = all.max_by(|one, other| one.value.total_cmp(&other.value))?;
-    let is_current = matches!(&ranks[..], [(_, only)] if only.running > 0 || only.waiting > 0);
+    let is_current =
+        newest.value < MIN_SUM_OF_TIMES && matches!(&ranks[..], [(_, only)] if only.running > 0 || only.waiting > 0);
     let names = newest.label("running_lora_adapters").filter(|_| is_current).unwrap_or_default().split(',');
     let in_use = names.filter(|name| !name.is_empty()).take(MAX_ADAPTERS_IN_USE).map(str::to_owned).collect();
     Some(AdapterSlots { count: newest.label("max_lora")?.parse().ok()?, includes_base: false, in_use })
@@ -381,5 +384,13 @@ vllm:lora_requests_info{max_lora="2",running_lora_adapters="c",waiting_lora_adap
             assert_eq!((slots.count, slots.in_use.join(" ").as_str()), (2, expected));
         }
         assert_eq!(parse_adapter_slots(TEXT, &Vec::new()), None);
+    }
+
+    #[test]
+    fn an_old_set_of_adapters_that_two_api_servers_wrote_is_not_taken_for_the_newest() {
+        let text = r#"vllm:lora_requests_info{max_lora="2",running_lora_adapters="old"} 3.58e9
+vllm:lora_requests_info{max_lora="2",running_lora_adapters="new"} 1.8e9"#;
+        let ranks = vec![(0, EngineMetrics { running: 1, ..EngineMetrics::default() })];
+        assert_eq!(parse_adapter_slots(text, &ranks), Some(AdapterSlots { count: 2, ..AdapterSlots::default() }));
     }
 }
