@@ -110,6 +110,9 @@ pub struct EngineStatus {
     /// The engine lists its models only for a key that its watcher does not have. Clients may have one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hides_models: bool,
+    /// The engine is healthy, but has no route that lists its models.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_model_list: bool,
     /// The load summed over all ranks. Gateways of Seam 0.2 read only this, and so treat the engine as one endpoint.
     pub load: Load,
     /// The data-parallel ranks, in ascending order. Empty if the engine has no metrics, or its agent runs Seam 0.2.

@@ -152,3 +152,16 @@ async fn old_engines_are_served_with_a_warning() {
         gateway.ends().await;
     }
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_healthy_server_without_a_model_list_is_served() {
+    let (healthy, other) = (server(json!({"/health": ""})).await, server(json!({})).await);
+    for setting in ["gateway.models=[]", "gateway.models=['tiny']", "engine.kind=openai", "engine.kind=vllm"] {
+        let gateway = Host::pool_with(&[&healthy.url, &other.url], &[setting]).await;
+        serves(&gateway, &plain(0)).await;
+        for engine in gateway.engines().await {
+            assert_eq!(engine.state == State::Up, engine.url == healthy.url, "{setting}: {engine:?}");
+        }
+        gateway.ends().await;
+    }
+}

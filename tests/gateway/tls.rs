@@ -79,6 +79,7 @@ async fn listed_added_and_reported_engines_get_the_gateways_own_reloaded_certifi
     let reported = Host::pool_with(&[], &[&setting, "tls.dev=true", &ca, &seed]).await;
     reported.knows(1).await;
     let listed = Host::pool_with(&[&url], &[&setting]).await;
+    until("the refusal names the key", async || listed.engines().await[0].detail.contains("engine_tls.cert")).await;
     let added = Host::pool_with(&[], &[&setting, "gateway.allow_worker_changes=true"]).await;
     assert_eq!(added.ask(&format!("/add_worker?url={url}"), &json!({})).await.status, 200);
     let gateways = [reported, listed, added];

@@ -8,10 +8,13 @@ use crate::agent::http::NoResponse;
 use crate::engines::adapter::{MODELS_ROUTE, Mode};
 use crate::engines::{EngineKind, Health, Model, parse_models};
 
+/// The health check of a server that has no model list, such as one that a trainer puts around its engine.
+const HEALTH_ROUTE: &str = "/health";
+
 /// Finds out which kind of engine a server is, and its mode.
 pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mode), Health> {
     let (mut responses, mut errors) = (client.responses(&[], Vec::new()), Vec::new());
-    let (mut is_late, mut needs_key) = (false, false);
+    let (mut is_late, mut needs_key, mut lacks_list) = (false, false, false);
     for kind in EngineKind::ALL {
         // The route that timed out may be the one that would have shown a busy engine's real kind.
         if *kind == EngineKind::FALLBACK && is_late {
@@ -26,6 +29,7 @@ pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mod
             // The metrics of a wide engine may always be late.
             is_unresponsive |= route != "/metrics" && error.is_late();
             needs_key |= route == MODELS_ROUTE && matches!(error, StatusError::Unauthorized(_));
+            lacks_list |= route == MODELS_ROUTE && is_missing(error);
             errors.push(error.clone());
         }
         // A gateway passes on some of these routes, and would be taken for one of its engines.
@@ -36,6 +40,10 @@ pub(crate) async fn detect(client: &StatusClient<'_>) -> Result<(EngineKind, Mod
         match (kind.adapter().detect)(&responses) {
             Some(mode) => return Ok((*kind, mode)),
             None if *kind == EngineKind::FALLBACK && needs_key => return Ok((*kind, Mode::Aggregated)),
+            None if *kind == EngineKind::FALLBACK && lacks_list => match client.get(HEALTH_ROUTE).await {
+                Ok(_) => return Ok((*kind, Mode::Aggregated)),
+                Err(error) => errors.push(error),
+            },
             // The server may still be of this kind.
             None if is_unresponsive => break,
             None => {}
@@ -53,18 +61,32 @@ fn why_undetected(errors: &[StatusError]) -> Health {
         error.health("")
     } else if find(|error| matches!(error, StatusError::Status(_, StatusCode::SERVICE_UNAVAILABLE))).is_some() {
         Health::Broken("the engine responds with 503 Service Unavailable; it is probably still loading".to_owned())
-    } else if let Some(StatusError::NoResponse(_, cause)) = find(|error| matches!(error, StatusError::NoResponse(..))) {
-        let is_plain_http = cause.to_string().contains("InvalidContentType");
-        let hint = if is_plain_http {
-            "it does not speak TLS, so use http://"
-        } else {
-            "the engine is still loading, or the URL is wrong"
-        };
-        let message = format!("{cause}; {hint}");
+    } else if let Some(StatusError::NoResponse(url, cause)) = find(|error| matches!(error, StatusError::NoResponse(..)))
+    {
+        let message = format!("{cause}; {}", hint(url, &cause.to_string()));
         if matches!(cause, NoResponse::Late(_)) { Health::Late(message) } else { Health::Broken(message) }
     } else {
         Health::Broken(format!("wrong URL: the server there is no known engine, and lists no models on {MODELS_ROUTE}"))
     }
+}
+
+/// The likely reason why a request to `url` got no response.
+fn hint(url: &str, cause: &str) -> &'static str {
+    // A server that refuses a client certificate sends an alert, or just closes the connection, as uvicorn does.
+    const REFUSALS: [&str; 7] =
+        ["fatal alert", "closed", "canceled", "reset by peer", "Broken pipe", "handshake eof", "not ready"];
+    if cause.contains("InvalidContentType") {
+        "it does not speak TLS, so use http://"
+    } else if url.starts_with("https:") && REFUSALS.iter().any(|text| cause.contains(text)) {
+        "the engine ended the TLS connection; if it asks for a client certificate, check engine_tls.cert"
+    } else {
+        "the engine is still loading, or the URL is wrong"
+    }
+}
+
+/// Whether the server has no such route.
+pub(super) fn is_missing(error: &StatusError) -> bool {
+    matches!(error, StatusError::Status(_, status) if matches!(status.as_u16(), 404 | 405 | 501))
 }
 
 /// Lists the models. All kinds serve this route in OpenAI's form.
@@ -74,13 +96,18 @@ pub(crate) async fn list_models(client: &StatusClient<'_>) -> Result<Vec<Model>,
     parse_models(&body, wall_ms() / 1_000).map_err(malformed)
 }
 
-/// The health of an engine that has no other health check than its model list.
-pub(super) fn health_by_models(models: &Result<Vec<Model>, StatusError>) -> Health {
+/// The health of an engine whose kind gives it no other health check than its model list.
+pub(super) async fn health_by_models(client: &StatusClient<'_>, models: &Result<Vec<Model>, StatusError>) -> Health {
     match models {
         // A server that asks for a key or limits the rate of polls is running.
         Ok(_) | Err(StatusError::Unauthorized(_) | StatusError::Status(_, StatusCode::TOO_MANY_REQUESTS)) => {
             Health::Well
         }
+        Err(error) if is_missing(error) => match client.get(HEALTH_ROUTE).await {
+            Ok(_) => Health::Well,
+            Err(second) if is_missing(&second) => error.health(""),
+            Err(second) => second.health(""),
+        },
         Err(error) => error.health(""),
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::client::{StatusClient, StatusError};
-use super::detect::{detect, health_by_models, list_models};
+use super::detect::{detect, health_by_models, is_missing, list_models};
 use super::pause::PauseCheck;
 use super::served_names::ServedNames;
 use crate::agent::http::{EngineClient, NoResponse};
@@ -37,6 +37,7 @@ pub(super) struct Fetcher {
     pub(super) models_error: Option<String>,
     /// The engine lists its models only for a key, and none is configured.
     pub(super) hides_models: bool,
+    pub(super) lacks_model_list: bool,
     pub(super) served_names: ServedNames,
     /// Why the last fetch could not read the load, if a route failed.
     pub(super) load_error: Option<String>,
@@ -135,15 +136,16 @@ impl Fetcher {
             && adapter.load_routes.iter().zip(&results).all(is_behind_proxy);
         let responses = client.responses(adapter.load_routes, results);
         let health = match responses.body(adapter.health_route) {
-            Ok(_) if is_cut_off => health_by_models(&models),
-            _ if !has_health_route => health_by_models(&models),
+            Ok(_) if is_cut_off => health_by_models(&client, &models).await,
+            _ if !has_health_route => health_by_models(&client, &models).await,
             // The health check timed out, but another route responded, so the server is running.
             Err(Health::Late(_)) if has_answered => Health::Well,
             checked => checked.err().unwrap_or(Health::Well),
         };
         // The legs of a split request depend on the engine's kind and settings. An aggregated request does not.
         let is_pooled = spec.entry.role == EngineRole::Both;
-        if let Err(error @ StatusError::Unauthorized(_)) = &models
+        if let Err(error) = &models
+            && (matches!(error, StatusError::Unauthorized(_)) || is_missing(error))
             && kind == EngineKind::FALLBACK
             && !is_pooled
         {
@@ -210,6 +212,9 @@ impl Fetcher {
         self.models_error = listed.as_ref().err().map(ToString::to_string);
         // An untrusted engine does not get clients' keys either.
         self.hides_models = matches!(listed, Err(StatusError::Unauthorized(_))) && !credentials.is_untrusted;
+        if !listed.as_ref().is_err_and(StatusError::is_late) {
+            self.lacks_model_list = listed.as_ref().is_err_and(is_missing);
+        }
         let mut models = listed.ok()?;
         models.iter_mut().for_each(kind.adapter().normalize_model);
         self.served_names.extend(&mut models, kind.adapter(), self.incarnation);

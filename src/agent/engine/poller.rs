@@ -36,7 +36,7 @@ const PATIENT_TIMEOUT_FACTOR: u32 = 4;
 /// this many polls.
 const POLLS_BETWEEN_REFRESHES: u32 = 20;
 
-/// About half an hour.
+/// The polls, about half an hour of them, before an engine that crashed twice is asked about chat ids again.
 const POLLS_AFTER_CRASHES: u32 = 3_600;
 
 const NOT_DISAGGREGATED: &str = "it was not started for disaggregation, so it serves only aggregated requests";
@@ -323,6 +323,7 @@ impl Poller {
         status.refuses_chat_ids_flag = settings.refuses_chat_ids_flag;
         status.priority = settings.priority.unwrap_or(if entry.priority { Priority::LowFirst } else { Priority::None });
         status.hides_models = self.fetcher.hides_models && status.models.is_empty();
+        status.lacks_model_list = self.fetcher.lacks_model_list && status.models.is_empty();
         let is_up = status.state == State::Up;
         if is_up && kind.is_some_and(|kind| kind.adapter().load_routes.is_empty()) {
             // Missing metrics are no problem for a kind that has none.
@@ -376,6 +377,9 @@ impl Poller {
         let no_models =
             models_error.as_ref().filter(|_| status.models.is_empty()).map(|error| match status.hides_models {
                 true => format!("its models are unknown, so it serves only clients that send its key ({error})"),
+                false if status.lacks_model_list => format!(
+                    "it lists no models, so it gets the requests for any model that no other engine lists ({error})"
+                ),
                 false => error.clone(),
             });
         no_models.or(too_old).or_else(no_load)

@@ -1,7 +1,7 @@
 //! The adapter for any other server with OpenAI's routes, such as llama.cpp, Ollama or an engine behind an ingress.
 //!
-//! It reads only the model list. Not `/health`: many servers lack it, and LiteLLM's calls every model. The load of such
-//! an engine is the gateway's own count, and its requests get no added fields.
+//! It reads only the model list. `/health` is only for a server without one, because LiteLLM's calls every model.
+//! The load of such an engine is the gateway's own count, and its requests get no added fields.
 
 use super::{Adapter, MODELS_ROUTE, Mode, RankSelector, TokenStreams, vllm};
 use crate::engines::{Model, Version, parse_models};

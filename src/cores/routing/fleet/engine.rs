@@ -196,6 +196,7 @@ impl Engine {
         let checks_name = || demand.model.as_deref().is_some_and(|name| self.checks_name(name));
         match demand.lookup {
             Lookup::Listed => false,
+            Lookup::Unknown if self.status.lacks_model_list => true,
             Lookup::Unknown if self.status.hides_models => !demand.is_key_removed,
             Lookup::Unknown => self.base_model().is_some() && checks_name(),
             Lookup::OnDemand(base) => self.has_base(base) && checks_name(),
@@ -210,7 +211,7 @@ impl Engine {
 
     /// Whether a request that names a model can be routed to the engine.
     pub(super) fn has_any_model(&self) -> bool {
-        !self.status.models.is_empty() || self.status.hides_models
+        !self.status.models.is_empty() || self.status.hides_models || self.status.lacks_model_list
     }
 
     /// Whether a prompt stays cached on the engine after it is served. A prefill or aggregated engine may have a cache

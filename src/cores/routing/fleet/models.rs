@@ -99,11 +99,11 @@ impl Fleet {
         is_only.then(|| key_of(base.as_bytes()))
     }
 
-    /// The engines that are up, and list their models only for a client's key.
+    /// The engines that are up, and list their models only for a client's key, or not at all.
     pub(crate) fn engines_with_hidden_models(&self) -> impl Iterator<Item = &Arc<Contact>> {
         self.engines
             .iter()
-            .filter(|it| it.status.hides_models && (it.is_up() || it.is_resting()))
+            .filter(|it| (it.status.hides_models || it.status.lacks_model_list) && (it.is_up() || it.is_resting()))
             .map(|engine| &engine.contact)
     }
 
