@@ -30,6 +30,7 @@ mod processes;
 mod rates;
 pub(crate) mod reserved;
 mod series;
+pub(crate) mod signals;
 mod status;
 mod tracker;
 mod version;

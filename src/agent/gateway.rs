@@ -13,6 +13,8 @@ mod accounting;
 mod agent_call;
 mod anthropic_errors;
 mod body;
+mod broadcast;
+mod buffered;
 mod call;
 mod caller;
 mod checks;
@@ -20,6 +22,8 @@ mod choices;
 mod concurrent_legs;
 mod dispatch;
 mod dropped_secrets;
+#[cfg(test)]
+mod echo_tests;
 mod end_guard;
 mod engine_info;
 mod engine_metrics;
@@ -29,6 +33,7 @@ mod forms;
 mod handles;
 mod handshake;
 mod headers;
+mod heartbeat;
 mod identity;
 mod intake;
 mod keep_alive;
@@ -51,6 +56,7 @@ mod request_line;
 mod respond;
 mod resume;
 mod shares;
+mod socket_frames;
 mod stall;
 mod state;
 mod stream_start;
@@ -165,6 +171,7 @@ fn start_shared(
         handle,
         in_flight: Pool::new(connections),
         body_memory: Pool::new(MAX_BODIES_KIB),
+        response_memory: Pool::new(usize::MAX),
         uploads: uploads::Uploads::new(MAX_BODIES_KIB, connections),
         known_fields: known_fields::KnownFields::default(),
         end_tokens: Default::default(),

@@ -89,6 +89,8 @@ pub(crate) struct SendError {
 pub(crate) enum Reach {
     /// There was no connection, so the engine has not seen the request.
     Unreached,
+    /// This host had no file descriptor or memory for a connection, which says nothing about the engine.
+    NoResources,
     /// The request was sent on a reused connection that the engine had probably closed already.
     Stale,
     Sent,
@@ -150,11 +152,16 @@ pub(crate) fn parse_client_cert(pem: &str) -> Result<CertifiedKey, String> {
     let key =
         PrivateKeyDer::pem_slice_iter(pem.as_bytes()).next().ok_or("found no unencrypted private key in PEM form")?;
     let provider = rustls::crypto::ring::default_provider();
-    CertifiedKey::from_der(chain, key.map_err(invalid)?, &provider).map_err(|error| match error {
-        rustls::Error::InconsistentKeys(_) => "the key does not match the first certificate".to_owned(),
-        rustls::Error::InvalidCertificate(why) => format!("its certificate is not valid X.509 version 3 ({why})"),
-        error => error.to_string(),
-    })
+    let key = provider.key_provider.load_private_key(key.map_err(invalid)?).map_err(
+        |_| "found an unsupported key, allowed RSA of 2048 to 4096 bits, ECDSA with P-256 or P-384, or Ed25519",
+    )?;
+    let certified = CertifiedKey::new(chain, key);
+    match certified.keys_match() {
+        // rustls cannot read a certificate of X.509 version 1, but only the engine has to.
+        Ok(()) | Err(rustls::Error::InvalidCertificate(_)) => Ok(certified),
+        Err(rustls::Error::InconsistentKeys(_)) => Err("the key does not match the first certificate".to_owned()),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 fn builder() -> rustls::ConfigBuilder<ClientConfig, rustls::WantsVerifier> {

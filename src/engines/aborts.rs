@@ -10,6 +10,8 @@ use memchr::memmem::Finder;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::signals::Scanner;
+
 /// The error text for an aborted request.
 pub(crate) const ABORTED: &str = "the engine aborted the request";
 /// The end of a response's raw text that is kept to be compared with its last token, in characters.
@@ -58,9 +60,8 @@ impl LastToken {
 
 /// Whether a chat or completion, or some of its events, has the finish reason of an abort.
 pub(crate) fn has_abort_reason(response: &[u8]) -> bool {
-    // Generated text cannot match this pattern, because its quotes would be escaped inside a JSON string.
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""finish_reason":"abort""#));
-    FINDER.find(response).is_some()
+    FINDER.find(response).is_some() && Scanner::default().read(response).is_aborted
 }
 
 impl MessageSign {

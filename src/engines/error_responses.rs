@@ -47,7 +47,16 @@ pub(crate) fn wrapped_status(body: &Value) -> Option<u16> {
 /// Whether an error says that the request is too long. Engines give that no code of its own.
 pub(crate) fn is_about_length(body: &[u8]) -> bool {
     const PHRASES: [&str; 4] = ["context length", "model length", "max_model_len", "maximum allowed length"];
-    PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some())
+    // A schema error quotes the request.
+    PHRASES.iter().any(|phrase| memchr::memmem::find(body, phrase.as_bytes()).is_some()) && !is_schema_error(body)
+}
+
+/// Whether an error's message begins with this text. Further on, it may quote the request.
+pub(crate) fn begins_with(body: &[u8], text: &str) -> bool {
+    let body: Value = serde_json::from_slice(body).unwrap_or_default();
+    let error = error_object(&body);
+    let message = error.get("message").or(error.get("detail")).unwrap_or(error);
+    message.as_str().is_some_and(|message| message.starts_with(text))
 }
 
 /// Whether a request failed schema validation, before the engine read its KV transfer parameters. After any later

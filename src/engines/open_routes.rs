@@ -3,6 +3,8 @@
 //! A prefix never opens a route that administers an engine. Nor does it open a path that an engine, or a proxy in front
 //! of it, could read as another.
 
+use serde::{Deserialize, Serialize};
+
 const MAX_PATH_BYTES: usize = 1_024;
 
 /// A path with one of these words administers vLLM, SGLang, Ollama, llama.cpp or LiteLLM, or shows its settings.
@@ -12,23 +14,54 @@ const ADMINISTRATIVE_WORDS: &str = "\
     paused profile props pull push record reset resume role rpc scale scaling session shutdown sleep sleeping slots \
     slow state trace unload update wake wakeup weight weights world";
 
+/// An entry of `gateway.forward`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(untagged, deny_unknown_fields, expecting = "allowed a path, or { path = PATH, all_engines = true }")]
+pub(crate) enum ForwardEntry {
+    Path(String),
+    Table {
+        path: String,
+        /// A request other than a GET goes to all engines of its model.
+        #[serde(default)]
+        all_engines: bool,
+    },
+}
+
+impl ForwardEntry {
+    pub(crate) fn path(&self) -> &str {
+        let (Self::Path(path) | Self::Table { path, .. }) = self;
+        path
+    }
+
+    fn opens(&self, path: &str) -> bool {
+        match self.path().strip_suffix('*') {
+            Some(prefix) => path.starts_with(prefix) && administrative_word(path).is_none(),
+            None => self.path() == path,
+        }
+    }
+}
+
 /// Whether `entry` is a path, or a prefix followed by `/*`.
 pub(crate) fn is_valid_entry(entry: &str) -> bool {
     entry == "/*" || is_plain(entry.strip_suffix("/*").unwrap_or(entry))
 }
 
 /// Whether one of these entries opens `path`.
-pub(crate) fn is_open(entries: &[String], path: &str) -> bool {
-    let opens = |entry: &String| match entry.strip_suffix('*') {
-        Some(prefix) => path.starts_with(prefix) && administrative_word(path).is_none(),
-        None => entry == path,
-    };
-    is_plain(path) && entries.iter().any(opens)
+pub(crate) fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
+    is_plain(path) && entries.iter().any(|entry| entry.opens(path))
+}
+
+/// Whether one of these entries sends an open `path` to all engines.
+pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
+    entries.iter().any(|entry| matches!(entry, ForwardEntry::Table { all_engines: true, .. }) && entry.opens(path))
 }
 
 /// Explains why `path` is closed although it is below one of these prefixes.
-pub(crate) fn why_closed(entries: &[String], path: &str) -> Option<String> {
-    let entry = entries.iter().find(|entry| entry.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix)))?;
+pub(crate) fn why_closed(entries: &[ForwardEntry], path: &str) -> Option<String> {
+    let entry = entries
+        .iter()
+        .map(ForwardEntry::path)
+        .find(|entry| entry.strip_suffix('*').is_some_and(|prefix| path.starts_with(prefix)))?;
     let reason = match is_plain(path) {
         true => {
             format!("`{}` marks a route that administers an engine; list its exact path", administrative_word(path)?)
@@ -73,14 +106,14 @@ mod tests {
     #[test]
     fn only_its_exact_path_opens_an_administrative_route() {
         for path in ADMINISTRATIVE.split_whitespace() {
-            assert!(!is_open(&["/*".into(), "/v1/*".into()], path), "{path}");
-            assert!(is_open(&[path.into()], path), "{path}");
+            assert!(!is_open(&["/*".into(), "/v1/*".into()].map(ForwardEntry::Path), path), "{path}");
+            assert!(is_open(&[ForwardEntry::Path(path.into())], path), "{path}");
         }
     }
 
     #[test]
     fn a_prefix_opens_only_plain_paths_below_it() {
-        let entries = ["/v1/videos/*".to_owned()];
+        let entries = [ForwardEntry::Path("/v1/videos/*".to_owned())];
         assert!(is_open(&entries, "/v1/videos/video_gen_1f/content"));
         for rest in ["", "x", "/", "/../x", "/./x", "//x", "/%2e%2e/x", "/a%2fb", "/..;/x", "/a\\..\\x", "/SLEEP"] {
             assert!(!is_open(&entries, &format!("/v1/videos{rest}")), "{rest}");

@@ -50,7 +50,7 @@ async fn server(model: &'static str, is_realtime: bool) -> (String, AbortOnDropH
         assert!(request.headers()["upgrade"] == "websocket" && !request.headers().contains_key("authorization"));
         tokio::spawn(async move {
             let mut socket = TokioIo::new(hyper::upgrade::on(&mut request).await.unwrap());
-            socket.write_all(model.as_bytes()).await.unwrap();
+            socket.write_all(&text_frame(model)).await.unwrap();
             let (mut from, mut to) = tokio::io::split(socket);
             _ = tokio::io::copy(&mut from, &mut to).await;
         });
@@ -91,6 +91,7 @@ async fn listed_routes_are_forwarded_and_administrative_ones_only_by_their_exact
         let text = call(Method::GET, target).await.text().to_owned();
         assert!(text.contains("/v1/* in gateway.forward leaves it closed") && text.contains(reason), "{text}");
     }
+    assert_eq!(call(Method::GET, &format!("/v1/videos?{}", "a".repeat(65_510))).await.status, 414);
     assert_eq!(call(Method::TRACE, "/v1/videos").await.status, 405);
     assert_eq!(call(Method::GET, "/v1/realtime").await.json()["error"]["code"], "not_a_websocket");
     gateway.ends().await;
@@ -99,9 +100,10 @@ async fn listed_routes_are_forwarded_and_administrative_ones_only_by_their_exact
 /// Sends a handshake, and returns the connection and the head of the response.
 async fn handshake(url: &str, query: &str, key: &str) -> (TcpStream, String) {
     let mut socket = TcpStream::connect(url.trim_start_matches("http://")).await.unwrap();
+    let key = if key.is_empty() { String::new() } else { format!("authorization: Bearer {key}\r\n") };
     let request = format!(
         "GET /v1/realtime{query} HTTP/1.1\r\nhost: gateway\r\nconnection: Upgrade\r\nupgrade: WebSocket\r\n\
-         sec-websocket-key: nonce\r\nauthorization: Bearer {key}\r\n\r\n"
+         sec-websocket-key: nonce\r\n{key}\r\n"
     );
     socket.write_all(request.as_bytes()).await.unwrap();
     let mut head = String::new();
@@ -126,7 +128,8 @@ async fn a_websocket_needs_a_key_finds_its_model_counts_as_load_and_outlasts_a_s
     let has_headers = head.contains("upgrade: websocket") && head.contains("sec-websocket-accept: proof");
     assert!(head.starts_with("HTTP/1.1 101") && has_headers, "{head}");
     let (mut second, _) = handshake(&url, "?model=b", KEY).await;
-    assert_eq!([first.read_u8().await.unwrap(), second.read_u8().await.unwrap()], [b'b'; 2]);
+    assert_reads(&mut first, &text_frame("b")).await;
+    assert_reads(&mut second, &text_frame("b")).await;
     assert_eq!(requests().await, 2);
     drop(second);
     until("the closed socket is no load", async || requests().await == 1).await;
@@ -139,4 +142,81 @@ async fn a_websocket_needs_a_key_finds_its_model_counts_as_load_and_outlasts_a_s
         drop(first);
     };
     tokio::join!(gateway.agent.shutdown(), client);
+}
+
+fn text_frame(text: &str) -> Vec<u8> {
+    [&[0x81, text.len() as u8], text.as_bytes()].concat()
+}
+
+fn close_frame(code: u16) -> Vec<u8> {
+    [[0x88, 2], code.to_be_bytes()].concat()
+}
+
+async fn assert_reads(socket: &mut TcpStream, expected: &[u8]) {
+    let mut read = vec![0; expected.len()];
+    socket.read_exact(&mut read).await.unwrap();
+    assert_eq!(read, expected);
+}
+
+/// A server that accepts each WebSocket, sends these frames, and drops the connection.
+async fn closing_server(model: &'static str, frames: Vec<u8>) -> (String, AbortOnDropHandle<()>) {
+    let realtime = move |request: Request| async move {
+        tokio::spawn(async move { TokioIo::new(hyper::upgrade::on(request).await.unwrap()).write_all(&frames).await });
+        (StatusCode::SWITCHING_PROTOCOLS, [("connection", "upgrade"), ("upgrade", "websocket")])
+    };
+    let models = move || ready(scripted::json(200, &json!({"data": [{"id": model}]})));
+    let (address, task) =
+        listen(Router::new().route("/v1/models", get(models)).route("/v1/realtime", get(realtime))).await;
+    (format!("http://{address}"), task)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_websocket_that_is_accepted_and_then_refused_goes_elsewhere_and_is_told_of_a_stop() {
+    let refusal = [text_frame(r#"{"type":"error"}"#), close_frame(1000)].concat();
+    let (text, speech) = (closing_server("text", refusal.clone()).await, server("speech", true).await);
+    let gateway = Host::pool_with(&[&text.0, &speech.0], &["gateway.drain=0s"]).await;
+    let mut sockets = Vec::new();
+    for _ in 0..4 {
+        let (mut socket, _) = handshake(&gateway.url(), "", "").await;
+        assert_reads(&mut socket, &text_frame("speech")).await;
+        sockets.push(socket);
+    }
+    let (mut refused, head) = handshake(&gateway.url(), "?model=text", "").await;
+    assert!(head.starts_with("HTTP/1.1 101"), "{head}");
+    assert_reads(&mut refused, &refusal).await;
+    let metrics = gateway.client.text("/metrics").await.unwrap();
+    assert!(metrics.contains(r#"seam_gateway_requests_total{workload="interactive",code="503""#), "{metrics}");
+    gateway.agent.shutdown().await;
+    assert_reads(&mut sockets[0], &close_frame(1001)).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_websocket_is_broken_only_if_its_engine_sends_no_close_frame() {
+    for (end, code, broken) in [(close_frame(1000), 1000, 0), (Vec::new(), 1011, 1)] {
+        let (url, _server) = closing_server("m", [text_frame("hello"), end].concat()).await;
+        let gateway = Host::pool(&[&url]).await;
+        let mut received = Vec::new();
+        handshake(&gateway.url(), "", "").await.0.read_to_end(&mut received).await.unwrap();
+        assert_eq!(received, [text_frame("hello"), close_frame(code)].concat());
+        assert_eq!(gateway.unfinished("broken").await, broken);
+        gateway.ends().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_entry_for_all_engines_reaches_each_of_its_model_and_hides_no_failure() {
+    const ROUTE: &str = "/v1/audio/voices";
+    let mut engines = Vec::new();
+    for (model, status) in [("a", 404), ("a", 200), ("a", 200), ("b", 500)] {
+        let script = move |path, _| ready((path == ROUTE).then(|| scripted::json(status, &json!({}))));
+        engines.push(Scripted::start(Options { models: vec![model.to_owned()], ..aggregated() }, script).await);
+    }
+    let setting = format!("gateway.forward=['/v1/videos', {{path = '{ROUTE}', all_engines = true}}]");
+    let gateway = Host::pool_with(&Vec::from_iter(engines.iter().map(|it| it.url.as_str())), &[&setting]).await;
+    for (body, status, reached) in [(json!({"model": "a"}), 200, [1, 1, 1, 0]), (json!({"name": "v"}), 500, [1; 4])] {
+        assert_eq!(gateway.ask(ROUTE, &body).await.status, status);
+        let count = |engine: &Scripted| engine.posts().iter().filter(|(_, sent)| *sent == body).count();
+        assert_eq!(Vec::from_iter(engines.iter().map(count)), reached);
+    }
+    gateway.ends().await;
 }

@@ -27,6 +27,7 @@ mod faults;
 mod further_routes;
 mod gray;
 mod gray_pairs;
+mod held_back;
 mod intake;
 mod interruptions;
 mod listener;

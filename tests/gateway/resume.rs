@@ -350,7 +350,7 @@ async fn held_structured_output_keeps_its_client_alive_and_is_generated_again() 
     let body = with(streamed(chat(0)), &json!({"response_format": {"type": "json_object"}}));
     let mut stream = Stream::open(&fleet.gateway.url(), &body).await.unwrap();
     let origin = fleet.engines().find(|engine| engine.in_flight() > 0).unwrap();
-    generates(origin, 5).await;
+    stream.read_until(r#""delta":{}"#).await;
     origin.kill().await;
     fleet.engines().for_each(|engine| speed_up(engine));
     stream.assert_unbroken().await;

@@ -59,6 +59,12 @@ impl Stream {
         stream
     }
 
+    pub(crate) async fn read_until(&mut self, text: &str) {
+        while !self.reply().text().contains(text) {
+            self.received.extend_from_slice(&self.response.part().await.unwrap().unwrap());
+        }
+    }
+
     /// Reads until the body ends or breaks.
     pub(crate) async fn read_rest(&mut self) -> io::Result<()> {
         while let Some(part) = self.response.part().await? {

@@ -143,4 +143,20 @@ mod tests {
             assert!(error.contains(words), "{error}");
         }
     }
+
+    #[test]
+    fn a_client_certificate_may_be_of_version_1() {
+        const CERTIFICATE: &str = "\
+-----BEGIN CERTIFICATE-----
+MIHSMIGFAhQXsj3qwYMcfYO9yhB/k7IL/AakwzAFBgMrZXAwDDEKMAgGA1UEAwwB
+YzAeFw0yNzAxMDEwMDU1MzNaFw0yNzAxMzEwMDU1MzNaMAwxCjAIBgNVBAMMAWMw
+KjAFBgMrZXADIQDC+5HlzQurB6IK6gSXlI3sXs9XXKUXxHttTAIPcoL3bTAFBgMr
+ZXADQQAY9nJBicOkzZ1bxUqh9smFYpVBI2kR4/7QaoUebRBngf86M2/g/cAIlCs8
+QsTf3nQQhODyZCbFnvehUWVYSwYE
+-----END CERTIFICATE-----
+";
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, CERTIFICATE.to_owned() + &rcgen::KeyPair::generate().unwrap().serialize_pem()).unwrap();
+        read_client_cert(file.path(), file.path()).unwrap();
+    }
 }

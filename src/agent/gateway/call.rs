@@ -1,35 +1,35 @@
 //! One HTTP request to one engine. A response counts as begun once its first bytes have arrived; until then another
 //! engine can still take over.
 
+mod blame;
 mod optional_fields;
+mod socket;
 mod start;
 
 use std::pin::pin;
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::header::{CONTENT_LENGTH, CONTENT_TYPE};
+use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::{Body as _, Frame};
+use hyper::body::Frame;
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::caller::Caller;
-use super::error::MAX_ERROR;
+use super::handshake::EngineSocket;
 use super::stall::Stall;
 use super::state::{FromEngine, Gateway};
 use super::stream_start::is_error_event;
 use super::{anthropic_errors, handshake, headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
-use crate::cores::routing::{
-    Additions, Cause, Extras, Failure, Fleet, Input, Leg, Pieces, Remedy, Request, Route, Target,
-};
+use crate::cores::routing::{Additions, Cause, Extras, Failure, Input, Leg, Pieces, Remedy, Request, Route, Target};
 use crate::engines::aborts::has_abort_reason;
 use crate::engines::adapter::RankSelector;
-use crate::engines::{EngineKind, Features, error_responses};
+use crate::engines::{EngineKind, error_responses};
 
 /// The size limit of a buffered response. It is large because a prefill response may include the prompt's logprobs.
 const MAX_BUFFERED: usize = 64 << 20;
@@ -69,6 +69,27 @@ impl From<Failure> for CallError {
     }
 }
 
+impl CallError {
+    /// The gateway could not send the request, for a reason of its own. Its cause counts against no engine.
+    fn in_gateway(route: Route, why: impl std::fmt::Display) -> Self {
+        let message = format!("the gateway could not send the request: {why}");
+        let error = json!({"error": {"message": message, "type": "server_error", "code": 503}});
+        let mut response = Box::new(error_response(route, &error));
+        response.extensions_mut().insert(Unsent);
+        Self { failure: Cause::Unsupported.because(message), response: Some(response) }
+    }
+
+    /// Whether the engine has certainly not seen the request.
+    pub(super) fn is_unsent(&self) -> bool {
+        self.failure.cause == Cause::Connect
+            || self.response.as_ref().is_some_and(|response| response.extensions().get::<Unsent>().is_some())
+    }
+}
+
+/// Marks the response of [`CallError::in_gateway`].
+#[derive(Clone, Copy)]
+struct Unsent;
+
 /// The outcome of a call in which the engine was not at fault.
 pub(super) enum Outcome<T> {
     Served(T),
@@ -83,6 +104,8 @@ pub(super) struct Started {
     pub(super) rest: ResponseBody,
     /// What the engine was asked to add to it.
     pub(super) extras: Extras,
+    /// Set if the engine has accepted a WebSocket.
+    pub(super) socket: Option<Box<EngineSocket>>,
 }
 
 impl Started {
@@ -134,13 +157,12 @@ impl<'a> Call<'a> {
     async fn start_once(&self, leg: Leg<'_>) -> Result<Outcome<Started>, CallError> {
         let started = async {
             let Additions { extras, returns_token_ids, .. } = self.optional_fields(leg);
-            let mut response = self.send(leg, returns_token_ids || extras.field().is_some()).await?;
+            let response = self.send(leg, returns_token_ids || extras.field().is_some()).await?;
             if response.status() == StatusCode::SWITCHING_PROTOCOLS && self.caller.handshake().is_some() {
-                // Until it is relayed, an accepted handshake counts as any other success.
-                *response.status_mut() = StatusCode::OK;
+                return Box::pin(self.open_socket(response)).await.map(Outcome::Served);
             }
             if self.may_be_engines_fault(&response) {
-                return self.blame(collect(response, MAX_ERROR).await?, false);
+                return self.blame(self.read_error(response).await?, false);
             }
             self.read_start(response, extras).await
         };
@@ -222,25 +244,30 @@ impl<'a> Call<'a> {
 
     /// Sends a leg, and waits for the response headers. Set `is_read_here` if the gateway parses the response, which
     /// must then not be compressed.
-    async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<ResponseBody>, Failure> {
+    async fn send(&self, leg: Leg<'_>, is_read_here: bool) -> Result<Response<ResponseBody>, CallError> {
         identity::confirm(self.gateway, &self.target.engine).await?;
         let (pool, credentials) = (&self.gateway.pool, &self.target.engine.credentials);
         let error = match pool.send(self.build(leg, is_read_here, self.needs_new_connection)?, credentials).await {
             Ok(response) => return Ok(response),
             Err(error) => error,
         };
+        let route = self.request.demand.route;
         let cause = match (error.reach, leg) {
+            (Reach::NoResources, _) => return Err(CallError::in_gateway(route, error)),
             (Reach::Unreached, _) => Cause::Connect,
             (Reach::Sent, _) => Cause::Disconnected,
             (Reach::Stale, Leg::Aggregated | Leg::Prefill | Leg::PrefillToCache) => {
                 // Retry once on a new connection. If that fails too, the first request may have crashed the engine.
                 let again = Box::pin(pool.send(self.build(leg, is_read_here, true)?, credentials)).await;
-                return again.map_err(|_| Cause::Disconnected.because(error.how));
+                return again.map_err(|second| match second.reach {
+                    Reach::NoResources => CallError::in_gateway(route, second),
+                    Reach::Unreached | Reach::Stale | Reach::Sent => Cause::Disconnected.because(error.how).into(),
+                });
             }
             // Do not resend: the request may have arrived, and a KV cache must not be fetched twice.
             (Reach::Stale, Leg::Decode { .. } | Leg::Discard { .. } | Leg::Concurrent(_)) => Cause::StaleConnection,
         };
-        Err(cause.because(error.how))
+        Err(cause.because(error.how).into())
     }
 
     fn build(
@@ -248,7 +275,7 @@ impl<'a> Call<'a> {
         leg: Leg<'_>,
         is_read_here: bool,
         needs_new_connection: bool,
-    ) -> Result<hyper::Request<Full<Pieces>>, Failure> {
+    ) -> Result<hyper::Request<Full<Pieces>>, CallError> {
         let (engine, route) = (&self.target.engine, self.request.demand.route);
         let mut headers = headers::to_engine(&self.caller.headers, self.attempt, &self.gateway.node, is_read_here);
         headers::authorize(&mut headers, &engine.credentials, self.caller.name.is_some());
@@ -277,78 +304,12 @@ impl<'a> Call<'a> {
         }
         let mut request = request
             .body(Full::new(self.request.body(leg, additions)))
-            .map_err(|error| Cause::Connect.because(error.to_string()))?;
+            .map_err(|error| CallError::in_gateway(route, error))?;
         *request.headers_mut() = headers;
         if needs_new_connection {
             request.extensions_mut().insert(NewConnection);
         }
         Ok(request)
-    }
-
-    /// Whether the body of a response has to be read to know whose fault it is. Other errors are streamed to the client
-    /// unbuffered, because they may quote a request of any size.
-    fn may_be_engines_fault(&self, response: &Response<ResponseBody>) -> bool {
-        let is_small = || response.body().size_hint().lower() <= MAX_ERROR as u64;
-        let may_be_wrapped = self.request.demand.route == Route::Responses;
-        self.cause(response.status()).is_some()
-            || response.status() == StatusCode::BAD_REQUEST
-                && is_small()
-                && (may_be_wrapped || self.fits_elsewhere(false))
-    }
-
-    fn cause(&self, status: StatusCode) -> Option<Cause> {
-        // Python's servers refuse a WebSocket on a route that they lack with 403.
-        let lacks_route = status == StatusCode::FORBIDDEN && self.caller.handshake().is_some();
-        if lacks_route { Some(Cause::Unsupported) } else { Cause::of_status(status.as_u16(), &self.request.demand) }
-    }
-
-    /// Whether another engine or pair has a longer context than this engine, so that the request may fit there.
-    fn fits_elsewhere(&self, is_prefill: bool) -> bool {
-        let longer = |fleet: &Fleet, _| fleet.engines.longer_context(&self.request.demand, self.target, is_prefill);
-        self.gateway.cores.router.read(longer).is_some()
-    }
-
-    fn keep_error(&self, status: StatusCode, body: &[u8]) {
-        if self.number.is_some() {
-            self.gateway.cores.router.last_errors.record(self.target.endpoint.engine, status.as_u16(), body);
-        }
-    }
-
-    /// Decides whether an error response is the engine's fault or the client's.
-    fn blame<T>(&self, mut response: Response<Bytes>, is_prefill: bool) -> Result<Outcome<T>, CallError> {
-        let demand = &self.request.demand;
-        if demand.route == Route::Responses && response.status() == StatusCode::BAD_REQUEST {
-            let wrapped =
-                serde_json::from_slice(response.body()).ok().as_ref().and_then(error_responses::wrapped_status);
-            *response.status_mut() = wrapped.and_then(|it| StatusCode::from_u16(it).ok()).unwrap_or(response.status());
-        }
-        let (status, body) = (response.status(), response.body());
-        self.keep_error(status, body);
-        let crash_message = self.target.engine.kind.and_then(|kind| kind.adapter().crash_message);
-        let has_crashed = || crash_message.is_some_and(|text| memchr::memmem::find(body, text.as_bytes()).is_some());
-        let failure = match self.cause(status) {
-            Some(Cause::ServerError) if has_crashed() => Cause::Disconnected.because("the engine has crashed"),
-            // Only a 500 gets a signature: other 5xx statuses come from proxies, and say nothing about the request.
-            Some(cause) => Failure {
-                signature: (status == StatusCode::INTERNAL_SERVER_ERROR).then_some(0),
-                ..cause.because(format!("the engine returned {status}"))
-            },
-            None if status != StatusCode::BAD_REQUEST => return Ok(Outcome::ClientError(Box::new(response))),
-            None if error_responses::is_about_length(body) && self.fits_elsewhere(is_prefill) => {
-                Cause::TooLong.because("the request exceeds the engine's context length")
-            }
-            None if is_prefill && demand.features.intersects(Features::NEED_OUTPUT) => {
-                Cause::Unsupported.because("the engine rejected the request when it was limited to one token")
-            }
-            None => return Ok(Outcome::ClientError(Box::new(response))),
-        };
-        if demand.route.path().starts_with(Route::Messages.path())
-            && let Some(corrected) = anthropic_errors::corrected(body, Some(status.as_u16()))
-        {
-            *response.body_mut() = corrected.into();
-            response.headers_mut().remove(CONTENT_LENGTH);
-        }
-        Err(CallError { failure, response: Some(Box::new(response)) })
     }
 }
 
@@ -386,7 +347,8 @@ async fn collect_body(body: &mut ResponseBody, limit: usize) -> Result<Bytes, Fa
     match Limited::new(body, limit).collect().await {
         Ok(body) => Ok(body.to_bytes()),
         Err(error) if error.is::<LengthLimitError>() => {
-            Err(Cause::ServerError.because(format!("the response has more than {limit} bytes")))
+            // The limit is the gateway's own, so the engine has not failed.
+            Err(Cause::Unsupported.because(format!("the response has more than {limit} bytes")))
         }
         Err(error) => Err(Cause::Disconnected.because(format!("the response was cut off: {error}"))),
     }

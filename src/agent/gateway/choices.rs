@@ -15,17 +15,20 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 
 use super::accounting::{Accounting, Ending};
+use super::buffered::Buffered;
 use super::caller::Caller;
 use super::error::{GatewayError, MAX_ERROR};
 use super::shares::Claim;
 use super::state::{FromEngine, Gateway};
-use super::{body, headers, respond};
-use crate::cores::routing::{MergeError, Parts, ResponseMerger};
+use super::{body, headers, keep_alive, respond};
+use crate::cores::routing::{MergeError, Parts, ResponseMerger, Route};
 
 /// The maximum number of parts of one request that are in flight at once.
 const MAX_IN_FLIGHT: usize = 64;
 /// No further part starts while the bodies of the parts in flight add up to this many bytes.
 const MAX_BYTES_IN_FLIGHT: usize = 32 << 20;
+const NO_MEMORY: &str =
+    "the gateway has no memory to merge the choices (gateway.max_buffered); retry later, or use streaming";
 
 /// The events of one part, in this order.
 enum Event {
@@ -41,6 +44,8 @@ enum ChoiceError {
     /// A part got this error response.
     Refused(Response),
     Merge(MergeError),
+    /// The responses exceed what is left of `gateway.max_buffered`.
+    NoMemory,
 }
 
 type Received = Result<(usize, Event), Box<ChoiceError>>;
@@ -62,7 +67,9 @@ struct Choices {
     sender: mpsc::Sender<Received>,
     receiver: mpsc::Receiver<Received>,
     accounting: Accounting,
-    _permit: Claim,
+    /// Covers the responses that wait to be merged, unless they are streams.
+    buffered: Buffered,
+    permit: Claim,
 }
 
 /// Serves all parts, and merges their responses. If a part fails, the request fails with that part's error.
@@ -86,7 +93,8 @@ pub(super) async fn serve(
         sender,
         receiver,
         accounting,
-        _permit: permit,
+        buffered: Buffered::default(),
+        permit,
     };
     let mut head = loop {
         match choices.next_event().await {
@@ -104,12 +112,16 @@ pub(super) async fn serve(
         choices.accounting.first_byte(head.status);
         return Response::from_parts(head, choices.stream(merger));
     }
-    if let Err(error) = choices.events(&mut merger).await {
+    if let Err(error) = choices.collect(&mut merger).await {
+        drop(merger);
+        if matches!(*error, ChoiceError::NoMemory) && choices.may_aggregate() {
+            return Box::pin(choices.aggregate()).await;
+        }
         return choices.refuse(*error);
     }
     choices.accounting.first_byte(head.status);
     choices.accounting.close(Ending::Complete);
-    Response::from_parts(head, merger.finish().into())
+    Response::from_parts(head, choices.buffered.release(merger.finish().into()).into())
 }
 
 impl Choices {
@@ -173,6 +185,37 @@ impl Choices {
         Ok(())
     }
 
+    /// Reads responses that are not streamed, until all have ended.
+    async fn collect(&mut self, merger: &mut ResponseMerger) -> Result<(), Box<ChoiceError>> {
+        let mut total = 0;
+        while self.in_flight + self.pending.len() > 0 {
+            match self.next_event().await? {
+                (_, Event::Head(_) | Event::Deferred(_)) => {}
+                (index, Event::Bytes(bytes)) => {
+                    total += bytes.len();
+                    merger.more(index, &bytes).map_err(ChoiceError::Merge)?;
+                    // The part's own claim ends here, so that its bytes do not count twice.
+                    drop(bytes);
+                    self.buffered
+                        .resize(&self.gateway, self.caller.client, total)
+                        .map_err(|_| ChoiceError::NoMemory)?;
+                }
+                (index, Event::End) => merger.end(index).map_err(ChoiceError::Merge)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn may_aggregate(&self) -> bool {
+        let demand = &self.parts.request.demand;
+        self.gateway.cores.router.read_router(|router| router.rules().allows_aggregated(router.fleet(), demand))
+    }
+
+    /// Cancels the parts, and has one engine serve the whole request, whose response needs no buffer.
+    fn aggregate(self) -> impl Future<Output = Response> {
+        respond::serve(self.gateway, self.caller, self.parts.request, self.accounting, self.permit)
+    }
+
     /// The next events of a stream; none once all parts have ended.
     async fn events(&mut self, merger: &mut ResponseMerger) -> Result<Option<String>, Box<ChoiceError>> {
         while self.in_flight + self.pending.len() > 0 {
@@ -182,6 +225,10 @@ impl Choices {
                     let events = merger.more(index, &bytes).map_err(ChoiceError::Merge)?;
                     if !events.is_empty() {
                         return Ok(Some(events));
+                    }
+                    // The merger drops comments.
+                    if keep_alive::is_comment(&bytes) {
+                        return Ok(Some(keep_alive::text(Route::Chat, &self.caller.headers).to_owned()));
                     }
                 }
                 (index, Event::End) => {
@@ -210,6 +257,9 @@ impl Choices {
     fn refuse(self, error: ChoiceError) -> Response {
         let response = match error {
             ChoiceError::Refused(response) => response,
+            ChoiceError::NoMemory => GatewayError::new(StatusCode::SERVICE_UNAVAILABLE, "responses_full", NO_MEMORY)
+                .retry_later()
+                .into_response(),
             ChoiceError::Merge(why) => {
                 GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", why.to_string()).into_response()
             }
@@ -226,6 +276,7 @@ impl ChoiceError {
         match self {
             Self::Merge(MergeError::Error(event)) => Ok(event),
             Self::Merge(why) => Err(why.into()),
+            Self::NoMemory => Err(NO_MEMORY.into()),
             Self::Refused(response) => {
                 let body = axum::body::to_bytes(response.into_body(), MAX_ERROR).await?;
                 let body: serde_json::Value = serde_json::from_slice(&body)?;

@@ -87,7 +87,7 @@ impl Pair {
         let result = both.await;
         let is_unasked = match &result {
             Err(Stopped::DecodeRejected(response)) => is_schema_error(response.body()),
-            Err(Stopped::Decode(error)) => error.failure.cause == Cause::Connect,
+            Err(Stopped::Decode(error)) => error.is_unsent(),
             _ => false,
         };
         leg.cleanup = match &result {

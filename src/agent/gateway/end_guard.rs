@@ -5,9 +5,10 @@
 
 use memchr::memmem;
 use serde::Deserialize;
+use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::cores::routing::{Extras, Route, end_of_events};
+use crate::cores::routing::{Extras, Route, end_of_events, end_of_first_event};
 use crate::engines::aborts::{self, AbortSigns, End};
 
 /// The limit on the bytes that are held back. The last event of a response may have all tokens of its prompt.
@@ -63,25 +64,27 @@ impl EndGuard {
     pub(super) fn push(&mut self, data: &[u8]) -> Vec<u8> {
         let known = self.unread.len();
         self.unread.extend_from_slice(data);
-        self.is_overflowed |= self.unread.len() + self.held.len() > MAX_HELD_BYTES;
+        self.is_overflowed |= self.held_bytes() > MAX_HELD_BYTES;
         if self.is_overflowed {
             return self.finish();
         }
-        let events: Vec<u8> = self.unread.drain(..end_of_events(&self.unread, known).unwrap_or(0)).collect();
+        let Some(end) = end_of_events(&self.unread, known) else { return Vec::new() };
+        let incomplete = self.unread.split_off(end);
+        let events = std::mem::replace(&mut self.unread, incomplete);
         let (mut out, mut rest) = (Vec::with_capacity(events.len()), events.as_slice());
         while !rest.is_empty() {
-            let (event, after) = rest.split_at(end_of_first(rest));
+            let (event, after) = rest.split_at(end_of_first_event(rest).unwrap_or(rest.len()));
             let (action, edited) = self.examine(event);
             let event = edited.as_deref().unwrap_or(event);
             match action {
                 Action::Pass | Action::End(End::Whole) => {
-                    out.append(&mut self.held);
+                    out.extend(std::mem::take(&mut self.held));
                     out.extend_from_slice(event);
                 }
                 Action::Overtake => out.extend_from_slice(event),
                 Action::Hold => self.held.extend_from_slice(event),
                 Action::Fail => {
-                    self.held.clear();
+                    self.held = Vec::new();
                     out.extend_from_slice(event);
                 }
                 Action::Remove => out.append(&mut with_fingerprint_of(event, std::mem::take(&mut self.held))),
@@ -117,6 +120,21 @@ impl EndGuard {
         [std::mem::take(&mut self.held), std::mem::take(&mut self.unread)].concat()
     }
 
+    pub(super) fn held_bytes(&self) -> usize {
+        self.unread.len() + self.held.len()
+    }
+
+    /// Whether a complete event is among those bytes.
+    pub(super) fn holds_event(&self) -> bool {
+        !self.held.is_empty() || self.doubt.is_some()
+    }
+
+    /// Gives up, and returns all that is held. Must not be called while there is a doubt.
+    pub(super) fn overflow(&mut self) -> Vec<u8> {
+        self.is_overflowed = true;
+        self.finish()
+    }
+
     /// Whether the guard has given up, and passes all bytes on.
     pub(super) fn is_overflowed(&self) -> bool {
         self.is_overflowed
@@ -145,7 +163,7 @@ impl EndGuard {
             (Route::Responses, _, Some(_)) if name.ends_with(".done") => Action::Hold,
             (Route::Messages, "content_block_stop", Some(_)) => Action::Hold,
             (Route::Messages, "content_block_start", _) => {
-                self.has_call |= has("\"tool_use\"");
+                self.has_call |= has("\"tool_use\"") && begins_call(data);
                 Action::Pass
             }
             (Route::Messages, "message_delta", Some(signs)) if signs.message.is_in(data, self.has_call) => {
@@ -154,7 +172,7 @@ impl EndGuard {
             (Route::Messages | Route::Responses, ..) => Action::Pass,
             (.., Some(_)) if aborts::has_abort_reason(data) => Action::End(End::Aborted),
             _ if !self.extras.final_usage || self.has_running_usage => Action::Pass,
-            _ if has(r#""usage":{"#) && has(r#""choices":[]"#) => Action::Remove,
+            _ if has(r#""usage":{"#) && has(r#""choices":[]"#) && has_no_choices(data) => Action::Remove,
             _ if has(r#""usage":{"#) => {
                 self.has_running_usage = !self.extras.running_usage;
                 Action::Pass
@@ -166,10 +184,17 @@ impl EndGuard {
     }
 }
 
-/// The length of the first of some whole events.
-fn end_of_first(events: &[u8]) -> usize {
-    let is_blank = |end: &usize| events.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
-    memchr::memchr_iter(b'\n', events).map(|at| at + 1).find(is_blank).unwrap_or(events.len())
+fn begins_call(event: &[u8]) -> bool {
+    let event: Value = serde_json::from_slice(event).unwrap_or_default();
+    event.pointer("/content_block/type").is_some_and(|kind| kind == "tool_use")
+}
+
+fn has_no_choices(event: &[u8]) -> bool {
+    #[derive(Deserialize)]
+    struct Event {
+        choices: Vec<serde::de::IgnoredAny>,
+    }
+    serde_json::from_slice(event).is_ok_and(|Event { choices }| choices.is_empty())
 }
 
 /// vLLM puts its fingerprint into the last event, which without the `usage` event would have been `last`.
@@ -190,7 +215,7 @@ fn with_fingerprint_of(usage: &[u8], mut last: Vec<u8>) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::{Value, json};
+    use serde_json::json;
 
     use super::*;
     use crate::engines::EngineKind;

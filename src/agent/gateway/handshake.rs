@@ -2,7 +2,8 @@
 
 use axum::http::header::{CONNECTION, UPGRADE};
 use axum::http::{HeaderMap, HeaderValue, Method, request};
-use hyper::upgrade::OnUpgrade;
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
 
 use crate::agent::server::Handoff;
 
@@ -12,6 +13,17 @@ pub(super) struct Handshake {
     pub(super) connection: OnUpgrade,
     pub(super) handoff: Handoff,
 }
+
+/// A WebSocket that an engine has accepted.
+pub(super) struct EngineSocket {
+    pub(super) connection: TokioIo<Upgraded>,
+    /// The bytes that have been read from it.
+    pub(super) start: Vec<u8>,
+}
+
+/// An extension of an error response: the frames with which an engine has refused a socket after accepting it.
+#[derive(Clone)]
+pub(super) struct Refusal(pub(super) Vec<u8>);
 
 impl Handshake {
     /// `None` unless the request opens a WebSocket. No other upgrade is forwarded, because a protocol such as h2c would

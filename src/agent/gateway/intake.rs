@@ -16,7 +16,7 @@ use super::keys::Owner;
 use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
-use super::{body, choices, forms, headers, respond, traces};
+use super::{body, broadcast, choices, forms, headers, respond, traces};
 use crate::base::model::{Workload, WorkloadName};
 use crate::cores::routing::{Class, Demand, Request, Route};
 use crate::io::config::GatewayOptions;
@@ -42,6 +42,11 @@ pub(super) async fn serve(
     request.demand.is_key_removed = caller.name.is_some();
     let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
     let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
+    if let Some(line) = &caller.line
+        && broadcast::applies(&gateway, route, line)
+    {
+        return Box::pin(broadcast::serve(&gateway, &caller, line, &request, accounting)).await;
+    }
     let parts = request.parts().filter(|parts| {
         gateway
             .cores
@@ -78,6 +83,9 @@ async fn accept(
     let arrived = gateway.cores.clock.now();
     let (mut head, body) = request.into_parts();
     let line = route.is_auxiliary().then(|| Arc::new(RequestLine::of(route, &mut head)));
+    if let Some(line) = &line {
+        line.check_length()?;
+    }
     if route == Route::REALTIME && line.as_ref().is_some_and(|line| line.handshake.is_none()) {
         let message = format!("{}: found a plain request, allowed a WebSocket handshake over HTTP/1.1", route.path());
         return Err(GatewayError::new(StatusCode::BAD_REQUEST, "not_a_websocket", message));

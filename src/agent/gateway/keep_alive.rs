@@ -2,7 +2,7 @@
 //!
 //! The first comment commits the response to status 200. So it is sent only when an engine has had the request for a
 //! while, or it has been queued for long: until then it can still get a 503 or 504. Retries continue while comments are
-//! being sent.
+//! being sent. A keep-alive of the engine's own brings the next comment forward.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,33 +14,67 @@ use axum::http::HeaderMap;
 use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE, USER_AGENT};
 use axum::response::{IntoResponse, Response};
 use futures_util::{StreamExt as _, stream};
-use tokio::time::timeout;
+use tokio::sync::Notify;
+use tokio::time::sleep;
 
 use super::error::MAX_ERROR;
-use super::{error, headers};
+use super::{error, headers, heartbeat};
 use crate::cores::routing::{Phase, Route};
 
 /// A queued request gets comments after this long. Proxies commonly close a connection that is idle for a minute.
 const MAX_SILENT_WAIT: Duration = Duration::from_secs(30);
 /// The keep-alive event of Anthropic's API.
-const PING: &str = "event: ping\ndata: {\"type\":\"ping\"}\n\n";
+pub(super) const PING: &str = "event: ping\ndata: {\"type\":\"ping\"}\n\n";
 
 /// A response that has not begun.
 pub(super) type Pending = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 /// Counts the parts of one request that are currently in flight on an engine.
 #[derive(Clone, Default)]
-pub(super) struct EngineCalls(Arc<AtomicUsize>);
+pub(super) struct EngineCalls(Arc<Calls>);
+
+#[derive(Default)]
+struct Calls {
+    count: AtomicUsize,
+    /// An engine has sent a keep-alive, which is held back with the start of its response.
+    kept_alive: Notify,
+    /// An engine's keep-alives are events, so the client's are too.
+    has_pings: AtomicBool,
+}
 
 impl EngineCalls {
+    /// Schedules a keep-alive for the client, if this frame from before the first token is one.
+    pub(super) fn relay_keep_alive(&self, frame: &[u8]) {
+        let is_ping = frame.starts_with(b"event: ping");
+        if is_ping || is_comment(frame) {
+            self.0.has_pings.fetch_or(is_ping, Ordering::Relaxed);
+            self.0.kept_alive.notify_one();
+        }
+    }
+
+    /// Completes when the client is owed an engine's keep-alive.
+    async fn kept_alive(&self) {
+        self.0.kept_alive.notified().await;
+        sleep(heartbeat::DELAY).await;
+    }
+
+    fn keep_alive(&self, usual: &'static str) -> Body {
+        Body::from(if self.0.has_pings.load(Ordering::Relaxed) { PING } else { usual })
+    }
+
     pub(super) fn change_phase(&self, from: Option<Phase>, to: Option<Phase>) {
         let is_call = |phase| matches!(phase, Some(Phase::Prefill | Phase::Answering));
         match (is_call(from), is_call(to)) {
-            (false, true) => _ = self.0.fetch_add(1, Ordering::Relaxed),
-            (true, false) => _ = self.0.fetch_sub(1, Ordering::Relaxed),
+            (false, true) => _ = self.0.count.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.0.count.fetch_sub(1, Ordering::Relaxed),
             _ => {}
         }
     }
+}
+
+/// Whether a frame begins with an SSE comment, or is a blank line.
+pub(super) fn is_comment(frame: &[u8]) -> bool {
+    frame.starts_with(b":") || frame == b"\n"
 }
 
 /// What a client is sent to keep its stream open.
@@ -78,23 +112,33 @@ impl KeepAlive {
     /// interval.
     pub(super) async fn bridge(self, mut response: Pending) -> Response {
         let Self { route, interval, text, calls, has_begun } = self;
-        let (mut checks_in_engine, mut waited) = (0, Duration::ZERO);
-        while checks_in_engine < 2 && waited <= MAX_SILENT_WAIT {
-            waited += interval / 2;
-            if let Ok(response) = timeout(interval / 2, &mut response).await {
-                return response;
+        let is_due = async {
+            let (mut checks_in_engine, mut waited) = (0, Duration::ZERO);
+            while checks_in_engine < 2 && waited <= MAX_SILENT_WAIT {
+                waited += interval / 2;
+                sleep(interval / 2).await;
+                checks_in_engine = if calls.0.count.load(Ordering::Relaxed) > 0 { checks_in_engine + 1 } else { 0 };
             }
-            checks_in_engine = if calls.0.load(Ordering::Relaxed) > 0 { checks_in_engine + 1 } else { 0 };
+        };
+        tokio::select! {
+            biased;
+            response = &mut response => return response,
+            () = is_due => {}
+            () = calls.kept_alive() => {}
         }
         has_begun.store(true, Ordering::Relaxed);
-        let bodies = stream::unfold(Some(response), move |pending| async move {
-            let mut response = pending?;
-            Some(match timeout(interval, &mut response).await {
-                Ok(response) => (events(response, route).await, None),
-                Err(_) => (Body::from(text), Some(response)),
-            })
+        let first = calls.keep_alive(text);
+        let bodies = stream::unfold(Some((response, calls)), move |pending| async move {
+            let (mut response, calls) = pending?;
+            tokio::select! {
+                biased;
+                response = &mut response => return Some((events(response, route).await, None)),
+                () = sleep(interval) => {}
+                () = calls.kept_alive() => {}
+            }
+            Some((calls.keep_alive(text), Some((response, calls))))
         });
-        let body = stream::iter([Body::from(text)]).chain(bodies).flat_map(Body::into_data_stream);
+        let body = stream::iter([first]).chain(bodies).flat_map(Body::into_data_stream);
         ([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], Body::from_stream(body)).into_response()
     }
 }

@@ -4,13 +4,14 @@ use std::sync::LazyLock;
 
 use memchr::memmem::Finder;
 
-use super::stream_start::output_tokens;
-
-/// The count after one more frame. It is the engine's own wherever a frame has the usage. Otherwise each event counts
+/// The count after one more frame. It is the engine's own if the frame has `reported` one. Otherwise each event counts
 /// as one token, which is too few if the engine batches them.
-pub(super) fn count_after(count: u64, frame: &[u8]) -> u64 {
-    static EVENT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("data: {"));
-    output_tokens(frame).unwrap_or_else(|| count + EVENT.find_iter(frame).count() as u64)
+pub(super) fn count_after(count: u64, frame: &[u8], reported: Option<u32>) -> u64 {
+    static EVENT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\ndata: {"));
+    match reported {
+        Some(tokens) => tokens.into(),
+        None => count + u64::from(frame.starts_with(b"data: {")) + EVENT.find_iter(frame).count() as u64,
+    }
 }
 
 #[cfg(test)]
@@ -19,10 +20,7 @@ mod tests {
 
     #[test]
     fn events_count_until_the_engine_reports_its_usage() {
-        let count = |frames: &[&str]| frames.iter().fold(0, |count, frame| count_after(count, frame.as_bytes()));
-        let (two, done) = ("data: {\"text\":\"a\"}\n\ndata: {\"text\":\"b\"}\n\n", "data: [DONE]\n\n");
-        assert_eq!(count(&[two, two, done]), 4);
-        assert_eq!(count(&[two, "data: {\"usage\":{\"completion_tokens\":9}}\n\n", done]), 9);
-        assert_eq!(count(&[r#"{"output":[],"#, r#""usage":{"output_tokens": 7}}"#]), 7);
+        let two = b"data: {\"text\":\"data: {\"}\n\ndata: {\"text\":\"b\"}\n\ndata: [DONE]\n\n";
+        assert_eq!([count_after(2, two, None), count_after(2, two, Some(9))], [4, 9]);
     }
 }

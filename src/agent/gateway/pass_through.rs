@@ -1,4 +1,4 @@
-//! Sends a request without a body to an engine, outside of routing.
+//! Sends a request to an engine, outside of routing.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use http_body_util::{BodyExt, Full, Limited};
 use super::error::GatewayError;
 use super::state::Gateway;
 use super::{call, headers, identity};
-use crate::cores::routing::Contact;
+use crate::agent::http::NewConnection;
+use crate::cores::routing::{Contact, Pieces};
 
 /// The limit on the body of a response.
 const MAX_RESPONSE_BYTES: usize = 16 << 20;
@@ -29,7 +30,17 @@ pub(super) struct PassThrough<'a> {
 impl PassThrough<'_> {
     /// Returns the engine's whole response, whatever its status.
     pub(super) async fn send(&self, engine: &Contact, path: &str) -> Result<Response<Bytes>, GatewayError> {
-        let response = tokio::time::timeout(self.timeout, self.exchange(engine, path)).await;
+        self.send_body(engine, path, Full::default()).await
+    }
+
+    /// As [`send`](Self::send), for a request with a body.
+    pub(super) async fn send_body(
+        &self,
+        engine: &Contact,
+        path: &str,
+        body: Full<Pieces>,
+    ) -> Result<Response<Bytes>, GatewayError> {
+        let response = tokio::time::timeout(self.timeout, self.exchange(engine, path, body)).await;
         response.unwrap_or_else(|_| Err("timeout".to_owned())).map_err(|error| {
             let message = format!("the request to the engine at {} failed: {error}", engine.url);
             GatewayError::new(StatusCode::BAD_GATEWAY, "engines_failed", message)
@@ -41,13 +52,17 @@ impl PassThrough<'_> {
         self.send(engine, path).await.map(call::to_client)
     }
 
-    async fn exchange(&self, engine: &Contact, path: &str) -> Result<Response<Bytes>, String> {
+    async fn exchange(&self, engine: &Contact, path: &str, body: Full<Pieces>) -> Result<Response<Bytes>, String> {
         let Self { gateway, method, .. } = self;
         identity::confirm(gateway, engine).await.map_err(|failure| failure.to_string())?;
         let request = hyper::Request::builder().method(method.clone()).uri(format!("{}{path}", engine.url));
-        let mut request = request.body(Full::default()).map_err(|error| error.to_string())?;
+        let mut request = request.body(body).map_err(|error| error.to_string())?;
         *request.headers_mut() = headers::to_engine(self.headers, "any", &gateway.node, true);
         headers::authorize(request.headers_mut(), &engine.credentials, self.is_authenticated);
+        if !method.is_safe() {
+            // The request could not be repeated if a pooled connection turned out to be closed.
+            request.extensions_mut().insert(NewConnection);
+        }
         let response = gateway.pool.send(request, &engine.credentials).await.map_err(|error| error.how)?;
         let (parts, body) = response.into_parts();
         let body = Limited::new(body, MAX_RESPONSE_BYTES).collect().await.map_err(|error| error.to_string())?;

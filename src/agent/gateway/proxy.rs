@@ -55,9 +55,9 @@ pub(super) struct Proxy {
     /// The last error response from an engine. If all attempts fail, it is more useful to the client than the gateway's
     /// own error.
     last_error: Option<Box<Response<Bytes>>>,
-    route: Route,
+    pub(super) route: Route,
     /// No engine has reported the prompt's token usage yet.
-    awaits_usage: bool,
+    pub(super) awaits_usage: bool,
     /// The prompt is long enough for a prefix index, which learns from its usage.
     is_indexed: bool,
     /// The prompt's tokens are an engine's count, and no longer an estimate.
@@ -344,11 +344,11 @@ impl Proxy {
             self.gateway.cores.router.step(Input::Invalid(self.id));
         }
         self.begin_response();
-        if let Some(start) = first.as_ref().and_then(Frame::data_ref).filter(|_| parts.status.is_success()) {
-            self.read_usage(start);
-            if let Some(key) = (self.route == Route::Responses).then(|| response_key(start)).flatten() {
-                self.gateway.cores.router.step(Input::Stored(self.id, key));
-            }
+        if self.route == Route::Responses
+            && parts.status.is_success()
+            && let Some(key) = first.as_ref().and_then(Frame::data_ref).and_then(|start| response_key(start))
+        {
+            self.gateway.cores.router.step(Input::Stored(self.id, key));
         }
         self.accounting.first_byte(parts.status);
     }
@@ -361,10 +361,9 @@ impl Proxy {
         self.body_memory.release();
     }
 
-    /// Reports the prompt's token usage to the router, if this chunk of the response contains it.
-    pub(super) fn read_usage(&mut self, part: &[u8]) {
-        if let Some(usage) = self.awaits_usage.then(|| Usage::find(self.route, part)).flatten() {
-            self.awaits_usage = false;
+    /// Reports the prompt's token usage to the router. Later calls have no effect.
+    pub(super) fn record_usage(&mut self, usage: Usage) {
+        if std::mem::take(&mut self.awaits_usage) {
             if self.has_cache_usage {
                 self.record_cache_hits(usage);
             }

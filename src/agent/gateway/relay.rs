@@ -11,12 +11,15 @@ use hyper::body::{Frame, SizeHint};
 
 use super::accounting::Ending;
 use super::anthropic_errors::StreamFilter;
+use super::buffered::Buffered;
 use super::end_guard::EndGuard;
-use super::output_tokens;
+use super::heartbeat::{Heartbeat, Withheld};
+use super::keep_alive::PING;
 use super::stream_start::is_error_event;
 use super::upstream::{Breakage, Read, Upstream};
-use crate::cores::routing::Verdict;
+use crate::cores::routing::{Route, Verdict};
 use crate::engines::aborts::{ABORTED, End, has_abort_reason};
+use crate::io::config::GatewayOptions;
 
 /// The response body for the client.
 pub(super) struct Relay {
@@ -27,7 +30,12 @@ pub(super) struct Relay {
     filter: Option<StreamFilter>,
     /// Set for a stream of an engine whose endings are known.
     guard: Option<Box<EndGuard>>,
-    /// Says whether the guard's doubt holds.
+    /// Covers the bytes that the guard holds.
+    buffered: Buffered,
+    heartbeat: Heartbeat,
+    /// The keep-alive that this client understands.
+    keep_alive: &'static str,
+    /// Resolves to whether a suspected abort is real, or to whether a real one concerns only this engine.
     inquiry: Option<BoxFuture<'static, bool>>,
     /// The engine's body has ended, and must not be polled again.
     has_ended: bool,
@@ -40,14 +48,28 @@ pub(super) struct Relay {
 impl Relay {
     /// Without a filter and a guard, the response is relayed unchanged.
     pub(super) fn body(
-        upstream: Upstream,
+        mut upstream: Upstream,
         obstacle: Option<&'static str>,
         filter: Option<StreamFilter>,
         guard: Option<EndGuard>,
+        keep_alive: &'static str,
     ) -> Body {
         let (is_between_events, guard) = (guard.is_some(), guard.map(Box::new));
         let (inquiry, has_ended, cut_off) = (None, false, None);
-        Body::new(Self { upstream, obstacle, filter, guard, inquiry, has_ended, is_between_events, cut_off })
+        upstream.counts_output = true;
+        Body::new(Self {
+            upstream,
+            obstacle,
+            filter,
+            guard,
+            buffered: Buffered::default(),
+            heartbeat: Heartbeat::default(),
+            keep_alive,
+            inquiry,
+            has_ended,
+            is_between_events,
+            cut_off,
+        })
     }
 
     fn is_edited(&self) -> bool {
@@ -56,8 +78,7 @@ impl Relay {
 
     /// The part of the engine's next bytes that the client gets now.
     fn edit(&mut self, mut data: Bytes, is_last: bool) -> Bytes {
-        let proxy = &mut self.upstream.proxy;
-        proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, &data);
+        let proxy = &self.upstream.proxy;
         if let Some(filter) = &mut self.filter {
             data = filter.push(data, is_last);
         }
@@ -69,12 +90,34 @@ impl Relay {
         if is_last && guard.doubt().is_none() {
             events.append(&mut guard.finish());
         }
-        events.into()
+        let held_bytes = guard.held_bytes();
+        if held_bytes > 0 {
+            self.heartbeat.record_withheld(if guard.holds_event() { Withheld::Event } else { Withheld::Bytes });
+        }
+        let events = self.buffered.release(events.into());
+        // Nothing more is read while an abort is suspected, so the buffer cannot grow.
+        if self.buffered.resize(&proxy.gateway, proxy.caller.client, held_bytes).is_err() && guard.doubt().is_none() {
+            return self.buffered.release([&events[..], &guard.overflow()].concat().into());
+        }
+        events
+    }
+
+    /// Waits for the bytes that take the place of what the guard holds back.
+    fn poll_heartbeat(&mut self, context: &mut Context<'_>) -> Poll<&'static str> {
+        let proxy = &self.upstream.proxy;
+        match (ready!(self.heartbeat.poll_due(context)), proxy.route) {
+            // The client may be in the middle of an event.
+            _ if self.guard.as_ref().is_some_and(|guard| guard.is_overflowed()) => Poll::Pending,
+            (Withheld::Event, Route::Messages | Route::Responses) => Poll::Ready(PING),
+            _ if proxy.gateway.option(GatewayOptions::keep_alive).is_zero() => Poll::Pending,
+            _ => Poll::Ready(self.keep_alive),
+        }
     }
 
     /// Takes note of the bytes that go to the client.
     fn inspect(&mut self, data: &[u8]) {
-        if has_abort_reason(data) {
+        self.heartbeat.record_sent(data);
+        if self.upstream.proxy.route.has_finish_reasons() && has_abort_reason(data) {
             self.end(&Breakage::new(Ending::EngineAborted, ABORTED));
         } else if is_error_event(data) {
             self.end(&Breakage::new(Ending::EngineFailed, "the engine sent an error event"));
@@ -104,7 +147,7 @@ impl Relay {
                     if doubt == End::Aborted {
                         self.end(&aborted);
                     }
-                    return Poll::Ready(Ok(Some(end.into())));
+                    return Poll::Ready(Ok(Some(self.buffered.release(end.into()))));
                 }
             }
         }
@@ -168,7 +211,10 @@ impl hyper::body::Body for Relay {
             None => {}
         }
         loop {
-            match ready!(self.poll_next(context)) {
+            let Poll::Ready(next) = self.poll_next(context) else {
+                return self.poll_heartbeat(context).map(|text| Some(Ok(Frame::data(text.into()))));
+            };
+            match next {
                 Ok(Some(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
                 Ok(Some(frame)) => {
                     frame.data_ref().into_iter().for_each(|data| self.inspect(data));

@@ -2,11 +2,15 @@
 
 use axum::http::header::SEC_WEBSOCKET_KEY;
 use axum::http::request::Parts;
-use axum::http::{HeaderValue, Method};
+use axum::http::{HeaderValue, Method, StatusCode};
 
+use super::error::GatewayError;
 use super::forms;
 use super::handshake::Handshake;
 use crate::cores::routing::Route;
+
+/// The limit on a path with its query. A URL may have 64 KiB, and the rest is left for the engine's address.
+const MAX_TARGET_BYTES: usize = 63 << 10;
 
 pub(super) struct RequestLine {
     pub(super) method: Method,
@@ -29,6 +33,15 @@ impl RequestLine {
             nonce: request.headers.get(SEC_WEBSOCKET_KEY).cloned(),
             handshake: Handshake::of(request).filter(|_| [Route::REALTIME, Route::LISTED].contains(&route)),
         }
+    }
+
+    pub(super) fn check_length(&self) -> Result<(), GatewayError> {
+        let bytes = self.path.len() + self.query.len();
+        if bytes <= MAX_TARGET_BYTES {
+            return Ok(());
+        }
+        let message = format!("the path and query have {bytes} bytes, allowed at most {MAX_TARGET_BYTES}");
+        Err(GatewayError::new(StatusCode::URI_TOO_LONG, "url_too_long", message))
     }
 
     pub(super) fn model(&self) -> Option<String> {

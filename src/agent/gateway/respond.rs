@@ -11,13 +11,13 @@ use super::anthropic_errors::StreamFilter;
 use super::call::Started;
 use super::caller::Caller;
 use super::end_guard::EndGuard;
-use super::headers;
 use super::proxy::Proxy;
 use super::relay::Relay;
 use super::resume::ResumableStream;
 use super::shares::Claim;
 use super::state::{FromEngine, Gateway};
 use super::upstream::Upstream;
+use super::{headers, keep_alive};
 use crate::cores::routing::{Request, Route};
 
 /// Returns when the response begins.
@@ -34,21 +34,26 @@ pub(super) async fn serve(
     let (passes_aborts, holds_calls) = gateway.option(|it| (it.passes_aborts(), it.hold_tool_calls));
     request.needs_token_ids = matches!(plan, Some(Ok(_)));
     (request.needs_usage, request.needs_abort_signs) = (plan.is_some(), !passes_aborts);
-    let (mut proxy, Started { mut parts, first, rest, extras, .. }) =
+    let handshake = caller.handshake().cloned();
+    let (mut proxy, Started { mut parts, first, rest, extras, socket }) =
         match Proxy::serve(gateway, caller, request, accounting, body_memory).await {
             Ok(begun) => begun,
-            Err(response) => return response,
+            Err(response) => {
+                return match handshake {
+                    Some(handshake) => handshake.refuse(response),
+                    None => response,
+                };
+            }
         };
     headers::to_client(&mut parts.headers);
     parts.extensions.insert(FromEngine);
-    if let Some((handshake, engine)) =
-        proxy.caller.handshake().cloned().and_then(|it| Some((it, parts.extensions.remove()?)))
-    {
-        return handshake.complete(parts, engine, proxy);
+    if let Some((handshake, engine)) = handshake.zip(socket) {
+        return handshake.complete(parts, *engine, proxy);
     }
     let (kind, is_stream) = (proxy.responder_kind(), headers::is_stream(&parts.headers));
     let plan = plan.filter(|_| parts.status.is_success() && is_stream);
     let plan = plan.map(|plan| plan.and_then(|plan| Ok((plan.transcript(kind)?.with(extras, holds_calls), plan))));
+    let keep_alive = if is_stream { keep_alive::text(route, &proxy.caller.headers) } else { "" };
     if let Some(caller) = Arc::get_mut(&mut proxy.caller) {
         // A stream may last for minutes, so it keeps no more of its request than further calls to engines need.
         let may_call = matches!(plan, Some(Ok(_))) || is_stream && extras.raw_output.is_some();
@@ -65,8 +70,8 @@ pub(super) async fn serve(
     let upstream = Upstream::new(first, rest, proxy);
     let body = match plan {
         Some(Ok((transcript, plan))) => ResumableStream::body(upstream, transcript, plan),
-        Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle), filter, guard),
-        None => Relay::body(upstream, None, filter, guard),
+        Some(Err(obstacle)) => Relay::body(upstream, Some(obstacle), filter, guard, keep_alive),
+        None => Relay::body(upstream, None, filter, guard, keep_alive),
     };
     Response::from_parts(parts, body)
 }

@@ -8,6 +8,8 @@ mod migrate;
 mod recover;
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use axum::BoxError;
@@ -17,11 +19,13 @@ use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
 use super::accounting::Ending;
+use super::buffered::Buffered;
+use super::heartbeat::{self, Heartbeat, Withheld};
 use super::keep_alive;
 use super::shares::Claim;
 use super::upstream::{Breakage, Read, Upstream};
 use crate::cores::routing::{
-    Input, Interruption, Mismatch, MoveCause, Output, Progress, ResumePlan, Route, Router, Transcript, Verdict,
+    Input, Interruption, Mismatch, Move, MoveCause, Output, Progress, ResumePlan, Route, Router, Transcript, Verdict,
 };
 use crate::engines::aborts::ABORTED;
 use crate::io::config::GatewayOptions;
@@ -30,7 +34,7 @@ use migrate::WarmUp;
 
 /// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 26,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
-/// The limit on the events of one stream that `gateway.hold_tool_calls` holds back: those of some 50,000 tokens.
+/// The limit on what one stream holds back: the events of some 50,000 tokens, or the ids of two million.
 const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
 /// How often a flowing stream asks whether it should move, and how often while it waits for the move budget.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
@@ -48,8 +52,9 @@ pub(super) struct ResumableStream {
     /// The next items for the client.
     ready: VecDeque<Result<Bytes, String>>,
     next_review: Instant,
-    /// The time of the client's last byte, while the transcript holds events back.
-    quiet_since: Option<Instant>,
+    /// Covers the events that `transcript` holds back.
+    buffered: Buffered,
+    heartbeat: Heartbeat,
     warm_up: Option<Box<WarmUp>>,
     /// A continuation has shown that the engines cannot continue this stream, so it is moved only if it breaks.
     is_pinned: bool,
@@ -61,8 +66,14 @@ pub(super) struct ResumableStream {
 /// The futures of a move are boxed, because every stream would otherwise have their size.
 enum State {
     Flowing(Box<ResumableStream>),
-    /// The stream has broken. Holds the interval between keep-alives, which is zero if there are none, and their text.
-    Recovering(BoxFuture<'static, Box<ResumableStream>>, Duration, &'static str),
+    /// Also holds the interval between keep-alives, which is zero if there are none, and their text.
+    Moving(BoxFuture<'static, Box<ResumableStream>>, Duration, Bytes),
+}
+
+/// The reason why a stream stops flowing for a while.
+enum Pause {
+    Broken(Breakage),
+    Move(Move),
 }
 
 impl State {
@@ -71,23 +82,32 @@ impl State {
             self = match self {
                 Self::Flowing(mut stream) => match stream.next().await {
                     Ok(item) => return Some((item?, Self::Flowing(stream))),
-                    Err(breakage) => {
-                        let interval = stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive);
-                        let text = keep_alive::text(Route::Chat, &stream.upstream.proxy.caller.headers);
-                        let recovered = async move {
-                            stream.recover(breakage).await;
-                            stream
-                        };
-                        Self::Recovering(Box::pin(recovered), interval, text)
-                    }
+                    Err(pause) => Self::moving(stream, pause),
                 },
-                Self::Recovering(recovered, Duration::ZERO, _) => Self::Flowing(recovered.await),
-                Self::Recovering(mut recovered, interval, text) => match timeout(interval, &mut recovered).await {
+                Self::Moving(moved, Duration::ZERO, _) => Self::Flowing(moved.await),
+                Self::Moving(mut moved, interval, text) => match timeout(interval, &mut moved).await {
                     Ok(stream) => Self::Flowing(stream),
-                    Err(_) => return Some((Ok(text.into()), Self::Recovering(recovered, interval, text))),
+                    Err(_) => return Some((Ok(text.clone()), Self::Moving(moved, interval, text))),
                 },
             };
         }
+    }
+
+    fn moving(mut stream: Box<ResumableStream>, pause: Pause) -> Self {
+        let (interval, withheld) = match &pause {
+            // The old engine goes on generating, and its events are held back.
+            Pause::Move(granted) if granted.cause != MoveCause::Failure => (heartbeat::DELAY, Withheld::Event),
+            _ => (stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive), Withheld::Bytes),
+        };
+        let text = stream.substitute(withheld);
+        let moved = async move {
+            match pause {
+                Pause::Broken(breakage) => stream.recover(breakage).await,
+                Pause::Move(granted) => stream.migrate(granted).await,
+            }
+            stream
+        };
+        Self::Moving(Box::pin(moved), interval, text)
     }
 }
 
@@ -102,7 +122,8 @@ impl ResumableStream {
             plan,
             held: VecDeque::new(),
             ready: VecDeque::new(),
-            quiet_since: None,
+            buffered: Buffered::default(),
+            heartbeat: Heartbeat::default(),
             warm_up: None,
             is_pinned: false,
             prefers_text: false,
@@ -112,7 +133,7 @@ impl ResumableStream {
     }
 
     /// The next item for the client; `None` at the end.
-    async fn next(&mut self) -> Result<Option<Result<Bytes, BoxError>>, Breakage> {
+    async fn next(&mut self) -> Result<Option<Result<Bytes, BoxError>>, Pause> {
         loop {
             match self.ready.pop_front() {
                 Some(Ok(bytes)) => return Ok(Some(Ok(bytes))),
@@ -126,33 +147,35 @@ impl ResumableStream {
             }
             if self.held.is_empty() && self.upstream.last_frame_at >= self.next_review {
                 // The time since the last frame is the client's, who may have been slow to take it.
-                self.review(Duration::ZERO).await;
+                self.review(Duration::ZERO).await?;
                 continue;
             }
-            let read = match self.held.pop_front() {
-                Some(read) => read,
-                None => self.upstream.read().await,
-            };
-            match read {
-                Read::Silence => self.review(self.upstream.last_frame_at.elapsed()).await,
-                read => self.accept(read)?,
+            let next = poll_fn(|context| match self.held.pop_front() {
+                Some(read) => Poll::Ready(Ok(read)),
+                None => match self.upstream.poll_read(context) {
+                    Poll::Ready(read) => Poll::Ready(Ok(read)),
+                    Poll::Pending => self.heartbeat.poll_due(context).map(Err),
+                },
+            });
+            match next.await {
+                Ok(Read::Silence) => self.review(self.upstream.last_frame_at.elapsed()).await?,
+                Ok(read) => self.accept(read).map_err(Pause::Broken)?,
+                Err(withheld) => self.send(self.substitute(withheld)),
             }
-            self.keep_alive();
         }
     }
 
-    /// Keeps the client's connection open while it gets no events.
-    fn keep_alive(&mut self) {
-        if self.transcript.held_bytes().is_none() {
-            self.quiet_since = None;
-            return;
-        }
+    /// The bytes that the client gets in place of what is withheld.
+    fn substitute(&self, withheld: Withheld) -> Bytes {
         let proxy = &self.upstream.proxy;
-        let interval = proxy.gateway.option(GatewayOptions::keep_alive);
-        if self.quiet_since.get_or_insert_with(Instant::now).elapsed() >= interval && !interval.is_zero() {
-            self.quiet_since = None;
-            self.send(keep_alive::text(Route::Chat, &proxy.caller.headers));
+        let mut text = String::new();
+        if !proxy.gateway.option(GatewayOptions::keep_alive).is_zero() {
+            text.push_str(keep_alive::text(Route::Chat, &proxy.caller.headers));
         }
+        if withheld == Withheld::Event || text.is_empty() {
+            text.extend(self.transcript.empty_event());
+        }
+        text.into()
     }
 
     /// Passes on what the engine has sent.
@@ -164,6 +187,10 @@ impl ResumableStream {
                 let result = self.transcript.relay(&data, &mut events);
                 self.upstream.proxy.output_tokens = self.transcript.output_tokens() as u64;
                 self.upstream.proxy.count_prompt(self.transcript.prompt_tokens() as u64);
+                if events.is_empty() {
+                    let is_held = self.transcript.held_bytes().is_some() && !keep_alive::is_comment(&data);
+                    self.heartbeat.record_withheld(if is_held { Withheld::Event } else { Withheld::Bytes });
+                }
                 self.send(events);
                 self.account_memory();
                 result.map_err(breakage_of)
@@ -188,7 +215,11 @@ impl ResumableStream {
     }
 
     fn send(&mut self, events: impl Into<Bytes>) {
-        self.ready.extend(Some(events.into()).filter(|events| !events.is_empty()).map(Ok));
+        let events = events.into();
+        if !events.is_empty() {
+            self.heartbeat.record_sent(&events);
+            self.ready.push_back(Ok(self.buffered.release(events)));
+        }
     }
 
     fn close(&mut self, ending: Ending<'_>) {
@@ -196,12 +227,25 @@ impl ResumableStream {
         self.is_closed = true;
     }
 
+    /// Lets the events that are held back flow, if they exceed a limit.
+    fn limit_held_events(&mut self) {
+        let (proxy, bytes) = (&self.upstream.proxy, self.transcript.buffered_bytes());
+        let why = if bytes > MAX_HELD_EVENT_BYTES {
+            proxy.gateway.cores.metrics.dropped("gateway_held_events");
+            "its events were too long to be held back"
+        } else if self.buffered.resize(&proxy.gateway, proxy.caller.client, bytes).is_err() {
+            "the gateway's memory for responses was full (gateway.max_buffered)"
+        } else {
+            return;
+        };
+        let mut events = Vec::new();
+        self.transcript.overflow(why, &mut events);
+        self.send(events);
+    }
+
     fn account_memory(&mut self) {
+        self.limit_held_events();
         let Some(memory) = &mut self.memory else { return };
-        if self.transcript.held_bytes() > Some(MAX_HELD_EVENT_BYTES) {
-            self.upstream.proxy.gateway.cores.metrics.dropped("gateway_held_events");
-            self.transcript.give_up("its tool calls or structured output were too long to be held back");
-        }
         if memory.grow_to((self.transcript.memory() + self.plan.memory()).div_ceil(1_024)).is_err() {
             self.upstream.proxy.gateway.cores.metrics.dropped("gateway_token_ids");
             self.transcript.give_up("the gateway's memory for token ids was full");
@@ -213,8 +257,8 @@ impl ResumableStream {
         }
     }
 
-    /// Moves the stream if the router wants that.
-    async fn review(&mut self, silence: Duration) {
+    /// Pauses the stream if the router wants it to move.
+    async fn review(&mut self, silence: Duration) -> Result<(), Pause> {
         let proxy = &self.upstream.proxy;
         self.next_review = Instant::now() + REVIEW_INTERVAL;
         if let Some(warm_up) = self.warm_up.take_if(|warm_up| warm_up.is_over()) {
@@ -231,11 +275,12 @@ impl ResumableStream {
         };
         if can_move && proxy.gateway.cores.router.read_router(is_worthwhile) {
             match self.ask_router(silent_ms) {
-                Verdict::Move(granted) => Box::pin(self.migrate(granted)).await,
+                Verdict::Move(granted) => return Err(Pause::Move(granted)),
                 Verdict::Wait => self.next_review = Instant::now() + WAITING_REVIEW_INTERVAL,
                 Verdict::Stay | Verdict::Refuse(_) => {}
             }
         }
+        Ok(())
     }
 
     fn ask_router(&self, silent_ms: u64) -> Verdict {

@@ -65,9 +65,14 @@ impl Claim {
 
     /// Makes the claim hold at least `amount`, or leaves it unchanged.
     pub(super) fn grow_to(&mut self, amount: usize) -> Result<(), Exhausted> {
+        self.grow_within(amount, self.pool.capacity)
+    }
+
+    /// As [`grow_to`](Self::grow_to), under a lower limit that a reload may change.
+    pub(super) fn grow_within(&mut self, amount: usize, limit: usize) -> Result<(), Exhausted> {
         let Some(more @ 1..) = amount.checked_sub(self.amount) else { return Ok(()) };
-        let (mut state, reserve) = (self.pool.state(), self.pool.capacity / 8);
-        let left = (self.pool.capacity - state.used).checked_sub(more).ok_or(Exhausted)?;
+        let (mut state, reserve) = (self.pool.state(), limit / 8);
+        let left = limit.saturating_sub(state.used).checked_sub(more).ok_or(Exhausted)?;
         if left < reserve && state.by_client.get(&self.client).unwrap_or(&0) + more > reserve {
             return Err(Exhausted);
         }
@@ -75,6 +80,13 @@ impl Claim {
         *state.by_client.entry(self.client).or_default() += more;
         self.amount = amount;
         Ok(())
+    }
+
+    /// Moves up to `amount` into a claim of its own.
+    pub(super) fn split_off(&mut self, amount: usize) -> Self {
+        let amount = amount.min(self.amount);
+        self.amount -= amount;
+        Self { pool: self.pool.clone(), client: self.client, amount }
     }
 
     /// Returns all that the claim holds.

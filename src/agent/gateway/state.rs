@@ -42,6 +42,8 @@ pub(super) struct Gateway {
     pub(super) in_flight: Arc<Pool>,
     /// The KiB of request bodies.
     pub(super) body_memory: Arc<Pool>,
+    /// The bytes of responses that are held back. `gateway.max_buffered` limits them.
+    pub(super) response_memory: Arc<Pool>,
     pub(super) uploads: Uploads,
     pub(super) known_fields: KnownFields,
     /// The tokens with which each engine has ended whole responses, so that only its first response needs a tokenizer.

@@ -2,7 +2,7 @@
 
 use std::sync::LazyLock;
 
-use memchr::memmem::{Finder, FinderRev};
+use memchr::memmem::Finder;
 use serde_json::Value;
 
 /// Whether a frame of a stream starts with an error event.
@@ -16,16 +16,6 @@ pub(super) fn failed_response(response: &[u8]) -> Option<Value> {
     static FINDER: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new(r#""failed""#));
     let parsed: Value = FINDER.find(response).and_then(|_| serde_json::from_slice(response).ok())?;
     (parsed.get("status")? == "failed").then_some(parsed)
-}
-
-/// The number of output tokens in the `usage` of a non-streamed response.
-pub(super) fn output_tokens(response: &[u8]) -> Option<u64> {
-    static NAMES: LazyLock<[FinderRev<'_>; 2]> =
-        LazyLock::new(|| ["\"completion_tokens\":", "\"output_tokens\":"].map(FinderRev::new));
-    let rest =
-        NAMES.iter().find_map(|name| response.get(name.rfind(response)? + name.needle().len()..))?.trim_ascii_start();
-    let digits = rest.get(..rest.iter().position(|byte| !byte.is_ascii_digit())?)?;
-    std::str::from_utf8(digits).ok()?.parse().ok()
 }
 
 /// What the start of a stream contains.
@@ -74,14 +64,6 @@ pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn output_tokens_come_from_the_usage() {
-        assert_eq!(output_tokens(br#"{"usage":{"prompt_tokens":9,"completion_tokens":24}}"#), Some(24));
-        assert_eq!(output_tokens(br#"{"usage": {"output_tokens": 7}}"#), Some(7));
-        assert_eq!(output_tokens(br#"{"text":"\"completion_tokens\":3 "}"#), None);
-        assert_eq!(output_tokens(br#"{"usage":{"completion_tokens":2"#), None, "more digits may come");
-    }
 
     #[test]
     fn a_stream_starts_with_content_or_an_error() {

@@ -9,9 +9,11 @@ use hyper::body::{Body as _, Frame, SizeHint};
 use tokio::time::{Instant, Sleep, sleep};
 
 use super::accounting::Ending;
+use super::output_tokens;
 use super::proxy::Proxy;
 use crate::agent::http::ResponseBody;
-use crate::cores::routing::{Input, Signs};
+use crate::cores::routing::{Input, Signs, Usage};
+use crate::engines::signals::Scanner;
 
 /// After this long without a byte, the engine's status is checked. Equals the minimum value of `engine.stuck_after`.
 const STALL: Duration = Duration::from_secs(1);
@@ -50,16 +52,28 @@ pub(super) struct Upstream {
     /// When to check for a stall; `None` until the body first has to wait.
     stall_check: Option<Pin<Box<Sleep>>>,
     signs: Signs,
+    scanner: Scanner,
+    /// Set if no transcript counts the output tokens.
+    pub(super) counts_output: bool,
 }
 
 impl Upstream {
     pub(super) fn new(first: Option<Frame<Bytes>>, rest: ResponseBody, proxy: Box<Proxy>) -> Self {
-        Self { first, rest, proxy, last_frame_at: Instant::now(), stall_check: None, signs: Signs::default() }
+        Self {
+            first,
+            rest,
+            proxy,
+            last_frame_at: Instant::now(),
+            stall_check: None,
+            signs: Signs::default(),
+            scanner: Scanner::default(),
+            counts_output: false,
+        }
     }
 
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Read> {
         if let Some(first) = self.first.take() {
-            self.look_for_signs(&first);
+            self.inspect(&first);
             return Poll::Ready(Read::Frame(first));
         }
         if let Some(why) = self.proxy.wrong_output() {
@@ -69,10 +83,7 @@ impl Upstream {
         Poll::Ready(match frame {
             Some(Ok(frame)) => {
                 self.last_frame_at = Instant::now();
-                if let Some(data) = frame.data_ref() {
-                    self.proxy.read_usage(data);
-                }
-                self.look_for_signs(&frame);
+                self.inspect(&frame);
                 Read::Frame(frame)
             }
             Some(Err(error)) => {
@@ -82,9 +93,21 @@ impl Upstream {
         })
     }
 
-    fn look_for_signs(&mut self, frame: &Frame<Bytes>) {
-        if frame.data_ref().is_some_and(|data| self.signs.find(data)) {
-            self.proxy.gateway.cores.router.step(Input::Garbled(self.proxy.id));
+    fn inspect(&mut self, frame: &Frame<Bytes>) {
+        let Some(data) = frame.data_ref() else { return };
+        let proxy = &mut self.proxy;
+        if self.signs.find(data) {
+            proxy.gateway.cores.router.step(Input::Garbled(proxy.id));
+        }
+        if !proxy.awaits_usage && !self.counts_output {
+            return;
+        }
+        let found = self.scanner.read_counts(data);
+        if let Some(counts) = found.prompt {
+            proxy.record_usage(Usage::of(proxy.route, counts));
+        }
+        if self.counts_output {
+            proxy.output_tokens = output_tokens::count_after(proxy.output_tokens, data, found.output_tokens);
         }
     }
 

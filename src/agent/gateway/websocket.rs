@@ -1,50 +1,151 @@
-//! Relays a WebSocket between a client and one engine, without reading its frames.
+//! Relays a WebSocket between a client and one engine, without reading its messages.
 //!
 //! The handshake is routed and retried like any request. The socket then counts as a response in flight until either
-//! side closes it.
+//! side closes it. If the engine sends no close frame, the client gets one from the gateway.
 
+use std::io;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::header::CONTENT_LENGTH;
 use axum::http::{StatusCode, response};
 use axum::response::Response;
-use hyper::upgrade::OnUpgrade;
+use futures_util::FutureExt as _;
+use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
-use tokio::io::{copy, split};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf, copy, sink, split};
+use tokio::time::{sleep, timeout};
 
 use super::accounting::Ending;
-use super::handshake::{Handshake, add_upgrade};
+use super::handshake::{EngineSocket, Handshake, Refusal, add_upgrade};
 use super::proxy::Proxy;
+use super::socket_frames::{Frames, close_frame};
 
 /// How often an open socket looks for a verdict of the output check.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
+/// The time that a client has to answer a close frame. Closing with its bytes unread would reset the connection.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+const BUFFER_BYTES: usize = 8 << 10;
+/// The status codes of close frames (RFC 6455, section 7.4.1).
+const GOING_AWAY: u16 = 1001;
+const INTERNAL_ERROR: u16 = 1011;
+
+type Socket = TokioIo<Upgraded>;
 
 impl Handshake {
     /// Completes the handshake that an engine has accepted with `accepted`, and relays the socket afterwards.
-    pub(super) fn complete(self, mut accepted: response::Parts, engine: OnUpgrade, proxy: Box<Proxy>) -> Response {
+    pub(super) fn complete(self, accepted: response::Parts, engine: EngineSocket, proxy: Box<Proxy>) -> Response {
         self.handoff.continue_with(Box::pin(relay(self.connection, engine, proxy)));
-        accepted.status = StatusCode::SWITCHING_PROTOCOLS;
-        accepted.headers.remove(CONTENT_LENGTH);
-        add_upgrade(&mut accepted.headers);
-        Response::from_parts(accepted, Body::empty())
+        switch_protocols(accepted)
+    }
+
+    /// Ends a handshake that no engine serves. A [`Refusal`] reaches the client as the engine has sent it.
+    pub(super) fn refuse(self, mut error: Response) -> Response {
+        let Some(Refusal(frames)) = error.extensions_mut().remove() else { return error };
+        self.handoff.continue_with(Box::pin(async move {
+            let Ok(mut client) = self.connection.await.map(Client::new) else { return };
+            _ = client.writer.write(&frames).await;
+            client.close().await;
+        }));
+        switch_protocols(error.into_parts().0)
     }
 }
 
-async fn relay(client: OnUpgrade, engine: OnUpgrade, mut proxy: Box<Proxy>) {
-    let (Ok(client), Ok(engine)) = (client.await, engine.await) else { return };
-    let (mut from_client, mut to_client) = split(TokioIo::new(client));
-    let (mut from_engine, mut to_engine) = split(TokioIo::new(engine));
+fn switch_protocols(mut accepted: response::Parts) -> Response {
+    accepted.status = StatusCode::SWITCHING_PROTOCOLS;
+    accepted.headers.remove(CONTENT_LENGTH);
+    add_upgrade(&mut accepted.headers);
+    Response::from_parts(accepted, Body::empty())
+}
+
+async fn relay(client: OnUpgrade, engine: EngineSocket, mut proxy: Box<Proxy>) {
+    let Ok(mut client) = client.await.map(Client::new) else { return };
+    let ending = exchange(&mut client, engine, &mut proxy).await;
+    proxy.end(ending);
+    client.close().await;
+}
+
+/// A WebSocket is never half closed, so the end of one direction ends both.
+async fn exchange(client: &mut Client, engine: EngineSocket, proxy: &mut Proxy) -> Ending<'static> {
+    let (from_engine, socket) = split(engine.connection);
+    let mut to_engine = Writer { socket, frames: Frames::default() };
     let found_wrong = async {
         while proxy.wrong_output().is_none() {
-            tokio::time::sleep(REVIEW_INTERVAL).await;
+            sleep(REVIEW_INTERVAL).await;
         }
     };
-    // A WebSocket is never half closed, so the end of one direction ends both.
-    let ending = tokio::select! {
-        _ = copy(&mut from_engine, &mut to_client) => Ending::Complete,
-        _ = copy(&mut from_client, &mut to_engine) => Ending::Complete,
-        () = found_wrong => Ending::WrongOutput,
+    let has_engine_ended = tokio::select! {
+        result = client.writer.copy(engine.start.as_slice().chain(from_engine)) => result.is_ok(),
+        // If a write to the engine fails, its last frames are still read.
+        Ok(()) = to_engine.copy(&mut client.reader) => false,
+        () = found_wrong => return Ending::WrongOutput,
     };
-    proxy.end(ending);
+    let is_orderly = client.writer.frames.has_close || to_engine.frames.has_close;
+    if has_engine_ended && !is_orderly { Ending::EngineDisconnected } else { Ending::Complete }
+}
+
+/// One direction of a socket, and the frames that have been written to it.
+struct Writer {
+    socket: WriteHalf<Socket>,
+    frames: Frames,
+}
+
+impl Writer {
+    /// Copies until the source ends or breaks. Only a failed write is an error.
+    async fn copy(&mut self, mut source: impl AsyncRead + Unpin) -> io::Result<()> {
+        let mut buffer = Vec::with_capacity(BUFFER_BYTES);
+        while let Ok(1..) = source.read_buf(&mut buffer).await {
+            self.write(&buffer).await?;
+            buffer.clear();
+        }
+        Ok(())
+    }
+
+    /// Records each write at once, so that `frames` stays right if this is cancelled.
+    async fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let (written, rest) = bytes.split_at(self.socket.write(bytes).await?);
+            if written.is_empty() {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+            self.frames.push(written);
+            bytes = rest;
+        }
+        self.socket.flush().await
+    }
+}
+
+struct Client {
+    reader: ReadHalf<Socket>,
+    writer: Writer,
+}
+
+impl Client {
+    fn new(connection: Upgraded) -> Self {
+        let (reader, socket) = split(TokioIo::new(connection));
+        Self { reader, writer: Writer { socket, frames: Frames::default() } }
+    }
+
+    async fn send_close(&mut self, code: u16) -> io::Result<()> {
+        if self.writer.frames.is_between_frames() && !self.writer.frames.has_close {
+            self.writer.write(&close_frame(code)).await?;
+        }
+        Ok(())
+    }
+
+    async fn close(mut self) {
+        let closed = async {
+            self.send_close(INTERNAL_ERROR).await?;
+            self.writer.socket.shutdown().await?;
+            copy(&mut self.reader, &mut sink()).await
+        };
+        _ = timeout(CLOSE_TIMEOUT, closed).await;
+    }
+}
+
+impl Drop for Client {
+    /// A gateway that stops drops its open sockets, and waits for no client.
+    fn drop(&mut self) {
+        _ = self.send_close(GOING_AWAY).now_or_never();
+    }
 }

@@ -3,7 +3,7 @@
 //! hyper-util's client does the same, but uses as many CPU instructions as the HTTP exchange itself.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::error::Error as _;
+use std::error::Error;
 use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -18,6 +18,7 @@ use hyper::header::{HOST, HeaderValue};
 use hyper::{Request, Response, Uri};
 use hyper_rustls::HttpsConnector;
 use hyper_util::client::legacy::connect::HttpConnector;
+use rustix::io::Errno;
 use tokio::time::{Instant, sleep};
 use tower::ServiceExt as _;
 
@@ -113,7 +114,7 @@ impl Pool {
 
     async fn connect(&self, uri: Uri) -> Result<Sender, SendError> {
         let stream = HttpsConnector::clone(&self.connector).oneshot(uri).await;
-        let stream = stream.map_err(|error| unreached(with_causes(&*error)))?;
+        let stream = stream.map_err(|error| connect_error(&*error))?;
         let (sender, connection) = handshake(stream).await.map_err(|error| unreached(with_causes(&error)))?;
         // A connection error reaches the caller through the response.
         tokio::spawn(connection.with_upgrades());
@@ -194,6 +195,15 @@ impl Drop for ResponseBody {
 fn was_unread(error: &hyper::Error) -> bool {
     let kind = error.source().and_then(|cause| cause.downcast_ref::<io::Error>()).map(io::Error::kind);
     matches!(kind, Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe))
+}
+
+fn connect_error(error: &(dyn Error + 'static)) -> SendError {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    let reach = match causes.find_map(|cause| Errno::from_io_error(cause.downcast_ref()?)) {
+        Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM) => Reach::NoResources,
+        _ => Reach::Unreached,
+    };
+    SendError { how: with_causes(error), reach }
 }
 
 fn unreached(how: String) -> SendError {

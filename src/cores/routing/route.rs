@@ -102,6 +102,14 @@ impl Route {
         matches!(self, Self::Auxiliary(_))
     }
 
+    /// Whether the responses have choices whose finish reason the engine has set. Derendering repeats the client's.
+    pub(crate) fn has_finish_reasons(self) -> bool {
+        matches!(
+            self,
+            Self::Chat | Self::Completions | Self::GenerateTokens | Self::Auxiliary("/v1/chat/completions/batch")
+        )
+    }
+
     /// The method by which clients call the route.
     pub(crate) fn method(self) -> &'static str {
         if matches!(self, Self::Auxiliary(REALTIME | VOICES)) { "GET" } else { "POST" }

@@ -139,7 +139,7 @@ impl Rules {
     }
 
     /// Whether one engine may serve both prefill and decode.
-    pub(super) fn allows_aggregated(&self, fleet: &Fleet, demand: &Demand) -> bool {
+    pub(crate) fn allows_aggregated(&self, fleet: &Fleet, demand: &Demand) -> bool {
         (self.local || demand.route.is_auxiliary() || fleet.engines.is_pool(demand))
             && !fleet.engines.needs_pair(demand)
     }

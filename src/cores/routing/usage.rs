@@ -1,13 +1,10 @@
-//! Extracts the token usage and the id from a response. The body is searched, not parsed: a field name cannot match
-//! inside a JSON string, where its quotes would be escaped.
+//! The token usage and the id of a response, as the router takes them.
 
-use std::sync::LazyLock;
-
-use memchr::memmem::{self, Finder};
 use serde::{Deserialize, Serialize};
 
 use super::Route;
 use super::demand::key_of;
+use crate::engines::signals::{PromptCounts, Scanner, response_id};
 
 /// An engine's own count of a prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,42 +16,30 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The usage in a response or in one frame of a stream, if it has one.
+    /// The usage in a whole response, if it has one.
     pub(crate) fn find(route: Route, body: &[u8]) -> Option<Self> {
-        static PROMPT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"prompt_tokens\":"));
-        static INPUT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\"input_tokens\":"));
-        let name = if matches!(route, Route::Messages | Route::Responses) { &INPUT } else { &PROMPT };
-        let rest = body.get(name.find(body)? + name.needle().len()..)?;
-        let tokens = number(rest)?;
-        let field = |name: &str| number(rest.get(memmem::find(rest, name.as_bytes())? + name.len()..)?);
-        let usage = match route {
-            // Anthropic's `input_tokens` leaves out the cached ones.
+        Some(Self::of(route, Scanner::default().read_counts(body).prompt?))
+    }
+
+    pub(crate) fn of(route: Route, counts: PromptCounts) -> Self {
+        let tokens = u64::from(counts.tokens);
+        match route {
             Route::Messages => {
-                let cached_tokens = field("\"cache_read_input_tokens\":");
-                let written = field("\"cache_creation_input_tokens\":").unwrap_or(0);
-                Self { prompt_tokens: tokens + cached_tokens.unwrap_or(0) + written, cached_tokens }
+                let cached_tokens = counts.cache_read.map(u64::from);
+                let prompt_tokens = tokens + cached_tokens.unwrap_or(0) + u64::from(counts.cache_written);
+                Self { prompt_tokens, cached_tokens }
             }
             // On this route vLLM always sends `cached_tokens`, but fills it in only with
             // `--enable-prompt-tokens-details`. So the value cannot be trusted.
             Route::Responses => Self { prompt_tokens: tokens, cached_tokens: None },
-            _ => Self { prompt_tokens: tokens, cached_tokens: field("\"cached_tokens\":") },
-        };
-        (usage.prompt_tokens > 0).then_some(usage)
+            _ => Self { prompt_tokens: tokens, cached_tokens: counts.cached.map(u64::from) },
+        }
     }
 }
 
 /// The hash of the response id at the start of a `/v1/responses` body.
 pub(crate) fn response_key(start: &[u8]) -> Option<u64> {
-    const NAME: &[u8] = b"\"id\":";
-    let id = start.get(memmem::find(start, NAME)? + NAME.len()..)?.trim_ascii_start().strip_prefix(b"\"")?;
-    Some(key_of(id.get(..memchr::memchr(b'"', id)?)?))
-}
-
-/// The number at the start of `text`; `None` if it reaches the end of `text`, where it may have been cut off.
-fn number(text: &[u8]) -> Option<u64> {
-    let text = text.trim_ascii_start();
-    let digits = text.get(..text.iter().position(|byte| !byte.is_ascii_digit())?)?;
-    std::str::from_utf8(digits).ok()?.parse::<u32>().ok().map(u64::from)
+    response_id(start).map(key_of)
 }
 
 #[cfg(test)]
@@ -74,7 +59,12 @@ mod tests {
         let messages = r#"{"usage":{"input_tokens":26,"cache_read_input_tokens":64}}"#;
         assert_eq!(find(Route::Messages, messages), Some((90, Some(64))));
         assert_eq!(find(Route::Responses, r#"{"usage":{"input_tokens":9,"x":{"cached_tokens":0}}}"#), Some((9, None)));
-        for none in [r#"{"text":"\"prompt_tokens\":3 "}"#, r#"{"prompt_tokens":2"#, r#"{"prompt_tokens":0}"#, ""] {
+        for none in [
+            r#"{"text":"\"prompt_tokens\":3 "}"#,
+            r#"{"usage":{"prompt_tokens":2"#,
+            r#"{"usage":{"prompt_tokens":0}}"#,
+            "",
+        ] {
             assert_eq!(find(Route::Completions, none), None, "{none}");
         }
     }

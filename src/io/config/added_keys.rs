@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 30] = [
+pub(super) const ADDED_KEYS: [&str; 31] = [
     "engines",
     "engine_tls",
     "gateway.policy",
@@ -20,6 +20,7 @@ pub(super) const ADDED_KEYS: [&str; 30] = [
     "gateway.list_ranks",
     "gateway.healthy_when_empty",
     "gateway.max_body",
+    "gateway.max_buffered",
     "gateway.keep_alive",
     "gateway.poison_ttl",
     "gateway.connect_timeout",

@@ -13,6 +13,7 @@ use super::units::{Size, Span, duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
 use crate::cores::routing::{CheckMode, HedgeMode, Policy, QueueMode, ResumeMode, Rules, Weights};
+use crate::engines::open_routes::ForwardEntry;
 
 /// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -95,7 +96,7 @@ pub(crate) struct GatewayOptions {
     pub(crate) models: Vec<String>,
     /// Further paths that clients may call on an engine.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub(crate) forward: Vec<String>,
+    pub(crate) forward: Vec<ForwardEntry>,
     /// The header in which a trusted proxy names the tenant of each request.
     pub(crate) tenant_header: Option<String>,
     /// Whether `GET /workers` has an entry for each rank.
@@ -105,6 +106,7 @@ pub(crate) struct GatewayOptions {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) healthy_when_empty: bool,
     pub(super) max_body: Option<Size>,
+    pub(super) max_buffered: Option<Size>,
     pub(super) keep_alive: Option<Span>,
     pub(super) poison_ttl: Option<Span>,
     pub(super) connect_timeout: Option<Span>,
@@ -122,6 +124,11 @@ impl GatewayOptions {
     /// images.
     pub(crate) fn max_body(&self) -> usize {
         self.max_body.map_or(32 << 20, |Size(bytes)| bytes as usize)
+    }
+
+    /// The limit on the bytes of all responses that the gateway holds back.
+    pub(crate) fn max_buffered(&self) -> usize {
+        self.max_buffered.map_or(128 << 20, |Size(bytes)| bytes as usize)
     }
 
     /// The interval between SSE keep-alive comments before a stream's first token; zero disables them.

@@ -7,6 +7,7 @@ use http_body_util::BodyExt;
 use hyper::body::{Body as _, Frame};
 
 use super::super::aborts;
+use super::super::buffered::Buffered;
 use super::super::end_guard::EndGuard;
 use super::super::headers;
 use super::super::stream_start::{StreamStart, failed_response, stream_start};
@@ -34,17 +35,27 @@ impl Call<'_> {
             false if route.is_auxiliary() || !parts.status.is_success() => 0,
             false => MAX_WHOLE,
         };
-        let mut start = Bytes::new();
+        let (mut start, mut buffered, mut may_hold) = (Bytes::new(), Buffered::default(), true);
         loop {
             let frame = rest.frame().await.transpose();
             let frame =
                 frame.map_err(|error| Cause::Disconnected.because(format!("reading the response failed: {error}")))?;
             let Some(data) = frame.and_then(|frame| frame.into_data().ok()) else { break };
+            if is_stream && let Some(calls) = &self.caller.calls {
+                calls.relay_keep_alive(&data);
+            }
             start = if start.is_empty() { data } else { append(start, &data) };
             match if is_stream { stream_start(&start) } else { StreamStart::Preamble } {
-                StreamStart::Preamble if start.len() < limit && !rest.is_end_stream() => {}
+                StreamStart::Preamble if !rest.is_end_stream() => {}
                 StreamStart::Preamble | StreamStart::Content => break,
                 StreamStart::Error(event) => return self.blame(error_response(route, &event), false),
+            }
+            // A body whose declared length does not fit flows from its first byte.
+            let to_come = if is_stream { 0 } else { rest.size_hint().lower() as usize };
+            let bytes = start.len().saturating_add(to_come);
+            if bytes > limit || buffered.resize(self.gateway, self.caller.client, bytes).is_err() {
+                may_hold = false;
+                break;
             }
         }
         if let Some(failed) = (route == Route::Responses && !is_stream).then(|| failed_response(&start)).flatten() {
@@ -55,6 +66,7 @@ impl Call<'_> {
         }
         let signs = self.target.engine.kind.and_then(|kind| kind.adapter().abort_signs).filter(|_| !is_stream);
         let is_aborted = match (route, signs) {
+            _ if !may_hold && !route.is_auxiliary() => false,
             (Route::Messages, Some(signs)) => signs.message.is_in(&start, false),
             (Route::Responses, Some(_)) => {
                 let (end, without_extras) = read_response(&start, extras.raw_output.is_some());
@@ -64,7 +76,7 @@ impl Call<'_> {
                 }
                 Box::pin(self.is_aborted(end)).await
             }
-            _ => has_abort_reason(&start),
+            _ => route.has_finish_reasons() && has_abort_reason(&start),
         };
         if is_aborted {
             let mut body = [start, collect_body(&mut rest, MAX_BUFFERED).await?].concat();
@@ -73,14 +85,14 @@ impl Call<'_> {
                 body = [guard.push(&body), guard.finish()].concat();
                 parts.headers.remove(CONTENT_LENGTH);
             }
-            let response = Some(Box::new(Response::from_parts(parts, body.into())));
+            let response = Some(Box::new(Response::from_parts(parts, buffered.release(body.into()))));
             return Err(CallError { failure: Cause::Aborted.because(ABORTED), response });
         }
         if !parts.status.is_success() {
             self.keep_error(parts.status, &start);
         }
-        let first = (!start.is_empty()).then(|| Frame::data(start));
-        Ok(Outcome::Served(Started { parts, first, rest, extras }))
+        let first = (!start.is_empty()).then(|| Frame::data(buffered.release(start)));
+        Ok(Outcome::Served(Started { parts, first, rest, extras, socket: None }))
     }
 
     async fn is_aborted(&self, end: End) -> bool {

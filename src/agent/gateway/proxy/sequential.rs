@@ -9,7 +9,7 @@ use super::super::kv::{HeldKv, KvOffer, KvOwner, SIDE_CHANNEL};
 use super::super::leases::Placed;
 use super::handover::OwnedCall;
 use super::{Attempt, Next, Proxy, await_placement};
-use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target};
+use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target, Usage};
 
 impl Proxy {
     /// Sends the prefill leg. Meanwhile it asks for a decode host if there is a `query`, and renews the lease.
@@ -44,7 +44,9 @@ impl Proxy {
         match outcome {
             Ok(Outcome::Served((response, kv))) => {
                 self.kv = kv;
-                self.read_usage(&response);
+                if let Some(usage) = Usage::find(self.route, &response) {
+                    self.record_usage(usage);
+                }
                 if asks && held.is_none() {
                     held = Some(Box::pin(await_placement(placing)).await);
                 }
@@ -83,7 +85,7 @@ impl Proxy {
         match (&outcome, &mut self.kv) {
             (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.take_back(),
             (Ok(Outcome::Served(_)), Some(kv)) => kv.has_response = true,
-            (Err(error), Some(kv)) if error.failure.cause == Cause::Connect => kv.take_back(),
+            (Err(error), Some(kv)) if error.is_unsent() => kv.take_back(),
             _ => {}
         }
         self.on_response(decode, outcome)

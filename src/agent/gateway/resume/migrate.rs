@@ -10,10 +10,11 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::super::buffered::Buffered;
 use super::super::upstream::{Read, Upstream};
-use super::ResumableStream;
 use super::continuation::{Continuation, Unusable};
 use super::find_cut::find_cut;
+use super::{Pause, ResumableStream};
 use crate::cores::routing::{Attempt, Cause, Input, Mismatch, Move, MoveCause, glance};
 
 /// A continuation gets this long to catch up, plus `TIMEOUT_FACTOR` times its expected delay.
@@ -70,11 +71,12 @@ impl ResumableStream {
         self.warm_up = Some(Box::new(WarmUp { granted, task: AbortOnDropHandle::new(task) }));
     }
 
-    pub(super) async fn finish_warm_up(&mut self, WarmUp { granted, task }: WarmUp) {
+    pub(super) async fn finish_warm_up(&mut self, WarmUp { granted, task }: WarmUp) -> Result<(), Pause> {
         match task.await.unwrap_or_else(|error| Err(error.to_string())) {
-            Ok(()) => self.migrate(Move { needs_warm_up: false, ..granted }).await,
+            Ok(()) => return Err(Pause::Move(Move { needs_warm_up: false, ..granted })),
             Err(why) => self.abandon(&granted, &why),
         }
+        Ok(())
     }
 
     pub(super) fn abandon_warm_up(&mut self, why: &str) {
@@ -146,8 +148,10 @@ impl ResumableStream {
 
 /// Reads the old engine's stream into `keep`, and adds up its tokens. Returns only if the response is complete.
 async fn hold(upstream: &mut Upstream, mut keep: impl FnMut(Read), tokens: &AtomicUsize) {
-    let mut bytes = 0;
-    while bytes < MAX_HELD_BYTES {
+    let (mut bytes, mut buffered) = (0, Buffered::default());
+    while bytes < MAX_HELD_BYTES
+        && buffered.resize(&upstream.proxy.gateway, upstream.proxy.caller.client, bytes).is_ok()
+    {
         match upstream.read().await {
             Read::Silence => {}
             Read::Frame(frame) => {

@@ -109,3 +109,9 @@ async fn a_reset_of_a_reused_connection_is_stale_and_clears_the_pool() {
     assert_eq!(stale.err().unwrap().reach, Reach::Stale);
     assert!(is_closed(&mut older).await);
 }
+
+#[test]
+fn a_lack_of_descriptors_is_not_the_engines_failure() {
+    let reach = |errno: Errno| connect_error(&io::Error::from(errno)).reach;
+    assert_eq!([Errno::MFILE, Errno::CONNREFUSED].map(reach), [Reach::NoResources, Reach::Unreached]);
+}

@@ -112,6 +112,12 @@ impl Fleet {
         self.engines.iter().filter(|it| it.is_up() || it.is_resting()).map(|engine| (engine.id, &engine.contact))
     }
 
+    /// The engines with a request's model that may still get requests, now or after a pause or a drain.
+    pub(crate) fn engines_for(&self, demand: &Demand) -> Vec<Arc<Contact>> {
+        let engines = self.engines.iter().filter(|it| it.is_up() || it.is_resting() || it.is_available());
+        engines.filter(|it| it.serves(demand)).map(|engine| engine.contact.clone()).collect()
+    }
+
     /// Forgets the prompts of an engine that has emptied its prefix cache.
     pub(crate) fn clear_prefixes(&mut self, id: EngineId) {
         self.engines

@@ -12,7 +12,7 @@ const MAX_PARTS: usize = 4_096;
 /// The choices of a request, in the order in which engines number them: those of the first prompt come first.
 #[derive(Clone, Debug)]
 pub(crate) struct Parts {
-    request: Request,
+    pub(crate) request: Request,
     prompt_field: &'static str,
     prompts: Vec<Bytes>,
     /// Choices per prompt; at least 1.

@@ -4,7 +4,9 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::cut::{Cut, CutSearch, MATCHED_CHARS, NO_CUT, Search, Tail, Withholding, last_chars};
-use super::event::{Channel, Edits, Event, Head, end_of_events, ids_in, unquote, without_prompt_ids};
+use super::event::{
+    Channel, Edits, Event, Head, end_of_events, end_of_first_event, ids_in, unquote, without_prompt_ids,
+};
 use super::shape::Shape;
 use super::splice::{Mismatch, Prompt, Splice};
 use super::text::Text;
@@ -16,6 +18,8 @@ const GROWTH_TOKENS: usize = 512;
 const MAX_TAIL_BYTES: usize = 256;
 /// The limit on one event. The first has the token ids of the prompt.
 const MAX_EVENT_BYTES: usize = 64 << 20;
+/// An event up to this size is held until it is complete, even when memory is short.
+const MAX_USUAL_EVENT_BYTES: usize = 4 << 10;
 const DONE: &str = "data: [DONE]\n\n";
 
 const NO_IDS: &str = "the engine returned no token ids";
@@ -79,6 +83,8 @@ pub struct Transcript {
     passes_abort: bool,
     /// The start of an event whose end has not arrived. The client gets only whole events.
     partial: Vec<u8>,
+    /// The current event was too large to hold, so it goes to the client unread.
+    is_overflowing: bool,
     head: Option<Head>,
     /// The shape of the last event that had a usual one. A continuation's events need more edits, so it has none.
     shape: Option<Shape>,
@@ -113,6 +119,7 @@ impl Transcript {
             text: marks.map(Text::new),
             passes_abort: false,
             partial: Vec::new(),
+            is_overflowing: false,
             head: None,
             shape: None,
             ids: Vec::new(),
@@ -146,12 +153,44 @@ impl Transcript {
         }
         let known = self.partial.len();
         self.partial.extend_from_slice(bytes);
+        if self.is_overflowing {
+            return self.relay_overflow(out);
+        }
         let Some(end) = end_of_events(&self.partial, known) else {
             return if self.partial.len() > MAX_EVENT_BYTES { Err(Interruption::TooLarge) } else { Ok(()) };
         };
         let rest = self.partial.split_off(end);
         let events = std::mem::replace(&mut self.partial, rest);
         self.relay_events(&events, out)
+    }
+
+    /// Appends all that is held back to `out`. The stream cannot be resumed afterwards, for this reason.
+    pub(crate) fn overflow(&mut self, why: &'static str, out: &mut Vec<u8>) {
+        self.give_up(why);
+        if let Some(held) = self.held.take() {
+            out.extend(held.events);
+        }
+        if self.partial.len() > MAX_USUAL_EVENT_BYTES {
+            self.is_overflowing = true;
+            self.pass_partial(out);
+        }
+    }
+
+    fn relay_overflow(&mut self, out: &mut Vec<u8>) -> Result<(), Interruption> {
+        let Some(end) = end_of_first_event(&self.partial) else {
+            self.pass_partial(out);
+            return Ok(());
+        };
+        let rest = self.partial.split_off(end);
+        out.extend(std::mem::take(&mut self.partial));
+        self.is_overflowing = false;
+        self.relay(&rest, out)
+    }
+
+    /// Passes on an incomplete event, except for the two bytes that may begin the blank line after it.
+    fn pass_partial(&mut self, out: &mut Vec<u8>) {
+        let kept = self.partial.split_off(self.partial.len().saturating_sub(2));
+        out.extend(std::mem::replace(&mut self.partial, kept));
     }
 
     fn relay_events(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
@@ -434,6 +473,22 @@ impl Transcript {
         self.held.as_ref().map(|held| held.events.len())
     }
 
+    /// The same, with the start of an incomplete event.
+    pub(crate) fn buffered_bytes(&self) -> usize {
+        self.held_bytes().unwrap_or(0) + self.partial.len()
+    }
+
+    /// An event of this stream that adds nothing to the response. There is none before its first or after its last.
+    pub(crate) fn empty_event(&self) -> Option<String> {
+        if self.is_finished || self.is_done {
+            return None;
+        }
+        let text = if self.options.route == Route::Chat { r#""delta":{}"# } else { r#""text":"""# };
+        let ids = if self.options.wants_token_ids { r#","token_ids":[]"# } else { "" };
+        let choices = format!(r#""choices":[{{"index":0,{text},"logprobs":null,"finish_reason":null{ids}}}]"#);
+        Some(self.head.as_ref()?.event(&choices))
+    }
+
     /// A cut that needs no search, for a continuation that only fills a cache.
     #[must_use]
     pub fn rough_cut(&self) -> Cut {
@@ -473,9 +528,7 @@ impl Transcript {
     /// The memory of what is kept for a continuation, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.ids.capacity() * size_of::<u32>()
-            + self.text.as_ref().map_or(0, Text::memory)
-            + self.held.as_ref().map_or(0, |held| held.events.capacity())
+        self.ids.capacity() * size_of::<u32>() + self.text.as_ref().map_or(0, Text::memory)
     }
 
     /// Whether the events so far may go to the client. Those of a continuation may not at first.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::serving::entry;
 use super::{Checks, HOUR, SECOND};
-use crate::engines::open_routes::{administrative_word, is_valid_entry};
+use crate::engines::open_routes::{ForwardEntry, administrative_word, is_valid_entry};
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
 use crate::io::config::{AgentConfig, MAX_ENGINES, Problem};
@@ -59,11 +59,11 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     let options = &config.gateway_options;
     checks.at_most("gateway.models", options.models.len(), MAX_MODELS);
     checks.at_most("gateway.forward", options.forward.len(), MAX_FORWARDED);
-    for entry in options.forward.iter().filter(|entry| !is_valid_entry(entry)) {
+    for entry in options.forward.iter().map(ForwardEntry::path).filter(|entry| !is_valid_entry(entry)) {
         let allowed = "a path such as /v1/videos, or all below one, as in /v1/videos/*, without a query, escapes or ..";
         checks.refuse("gateway.forward", format!("found {:?}, allowed {allowed}", format!("{entry:.80}")));
     }
-    for entry in &options.forward {
+    for entry in options.forward.iter().map(ForwardEntry::path) {
         if let Some(word) = entry.strip_suffix("/*").and_then(administrative_word) {
             let problem = format!("opens nothing, because `{word}` marks a route that administers an engine");
             checks.refuse("gateway.forward", format!("found {entry:.80}, which {problem}; list each exact path"));
@@ -71,6 +71,9 @@ fn gateway(checks: &mut Checks, config: &AgentConfig) {
     }
     if let Some(Size(bytes)) = options.max_body {
         checks.size_between("gateway.max_body", bytes, 1 << 10, 1 << 30);
+    }
+    if let Some(Size(bytes)) = options.max_buffered {
+        checks.size_between("gateway.max_buffered", bytes, 1 << 10, 1 << 40);
     }
     if let Some(name) = options.tenant_header.as_ref().filter(|name| !is_tenant_header(name)) {
         let allowed = "the name of a header that holds no key, such as x-tenant-id";

@@ -93,3 +93,19 @@ fn a_parser_may_be_silent_for_long_only_before_a_tool_call() {
         assert_eq!(stream.move_to(&Engine { script, ..engine("One") }), expected, "{rest}");
     }
 }
+
+#[test]
+fn an_overflow_within_an_event_loses_no_byte() {
+    for end in ["\n\n", "\r\n\r\n"] {
+        let events = format!("data: {{\"id\":\"{}\"}}{end}data: [DONE]{end}", "a".repeat(5_000));
+        for (at, size) in (5_010..events.len()).flat_map(|at| [(at, 1), (at, 100)]) {
+            let (mut transcript, mut sent) = (holding(&json!({}), &engine(CALL)).transcript, Vec::new());
+            let (before, after) = events.as_bytes().split_at(at);
+            transcript.relay(before, &mut sent).unwrap();
+            transcript.overflow("memory is short", &mut sent);
+            assert!(transcript.buffered_bytes() < 20);
+            after.chunks(size).for_each(|frame| transcript.relay(frame, &mut sent).unwrap());
+            assert!(sent == events.as_bytes() && transcript.is_done(), "{at}, {size}");
+        }
+    }
+}

@@ -1,0 +1,71 @@
+//! Keeps a stream from being quieter than its engine.
+//!
+//! Proxies time the gaps between bytes, and some clients those between events. So whenever the gateway drops or holds
+//! what an engine has sent, the client gets something in its place, unless real output follows within [`DELAY`].
+
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use tokio::time::{Sleep, sleep};
+
+/// The most that the gateway adds to a gap in a stream.
+pub(super) const DELAY: Duration = Duration::from_millis(500);
+
+/// What the client would have got without the gateway.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Withheld {
+    Bytes,
+    Event,
+}
+
+#[derive(Default)]
+pub(super) struct Heartbeat {
+    withheld: Option<Withheld>,
+    /// It starts only once the stream has to wait, which it seldom does with something withheld.
+    timer: Option<Pin<Box<Sleep>>>,
+}
+
+impl Heartbeat {
+    pub(super) fn record_withheld(&mut self, withheld: Withheld) {
+        self.withheld = self.withheld.max(Some(withheld));
+    }
+
+    /// Records bytes that go to the client. A comment does not make up for an event.
+    pub(super) fn record_sent(&mut self, bytes: &[u8]) {
+        if self.withheld != Some(Withheld::Event) || memchr::memmem::find(bytes, b"data:").is_some() {
+            *self = Self::default();
+        }
+    }
+
+    /// Completes when a heartbeat is due. Poll it whenever the stream waits for its engine.
+    pub(super) fn poll_due(&mut self, context: &mut Context<'_>) -> Poll<Withheld> {
+        let Some(withheld) = self.withheld else { return Poll::Pending };
+        ready!(self.timer.get_or_insert_with(|| Box::pin(sleep(DELAY))).as_mut().poll(context));
+        *self = Self::default();
+        Poll::Ready(withheld)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    async fn due(heartbeat: &mut Heartbeat) -> Option<Withheld> {
+        tokio::time::timeout(2 * DELAY, std::future::poll_fn(|context| heartbeat.poll_due(context))).await.ok()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_heartbeat_is_due_unless_the_client_has_got_as_much_meanwhile() {
+        for (withheld, sent, expected) in [
+            (Withheld::Bytes, ": comment", None),
+            (Withheld::Event, ": comment", Some(Withheld::Event)),
+            (Withheld::Event, "data: {}", None),
+        ] {
+            let mut heartbeat = Heartbeat::default();
+            heartbeat.record_withheld(withheld);
+            heartbeat.record_sent(sent.as_bytes());
+            assert_eq!([due(&mut heartbeat).await, due(&mut heartbeat).await], [expected, None]);
+        }
+    }
+}
