@@ -15,6 +15,7 @@ from pathlib import Path
 
 import coding_agents
 import fleet
+import gaps
 import gateway
 import libraries
 import script
@@ -26,6 +27,8 @@ CONTEXT = 262144
 HOLD = "gateway.hold_tool_calls=true"
 # In milliseconds. An abort has to reach the engine before the response ends.
 TOKEN_MS: dict[Fault, int] = {cut: 2, kill: 10, abort: 25}
+# A tool call has to take several times the tolerance for gaps.
+GAP_TOKEN_MS = 80
 SWEEP_AT_ONCE = 4
 
 
@@ -110,11 +113,22 @@ class Rig:
                 is_same = proxied is not None and proxied == direct
                 self.report(f"{route}, unbroken", "same" if is_same else "differs", f"{proxied} {direct}", is_same)
         for route, settings in [*((route, []) for route in libraries.ROUTES), ("chat", [HOLD])]:
+            await self.compare_gaps(route, settings)
             for case in (case for case in CASES if route in case.routes):
                 async with self.seam(case.fault, *settings) as url:
                     verdict, detail, _ = await self.ask(url, route, case, case.marks)
                 expected = "survives" if route == "chat" and (case.moves or settings) else "broken"
                 self.report(f"{route}{', held' if settings else ''}: {case.name}", verdict, detail, verdict == expected)
+
+    async def compare_gaps(self, route: str, settings: Sequence[str]) -> None:
+        """A stream must not be quieter through the gateway than straight from its engine."""
+        async with self.seam(cut, *settings) as url:
+            for engine in self.engines:
+                engine.set_factor(GAP_TOKEN_MS)
+            both = [asyncio.to_thread(gaps.longest, it, route) for it in (self.engines[0].url, url)]
+            direct, proxied = await asyncio.gather(*both)
+        what, is_quieter = f"{route}{', held' if settings else ''}: longest gap", proxied.exceed(direct)
+        self.report(what, "longer" if is_quieter else "same", f"{proxied}, and directly {direct}", not is_quieter)
 
     async def sweep(self) -> None:
         """Cuts a held chat after each event in turn. At temperature 0 it must equal the unbroken one."""
@@ -176,6 +190,7 @@ def main() -> None:
     args = parser.parse_args()
     flags = ["--reasoning-parser", "qwen3", "--enable-auto-tool-choice", "--no-async-scheduling"]
     flags += ["--stream-interval", "1", *(["--enable-prompt-token-ids"] if fleet.needs_ids_flag() else [])]
+    flags += ["--sse-keep-alive-interval", "1"]
     flaws = 0
     with fleet.launching(args.installed, ["--preload"]) as launcher, asyncio.Runner() as runner:
         for name in args.parsers:
