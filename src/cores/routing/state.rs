@@ -83,8 +83,8 @@ pub(crate) struct RequestState {
     overloads: u32,
     /// An engine has responded that it does not have the model.
     is_model_missing: bool,
-    /// The engine whose error response the client gets if there is no further attempt.
-    error_from: Option<EngineId>,
+    /// The engine whose error response the client gets if there is no further attempt, and the first one's time.
+    error_from: Option<(EngineId, Mono)>,
     outcome: Outcome,
     /// No attempt starts before this time.
     not_before: Mono,

@@ -1,10 +1,13 @@
 //! Whether engines can serve now or soon: the gateway's readiness check, and the wait of a request that finds none.
 
-use super::{Dispatcher, Engine, EngineId, Exclusions, Fleet};
+use super::{Dispatcher, Engine, EngineId, Exclusions, Fleet, MAX_OPEN_MS};
 use crate::base::core::Mono;
 use crate::base::model::Role;
 use crate::cores::routing::Demand;
 use crate::engines::State;
+
+/// An engine that has slept for this many milliseconds is taken for a spare, which will not wake soon.
+const SPARE_AFTER_MS: u64 = 300_000;
 
 impl Dispatcher<'_> {
     /// Asks for the [`wanted_polls`](Self::wanted_polls).
@@ -42,12 +45,25 @@ impl Fleet {
 
     /// Whether an engine for the request is expected back: it is paused or asleep, or its identity is being checked.
     ///
-    /// `error_from` has answered the request with an error. While that engine serves, the others may be spares that
-    /// sleep for hours, so the error is not held for them.
-    pub(crate) fn expects_engine(&self, demand: &Demand, excluded: &Exclusions, error_from: Option<EngineId>) -> bool {
-        let has_response = error_from.and_then(|id| self.engines.by_id(id)).is_some_and(Engine::is_serving);
+    /// `error_from` has an engine that has answered the request with an error, and the time. While that engine serves,
+    /// the error is held for a sleeping one only as long as an ejection lasts, and not at all for a spare.
+    pub(crate) fn expects_engine(
+        &self,
+        demand: &Demand,
+        excluded: &Exclusions,
+        error_from: Option<(EngineId, Mono)>,
+    ) -> bool {
+        let is_worth_waiting = |resting: &Engine| match error_from {
+            Some((id, since))
+                if !resting.status.is_paused && self.engines.by_id(id).is_some_and(Engine::is_serving) =>
+            {
+                self.now.ms_since(since) < MAX_OPEN_MS
+                    && resting.down_since.is_none_or(|asleep| self.now.ms_since(asleep) < SPARE_AFTER_MS)
+            }
+            _ => true,
+        };
         let mut engines = self.engines.iter().filter(|engine| !excluded.covers_engine(engine.id));
-        engines.any(|it| (it.is_resting() && !has_response || it.is_awaited(self.now)) && it.serves(demand))
+        engines.any(|it| (it.is_resting() && is_worth_waiting(it) || it.is_awaited(self.now)) && it.serves(demand))
     }
 
     /// The time after which the engines that are down need another poll before a request is refused; `None` if each has

@@ -64,9 +64,10 @@ impl RequestState {
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
         self.readmit(fleet, self.failed_at);
         self.failed_at = fleet.now;
+        let since = self.error_from.map_or(fleet.now, |(_, since)| since);
         self.error_from = match failure.cause {
-            Cause::ServerError => Some(target.endpoint.engine),
-            Cause::Unsupported if !is_prefill => Some(target.endpoint.engine),
+            Cause::ServerError => Some((target.endpoint.engine, since)),
+            Cause::Unsupported if !is_prefill => Some((target.endpoint.engine, since)),
             _ => None,
         };
 

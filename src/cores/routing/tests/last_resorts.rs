@@ -90,10 +90,17 @@ fn a_retry_waits_for_an_engine_that_is_asleep_and_the_tokenizer_does_not() {
 }
 
 #[test]
-fn an_error_response_is_not_held_for_an_engine_that_is_asleep() {
+fn an_error_response_is_held_briefly_for_a_sleeping_engine_and_not_for_a_spare() {
     let spare = EngineStatus { state: State::Asleep, ..worker() };
     let mut gateway = Gateway::direct([("w0", worker()), ("w1", spare)]);
-    let request = gateway.begin(&short(), "aggregated w0");
+    let mut recent = gateway.clone();
+    let request = recent.begin(&short(), "aggregated w0");
+    assert_eq!(recent.next(request, server_error(0)), "wait");
+    assert_eq!(recent.at(29_000).hand_off(), NOBODY);
+    assert_eq!(recent.at(30_000).hand_off(), [request]);
+    assert_eq!([(); 2].map(|()| recent.next(request, server_error(0))), ["aggregated w0", "502 engines_failed"]);
+
+    let request = gateway.at(300_000).begin(&short(), "aggregated w0");
     assert_eq!(gateway.clone().next(request, failed(Cause::Unsupported)), "503 no_engine");
     let mut failing = gateway.clone();
     let steps = [(); 3].map(|()| failing.next(request, server_error(0)));
