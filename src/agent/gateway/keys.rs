@@ -71,6 +71,10 @@ impl Keys {
                     "line {line}: a word of the name looks like a key, so the client is shown as {label} \
                      (check the order NAME KEY and the line breaks, or rename the client)"
                 ));
+            } else if name == "export" && secret.trim_end_matches('=').contains('=') {
+                keys.warnings.push(format!(
+                    "line {line}: this is a shell assignment, so its variable counts as part of the key (write NAME KEY)"
+                ));
             } else if secret.contains([',', ';'])
                 || secret.split(is_separator).filter(|word| word.len() >= MIN_KEY).count() > 1
             {

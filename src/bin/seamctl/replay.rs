@@ -212,6 +212,9 @@ impl Replay {
             classes::note(),
             price::text(summary),
         ));
+        if summary.strict_requests == 0 && summary.neither_requests > 0 {
+            text.push_str("Warning: no workload_type is a strict class, so there are no strict figures.\n");
+        }
         if summary.unlisted_alternates > 0 {
             text.push_str(&format!(
                 "Note: in {}, alternate_count differs from the number of other rows; the rows were used.\n",

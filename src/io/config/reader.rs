@@ -9,6 +9,7 @@ use toml::Spanned;
 use toml::de::{DeArray, DeTable, DeValue};
 
 use super::added_keys::ADDED_KEYS;
+use super::units::duration;
 use super::{ConfigError, Problem, unknown_key};
 
 /// Maximum size of a configuration file, in bytes.
@@ -84,7 +85,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
             .map(|error| Problem {
                 line: error.span().map(|span| line_of(text, span.start)),
                 key: String::new(),
-                detail: error.message().to_owned(),
+                detail: explain_syntax(error.message(), text, error.span()),
             })
             .collect();
         return Err(ConfigError { origin: origin.to_owned(), problems });
@@ -207,6 +208,22 @@ fn locate(root: &Spanned<DeTable<'_>>, key: &str) -> Option<usize> {
     at
 }
 
+/// Adds to a syntax error the character of its line that only looks like a space or a quote, if there is one.
+fn explain_syntax(message: &str, text: &str, span: Option<Range<usize>>) -> String {
+    let line = span.and_then(|span| text.trim_start_matches('\u{feff}').lines().nth(line_of(text, span.start) - 1));
+    for letter in line.unwrap_or_default().chars().take_while(|letter| *letter != '#') {
+        let name = match letter {
+            '\u{a0}' | '\u{202f}' => "a no-break space",
+            '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{feff}' => "an invisible character",
+            '\u{2018}'..='\u{201f}' => "a typographic quote",
+            _ if letter.is_whitespace() && !letter.is_ascii() => "a special space",
+            _ => continue,
+        };
+        return format!("{message}; the line has {name} (U+{:04X}), so type it again", u32::from(letter));
+    }
+    message.to_owned()
+}
+
 /// Rewrites a serde error for operators. An unknown key gets a suggestion of the nearest known one.
 fn explain(message: &str, key: &str, found: &str) -> String {
     let leaf = key.rsplit('.').next().unwrap_or(key);
@@ -235,7 +252,15 @@ fn explain(message: &str, key: &str, found: &str) -> String {
     if let Some((_, expected)) = message.split_once(", expected ") {
         let number = found.trim_matches('"').trim();
         if kind(expected).contains("number") && found.starts_with('"') && number.parse::<f64>().is_ok() {
-            return format!("found {found}, allowed {}: write {number} without quotes", kind(expected));
+            // The key's own range may be narrower than its type's.
+            let kind = if kind(expected).contains("whole") { "a whole number" } else { "a number" };
+            return format!("found {found}, allowed {kind}: write {number} without quotes");
+        }
+        if expected == duration::EXPECTED && found.parse::<f64>().is_ok_and(|seconds| seconds >= 0.0) {
+            return format!("found {found}, allowed {expected}: for seconds, write \"{found}s\"");
+        }
+        if expected == "a sequence" && found == "a table" {
+            return format!("found a table, allowed an array: for an array of tables, write [[{key}]]");
         }
         return format!("found {found}, allowed {}", kind(expected));
     }
@@ -274,4 +299,22 @@ fn show(value: &DeValue<'_>) -> String {
 
 fn line_of(text: &str, offset: usize) -> usize {
     text.bytes().take(offset).filter(|byte| *byte == b'\n').count() + 1
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::io::config::AgentConfig;
+
+    #[test]
+    fn a_refusal_says_what_to_type() {
+        for (text, expected) in [
+            ("[gateway]\nretries\u{a0}= 2", "a no-break space (U+00A0)"),
+            ("[gateway]\nwait = 120", "write \"120s\""),
+            ("[engines]\nurl = 'http://127.0.0.1:1'", "write [[engines]]"),
+            ("[gateway]\nretries = '2'", "allowed a whole number: write 2 without quotes"),
+        ] {
+            let error = AgentConfig::from_toml(text, "a.toml").unwrap_err().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
 }

@@ -8,12 +8,13 @@ use super::{TraceError, TraceFormat, TraceRequest};
 use crate::base::codec::parse_integer;
 
 /// The columns that identify each format: arrival time, input tokens and output tokens.
-const FORMATS: [(TraceFormat, [&str; 3]); 5] = [
+const FORMATS: [(TraceFormat, [&str; 3]); 6] = [
     (TraceFormat::Azure, ["TIMESTAMP", "ContextTokens", "GeneratedTokens"]),
     (TraceFormat::BurstGpt, ["Timestamp", "Request tokens", "Response tokens"]),
     (TraceFormat::ServeGen, ["timestamp", "input_tokens", "output_tokens"]),
     (TraceFormat::ServeGen, ["timestamp", "text_tokens", "output_tokens"]),
     (TraceFormat::ServeGen, ["arrival_s", "input_tokens", "output_tokens"]),
+    (TraceFormat::ServeGen, ["timestamp", "prompt_tokens", "completion_tokens"]),
 ];
 /// Columns that add to `text_tokens`: lists of the tokens of each image, audio clip and video in the prompt.
 const MEDIA: [&str; 3] = ["image_tokens", "audio_tokens", "video_tokens"];
@@ -44,12 +45,18 @@ impl Table {
                 return Ok((format, Self { lines, fields, names, columns, media }));
             }
         }
+        let header: Vec<&str> = (0..fields.len()).map(|at| fields.get(at)).collect();
+        for (_, names) in FORMATS {
+            if let [missing] = Vec::from_iter(names.into_iter().filter(|name| column(name).is_none()))[..] {
+                let allowed = format!("a header that also has the column {missing}");
+                return Err(lines.malformed("the first line", &header.join(","), &allowed));
+            }
+        }
         let mut allowed = "JSON lines (Mooncake, Qwen-Bailian), or a CSV header with".to_owned();
         for (at, (format, names)) in FORMATS.iter().enumerate() {
             let or = if at == 0 { "" } else { ", or" };
             allowed += &format!("{or} {} ({})", names.join(", "), format.as_str());
         }
-        let header: Vec<&str> = (0..fields.len()).map(|at| fields.get(at)).collect();
         Err(lines.malformed("the first line", &header.join(","), &allowed))
     }
 
@@ -100,4 +107,18 @@ fn sum_of(list: &str) -> Option<u64> {
         let number = item.strip_prefix("np.int64(").and_then(|rest| rest.strip_suffix(')'));
         sum.checked_add(parse_integer(number.unwrap_or(item))?)
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::io::trace::TraceReader;
+
+    #[test]
+    fn openai_column_names_are_read_and_a_missing_column_is_named() {
+        let open = |text: &'static str| TraceReader::from_reader("t.csv", text.as_bytes());
+        let request = open("timestamp,prompt_tokens,completion_tokens\n0,7,3\n").unwrap().next().unwrap().unwrap();
+        assert_eq!((request.input_tokens, request.output_tokens), (7, 3));
+        let error = open("timestamp,prompt_tokens\n0,7\n").err().unwrap().to_string();
+        assert!(error.ends_with("also has the column completion_tokens"), "{error}");
+    }
 }

@@ -161,8 +161,8 @@ fn is_row(line: &[&str]) -> bool {
 fn guess_file_kind(header: &[&str]) -> String {
     let has = |name: &str| header.contains(&name);
     let start: String = header.join(",").chars().take(40).collect();
-    if has("ContextTokens") || has("input_tokens") || has("Request tokens") {
-        "a trace of request lengths, without pool metrics".to_owned()
+    if has("ContextTokens") || has("input_tokens") || has("prompt_tokens") || has("Request tokens") {
+        "a trace of request lengths (for seamctl compare --trace)".to_owned()
     } else if start.chars().any(|letter| letter.is_control() && letter != '\t') {
         "binary data".to_owned()
     } else {

@@ -16,12 +16,13 @@ pub const TOLERANT_UP_TO: f64 = 0.35;
 
 /// Whether a class is one of [`STRICT_CLASSES`].
 pub(super) fn is_strict(workload: &Workload) -> bool {
-    STRICT_CLASSES.contains(&workload.name.as_str())
+    STRICT_CLASSES.iter().any(|class| class.eq_ignore_ascii_case(workload.name.as_str()))
 }
 
 /// Whether a class is not strict and tolerates a degraded path.
 pub(super) fn is_tolerant(workload: &Workload) -> bool {
-    let tolerant = workload.name.as_str() == TOLERANT_CLASS || workload.effective_criticality() <= TOLERANT_UP_TO;
+    let tolerant = workload.name.as_str().eq_ignore_ascii_case(TOLERANT_CLASS)
+        || workload.effective_criticality() <= TOLERANT_UP_TO;
     tolerant && !is_strict(workload)
 }
 

@@ -131,11 +131,11 @@ fn trace_errors_give_file_line_and_column() {
         ),
         (
             "TIMESTAMP,ContextTokens,GeneratedTokens\n".into(),
-            "t.csv, line 1, the first line: found a trace of request lengths, without pool metrics, allowed a CSV",
+            "t.csv, line 1, the first line: found a trace of request lengths (for seamctl compare --trace), allowed a CSV",
         ),
         (
             "Timestamp,Model,Request tokens,Response tokens\n".into(),
-            "t.csv, line 1, the first line: found a trace of request lengths, without pool metrics, allowed a CSV",
+            "t.csv, line 1, the first line: found a trace of request lengths (for seamctl compare --trace), allowed a CSV",
         ),
         ("\u{1}\u{0}seam".into(), "t.csv, line 1, the first line: found binary data, allowed a CSV request trace"),
         ("a,b\n1,2\n".into(), "t.csv, line 1, the first line: found \"a,b\", allowed a CSV request trace"),
