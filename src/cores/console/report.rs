@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::Cell;
 use crate::base::api::EngineLine;
 use crate::base::model::{DecisionId, NodeName, Outcome, PathState, Reason, RequestId, WorkloadName};
-use crate::cores::policy::record::DecisionRecord;
+use crate::cores::policy::record::{CandidateRecord, DecisionRecord};
 
 /// Milliseconds for which an agent keeps its events.
 pub const HISTORY_MS: u64 = 3_600_000;
@@ -127,7 +127,8 @@ impl Refusal {
     /// Extracts the refusal from a decision record.
     #[must_use]
     pub fn of(record: &DecisionRecord, goes_on: bool) -> Self {
-        let named = record.candidates.iter().filter_map(|one| Some((one.target.node.clone()?, one.code)));
+        let reason = |one: &CandidateRecord| if one.is_on_trial() { Reason::RejectedPoolState } else { one.code };
+        let named = record.candidates.iter().filter_map(|one| Some((one.target.node.clone()?, reason(one))));
         let mut hosts: Vec<_> = named.collect();
         hosts.sort_by(|one, other| one.0.cmp(&other.0));
         hosts.dedup_by(|one, other| one.0 == other.0);

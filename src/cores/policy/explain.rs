@@ -74,6 +74,9 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
     };
     let name = name(record, chosen);
     let why = match record.outcome {
+        Outcome::Admitted if record.candidates.iter().any(|other| has_lost_on_cost(other, chosen)) => {
+            "it is healthy, and costs less than others that are as healthy".to_owned()
+        }
         Outcome::Admitted => "it is healthy, and no admissible candidate is healthier".to_owned(),
         Outcome::AdmittedDespiteDegradation if chosen.path_state == PathState::Healthy => {
             format!("no path has fresh telemetry, and class {} does not require it", record.workload.name)
@@ -92,6 +95,11 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
         Outcome::NoAdmissiblePool => "it was used even though no candidate was admissible".to_owned(),
     };
     format!("{name} was chosen: {why}")
+}
+
+fn has_lost_on_cost(candidate: &CandidateRecord, chosen: &CandidateRecord) -> bool {
+    let costs = cost_text::recorded_cost_ms(candidate).zip(cost_text::recorded_cost_ms(chosen));
+    candidate.skipped_reason == Some(Skipped::SlowerQuote) && costs.is_some_and(|(own, best)| own > best)
 }
 
 /// Whether the candidate is a last resort only because its engine is slow.
@@ -263,6 +271,9 @@ fn refusal(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     };
     match candidate.code {
         Reason::RejectedCapacity if observed < limit => format!("{observed} KV bytes free < {limit} requested"),
+        Reason::RejectedCapacity if candidate.is_on_trial() => {
+            "its path is on trial after a failed transfer, and takes one request at a time".to_owned()
+        }
         Reason::RejectedCapacity => format!("full: {observed} active ≥ capacity {limit}"),
         Reason::RejectedPoolState => {
             format!("state {} admits no traffic, severity {observed:.2} > {limit:.2}", candidate.path_state)

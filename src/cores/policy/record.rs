@@ -183,6 +183,15 @@ pub struct CandidateRecord {
     pub skipped_reason: Option<Skipped>,
 }
 
+impl CandidateRecord {
+    /// Whether the capacity that it lacks is that of a path on trial, and not its host's.
+    pub(crate) fn is_on_trial(&self) -> bool {
+        self.code == Reason::RejectedCapacity
+            && (self.observed, self.limit) == (Some(1.0), Some(1.0))
+            && self.capacity.max_capacity > 1
+    }
+}
+
 /// The session capacity of a candidate's host.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct CapacityRecord {
