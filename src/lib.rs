@@ -59,6 +59,7 @@ pub mod unstable {
     pub use crate::base::stats::quantile;
     #[cfg(feature = "agent")]
     pub use crate::compat::log_filter::with_moved_modules;
+    pub use crate::cores::console::engines::gateway_overview;
     pub use crate::cores::console::unknown::{AssumedGbps, known_kv_bytes};
     #[cfg(feature = "agent")]
     pub use crate::engines::mock;

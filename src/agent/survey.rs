@@ -1,6 +1,6 @@
 //! Measures a fleet once, with the parts of a gateway that poll and check engines. It binds no socket and writes no file.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use super::parts::Parts;
 use crate::base::model::NodeName;
 use crate::cores::routing::{CheckReport, EngineView, Input};
 use crate::engines::EngineStatus;
+use crate::engines::copy_prompt::PromptKind;
 use crate::io::config::{AgentConfig, OPEN_GATEWAY};
 use crate::io::metrics::Metrics;
 
@@ -24,6 +25,9 @@ const POLLS_SHARE: f64 = 0.2;
 const CHECKS_SHARE: f64 = 0.7;
 const REFRESH_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The `engine.kv_bytes_per_token` that stands for an unknown size. Its default is the true size of some models.
+pub const UNKNOWN_TOKEN_BYTES: u64 = 1;
+
 /// Everything that was measured.
 pub(crate) struct Survey {
     pub(crate) engines: Vec<(EngineView, Arc<EngineStatus>)>,
@@ -31,6 +35,12 @@ pub(crate) struct Survey {
     pub(crate) busy: BTreeSet<NodeName>,
     pub(crate) checks: CheckReport,
     pub(crate) log: ProbeLog,
+    /// The kinds of prompts that all engines of a model fail, although they pass short ones.
+    pub(crate) failing_kinds: BTreeSet<(String, PromptKind)>,
+    /// The KV fetches that each engine has counted as failed meanwhile, if any.
+    pub(crate) failed_fetches: BTreeMap<NodeName, u64>,
+    /// The bytes of KV cache per token, for the engines whose metrics or settings give that.
+    pub(crate) token_bytes: BTreeMap<NodeName, u64>,
     /// The pairs that the router finds gray.
     pub(crate) slow_pairs: BTreeSet<(NodeName, NodeName)>,
     /// A sentence for each prefill or decode engine that fits no partner.
@@ -67,6 +77,10 @@ pub(crate) async fn run(
     progress("Reading the engines' settings", 0);
     let first_views = parts.direct.first_statuses(limit.mul_f64(POLLS_SHARE)).await;
 
+    let failed_fetches_of = |name: &NodeName| Some(parts.direct.status(name)?.transfer_failures?.failed);
+    let failed_before =
+        Vec::from_iter(first_views.iter().filter_map(|it| Some((&it.name, failed_fetches_of(&it.name)?))));
+
     // The survey opens no port for clients.
     let mut notes = Vec::from_iter(config.warnings.iter().filter(|warning| *warning != OPEN_GATEWAY).cloned());
     let listed = config.direct_engines();
@@ -84,6 +98,9 @@ pub(crate) async fn run(
     let is_checking = || router.check_report(None).is_pending && began.elapsed() < limit.mul_f64(CHECKS_SHARE);
     report_while("Checking their output", &is_checking).await;
     let checks = router.check_report(None);
+    let failing_kinds = router.read(|fleet, _| {
+        fleet.checker().failing_kinds().into_keys().map(|(model, kind)| (model.to_owned(), kind)).collect()
+    });
 
     let is_timing_complete = tokio::select! {
         timed = timeout_at(began + limit, prober.time_all()) => timed.is_ok(),
@@ -105,5 +122,23 @@ pub(crate) async fn run(
     let dropped = listed.iter().filter(|spec| parts.direct.status(&spec.name).is_none());
     notes.extend(dropped.map(|spec| format!("duplicate engine {}: an earlier URL has the same address", spec.address)));
     notes.extend(parts.direct.discovery.notes());
-    Ok(Survey { engines, busy, checks, log, slow_pairs, mismatches, notes, is_timing_complete })
+    let failed = failed_before
+        .into_iter()
+        .filter_map(|(name, before)| Some((name.clone(), failed_fetches_of(name)?.checked_sub(before)?)));
+    let failed_fetches = failed.filter(|(_, count)| *count > 0).collect();
+    let sizes = engines.iter().map(|(view, status)| (view.name.clone(), status.load.bytes_per_token));
+    let token_bytes = sizes.filter(|(_, bytes)| *bytes > UNKNOWN_TOKEN_BYTES).collect();
+    Ok(Survey {
+        engines,
+        busy,
+        checks,
+        log,
+        failing_kinds,
+        failed_fetches,
+        token_bytes,
+        slow_pairs,
+        mismatches,
+        notes,
+        is_timing_complete,
+    })
 }

@@ -7,7 +7,10 @@
 //!
 //! This module does no I/O and is off the request path: `agent/console` queries the hosts and applies the orders.
 //! The web page and `seamctl` display the text built here.
+#![cfg_attr(not(feature = "agent"), allow(dead_code, unused_imports, reason = "only the agent collects reports"))]
 
+pub(crate) mod engines;
+mod evidence;
 pub(crate) mod failures;
 mod findings;
 pub(crate) mod found;
@@ -24,11 +27,14 @@ pub(crate) mod traffic;
 pub(crate) mod unknown;
 mod why;
 
+pub(crate) use evidence::Evidence;
 pub use findings::{Finding, Level};
 pub use host::{Condition, Host};
 pub use order::{BadOrder, MAX_REASON, OrderLine, OrderRequest, Ordered};
 pub use overview::{Answer, Heard, Overview, Row};
 pub use paths::{Cell, Doubt, PathDetail, Paths, reading};
+pub(crate) use paths::{CellReading, Readings};
+pub(crate) use registry::EVERY_INCARNATION;
 pub use registry::{Book, MAX_ORDERS, Taken};
 pub use report::{Decided, Decisions, HISTORY_MS, Happening, Kind, Refusal, Report, Traffic};
 pub use text::{clock, names};

@@ -20,6 +20,7 @@ mod copy_on_write;
 mod cost;
 mod decision;
 mod demand;
+mod diagnosis;
 mod explain;
 mod fleet;
 mod input_fields;
@@ -48,6 +49,8 @@ pub use check_report::{CheckReport, Finding, LastResult, ModelResults, NotExclud
 pub use class::Class;
 pub use decision::{Decision, EndpointName};
 pub use demand::{Demand, Lookup, Unsplittable};
+pub use diagnosis::Diagnosis;
+pub(crate) use diagnosis::{Coverage, Topic};
 pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(crate) use fleet::{CacheView, Exclusions};

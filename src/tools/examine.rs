@@ -14,9 +14,11 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::agent::StartError;
 use crate::agent::gateway::Probes;
+pub use crate::agent::survey::UNKNOWN_TOKEN_BYTES;
 use crate::agent::survey::{self, Survey};
 use crate::base::model::NodeName;
 use crate::cores::routing::{EngineView, Finding, Grade, Part};
+use crate::engines::copy_prompt::PromptKind;
 use crate::engines::{EngineStatus, State};
 use crate::io::config::AgentConfig;
 pub use report::{Answers, EngineResult, Examination, Output, PairResult, Speed};
@@ -63,7 +65,12 @@ fn engine(survey: &Survey, view: &EngineView, status: &EngineStatus) -> EngineRe
     // An engine is as bad as its worst rank. If it serves only in pairs, a failure may be its partner's.
     let worst_rank = aggregated.iter().map(|(_, probes)| output_of(&[probes])).max();
     let best_pair = split.iter().map(|(_, probes)| output_of(&[probes])).min();
-    let output = if is_wrong { Output::Wrong } else { worst_rank.or(best_pair).unwrap_or(Output::Unchecked) };
+    let fails_cache_hits = model.is_some_and(|it| survey.failing_kinds.contains(&(it.id.clone(), PromptKind::Cached)));
+    let output = match worst_rank.or(best_pair) {
+        _ if is_wrong => Output::Wrong,
+        Some(Output::Right) if fails_cache_hits => Output::Doubtful,
+        output => output.unwrap_or(Output::Unchecked),
+    };
     let sample = aggregated.iter().chain(&split).find_map(|(_, probes)| probes.sample.clone());
     let count = |grade| aggregated.iter().filter_map(|(_, probes)| probes.grades.get(&Some(grade))).sum();
     EngineResult {
@@ -117,11 +124,19 @@ fn pairs(survey: &Survey) -> Vec<PairResult> {
     let pair = |((prefill, decode), probes): ((&NodeName, &NodeName), Vec<&Probes>)| {
         let is_wrong = findings(survey).any(|it| it.part != Part::Model && it.covers(Some(prefill), Some(decode)));
         let sender = survey.engines.iter().find(|(view, _)| view.name == *prefill);
+        let transfer = speed::of_transfers(&probes);
+        let bytes = survey
+            .token_bytes
+            .get(decode)
+            .zip(speed::timed_tokens(&probes))
+            .map(|(each, tokens)| *each as f64 * tokens as f64);
         PairResult {
             prefill: prefill.clone(),
             decode: decode.clone(),
             output: if is_wrong { Output::Wrong } else { output_of(&probes) },
-            transfer: speed::of_transfers(&probes),
+            gigabytes_per_s: bytes.zip(transfer.as_ref()).map(|(bytes, speed)| bytes / speed.ms / 1e6),
+            transfer,
+            times_computing: None,
             includes_prefill: sender.is_some_and(|(_, status)| status.pairing.connector.is_concurrent()),
         }
     };

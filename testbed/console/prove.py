@@ -18,10 +18,8 @@ from watching import Watching, shows_only_engines
 
 SHOTS = Path("target/console")
 MARKUP = "<img src=x onerror=alert(1)><b>&amp;"
-SLOW_HOST = re.compile(rf"{SLOW} is slow for everybody since \d\d:\d\d: drain it")
-VERDICT = re.compile(
-    rf"{SLOW_NIC} on {SLOW} runs at 100 of 400 Gb/s since \d\d:\d\d, and the host is slow for everybody: drain it"
-)
+SLOW_HOST = re.compile(rf"the network to {SLOW} is slow since \d\d:\d\d")
+VERDICT = re.compile(rf"{SLOW_NIC} on {SLOW} runs at 100 of 400 Gb/s since \d\d:\d\d")
 # Violations observed in any page.
 problems: list[str] = []
 
@@ -51,7 +49,7 @@ def finds_what_is_wrong(page: Page) -> None:
     expect(page.locator("#hosts")).not_to_contain_text("full")
     expect(page.locator("#history")).to_contain_text(f"{RECOVERING} started")
     cell = page.locator(f'[data-key="{PREFILL[0]}>{SLOW}"]')
-    expect(cell).to_contain_text(re.compile(rf"gray.*since .*{SLOW}'s fault.*bandwidth"))
+    expect(cell).to_contain_text(re.compile(rf"gray.*since .*{SLOW}'s fault.*p99.*GFS"))
     cell.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text("gray failure score")
     expect(page.locator(".samples i").first).to_be_visible()
@@ -73,7 +71,8 @@ def shows_the_traffic(page: Page) -> None:
         expect(page.locator("figcaption", has_text=title)).to_contain_text(re.compile(value))
     expect(page.locator("figure").first.locator(".mark.critical").first).to_be_attached()
     expect(page.locator("#engines p", has_text=DEAD)).to_contain_text("dead")
-    expect(page.locator("#answers")).to_contain_text("Which host do I drain?")
+    expect(page.locator("#basis")).to_contain_text(re.compile("Evidence: .*GFS.*Action: drain it"))
+    expect(page.locator("#answers")).not_to_contain_text("drain it")
     expect(page.locator("#answers")).not_to_contain_text("Why is nothing admitted?")
 
 
@@ -235,7 +234,7 @@ def seamctl_agrees(incident: Incident) -> None:
     def says(pattern: str, *words: str) -> None:
         until(f"seamctl {' '.join(words)}", lambda: re.search(pattern, output(*words)))
 
-    says(rf"^{VERDICT.pattern}\nNext: seamctl drain {SLOW}", "status", "--all")
+    says(rf"^{VERDICT.pattern}\n  Evidence: .*\n  Action: .*\n  Next: seamctl drain {SLOW}", "status", "--all")
     says(rf">{SLOW}/r0/mock +degraded\w+ +\d\d:\d\d +{SLOW}", "paths", "--all")
     says(r"^request .* prefill on prefill-\d; .* was chosen", "why", MARKUP)
     says(r"interactive", "decisions", "--all")

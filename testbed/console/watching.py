@@ -34,6 +34,7 @@ def shows_only_engines(watching: Watching, page: Page, shots: Path) -> None:
     for url in [*watching.urls.values()] * 3:
         post(f"{url}/v1/completions", REQUEST)
     expect(headline).to_contain_text("slow: engine slow")
+    expect(page.locator("#basis")).to_contain_text("take it out of your router")
 
     watching.set_faults("wrong", garble=True)
     call(f"{watching.api['gateway']}/v1/checks", {"is_quick": True})

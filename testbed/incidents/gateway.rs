@@ -12,6 +12,7 @@ mod transfers;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io::Write as _;
 
+use seam::console::Overview;
 use seam::core::{Core as _, Mono, Now};
 use seam::model::NodeName;
 use seam::unstable::routing::{
@@ -204,6 +205,14 @@ impl Seam {
         seam
     }
 
+    /// The first gateway's console, given the last minute's requests and failures.
+    pub(crate) fn overview(&self, world: &World<'_>, counts: (u64, u64)) -> Overview {
+        let is_down = |host: &usize| self.mesh.as_ref().is_some_and(|mesh| !mesh.is_member(*host));
+        let down = Vec::from_iter((0..world.engines.len()).filter(is_down).map(engine_name));
+        let Gateway { name, router, .. } = &self.gateways[0];
+        seam::unstable::gateway_overview(name, router.fleet(), clock(world.now), counts, &down)
+    }
+
     /// Whether all counts have returned to zero.
     pub(crate) fn is_idle(&self) -> bool {
         self.flows.is_empty() && self.gateways.iter().all(|gateway| gateway.router.fleet().is_idle())
@@ -220,6 +229,8 @@ impl Seam {
     }
 
     fn send(&mut self, world: &mut World<'_>, owner: Owner, call: Call) -> CallId {
+        // Another router may have made calls meanwhile.
+        self.owners.resize(world.calls.len(), Owner::Trial);
         self.owners.push(owner);
         world.send(call)
     }

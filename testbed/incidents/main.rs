@@ -4,6 +4,7 @@
 
 mod agents;
 mod causes;
+mod diagnosis;
 mod dice;
 mod draw;
 mod engine;
@@ -39,6 +40,7 @@ usage: testbed/incidents/run search FROM..TO [agents|paths]
        testbed/incidents/run shrink INCIDENT [LOSS]
                                                prints the simplest incident that is lost in the same way
        testbed/incidents/run export INCIDENT   prints an incident with all its requests, as `live` reads it
+       testbed/incidents/run diagnose FROM..TO judges the console's findings, in incidents with one lasting fault
        testbed/incidents/run tune SEEDS        varies the weights of [gateway.cost], on this many seeds
        testbed/incidents/run agents TRACE [NAME=NUMBER]...
                                                races recorded coding agents; README.md lists the names
@@ -79,6 +81,7 @@ fn run(arguments: &[&str]) -> Result<bool, String> {
             let incident = load(name)?;
             println!("{}", serde_json::json!({"incident": incident, "requests": traffic::requests(&incident)}));
         }
+        ["diagnose", seeds] => _ = diagnosis::run(parse_seeds(seeds)?),
         ["tune", seeds] => tune::run(seeds.parse().map_err(|_| format!("SEEDS: found '{seeds}', allowed a number"))?),
         ["agents", trace, ref options @ ..] => agents::run(trace, options)?,
         ["-h" | "--help"] => println!("{USAGE}"),
@@ -162,6 +165,11 @@ mod tests {
         for path in folder.map(|entry| entry.unwrap().path()) {
             assert_eq!(judge(&load(path.to_str().unwrap()).unwrap(), false).losses, BTreeMap::new(), "{path:?}");
         }
+    }
+
+    #[test]
+    fn the_console_names_the_faults_of_the_first_seeds() {
+        assert_eq!(diagnosis::run(0..2), []);
     }
 
     #[test]

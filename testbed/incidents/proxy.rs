@@ -40,7 +40,11 @@ pub(crate) struct Proxy {
 
 impl Proxy {
     pub(crate) fn new(world: &mut World<'_>) -> Self {
-        world.at(0, Event::Timer(0));
+        Self::with_timer(world, 0)
+    }
+
+    pub(crate) fn with_timer(world: &mut World<'_>, timer: usize) -> Self {
+        world.at(0, Event::Timer(timer));
         Self {
             backends: vec![Backend::default(); world.engines.len()],
             sessions: BTreeMap::new(),

@@ -132,7 +132,7 @@ async fn a_mode_order_reaches_new_hosts_outlives_its_issuer_and_expires() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_drained_host_gets_no_work_reports_when_empty_and_serves_after_a_restart() {
+async fn a_drained_host_gets_no_work_reports_when_empty_and_stays_drained_after_a_restart() {
     let mut mesh = Mesh::new();
     let [p0, d0, d1, g0] = four(&mut mesh).await;
     let drain = json!({"action": "drain", "host": "d1", "ttl": "1h", "reason": "r"});
@@ -161,10 +161,18 @@ async fn a_drained_host_gets_no_work_reports_when_empty_and_serves_after_a_resta
     g0.order(json!({"action": "undrain", "host": "d1"})).await;
     until("an undrain order lifts a local drain", async || !d1.is_draining().await).await;
 
-    g0.order(drain).await;
+    g0.order(drain.clone()).await;
     until("d1 is draining", async || d1.is_draining().await).await;
     d1.ends().await;
     let d1 = mesh.host("d1", "decode").await;
+    until("the restarted host is drained", async || d1.is_draining().await).await;
+    g0.order(json!({"action": "undrain", "host": "d1"})).await;
+    d1.ends().await;
+    g0.sees("d1 has left", |mesh| words(mesh).len() == 3).await;
+    g0.order(drain).await;
+    let d1 = mesh.host("d1", "decode").await;
+    until("a drain that was given while the host was down applies", async || d1.is_draining().await).await;
+    g0.order(json!({"action": "undrain", "host": "d1"})).await;
     g0.sees("the restarted host is ready and the order is gone", |mesh| {
         words(mesh) == ["ready"; 4] && mesh.orders.is_empty()
     })

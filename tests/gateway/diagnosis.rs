@@ -95,8 +95,9 @@ async fn failed_requests_are_a_finding_on_every_member_and_client_errors_are_not
     d0.engine().set_faults(|faults| faults.error_status = Some(500));
     assert!(gateway.ask_with(&[("x-request-id", "order 7")], &plain(1)).await.status >= 500);
     let is_reported = |text: &str| {
-        text.contains("1 of 3 requests failed in the last minute at g0; last error: 50")
-            && text.contains("run: seamctl explain 'order 7'")
+        text.contains("1 of 3 requests failed in the last minute at g0")
+            && text.contains("Evidence: last error: 50")
+            && text.contains("run seamctl explain 'order 7'")
     };
     until("the gateway reports the failure", async || is_reported(&seamctl(&gateway, &["status"]).await)).await;
     until("other members report the failure", async || {
@@ -148,7 +149,7 @@ async fn an_ejected_engine_is_not_listed_as_ready() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_ejected_pair_is_a_finding() {
+async fn a_failing_pair_or_its_engine_is_a_finding() {
     let engines = Engines::default();
     let [prefill, decode] = [(); 2].map(|()| engines.start(options()));
     let gateway = Host::direct(&[(&prefill, Prefill), (&decode, Decode)], &[]).await;
@@ -161,7 +162,8 @@ async fn an_ejected_pair_is_a_finding() {
     };
     let named = until("the pair is named", async || {
         let status: Status = gateway.client.get("/v1/status").await.unwrap();
-        status.notes.iter().any(|note| note.starts_with("pairs ejected after failed requests"))
+        let name = format!("127.0.0.1-{}", decode.address().port());
+        status.notes.iter().any(|note| note.contains(&format!("{name} fail")))
     });
     tokio::select! {
         () = requests => {}
@@ -295,6 +297,22 @@ async fn failing_metrics_hold_neither_leases_nor_the_last_session_count() {
     until("the lease ends while its request is still in flight", async || d0.leases().await.is_empty()).await;
     assert!(!request.is_finished());
     drop(request);
+    end([gateway, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_gateway_that_cannot_connect_to_a_reported_engine_says_so_and_is_not_ready() {
+    let (mut mesh, engine) = (Mesh::new(), Scripted::start(gauges(0, 0.0)).await);
+    // A killed mock keeps its port, and refuses connections.
+    let closed = Engines::default().start(options());
+    closed.kill().await;
+    let d0 = engine.host(&mut mesh, "d0", "decode", &format!("advertise = '{}'", closed.url())).await;
+    let gateway = mesh.gateway_with("g0", NO_CHECKS_TOML).await;
+    let expected = format!("g0 cannot connect to the engine d0 ({}: ", closed.url());
+    d0.sees("the cause is the headline", |mesh| mesh.headline.starts_with(&expected)).await;
+    assert!(seamctl(&gateway, &["status"]).await.starts_with("Not serving. 1 engine: 1 unreachable."));
+    let readiness = seam::client::Client::new(&gateway.url(), None).unwrap().text("/readiness").await;
+    assert!(readiness.is_err(), "{readiness:?}");
     end([gateway, d0]).await;
 }
 

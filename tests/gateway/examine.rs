@@ -55,6 +55,7 @@ async fn wrong_slow_failing_and_loading_engines_are_named() {
     assert_problem(&report, &format!("{} gives wrong output: expected", name(wrong)));
     assert_problem(&report, &format!("{} rank 1 is slow", name(slow)));
     assert_problem(&report, &format!("{} is loading", name(loading)));
+    assert_eq!(report["gateway_command"], format!("seam-agent --worker-urls {}", engines[0].url()));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -169,4 +170,17 @@ async fn bad_flags_are_refused_before_any_request() {
         assert!(status == 2 && err.contains(expected), "{flags}: {status} {err}");
     }
     assert_eq!(engine.requests("/version"), 0);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_only_pair_is_compared_with_computing_and_its_connector_is_noted_if_it_is_listed_as_aggregated() {
+    let mocks = Engines::default();
+    let engines = [(); 2].map(|()| mocks.start(options()));
+    let [prefill, decode] = &engines;
+    decode.set_faults(|faults| faults.slow_fetch_ms = [(prefill.name().to_owned(), 1_500)].into());
+    let report = examine(&format!("--prefill {} --decode {}", prefill.url(), decode.url()), 1).await;
+    assert_problem(&report, "are slower than computing the prompt");
+    assert!(report["pairs"][0]["gigabytes_per_s"].as_f64().is_some_and(|rate| rate > 0.0), "{report:#}");
+    let report = examine(&format!("--worker-urls {}", urls(&engines)), 0).await;
+    assert!(report["notes"].to_string().contains("--prefill and --decode"), "{report:#}");
 }

@@ -1,5 +1,7 @@
 //! Subscribes to the engine reports of every agent in the mesh, and passes them to the router.
 
+mod reach;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +19,7 @@ use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolv
 use crate::agent::rpc::Rpc;
 use crate::agent::supervisor::{restarting, vital};
 use crate::base::model::{Action, Generation, NodeName, NodeRecord, Order, Role};
+use crate::cores::console::EVERY_INCARNATION;
 use crate::cores::policy::objections::blamed_senders;
 use crate::cores::routing::{Address, Input, Restrictions, StatusUpdate};
 use crate::engines::Credentials;
@@ -50,12 +53,15 @@ pub(crate) async fn follow(
         tasks.spawn(vital("engine reports", async move {
             loop {
                 let report = reports.borrow_and_update().clone();
-                forwarder.forward(&report).await;
+                forwarder.forward(&report, false).await;
                 if reports.changed().await.is_err() {
                     return;
                 }
             }
         }));
+    }
+    if has_gateway {
+        tasks.spawn(vital("connections to engines", reach::watch(cores.clone())));
     }
     let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
     let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
@@ -96,9 +102,9 @@ pub(crate) async fn follow(
         }
         cores.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| {
-            let (cores, common) = (cores.clone(), common.clone());
+            let (cores, common, console) = (cores.clone(), common.clone(), console.clone());
             tasks.spawn(restarting("engine subscription", move || {
-                subscribe(Forwarder::new(cores.clone(), host.clone(), common.clone()))
+                subscribe(Forwarder::new(cores.clone(), host.clone(), common.clone()), console.clone())
             }))
         });
         if has_gateway {
@@ -183,7 +189,8 @@ impl Forwarder {
         Self { cores, host, common, addresses: Vec::new(), resolved_at: Instant::now() }
     }
 
-    async fn forward(&mut self, report: &EngineReport) {
+    /// With `is_drained`, the engines count as draining whatever the report says.
+    async fn forward(&mut self, report: &EngineReport, is_drained: bool) {
         if self.resolved_at.elapsed() >= RESOLVE_INTERVAL {
             (self.addresses, self.resolved_at) = (Vec::new(), Instant::now());
         }
@@ -196,7 +203,8 @@ impl Forwarder {
             };
             self.addresses.push((status.url.clone(), address.clone()));
             let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
-            let (status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
+            let (mut status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
+            status.draining |= is_drained;
             let update = StatusUpdate { name, agent, address, status, poll_began: None, credentials };
             self.cores.router.report(Input::Status(Box::new(update)));
         }
@@ -204,22 +212,32 @@ impl Forwarder {
 }
 
 /// Subscribes again whenever the stream ends, with exponential backoff.
-async fn subscribe(mut forwarder: Forwarder) {
+async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>) {
     let (cores, host) = (forwarder.cores.clone(), forwarder.host.clone());
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::Engine), cores.mesh.get()) else { return };
     let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
+    // A host that has just restarted may report its engine before it has learned of its drain.
+    let is_drained = || console.orders.book().drains(cores.clock.now().mono, &host, EVERY_INCARNATION);
     loop {
         if let Some(mut messages) = mesh.request_stream(&host, &rpc).await {
             forwarder.common.mark_unchanged();
+            let mut is_overruled = false;
             loop {
+                let undrained = async {
+                    while is_drained() {
+                        sleep(RECONCILE_INTERVAL).await;
+                    }
+                };
                 let message = tokio::select! {
                     message = messages.next() => message,
                     // An idle engine is not reported again, so a new subscription gives it the renewed certificate.
                     Ok(()) = forwarder.common.changed() => None,
+                    () = undrained, if is_overruled => None,
                 };
                 let Some(message) = message else { break };
-                if let Ok(report) = serde_json::from_slice(&message) {
-                    forwarder.forward(&report).await;
+                if let Ok(report) = serde_json::from_slice::<EngineReport>(&message) {
+                    is_overruled = !report.status.draining && is_drained();
+                    forwarder.forward(&report, is_overruled).await;
                     (backoff, failures, has_engine) = (FIRST_BACKOFF, 0, true);
                 }
             }

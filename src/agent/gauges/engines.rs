@@ -108,7 +108,11 @@ fn update_models(parts: &Parts, interval: Duration) {
 fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[EngineView]) {
     let report = hosted.map(HostedEngines::report);
     let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));
-    let direct = engines.iter().filter(|engine| engine.agent.is_none()).map(|engine| (&engine.kind, engine.state));
+    let direct = engines.iter().filter(|engine| engine.agent.is_none()).map(|engine| {
+        // An engine that passes its health check and answers no prompt is stuck, even if it counts no request.
+        let is_stuck = engine.ranks.iter().all(|rank| rank.failing);
+        (&engine.kind, if is_stuck { State::Stuck } else { engine.state })
+    });
     let mut kinds = BTreeMap::<&str, bool>::new();
     for (kind, state) in hosted.chain(direct).filter(|(_, state)| *state != State::Unknown) {
         *kinds.entry(if kind.is_empty() { "unknown" } else { kind }).or_insert(true) &= state == State::Up;

@@ -15,8 +15,9 @@ use crate::agent::rpc::Rpc;
 use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::base::model::{NodeName, NodeRecord};
 use crate::cores::console::unknown::AssumedGbps;
-use crate::cores::console::{Decided, Decisions, Heard, OrderLine, Overview, PathDetail, Paths};
+use crate::cores::console::{Decided, Decisions, Evidence, Heard, OrderLine, Overview, PathDetail, Paths, Readings};
 use crate::cores::nics::NicsByHost;
+use crate::cores::routing::Diagnosis;
 
 /// The time for which a cached overview is reused.
 const CACHE_TTL: Duration = Duration::from_millis(200);
@@ -36,6 +37,11 @@ struct MeshBody {
     nics: NicsByHost,
     /// The questions whose answers report nothing.
     all_clear: Vec<String>,
+    /// The parts of each finding's text, in the order of the findings.
+    diagnoses: Vec<Diagnosis>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    readings: Readings,
+    is_watching: bool,
 }
 
 impl Service {
@@ -72,17 +78,24 @@ impl Service {
         let alive: Vec<_> = members.iter().filter(|it| it.state != "down").map(|it| it.node.clone()).collect();
         let mut results =
             BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
-        let (mut failures, mut assumed_gbps, mut nics) = (BTreeMap::new(), AssumedGbps::new(), NicsByHost::new());
-        let mut wrong = Vec::new();
+        let (mut evidence, mut assumed_gbps) = (Evidence::default(), AssumedGbps::new());
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
                 Some(RpcResult::Response(host)) => {
-                    let HostReport { report, failures: failed, wrong_output, assumed_gbps: rails, nics: own } = *host;
-                    wrong.extend(wrong_output);
-                    nics.extend((!own.is_empty()).then(|| (member.node.clone(), own)));
-                    failures.extend(failed.map(|failed| (member.node.clone(), failed)));
-                    assumed_gbps.extend((!rails.is_empty()).then(|| (member.node.clone(), rails)));
-                    Heard::Report(Box::new(report))
+                    evidence.wrong.extend(host.wrong_output);
+                    evidence.diagnoses.extend(host.diagnoses);
+                    evidence.coverage.extend(host.coverage);
+                    evidence.failures.extend(host.failures.map(|failures| (member.node.clone(), failures)));
+                    if !host.nics.is_empty() {
+                        evidence.nics.insert(member.node.clone(), host.nics);
+                    }
+                    if !host.readings.is_empty() {
+                        evidence.readings.insert(member.node.clone(), host.readings);
+                    }
+                    if !host.assumed_gbps.is_empty() {
+                        assumed_gbps.insert(member.node.clone(), host.assumed_gbps);
+                    }
+                    Heard::Report(Box::new(host.report))
                 }
                 Some(RpcResult::Declined) if member.version.as_deref() != Some(crate::BUILD) => Heard::Older,
                 _ => Heard::Nothing,
@@ -95,15 +108,18 @@ impl Service {
         let now_ms = cores.clock.now().wall_ms;
         let orders = OrderLine::all(&inner.parts.console.orders.shared(), now_ms);
         let history = inner.parts.console.history.shared();
-        let mut mesh =
-            Overview::with_failures((inner.node.clone(), now_ms), members, (&failures, &wrong, &nics), orders, history);
+        let (mut mesh, diagnoses) =
+            Overview::with_evidence((inner.node.clone(), now_ms), members, &evidence, orders, history);
         inner.add_routing_state(&mut mesh.hosts);
         let times = |each: Duration, count: usize| each.saturating_mul(u32::try_from(count).unwrap_or(u32::MAX));
         let cells = mesh.rows.iter().map(|row| row.cells.len()).sum();
         let pace = (times(PACE.0, mesh.hosts.len()) + times(PACE.1, cells)).max(PACE.2);
         mesh.next_in_ms = super::millis(pace);
         let all_clear = mesh.answers.iter().filter(|it| it.is_all_clear()).map(|it| it.question.clone()).collect();
-        let json = serde_json::to_string(&MeshBody { mesh, assumed_gbps, nics, all_clear });
+        let is_watching = evidence.is_watching();
+        let Evidence { nics, readings, .. } = evidence;
+        let json =
+            serde_json::to_string(&MeshBody { mesh, assumed_gbps, nics, all_clear, diagnoses, readings, is_watching });
         let json = json.map_err(|error| ServiceError::Conflict(error.to_string()))?;
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }

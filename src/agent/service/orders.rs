@@ -9,7 +9,7 @@ use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::agent::rpc::{Ack, Rpc};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Order, Role, WorkloadName};
-use crate::cores::console::{MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
+use crate::cores::console::{EVERY_INCARNATION, Kind, MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
 use crate::io::config::parse_duration;
 
 /// Maximum total size of one agent's orders, in bytes of JSON: they must fit in one mesh record.
@@ -75,8 +75,8 @@ impl Service {
 }
 
 impl ServiceInner {
-    /// Rejects unknown names, since such an order would appear to be in effect but do nothing. Pins a drain to the
-    /// host's incarnation.
+    /// Rejects unknown names, since such an order would appear to be in effect but do nothing. Makes a drain
+    /// outlive its host's restarts.
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
         let alive = || members.iter().filter(|member| member.state != "down");
         let find = |field, node: &NodeName, what: &str, is: &dyn Fn(&MemberLine) -> bool| {
@@ -103,9 +103,13 @@ impl ServiceInner {
             }
             (Some(host), None) if order.action == Action::Drain => {
                 let takes_work = |it: &MemberLine| it.roles != [Role::Prefill] || it.engine_url.is_some();
-                order.life = Some(
-                    find("host", host, "a decode host, a gateway or a host with an engine", &takes_work)?.generation,
-                );
+                // A host that was shut down cleanly is no member, but it may be back after its repair.
+                let has_left = members.iter().all(|member| member.node != *host)
+                    && self.parts.console.history.shared().iter().any(|it| it.kind == Kind::Gone && it.node == *host);
+                if !has_left {
+                    find("host", host, "a decode host, a gateway or a host with an engine", &takes_work)?;
+                }
+                order.life = Some(EVERY_INCARNATION);
             }
             (Some(host), None) => _ = find("host", host, "a member", &|_| true)?,
             (None, _) => {}

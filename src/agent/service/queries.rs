@@ -7,7 +7,7 @@ use super::{DecisionFilter, Service, ServiceError, ServiceInner, json, millis};
 use crate::agent::engine::drain::{EngineWork, Pending};
 use crate::base::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 use crate::base::model::{DecisionId, NodeName, PathState};
-use crate::cores::console::failures::FailureSummary;
+use crate::cores::console::failures::Failures;
 use crate::cores::console::unknown::known_kv_bytes;
 use crate::engines::State;
 
@@ -215,7 +215,7 @@ impl ServiceInner {
     /// Warnings about the hosts' configuration.
     pub(super) fn setup_notes(&self) -> Vec<String> {
         let mut notes = self.shared_engine_notes();
-        notes.extend(self.routing_notes());
+        notes.extend(self.parts.direct.discovery.notes());
         notes.extend(self.parts.traffic.closed_ports.recent().into_iter().map(|(node, at)| {
             format!(
                 "no probe reaches {node} at {at}, though the mesh does: the port seems blocked, so its paths are \
@@ -227,9 +227,9 @@ impl ServiceInner {
 
     /// Warnings about this host's engine and paths.
     async fn notes(&self) -> Result<Vec<String>, ServiceError> {
-        let failures = FailureSummary::of([(&self.node, &self.parts.gateway_log.failures())]);
-        let mut notes = Vec::from_iter(self.wrong_output().into_iter().map(|wrong| wrong.text));
-        notes.extend(failures.map(|failures| failures.text));
+        let failures = Failures::diagnose([(&self.node, &self.parts.gateway_log.failures())]);
+        let mut notes = Vec::from_iter(self.diagnoses().iter().map(ToString::to_string));
+        notes.extend(failures.map(|failures| failures.to_string()));
         if let Some(status) = self.parts.hosted.get().map(|hosted| hosted.summary())
             && !status.detail.is_empty()
         {
@@ -244,9 +244,6 @@ impl ServiceInner {
                  capacity. Check that it is running ({how})",
                 silent_ms / 1_000
             ));
-        }
-        for engine in self.engine_views().iter().filter(|engine| engine.agent.is_none() && engine.state.is_down()) {
-            notes.push(format!("the engine {} is {}: {}", engine.name, engine.state_text(), engine.detail));
         }
         notes.extend(self.setup_notes());
         let Some(policy) = self.cores.policy.get() else { return Ok(notes) };

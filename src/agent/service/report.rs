@@ -8,9 +8,10 @@ use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
 use crate::base::api::{EngineLine, OverrideLine};
 use crate::base::model::{NodeName, RailName, Reason};
 use crate::cores::console::failures::{Failures, WrongOutput};
-use crate::cores::console::{Cell, Doubt, PathDetail, Refusal, Report, reading};
+use crate::cores::console::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
 use crate::cores::nics::Nic;
 use crate::cores::policy::explain::explain_candidate;
+use crate::cores::routing::{Coverage, Diagnosis, Topic};
 use crate::engines::State;
 
 /// Milliseconds for which a refused request is reported as an ongoing problem. If no later decision was made, it is
@@ -33,6 +34,14 @@ pub(crate) struct HostReport {
     pub(super) assumed_gbps: BTreeMap<RailName, f64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) nics: Vec<Nic>,
+    /// They are also among the report's notes, which older consoles show.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) diagnoses: Vec<Diagnosis>,
+    /// `None` if this host has no gateway.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) coverage: Option<Coverage>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) readings: BTreeMap<NodeName, CellReading>,
 }
 
 impl Service {
@@ -40,11 +49,20 @@ impl Service {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let (now_ms, history) = (cores.clock.now().wall_ms, &inner.parts.console.history);
         let wrong_output = inner.wrong_output();
+        let diagnoses = inner.diagnoses();
+        let is_shown_otherwise =
+            |it: &&Diagnosis| it.topic == Topic::Host || wrong_output.iter().any(|wrong| wrong.headline == it.line);
+        let notes = diagnoses
+            .iter()
+            .filter(|it| !is_shown_otherwise(it) && !matches!(it.topic, Topic::Unmeasured | Topic::Hint))
+            .map(ToString::to_string);
+        let notes = wrong_output.iter().map(|it| it.text.clone()).chain(notes).chain(inner.setup_notes()).collect();
+        let paths = inner.path_details(None).await?;
         let mut report = Report {
             now_ms,
             draining_since_ms: cores.drain.draining_since_ms(),
-            notes: wrong_output.iter().map(|it| it.text.clone()).chain(inner.setup_notes()).collect(),
-            cells: Cell::all(&inner.path_details(None).await?),
+            notes,
+            cells: Cell::all(&paths),
             traffic: history.last_minute(cores.metrics.traffic()),
             refusal: inner.parts.store.last_refusal().and_then(|(record, is_newest)| {
                 let age_ms = now_ms.saturating_sub(record.ts?);
@@ -90,6 +108,9 @@ impl Service {
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
             wrong_output,
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
+            diagnoses,
+            coverage: inner.parts.gateway.get().map(|_| cores.router.read(|fleet, _| fleet.coverage())),
+            readings: CellReading::all(&paths, &config.policy.thresholds),
             nics: inner.parts.nics.borrow().clone(),
         })
     }

@@ -70,7 +70,7 @@ pub struct Order {
     /// The target host, or a path's source; every host if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub host: Option<NodeName>,
-    /// For a drain: the host's incarnation. A restart ends the drain.
+    /// For a drain: the last incarnation of the host that it applies to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub life: Option<Generation>,
     /// For a mode: limits it to this class.

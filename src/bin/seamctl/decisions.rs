@@ -114,6 +114,9 @@ impl Decisions {
             return print_json(&client.get::<Value>(&path).await?);
         }
         let records: Vec<DecisionRecord> = client.get(&path).await?;
+        if records.is_empty() && crate::mesh::is_gateway_of_mesh(&client).await {
+            return crate::mesh::decisions(&client, &query, false).await;
+        }
         let rows = records.iter().map(|record| {
             [
                 record.id.to_string(),

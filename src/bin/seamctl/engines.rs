@@ -21,7 +21,7 @@ use crate::number::integer;
 use crate::paint::printable;
 use crate::query::QueryFlags;
 pub(crate) use name_or_url::NameOrUrl;
-pub(crate) use text::{condition, problems, summary};
+pub(crate) use text::{condition, summary};
 
 pub(crate) const PATH: &str = "/v1/engines";
 pub(crate) const EXAMPLES: &str = "Examples:

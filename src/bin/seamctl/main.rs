@@ -11,6 +11,7 @@ mod engines;
 mod exit;
 mod experiments;
 mod files;
+mod findings;
 mod help;
 mod init;
 mod journal;

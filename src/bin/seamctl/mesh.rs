@@ -4,16 +4,18 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use clap::Args;
+use seam::api::Status;
 use seam::client::{Client, ClientError, segment};
-use seam::console::{Condition, Decisions, Host, Level, Overview, Paths, Why, clock, names};
+use seam::console::{Condition, Decisions, Host, Paths, Why, clock, names};
 use seam::model::{Blame, NodeName, Role};
 use seam::unstable::AssumedGbps;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
+use crate::findings::Diagnosed;
 use crate::paint::printable;
 use crate::query::{Agent, QueryFlags};
-use crate::table::{count, or_dash, paragraph, role_name, span, table};
+use crate::table::{count, or_dash, paragraph, role_name, span, table, unwrapped};
 use crate::{paint, signals, traffic};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -40,6 +42,11 @@ pub(crate) async fn with_timeout<T>(response: impl Future<Output = Result<T, Cli
     }
 }
 
+/// Whether the agent is only a gateway, in a mesh whose other members have the paths and make the decisions.
+pub(crate) async fn is_gateway_of_mesh(client: &Client) -> bool {
+    client.get::<Status>("/v1/status").await.is_ok_and(|it| it.roles == [Role::Router] && it.members_alive > 1)
+}
+
 /// Fetches `path`. With `json`, prints the response and returns `None`.
 async fn get<T: serde::de::DeserializeOwned>(client: &Client, path: &str, json: bool) -> Result<Option<T>, Failure> {
     if json {
@@ -55,27 +62,21 @@ pub(crate) async fn status(flags: QueryFlags) -> Result<(), Failure> {
 
 /// Formats the overview, with `traffic` under its headline. Sentences are not wrapped, so that `grep` finds each one;
 /// terminals wrap them anyway.
-fn overview(mesh: &Overview, traffic: &str) -> String {
-    let first = mesh.findings.iter().find(|finding| finding.text == mesh.headline);
-    let mut text = format!("{}\n", mesh.headline);
-    text.extend(first.and_then(|first| first.next.as_ref()).map(|next| format!("Next: {}\n", next.command())));
+fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
+    let (mesh, (first, others)) = (&diagnosed.mesh, diagnosed.findings());
+    let mut text = first.map_or_else(|| format!("{}\n", mesh.headline), |it| format!("{}\n{}", it.line, it.details));
     text.push('\n');
     text.push_str(traffic);
     // Without agents there are no hosts or paths to ask about, so only the last question is left: what has changed.
     let has_agents = !mesh.rows.is_empty() || mesh.hosts.iter().any(|host| host.pool.is_some());
     let answers = mesh.answers.iter().skip(if has_agents { 0 } else { mesh.answers.len().saturating_sub(1) });
-    text.extend(answers.filter(|one| !one.is_all_clear()).map(|one| format!("{} {}\n", one.question, one.answer)));
-    let others = mesh.findings.iter().filter(|finding| Some(*finding) != first).map(|finding| {
-        let next = finding.next.as_ref().filter(|_| finding.level != Level::Notice);
-        format!(
-            "{}: {}{}\n",
-            finding.level,
-            finding.text,
-            next.map(|next| format!(" ({})", next.command())).unwrap_or_default()
-        )
-    });
+    text.extend(
+        answers
+            .filter(|one| !one.is_all_clear() && !diagnosed.is_repeated_by(&one.answer))
+            .map(|one| format!("{} {}\n", one.question, one.answer)),
+    );
     let orders = mesh.orders.iter().map(|line| format!("order: {}\n", line.text));
-    let more: String = others.chain(orders).collect();
+    let more = others + &orders.collect::<String>();
     if !more.is_empty() {
         text = format!("{text}\n{more}");
     }
@@ -113,13 +114,14 @@ pub(crate) async fn top(agent: Agent) -> Result<(), Failure> {
                 "the agent stopped sending updates, so the output above is stale; try another member with --agent"
             )));
         };
-        let mesh: Overview = event.json().map_err(Failure::failed)?;
+        let diagnosed: Diagnosed = event.json().map_err(Failure::failed)?;
+        let mesh = &diagnosed.mesh;
         // An agent of 0.2 has no such route.
         let traffic = with_timeout(client.get("/v1/mesh/traffic?minutes=1")).await.ok();
         let traffic = traffic.as_ref().map(traffic::text).unwrap_or_default();
         event_timeout = REQUEST_TIMEOUT.saturating_add(Duration::from_millis(mesh.next_in_ms));
         let head = format!("{} UTC, cut to fit the window; Ctrl-C to quit", clock(mesh.now_ms));
-        print(&screen(&format!("{head}\n{}", printable(&overview(&mesh, &traffic)))))?;
+        print(&screen(&format!("{head}\n{}", printable(&overview(&diagnosed, &traffic)))))?;
     }
 }
 
@@ -156,6 +158,8 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
         let is_assumed = assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
         let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
+            // A good bandwidth on a bad path may predate the fault.
+            (Some(80.0..), _) if state.is_degraded() => "-".to_owned(),
             (None, true) => "unknown".to_owned(),
             (None, false) => format!("{} Gb/s", detail.gbps),
             (Some(percent), true) => format!("{percent:.0} % of expected"),
@@ -172,6 +176,9 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
             format!("{state}{doubt}"),
             or_dash(detail.since_ms.map(clock)),
             or_dash(fault),
+            format!("{:.2}", detail.health.gfs),
+            format!("{:.1} ms", detail.health.p99_latency_ms),
+            format!("{:.0} %", 100.0 * detail.health.mean_drop_rate),
             bandwidth,
             or_dash(overridden.map(|overridden| {
                 format!(
@@ -183,7 +190,7 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
             })),
         ]
     });
-    let text = table(["path", "state", "since", "fault at", "bandwidth", "override"], rows);
+    let text = unwrapped(["path", "state", "since", "fault at", "gfs", "p99", "loss", "bandwidth", "override"], rows);
     let found = count(paths.len(), "path");
     print(&format!(
         "{text}\n{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",

@@ -73,8 +73,8 @@ fn check_confirmed(Ordered { unconfirmed, .. }: &Ordered) -> Result<(), Failure>
         return Ok(());
     }
     Err(Failure::failed(anyhow::anyhow!(
-        "the order is in effect, but {} did not confirm it: a stalled host applies it when it resumes; an older \
-         version never does",
+        "the order is in effect, but {} did not confirm it: a host that is stalled or down applies it when it is \
+         back; an older version never does",
         names(unconfirmed)
     )))
 }
@@ -167,7 +167,7 @@ impl PutBack {
 #[derive(Args)]
 #[command(group = ArgGroup::new("terms").args(["ttl", "reason"]).multiple(true).requires("host"))]
 pub(crate) struct Drain {
-    /// The member to drain, or an engine's name or URL, until --for expires or it restarts [default:
+    /// The member to drain, or an engine's name or URL, until --for expires or `undrain` [default:
     /// the agent's own host, until `undrain` or a restart].
     host: Option<NameOrUrl>,
     #[command(flatten)]

@@ -179,6 +179,9 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/paths").await?);
     }
     let paths: Vec<PathLine> = client.get("/v1/paths").await?;
+    if paths.is_empty() && crate::mesh::is_gateway_of_mesh(&client).await {
+        return crate::mesh::paths(flags).await;
+    }
     let rows = paths.iter().map(|line| {
         let health = &line.health;
         [

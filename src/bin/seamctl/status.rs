@@ -4,6 +4,7 @@ use anyhow::anyhow;
 use clap::Args;
 use seam::api::Status;
 use seam::client::Client;
+use seam::console::{Condition, Level};
 use seam::model::Role;
 use seam::unstable::engines::State;
 use seam::unstable::routing::{CheckReport, EngineView, Finding, NotExcluded};
@@ -12,8 +13,9 @@ use serde_json::Value;
 
 use crate::engines;
 use crate::exit::{Failure, print, print_json};
+use crate::findings::Diagnosed;
 use crate::mesh::{self, Scope, with_timeout};
-use crate::paint::{one_line, printable};
+use crate::paint::printable;
 use crate::query::QueryFlags;
 use crate::table::{bytes, count, or_dash, pairs, paragraph, role_name, span};
 
@@ -57,11 +59,12 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/status").await?);
     }
     let status: Status = client.get("/v1/status").await?;
-    let notes: String = status.notes.iter().map(|note| format!("{}\n", paragraph(&printable(note), 0))).collect();
+    let note = |note: &String| format!("{}\n", paragraph(&printable(note), 0));
     // Older agents respond with 404, and agents without a gateway with 409.
     let engines = client.get::<Vec<EngineView>>(engines::PATH).await.ok();
     let checks = client.get::<CheckReport>(crate::check::PATH).await.ok();
     let Some(engines) = engines.filter(|engines| !engines.is_empty() || checks.is_some()) else {
+        let notes: String = status.notes.iter().map(note).collect();
         let text = pairs(agent_rows(&status).into_iter().chain(host_rows(&status)));
         return print(&format!("{text}\n{notes}Next: seamctl members, seamctl paths, seamctl decisions\n"));
     };
@@ -70,29 +73,47 @@ async fn show(flags: QueryFlags) -> Result<(), Failure> {
         true => pairs(agent_rows(&status).into_iter().chain(host_rows(&status))),
         false => pairs(gateway_rows(&status)),
     };
-    let slow = engines.iter().filter(|engine| engines::condition(engine) == "slow").flat_map(engines::problems);
-    let notes = notes + &slow.map(|line| paragraph(&line, 0) + "\n").collect::<String>();
-    let headline = headline(&engines, checks.as_ref().map_or(&[], |checks| &checks.findings));
+    let (mesh, traffic) = tokio::join!(with_timeout(client.get::<Diagnosed>("/v1/mesh")), traffic(&client));
+    let mesh = mesh.ok();
+    let (first, mut problems) = mesh.as_ref().map(Diagnosed::findings).unwrap_or_default();
+    let (mut cause, mut below) = (String::new(), String::new());
+    match first {
+        Some(first) if first.level != Level::Notice && engines.iter().any(takes_requests) => {
+            cause = format!(" {}.", first.line);
+            below = first.details;
+        }
+        Some(first) => problems.insert_str(0, &first.listed()),
+        None => {}
+    }
+    if !problems.is_empty() {
+        problems.push('\n');
+    }
+    // The mesh's findings cover all notes of a member that is only a gateway, unless its own report was late.
+    let own = mesh.as_ref().and_then(|it| it.mesh.host(&status.node));
+    let is_covered = !is_host && own.is_some_and(|host| host.condition != Condition::Unanswered);
+    let is_news = |note: &&String| mesh.as_ref().is_none_or(|mesh| !is_covered && !mesh.is_repeated_by(note));
+    problems.extend(status.notes.iter().filter(is_news).map(note));
+    let is_watching = mesh.is_some_and(|mesh| mesh.is_watching);
+    let traffic = if is_watching { "" } else { &traffic };
+    let headline = headline(&engines, checks.as_ref().map_or(&[], |checks| &checks.findings), is_watching, &cause);
     let next = if engines.is_empty() { "seamctl engines add URL" } else { "seamctl engines, seamctl top" };
-    print(&format!("{headline}\n\n{}{notes}{details}\nNext: {next}\n", traffic(&client).await))
+    print(&format!("{headline}\n{below}\n{traffic}{problems}{details}\nNext: {next}\n"))
 }
 
-/// Whether the gateway can serve, which engine is wrong or slow, and the states of all.
-fn headline(engines: &[EngineView], findings: &[Finding]) -> String {
+/// Whether the gateway can serve, the worst problem, and the states of all engines.
+fn headline(engines: &[EngineView], findings: &[Finding], is_watching: bool, cause: &str) -> String {
     if engines.is_empty() {
         return "Not serving: the gateway has no engines.".to_owned();
     }
     let reaches_clients =
         |it: &Finding| it.ended_ms.is_none() && it.not_excluded.is_some_and(|why| why != NotExcluded::Drained);
     let state = match engines.iter().any(takes_requests) {
+        true if is_watching => "Watching",
         true if findings.iter().any(reaches_clients) => "Serving, with wrong answers",
         true => "Serving",
         false if engines.iter().any(is_asleep) => "Holding requests until an engine wakes",
         false => "Not serving",
     };
-    let wrong = findings.iter().find(|it| it.ended_ms.is_none()).map(Finding::headline);
-    let slow = engines.iter().find(|it| engines::condition(it) == "slow").map(|it| format!("{} is slow", it.name));
-    let cause = wrong.or(slow).map(|cause| format!(" {}.", one_line(&cause))).unwrap_or_default();
     format!("{state}.{cause} {}.", engines::summary(engines))
 }
 
@@ -135,7 +156,7 @@ fn agent_rows(status: &Status) -> Rows {
         ("roles", roles.join(", ")),
         ("version", format!("{}, profile {}, mover {}", status.version, status.profile, status.mover)),
         ("config", status.config_hash.clone()),
-        ("mesh", format!("{}, {} members alive", status.mesh_addr, status.members_alive)),
+        ("mesh", format!("{}, {} alive", status.mesh_addr, count(status.members_alive as usize, "member"))),
     ]
 }
 

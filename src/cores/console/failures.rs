@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::text::{counted, names};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Finding, NotExcluded, Part};
+use crate::cores::routing::{Diagnosis, Finding, NotExcluded, Part, Topic};
 
 /// One gateway's requests that ended in the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,30 +54,30 @@ impl From<&Finding> for WrongOutput {
     }
 }
 
-/// The failures of several gateways as one finding.
-pub(crate) struct FailureSummary {
-    pub(crate) text: String,
-    /// Whether the failures exceed the threshold of the alert SeamGatewayFailures.
-    pub(crate) is_critical: bool,
-}
-
-impl FailureSummary {
+impl Failures {
     /// Sums up the gateways' failures. Returns `None` if no request has failed.
-    pub(crate) fn of<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Self> {
+    pub(crate) fn diagnose<'a>(gateways: impl IntoIterator<Item = (&'a NodeName, &'a Failures)>) -> Option<Diagnosis> {
         let failing: Vec<_> = gateways.into_iter().filter(|(_, it)| it.failed > 0).collect();
         let sum = |of: fn(&Failures) -> u64| failing.iter().map(|(_, it)| of(it)).fold(0, u64::saturating_add);
         let (failed, requests) = (sum(|it| it.failed), sum(|it| it.requests));
         let last = failing.iter().filter_map(|(_, it)| it.last.as_ref()).min_by_key(|last| last.age_ms);
-        let error = last.map(|last| format!("; last error: {}", last.error)).unwrap_or_default();
+        let error = last.map(|last| format!("last error: {}", last.error)).unwrap_or_default();
         let next = match last.map(|last| &last.request_id) {
-            Some(Some(id)) => format!("run: seamctl explain {}", shell_argument(id)),
+            Some(Some(id)) => format!("run seamctl explain {}", shell_argument(id)),
             Some(None) => "see the gateway's log".to_owned(),
             None => "run seamctl explain with the x-request-id of a failed request".to_owned(),
         };
         let (all, gateways) = (counted(requests, "request"), names(failing.iter().map(|(node, _)| node)));
-        (failed > 0).then(|| Self {
-            text: format!("{failed} of {all} failed in the last minute at {gateways}{error}; {next}"),
-            is_critical: failed >= 3 && failed.saturating_mul(50) > requests,
+        if failed == 0 {
+            return None;
+        }
+        let found =
+            Diagnosis::new(Topic::Failures, format!("{failed} of {all} failed in the last minute at {gateways}"));
+        // This is the threshold of the alert.
+        let is_critical = failed >= 3 && failed.saturating_mul(50) > requests;
+        Some(Diagnosis {
+            is_critical,
+            ..found.with_evidence(error).with_advice(next).with_alert("SeamGatewayFailures")
         })
     }
 }

@@ -4,13 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::failures::{Failures, WrongOutput};
-use super::findings::{Findings, Subject};
+use super::findings::Findings;
 use super::text::{clock, counted, names};
-use super::{Cell, Condition, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
+use super::{Cell, Condition, Evidence, Finding, HISTORY_MS, Happening, Host, Kind, Level, OrderLine, Report, Traffic};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Role};
-use crate::cores::nics::NicsByHost;
+use crate::cores::routing::{Diagnosis, Topic};
 
 /// Maximum number of path events in the history, and separately of all other events.
 const MAX_SHOWN: usize = 1_000;
@@ -115,17 +114,17 @@ impl Overview {
         orders: Vec<OrderLine>,
         history: Vec<Happening>,
     ) -> Self {
-        Self::with_failures(asked, members, (&BTreeMap::new(), &[], &NicsByHost::new()), orders, history)
+        Self::with_evidence(asked, members, &Evidence::default(), orders, history).0
     }
 
-    /// As [`of`](Self::of), with the failed requests and wrong output that gateways have reported, and the hosts' NICs.
-    pub(crate) fn with_failures(
+    /// As [`of`](Self::of), with all that members report. Also returns the diagnosis behind each finding.
+    pub(crate) fn with_evidence(
         (by, now_ms): (NodeName, u64),
         mut members: Vec<(MemberLine, Heard)>,
-        (failures, wrong, nics): (&BTreeMap<NodeName, Failures>, &[WrongOutput], &NicsByHost),
+        evidence: &Evidence,
         mut orders: Vec<OrderLine>,
         mut history: Vec<Happening>,
-    ) -> Self {
+    ) -> (Self, Vec<Diagnosis>) {
         members.sort_by(|one, other| one.0.node.cmp(&other.0.node));
         let (mut rows, mut traffic) = (Vec::new(), Traffic::default());
         for (member, heard) in &mut members {
@@ -168,17 +167,18 @@ impl Overview {
             history,
         };
         let reports = members.iter().filter_map(|(member, heard)| Some((&member.node, heard.report()?)));
-        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), failures, wrong, nics);
+        let findings = Findings::of(&mesh, &reports.collect::<BTreeMap<_, _>>(), evidence);
         // This follows the findings, which would otherwise report such an engine as down too.
         for host in mesh.hosts.iter_mut().filter(|host| host.takes_work()) {
-            if wrong.iter().any(|it| it.excluded.as_ref() == Some(&host.node)) {
+            if evidence.wrong.iter().any(|it| it.excluded.as_ref() == Some(&host.node)) {
                 (host.condition, host.words) = (Condition::EngineDown, "wrong output".to_owned());
             }
         }
         mesh.answers = mesh.answers(&findings);
-        mesh.findings = findings.into_iter().map(|(_, finding)| finding).collect();
-        mesh.headline = mesh.headline();
-        mesh
+        mesh.headline = mesh.headline(&findings, evidence);
+        let (diagnoses, findings) = findings.into_iter().unzip();
+        mesh.findings = findings;
+        (mesh, diagnoses)
     }
 
     /// A member by its name.
@@ -187,27 +187,31 @@ impl Overview {
         self.hosts.get(self.hosts.binary_search_by(|host| host.node.cmp(node)).ok()?)
     }
 
-    fn headline(&self) -> String {
-        let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
-        // A fully drained host outranks other notices, because an operator is probably waiting to stop it.
-        let first = self.findings.iter().find(|finding| finding.level != Level::Notice);
-        let empty = self.hosts.iter().find(|host| host.condition == Condition::Empty);
-        match (first, empty) {
-            (Some(finding), _) => finding.text.clone(),
-            (None, Some(host)) => format!("{} is {}", host.node, host.words),
-            _ if requests == 0 && decisions > 0 => {
-                format!(
-                    "all well: {} a minute, {refused} refused{}",
-                    counted(decisions, "decision"),
-                    self.missing_reports_note()
-                )
-            }
-            _ => format!(
-                "all well: {} a minute, {retried} retried{}",
-                counted(requests, "request"),
-                self.missing_reports_note()
-            ),
+    fn headline(&self, findings: &[(Diagnosis, Finding)], evidence: &Evidence) -> String {
+        if let Some((_, finding)) = findings.iter().find(|(_, finding)| finding.level != Level::Notice) {
+            return finding.text.clone();
         }
+        // A fully drained host outranks other notices, because an operator is probably waiting to stop it.
+        if let Some(host) = self.hosts.iter().find(|host| host.condition == Condition::Empty) {
+            return format!("{} is {}", host.node, host.words);
+        }
+        if let Some((_, finding)) = findings.iter().find(|(it, _)| matches!(it.topic, Topic::Paths | Topic::Unmeasured))
+        {
+            return finding.text.clone();
+        }
+        let Traffic { requests, retried, decisions, refused, .. } = self.traffic;
+        let checked = evidence.coverage.iter().filter_map(|it| Some((it.engines, it.passed_within_ms?))).max();
+        let basis = match checked {
+            _ if requests == 0 && decisions > 0 => {
+                format!("{} a minute, {refused} refused", counted(decisions, "decision"))
+            }
+            Some((engines, ms)) if requests == 0 => {
+                let engines = counted(engines, if evidence.is_watching() { "watched engine" } else { "engine" });
+                format!("{engines} passed the output check in the last {} s", (ms / 10_000 + 1) * 10)
+            }
+            _ => format!("{} a minute, {retried} retried", counted(requests, "request")),
+        };
+        format!("all well: {basis}{}", self.missing_reports_note())
     }
 
     /// Lists the hosts that sent no report. This is appended to every statement that nothing is wrong.
@@ -217,9 +221,9 @@ impl Overview {
         if hosts.is_empty() { hosts } else { format!("; {NO_REPORT}: {hosts}") }
     }
 
-    fn answers(&self, findings: &[(Subject, Finding)]) -> Vec<Answer> {
-        let first = |is: &dyn Fn(Subject, &Finding) -> bool| {
-            let mut found = findings.iter().filter(|(subject, finding)| is(*subject, finding));
+    fn answers(&self, findings: &[(Diagnosis, Finding)]) -> Vec<Answer> {
+        let first = |is: &dyn Fn(Topic, &Finding) -> bool| {
+            let mut found = findings.iter().filter(|(it, finding)| is(it.topic, finding));
             let text = &found.next()?.1.text;
             Some(match found.count() {
                 0 => text.clone(),
@@ -229,9 +233,8 @@ impl Overview {
         let Traffic { decisions, refused, routes, route_us, .. } = self.traffic;
         let caveat = self.missing_reports_note();
         let decided = format!("{refused} of {} in the last minute found no host", counted(decisions, "decision"));
-        let seam = first(&|subject, _| subject == Subject::PathScoring).map(|text| format!("yes: {text}"));
-        let seam =
-            seam.or_else(|| first(&|subject, _| subject == Subject::Agent).map(|text| format!("possibly: {text}")));
+        let seam = first(&|topic, _| topic == Topic::PathScoring).map(|text| format!("yes: {text}"));
+        let seam = seam.or_else(|| first(&|topic, _| topic == Topic::Agent).map(|text| format!("possibly: {text}")));
         let seam = seam.unwrap_or_else(|| {
             let took = route_us
                 .checked_div(routes)
@@ -240,16 +243,17 @@ impl Overview {
         });
         let decodes = || self.hosts.iter().filter(|host| host.is(Role::Decode));
         let (taking, all) = (decodes().filter(|host| host.takes_work()).count(), decodes().count());
-        let has_cause = findings.iter().any(|(subject, _)| *subject == Subject::Output);
-        let is_refusal = |subject| subject <= Subject::Admission || subject == Subject::Failures && !has_cause;
-        let admitted = first(&|subject, _| is_refusal(subject)).unwrap_or_else(|| {
+        let has_cause = findings.iter().any(|(it, _)| it.topic == Topic::Output);
+        let is_refusal =
+            |topic| matches!(topic, Topic::PathScoring | Topic::Admission) || topic == Topic::Failures && !has_cause;
+        let admitted = first(&|topic, _| is_refusal(topic)).unwrap_or_else(|| {
             format!("{ADMITTED} {taking} of {all} decode hosts accept requests, and {decided}{caveat}")
         });
         let drain = first(&|_, finding| finding.next.as_ref().is_some_and(|next| next.action == Action::Drain));
         [
             (
                 "Which path is bad, and whose fault is it?",
-                first(&|subject, _| subject == Subject::Paths).unwrap_or_else(|| self.no_bad_path_summary() + &caveat),
+                first(&|topic, _| topic == Topic::Paths).unwrap_or_else(|| self.no_bad_path_summary() + &caveat),
             ),
             ("Is Seam the problem?", seam),
             ("Why is nothing admitted?", admitted),

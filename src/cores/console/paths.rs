@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::base::api::OverrideLine;
 use crate::base::model::{Blame, NodeName, PathHealth, PathId, PathState, coded};
 use crate::cores::health::Thresholds;
-use crate::cores::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RESTRICTED_ABOVE};
+use crate::cores::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RELEASE_BELOW, RESTRICTED_ABOVE};
 use crate::cores::health::window::Point;
 
 /// The drop rate from which a path is called lossy rather than slow.
@@ -132,14 +132,11 @@ impl Cell {
     /// Groups one source's paths into cells, sorted by destination.
     #[must_use]
     pub fn all(paths: &[PathDetail]) -> Vec<Self> {
-        let mut pairs: BTreeMap<&NodeName, Vec<&PathDetail>> = BTreeMap::new();
-        paths.iter().for_each(|path| pairs.entry(&path.path.destination).or_default().push(path));
-        pairs.values().filter_map(|paths| Self::of(paths)).collect()
+        by_destination(paths).values().filter_map(|paths| Self::of(paths)).collect()
     }
 
     fn of(paths: &[&PathDetail]) -> Option<Self> {
-        let is_out = |path: &PathDetail| path.overridden.as_ref().is_some_and(|forced| !forced.state.carries());
-        let worst = paths.iter().max_by_key(|path| (!is_out(path), path.health.state, path.doubt))?;
+        let worst = worst(paths)?;
         let health = &worst.health;
         let is_only_bad_rail = health.state.is_degraded() && paths.iter().any(|path| !path.health.state.is_degraded());
         Some(Self {
@@ -160,5 +157,65 @@ impl Cell {
     #[must_use]
     pub fn is_bad(&self) -> bool {
         self.state.is_degraded() && !self.taken_out
+    }
+}
+
+fn by_destination(paths: &[PathDetail]) -> BTreeMap<&NodeName, Vec<&PathDetail>> {
+    let mut pairs: BTreeMap<&NodeName, Vec<&PathDetail>> = BTreeMap::new();
+    paths.iter().for_each(|path| pairs.entry(&path.path.destination).or_default().push(path));
+    pairs
+}
+
+fn is_out(path: &PathDetail) -> bool {
+    path.overridden.as_ref().is_some_and(|forced| !forced.state.carries())
+}
+
+fn worst<'a>(paths: &[&'a PathDetail]) -> Option<&'a PathDetail> {
+    paths.iter().copied().max_by_key(|path| (!is_out(path), path.health.state, path.doubt))
+}
+
+/// The readings of all cells, by source and destination.
+pub(crate) type Readings = BTreeMap<NodeName, BTreeMap<NodeName, CellReading>>;
+
+/// The figures behind the state of a [`Cell`].
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct CellReading {
+    pub(crate) gfs: f64,
+    /// What was measured on a degraded path. A good bandwidth is left out, because it may predate the fault.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) cause: String,
+    /// The path is still degraded, but its measurements are good again.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) is_recovering: bool,
+}
+
+impl CellReading {
+    pub(crate) fn all(paths: &[PathDetail], thresholds: &Thresholds) -> BTreeMap<NodeName, Self> {
+        let worst = by_destination(paths).into_values().filter_map(|paths| worst(&paths));
+        worst.map(|path| (path.path.destination.clone(), Self::of(path, thresholds))).collect()
+    }
+
+    fn of(path: &PathDetail, thresholds: &Thresholds) -> Self {
+        let health = &path.health;
+        let gfs = libm::round(health.gfs * 100.0) / 100.0;
+        if !health.state.is_degraded() {
+            return Self { gfs, ..Self::default() };
+        }
+        let mut causes = Vec::new();
+        if let Some(ratio) = health.bandwidth_ratio.filter(|ratio| *ratio < thresholds.bandwidth_degraded) {
+            causes.push(format!("{:.0} % of the expected bandwidth", 100.0 * ratio));
+        }
+        if health.failed_bytes > 0 {
+            causes.push(format!("a transfer of {} bytes failed", health.failed_bytes));
+        }
+        if health.mean_drop_rate > 0.0 {
+            causes.push(format!("{:.1} % loss", 100.0 * health.mean_drop_rate));
+        }
+        let is_recovering = causes.is_empty() && health.gfs < RELEASE_BELOW && path.doubt.is_none();
+        if health.mean_drop_rate < 1.0 && health.p99_latency_ms > 0.0 {
+            causes.push(format!("p99 {:.1} ms, jitter {:.1} ms", health.p99_latency_ms, health.jitter_ms));
+        }
+        Self { gfs, cause: causes.join(", "), is_recovering }
     }
 }

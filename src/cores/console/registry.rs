@@ -7,6 +7,10 @@ use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, Work
 /// Maximum number of orders in effect at a time.
 pub const MAX_ORDERS: usize = 1_024;
 
+/// The [`Order::life`] of a drain that outlives restarts. Agents of every release obey a drain up to the incarnation that
+/// it names. This is the largest integer that all readers of JSON keep exact.
+pub(crate) const EVERY_INCARNATION: Generation = (1 << 53) - 1;
+
 /// The result of adding an order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Taken {

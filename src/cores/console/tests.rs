@@ -1,5 +1,7 @@
 //! Tests of findings, overviews and operator orders.
 
+mod diagnoses;
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -7,6 +9,7 @@ use super::*;
 use crate::base::api::MemberLine;
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Action, Mode, NodeName, Order, PathId};
+use crate::cores::routing::{Coverage, Diagnosis, Topic};
 
 /// 18:10:00 of some day.
 const NOW_MS: u64 = 20_000 * 86_400_000 + 18 * 3_600_000 + 600_000;
@@ -36,8 +39,12 @@ fn member(name: &str, mut report: Value) -> (MemberLine, Heard) {
 }
 
 fn mesh(members: impl IntoIterator<Item = (&'static str, Value)>) -> Overview {
+    mesh_with(members, &Evidence::default())
+}
+
+fn mesh_with(members: impl IntoIterator<Item = (&'static str, Value)>, evidence: &Evidence) -> Overview {
     let members = members.into_iter().map(|(name, report)| member(name, report)).collect();
-    Overview::of((node("p0"), NOW_MS), members, Vec::new(), Vec::new())
+    Overview::with_evidence((node("p0"), NOW_MS), members, evidence, Vec::new(), Vec::new()).0
 }
 
 fn gray(to: &str, blame: &str) -> Value {
@@ -72,15 +79,17 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
             serde_json::from_value(json!({"d1": [nic("eno1", None), nic("mlx5_0", Some("InfiniBand"))]})).unwrap();
         let gray = gray("d1", "destination");
         let members = [("p0", gray.clone()), ("p1", gray), ("d0", json!({})), ("d1", json!({}))];
-        let (members, more) =
-            (members.map(|(name, report)| member(name, report)).into(), (&Default::default(), &[][..], &nics));
-        let mesh = Overview::with_failures((node("p0"), NOW_MS), members, more, Vec::new(), Vec::new());
+        let mesh = mesh_with(members, &Evidence { nics, ..Evidence::default() });
         assert_eq!(mesh.answers.iter().filter(|answer| !answer.is_all_clear()).count(), 2);
         Vec::from_iter(mesh.findings.into_iter().map(|finding| finding.text))
     };
-    assert_eq!(findings("mlx5_0"), ["mlx5_0 on d1 flaps since 18:09, and the host is slow for everybody: drain it"]);
+    assert_eq!(
+        findings("mlx5_0"),
+        ["mlx5_0 on d1 flaps since 18:09 (the network to d1 is slow): drain it; then check its cable, switch port \
+          and slot"]
+    );
     let apart = [
-        "d1 is slow for everybody since 18:09: drain it",
+        "the network to d1 is slow since 18:09: drain it; then check its NIC and its link",
         "eno1 on d1 flaps since 18:09: check its cable, switch port and slot; seamctl engines shows the ranks that are \
          avoided for it",
     ];
@@ -98,16 +107,15 @@ fn a_slow_host_is_reported_once_and_drained_only_if_another_can_replace_it() {
     let senders = [("p0", gray("d1", "destination")), ("p1", gray("d1", "destination"))];
     let with = |more: &[(&'static str, Value)]| mesh(senders.iter().chain(more).cloned());
     let two = with(&[("d0", json!({})), ("d1", json!({}))]);
-    assert_eq!((two.headline.as_str(), two.findings.len()), ("d1 is slow for everybody since 18:09: drain it", 1));
+    assert_eq!(
+        (two.headline.as_str(), two.findings.len()),
+        ("the network to d1 is slow since 18:09: drain it; then check its NIC and its link", 1)
+    );
     assert_eq!(two.findings[0].next.as_ref().unwrap().command(), "seamctl drain d1 --for 1h");
     assert_eq!([answer(&two, "Which path"), answer(&two, "Which host")], [&two.headline; 2]);
 
     let last = with(&[("d0", json!({"recovering": true})), ("d1", json!({}))]);
-    assert!(
-        last.headline.ends_with("no other host can take its traffic: repair it or add a host"),
-        "{}",
-        last.headline
-    );
+    assert!(last.headline.ends_with("no other host can take its traffic"), "{}", last.headline);
     assert!(answer(&last, "Which host").starts_with("none"));
 
     let drained = with(&[("d0", json!({})), ("d1", json!({"draining_since_ms": A_MINUTE_AGO}))]);
@@ -119,7 +127,7 @@ fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
     use super::failures::{Failures, LastFailure};
 
     let older = mesh([("p0", json!({"traffic": {"requests": 400, "failed": 1}})), ("d0", json!({}))]);
-    assert!(older.headline.starts_with("1 of 400 requests failed in the last minute at p0; run"), "{}", older.headline);
+    assert!(older.headline.starts_with("1 of 400 requests failed in the last minute at p0: run"), "{}", older.headline);
     assert_eq!(older.findings[0].level, Level::Warning);
 
     let failures = |age_ms, id: &str| {
@@ -127,23 +135,17 @@ fn a_single_failed_request_is_a_finding_with_any_gateway_version() {
         Failures { requests: 5, failed: 2, last: Some(last) }
     };
     let failures = [(node("d0"), failures(900, "earlier")), (node("p0"), failures(10, "later"))].into();
-    let members = vec![member("p0", json!({"traffic": {"requests": 5, "failed": 2}})), member("d0", json!({}))];
-    let both = Overview::with_failures(
-        (node("p0"), NOW_MS),
-        members,
-        (&failures, &[], &Default::default()),
-        Vec::new(),
-        Vec::new(),
-    );
+    let members = [("p0", json!({"traffic": {"requests": 5, "failed": 2}})), ("d0", json!({}))];
+    let both = mesh_with(members, &Evidence { failures, ..Evidence::default() });
     let text =
-        "4 of 10 requests failed in the last minute at d0, p0; last error: 502, timeout; run: seamctl explain later";
+        "4 of 10 requests failed in the last minute at d0, p0 (last error: 502, timeout): run seamctl explain later";
     assert_eq!((both.headline.as_str(), both.findings[0].level), (text, Level::Critical));
 }
 
 #[test]
 fn one_bad_path_blames_no_host() {
     let mesh = mesh([("p0", gray("d1", "between")), ("d0", json!({})), ("d1", json!({}))]);
-    assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09, caused by the network"), "{}", mesh.headline);
+    assert!(mesh.headline.starts_with("p0>d1 is gray since 18:09: check the network"), "{}", mesh.headline);
     assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl take-out 'p0>d1' --for 1h");
     assert!(answer(&mesh, "Which host").starts_with("none"));
 }
@@ -167,7 +169,7 @@ fn a_host_unavailable_for_another_reason_is_not_called_full() {
     let causes = "d4 (does not answer); d1 (engine dead since 18:09); d2 (full); d0 (recovering)";
     assert_eq!(
         mesh.headline,
-        format!("p0 found no decode host for 9 of 9 requests in the last minute (class interactive): {causes}")
+        format!("p0 found no decode host for 9 of 9 requests in the last minute (class interactive: {causes})")
     );
 }
 
@@ -185,7 +187,7 @@ fn advice_for_an_unreachable_engine_names_its_url_and_port() {
 fn no_available_decode_host_is_the_headline_and_suggests_undrain() {
     let p0 = refusing(&json!([["d0", "rejected_draining"]]));
     let mesh = mesh([("p0", p0), ("d0", json!({"draining_since_ms": NOW_MS}))]);
-    assert_eq!(mesh.headline, "no decode host accepts requests: d0 (draining since 18:10)");
+    assert_eq!(mesh.headline, "no decode host accepts requests (d0 (draining since 18:10))");
     assert_eq!(mesh.findings[0].next.as_ref().unwrap().command(), "seamctl undrain d0");
 }
 
@@ -202,7 +204,7 @@ fn a_frozen_host_reports_only_lossy_paths() {
     );
     late["cells"][0]["lossy"] = true.into();
     let lossy = with(late);
-    assert!(answer(&lossy, "Which path").starts_with("p0 loses traffic to all"), "{:?}", lossy.answers);
+    assert!(answer(&lossy, "Which path").starts_with("the network from p0 loses packets"), "{:?}", lossy.answers);
 }
 
 #[test]
@@ -279,7 +281,7 @@ fn an_all_clear_lists_the_hosts_that_did_not_report() {
 }
 
 #[test]
-fn a_drain_is_for_one_incarnation_and_a_path_is_put_back_by_rail() {
+fn a_drain_ends_after_its_last_incarnation_and_a_path_is_put_back_by_rail() {
     let mut book = Book::default();
     let drain =
         give(&mut Book::default(), 0, json!({"action": "drain", "host": "d0", "reason": "r"}), Some(60)).unwrap();
@@ -372,11 +374,10 @@ fn wrong_output_is_reported_once_and_before_the_failures_that_it_causes() {
         excluded: Some(node("d1")),
         is_drained: false,
     });
-    let gateways = ["p0", "p1"].into_iter().zip(&wrong).map(|(name, it)| member(name, json!({"notes": [it.text]})));
-    let members = gateways.chain(["d0", "d1"].map(|name| member(name, json!({})))).collect();
+    let gateways = ["p0", "p1"].into_iter().zip(&wrong).map(|(name, it)| (name, json!({"notes": [it.text]})));
+    let members = gateways.chain(["d0", "d1"].map(|name| (name, json!({}))));
     let failures = [(node("p0"), Failures { requests: 9, failed: 3, last: None })].into();
-    let more = (&failures, &wrong[..], &Default::default());
-    let mesh = Overview::with_failures((node("p0"), NOW_MS), members, more, Vec::new(), Vec::new());
+    let mesh = mesh_with(members, &Evidence { failures, wrong: wrong.to_vec(), ..Evidence::default() });
     assert_eq!(mesh.headline, wrong[0].text);
     let alerts = Vec::from_iter(mesh.findings.iter().map(|finding| finding.alert.as_deref()));
     assert_eq!(alerts, [Some("SeamWrongOutput"), Some("SeamGatewayFailures")]);

@@ -51,6 +51,7 @@ impl Input {
             | Self::CheckNow { .. }
             | Self::TokenTime(..)
             | Self::Blamed(_)
+            | Self::Unreachable(_)
             | Self::Transfer { .. }
             | Self::Test(..)
             | Self::PrefillDone(_)
@@ -115,6 +116,7 @@ impl Input {
             | Self::CheckNow { .. }
             | Self::TokenTime(..)
             | Self::Blamed(_)
+            | Self::Unreachable(_)
             | Self::Peer(..)
             | Self::PeerPrefixes(..)
             | Self::Transfer { .. }

@@ -85,6 +85,8 @@ pub enum Input {
     TokenTime(EndpointId, f64),
     /// The hosts that are blamed for their degraded outgoing network paths.
     Blamed(Vec<NodeName>),
+    /// The engines that their agents report as up and to which this gateway cannot connect, each with the error.
+    Unreachable(BTreeMap<NodeName, String>),
     /// Another gateway's newest prompts and current load. An empty update means that it is gone.
     Peer(NodeName, PeerUpdate),
     /// Another gateway's prefix index of one endpoint: the engine's name, the rank, and each block with its tokens.
@@ -369,6 +371,7 @@ impl Core for Router {
             }
             Input::TokenTime(endpoint, ms) => fleet.record_token_time(endpoint, ms),
             Input::Blamed(hosts) => fleet.set_blamed(&hosts),
+            Input::Unreachable(engines) => fleet.health.unreachable = engines,
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}

@@ -221,7 +221,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_endpoints",
         None,
         &["state"],
-        "Data-parallel ranks of all engines, by how routing treats them: up, slow, ejected (after failed requests), wrong (by the output check), or down.",
+        "Data-parallel ranks of all engines, by how routing treats them: up, slow, failing (its checks get no output), ejected (after failed requests), wrong (by the output check), or down.",
     ),
     counter(
         "seam_gateway_requests_total",

@@ -9,6 +9,7 @@ use crate::base::model::NodeName;
 use crate::cores::console::names;
 use crate::cores::routing::{EngineRole, EngineView, Finding, Part, Sample};
 use crate::engines::adapter::WantedFlag;
+use crate::engines::copy_prompt::PromptKind;
 use crate::engines::{EngineKind, EngineStatus, State};
 
 pub(super) fn conclude(survey: &Survey, mut engines: Vec<EngineResult>, pairs: Vec<PairResult>) -> Examination {
@@ -17,18 +18,36 @@ pub(super) fn conclude(survey: &Survey, mut engines: Vec<EngineResult>, pairs: V
     let mut flags: BTreeMap<String, Vec<NodeName>> = BTreeMap::new();
     let passing =
         BTreeSet::from_iter(engines.iter().filter(|it| it.output == Output::Right).map(|it| it.model.clone()));
+    let garbling = BTreeSet::from_iter(failing_models(survey, PromptKind::Cached));
+    for &model in &garbling {
+        let sample = engines.iter().filter(|it| it.model.as_ref() == Some(model)).find_map(|it| it.sample.as_ref());
+        problems.push(format!(
+            "No engine of {model} has passed a cached prompt, although new prompts pass{}. Turn off the prefix cache, \
+             or try another build.",
+            evidence(sample)
+        ));
+    }
     for (engine, (view, status)) in engines.iter_mut().zip(&survey.engines) {
+        let is_explained =
+            engine.output == Output::Doubtful && engine.model.as_ref().is_some_and(|it| garbling.contains(it));
         let problem = unusable(view, status)
-            .or_else(|| failed_prompts(engine, passing.contains(&engine.model)))
+            .or_else(|| if is_explained { None } else { failed_prompts(engine, passing.contains(&engine.model)) })
             .or_else(|| slowness(engine));
         let is_blamed = findings.iter().any(|it| it.part != Part::Pair && it.engine == engine.name);
-        engine.is_at_fault = problem.is_some() || is_blamed || engine.output == Output::Wrong;
+        engine.is_at_fault = problem.is_some() || is_blamed || is_explained || engine.output == Output::Wrong;
         problems.extend(problem.map(|problem| format!("{} {problem}", engine.name)));
         wanted_flags(engine, status)
             .into_iter()
             .for_each(|flag| flags.entry(flag).or_default().push(engine.name.clone()));
     }
     problems.extend(pair_problems(&engines, &pairs));
+    if !survey.failed_fetches.is_empty() {
+        problems.push(format!(
+            "KV transfers have failed at {}. An engine that then computes the prompt itself still answers rightly. \
+             Read its log, and check the network and the side channel.",
+            names(survey.failed_fetches.iter().map(|(name, count)| format!("{name} ({count})")))
+        ));
+    }
     problems.extend(survey.mismatches.iter().map(|mismatch| format!("{mismatch}. Start them alike.")));
     if survey.checks.is_pending {
         problems.push("The output check did not finish. Allow more time, as with --within 5m.".to_owned());
@@ -39,7 +58,11 @@ pub(super) fn conclude(survey: &Survey, mut engines: Vec<EngineResult>, pairs: V
             "No engine's output could be checked. List engines that generate text, and both sides of pairs.".to_owned(),
         );
     }
-    Examination { notes: notes(survey, &engines), engines, pairs, problems, flags, prompts: survey.log.prompts }
+    Examination { notes: notes(survey, &engines, &pairs), engines, pairs, problems, flags, prompts: survey.log.prompts }
+}
+
+fn failing_models(survey: &Survey, kind: PromptKind) -> impl Iterator<Item = &String> {
+    survey.failing_kinds.iter().filter(move |(_, failing)| *failing == kind).map(|(model, _)| model)
 }
 
 fn evidence(sample: Option<&Sample>) -> String {
@@ -63,6 +86,9 @@ fn unusable(view: &EngineView, status: &EngineStatus) -> Option<String> {
         State::Unknown => "did not respond in time. Check its URL and its log.".to_owned(),
         State::Dead if detail.contains("certificate") => {
             format!("is not trusted: {detail}. If its CA is private, give that with --set engine.ca=FILE.")
+        }
+        State::Dead if !status.accepts_connections && view.down_reason.is_none() => {
+            format!("is {state}: {detail}. Check its URL, and that it runs and listens there.")
         }
         State::Dead | State::Stuck => format!("is {state}: {detail}. Read its log."),
         State::Asleep => "is asleep, so it was not examined. Wake it, or leave it out.".to_owned(),
@@ -128,6 +154,10 @@ fn pair_problems(engines: &[EngineResult], pairs: &[PairResult]) -> Vec<String> 
             Output::Doubtful => "have passed no prompt. Check --kv-connector, and compare the engines' weights.",
             Output::Right if is_slow && pair.includes_prefill => "are slow. Check the prefill engine, and the network.",
             Output::Right if is_slow => "are slow. Check the network between them.",
+            Output::Right if pair.times_computing.is_some() => {
+                "are slower than computing the prompt. Check that the connector uses RDMA and has not fallen back to \
+                 TCP; until then, do not split."
+            }
             Output::Right | Output::Unchecked | Output::Wrong => continue,
         };
         by_problem.entry(problem).or_default().push(format!("from {} to {}", pair.prefill, pair.decode));
@@ -152,7 +182,7 @@ fn wanted_flags(engine: &EngineResult, status: &EngineStatus) -> Vec<String> {
     wanted.chain(cache).map(str::to_owned).chain(chat_ids).collect()
 }
 
-fn notes(survey: &Survey, engines: &[EngineResult]) -> Vec<String> {
+fn notes(survey: &Survey, engines: &[EngineResult], pairs: &[PairResult]) -> Vec<String> {
     let about = |is: fn(&EngineResult) -> bool, text: &str| {
         let names = names(engines.iter().filter(|it| !it.is_at_fault && is(it)).map(|it| &it.name));
         (!names.is_empty()).then(|| format!("{text}: {names}"))
@@ -172,9 +202,32 @@ fn notes(survey: &Survey, engines: &[EngineResult]) -> Vec<String> {
         is_news.then(|| format!("{}: {}", engine.name, status.detail))
     });
     let models = survey.checks.models.iter().filter_map(|it| {
+        if survey.failing_kinds.iter().any(|(model, _)| *model == it.model) {
+            return None;
+        }
         let why = it.warning.as_ref().or(it.cannot_be_checked.as_ref().filter(|_| it.passed > 0))?;
         Some(format!("The model {} is not fully checked: {why}", it.model))
     });
-    let all = survey.notes.iter().cloned().chain(details).chain(models).chain(general.into_iter().flatten());
-    all.map(|note| note + ".").collect()
+    let mut all = Vec::from_iter(survey.notes.iter().cloned().chain(details).chain(models));
+    all.extend(failing_models(survey, PromptKind::Long).map(|model| {
+        format!("No engine of {model} has passed a long prompt. A small model may be unable to; try one of yours")
+    }));
+    let connected = names(
+        survey.engines.iter().filter(|(_, it)| it.is_pooled && it.transfer_failures.is_some()).map(|(it, _)| &it.name),
+    );
+    if !connected.is_empty() {
+        all.push(format!(
+            "Listed as aggregated, but with the metrics of a KV connector: {connected}. If they are prefill and decode \
+             engines, list them with --prefill and --decode, or no request is split"
+        ));
+    }
+    if pairs.iter().any(|it| it.transfer.is_some() && it.gigabytes_per_s.is_none()) {
+        all.push("For the pairs' speeds in GB/s, add --set engine.kv_bytes_per_token=SIZE".to_owned());
+    }
+    let is_untimed =
+        |name: &NodeName| engines.iter().any(|it| it.name == *name && it.prefill.is_none() && !it.is_at_fault);
+    if pairs.iter().any(|it| it.transfer.is_some() && is_untimed(&it.decode)) {
+        all.push("Not measured: whether transfers beat computing, as a decode engine computed no prompt".to_owned());
+    }
+    all.into_iter().chain(general.into_iter().flatten()).map(|note| note + ".").collect()
 }

@@ -77,6 +77,10 @@ pub struct PairResult {
     pub output: Output,
     /// The decode engine's time until the first token of a long prompt, less the time of one token.
     pub transfer: Option<Speed>,
+    /// The size of that prompt's KV cache divided by `transfer`; `None` if the size of a token is unknown.
+    pub gigabytes_per_s: Option<f64>,
+    /// `transfer` divided by the time in which the decode engine computes such a prompt, if that is clearly shorter.
+    pub times_computing: Option<f64>,
     /// The connector starts both legs at once, so `transfer` includes the prefill.
     pub includes_prefill: bool,
 }

@@ -15,6 +15,8 @@ use crate::base::stats::quantile;
 /// the way to the engine.
 const MIN_TOKEN_EXCESS_MS: f64 = 5.0;
 const MIN_FIRST_TOKEN_EXCESS_MS: f64 = 50.0;
+/// A transfer is slower than computing if it takes this many milliseconds more. Less may be the connector's fixed cost.
+const MIN_TRANSFER_EXCESS_MS: f64 = 100.0;
 const MIN_SAMPLES: usize = 3;
 /// Shorter times are rounded up to this, so that ratios stay finite.
 const RESOLUTION_MS: f64 = 0.1;
@@ -90,16 +92,32 @@ pub(super) fn of_transfers(probes: &[&Probes]) -> Option<Speed> {
     summarize(timings.map(|it| it.first_token_ms - it.token_ms.unwrap_or(0.0)).collect())
 }
 
+/// About how many tokens the prompts had with which a pair was timed.
+pub(super) fn timed_tokens(probes: &[&Probes]) -> Option<u64> {
+    let check = probes.iter().find(|it| it.repeats_long_prompt())?.repeatable.as_ref()?;
+    Some(check.kind.max_tokens().min(check.context_tokens / 2))
+}
+
 pub(super) fn compare_pairs(survey: &Survey, slow_ratio: f64, engines: &[EngineResult], pairs: &mut [PairResult]) {
     let models: BTreeMap<&NodeName, _> = engines.iter().map(|engine| (&engine.name, &engine.model)).collect();
     let timed = pairs
         .iter_mut()
         .filter_map(|it| Some(((models.get(&it.prefill).copied(), it.includes_prefill), it.transfer.as_mut()?)));
     compare(timed, slow_ratio, MIN_FIRST_TOKEN_EXCESS_MS);
-    for PairResult { prefill, decode, transfer, .. } in pairs {
-        if let Some(speed) = transfer.as_mut().filter(|_| survey.busy.contains(prefill) || survey.busy.contains(decode))
+    let computing_ms = BTreeMap::from_iter(engines.iter().filter_map(|it| Some((&it.name, it.prefill.as_ref()?.ms))));
+    for PairResult { prefill, decode, transfer, times_computing, includes_prefill, .. } in pairs {
+        let Some(speed) = transfer else { continue };
+        let is_busy = survey.busy.contains(prefill) || survey.busy.contains(decode);
+        if is_busy && !survey.slow_pairs.contains(&(prefill.clone(), decode.clone())) {
+            speed.is_slow = false;
+            continue;
+        }
+        let prefill_ms = if *includes_prefill { computing_ms.get(prefill) } else { Some(&0.0) };
+        if let Some((prefill_ms, own_ms)) = prefill_ms.zip(computing_ms.get(decode))
+            && speed.samples >= MIN_SAMPLES
+            && speed.min_ms - prefill_ms >= own_ms + MIN_TRANSFER_EXCESS_MS
         {
-            speed.is_slow &= survey.slow_pairs.contains(&(prefill.clone(), decode.clone()));
+            *times_computing = Some((speed.ms - prefill_ms) / own_ms);
         }
     }
 }

@@ -15,6 +15,7 @@ use super::frames::{Hello, HelloReply, Kind, MESSAGE_TIMEOUT, StreamError, read_
 use super::mailbox::Mailbox;
 use super::message::Message;
 use super::peers::Peers;
+use super::stats::MeshStats;
 use crate::agent::addresses::{Resolver as _, System};
 use crate::base::codec;
 use crate::base::model::{Generation, NodeName};
@@ -255,11 +256,18 @@ pub(super) struct LiveNetwork {
     pub(super) peers: Arc<Peers>,
     pub(super) actor: ActorRef<Message>,
     pub(super) mailbox: Mailbox,
+    pub(super) stats: Arc<MeshStats>,
 }
 
 impl SeedNetwork for LiveNetwork {
     fn resolve<'a>(&'a self, seed: &'a HostPort) -> BoxFuture<'a, Vec<SocketAddr>> {
-        Box::pin(resolve(seed, self.own))
+        Box::pin(async move {
+            let addrs = resolve(seed, self.own).await;
+            if addrs.is_empty() {
+                self.stats.set_join_failure(format!("the seed {seed} has no usable address"), "check --seed, and DNS");
+            }
+            addrs
+        })
     }
 
     fn connect(&self, addr: SocketAddr) -> BoxFuture<'_, Result<Option<NodeName>, NetError>> {
@@ -267,7 +275,13 @@ impl SeedNetwork for LiveNetwork {
             if self.own.contains(addr) {
                 return Ok(None);
             }
-            let connection = self.endpoint.connect(addr, None).await?;
+            let connection = self.endpoint.connect(addr, None).await.inspect_err(|error| {
+                let advice = match error {
+                    NetError::Identity { .. } => "give it the seed's --secret-file or CA, and the same cluster name",
+                    _ => "check that the seed runs, and that UDP reaches its port",
+                };
+                self.stats.set_join_failure(error.to_string(), advice);
+            })?;
             if *connection.peer() == self.me {
                 return Ok(None);
             }

@@ -1,6 +1,7 @@
 //! The mesh's counters and gauges, from which its metrics are made.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use crate::cores::mesh::{MemberState, Refusal};
 
@@ -67,6 +68,7 @@ pub struct MeshStats {
     refused: [AtomicU64; Refusal::ALL.len()],
     dropped: [AtomicU64; 3],
     members: [AtomicU64; 3],
+    join_failure: Mutex<Option<(String, &'static str)>>,
 }
 
 impl MeshStats {
@@ -110,6 +112,15 @@ impl MeshStats {
     #[must_use]
     pub fn members(&self, state: MemberState) -> u64 {
         load(self.members.get(state as usize))
+    }
+
+    /// The error of the last attempt to reach a seed that failed, and what to do about it.
+    pub(crate) fn join_failure(&self) -> Option<(String, &'static str)> {
+        self.join_failure.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_join_failure(&self, error: String, advice: &'static str) {
+        *self.join_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some((error, advice));
     }
 
     pub(super) fn sent(&self, kind: TrafficKind, bytes: usize) {

@@ -187,6 +187,7 @@ impl Mesh {
                 peers: Arc::clone(&peers),
                 actor: actor.clone(),
                 mailbox: mailbox.clone(),
+                stats: Arc::clone(&stats),
             };
             tokio::spawn(seeds::follow(seed, network));
         }

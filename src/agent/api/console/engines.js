@@ -16,9 +16,11 @@ function scalesOf(engines) {
 
 /** A rank's class and its condition in words. */
 function paceOf(engine, rank, { median }) {
+  if (engine.unreachable) return ["critical", "unreachable"];
   if (rank.state !== "up") return ["critical", engine.down_reason ?? rank.state];
   if (rank.wrong) return ["critical", "wrong output"];
   if (rank.ejected) return ["critical", "ejected"];
+  if (rank.failing) return ["critical", "failing"];
   if (engine.draining) return ["draining", "draining"];
   if (rank.slow) return ["degraded_restricted", "slow"];
   if (rank.nic_fault) return ["degraded_restricted", `avoided: ${rank.nic_fault}`];
@@ -43,7 +45,7 @@ function showEngines(engines) {
       const troubles = paces.flatMap(([look, condition], at) => (look === "well" ? [] : [[engine.ranks[at].rank, condition]]));
       const isWhole = troubles.length === paces.length && troubles.every(([, condition]) => condition === troubles[0][1]);
       const note = isWhole ? troubles[0][1] : troubles.map(([rank, condition]) => `rank ${rank} ${condition}`).join(", ");
-      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", make("small", null, engine.role), " ", note);
+      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", make("small", null, `(${engine.role.replace("both", "aggregated")})`), " ", note);
       return { engine, isWell: !troubles.length, element: make("div", null, head, make("div", { className: "ranks" }, engine.ranks.map(cell))) };
     };
     const order = new Intl.Collator("en", { numeric: true }).compare;

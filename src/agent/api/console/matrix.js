@@ -16,19 +16,20 @@ const look = (cell) => (cell.taken_out ? "out" : isDoubted(cell) ? "doubted" : c
 
 /** A cell's state and details, as text. */
 function words(source, cell) {
-  const state = cell.taken_out ? "taken out" : isDoubted(cell) ? cell.doubt : (STATES[cell.state] ?? cell.state);
+  const state = cell.taken_out ? "taken out" : isDoubted(cell) ? cell.doubt : cell.is_recovering ? "recovering" : (STATES[cell.state] ?? cell.state);
   const fault = { source: `${source}'s fault`, destination: `${cell.to}'s fault`, between: "the network's fault" };
   const unknown = cell.ratio == null ? "bandwidth unknown" : "the expected bandwidth";
   const gbps = `${cell.ratio == null ? "" : `${percent(cell.ratio)} of `}${cell.isAssumed ? unknown : `${cell.gbps} Gb/s`}`;
+  const gfs = cell.gfs != null && !isDoubted(cell) && `GFS ${cell.gfs.toFixed(2)}`;
   const since = cell.since_ms && !cell.taken_out && `since ${clock(cell.since_ms)}`;
-  return [state + (cell.only_rail ? ` on ${cell.only_rail}` : ""), [since, fault[cell.blame], gbps].filter(Boolean).join(", ")];
+  return [state + (cell.only_rail ? ` on ${cell.only_rail}` : ""), [since, fault[cell.blame], cell.cause ?? gbps, gfs].filter(Boolean).join(", ")];
 }
 
 function showMatrix(mesh) {
   $("paths").hidden = !mesh.rows.length;
   for (const { source, cells } of mesh.rows) {
     const assumed = Object.values(mesh.assumed_gbps?.[source] ?? {});
-    for (const cell of cells) cell.isAssumed = assumed.includes(cell.gbps);
+    for (const cell of cells) Object.assign(cell, mesh.readings?.[source]?.[cell.to], { isAssumed: assumed.includes(cell.gbps) });
   }
   const every = new Set(mesh.rows.flatMap((row) => row.cells.map((cell) => cell.to)));
   const isLarge = (rows, columns) => columns > MAX_WORDED.columns || rows > MAX_WORDED.rows;

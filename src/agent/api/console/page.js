@@ -16,17 +16,22 @@ function draw(mesh) {
     " ",
     alert ? button("What to do", `What to do at ${alert}`, () => runbook(alert)) : [],
   ];
+  const parts = (finding) => mesh.diagnoses[mesh.findings.indexOf(finding)] ?? { line: mesh.headline };
+  const basis = ({ evidence, advice }) => [["Evidence: ", evidence], ["Action: ", advice]]
+    .filter(([, text]) => text).map(([label, text]) => make("p", { className: "basis" }, make("b", null, label), text));
   members = mesh.hosts.filter((host) => host.condition !== "down").map((host) => host.node);
   $("mesh").hidden = false;
   $("verdict").className = first?.level ?? "well";
-  show($("headline"), mesh.headline, (text) => text);
-  show($("next"), first ?? {}, (finding) => steps(finding, "main"));
-  document.title = `Seam: ${mesh.headline}`;
+  show($("headline"), parts(first).line, (text) => text);
+  show($("basis"), parts(first), basis);
+  show($("next"), { next: first?.next, alert: first?.alert }, (finding) => steps(finding, "main"));
+  document.title = `Seam: ${parts(first).line}`;
   const others = mesh.findings.filter((finding) => finding !== first);
   $("wrong").hidden = !others.length;
   show($("findings"), others, () => others.map((finding) =>
-    make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", finding.text, " ", steps(finding))));
-  const notable = mesh.answers.filter(({ question }) => !mesh.all_clear.includes(question));
+    make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", parts(finding).line, " ", steps(finding), basis(parts(finding)))));
+  const isRepeated = (answer) => mesh.findings.some((finding) => answer.includes(finding.text));
+  const notable = mesh.answers.filter(({ question, answer }) => !mesh.all_clear.includes(question) && !isRepeated(answer));
   // The questions, modes and decisions are about hosts and their paths, which only agents report.
   const hasAgents = mesh.rows.length > 0 || mesh.hosts.some((host) => host.pool);
   $("answers").parentElement.hidden = !hasAgents || !notable.length;
@@ -38,13 +43,13 @@ function draw(mesh) {
     const line = ({ text, by, end }) => make("li", null, text, make("small", null, ` (given at ${by}) `), end && orderButton(end, "link", "Cancel order"));
     return orders.length ? orders.map(line) : make("li", null, "No active orders.");
   });
-  showHosts(mesh.hosts, new Map(Object.entries(mesh.nics ?? {})));
+  showHosts(mesh.hosts, new Map(Object.entries(mesh.nics ?? {})), mesh.is_watching);
   showMatrix(mesh);
   showHour(mesh);
   refreshTraffic();
 }
 
-function showHosts(hosts, nics) {
+function showHosts(hosts, nics, isWatching) {
   const isWell = (host) => host.condition === "ready" && !nics.get(host.node)?.some((nic) => nic.fault);
   const rank = (host) => 2 * isWell(host) + !host.roles.includes("decode");
   const row = ({ node, roles, pool, condition, words, engine, sessions, waiting, kv_used, token_time_ms }) => {
@@ -60,11 +65,11 @@ function showHosts(hosts, nics) {
       waiting?.toString(),
       kv_used == null ? null : percent(kv_used),
       token_time_ms == null ? null : `${token_time_ms.toFixed(1)} ms`,
-      takesWork ? orderButton(order, "link", isDrained ? "Undrain" : "Drain") : "",
+      takesWork && (isDrained || !isWatching) ? orderButton(order, "link", isDrained ? "Undrain" : "Drain") : "",
     ];
   };
   const heads = ["host", "state", "role", "engine", "sessions", "waiting", "KV memory", "token time", "order"];
-  show($("hosts"), [hosts, [...nics]], () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other)).map(row)));
+  show($("hosts"), [hosts, [...nics], isWatching], () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other)).map(row)));
 }
 
 function runbook(alert) {
@@ -111,6 +116,7 @@ async function read() {
 function askForToken() {
   $("headline").textContent = sessionStorage.getItem("token") ? "That is not this agent's token." : "This agent requires its token (api.token_file).";
   $("headline").shown = null;
+  show($("basis"), null, () => []);
   $("next").hidden = $("mesh").hidden = true;
   $("entry").hidden = false;
   $("token").focus();

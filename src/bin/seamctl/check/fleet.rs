@@ -14,9 +14,9 @@ use anyhow::anyhow;
 use clap::builder::ArgPredicate;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
-use seam::config::parse_duration;
+use seam::config::{EngineUrl, parse_duration};
 use seam::unstable::engines::Secret;
-use seam::unstable::examine::{Examination, examine};
+use seam::unstable::examine::{Examination, UNKNOWN_TOKEN_BYTES, examine};
 use seam::unstable::routing::EngineRole;
 use seam::unstable::{AgentConfig, ConfigSource};
 use serde::Serialize;
@@ -98,7 +98,7 @@ impl Fleet {
             }
         };
         let examination = &examine(config, self.within, &progress).await.map_err(Failure::usage)?;
-        let (seconds, gateway_command) = (began.elapsed().as_secs(), &gateway_command(matches));
+        let (seconds, gateway_command) = (began.elapsed().as_secs(), &gateway_command(matches, examination));
         match is_json {
             true => print_json(&Json { examination, seconds, gateway_command })?,
             false => print(&fleet_text::text(examination, seconds, gateway_command))?,
@@ -137,6 +137,7 @@ impl Fleet {
             }
             source.set_engine_key(Secret(key.to_owned()));
         }
+        settings.push(format!("engine.kv_bytes_per_token={UNKNOWN_TOKEN_BYTES}"));
         settings.extend(self.kv_connector.iter().map(|connector| format!("engine.connector={connector}")));
         for setting in settings.iter().chain(&self.set).map(String::as_str).chain(["gateway.output_check=observe"]) {
             source.set(setting).map_err(|problem| format!("--set: {problem}"))?;
@@ -154,8 +155,11 @@ fn time_limit(text: &str) -> Result<Duration, &'static str> {
     limit.ok_or("allowed 10s to 1h, with its unit")
 }
 
-/// The command that starts a gateway for the same engines. It leaves out their key.
-fn gateway_command(matches: &ArgMatches) -> String {
+/// The command that starts a gateway for the listed engines that are not at fault, or for all if none has passed. It
+/// leaves out their key.
+fn gateway_command(matches: &ArgMatches, examination: &Examination) -> String {
+    let (faulty, sound): (Vec<_>, Vec<_>) = examination.engines.iter().partition(|engine| engine.is_at_fault);
+    let faulty: Vec<EngineUrl> = faulty.iter().filter_map(|engine| engine.url.parse().ok()).collect();
     let mut words = vec!["seam-agent".to_owned()];
     for flag in Fleet::flags().get_arguments().filter(|flag| flag.get_id() != "within") {
         let (id, name) = (flag.get_id().as_str(), format!("--{}", flag.get_long().unwrap_or_default()));
@@ -164,9 +168,33 @@ fn gateway_command(matches: &ArgMatches) -> String {
             continue;
         }
         for values in matches.get_raw_occurrences(id).into_iter().flatten() {
-            words.push(name.clone());
-            words.extend(values.map(|value| if id == "api_key" { "KEY".to_owned() } else { quote(Path::new(value)) }));
+            let mut values = Vec::from_iter(values.map(|value| value.to_string_lossy().into_owned()));
+            if id == "api_key" {
+                values = vec!["KEY".to_owned()];
+            } else if matches!(id, "worker_urls" | "prefill" | "decode") && !sound.is_empty() {
+                values = without(&values, &faulty);
+            }
+            if !values.is_empty() {
+                words.push(name.clone());
+                words.extend(values.iter().map(|value| quote(Path::new(value))));
+            }
         }
     }
     words.join(" ")
+}
+
+/// The values of a flag that lists engines, without these engines and their bootstrap ports.
+fn without(values: &[String], faulty: &[EngineUrl]) -> Vec<String> {
+    let (mut kept, mut is_faulty) = (Vec::new(), false);
+    for word in values.iter().flat_map(|value| value.split([',', ' '])).filter(|word| !word.is_empty()) {
+        let is_port = word.parse::<u16>().is_ok() || word.eq_ignore_ascii_case("none");
+        if !is_port {
+            let url = word.parse().or_else(|_| format!("http://{word}").parse());
+            is_faulty = url.is_ok_and(|url| faulty.contains(&url));
+        }
+        if !is_faulty {
+            kept.push(word.to_owned());
+        }
+    }
+    kept
 }

@@ -30,9 +30,13 @@ pub(super) fn text(examination: &Examination, seconds: u64, gateway_command: &st
         list("What to do", problems),
         list("Notes", notes),
         list("Engine flags that would help Seam", &Vec::from_iter(flags)),
-        format!("To start a gateway for these engines:\n  {}\n", one_line(gateway_command)),
-        "To only watch them beside your router, add --set gateway.output_check=observe.\n".to_owned(),
     ];
+    if engines.iter().any(|engine| !engine.is_at_fault) {
+        let which =
+            if engines.iter().any(|it| it.is_at_fault) { "once those at fault are out" } else { "for these engines" };
+        parts.push(format!("To start a gateway {which}:\n  {}\n", one_line(gateway_command)));
+        parts.push("To only watch them beside your router, add --set gateway.output_check=observe.\n".to_owned());
+    }
     parts.retain(|part| !part.is_empty());
     parts.join("\n")
 }
@@ -66,7 +70,11 @@ fn speed(Speed { ms, ratio, is_slow, .. }: &Speed) -> String {
 /// Decode engines are the rows, because fleets have more of them.
 fn matrix(pairs: &[PairResult]) -> String {
     let cell = |pair: &PairResult| match &pair.transfer {
-        Some(transfer) if pair.output == Output::Right => speed(transfer),
+        Some(transfer) if pair.output == Output::Right => {
+            let rate = pair.gigabytes_per_s.map(|rate| format!("{rate:.*} GB/s, ", if rate < 1.0 { 3 } else { 1 }));
+            let computing = pair.times_computing.map(|times| format!(", {times:.1}x COMPUTING"));
+            format!("{}{}{}", rate.unwrap_or_default(), speed(transfer), computing.unwrap_or_default())
+        }
         _ => output(pair.output),
     };
     let mut rows: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();

@@ -96,7 +96,7 @@ fn models(names: &[String]) -> String {
 }
 
 /// A line for the engine's own problem, and one for each problem of its ranks.
-pub(crate) fn problems(engine: &EngineView) -> Vec<String> {
+fn problems(engine: &EngineView) -> Vec<String> {
     let name = &engine.name;
     let mut lines = Vec::new();
     if !engine.detail.is_empty() {
@@ -123,6 +123,7 @@ pub(crate) fn problems(engine: &EngineView) -> Vec<String> {
 fn rank_problem(rank: &RankView) -> Option<String> {
     match rank.state {
         State::Up if rank.ejected => Some("ejected after failed requests (circuit breaker open)".to_owned()),
+        State::Up if rank.failing => Some("its last output checks got an error or no response".to_owned()),
         State::Up => rank.slow.map(|times| format!("slow, {times:.1} times the median time per token")),
         state => Some(state.as_str().to_owned()),
     }
@@ -140,6 +141,7 @@ mod tests {
             state: State::Up,
             ejected: false,
             wrong: false,
+            failing: false,
             slow: None,
             nic_fault: None,
             requests: 2,
@@ -151,6 +153,7 @@ mod tests {
         };
         EngineView {
             down_reason: None,
+            unreachable: false,
             name: name.parse().unwrap(),
             url: format!("http://{name}:8000"),
             role: EngineRole::Both,

@@ -13,6 +13,7 @@
 mod blame;
 mod checkpoints;
 mod control;
+mod doubts;
 mod evidence;
 mod inheritance;
 mod report;

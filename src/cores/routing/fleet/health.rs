@@ -21,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::target::Purpose;
 use super::{Culprit, Endpoint, EndpointId, Engine, EngineId, Engines, Exclusions, Target, Verdicts};
 use crate::base::core::Mono;
+use crate::base::model::NodeName;
 use crate::cores::health::Thresholds;
 
 use crate::engines::State;
@@ -50,6 +51,9 @@ pub(crate) struct Health {
     pub(super) output: Verdicts,
     /// The time at which each engine has last aborted a request, if that was recently.
     pub(super) aborts: BTreeMap<EngineId, Mono>,
+    /// See [`Input::Unreachable`](crate::cores::routing::Input::Unreachable).
+    #[serde(default)]
+    pub(crate) unreachable: BTreeMap<NodeName, String>,
     refreshed_at: Mono,
 }
 
@@ -57,7 +61,17 @@ impl Health {
     /// The verdict on all ranks of an engine.
     #[inline]
     pub(super) fn of_engine(&self, now: Mono, engine: &Engine) -> Verdict {
-        engine.verdict().max(self.of_breaker(now, BreakerKey::Engine(engine.id)))
+        let reach = Problem::Dead.last_resort_if(self.connect_error(engine).is_some());
+        engine.verdict().max(self.of_breaker(now, BreakerKey::Engine(engine.id))).max(reach)
+    }
+
+    /// Why this gateway cannot connect to an engine that is reported as up.
+    #[inline]
+    pub(super) fn connect_error(&self, engine: &Engine) -> Option<&String> {
+        if self.unreachable.is_empty() || !engine.is_up() {
+            return None;
+        }
+        self.unreachable.get(&engine.contact.name)
     }
 
     /// The verdict on one rank. That on its engine applies too.

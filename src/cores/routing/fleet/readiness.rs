@@ -25,7 +25,9 @@ impl Fleet {
     pub(crate) fn can_serve(&self, is_local_allowed: bool) -> bool {
         let is_recent =
             |it: &Engine| it.down_since.is_none_or(|since| self.now.ms_since(since) < it.status.patience_ms());
-        let counts = |it: &&Engine| it.is_resting() || it.is_available() && is_recent(it);
+        let counts = |it: &&Engine| {
+            it.is_resting() || it.is_available() && is_recent(it) && self.health.connect_error(it).is_none()
+        };
         let serving = || self.engines.iter().filter(counts).filter(|engine| engine.has_any_model());
         let can_aggregate = |engine: &Engine| {
             let model = engine.base_model();

@@ -1,14 +1,15 @@
 //! The fleet as operators see it: `GET /v1/engines`, `GET /workers`, the console and the metrics.
 
+mod diagnoses;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Engine, EngineId, EngineRole, Fleet, Problem, Verdict, WaitReason};
+use super::{Engine, EngineRole, Fleet, Problem, Verdict, WaitReason};
 use crate::base::core::Mono;
 use crate::base::model::{NodeName, coded};
 use crate::base::stats::quantile;
-use crate::cores::routing::EndpointName;
 use crate::cores::routing::demand::hash_of;
 use crate::engines::State;
 
@@ -28,6 +29,9 @@ pub struct EngineView {
     /// What a `dead` engine is doing, if it has not simply failed.
     #[serde(default)]
     pub down_reason: Option<DownReason>,
+    /// The engine is `dead` for this gateway, which cannot connect to it although its agent can.
+    #[serde(default)]
+    pub unreachable: bool,
     /// The start of this state, in milliseconds since the Unix epoch.
     pub since_ms: u64,
     /// The engine's problem; empty if it has none.
@@ -66,6 +70,9 @@ pub struct RankView {
     /// The output check blames the rank, or its side of KV transfers.
     #[serde(default)]
     pub wrong: bool,
+    /// The rank's last checks have got no output.
+    #[serde(default)]
+    pub failing: bool,
     /// The token time divided by the model's median, if the rank counts as slow.
     pub slow: Option<f64>,
     /// The fault of a NIC that carries the rank's KV caches, such as `mlx5_3 is down`.
@@ -100,6 +107,9 @@ impl EngineView {
     /// The state in one word for operators, which is more exact than `state`.
     #[must_use]
     pub fn state_text(&self) -> &'static str {
+        if self.unreachable {
+            return "unreachable";
+        }
         self.down_reason.map_or(self.state.as_str(), DownReason::as_str)
     }
 
@@ -112,14 +122,15 @@ impl EngineView {
 
 impl RankView {
     /// The values of [`condition`](Self::condition).
-    pub(crate) const CONDITIONS: [&str; 5] = ["up", "slow", "ejected", "wrong", "down"];
+    pub(crate) const CONDITIONS: [&str; 6] = ["up", "slow", "failing", "ejected", "wrong", "down"];
 
-    /// The rank's condition for routing: `up`, `slow`, `ejected`, `wrong` or `down`.
+    /// The rank's condition for routing: `up`, `slow`, `failing`, `ejected`, `wrong` or `down`.
     #[must_use]
     pub fn condition(&self) -> &'static str {
         match self.state {
             State::Up if self.wrong => "wrong",
             State::Up if self.ejected => "ejected",
+            State::Up if self.failing => "failing",
             State::Up if self.slow.is_some() => "slow",
             State::Up => "up",
             State::Dead | State::Asleep | State::Stuck | State::Unknown => "down",
@@ -141,15 +152,6 @@ impl Fleet {
             *counts.entry(model.to_owned()).or_default() += backlog.requests;
         }
         counts
-    }
-
-    /// The names of the prefill and the decode engine of each pair whose circuit breaker is open.
-    pub(crate) fn ejected_pairs(&self, now: Mono) -> impl Iterator<Item = (&NodeName, &NodeName)> {
-        self.health.ejected_pairs(now).filter_map(|pair| self.names(pair))
-    }
-
-    fn names(&self, (prefill, decode): (EngineId, EngineId)) -> Option<(&NodeName, &NodeName)> {
-        Some((&self.engines.by_id(prefill)?.contact.name, &self.engines.by_id(decode)?.contact.name))
     }
 
     /// The decode members of the mesh that have reported no engine.
@@ -195,20 +197,10 @@ impl Fleet {
         self.queue.waits.get(&reason).copied().unwrap_or(0)
     }
 
-    /// Each endpoint that returns errors for what its peers serve: its engine, and a sentence with the numbers.
-    pub(crate) fn outliers(&self) -> impl Iterator<Item = (EngineId, String)> {
-        let ranks =
-            self.engines.iter().filter(|it| it.is_serving()).flat_map(|it| it.ranks().map(move |rank| (it, rank)));
-        ranks.filter_map(|(engine, (id, rank))| {
-            let peers = self.engines.outlier_against(id).filter(|peers| peers.attempts - peers.errors >= 1.0)?;
-            let [own, usual] = [rank.error_rate, peers].map(|rate| 100.0 * rate.share());
-            let rank = rank.global_rank.filter(|_| engine.endpoints.len() > 1);
-            let name = EndpointName { engine: engine.contact.name.clone(), rank };
-            Some((
-                engine.id,
-                format!("{name} has failed {own:.0} % of its recent requests, and its peers {usual:.0} %"),
-            ))
-        })
+    /// The engines that live agents report as up, each with its URL. No poll of this gateway shows that it reaches them.
+    pub(crate) fn reported_engines(&self) -> Vec<(NodeName, String)> {
+        let reported = self.engines.iter().filter(|engine| engine.is_up() && engine.live_agent().is_some());
+        reported.map(|engine| (engine.contact.name.clone(), engine.contact.url.clone())).collect()
     }
 
     /// The number of models evicted for lack of space since startup.
@@ -225,6 +217,11 @@ impl Fleet {
         let status = &engine.status;
         let state = if engine.is_watched() || engine.is_up() { status.state } else { State::Unknown };
         let detail = engine.orphan_detail().unwrap_or_else(|| status.detail.clone());
+        let connect_error = self.health.connect_error(engine);
+        let (state, detail) = match connect_error {
+            Some(error) => (State::Dead, format!("its agent reaches it, but this gateway cannot connect: {error}")),
+            None => (state, detail),
+        };
         let ejected = Verdict::LastResort(Problem::Ejected);
         let ranks = engine.ranks().map(|(id, rank)| RankView {
             rank: rank.global_rank.unwrap_or(0),
@@ -232,6 +229,7 @@ impl Fleet {
             ejected: rank.silence.is_silent()
                 || [self.health.of_engine(now, engine), self.health.of_rank(now, (id, rank))].contains(&ejected),
             wrong: self.checks.is_wrong(id),
+            failing: self.checker().unanswered(id).is_some(),
             slow: rank.speed.if_slow().map(|_| rank.speed.slowdown()),
             nic_fault: status.nic_fault(id.rank).map(|fault| fault.text.clone()),
             requests: rank.requests().max(rank.prefills),
@@ -248,6 +246,7 @@ impl Fleet {
         ];
         EngineView {
             down_reason: reasons.into_iter().find(|(is_so, _)| *is_so && state == State::Dead).map(|(_, why)| why),
+            unreachable: connect_error.is_some(),
             name: engine.contact.name.clone(),
             url: status.url.clone(),
             role: engine.role(),

@@ -2,6 +2,7 @@
 
 mod actions;
 mod checkpoints;
+mod doubts;
 mod schedule;
 mod verdicts;
 

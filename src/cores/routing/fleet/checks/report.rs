@@ -150,12 +150,18 @@ impl Checker<'_, &Checks> {
                 }),
             }));
         }
+        let mut models = self.model_results();
+        for (model, kind) in self.failing_kinds().into_keys() {
+            if let Some(results) = models.iter_mut().find(|it| it.model == model) {
+                results.warning.get_or_insert_with(|| format!("no engine passes {kind} prompts"));
+            }
+        }
         CheckReport {
             mode: self.checks.mode,
             is_pending: self.has_pending_checks(now, engine.and_then(|name| self.engines.id_of(name))),
             findings: self.findings().iter().chain(self.checks.past_findings.iter().rev()).cloned().collect(),
             results,
-            models: self.model_results(),
+            models,
         }
     }
 }

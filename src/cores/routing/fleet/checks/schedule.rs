@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::doubts::UNANSWERED_TO_REPORT;
 use super::state::{Case, Checker, Checks, Culprit, FAILURES_TO_CONVICT, PairRecord};
 use crate::base::core::Mono;
 use crate::base::model::Role;
@@ -49,6 +50,11 @@ impl Engine {
     }
 }
 
+/// The time from the start of a check that got no output to the next, if this many in a row have got none.
+fn repeat_ms(unanswered: u32) -> u64 {
+    if unanswered < UNANSWERED_TO_REPORT { AVOIDED_INTERVAL_MS } else { INTERVAL_MS }
+}
+
 /// Why a pair is due, most urgent first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Reason {
@@ -77,6 +83,8 @@ struct Planner<'a> {
     busy: BTreeMap<EndpointId, bool>,
     free: usize,
     due: Vec<Check>,
+    /// The last time that an engine of each model has served another router.
+    outside_traffic_at: BTreeMap<&'a str, Mono>,
 }
 
 impl Checker<'_, &Checks> {
@@ -127,6 +135,7 @@ impl Checker<'_, &Checks> {
             busy: BTreeMap::new(),
             free,
             due,
+            outside_traffic_at: BTreeMap::new(),
         };
         running.iter().for_each(|subject| planner.occupy(*subject));
         let is_on = self.checks.mode != CheckMode::Off;
@@ -134,6 +143,12 @@ impl Checker<'_, &Checks> {
             planner.plan_case(subject, kind, case);
         }
         let engines = || self.engines.iter().filter_map(|engine| Some((engine, self.model_to_check(engine)?)));
+        for (engine, model) in engines() {
+            for seen_at in engine.endpoints.iter().map(|rank| rank.outside_traffic.seen_at).filter(|at| *at > Mono(0)) {
+                let latest = planner.outside_traffic_at.entry(model).or_default();
+                *latest = seen_at.max(*latest);
+            }
+        }
         for (engine, model) in engines() {
             let model = Some(model).filter(|_| is_on && engine.has_one_model());
             engine.ranks_up().for_each(|rank| planner.plan_endpoint(engine, model, rank));
@@ -241,8 +256,16 @@ impl Planner<'_> {
         let checked_at = state.last.map_or(Mono(0), |(at, _)| at);
         let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0;
         let is_due = |model| {
-            rank.has_served_since(checked_at)
-                && self.has_come_for_routine(checked_at.plus_ms(self.interval_ms(model, id)))
+            let interval_ms = if state.unanswered > 0 {
+                repeat_ms(state.unanswered)
+            } else if self.is_often_wrong(model, id) {
+                AVOIDED_INTERVAL_MS
+            } else if rank.has_served_since(checked_at) || self.may_have_outside_traffic(model, checked_at) {
+                self.interval_ms(model, id)
+            } else {
+                return false;
+            };
+            self.has_come_for_routine(checked_at.plus_ms(interval_ms))
         };
         let is_asked = self.is_asked(checked_at, (state.asked_at.max(Mono(1)), state.ordered_at));
         if model.is_some() && is_asked {
@@ -250,6 +273,21 @@ impl Planner<'_> {
         } else if is_avoided && self.has_come(checked_at.plus_ms(AVOIDED_INTERVAL_MS)) || model.is_some_and(is_due) {
             self.add_endpoint((engine, id), PromptKind::Short, true);
         }
+    }
+
+    /// An engine that hangs or fails counts no tokens, so it looks idle while another router keeps sending to it. Hence
+    /// its peers' traffic counts too, and one more check follows the end of all traffic.
+    fn may_have_outside_traffic(&self, model: &str, checked_at: Mono) -> bool {
+        self.outside_traffic_at.get(model).is_some_and(|at| at.plus_ms(INTERVAL_MS) > checked_at)
+    }
+
+    /// Whether more prompts are needed to tell a fault that comes and goes from chance, or to see its end.
+    fn is_often_wrong(&self, model: &str, id: EndpointId) -> bool {
+        let (checks, kind) = (self.checker.checks, PromptKind::Short);
+        let (state, rate) = (checks.of(id), checks.rate(model, kind));
+        let is_suspect =
+            state.recent[kind].lately_wrong() >= 2 && state.grade() == Some(Grade::Right) && !rate.is_hopeless();
+        is_suspect || state.worse_than[kind].is_some() && state.grade() == Some(Grade::Right)
     }
 
     /// Plans the cached or the long prompt that follows a short one.
@@ -320,7 +358,8 @@ impl Planner<'_> {
             |engine: &Engine| (checks.latest(engine, |it| it.asked_at), checks.latest(engine, |it| it.ordered_at));
         let ((own_asked_at, own_ordered_at), mut best) = (asked(prefill), None);
         for decode in partners {
-            let PairRecord { began_at, .. } = checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
+            let PairRecord { began_at, unanswered, .. } =
+                checks.pairs.get(&(prefill.id, decode.id)).copied().unwrap_or_default();
             let (short_at, long_at) = (began_at[PromptKind::Short], began_at[PromptKind::Long]);
             let (asked_at, ordered_at) = asked(decode);
             let asked = (asked_at.max(own_asked_at), ordered_at.max(own_ordered_at));
@@ -334,13 +373,14 @@ impl Planner<'_> {
                         && [prefill, decode].iter().all(|it| serves(it) || is_avoided(it))
             };
             let is_stale = self.has_come_for_routine(short_at.plus_ms(INTERVAL_MS));
+            let is_repeated = unanswered > 0 && self.has_come_for_routine(short_at.plus_ms(repeat_ms(unanswered)));
             let (reason, kind) = if is_graded && self.is_asked(short_at, asked) {
                 (Reason::Asked, PromptKind::Short)
             } else if is_graded
                 && [prefill, decode].iter().any(|it| long_at < checks.latest(it, |it| it.long_ordered_at))
             {
                 (Reason::Asked, PromptKind::Long)
-            } else if may_check && is_stale && is_in_use(short_at) {
+            } else if is_repeated || may_check && is_stale && is_in_use(short_at) {
                 (Reason::Rotation, PromptKind::Short)
             } else if may_time && is_in_use(timed_at.max(asked.0)) {
                 (Reason::Rotation, PromptKind::Long)

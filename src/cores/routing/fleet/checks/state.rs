@@ -15,12 +15,12 @@ use crate::engines::copy_prompt::PromptKind;
 /// a probability of 6^-13, which is once in 12 years for 1,000 ranks that are checked every 30 s.
 pub(super) const FAILURES_TO_CONVICT: u32 = 13;
 /// A kind of prompt that no endpoint has ever passed is given up after this many failures.
-const FAILURES_TO_GIVE_UP: u32 = 2;
+pub(super) const FAILURES_TO_GIVE_UP: u32 = 2;
 /// A pass counts at most this many failures before it, so that a passing fault does not spoil the model's record.
 const MAX_COUNTED_FAILURES: u32 = 3;
 /// The pass rate says little below this many prompts, and older prompts lose half their weight at the larger number.
 const MIN_PROMPTS: u32 = 16;
-const MAX_PROMPTS: u32 = 256;
+pub(super) const MAX_PROMPTS: u32 = 256;
 
 /// A value for each [`PromptKind`].
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -50,6 +50,30 @@ impl<T> std::ops::IndexMut<PromptKind> for ByKind<T> {
     }
 }
 
+/// The last 16 graded prompts of an endpoint.
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct RecentGrades {
+    /// A set bit for each wrong answer, with the newest lowest.
+    wrong: u16,
+    prompts: u32,
+}
+
+impl RecentGrades {
+    pub(super) fn record(&mut self, is_wrong: bool) {
+        self.wrong = (self.wrong << 1) | u16::from(is_wrong);
+        self.prompts = (self.prompts + 1).min(u16::BITS);
+    }
+
+    pub(super) fn rate(self) -> PassRate {
+        PassRate { passed: self.prompts.saturating_sub(self.wrong.count_ones()), prompts: self.prompts }
+    }
+
+    /// The wrong answers among the last eight.
+    pub(super) fn lately_wrong(self) -> u32 {
+        (self.wrong & 0xff).count_ones()
+    }
+}
+
 /// The checks of one endpoint. A time of zero means never.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct CheckState {
@@ -64,6 +88,14 @@ pub(crate) struct CheckState {
     pub(super) sign_at: Mono,
     /// The start and the outcome of its last short check.
     pub(super) last: Option<(Mono, Grade)>,
+    /// The short checks in a row that have got no output.
+    #[serde(default)]
+    pub(super) unanswered: u32,
+    #[serde(default)]
+    pub(super) recent: ByKind<RecentGrades>,
+    /// The pass rate of its peers, while it fails far more often than they do.
+    #[serde(default)]
+    pub(super) worse_than: ByKind<Option<PassRate>>,
     /// The cached or long prompt that is next, and the time at which that or the next round of both is due.
     pub(super) extra: Option<PromptKind>,
     pub(super) extra_at: Mono,
@@ -80,6 +112,9 @@ impl CheckState {
     /// Records that the endpoint has joined, restarted or woken up.
     pub(crate) fn renew(&mut self, now: Mono) {
         (self.renewed_at, self.asked_at, self.last) = (now, now, None);
+        self.unanswered = 0;
+        self.recent = ByKind::default();
+        self.worse_than = ByKind::default();
     }
 
     pub(super) fn grade(&self) -> Option<Grade> {
@@ -91,6 +126,9 @@ impl CheckState {
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(super) struct PairRecord {
     pub(super) grade: Option<Grade>,
+    /// As in [`CheckState`].
+    #[serde(default)]
+    pub(super) unanswered: u32,
     pub(super) began_at: ByKind,
     pub(super) passed_at: ByKind,
 }

@@ -38,6 +38,11 @@ impl ErrorRate {
         (self.errors / self.attempts.max(1.0)).min(1.0)
     }
 
+    /// Whether its latest attempts have had no error, where its share would lead one to expect five.
+    pub(crate) fn has_recovered(self) -> bool {
+        f64::from(self.since_error) * self.share() >= 5.0
+    }
+
     /// Peers may have had few attempts just because this endpoint has taken them all, so they count as having had as
     /// many. The half error is Yates's correction.
     pub(super) fn stands_out_from(self, peers: Self) -> bool {

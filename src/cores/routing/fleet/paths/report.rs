@@ -8,6 +8,7 @@ use super::{Pair, Paths, has};
 use crate::base::model::{NodeName, PathHealth, PathState};
 use crate::cores::health::gfs_of_state;
 use crate::cores::routing::fleet::{Engine, EngineId, Fleet};
+use crate::cores::routing::{Diagnosis, Topic};
 
 /// A pair that is gray, or has lately carried a good transfer.
 #[derive(Clone, Debug, PartialEq)]
@@ -45,19 +46,30 @@ impl PathFinding {
         };
         format!("KV transfers{from}{to} are {symptom}")
     }
-}
 
-impl fmt::Display for PathFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let advice = match (&self.prefill, &self.decode) {
+    pub(crate) fn diagnosis(&self) -> Diagnosis {
+        Diagnosis::new(Topic::Paths, self.headline())
+            .with_evidence(self.fault.to_string())
+            .with_advice(self.advice())
+            .with_alert("SeamPathGray")
+            .blaming(self.prefill.iter().chain(&self.decode))
+    }
+
+    fn advice(&self) -> &'static str {
+        match (&self.prefill, &self.decode) {
             _ if self.fault.reference == Reference::Compute && !self.fault.is_total() => {
                 "check that the engines' connector uses RDMA, and has not fallen back to TCP"
             }
             (Some(_), Some(_)) if self.fault.is_total() => "check the network between them, and its MTU",
             (Some(_), Some(_)) => "check the network between them",
             _ => "check that host's NIC and the transport that its connector uses",
-        };
-        write!(f, "{} ({}), so strict requests avoid them: {advice}", self.headline(), self.fault)
+        }
+    }
+}
+
+impl fmt::Display for PathFinding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} ({}), so strict requests avoid them: {}", self.headline(), self.fault, self.advice())
     }
 }
 

@@ -1,0 +1,65 @@
+//! Formats the mesh's findings: each is one line, with its evidence and advice below it.
+
+use seam::console::{Finding, Level, Overview};
+use seam::unstable::routing::Diagnosis;
+use serde::Deserialize;
+
+use crate::paint::one_line;
+
+/// `GET /v1/mesh`.
+#[derive(Deserialize)]
+pub(crate) struct Diagnosed {
+    #[serde(flatten)]
+    pub(crate) mesh: Overview,
+    /// One for each finding. Agents up to Seam 0.5 send none.
+    #[serde(default)]
+    diagnoses: Vec<Diagnosis>,
+    #[serde(default)]
+    pub(crate) is_watching: bool,
+}
+
+/// A finding's line, and the lines below it.
+pub(crate) struct Shown {
+    pub(crate) level: Level,
+    pub(crate) line: String,
+    pub(crate) details: String,
+}
+
+impl Diagnosed {
+    /// The finding of the headline, if it has one, and the text of all others.
+    pub(crate) fn findings(&self) -> (Option<Shown>, String) {
+        let (mut first, mut others) = (None, String::new());
+        for (at, finding) in self.mesh.findings.iter().enumerate() {
+            let shown = Shown::of(finding, self.diagnoses.get(at));
+            if finding.text == self.mesh.headline {
+                first = Some(shown);
+            } else {
+                others += &shown.listed();
+            }
+        }
+        (first, others)
+    }
+
+    /// Whether a note or an answer only repeats a finding.
+    pub(crate) fn is_repeated_by(&self, text: &str) -> bool {
+        self.mesh.findings.iter().any(|it| text.contains(&it.text) || it.text.ends_with(text))
+            || self.diagnoses.iter().any(|it| text.starts_with(&it.line))
+    }
+}
+
+impl Shown {
+    fn of(finding: &Finding, diagnosis: Option<&Diagnosis>) -> Self {
+        let mut details = String::new();
+        for (label, text) in diagnosis.iter().flat_map(|it| [("Evidence", &it.evidence), ("Action", &it.advice)]) {
+            if !text.is_empty() {
+                details += &format!("  {label}: {}\n", one_line(text));
+            }
+        }
+        details.extend(finding.next.iter().map(|next| format!("  Next: {}\n", next.command())));
+        Self { level: finding.level, line: one_line(diagnosis.map_or(&finding.text, |it| &it.line)), details }
+    }
+
+    pub(crate) fn listed(&self) -> String {
+        format!("{}: {}\n{}", self.level, self.line, self.details)
+    }
+}

@@ -1,0 +1,154 @@
+//! The findings about the paths between agents, and about their hosts' NICs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Findings, Level, MAX_FINDINGS, OTHERS_FOR};
+use crate::base::model::{Action, Blame, NodeName};
+use crate::cores::console::text::since;
+use crate::cores::console::{Cell, CellReading, Condition, OrderRequest, Report};
+use crate::cores::nics::{Nic, NicsByHost};
+use crate::cores::routing::{Diagnosis, Topic};
+
+const CHECK_NIC: &str = "check its cable, switch port and slot";
+
+impl Findings<'_> {
+    /// Reports a blamed host once for all its paths, and every other bad path separately. A frozen agent (one that is
+    /// short of CPU time) cannot measure latency, so only its lossy paths count.
+    pub(super) fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
+        let (mesh, nics) = (self.mesh, &self.evidence.nics);
+        let is_reachable = |node: &NodeName| {
+            mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
+        };
+        let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
+        let cells =
+            cells.filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
+        let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_reachable(&cell.to)).collect();
+        let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();
+        for &(source, cell) in &bad {
+            match cell.blame {
+                Some(Blame::Destination) => {
+                    blamed.entry((&cell.to, Blame::Destination)).or_default().push((source, cell))
+                }
+                Some(Blame::Source) => blamed.entry((source, Blame::Source)).or_default().push((source, cell)),
+                Some(Blame::Between) | None => {}
+            }
+        }
+        for (&(node, blame), cells) in &blamed {
+            self.blamed_host(node, blame, cells);
+        }
+        self.nics(nics, |node| blamed.keys().any(|(blamed, _)| *blamed == node));
+        let is_reported =
+            |source, to| [(source, Blame::Source), (to, Blame::Destination)].iter().any(|it| blamed.contains_key(it));
+        let mut unattributed: Vec<_> = bad.iter().filter(|(source, cell)| !is_reported(*source, &cell.to)).collect();
+        unattributed.sort_by_key(|(_, cell)| std::cmp::Reverse(cell.state));
+        unattributed.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
+    }
+
+    /// Reports each faulty NIC, the slowest first, except those that a finding about their host's paths has named.
+    fn nics(&mut self, nics: &NicsByHost, is_blamed: impl Fn(&NodeName) -> bool) {
+        let mut faults = Vec::new();
+        for (node, nics) in nics {
+            let named = likely_cause(nics).filter(|_| is_blamed(node));
+            let others = nics.iter().filter(|nic| Some(*nic) != named);
+            faults.extend(
+                others.filter_map(|nic| Some((nic.bandwidth_ratio.unwrap_or(1.0), self.nic_fault(node, nic)?))),
+            );
+        }
+        faults.sort_by(|one, other| one.0.total_cmp(&other.0));
+        for (_, fault) in faults {
+            let advice = format!("{CHECK_NIC}; seamctl engines shows the ranks that are avoided for it");
+            self.warn(Diagnosis::new(Topic::Paths, fault).with_advice(advice).with_alert("SeamNicFault"));
+        }
+    }
+
+    fn nic_fault(&self, node: &NodeName, nic: &Nic) -> Option<String> {
+        Some(format!("{} on {node} {}{}", nic.name, nic.fault.as_ref()?, since(nic.since_ms, self.mesh.now_ms)))
+    }
+
+    fn reading(&self, source: &NodeName, cell: &Cell) -> Option<&CellReading> {
+        self.evidence.readings.get(source)?.get(&cell.to)
+    }
+
+    /// The figures of the worst of these cells.
+    fn figures(&self, cells: &[(&NodeName, &Cell)]) -> String {
+        let readings = cells.iter().filter_map(|(source, cell)| self.reading(source, cell));
+        let worst = readings.max_by(|one, other| one.gfs.total_cmp(&other.gfs));
+        worst.map(|it| format!("{}, GFS {:.2}", it.cause, it.gfs)).unwrap_or_default()
+    }
+
+    /// Reports `what` as recovering if all its cells are, and returns whether it did.
+    fn report_recovery(&mut self, what: &str, cells: &[(&NodeName, &Cell)]) -> bool {
+        let is_recovering =
+            cells.iter().all(|(source, cell)| self.reading(source, cell).is_some_and(|it| it.is_recovering));
+        if is_recovering {
+            let found =
+                Diagnosis::new(Topic::Paths, format!("{what} is recovering")).with_evidence(self.figures(cells));
+            self.add(Level::Notice, found.with_advice("wait; it is restored automatically"), None);
+        }
+        is_recovering
+    }
+
+    fn blamed_host(&mut self, node: &NodeName, blame: Blame, cells: &[(&NodeName, &Cell)]) {
+        let network = format!("the network {} {node}", if blame == Blame::Source { "from" } else { "to" });
+        let symptom = if cells.iter().all(|(_, cell)| cell.lossy) { "loses packets" } else { "is slow" };
+        let rails: BTreeSet<_> = cells.iter().map(|(_, cell)| cell.only_rail.as_ref()).collect();
+        let rail = match rails.first() {
+            Some(Some(rail)) if rails.len() == 1 => format!(" on {rail}"),
+            _ => String::new(),
+        };
+        let (effect, figures) = (format!("{network} {symptom}{rail}"), self.figures(cells));
+        let found = match self.evidence.nics.get(node).and_then(|nics| self.nic_fault(node, likely_cause(nics)?)) {
+            Some(fault) => {
+                let evidence = if figures.is_empty() { effect } else { format!("{effect}: {figures}") };
+                Diagnosis::new(Topic::Paths, fault)
+                    .with_evidence(evidence)
+                    .with_advice(CHECK_NIC)
+                    .with_alert("SeamNicFault")
+            }
+            None if self.report_recovery(&network, cells) => return,
+            None => {
+                let since = since(cells.iter().filter_map(|(_, cell)| cell.since_ms).min(), self.mesh.now_ms);
+                Diagnosis::new(Topic::Paths, effect + &since)
+                    .with_evidence(figures)
+                    .with_advice("check its NIC and its link")
+                    .with_alert("SeamNodeGfsHigh")
+            }
+        };
+        self.warn(Diagnosis { wants_drain: rails.contains(&None), ..found.blaming([node]) });
+    }
+
+    fn path(&mut self, source: &NodeName, cell: &Cell) {
+        let rail = cell.only_rail.as_ref().map(|rail| format!("/{rail}")).unwrap_or_default();
+        let (path, since) = (format!("{source}>{}{rail}", cell.to), since(cell.since_ms, self.mesh.now_ms));
+        if self.report_recovery(&path, &[(source, cell)]) {
+            return;
+        }
+        let check = match cell.blame {
+            Some(_) => "check the network between them",
+            None => "check both hosts' links, as there are too few other hosts to locate the fault",
+        };
+        let state = if cell.state.carries() { "gray" } else { "unusable" };
+        let found = Diagnosis::new(Topic::Paths, format!("{path} is {state}{since}"))
+            .with_evidence(self.figures(&[(source, cell)]))
+            .with_advice(check)
+            .blaming([source, &cell.to]);
+        if !cell.state.carries() {
+            self.warn(found.with_alert("SeamPathQuarantined"));
+        } else if self.evidence.is_watching() {
+            self.warn(found.with_alert("SeamPathGray"));
+        } else {
+            let next = OrderRequest {
+                path: Some(path),
+                ttl: Some(OTHERS_FOR.to_owned()),
+                ..OrderRequest::of(Action::TakeOut)
+            };
+            let advice = format!("{check}; strict classes avoid it, and taking it out stops all traffic");
+            self.add(Level::Warning, found.with_advice(advice).with_alert("SeamPathGray"), Some(next));
+        }
+    }
+}
+
+/// The first faulty NIC that may carry KV caches.
+fn likely_cause(nics: &[Nic]) -> Option<&Nic> {
+    nics.iter().find(|nic| nic.fault.is_some() && nic.may_carry_kv(nics))
+}

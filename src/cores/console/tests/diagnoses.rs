@@ -1,0 +1,55 @@
+//! The order of findings, their advice, and when all is not well.
+
+use super::*;
+
+fn fleet(p0: Value, evidence: &Evidence) -> Overview {
+    mesh_with([("p0", p0), ("d0", json!({})), ("d1", json!({}))], evidence)
+}
+
+fn hanging() -> Evidence {
+    let found = Diagnosis::new(Topic::Errors, "d1 hangs").with_advice("restart it").blaming([&node("d1")]);
+    Evidence { diagnoses: vec![Diagnosis { wants_drain: true, ..found }; 2], ..Evidence::default() }
+}
+
+#[test]
+fn a_cause_comes_once_and_before_the_failures() {
+    let mesh = fleet(json!({"traffic": {"requests": 9, "failed": 5}}), &hanging());
+    assert_eq!((mesh.headline.as_str(), mesh.findings.len()), ("d1 hangs: drain it; then restart it", 2));
+}
+
+#[test]
+fn a_refusal_that_gateways_absorb_is_a_warning_after_the_faults() {
+    let mut p0 = refusing(&json!([["d0", "rejected_jitter_intolerance"]]));
+    p0["traffic"]["requests"] = 9.into();
+    let refusal = &fleet(p0, &hanging()).findings[1];
+    assert!(refusal.text.starts_with("p0 could not split 9 of 9 requests"), "{refusal:?}");
+    assert_eq!((refusal.level, &refusal.next), (Level::Warning, &None));
+}
+
+#[test]
+fn a_watching_gateway_proposes_no_drain() {
+    let coverage = vec![Coverage { is_watching: true, ..Coverage::default() }];
+    let finding = &fleet(json!({}), &Evidence { coverage, ..hanging() }).findings[0];
+    assert_eq!(
+        (finding.text.as_str(), &finding.next),
+        ("d1 hangs: take it out of your router; then restart it", &None)
+    );
+}
+
+#[test]
+fn missing_evidence_is_not_all_well() {
+    let coverage = vec![Coverage { unmeasured: [node("d1")].into(), ..Coverage::default() }];
+    assert!(fleet(json!({}), &Evidence { coverage, ..Evidence::default() }).headline.starts_with("not measured: d1 ("));
+    let stale = json!({"cells": [{"to": "d0", "state": "healthy", "doubt": "stale", "gbps": 100.0}]});
+    assert!(fleet(stale, &Evidence::default()).headline.starts_with("not measured: p0>d0 ("));
+}
+
+#[test]
+fn a_bad_path_shows_its_figures_and_then_its_recovery() {
+    for (is_recovering, state) in [(false, "slow since 18:09"), (true, "recovering")] {
+        let reading = CellReading { gfs: 0.1, cause: "p99 9.0 ms".to_owned(), is_recovering };
+        let readings = [(node("p0"), [(node("d1"), reading)].into())].into();
+        let headline = fleet(gray("d1", "destination"), &Evidence { readings, ..Evidence::default() }).headline;
+        assert!(headline.starts_with(&format!("the network to d1 is {state} (p99 9.0 ms, GFS 0.10)")), "{headline}");
+    }
+}

@@ -1,0 +1,116 @@
+//! A problem as an operator reads it, and the evidence behind a claim that there is none.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::NodeName;
+
+/// What a problem is about, ordered by the harm to clients.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Topic {
+    /// This member is outside its mesh, so it can say nothing about the rest.
+    Membership,
+    Output,
+    /// An engine fails the requests that it gets, although it passes its health check.
+    Errors,
+    /// Path scoring keeps requests away from hosts that have capacity.
+    PathScoring,
+    Admission,
+    Paths,
+    /// An engine or host is down, which every router notices.
+    Host,
+    Speed,
+    /// An agent itself.
+    Agent,
+    /// Failed requests follow the topics that can be their cause.
+    Failures,
+    Capacity,
+    /// Evidence is missing.
+    Unmeasured,
+    /// It may be intended.
+    Hint,
+    #[default]
+    #[serde(other)]
+    Other,
+}
+
+/// One problem. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Diagnosis {
+    /// The faulty part and its symptom, in one short line.
+    pub line: String,
+    /// The figures or the error behind it; may be empty.
+    pub evidence: String,
+    /// What to do; may be empty.
+    pub advice: String,
+    /// The engines or hosts at fault.
+    pub(crate) parts: Vec<NodeName>,
+    pub(crate) topic: Topic,
+    pub(crate) is_critical: bool,
+    /// Draining its only part would help.
+    pub(crate) wants_drain: bool,
+    /// The alert whose runbook applies.
+    pub(crate) alert: Option<String>,
+}
+
+impl Diagnosis {
+    pub(crate) const CHECK_GPU: &str = "look for a throttled GPU, or another process on its host";
+
+    pub(crate) fn new(topic: Topic, line: impl Into<String>) -> Self {
+        Self { topic, line: line.into(), ..Self::default() }
+    }
+
+    pub(crate) fn with_evidence(self, evidence: impl Into<String>) -> Self {
+        Self { evidence: evidence.into(), ..self }
+    }
+
+    pub(crate) fn with_advice(self, advice: impl Into<String>) -> Self {
+        Self { advice: advice.into(), ..self }
+    }
+
+    pub(crate) fn with_alert(self, alert: &str) -> Self {
+        Self { alert: Some(alert.to_owned()), ..self }
+    }
+
+    pub(crate) fn blaming<'a>(self, parts: impl IntoIterator<Item = &'a NodeName>) -> Self {
+        Self { parts: parts.into_iter().cloned().collect(), ..self }
+    }
+}
+
+/// All three texts as one sentence.
+impl fmt::Display for Diagnosis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.line)?;
+        if !self.evidence.is_empty() {
+            write!(f, " ({})", self.evidence)?;
+        }
+        if !self.advice.is_empty() {
+            write!(f, ": {}", self.advice)?;
+        }
+        Ok(())
+    }
+}
+
+/// What one gateway has lately measured of the engines that are in service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Coverage {
+    pub(crate) engines: u64,
+    /// Those that have neither had a request nor passed a check.
+    pub(crate) unmeasured: BTreeSet<NodeName>,
+    /// The time within which all have passed the output check, in milliseconds.
+    pub(crate) passed_within_ms: Option<u64>,
+    /// Clients use another router, so a drain would not affect them.
+    pub(crate) is_watching: bool,
+    /// The hosts whose engines serve although their agents are gone.
+    pub(crate) serving_without_agent: BTreeSet<NodeName>,
+}
+
+impl Coverage {
+    /// Evidence of good health is valid for this long.
+    pub(crate) const VALID_MINUTES: u64 = 5;
+}
