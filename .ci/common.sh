@@ -87,7 +87,7 @@ build_programs() {
 
 # Gives all stages that need optimised code the features of the RDMA stage, so that they share one build.
 share_release_build() {
-    if ensure_verbs; then export SEAM_FEATURES=verbs; else export SEAM_FEATURES=default; fi
+    if ensure_verbs; then export SEAM_FEATURES=nixl,ucx,verbs; else export SEAM_FEATURES=default; fi
 }
 
 # Runs today's programs with those of earlier releases. The argument is a pattern for the releases' short commits.

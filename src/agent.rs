@@ -18,7 +18,7 @@
 //! | --- | --- |
 //! | this file, `start`, `reload`, `launch`, `survey` | wiring, startup, reload and shutdown |
 //! | `api` | the routes of the control API |
-//! | `service`, `gauges` | the API's operations, the RPC handler, and gauges |
+//! | `service`, `gauges`, `kv_network` | the API's operations, the RPC handler, gauges, and the KV network's probes |
 //! | `parts` | the list of all parts |
 //! | `gateway`, `effects` | the data plane; the outputs of the cores |
 //! | `engine`, `traffic` | engine polling and discovery; probes and transfers |
@@ -41,6 +41,7 @@ pub(crate) mod folder;
 pub(crate) mod gateway;
 mod gauges;
 pub(crate) mod http;
+mod kv_network;
 pub(crate) mod launch;
 mod nics;
 mod pair_reports;
@@ -68,7 +69,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::Instant;
 
-use crate::base::model::{NodeName, PAGE_BYTES, Role};
+use crate::base::model::{Mover, NodeName, PAGE_BYTES, Role};
 use crate::cores::console::Kind;
 use crate::cores::host::directory::Directory;
 use crate::cores::ledger::Stage;
@@ -220,10 +221,15 @@ impl Agent {
         }
         if config.has_role(Role::Prefill) || config.has_role(Role::Decode) {
             tasks.spawn(supervisor::vital("nics", nics::watch(parts.clone(), executor, current.clone())));
+            if config.transfer.mover == Mover::Engine {
+                tasks.spawn(supervisor::vital("KV survey", kv_network::survey::run(parts.clone(), current.clone())));
+                let probes = kv_network::prober::run(parts.clone(), current.clone(), random()?);
+                tasks.spawn(supervisor::vital("KV probes", probes));
+            }
         }
         let _ = cores.own_record.set(own_record.clone().into());
         let address_publisher = address_publisher(parts.clone(), config.clone());
-        let follow = addresses::follow(Arc::new(config.base.clone()), advertised, addresses::System, address_publisher);
+        let follow = addresses::follow(running.clone(), advertised, addresses::System, address_publisher);
         tasks.spawn(supervisor::vital("addresses", follow));
         if let Some(mesh) = cores.mesh.get() {
             mesh.publish_node(own_record.clone());

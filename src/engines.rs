@@ -50,7 +50,7 @@ pub use pairing::{Facts, Pairing};
 pub use priority::Priority;
 pub(crate) use processes::Processes;
 pub use rates::TOKEN_TIME_HOLDS_MS;
-pub use status::{Credentials, EngineStatus, Load, NicFault, RankStatus, Secret, State};
+pub use status::{Credentials, EngineStatus, LinkFault, Load, NicFault, RankStatus, Secret, State};
 pub use tracker::{Limits, Poll, StatusTracker};
 pub(crate) use version::Version;
 

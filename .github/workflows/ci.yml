@@ -82,12 +82,14 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: The tag names the version in Cargo.toml
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid | sed 's/.*[#@]//')"
-      - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv
+      - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv libibverbs-dev librdmacm-dev libclang-14-dev ibverbs-providers
       - run: testbed/packages/portable
+        env:
+          # The bindings of rdma-sys cannot be generated with libclang 16 or later.
+          LIBCLANG_PATH: /usr/lib/llvm-14/lib
       - name: Pack the programs, and test them through the launcher
         env:
           SEAM_BIN: target/portable
-          SEAM_FEATURES: default
         run: for script in deb image wheel tarball trainers; do "testbed/packages/$script"; done
       - name: The wheel installs and runs with glibc 2.28
         run: >-

@@ -46,7 +46,6 @@ spec:
             - --seed=seam-mesh.$(NAMESPACE).svc
             - --certs=/certificates
             - --engine=http://127.0.0.1:8000
-            - --no-rdma
             - --set=decode.max_sessions=$(MAX_SESSIONS)
             - --set=metrics.bind=$(METRICS_BIND)
             - --set=node.data_dir=/var/lib/seam
@@ -83,6 +82,7 @@ spec:
           ports:
             - {name: mesh, containerPort: 7981, protocol: UDP}
             - {name: probes, containerPort: 8981, protocol: UDP}
+            - {name: kv-probes, containerPort: 10981, protocol: UDP}
             - {name: metrics, containerPort: 7986}
           # The API is on loopback, out of the kubelet's reach. This fails only where the agent does not answer.
           livenessProbe:

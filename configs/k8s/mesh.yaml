@@ -77,6 +77,7 @@ spec:
       ports:
         - {port: 7981, protocol: UDP}
         - {port: 8981, protocol: UDP}
+        - {port: 10981, protocol: UDP}
     # Prometheus.
     - from:
         - namespaceSelector:

@@ -46,7 +46,6 @@ spec:
             - --seed=seam-mesh.$(NAMESPACE).svc
             - --certs=/certificates
             - --engine=http://127.0.0.1:8000
-            - --no-rdma
             - --set=metrics.bind=$(METRICS_BIND)
             - --set=node.data_dir=/var/lib/seam
             - --out=/etc/seam

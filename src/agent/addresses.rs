@@ -1,16 +1,17 @@
 //! Resolves this host's advertised addresses. Agents exchange IP addresses, so names are resolved here: at startup, and
-//! then periodically, because DNS records change.
+//! then periodically, because DNS records change. An address that the agent has found on its host follows that host.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::base::model::RailName;
-use crate::io::config::Config;
-use crate::io::net::{Advertised, reaches};
+use crate::io::config::{AgentConfig, Config};
+use crate::io::net::{Advertised, device, local, reaches};
 
 /// Timeout of one lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -20,6 +21,8 @@ const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Interval between lookups in a running agent.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(30);
+/// Interval between checks of an address that was found on the host.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The advertised addresses, where they differ from the listen addresses. Port 0 means the bound port.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -40,12 +43,20 @@ pub struct NoAddress {
 /// Resolves a name to its addresses, in the system's order of preference.
 pub(crate) trait Resolver {
     async fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String>;
+
+    /// This host's address on the route to the seeds, if it no longer has `old`.
+    async fn replacement(&self, old: IpAddr, seeds: Vec<Advertised>) -> Option<IpAddr>;
 }
 
 /// The system resolver.
 pub(crate) struct System;
 
 impl Resolver for System {
+    async fn replacement(&self, old: IpAddr, seeds: Vec<Advertised>) -> Option<IpAddr> {
+        let find = move || if device::interface_of(old).is_some() { None } else { local::address(&seeds) };
+        tokio::task::spawn_blocking(find).await.ok()?
+    }
+
     async fn look_up(&self, host: &str) -> Result<Vec<IpAddr>, String> {
         match timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host((host, 0))).await {
             Ok(Ok(found)) => Ok(found.map(|found| found.ip().to_canonical()).collect()),
@@ -121,21 +132,43 @@ pub(crate) fn choose(found: &[IpAddr], bind: IpAddr, before: Option<IpAddr>) -> 
     kept.or_else(|| found.iter().copied().min_by_key(|ip| (is_wrong_scope(ip), !reaches(bind, *ip))))
 }
 
-/// Resolves the names periodically, and calls `notify` when an address changes. Returns at once if there are no names.
+/// Puts the host's new address into the running configuration, from which the engines' URLs derive too.
+async fn follow_host(running: &watch::Sender<Arc<AgentConfig>>, resolver: &impl Resolver) {
+    let config = running.borrow().clone();
+    let Some(old) = config.mesh_host().ip() else { return };
+    let seeds = config.mesh.seeds.iter().filter_map(|seed| seed.clone().try_into().ok()).collect();
+    let new = resolver.replacement(old, seeds).await.filter(|new| *new != old && reaches(config.mesh.bind.ip(), *new));
+    let Some(new) = new else { return };
+    running.send_modify(|config| {
+        let Config { mesh, rails, .. } = &mut Arc::make_mut(config).base;
+        let all = mesh.advertise.iter_mut().chain(rails.iter_mut().filter_map(|rail| rail.advertise.as_mut()));
+        all.filter(|it| it.ip() == Some(old)).for_each(|it| *it = Advertised { port: it.port, ..new.into() });
+    });
+}
+
+/// Calls `notify` when an advertised address changes. Returns at once if all are fixed.
 pub(crate) async fn follow(
-    config: Arc<Config>,
+    running: watch::Sender<Arc<AgentConfig>>,
     mut advertised: Addresses,
     resolver: impl Resolver,
     notify: impl Fn(&Addresses),
 ) {
+    let config = running.borrow().clone();
+    let follows_host = config.fallbacks.found_address && config.mesh.advertise.is_some();
     let is_name = |advertised: Option<Advertised>| advertised.is_some_and(|advertised| advertised.ip().is_none());
     let has_rails_of_name = config.rails.iter().any(|rail| is_name(config.rail_advertise(rail)));
-    if !is_name(config.mesh.advertise.clone()) && !has_rails_of_name {
+    if !is_name(config.mesh.advertise.clone()) && !has_rails_of_name && !follows_host {
         return;
     }
     let mut warned = false;
     loop {
-        sleep(REFRESH_INTERVAL).await;
+        if follows_host {
+            sleep(CHECK_INTERVAL).await;
+            follow_host(&running, &resolver).await;
+        } else {
+            sleep(REFRESH_INTERVAL).await;
+        }
+        let config = running.borrow().clone();
         match Addresses::look_up(&config, &advertised, &resolver).await {
             Ok(found) => {
                 warned = false;

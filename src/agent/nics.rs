@@ -1,6 +1,7 @@
 //! Reads this host's NICs once a second, and reports their faults: to operators, and as evidence for routing.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +14,8 @@ use crate::base::model::{NodeName, ObservedPath};
 use crate::cores::console::Kind;
 use crate::cores::nics::{Nic, paths};
 use crate::io::config::AgentConfig;
-use crate::io::nics::{HostNics, Selection};
+use crate::io::nics::devices::shows_counters;
+use crate::io::nics::{HostNics, Selection, own_functions};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -21,27 +23,31 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(super) async fn watch(parts: Arc<Parts>, executor: Arc<Executor>, current: watch::Receiver<Arc<AgentConfig>>) {
     let (mut host, mut reported) = (HostNics::default(), Vec::new());
     let (mut unknown, mut has_warned) = (Vec::new(), false);
+    let own_functions = own_functions(Path::new("/sys"));
     loop {
         let config = current.borrow().clone();
         let (sysfs, node) = (config.nics.sysfs.clone(), &config.node.name);
         let listed = BTreeSet::from_iter(config.hosted_engines().into_iter().flat_map(|engine| engine.entry.nics));
         let listed = Vec::from_iter(listed.into_iter().filter(|name| !config.nics.ignore.contains(name)));
         let of_rails = config.rails.iter().filter_map(|rail| parts.traffic.rails.get()?.get(&rail.name)?.nic.clone());
-        let selection =
-            Selection { ignored: config.nics.ignore.clone(), listed: listed.iter().cloned().chain(of_rails).collect() };
-        let (time, required) = (parts.cores.clock.now(), listed.clone());
+        let selection = Selection {
+            ignored: config.nics.ignore.clone(),
+            listed: listed.iter().chain(&config.nics.kv).chain(&own_functions).cloned().chain(of_rails).collect(),
+        };
+        let (time, required) = (parts.cores.clock.now(), [&listed[..], &config.nics.kv].concat());
         let update = move || (host.update(time, &sysfs, &selection, &required), host);
-        let now;
+        let mut now: Vec<Nic>;
         (now, host) = spawn_blocking(update).await.unwrap_or_default();
+        parts.kv_network.annotate(&mut now);
 
         let lacks_counters = |nic: &&Nic| nic.rdma_layer.is_some() && nic.is_up && nic.retransmissions_per_s.is_none();
-        if let Some(nic) = now.iter().find(lacks_counters).filter(|_| !has_warned) {
+        if !has_warned && let Some(nic) = now.iter().find(lacks_counters) {
             has_warned = true;
-            tracing::warn!(
-                nic = nic.name,
-                "the RDMA counters cannot be read, so errors and retransmissions go unnoticed; in a pod, mount the \
-                 host's /sys and set nics.sysfs to it"
-            );
+            let cause = match shows_counters(&config.nics.sysfs, &nic.name) {
+                true => "its driver has no such counter that Seam knows",
+                false => "its counters are hidden; in a pod, mount the host's /sys and set nics.sysfs to it",
+            };
+            tracing::warn!(nic = nic.name, "the retransmissions of this RDMA port are not measured: {cause}");
         }
         unknown = warn_of_unknown_ports(&parts, node, (listed, &now), &unknown);
         announce(&parts, node, &parts.nics.send_replace(now.clone()), &now);

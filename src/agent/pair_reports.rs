@@ -1,5 +1,5 @@
-//! Takes the gateways' verdicts on the KV transfers from this prefill host. They limit the health of its paths, because
-//! good probes say nothing about the network that the engines use.
+//! Takes the verdicts on the KV transfers from this prefill host: those of the gateways, and those of its own probes of
+//! the KV network. They limit the health of its paths, because a rail's good probes do not refute them.
 
 mod report;
 
@@ -22,7 +22,11 @@ const MAX_GATEWAYS: usize = 256;
 
 pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>) {
     let is_share = |value: f64| (0.0..=1.0).contains(&value);
-    pairs.retain(|pair| is_share(pair.health.gfs) && pair.health.bandwidth_ratio.is_none_or(is_share));
+    pairs.retain(|pair| {
+        is_share(pair.health.gfs)
+            && is_share(pair.health.mean_drop_rate)
+            && pair.health.bandwidth_ratio.is_none_or(is_share)
+    });
     parts.pair_reports.send_modify(|reports| {
         if pairs.is_empty() {
             reports.remove(&gateway);
@@ -37,15 +41,21 @@ pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>
 /// Runs until it is dropped.
 pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: watch::Receiver<Arc<AgentConfig>>) {
     let (mut changes, mut applied) = (parts.pair_reports.subscribe(), Vec::new());
+    let mut probed = parts.kv_network.gray_pairs.subscribe();
     loop {
-        _ = timeout(REPEAT_INTERVAL, changes.changed()).await;
+        tokio::select! {
+            _ = timeout(REPEAT_INTERVAL, changes.changed()) => {}
+            Ok(()) = probed.changed() => {}
+        }
         parts.pair_reports.send_if_modified(|reports| {
             reports.retain(|_, (at, _)| at.elapsed() < EXPIRY);
             false
         });
         let config = config.borrow().clone();
+        let mut verdicts = probed.borrow_and_update().clone();
+        verdicts.extend(changes.borrow_and_update().values().flat_map(|(_, pairs)| pairs).cloned());
         let paths = match config.policy.profile {
-            Profile::Mesh => limited_paths(&parts, &changes.borrow_and_update().clone()),
+            Profile::Mesh => limited_paths(&parts, &verdicts),
             Profile::Reference => Vec::new(),
         };
         if paths != applied {
@@ -56,16 +66,16 @@ pub(super) async fn apply(parts: Arc<Parts>, executor: Arc<Executor>, config: wa
 }
 
 /// Engines choose their own rail, so a verdict counts for every path to its decode host. The worst one wins.
-fn limited_paths(parts: &Parts, reports: &Reports) -> Vec<ObservedPath> {
-    if reports.is_empty() {
+fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<ObservedPath> {
+    if verdicts.is_empty() {
         return Vec::new();
     }
     parts.cores.read_directory(|directory| {
         let limited = directory.paths().filter_map(|path| {
-            let verdicts = reports.values().flat_map(|(_, pairs)| pairs).filter(|it| it.to == path.id.destination);
-            let worst = verdicts.max_by(|one, other| one.health.gfs.total_cmp(&other.health.gfs))?;
+            let limits = verdicts.iter().filter(|it| it.to == path.id.destination).map(|it| it.health);
+            let worst = limits.reduce(|worst, limit| worst.limited_by(&limit))?;
             // A report without samples would be about a NIC.
-            Some(ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst.health } })
+            Some(ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst } })
         });
         limited.collect()
     })

@@ -11,6 +11,7 @@ use crate::agent::console::Console;
 use crate::agent::engine::drain::DrainTimers;
 use crate::agent::engine::{DirectEngines, HostedEngines};
 use crate::agent::gateway::{GatewayHandle, Log};
+use crate::agent::kv_network::state::KvNetwork;
 use crate::agent::store::Store;
 use crate::agent::traffic::state::TrafficState;
 use crate::cores::console::found::Found;
@@ -33,6 +34,7 @@ pub(crate) struct Parts {
     pub(crate) gateway_log: Arc<Log>,
     /// This host's NICs at their last reading.
     pub(crate) nics: watch::Sender<Vec<Nic>>,
+    pub(crate) kv_network: KvNetwork,
     pub(crate) pair_reports: watch::Sender<super::pair_reports::Reports>,
 }
 
@@ -51,6 +53,7 @@ impl Parts {
             gateway: OnceLock::new(),
             gateway_log: Arc::default(),
             nics: watch::Sender::default(),
+            kv_network: KvNetwork::default(),
             pair_reports: watch::Sender::default(),
             cores,
             console,

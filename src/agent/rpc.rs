@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
+use super::kv_network::messages::{ConnectRequest, PortsRequest};
 use super::pair_reports::GrayPair;
 use crate::agent::store::DecisionFilter;
 use crate::base::api::SampleReport;
@@ -43,6 +44,11 @@ pub(crate) enum Rpc {
     Handovers { to: Vec<(NodeName, Handover)> },
     /// All pairs of this prefill host that a gateway finds gray: [`Ack`]. Agents of 0.5 do not know this RPC.
     GrayPairs { gateway: NodeName, pairs: Vec<GrayPair> },
+    /// This decode host's KV ports: [`PortsResponse`](super::kv_network::messages::PortsResponse). Agents of 0.5 know
+    /// neither this RPC nor the next.
+    KvPorts(PortsRequest),
+    /// A queue pair for RDMA probes: [`ConnectResponse`](super::kv_network::messages::ConnectResponse).
+    KvConnect(ConnectRequest),
     /// Samples of KV fetches from this prefill host, by a decode engine whose scheduler steps take `step_ms`: a
     /// [`SampleVerdict`](crate::base::api::SampleVerdict) for each.
     Pulls { reports: Vec<SampleReport>, step_ms: f64 },
@@ -95,6 +101,8 @@ impl Rpc {
             | Self::Handovers { .. } => true,
             Self::Engine
             | Self::GrayPairs { .. }
+            | Self::KvPorts(_)
+            | Self::KvConnect(_)
             | Self::Pulls { .. }
             | Self::News { .. }
             | Self::Polls

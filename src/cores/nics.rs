@@ -18,9 +18,15 @@ const READINGS_TO_CLEAR: u32 = 10;
 const FLAP_WINDOW_MS: u64 = 600_000;
 /// Far above the background of a sound link, which is a few errors an hour.
 const MAX_ERRORS_PER_S: f64 = 5.0;
-/// Retransmissions are a fault from this many a second and this share of the sent packets on.
-const MIN_RETRANSMISSIONS_PER_S: f64 = 5.0;
-const MAX_RETRANSMITTED: f64 = 0.01;
+/// Sequence errors are a fault from this many a second and this share of the sent packets on. Each one resends a whole
+/// window, so a far smaller share than that of lost packets is enough.
+const MAX_SEQUENCE_ERRORS: (f64, f64) = (5.0, 0.000_1);
+/// The same for adaptive retransmissions, which a sound network causes too.
+const MAX_EARLY_RETRANSMISSIONS: (f64, f64) = (100.0, 0.01);
+/// Each timeout stalls a transfer, however busy the port is. Both limits are above what the agent's own probes of
+/// unreachable peers cause.
+const MAX_TIMEOUTS_PER_S: f64 = 20.0;
+const MAX_BROKEN_CONNECTIONS_PER_S: f64 = 5.0;
 /// The fewest ports of one model whose majority sets the rate that is expected of each.
 const MIN_SIBLINGS: usize = 3;
 
@@ -34,9 +40,9 @@ pub enum CounterKind {
     LinkDowns,
     /// Corrupt symbols and packets.
     LinkErrors,
-    /// Timeouts and sequence errors, each of which makes the transport send again.
+    /// Sequence errors (NAKs), each of which makes the transport send again.
     Retransmissions,
-    /// Congestion notices, sent or received.
+    /// Congestion notices about this port's own packets.
     CongestionNotices,
     /// Packets sent.
     SentPackets,
@@ -44,6 +50,14 @@ pub enum CounterKind {
     SentBytes,
     /// Bytes received.
     ReceivedBytes,
+    /// Acknowledgements that did not come in time.
+    Timeouts,
+    /// Adaptive retransmissions, which begin before the timeout.
+    EarlyRetransmissions,
+    /// Queue pairs that have used up their retries.
+    BrokenConnections,
+    /// Congestion notices that this port has sent about incoming packets.
+    SentNotices,
 }
 
 /// One counter of a port.
@@ -81,8 +95,12 @@ pub struct Reading {
     pub gbps: Option<f64>,
     /// The negotiated width.
     pub lanes: Option<u32>,
-    /// The device's PCIe link, and the best that the device can do.
+    /// For a bond, its rate with all of its members up.
+    pub bonded_gbps: Option<f64>,
+    /// The device's PCIe link, and the best that both the device and its slot can do.
     pub pcie: Option<(PcieLink, PcieLink)>,
+    /// As in [`Nic`].
+    pub rdma_received_bytes: Option<u64>,
     /// The counters, by name.
     pub counters: BTreeMap<&'static str, Counter>,
 }
@@ -130,6 +148,12 @@ pub struct Nic {
     /// One bad peer or switch can cause the fault, so it is no evidence against the port's other paths.
     #[serde(skip)]
     pub may_be_remote: bool,
+    /// The bytes that RDMA has received since some reset, without those of the kernel's own stack.
+    #[serde(skip)]
+    pub rdma_received_bytes: Option<u64>,
+    /// Whether the engines' KV caches take this port, if the agent has found that out.
+    #[serde(skip)]
+    pub carries_kv: Option<bool>,
     /// The GPUs that have no nearer port in the PCIe tree, counted from 0 in the order of their PCI addresses.
     pub gpus: Vec<u16>,
 }
@@ -137,7 +161,7 @@ pub struct Nic {
 impl Nic {
     /// Whether engines are likely to send KV caches over this port. On a host with RDMA ports, they use no other.
     pub(crate) fn may_carry_kv(&self, all: &[Self]) -> bool {
-        self.rdma_layer.is_some() || all.iter().all(|nic| nic.rdma_layer.is_none())
+        self.carries_kv.unwrap_or_else(|| self.rdma_layer.is_some() || all.iter().all(|nic| nic.rdma_layer.is_none()))
     }
 }
 
@@ -235,6 +259,7 @@ impl Port {
             let is_read = reading.counters.values().any(|counter| counter.kind == kind);
             is_read.then(|| increases(kind).fold(0.0, |sum, increase| sum + increase as f64) / seconds)
         };
+        let sum_per_s = |kinds: &[CounterKind]| kinds.iter().filter_map(|kind| per_s(*kind)).reduce(|sum, it| sum + it);
         // A RoCE port and its network device both count the same event.
         for _ in 0..increases(CounterKind::LinkDowns).max().unwrap_or(0).min(2) {
             let [_, last] = self.downs;
@@ -248,19 +273,24 @@ impl Port {
             rdma_layer: reading.rdma_layer.clone(),
             is_up: reading.is_up,
             gbps: reading.rate(),
-            expected_gbps: self.peak_gbps.into_iter().chain(usual_gbps).reduce(f64::max),
+            expected_gbps: self.peak_gbps.into_iter().chain(usual_gbps).chain(reading.bonded_gbps).reduce(f64::max),
             lanes: reading.lanes.filter(|_| reading.is_up),
             sent_bytes_per_s: per_s(CounterKind::SentBytes),
             received_bytes_per_s: per_s(CounterKind::ReceivedBytes),
+            rdma_received_bytes: reading.rdma_received_bytes,
             errors_per_s: per_s(CounterKind::LinkErrors),
-            retransmissions_per_s: per_s(CounterKind::Retransmissions),
-            congestion_notices_per_s: per_s(CounterKind::CongestionNotices),
+            retransmissions_per_s: sum_per_s(&[
+                CounterKind::Retransmissions,
+                CounterKind::Timeouts,
+                CounterKind::EarlyRetransmissions,
+            ]),
+            congestion_notices_per_s: sum_per_s(&[CounterKind::CongestionNotices, CounterKind::SentNotices]),
             saturated: saturated.map(|(name, _)| (*name).to_owned()).collect(),
             ..Nic::default()
         };
         let is_blind = reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
         self.had_errors = nic.errors_per_s >= Some(MAX_ERRORS_PER_S) || self.had_errors && is_blind;
-        let problem = self.problem(now.mono, &nic, reading.pcie, per_s(CounterKind::SentPackets).unwrap_or(0.0));
+        let problem = self.problem(now.mono, &nic, reading.pcie).or_else(|| loss(&|kind| per_s(kind).unwrap_or(0.0)));
         self.settle(now.wall_ms, problem);
         if let Some((problem, since_ms)) = self.fault.clone() {
             (nic.fault, nic.since_ms) = (Some(problem.text), Some(since_ms));
@@ -269,8 +299,8 @@ impl Port {
         nic
     }
 
-    /// The worst thing about one reading.
-    fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>, packets_per_s: f64) -> Option<Problem> {
+    /// The worst fault of the port's own link in one reading.
+    fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>) -> Option<Problem> {
         if !nic.is_up {
             return (self.was_up || self.is_required).then(|| Problem::local("is down".to_owned(), Some(0.0)));
         }
@@ -296,11 +326,7 @@ impl Port {
             };
             return Some(Problem::local(text, None));
         }
-        // Congested switches drop packets too, and then send at least as many notices.
-        let (resent, limit) = (nic.retransmissions_per_s?, packets_per_s * MAX_RETRANSMITTED);
-        let is_lossy = resent >= limit.max(MIN_RETRANSMISSIONS_PER_S) && Some(resent) > nic.congestion_notices_per_s;
-        let text = format!("retransmits {resent:.0} times a second");
-        is_lossy.then_some(Problem { text, bandwidth_ratio: None, may_be_remote: true })
+        None
     }
 
     fn settle(&mut self, wall_ms: u64, problem: Option<Problem>) {
@@ -318,6 +344,26 @@ impl Port {
             None => self.fault = (self.bad >= READINGS_TO_REPORT).then_some((problem, self.bad_since_ms)),
         }
     }
+}
+
+/// What the transport's counters say about lost packets.
+fn loss(per_s: &dyn Fn(CounterKind) -> f64) -> Option<Problem> {
+    let exceeds = |count: f64, (least, share): (f64, f64)| {
+        // Congested switches drop packets too, and then cause at least as many notices.
+        count >= least.max(per_s(CounterKind::SentPackets) * share) && count > per_s(CounterKind::CongestionNotices)
+    };
+    let (broken, timeouts) = (per_s(CounterKind::BrokenConnections), per_s(CounterKind::Timeouts));
+    let (resent, early) = (per_s(CounterKind::Retransmissions), per_s(CounterKind::EarlyRetransmissions));
+    let text = if broken >= MAX_BROKEN_CONNECTIONS_PER_S {
+        format!("gives up {broken:.0} connections a second")
+    } else if timeouts >= MAX_TIMEOUTS_PER_S {
+        format!("has {timeouts:.0} timeouts a second")
+    } else if exceeds(resent, MAX_SEQUENCE_ERRORS) || exceeds(early, MAX_EARLY_RETRANSMISSIONS) {
+        format!("retransmits {:.0} times a second", resent + early)
+    } else {
+        return None;
+    };
+    Some(Problem { text, bandwidth_ratio: None, may_be_remote: true })
 }
 
 #[cfg(test)]

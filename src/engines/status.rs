@@ -11,7 +11,7 @@ use super::{
     AdapterSlots, EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, TransferFailures, Version,
 };
 use crate::base::api::EngineLine;
-use crate::base::model::Role;
+use crate::base::model::{NodeName, Role};
 
 /// The default of `engine.stuck_after`, for agents that do not report theirs. In milliseconds.
 const DEFAULT_STUCK_AFTER_MS: u64 = 30_000;
@@ -124,6 +124,12 @@ pub struct EngineStatus {
     /// The faults of the NICs that carry the engine's KV caches. Only an agent on its host knows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nic_faults: Vec<NicFault>,
+    /// The faults that its agent's probes have found on the way from this prefill engine to decode hosts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub link_faults: Vec<LinkFault>,
+    /// The KV bytes that the engine has fetched since its start; 0 if it does not say. Only its own agent needs this.
+    #[serde(skip)]
+    pub fetched_bytes: u64,
 }
 
 fn is_zero(number: &u64) -> bool {
@@ -140,6 +146,17 @@ pub struct NicFault {
     pub is_down: bool,
     /// Positions in [`EngineStatus::ranks`]; 0 for an engine that reports no ranks.
     pub ranks: Vec<u16>,
+}
+
+/// A fault of the KV network that all transfers to one host meet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LinkFault {
+    /// The decode host.
+    pub to: NodeName,
+    /// What the network does: `loses 5.0 % of its packets`.
+    pub text: String,
+    /// Transfers would hang or fail, and not only slow down.
+    pub is_severe: bool,
 }
 
 impl EngineStatus {

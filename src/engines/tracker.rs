@@ -197,6 +197,7 @@ impl StatusTracker {
         let total = EngineMetrics::sum(ranks.iter().map(|(_, metrics)| metrics));
         self.status.aggregated_only = total.keeps_kv;
         self.status.transfer_failures = total.transfer_failures;
+        self.status.fetched_bytes = total.fetched_bytes as u64;
         self.measure_token_size(&total);
         self.total_rates.add(now, &total);
         self.status.load = load(now, &total, &self.total_rates, self.status.load.bytes_per_token);

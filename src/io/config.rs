@@ -12,6 +12,7 @@ mod engine_url;
 mod engines;
 mod error;
 mod gateway;
+mod kv_network;
 mod nics;
 pub mod plan;
 mod policy;

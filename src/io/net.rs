@@ -4,13 +4,16 @@
 //! sides that chain to the cluster's CA, and carries the peer's name from its certificate.
 
 pub mod certs;
+pub(crate) mod device;
 mod endpoint;
 pub(crate) mod frame;
 mod host_port;
 pub(crate) mod local;
 mod reset;
 pub(crate) mod secret;
+pub(crate) mod tcp_sockets;
 mod tls;
+pub(crate) mod trains;
 
 pub use endpoint::{Connection, Endpoint, EndpointCounters, EndpointOptions, NetError, RenewError, Traffic};
 pub use host_port::{Advertised, DEFAULT_MESH_PORT, HostPort, InvalidHostPort};

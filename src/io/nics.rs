@@ -1,99 +1,62 @@
 //! Reads a host's RDMA ports and physical network devices from sysfs, without privileges.
 //!
 //! The files are described in the kernel's `Documentation/ABI`: `sysfs-class-infiniband`, `sysfs-class-net`,
-//! `sysfs-class-net-statistics` and `sysfs-bus-pci`. Each RDMA driver names its own `hw_counters`.
+//! `sysfs-class-net-statistics` and `sysfs-bus-pci`.
 
+mod bond;
+mod counters;
+pub(crate) mod devices;
 mod host;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
-use crate::cores::nics::CounterKind::{
-    CongestionNotices, LinkDowns, LinkErrors, ReceivedBytes, Retransmissions, SentBytes, SentPackets,
-};
-use crate::cores::nics::{Counter, CounterKind, PcieLink, Reading};
-use crate::io::transport::verbs::sysfs::{is_active, names, numbers, text};
+use crate::cores::nics::{PcieLink, Reading};
+use crate::io::transport::verbs::sysfs::{self, is_active, names, numbers, text};
+use bond::{Bond, is_up, network_gbps};
+use counters::{NET_COUNTERS, RDMA_COUNTERS, Source, add_counters};
 pub(crate) use host::HostNics;
 
 /// The most ports that are read.
 const MAX_PORTS: usize = 256;
 
-/// A counter's file, what it counts, and its width in bits if it stops at its largest value.
-type Source = (&'static str, CounterKind, Option<u32>);
-
-/// The counters of an RDMA port. Of those for traffic, only the first that exists is read.
-const RDMA_COUNTERS: &[Source] = &[
-    // InfiniBand's own, which mlx4 and mlx5 also have for RoCE.
-    ("counters/link_downed", LinkDowns, Some(8)),
-    ("counters/symbol_error", LinkErrors, Some(16)),
-    ("counters/port_rcv_errors", LinkErrors, Some(16)),
-    ("counters/port_xmit_packets", SentPackets, None),
-    ("counters/port_xmit_data", SentBytes, None),
-    ("counters/port_rcv_data", ReceivedBytes, None),
-    // NVIDIA: mlx5.
-    ("hw_counters/local_ack_timeout_err", Retransmissions, None),
-    ("hw_counters/packet_seq_err", Retransmissions, None),
-    ("hw_counters/implied_nak_seq_err", Retransmissions, None),
-    ("hw_counters/np_cnp_sent", CongestionNotices, None),
-    ("hw_counters/rp_cnp_handled", CongestionNotices, None),
-    // Broadcom: bnxt_re. AWS's efa has the same names for its traffic.
-    ("hw_counters/to_retransmits", Retransmissions, None),
-    ("hw_counters/seq_err_naks_rcvd", Retransmissions, None),
-    ("hw_counters/tx_cnp_pkts", CongestionNotices, None),
-    ("hw_counters/rx_cnp_pkts", CongestionNotices, None),
-    ("hw_counters/tx_pkts", SentPackets, None),
-    ("hw_counters/tx_bytes", SentBytes, None),
-    ("hw_counters/rx_bytes", ReceivedBytes, None),
-    // AWS: efa. Not `retrans_pkts`: its transport resends under ordinary congestion, and sends no notices of that.
-    ("hw_counters/retrans_timeout_events", Retransmissions, None),
-    // Intel: irdma.
-    ("hw_counters/RetransSegs", Retransmissions, None),
-    ("hw_counters/tcpRetransSegs", Retransmissions, None),
-    ("hw_counters/cnpSent", CongestionNotices, None),
-    ("hw_counters/cnpHandled", CongestionNotices, None),
-    ("hw_counters/ip4OutPkts", SentPackets, None),
-    ("hw_counters/ip4OutOctets", SentBytes, None),
-    ("hw_counters/ip4InOctets", ReceivedBytes, None),
-    // Soft-RoCE: rxe.
-    ("hw_counters/completer_retry_err", Retransmissions, None),
-    ("hw_counters/sent_pkts", SentPackets, None),
-    ("hw_counters/sent_bytes", SentBytes, None),
-    ("hw_counters/rcvd_bytes", ReceivedBytes, None),
-];
-const NET_COUNTERS: &[Source] = &[
-    ("carrier_down_count", LinkDowns, None),
-    ("statistics/rx_crc_errors", LinkErrors, None),
-    ("statistics/rx_frame_errors", LinkErrors, None),
-    ("statistics/tx_packets", SentPackets, None),
-    ("statistics/tx_bytes", SentBytes, None),
-    ("statistics/rx_bytes", ReceivedBytes, None),
-];
-/// InfiniBand's data counters are in words of this many bytes.
-const WORD_BYTES: u64 = 4;
-
-/// The boards that manage the NVLink switches of HGX B200 and B300. Their ports look like InfiniBand at 100 Gb/s, carry
-/// no KV, and log a kernel error whenever a counter is read.
-const MANAGEMENT_BOARDS: [&str; 2] = ["MT_0000001121", "NVD0000000079"];
-
 /// The ports that an operator has named.
 #[derive(Default)]
 pub(crate) struct Selection {
     pub(crate) ignored: Vec<String>,
-    /// Those of engines and rails. Only these are read of the virtual functions, which go down when their pod ends.
+    /// Those of engines and rails. They are read even if they seem to serve others.
     pub(crate) listed: Vec<String>,
 }
 
 impl Selection {
-    fn includes(&self, name: &String, folder: &Path) -> bool {
-        let is_for_others = || {
-            folder.join("device/physfn").symlink_metadata().is_ok()
-                || text(&folder.join("board_id")).is_some_and(|board| MANAGEMENT_BOARDS.contains(&&*board))
-        };
-        !self.ignored.contains(name) && (self.listed.contains(name) || !is_for_others())
+    fn includes(&self, name: &String, serves_others: impl FnOnce() -> bool) -> bool {
+        !self.ignored.contains(name) && (self.listed.contains(name) || !serves_others())
     }
+}
+
+fn is_virtual_function(folder: &Path) -> bool {
+    folder.join("device/physfn").symlink_metadata().is_ok()
+}
+
+/// The RDMA devices of a pod that has only virtual functions. `sysfs` is the pod's own, which lists its network devices.
+pub(crate) fn own_functions(sysfs: &Path) -> Vec<String> {
+    let net = sysfs.join("class/net");
+    let physical =
+        Vec::from_iter(names(&net).iter().map(|name| net.join(name)).filter(|it| it.join("device").exists()));
+    if !physical.iter().all(|folder| is_virtual_function(folder)) {
+        return Vec::new();
+    }
+    physical.iter().flat_map(|folder| names(&folder.join("device/infiniband"))).collect()
+}
+
+/// A port whose counters are still to be read.
+struct Found {
+    reading: Reading,
+    counters: Vec<(PathBuf, &'static [Source])>,
+    /// The folder of its PCI device.
+    device: PathBuf,
 }
 
 /// Reads a host's ports again and again.
@@ -105,44 +68,104 @@ struct Reader {
 }
 
 impl Reader {
-    /// Reads the selected ports under `sysfs`. A network device that belongs to an RDMA port only adds its counters to
-    /// that.
+    /// Reads the selected ports under `sysfs`.
     fn read(&mut self, sysfs: &Path, selection: &Selection) -> Vec<Reading> {
-        let (rdma, net) = (sysfs.join("class/infiniband"), sysfs.join("class/net"));
-        let mut devices: Vec<String> =
-            names(&net).into_iter().filter(|name| net.join(name).join("device").exists()).collect();
-        let (mut readings, mut before) = (Vec::new(), std::mem::take(&mut self.refused));
-        let mut add = |mut reading: Reading, folders: &[(&Path, &[Source])]| {
+        let net = sysfs.join("class/net");
+        let mut devices = Vec::from_iter(names(&net).into_iter().filter(|name| net.join(name).join("device").exists()));
+        let mut found = rdma_ports(sysfs, selection, &mut devices);
+        found.extend(network_ports(&net, selection, devices));
+        let mut before = std::mem::take(&mut self.refused);
+        if found.len() > MAX_PORTS {
+            found.retain(|port| port.reading.is_up || before.contains_key(&port.reading.name));
+            found.truncate(MAX_PORTS);
+        }
+        limit_by_slots(&mut found);
+        let read = |Found { mut reading, counters, .. }| {
             let known = before.remove(&reading.name).filter(|(was_up, _)| *was_up == reading.is_up);
             let mut refused = known.unwrap_or_default().1;
-            for (folder, sources) in folders {
-                add_counters(&mut reading.counters, folder, sources, &mut refused);
+            for (folder, sources) in counters {
+                add_counters(&mut reading.counters, &folder, sources, &mut refused);
             }
+            reading.rdma_received_bytes = counters::rdma_received_bytes(&reading.counters);
             self.refused.insert(reading.name.clone(), (reading.is_up, refused));
-            readings.push(reading);
+            reading
         };
-        for device in names(&rdma) {
-            let folder = rdma.join(&device);
-            let own_devices = names(&folder.join("device/net"));
-            devices.retain(|name| !own_devices.contains(name));
-            for port in numbers(&folder.join("ports")) {
-                let (name, port_folder) = (port_name(&device, port), folder.join("ports").join(port.to_string()));
-                if !selection.includes(&name, &folder) {
-                    continue;
-                }
-                let is_of_port = |it: &PathBuf| parse(&it.join("dev_port")).unwrap_or(0) == port.saturating_sub(1);
-                let own = own_devices.iter().map(|name| net.join(name)).find(is_of_port);
-                let folders = [(&*port_folder, RDMA_COUNTERS)].into_iter();
-                let folders = Vec::from_iter(folders.chain(own.as_deref().map(|own| (own, NET_COUNTERS))));
-                add(rdma_port(name, &folder, &port_folder), &folders);
+        found.into_iter().map(read).collect()
+    }
+}
+
+/// A network device that belongs to an RDMA port only adds its counters to that, and is removed from `devices`.
+fn rdma_ports(root: &Path, selection: &Selection, devices: &mut Vec<String>) -> Vec<Found> {
+    let (rdma, net) = (root.join("class/infiniband"), root.join("class/net"));
+    let all = names(&rdma);
+    let with_rdma = Vec::from_iter(all.iter().flat_map(|device| names(&rdma.join(device).join("device/net"))));
+    devices.retain(|name| !with_rdma.contains(name));
+    // A host's virtual functions go down when their pods end. A pod that sees nothing else owns them.
+    let is_host = all.iter().any(|device| !is_virtual_function(&rdma.join(device)));
+    let mut found = Vec::new();
+    for device in &all {
+        let folder = rdma.join(device);
+        let own_devices = names(&folder.join("device/net"));
+        for port in numbers(&folder.join("ports")) {
+            let (name, port_folder) = (port_name(device, port), folder.join("ports").join(port.to_string()));
+            let serves_others = || is_host && is_virtual_function(&folder) || !sysfs::carries_data(root, device, port);
+            if !selection.includes(&name, serves_others) {
+                continue;
             }
+            let is_of_port = |it: &PathBuf| {
+                parse(&it.join("dev_port")).unwrap_or(0) == port.saturating_sub(1) && !sysfs::is_representor(it)
+            };
+            let own = own_devices.iter().map(|name| net.join(name)).find(is_of_port);
+            let mut reading = rdma_port(name, &folder, &port_folder);
+            // The members of a software bond keep their own RDMA ports.
+            let is_one_port = |bond: &Bond| bond.members.iter().filter(|it| with_rdma.contains(it)).count() == 1;
+            if let Some(bond) = own.as_ref().and_then(|own| Bond::of(&net, own)).filter(is_one_port) {
+                bond.apply(&mut reading);
+                devices.retain(|name| !bond.members.contains(name));
+            }
+            let counters = [(port_folder, RDMA_COUNTERS)].into_iter().chain(own.map(|own| (own, NET_COUNTERS)));
+            found.push(Found { reading, counters: counters.collect(), device: folder.join("device") });
         }
-        for name in devices.into_iter().filter(|name| selection.includes(name, &net.join(name))).take(MAX_PORTS) {
-            let folder = net.join(&name);
-            add(network_device(&folder, name), &[(&folder, NET_COUNTERS)]);
+    }
+    found
+}
+
+/// A bond stands for its members, unless they are listed.
+fn network_ports(net: &Path, selection: &Selection, devices: Vec<String>) -> Vec<Found> {
+    let mut found = Vec::<Found>::new();
+    for device in devices {
+        let folder = net.join(&device);
+        if !selection.includes(&device, || is_virtual_function(&folder) || sysfs::is_representor(&folder)) {
+            continue;
         }
-        readings.truncate(MAX_PORTS);
-        readings
+        let bond = if selection.listed.contains(&device) { None } else { Bond::of(net, &folder) };
+        let name = bond.as_ref().map_or(device, |bond| bond.name.clone());
+        if selection.ignored.contains(&name) || found.iter().any(|port| port.reading.name == name) {
+            continue;
+        }
+        let folder = net.join(&name);
+        let device = folder.join("device");
+        let mut reading = Reading { name, is_up: is_up(&folder), gbps: network_gbps(&folder), ..hardware(&device) };
+        if let Some(bond) = bond {
+            bond.apply(&mut reading);
+        }
+        found.push(Found { reading, counters: vec![(folder, NET_COUNTERS)], device });
+    }
+    found
+}
+
+/// A card cannot do better than its slot. If sysfs hides the slot, the fastest of several like cards shows its speed.
+fn limit_by_slots(ports: &mut [Found]) {
+    let speeds = ports.iter().filter_map(|it| Some((it.reading.model.clone(), it.reading.pcie?.0.gt_per_s)));
+    let speeds = Vec::from_iter(speeds);
+    for Found { reading, device, .. } in ports {
+        let Some((_, best)) = reading.pcie.as_mut().filter(|(link, best)| link != best) else { continue };
+        let alike = speeds.iter().filter(|(model, _)| *model == reading.model).map(|(_, speed)| *speed);
+        if let Some(slot) = pcie_link(&device.join(".."), "max") {
+            *best = PcieLink { gt_per_s: best.gt_per_s.min(slot.gt_per_s), lanes: best.lanes.min(slot.lanes) };
+        } else if alike.clone().count() > 1 {
+            best.gt_per_s = alike.fold(0.0, f64::max);
+        }
     }
 }
 
@@ -154,11 +177,23 @@ pub(crate) fn port_name(device: &str, port: u32) -> String {
 /// The name and rate of the physical or bonded port that has this address. Virtual devices report a made-up rate.
 pub(crate) fn port_of_address(sysfs: &Path, address: IpAddr) -> Option<(String, Option<f64>)> {
     let interface = if_addrs::get_if_addrs().ok()?.into_iter().find(|interface| interface.ip() == address)?;
-    let folder = sysfs.join("class/net").join(&interface.name);
-    let port = parse::<u32>(&folder.join("dev_port")).unwrap_or(0).saturating_add(1);
-    let name =
-        names(&folder.join("device/infiniband")).first().map_or(interface.name, |device| port_name(device, port));
-    (folder.join("device").exists() || folder.join("bonding").exists()).then(|| (name, network_gbps(&folder)))
+    let name = port_of_interface(sysfs, &interface.name)?;
+    Some((name, network_gbps(&sysfs.join("class/net").join(&interface.name))))
+}
+
+/// The name of the port that a physical or bonded network device belongs to.
+fn port_of_interface(sysfs: &Path, interface: &str) -> Option<String> {
+    let net = sysfs.join("class/net");
+    let folder = net.join(interface);
+    if !folder.join("device").exists() && !folder.join("bonding").exists() {
+        return None;
+    }
+    let members = text(&folder.join("bonding/slaves")).unwrap_or_else(|| interface.to_owned());
+    let rdma_port = |member: &str| {
+        let port = parse::<u32>(&net.join(member).join("dev_port")).unwrap_or(0).saturating_add(1);
+        Some(port_name(names(&net.join(member).join("device/infiniband")).first()?, port))
+    };
+    Some(members.split_whitespace().find_map(rdma_port).unwrap_or_else(|| interface.to_owned()))
 }
 
 fn rdma_port(name: String, device: &Path, folder: &Path) -> Reading {
@@ -177,53 +212,19 @@ fn rdma_port(name: String, device: &Path, folder: &Path) -> Reading {
     }
 }
 
-fn network_device(folder: &Path, name: String) -> Reading {
-    let is_up = text(&folder.join("operstate")).is_some_and(|state| state == "up");
-    Reading { name, is_up, gbps: network_gbps(folder), ..hardware(&folder.join("device")) }
-}
-
-/// `speed` is in Mb/s. Where it is unknown, it is -1, the same as an unsigned number, or unreadable.
-fn network_gbps(folder: &Path) -> Option<f64> {
-    parse::<i32>(&folder.join("speed")).filter(|mbps| *mbps > 0 && *mbps != 0xffff).map(|mbps| f64::from(mbps) / 1e3)
+/// `which` is `current` or `max`.
+fn pcie_link(device: &Path, which: &str) -> Option<PcieLink> {
+    // As in `16.0 GT/s PCIe`. A virtual function has `Unknown`, and no lanes.
+    let gt_per_s = leading_number(&text(&device.join(format!("{which}_link_speed")))?)?;
+    let lanes = parse(&device.join(format!("{which}_link_width"))).filter(|lanes| (1..=32).contains(lanes))?;
+    Some(PcieLink { gt_per_s, lanes })
 }
 
 /// A reading with only the fields that a PCI device's folder has.
 fn hardware(device: &Path) -> Reading {
-    let link = |which: &str| {
-        // As in `16.0 GT/s PCIe`. A virtual function has `Unknown`, and no lanes.
-        let gt_per_s = leading_number(&text(&device.join(format!("{which}_link_speed")))?)?;
-        let lanes = parse(&device.join(format!("{which}_link_width"))).filter(|lanes| (1..=32).contains(lanes))?;
-        Some(PcieLink { gt_per_s, lanes })
-    };
     let model = text(&device.join("vendor")).zip(text(&device.join("device")));
     let model = model.map(|(vendor, device)| format!("{vendor}:{device}"));
-    Reading { model, pcie: link("current").zip(link("max")), ..Reading::default() }
-}
-
-fn add_counters(
-    counters: &mut BTreeMap<&'static str, Counter>,
-    folder: &Path,
-    sources: &[Source],
-    refused: &mut BTreeSet<&'static str>,
-) {
-    for &(file, kind, bits) in sources {
-        let is_traffic = matches!(kind, SentPackets | SentBytes | ReceivedBytes);
-        if refused.contains(file) || is_traffic && counters.values().any(|it| it.kind == kind) {
-            continue;
-        }
-        let value = match std::fs::read_to_string(folder.join(file)).map(|text| text.trim().parse::<u64>()) {
-            Ok(Ok(value)) => value,
-            Err(error) if error.kind() == ErrorKind::NotFound => continue,
-            // The read fails with EINVAL, or gives `N/A (no PMA)`.
-            Ok(Err(_)) | Err(_) => {
-                refused.insert(file);
-                continue;
-            }
-        };
-        let is_saturated = bits.is_some_and(|bits| value == (1 << bits) - 1);
-        let value = if file.ends_with("_data") { value.wrapping_mul(WORD_BYTES) } else { value };
-        counters.insert(file, Counter { kind, value, is_saturated });
-    }
+    Reading { model, pcie: pcie_link(device, "current").zip(pcie_link(device, "max")), ..Reading::default() }
 }
 
 fn parse<T: std::str::FromStr>(path: &Path) -> Option<T> {

@@ -9,10 +9,11 @@ PROGRAMS=(seam-agent seamctl)
 GLIBC=2.28
 
 # Cargo's options for the programs' features. Prebuilt programs may have any, unless SEAM_FEATURES names them.
+# The backends load their libraries at run time, so the programs start without those.
 if [ -n "${SEAM_BIN:-}" ] && [ -z "${SEAM_FEATURES:-}" ]; then
     FEATURES=(--all-features)
 else
-    FEATURES=(--features "${SEAM_FEATURES:-default}")
+    FEATURES=(--features "${SEAM_FEATURES:-nixl,ucx,verbs}")
 fi
 
 # A package must not depend on the builder's umask.

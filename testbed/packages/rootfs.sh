@@ -10,6 +10,7 @@ seam_rootfs() {
     for program in "${PROGRAMS[@]}"; do
         with_libraries "$root" "$work/programs/$program"
     done
+    with_verbs "$root"
     with_name_lookup "$root"
     with_ca_certificates "$root"
     with_shell "$root"
@@ -31,6 +32,21 @@ with_libraries() {
 libraries() {
     # ldd fails for a statically linked program.
     ldd "$1" | grep -o '/[^ ]*' || true
+}
+
+# Probes over RDMA need libibverbs and its drivers, which are loaded at run time. They are taken from this machine.
+with_verbs() {
+    local root=$1 driver file
+    compgen -G '/etc/libibverbs.d/*.driver' >/dev/null || {
+        echo "the image cannot probe over RDMA, because ibverbs-providers is not installed here" >&2
+        return
+    }
+    for driver in /usr/lib/*/libibverbs/*.so; do
+        for file in "$driver" $(libraries "$driver"); do
+            [ -e "$root$file" ] || install -D "$file" "$root$file"
+        done
+    done
+    install -D -m 644 -t "$root/etc/libibverbs.d" /etc/libibverbs.d/*.driver
 }
 
 # Before 2.34, glibc loads its /etc/hosts and DNS modules at run time, so ldd does not list them.

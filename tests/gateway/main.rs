@@ -30,6 +30,7 @@ mod gray_pairs;
 mod held_back;
 mod intake;
 mod interruptions;
+mod kv_network;
 mod listener;
 mod manual;
 mod mesh;

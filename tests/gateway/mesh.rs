@@ -33,6 +33,8 @@ pub(crate) struct Mesh {
     pub(crate) dir: TempDir,
     pub(crate) engines: Engines,
     pub(crate) seed: Option<SocketAddr>,
+    /// Further lines of the `[tls]` section.
+    pub(crate) tls: &'static str,
 }
 
 pub(crate) struct Host {
@@ -43,17 +45,17 @@ pub(crate) struct Host {
 
 impl Mesh {
     pub(crate) fn new() -> Self {
-        Self { dir: TempDir::new().unwrap(), engines: Engines::default(), seed: None }
+        Self { dir: TempDir::new().unwrap(), engines: Engines::default(), seed: None, tls: "" }
     }
 
     /// Starts an agent in this mesh. Reusing a name starts that host's next incarnation.
     pub(crate) async fn agent(&mut self, name: &str, role: &str, more: &str) -> (Agent, Client) {
-        let dir = self.dir.path().display();
+        let (dir, tls) = (self.dir.path().display(), self.tls);
         let seeds = self.seed.map(|seed| format!("\"{seed}\"")).unwrap_or_default();
         let text = format!(
             "[node]\nname = \"{name}\"\nroles = [\"{role}\"]\ndata_dir = \"{dir}/{name}\"\n{}\n\
              [mesh]\nbind = \"127.0.0.1:0\"\nseeds = [{seeds}]\nsize = \"local\"\n\
-             [tls]\ndev = true\ndev_dir = \"{dir}/ca\"\n[api]\nbind = \"127.0.0.1:0\"\n{more}",
+             [tls]\ndev = true\ndev_dir = \"{dir}/ca\"\n{tls}[api]\nbind = \"127.0.0.1:0\"\n{more}",
             if more.starts_with("compat") { more.lines().next().unwrap() } else { "" },
             more = more.strip_prefix("compat").map_or(more, |rest| rest.split_once('\n').unwrap().1),
         );

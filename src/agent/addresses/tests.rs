@@ -17,6 +17,10 @@ impl Zone {
 }
 
 impl Resolver for Zone {
+    async fn replacement(&self, _: IpAddr, _: Vec<Advertised>) -> Option<IpAddr> {
+        self.look_up("").await.ok()?.pop()
+    }
+
     async fn look_up(&self, _: &str) -> Result<Vec<IpAddr>, String> {
         let mut responses = self.0.lock().unwrap();
         if responses.len() > 1 { responses.pop().unwrap() } else { responses[0].clone() }
@@ -75,13 +79,13 @@ async fn literal_or_missing_advertise_needs_no_lookup() {
 #[tokio::test(start_paused = true)]
 async fn peers_are_notified_of_a_new_address_but_not_of_a_failed_lookup() {
     let zone = Zone::new(&[&["10.0.0.7"], &["10.0.0.7"], &[], &["10.0.0.7", "10.0.0.8"], &["10.0.0.8"]]);
-    let config = Arc::new(config(EVERYWHERE, "bind = \"10.0.0.5:7982\""));
+    let config = Arc::new(AgentConfig::from(config(EVERYWHERE, "bind = \"10.0.0.5:7982\"")));
     let advertised = Addresses::resolve(&config, &zone).await.unwrap();
     let (started, notifications) = (Instant::now(), Mutex::new(Vec::new()));
     let notify = |advertised: &Addresses| {
         notifications.lock().unwrap().push((started.elapsed(), advertised.mesh.unwrap().to_string()))
     };
-    let _ = timeout(10 * REFRESH_INTERVAL, follow(config, advertised, zone, notify)).await;
+    let _ = timeout(10 * REFRESH_INTERVAL, follow(watch::Sender::new(config), advertised, zone, notify)).await;
     assert_eq!(*notifications.lock().unwrap(), [(4 * REFRESH_INTERVAL, "10.0.0.8:17981".to_owned())]);
 }
 
@@ -96,4 +100,22 @@ fn advertised_address_is_kept_while_the_name_resolves_to_it() {
     // Loopback is used if there is no other address.
     assert_eq!(choose(&ips(&["127.0.1.1"]), both, None), Some(ips(&["127.0.1.1"])[0]));
     assert_eq!(choose(&[], both, None), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_an_address_that_was_found_follows_the_host() {
+    for (is_found, expected) in [(true, "10.0.0.99"), (false, "10.0.0.7")] {
+        let mut config =
+            AgentConfig::from(config("bind = '0.0.0.0:7981'\nadvertise = '10.0.0.7'", "bind = '0.0.0.0:7982'"));
+        config.fallbacks.found_address = is_found;
+        let zone = Zone::new(&[&[], &["10.0.0.99"]]);
+        let advertised = Addresses::resolve(&config, &zone).await.unwrap();
+        let (latest, running) = (Mutex::new(advertised.clone()), watch::Sender::new(Arc::new(config)));
+        let notify = |new: &Addresses| latest.lock().unwrap().clone_from(new);
+        let _ = timeout(REFRESH_INTERVAL, follow(running.clone(), advertised, zone, notify)).await;
+        let Addresses { mesh, rails } = latest.into_inner().unwrap();
+        assert_eq!(Vec::from_iter(mesh.iter().chain(rails.values()).map(|it| it.ip().to_string())), [expected; 2]);
+        let engine = running.borrow().advertised(&"http://127.0.0.1:8000".parse().unwrap(), None);
+        assert_eq!(engine.to_string(), format!("http://{expected}:8000"));
+    }
 }

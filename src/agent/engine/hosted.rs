@@ -20,7 +20,7 @@ use crate::cores::console::Kind;
 use crate::cores::ledger::{self, EngineWord, Input};
 use crate::cores::nics::Nic;
 use crate::cores::nics::ranks::{self, EngineLayout};
-use crate::engines::{Credentials, EngineStatus, Health, Load, State};
+use crate::engines::{Credentials, EngineStatus, Health, LinkFault, Load, State};
 use crate::io::config::{AgentConfig, EngineSpec};
 
 /// Maximum leases whose requests have not appeared in a poll yet. A ledger never has more leases than this.
@@ -73,6 +73,7 @@ struct Shared {
     unpolled_leases: Vec<LeaseId>,
     /// The KV bytes (0 if unknown) and the session limit of all decode engines, once they were polled.
     capacity: Option<(u64, u32)>,
+    link_faults: Vec<LinkFault>,
 }
 
 impl HostedEngines {
@@ -92,6 +93,11 @@ impl HostedEngines {
 
     pub(crate) fn set_credentials(&self, credentials: Vec<Credentials>) {
         self.shared().credentials = credentials;
+    }
+
+    /// Sets the faults of the KV network that the next report of each prefill engine has.
+    pub(crate) fn set_link_faults(&self, faults: Vec<LinkFault>) {
+        self.shared().link_faults = faults;
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<Arc<EngineReport>> {
@@ -270,14 +276,15 @@ pub(crate) async fn watch(
     let mut interval = tokio::time::interval(POLL_INTERVAL);
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut feed = LedgerFeed { updated_at: Instant::now(), is_blank: false };
-    let mut nic_faults = Vec::new();
+    let mut reported_faults = Default::default();
     loop {
         let tick = interval.tick().await;
         let config = config.borrow().clone();
         let (specs, previous) = (config.hosted_engines(), hosted.report());
         let credentials = hosted.shared().credentials.clone();
-        let faults = Vec::from_iter(nics.borrow().iter().map(|nic| nic.fault.is_some()));
-        let is_current = std::mem::replace(&mut nic_faults, faults) == nic_faults
+        let link_faults = hosted.shared().link_faults.clone();
+        let faults = (Vec::from_iter(nics.borrow().iter().map(|nic| nic.fault.is_some())), link_faults.clone());
+        let is_current = std::mem::replace(&mut reported_faults, faults) == reported_faults
             && previous.status.draining == cores.drain.is_operator_drained()
             && pollers.iter().any(|poller| poller.pace.due_at() > tick + POLL_INTERVAL / 10);
         let checks =
@@ -292,6 +299,11 @@ pub(crate) async fn watch(
             join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || cores.clock.now()))).await;
         for ((spec, old), Polled { status, .. }) in specs.iter().zip(previous.engines()).zip(&mut polled) {
             status.draining = cores.drain.is_operator_drained();
+            // The host's address may have changed.
+            status.url = spec.address.to_string();
+            if spec.roles.contains(&Role::Prefill) {
+                status.link_faults.clone_from(&link_faults);
+            }
             // The NICs of an engine that transfers no KV caches do not matter.
             if !status.aggregated_only {
                 let (listed, ranks) = (&spec.entry.nics, status.ranks.len().max(1));

@@ -106,6 +106,8 @@ impl ServiceInner {
                 mesh.stats().join_failure().unwrap_or_else(|| ("no seed has responded yet".to_owned(), "check --seed"));
             all.push(Diagnosis { is_critical: true, ..found.with_evidence(evidence).with_advice(advice) });
         }
+        let nics = self.parts.nics.borrow().clone();
+        all.extend(self.parts.kv_network.diagnoses(&self.node, &nics));
         let wrong = router.findings();
         all.extend(
             router.read(|fleet, _| fleet.diagnoses(&self.node, &wrong, |engine| router.last_errors.get(engine))),

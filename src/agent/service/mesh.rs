@@ -35,6 +35,8 @@ struct MeshBody {
     assumed_gbps: AssumedGbps,
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     nics: NicsByHost,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    kv_network: BTreeMap<NodeName, String>,
     /// The questions whose answers report nothing.
     all_clear: Vec<String>,
     /// The parts of each finding's text, in the order of the findings.
@@ -79,6 +81,7 @@ impl Service {
         let mut results =
             BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
         let (mut evidence, mut assumed_gbps) = (Evidence::default(), AssumedGbps::new());
+        let mut kv_network = BTreeMap::new();
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
                 Some(RpcResult::Response(host)) => {
@@ -86,6 +89,7 @@ impl Service {
                     evidence.diagnoses.extend(host.diagnoses);
                     evidence.coverage.extend(host.coverage);
                     evidence.failures.extend(host.failures.map(|failures| (member.node.clone(), failures)));
+                    kv_network.extend(host.kv_network.map(|line| (member.node.clone(), line)));
                     if !host.nics.is_empty() {
                         evidence.nics.insert(member.node.clone(), host.nics);
                     }
@@ -118,9 +122,8 @@ impl Service {
         let all_clear = mesh.answers.iter().filter(|it| it.is_all_clear()).map(|it| it.question.clone()).collect();
         let is_watching = evidence.is_watching();
         let Evidence { nics, readings, .. } = evidence;
-        let json =
-            serde_json::to_string(&MeshBody { mesh, assumed_gbps, nics, all_clear, diagnoses, readings, is_watching });
-        let json = json.map_err(|error| ServiceError::Conflict(error.to_string()))?;
+        let body = MeshBody { mesh, assumed_gbps, nics, kv_network, all_clear, diagnoses, readings, is_watching };
+        let json = serde_json::to_string(&body).map_err(|error| ServiceError::Conflict(error.to_string()))?;
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }
 

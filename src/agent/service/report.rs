@@ -34,6 +34,9 @@ pub(crate) struct HostReport {
     pub(super) assumed_gbps: BTreeMap<RailName, f64>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) nics: Vec<Nic>,
+    /// One line on what carries this host's KV caches and what is probed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) kv_network: Option<String>,
     /// They are also among the report's notes, which older consoles show.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) diagnoses: Vec<Diagnosis>,
@@ -103,6 +106,7 @@ impl Service {
         let device_gbps = |name: &RailName| inner.parts.traffic.rails.get()?.get(name)?.device_gbps;
         let unset = config.rails.iter().filter(|rail| !config.rails_with_bandwidth.contains(&rail.name));
         let unset = unset.filter(|rail| device_gbps(&rail.name).is_none());
+        let nics = inner.parts.nics.borrow().clone();
         Ok(HostReport {
             report,
             failures: inner.parts.gateway.get().map(|_| inner.parts.gateway_log.failures()),
@@ -111,7 +115,8 @@ impl Service {
             diagnoses,
             coverage: inner.parts.gateway.get().map(|_| cores.router.read(|fleet, _| fleet.coverage())),
             readings: CellReading::all(&paths, &config.policy.thresholds),
-            nics: inner.parts.nics.borrow().clone(),
+            kv_network: inner.parts.kv_network.summary(&inner.node, &nics),
+            nics,
         })
     }
 

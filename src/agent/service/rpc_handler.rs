@@ -73,6 +73,12 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             crate::agent::pair_reports::receive(parts, gateway, pairs);
             let _ = respond(&responses, &Ack::default()).await;
         }
+        Rpc::KvPorts(request) => {
+            let response =
+                parts.kv_network.serve_ports(request, &|node| cores.read_directory(|it| it.peers().contains_key(node)));
+            let _ = respond(&responses, &response).await;
+        }
+        Rpc::KvConnect(request) => _ = respond(&responses, &parts.kv_network.serve_connect(request).await).await,
         Rpc::Pulls { reports, step_ms } => {
             if let Ok(verdicts) = service.pulls(&reports, step_ms).await {
                 let _ = respond(&responses, &verdicts).await;

@@ -32,6 +32,8 @@ struct Beats {
     stalls: Stalls,
     beats: u64,
     late_beats: u64,
+    /// No rail of this host is probed, in either direction.
+    is_idle: bool,
 }
 
 impl Default for Lateness {
@@ -44,7 +46,7 @@ impl Lateness {
     /// Records stalls until it is dropped. Run it on the runtime whose delay matters.
     pub(crate) async fn watch(self, measures_paths: bool) {
         loop {
-            let due = Instant::now() + if measures_paths { BEAT } else { IDLE_BEAT };
+            let due = Instant::now() + if measures_paths && !self.seen().is_idle { BEAT } else { IDLE_BEAT };
             self.seen().due = Some(due);
             tokio::time::sleep_until(due).await;
             let woke = Instant::now();
@@ -55,6 +57,10 @@ impl Lateness {
                 seen.stalls.add(self.mono(due), self.mono(woke));
             }
         }
+    }
+
+    pub(crate) fn set_idle(&self, is_idle: bool) {
+        self.seen().is_idle = is_idle;
     }
 
     /// Milliseconds between `start` and now in which this host was stalled or catching up after a stall.

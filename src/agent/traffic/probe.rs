@@ -201,6 +201,12 @@ async fn measure(traffic: &TrafficState, probe: &Probe, has_hosted_engines: bool
     let Some(rail) = traffic.rails.get().and_then(|rails| rails.get(&probe.path.id.rail)) else {
         return Observation::Measured(measured(Ended::Local, Duration::ZERO, 0), Interference::default());
     };
+    let replacement = traffic.kv_round_trips.borrow().get(&probe.path.id.destination).copied();
+    if let Some(round_trip) = replacement.filter(|it| small || !it.awaits_canary) {
+        let ended = if small { Ended::Landed } else { Ended::Local };
+        let measured = Measured { bytes: 0, late_ms: 0.0, ..measured(ended, round_trip.time, 0) };
+        return Observation::Measured(measured, Interference::default());
+    }
     let before = rail.in_flight_bytes();
     // A bulk probe counts as load for concurrent small probes.
     let sending = (!small).then(|| rail.sending(bytes));

@@ -1,6 +1,10 @@
 //! The state that probes and transfers share with each other and with the rest of the agent.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::watch;
 
 use super::lateness::Lateness;
 use super::probe::ClosedPorts;
@@ -8,8 +12,16 @@ use super::rails::Rails;
 use super::transfer::Transfers;
 use crate::agent::actors::handles::Cores;
 use crate::base::core::Mono;
-use crate::base::model::PathId;
+use crate::base::model::{NodeName, PathId};
 use crate::cores::host::probes::Hints;
+
+/// The round trip on a KV network, which replaces the probes of a default rail on another network.
+#[derive(Clone, Copy)]
+pub(crate) struct KvRoundTrip {
+    pub(crate) time: Duration,
+    /// A bulk probe of the rail has failed, and only another can clear that.
+    pub(crate) awaits_canary: bool,
+}
 
 /// State that outlives restarts of the probe and transfer actors.
 pub(crate) struct TrafficState {
@@ -18,6 +30,7 @@ pub(crate) struct TrafficState {
     /// Hints for the prober.
     pub(super) hints: Mutex<Hints>,
     pub(crate) closed_ports: ClosedPorts,
+    pub(crate) kv_round_trips: watch::Sender<BTreeMap<NodeName, KvRoundTrip>>,
     /// Set once the rails have started.
     pub(crate) rails: OnceLock<Rails>,
     /// Set once the transfer actor is supervised.
@@ -31,6 +44,7 @@ impl TrafficState {
             lateness: Lateness::default(),
             hints: Mutex::default(),
             closed_ports: ClosedPorts::default(),
+            kv_round_trips: watch::Sender::default(),
             rails: OnceLock::new(),
             transfers: OnceLock::new(),
         }

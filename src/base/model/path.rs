@@ -111,11 +111,12 @@ impl PathHealth {
         failed_bytes: 0,
     };
 
-    /// This health, with a state, a GFS and a bandwidth that are no better than those of `limit`.
+    /// This health, with a state, a GFS, a drop rate and a bandwidth that are no better than those of `limit`.
     pub(crate) fn limited_by(self, limit: &Self) -> Self {
         Self {
             state: if limit.state.severity() > self.state.severity() { limit.state } else { self.state },
             gfs: self.gfs.max(limit.gfs),
+            mean_drop_rate: self.mean_drop_rate.max(limit.mean_drop_rate),
             bandwidth_ratio: self.bandwidth_ratio.into_iter().chain(limit.bandwidth_ratio).reduce(f64::min),
             ..self
         }

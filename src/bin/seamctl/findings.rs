@@ -1,6 +1,9 @@
 //! Formats the mesh's findings: each is one line, with its evidence and advice below it.
 
+use std::collections::BTreeMap;
+
 use seam::console::{Finding, Level, Overview};
+use seam::model::NodeName;
 use seam::unstable::routing::Diagnosis;
 use serde::Deserialize;
 
@@ -16,6 +19,8 @@ pub(crate) struct Diagnosed {
     diagnoses: Vec<Diagnosis>,
     #[serde(default)]
     pub(crate) is_watching: bool,
+    #[serde(default)]
+    pub(crate) kv_network: BTreeMap<NodeName, String>,
 }
 
 /// A finding's line, and the lines below it.

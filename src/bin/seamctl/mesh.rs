@@ -1,5 +1,6 @@
 //! Mesh-wide queries (`--all`, `top`, `why`) through any one member. They show the same text as the console.
 
+use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
@@ -97,7 +98,21 @@ fn overview(diagnosed: &Diagnosed, traffic: &str) -> String {
     let hosts = table(["host", "state", "roles", "sessions", "waiting", "kv used", "token time"], rows);
     let shown = if mesh.hosts.len() > MAX_HOSTS { format!("{MAX_HOSTS} of ") } else { String::new() };
     let all = count(mesh.hosts.len(), "host");
-    format!("{text}\n{hosts}\n{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
+    let network = kv_network(&diagnosed.kv_network);
+    format!("{text}\n{hosts}\n{network}{shown}{all}, as {} saw them at {} UTC.\n", mesh.by, clock(mesh.now_ms))
+}
+
+/// Hosts that say the same about their KV network share a line.
+fn kv_network(lines: &BTreeMap<NodeName, String>) -> String {
+    let mut hosts = BTreeMap::<&str, Vec<&NodeName>>::new();
+    for (host, line) in lines {
+        hosts.entry(line).or_default().push(host);
+    }
+    let mut text = String::new();
+    for (line, hosts) in hosts.into_iter().take(MAX_HOSTS) {
+        text += &format!("KV network of {}: {line}\n", names(hosts));
+    }
+    if text.is_empty() { text } else { text + "\n" }
 }
 
 /// Redraws the overview at each update from the agent.

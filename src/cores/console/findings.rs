@@ -183,6 +183,10 @@ impl<'a> Findings<'a> {
         let (evidence, mut seen) = (self.evidence, BTreeSet::new());
         let known = self.all.len();
         for diagnosis in evidence.diagnoses.iter().filter(|it| seen.insert(&it.line)) {
+            // Probes of a host that is gone say nothing about the network.
+            if diagnosis.topic == Topic::KvNetwork && !diagnosis.parts.iter().all(|part| self.is_reachable(part)) {
+                continue;
+            }
             let is_same = |it: &Diagnosis| {
                 it.topic == diagnosis.topic
                     && !it.parts.is_empty()

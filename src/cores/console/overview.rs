@@ -253,7 +253,8 @@ impl Overview {
         [
             (
                 "Which path is bad, and whose fault is it?",
-                first(&|topic, _| topic == Topic::Paths).unwrap_or_else(|| self.no_bad_path_summary() + &caveat),
+                first(&|topic, _| matches!(topic, Topic::KvNetwork | Topic::Paths))
+                    .unwrap_or_else(|| self.no_bad_path_summary() + &caveat),
             ),
             ("Is Seam the problem?", seam),
             ("Why is nothing admitted?", admitted),

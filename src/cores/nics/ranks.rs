@@ -19,13 +19,18 @@ pub struct EngineLayout<'a> {
 
 /// The faults of the ports that an engine uses, or may use.
 pub fn faults(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<NicFault> {
-    let gpus = nics.iter().flat_map(|nic| &nic.gpus).max().map_or(0, |last| usize::from(*last) + 1);
     let fault = |nic: &Nic| {
         let text = format!("{} {}", nic.name, nic.fault.as_ref()?);
-        let ranks: Vec<u16> = (0..).take(engine.ranks).filter(|rank| uses(engine, *rank, nic, nics, gpus)).collect();
+        let ranks = of_port(nic, nics, engine);
         (!ranks.is_empty()).then(|| NicFault { text, is_down: nic.bandwidth_ratio == Some(0.0), ranks })
     };
     nics.iter().filter_map(fault).take(MAX_FAULTS).collect()
+}
+
+/// The ranks of an engine that use a port, or may use it.
+pub fn of_port(nic: &Nic, all: &[Nic], engine: EngineLayout<'_>) -> Vec<u16> {
+    let gpus = all.iter().flat_map(|nic| &nic.gpus).max().map_or(0, |last| usize::from(*last) + 1);
+    (0..).take(engine.ranks).filter(|rank| uses(engine, *rank, nic, all, gpus)).collect()
 }
 
 fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], gpus: usize) -> bool {
@@ -37,6 +42,8 @@ fn uses(engine: EngineLayout<'_>, rank: u16, nic: &Nic, all: &[Nic], gpus: usize
     }
     match gpus {
         0 => nic.may_carry_kv(all),
+        _ if nic.carries_kv == Some(false) => false,
+        _ if nic.carries_kv == Some(true) && nic.gpus.is_empty() => true,
         // With fewer ranks than GPUs, sysfs does not show which GPUs a rank has.
         _ if is_only_engine && gpus == ranks => nic.gpus.contains(&rank),
         _ => !nic.gpus.is_empty(),
@@ -88,6 +95,17 @@ mod tests {
         assert_eq!(affected(&host("b", gpus), "", 4, false), [0, 1, 2, 3]);
         assert_eq!(affected(&host("b", gpus), "", 2, true), [0, 1]);
         assert_eq!(affected(&host("d", gpus), "", 2, true), [0; 0], "no GPU is near it");
+    }
+
+    #[test]
+    fn what_is_known_to_carry_the_kv_overrules_the_guess() {
+        for gpus in [[&[][..]; 5], [&[0], &[1], &[], &[], &[]]] {
+            for (faulty, expected) in [("eth", &[0, 1][..]), ("a", &[])] {
+                let mut nics = host(faulty, gpus);
+                nics.iter_mut().for_each(|nic| nic.carries_kv = Some(nic.name == "eth"));
+                assert_eq!(affected(&nics, "", 2, true), expected, "{faulty}");
+            }
+        }
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! The policy takes only a host that has granted a lease, and an agent can fail to get one while the engine there is
 //! healthy. So the gateway is told which of the reasons are orders and limits, and which are estimates or ignorance.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -37,10 +37,14 @@ pub fn has_objections(record: &DecisionRecord, costs: &[(NodeName, u32)]) -> boo
 
 /// The objection to each host that cannot take the request, and to each that would have cost less than the chosen one.
 pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, u32)]) -> Vec<(NodeName, Objection)> {
-    // The host's best path decides.
+    // The host's best path decides. The default rail counts only if there is no other.
+    let on_kv_rails = record.candidates.iter().filter(|candidate| is_on_kv_rail(candidate));
+    let with_kv_rails = BTreeSet::from_iter(on_kv_rails.filter_map(|candidate| candidate.target.node.as_ref()));
     let mut of_paths = BTreeMap::<&NodeName, Objection>::new();
     for candidate in &record.candidates {
-        if let Some(host) = &candidate.target.node {
+        if let Some(host) = &candidate.target.node
+            && (is_on_kv_rail(candidate) || !with_kv_rails.contains(host))
+        {
             let objection = objection_to(host, candidate);
             of_paths.entry(host).and_modify(|least| *least = objection.min(*least)).or_insert(objection);
         }
@@ -83,9 +87,13 @@ fn is_passed_over(record: &DecisionRecord, costs: &[(NodeName, u32)], cost_ms: u
     record.profile == Profile::Mesh && chosen_ms.is_some_and(|(_, chosen_ms)| cost_ms < *chosen_ms)
 }
 
+fn is_on_kv_rail(candidate: &CandidateRecord) -> bool {
+    candidate.target.path.as_ref().is_some_and(|path| path.rail.as_str() != DEFAULT_RAIL)
+}
+
 fn objection_to(host: &NodeName, candidate: &CandidateRecord) -> Objection {
     let has_refused = |refusal| candidate.detail.as_deref() == Some(&describe_refusal(host, refusal));
-    let is_on_kv_rail = candidate.target.path.as_ref().is_some_and(|path| path.rail.as_str() != DEFAULT_RAIL);
+    let is_on_kv_rail = is_on_kv_rail(candidate);
     match candidate.code {
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,

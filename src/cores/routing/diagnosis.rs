@@ -19,6 +19,8 @@ pub(crate) enum Topic {
     /// Path scoring keeps requests away from hosts that have capacity.
     PathScoring,
     Admission,
+    /// What agents have found on the KV network, which is the cause of what its paths show.
+    KvNetwork,
     Paths,
     /// An engine or host is down, which every router notices.
     Host,

@@ -189,6 +189,11 @@ impl AgentConfig {
         for EngineSpec { name, .. } in config.direct_engines().iter().filter(|engine| !engine.entry.nics.is_empty()) {
             config.warnings.push(format!("engines.nics has no effect for {name}: set it for an agent on its host"));
         }
+        if !config.nics.kv.is_empty() && !config.engines_choose_rails() {
+            config
+                .warnings
+                .push("nics.kv (--kv-interface) has no effect: set it for an agent beside an engine".to_owned());
+        }
         Ok(config)
     }
 

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// Which NICs an agent watches.
+/// Which NICs an agent watches and probes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(crate) struct NicsConfig {
@@ -12,10 +12,25 @@ pub(crate) struct NicsConfig {
     pub(crate) sysfs: PathBuf,
     /// The names of ports that are left out.
     pub(crate) ignore: Vec<String>,
+    /// The network devices or RDMA ports that carry the engines' KV caches. Empty if the agent is to find them.
+    pub(crate) kv: Vec<String>,
+    /// The most trains of probes that a prefill host sends in a second; 0 turns them off on any host.
+    pub(crate) probes_per_s: u32,
+    pub(crate) probe_rdma: bool,
+    /// The traffic class of probes, if it is not that of each port.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) traffic_class: Option<u8>,
 }
 
 impl Default for NicsConfig {
     fn default() -> Self {
-        Self { sysfs: "/sys".into(), ignore: Vec::new() }
+        Self {
+            sysfs: "/sys".into(),
+            ignore: Vec::new(),
+            kv: Vec::new(),
+            probes_per_s: 40,
+            probe_rdma: true,
+            traffic_class: None,
+        }
     }
 }

@@ -20,6 +20,7 @@ use tokio::sync::{Mutex, Semaphore, mpsc};
 use tokio::time::timeout;
 
 use super::NodeIdentity;
+use super::device::Binding;
 use super::host_port::reaches;
 use super::tls::{Expected, refusal_in};
 use crate::base::model::NodeName;
@@ -196,6 +197,16 @@ impl Endpoint {
         traffic: Traffic,
         options: EndpointOptions,
     ) -> Result<Self, NetError> {
+        Self::bind_as(addr, identity, traffic, options, Binding::Local)
+    }
+
+    pub(crate) fn bind_as(
+        addr: SocketAddr,
+        identity: &NodeIdentity,
+        traffic: Traffic,
+        options: EndpointOptions,
+        binding: Binding,
+    ) -> Result<Self, NetError> {
         let mut server = ServerConfig::with_crypto(server_crypto(identity, traffic)?);
         server.migration(false).max_incoming(MAX_HANDSHAKES);
         let servers = tuning::ServerConfigs::new(&server, traffic, options);
@@ -203,7 +214,7 @@ impl Endpoint {
         let credentials = Credentials { presented: Arc::new(RwLock::new(Arc::new(presented))), open: Arc::default() };
 
         let bind = |source| NetError::Bind { addr, source };
-        let socket = traffic.socket(addr).map_err(bind)?;
+        let socket = traffic.socket(addr, binding).map_err(bind)?;
         let runtime = quinn::default_runtime().ok_or_else(|| bind(io::Error::other("no tokio runtime")))?;
         let mut config = EndpointConfig::default();
         config

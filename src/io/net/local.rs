@@ -25,7 +25,7 @@ pub fn address(seeds: &[Advertised]) -> Option<IpAddr> {
 
 /// The source address that the kernel would use to reach `to`. Connecting a UDP socket looks up the route without
 /// sending anything.
-fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
+pub(crate) fn own_address_towards(to: IpAddr) -> Option<IpAddr> {
     let any: IpAddr = if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
     let socket = UdpSocket::bind((any, 0)).ok()?;
     socket.connect(SocketAddr::new(to, DEFAULT_MESH_PORT)).ok()?;

@@ -3,6 +3,7 @@
 use tempfile::TempDir;
 
 use super::*;
+use crate::cores::nics::CounterKind::{self, *};
 
 /// Builds a tree. A line that ends in `/` names a folder under `class`, and the others a file in it and its content.
 fn tree(listing: &str) -> TempDir {
@@ -23,10 +24,18 @@ fn read(sysfs: &Path) -> Vec<Reading> {
     Reader::default().read(sysfs, &Selection::default())
 }
 
-/// The sum of each kind of counter, in the order of [`CounterKind`].
+/// The sums of the counters, grouped as operators see them.
 fn sums(reading: &Reading) -> [u64; 7] {
-    [LinkDowns, LinkErrors, Retransmissions, CongestionNotices, SentPackets, SentBytes, ReceivedBytes]
-        .map(|kind| reading.counters.values().filter(|it| it.kind == kind).map(|it| it.value).sum())
+    let groups: [&[CounterKind]; 7] = [
+        &[LinkDowns],
+        &[LinkErrors],
+        &[Retransmissions, Timeouts],
+        &[CongestionNotices],
+        &[SentPackets],
+        &[SentBytes],
+        &[ReceivedBytes],
+    ];
+    groups.map(|kinds| reading.counters.values().filter(|it| kinds.contains(&it.kind)).map(|it| it.value).sum())
 }
 
 #[test]
@@ -123,4 +132,15 @@ fn only_physical_network_devices_are_read_and_have_a_rate() {
     assert_eq!(found, [("eno1".to_owned(), true, Some(25.0)), ("eth0".to_owned(), false, None)]);
     assert_eq!(port_of_address(sysfs.path(), loopback), None);
     assert_eq!(read(&sysfs.path().join("absent")), []);
+}
+
+#[test]
+fn a_pod_owns_its_virtual_functions_and_a_host_does_not() {
+    let pod = "net/
+        eth0/operstate = up
+        net1/device/physfn/vendor = 0x15b3
+        net1/device/infiniband/mlx5_12/board_id = B
+    ";
+    assert_eq!(own_functions(tree(pod).path()), ["mlx5_12"]);
+    assert_eq!(own_functions(tree(&format!("{pod}ens1/device/vendor = 0x15b3")).path()), [""; 0]);
 }

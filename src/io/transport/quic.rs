@@ -105,12 +105,15 @@ impl QuicRail {
         arena: Arc<Arena>,
         landing: Arc<dyn Landing>,
     ) -> Result<Self, NetError> {
-        let endpoint = Endpoint::bind_with(bind, identity, Traffic::Rail, options)?;
+        Ok(Self::on_endpoint(Endpoint::bind_with(bind, identity, Traffic::Rail, options)?, arena, landing))
+    }
+
+    pub(crate) fn on_endpoint(endpoint: Endpoint, arena: Arc<Arena>, landing: Arc<dyn Landing>) -> Self {
         let (counters, load) = (Counters::default(), LoadLog::default());
         let shared = Arc::new(Shared { arena, landing, counters, load, writes: TaskTracker::new() });
         let tasks = TaskTracker::new();
         tasks.spawn(receive::serve(endpoint.clone(), Arc::clone(&shared), tasks.clone()));
-        Ok(Self { dialer: Dialer::new(endpoint.clone()), endpoint, shared, tasks })
+        Self { dialer: Dialer::new(endpoint.clone()), endpoint, shared, tasks }
     }
 
     /// Registers the callback that tells load queries how long this process has been stalled since a given instant.

@@ -42,14 +42,13 @@ pub use device::{VerbsError, try_load};
 pub use fabric::Verbs;
 
 /// DSCP 26 with ECN, which RoCE networks are commonly configured for.
-#[cfg(any(test, feature = "verbs"))]
-const ROCE_TRAFFIC_CLASS: u8 = 106;
+pub(crate) const ROCE_TRAFFIC_CLASS: u8 = 106;
 
 /// The `rails.verbs` table of the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct VerbsConfig {
-    /// The RDMA device's name. Defaults to the first usable one.
+    /// The RDMA device's name. Defaults to the one that has the rail's address, or else to the first usable one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device: Option<String>,
     /// The device's port, 1 to 255. Defaults to the first usable one.

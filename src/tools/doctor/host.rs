@@ -103,6 +103,13 @@ fn device_port(port: &Port) -> Finding {
             format!("bring the link up: ip link set … up, rdma link show {device}/{number}"),
         );
     }
+    if !port.has_connections() {
+        return Finding::warn(
+            &what,
+            format!("{state}, without reliable connections, like EFA"),
+            "Seam can neither probe this port nor use it for a verbs rail; engines can still use it",
+        );
+    }
     if port.is_ethernet() && !port.gids.iter().any(|gid| port.fits(gid)) {
         return Finding::warn(
             &what,

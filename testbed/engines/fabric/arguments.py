@@ -48,8 +48,8 @@ def parse() -> tuple[argparse.Namespace, list[Job]]:
             parser.error(f"--contenders: found '{contender.kind}', allowed {', '.join(SEAM + BASELINES)}")
         if contender.release not in (args.releases if contender.is_seam else [""]):
             parser.error(f"--contenders: {contender.kind}@{contender.release} needs Seam and its --release")
-    if not all(job.seconds[1] for job in jobs):
-        parser.error("--seconds: DURING must be above 0")
+    if not all(job.seconds[1] > job.idle_s for job in jobs):
+        parser.error("--seconds: DURING must be above 0, and above --idle")
     return args, jobs
 
 
@@ -67,6 +67,7 @@ def _heats_parser() -> argparse.ArgumentParser:
     add("--seconds", nargs=3, type=within(0, 3600), default=[20, 30, 12], metavar=names, help=phases)
     rate = "multiplies the rate of requests; 1 is 60 %% of the prefill engines' time, and 2 is overload"
     add("--rate", type=within(0.1, 4.0), default=1.0, metavar="FACTOR", help=rate)
+    add("--idle", type=within(0, 3600), default=0, metavar="SECONDS", help="the load pauses as the fault begins")
     add("--full-length", action="store_true", help="do not shorten the heats of baselines and of the fault none")
     return parser
 
@@ -79,4 +80,4 @@ def _jobs(args: argparse.Namespace) -> Iterator[Job]:
         if not args.full_length:
             before = before if has_memory else min(before, SHORT_S[0])
             after = after if contender.is_seam and fault != "none" else min(after, SHORT_S[1])
-        yield Job(shape, fault, contender, seed, args.rate, (before, during, after))
+        yield Job(shape, fault, contender, seed, args.rate, (before, during, after), args.idle)

@@ -51,6 +51,13 @@ def dropping(which: str) -> Iterator[None]:
     run("nft flush chain bridge faults switch")
 
 
+@contextmanager
+def dead_link(host: Host) -> Iterator[None]:
+    run(f"ip link set dev kv-{host.name} down")
+    yield
+    run(f"ip link set dev kv-{host.name} up")
+
+
 FAULTS = {
     "none": Fault(nullcontext, ()),
     "decode-nic": Fault(lambda: slow_nic(D0), ("p0>d0", "p1>d0"), "d0"),
@@ -58,6 +65,11 @@ FAULTS = {
     "prefill-nic": Fault(lambda: slow_nic(P0), ("p0>d0", "p0>d1", "p0>d2"), "p0"),
     "pair": Fault(lambda: own_queue(f"src {P0.kv}", MBIT // 10), ("p0>d0",)),
     "loss": Fault(lambda: dropping("numgen random mod 100 < 3"), ("p0>d0",)),
+    "loss-1": Fault(lambda: dropping("numgen random mod 100 < 1"), ("p0>d0",)),
+    "loss-5": Fault(lambda: dropping("numgen random mod 100 < 5"), ("p0>d0",)),
+    "loss-15": Fault(lambda: dropping("numgen random mod 100 < 15"), ("p0>d0",)),
+    "ecmp": Fault(lambda: dropping("meta l4proto { tcp, udp } jhash th sport . th dport mod 4 == 0"), ("p0>d0",)),
+    "dead": Fault(lambda: dead_link(D0), ("p0>d0", "p1>d0"), "d0"),
     "jumbo": Fault(lambda: dropping("ip length > 1500"), ("p0>d0",)),
     "large": Fault(lambda: dropping("ip length > 1000"), ("p0>d0",)),
 }

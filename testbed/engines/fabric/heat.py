@@ -30,6 +30,8 @@ from shapes import SHAPES
 # Time for Seam's paths to be proven, and for its first output checks.
 SETTLE_S = 3
 TIMEOUT_S = 60
+# Before a pause of the load, the last requests get this long to end.
+DRAIN_S = 3
 # After the last answer, pulls may still hang, and a router may still be freeing KV caches.
 WIND_DOWN_S = 10
 EXPLAINED_REQUESTS = 12
@@ -44,17 +46,22 @@ class Job:
     rate: float
     seconds: tuple[int, int, int]
     """Before, during and after the fault. With none before, the fault is there when the router starts."""
+    idle_s: int
+    """No request arrives for this long after the fault has begun, and none is in flight when it begins."""
 
     def key(self) -> dict[str, Any]:
         """The fields that identify its result."""
         key = {"shape": self.shape, "fault": self.fault, "contender": self.contender.label, "seed": self.seed}
-        return key | {"rate": self.rate, "seconds": list(self.seconds)}
+        idle = {"idle_s": self.idle_s} if self.idle_s else {}
+        return key | idle | {"rate": self.rate, "seconds": list(self.seconds)}
 
 
 def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
     """Returns what results.py reads. Its times count from the start of the fault, or of the load if that is later."""
     shape, fault, (before, during, after) = SHAPES[job.shape], FAULTS[job.fault], job.seconds
     requests = load.draw(shape, job.rate, job.seed, job.seconds, words(state / MODEL))
+    if job.idle_s:
+        requests = [it for it in requests if not -DRAIN_S <= it.at < job.idle_s]
     timed_engines.clean(state)
     observer, apis = Observer(), contenders.api_urls(shape) if job.contender.is_seam else []
 
@@ -68,8 +75,11 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         processes = stack.enter_context(contenders.serving(job.contender, shape, program, state, folder))
         time.sleep(SETTLE_S if apis else 0.5)
         zero = time.monotonic() + before
+        earlier_cpu_s = [process.cpu_s() for process in processes]
         with cpu.sampling() as samples:
             answers = asyncio.run(_play(job, requests, zero, repair))
+        percent = 100 / (time.monotonic() - zero + before)
+        shares = {it.name: round((it.cpu_s() - earlier) * percent, 1) for it, earlier in zip(processes, earlier_cpu_s)}
         reached(lambda: _has_wound_down(Events(state / "events")), WIND_DOWN_S)
         events = Events(state / "events")
         if exited := [process.name for process in processes if not process.is_running()]:
@@ -97,6 +107,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         "output_tokens": shape.output_tokens,
         "cpu": cpu.mean_percent(samples),
         "router_cpu_s": router_cpu_s,
+        "cpu_percent": shares,
         "counters": counters,
         "cached": round(events.cached_share(), 2),
         "untagged_s": events.untagged_s(zero - before, zero + during + after),

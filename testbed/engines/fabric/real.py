@@ -13,6 +13,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+import agents
 import network
 import real_engines
 from lib.arguments import within
@@ -51,6 +52,8 @@ def parse() -> argparse.Namespace:
     add("--seconds", nargs=3, type=within(5, 600), default=[30, 40, 30], metavar=names, help="default: 30 40 30")
     add("--mbit", type=within(1, HEALTHY_MBIT), default=25, help=f"the throttled rate, of {HEALTHY_MBIT}; default: 25")
     add("--set", action="append", default=[], metavar="KEY=VALUE", help="a setting of the gateway")
+    add("--agents", type=within(0, 16), metavar="PORTS", help="add agents, which see this many idle RDMA ports")
+    add("--shared-memory", action="store_true", help="let NIXL use shared memory instead of TCP")
     for hidden in "--installed", "--programs":
         add(hidden, type=lambda text: Path(text).resolve(), required=True, help=argparse.SUPPRESS)
     return parser.parse_args()
@@ -61,15 +64,19 @@ def start(args: argparse.Namespace, logs: Path, stack: ExitStack) -> None:
     stack.enter_context(network.built(HOSTS, HEALTHY_MBIT))
     processes = []
     for host in HOSTS:
-        processes.append(real_engines.start(args.engine, host, args.installed, state, logs))
+        processes.append(real_engines.start(args.engine, host, args.installed, state, logs, args.shared_memory))
         stack.callback(processes[-1].kill)
     wait_until(lambda: all(real_engines.is_ready(args.engine, it) for it in HOSTS), 600, "the engines serve", processes)
 
-    command = [args.programs / "seam-agent", "--host", HEAD, "--prefill", P0.url]
-    command += [str(real_engines.BOOTSTRAP_PORT)] if args.engine == "sglang" else []
-    command += ["--decode", D0.url, "--decode", D1.url, *(f"--set={setting}" for setting in args.set)]
-    processes.append(Process("the gateway", command, logs / "gateway.log", cwd=state))
-    stack.callback(processes[-1].kill)
+    if args.agents is None:
+        command = [args.programs / "seam-agent", "--host", HEAD, "--prefill", P0.url]
+        command += [str(real_engines.BOOTSTRAP_PORT)] if args.engine == "sglang" else []
+        command += ["--decode", D0.url, "--decode", D1.url, *(f"--set={setting}" for setting in args.set)]
+        processes.append(Process("the gateway", command, logs / "gateway.log", cwd=state))
+        stack.callback(processes[-1].kill)
+    else:
+        flags = [agents.with_idle_rdma_ports(state / "sys", args.agents)]
+        processes += agents.start(args.programs, HOSTS, flags, logs, stack)
     wait_until(lambda: get(f"{URL}/readiness") is not None, 120, "the gateway is ready", processes)
     for number in range(WARM_UP_REQUESTS):
         send(URL, real_engines.MODELS[args.engine], PROMPT_TOKENS[args.engine], Request(f"warm-{number}", "", 0))
@@ -120,6 +127,7 @@ def run(args: argparse.Namespace, logs: Path) -> dict[str, Any]:
         zero = time.monotonic()
         with observer.watching([API], []):
             requests, phases = play(args, zero, logs)
+        kv_network = agents.overview()["kv_network"]
         (logs / "metrics.txt").write_text(get(f"{API}/metrics") or "")
         with (logs / "explain.txt").open("w") as out:
             for it in requests:
@@ -131,6 +139,7 @@ def run(args: argparse.Namespace, logs: Path) -> dict[str, Any]:
         "settings": args.set,
         "phases": [asdict(it) for it in phases],
         "findings": observer.findings(zero),
+        "kv_network": kv_network,
         "gfs": observer.gfs(zero),
         "requests": [asdict(it) for it in requests],
     }
@@ -150,6 +159,8 @@ def show(result: dict[str, Any]) -> None:
     for it in result["phases"]:
         received = " and ".join(f"{host} received {mb} MB" for host, mb in it["received_mb"].items())
         print(f"From {it['at']} s, {it['host'] or 'each link'} was {it['name']}: {received}.")
+    for host, line in result["kv_network"].items():
+        print(f"{host}: {line}")
     print("\nFindings of seamctl status --all:")
     print("\n".join(f"{first} to {last} s: {text}" for first, last, text in result["findings"]) or "none")
 

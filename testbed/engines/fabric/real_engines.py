@@ -28,9 +28,11 @@ ENVIRONMENT = {
 Launch = tuple[list[str | Path], dict[str, str]]
 
 
-def start(kind: str, host: Host, installed: Path, state: Path, logs: Path) -> Process:
+def start(kind: str, host: Host, installed: Path, state: Path, logs: Path, shares_memory: bool) -> Process:
     model = installed / "model" / MODELS[kind]
     command, environment = _vllm(host, model, state) if kind == "vllm" else _sglang(host, model, state)
+    if shares_memory:
+        environment["UCX_TLS"] = "sm,tcp,self"
     command += ["--host", "0.0.0.0", "--port", "8000", "--served-model-name", MODELS[kind], "--dtype", "float32"]
     command = [*host.enter, installed / "bin/python", "-P", *command]
     return Process(host.name, command, logs / f"{host.name}.log", os.environ | ENVIRONMENT | environment)

@@ -89,6 +89,7 @@ done
     - {name: seam-metrics, containerPort: 7986}
     - {name: mesh, containerPort: 7981, protocol: UDP}
     - {name: probes, containerPort: 8981, protocol: UDP}
+    - {name: kv-probes, containerPort: 10981, protocol: UDP}
   # The API is on loopback, where the kubelet cannot reach it.
   livenessProbe:
     exec: {command: [seamctl, status]}

@@ -38,7 +38,7 @@ spec:
         - podSelector:
             matchLabels: {app.kubernetes.io/name: seam, app.kubernetes.io/instance: {{ quote $.Release.Name }}}
     {{- end }}
-    - ports: [{port: 7981, protocol: UDP}, {port: 8981, protocol: UDP}]
+    - ports: [{port: 7981, protocol: UDP}, {port: 8981, protocol: UDP}, {port: 10981, protocol: UDP}]
       from:
         - podSelector:
             matchLabels: {{- include "seam.meshLabel" $ | nindent 14 }}

@@ -1,6 +1,7 @@
 //! Starts the configured rails.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,16 +13,17 @@ use crate::agent::actors::ledger::{Inbound, LedgerLanding};
 use crate::agent::addresses::Addresses;
 use crate::agent::errors::StartError;
 use crate::agent::traffic::lateness::Lateness;
-use crate::base::model::{BackendKind, RailRecord};
+use crate::base::model::{BackendKind, Mover, RailRecord};
 use crate::io::arena::Arena;
 use crate::io::config::{AgentConfig, Config, RailConfig};
-use crate::io::net::{Endpoint, EndpointOptions, NodeIdentity};
+use crate::io::net::device::Binding;
+use crate::io::net::{Endpoint, EndpointOptions, NetError, NodeIdentity, Traffic};
 use crate::io::nics;
 use crate::io::transport::Backend;
 use crate::io::transport::fabric::{Fabric, FabricRail};
 use crate::io::transport::mock::{FaultSwitch, Faulty};
 use crate::io::transport::quic::QuicRail;
-use crate::io::transport::verbs::sysfs;
+use crate::io::transport::verbs::{VerbsConfig, sysfs};
 
 /// Starts the configured rails, skipping any whose backend is unavailable on this host.
 ///
@@ -36,7 +38,7 @@ pub(crate) fn start(
     inbound: &Arc<Inbound>,
     lateness: &Lateness,
 ) -> Result<Rails, StartError> {
-    let (mut rails, mut failed) = (BTreeMap::new(), None);
+    let (mut rails, mut failed) = (BTreeMap::<_, Rail>::new(), None);
     for rail in &config.rails {
         let name = rail.name.as_str().to_owned();
         let fence_max = config.transfer.fence_max;
@@ -46,20 +48,18 @@ pub(crate) fn start(
             backend: rail.backend,
             fence_max,
         });
-        let options = EndpointOptions { segmentation_offload: rail.segmentation_offload };
         let unbound = |source| StartError::Rail { rail: name.clone(), source };
+        let endpoint = |traffic| bind(config, rail, identity, traffic).map_err(unbound);
         let (backend, endpoint, quic): (Arc<dyn Backend>, Endpoint, _) = match fabric(config, rail, arena) {
             Ok(None) => {
-                let quic = QuicRail::start_with(rail.bind, identity, options, arena.clone(), landing);
-                let quic = Arc::new(quic.map_err(unbound)?);
+                let quic = Arc::new(QuicRail::on_endpoint(endpoint(Traffic::Rail)?, arena.clone(), landing));
                 let lateness = lateness.clone();
                 quic.report_stalls(move |start| Duration::from_micros((lateness.since(start) * 1e3) as u64));
                 (quic.clone(), quic.endpoint(), Some(quic))
             }
             Ok(Some(fabric)) => {
                 tracing::info!(rail = %rail.name, fabric = fabric.name(), "rail uses a transfer library");
-                let rail = FabricRail::start(rail.bind, identity, options, fabric, arena.clone(), landing);
-                let rail = rail.map_err(unbound)?;
+                let rail = FabricRail::on_endpoint(endpoint(Traffic::Fabric)?, fabric, arena.clone(), landing);
                 let endpoint = rail.endpoint();
                 (Arc::new(rail), endpoint, None)
             }
@@ -77,6 +77,12 @@ pub(crate) fn start(
         if let Some(gbps) = device_gbps {
             tracing::info!(rail = %rail.name, gbps, "rail uses the bandwidth of its device");
         }
+        if rail.backend == BackendKind::Verbs
+            && nic.is_some()
+            && rails.values().any(|it| it.kind == rail.backend && it.nic == nic)
+        {
+            tracing::warn!(rail = %rail.name, port = nic, "another rail uses the same RDMA port; set rails.verbs.device");
+        }
         rails.insert(
             rail.name.clone(),
             Rail { quic, device_gbps, nic, ..Rail::new(rail.backend, backend, faults, Some(endpoint)) },
@@ -86,6 +92,25 @@ pub(crate) fn start(
         Some(error) if rails.is_empty() => Err(error),
         _ => Ok(Rails(Arc::new(rails))),
     }
+}
+
+/// Opens a rail's endpoint. If the engines move the bytes, a port without its address is a fault to report, and no
+/// reason to withhold the engine from the gateways.
+fn bind(config: &Config, rail: &RailConfig, identity: &NodeIdentity, traffic: Traffic) -> Result<Endpoint, NetError> {
+    let options = EndpointOptions { segmentation_offload: rail.segmentation_offload };
+    match Endpoint::bind_with(rail.bind, identity, traffic, options) {
+        Err(NetError::Bind { source, .. })
+            if source.kind() == ErrorKind::AddrNotAvailable && config.transfer.mover == Mover::Engine =>
+        {
+            tracing::warn!(rail = %rail.name, address = %rail.bind.ip(), "rail is down until this host has its address");
+            Endpoint::bind_as(rail.bind, identity, traffic, options, Binding::Free)
+        }
+        bound => bound,
+    }
+}
+
+fn verbs_config(rail: &RailConfig) -> VerbsConfig {
+    sysfs::at_address(Path::new("/"), rail.verbs.clone().unwrap_or_default(), rail.bind.ip())
 }
 
 /// The name of a rail's port, and its rate unless a bandwidth is configured.
@@ -100,7 +125,7 @@ fn device(config: &AgentConfig, rail: &RailConfig, advertised: &Addresses) -> Op
             Some((name, gbps.filter(|_| needs_rate)))
         }
         BackendKind::Verbs => {
-            let verbs = rail.verbs.clone().unwrap_or_default();
+            let verbs = verbs_config(rail);
             // Choosing a port reads every GID table, so avoid it where the configuration says enough. Only old
             // cards have a second port on one device.
             if let Some(device) = verbs.device.as_ref().filter(|_| !needs_rate) {
@@ -127,7 +152,7 @@ fn fabric(config: &Config, rail: &RailConfig, arena: &Arc<Arena>) -> Result<Opti
         }
         #[cfg(feature = "verbs")]
         BackendKind::Verbs => {
-            let options = rail.verbs.clone().unwrap_or_default();
+            let options = verbs_config(rail);
             let receives = config.has_role(crate::base::model::Role::Decode);
             let verbs = crate::io::transport::verbs::Verbs::start(&options, receives, arena.clone());
             verbs.map(|verbs| Some(Arc::new(verbs) as Arc<dyn Fabric>)).map_err(|error| error.to_string())

@@ -26,6 +26,9 @@ pub(super) struct MeshFlags {
     /// Mesh members to contact in order to join, such as a gateway's host or a headless Service; repeatable.
     #[arg(long, value_name = "HOST[:PORT]", num_args = 1..)]
     seed: Vec<String>,
+    /// The network devices or RDMA ports that carry the engine's KV caches [default: detected].
+    #[arg(long, value_name = "NAME", num_args = 1..)]
+    kv_interface: Vec<String>,
     /// A file with the cluster's secret, from `seamctl secret` [default: the secret in SEAM_SECRET].
     #[arg(long, value_name = "FILE", overrides_with = "secret_file")]
     secret_file: Option<String>,
@@ -37,17 +40,26 @@ impl MeshFlags {
     }
 
     pub(super) fn is_given(&self) -> bool {
-        self.is_agent() || !self.engine.is_empty() || !self.seed.is_empty() || self.secret_file.is_some()
+        self.is_agent()
+            || !self.engine.is_empty()
+            || !self.seed.is_empty()
+            || !self.kv_interface.is_empty()
+            || self.secret_file.is_some()
     }
 
     pub(super) fn apply(&self, matches: &ArgMatches, source: &mut ConfigSource) -> Result<(), String> {
         self.add_engines(matches, source)?;
-        let seeds = self.seed.iter().flat_map(|value| value.split(|c: char| c == ',' || c.is_whitespace()));
-        let seeds: Vec<_> = seeds.filter(|seed| !seed.is_empty()).collect();
-        match (self.seed.is_empty(), seeds.is_empty()) {
-            (true, _) => {}
-            (false, true) => return Err("--seed: found an empty value, allowed HOST or HOST:PORT".to_owned()),
-            (false, false) => source.set(&format!("mesh.seeds={}", Value::from(seeds)))?,
+        for (values, flag, key, allowed) in [
+            (&self.seed, "--seed", "mesh.seeds", "HOST or HOST:PORT"),
+            (&self.kv_interface, "--kv-interface", "nics.kv", "a name such as eth1 or mlx5_0"),
+        ] {
+            let items = values.iter().flat_map(|value| value.split(|c: char| c == ',' || c.is_whitespace()));
+            let items: Vec<_> = items.filter(|item| !item.is_empty()).collect();
+            match (values.is_empty(), items.is_empty()) {
+                (true, _) => {}
+                (false, true) => return Err(format!("{flag}: found an empty value, allowed {allowed}")),
+                (false, false) => source.set(&format!("{key}={}", Value::from(items)))?,
+            }
         }
         self.secret_file.as_deref().map_or(Ok(()), |path| source.set(&format!("tls.secret_file={}", Value::from(path))))
     }

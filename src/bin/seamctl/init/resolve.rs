@@ -1,6 +1,6 @@
 //! Combines the flags with what is detected on the host into a [`Setup`].
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use anyhow::anyhow;
@@ -8,8 +8,8 @@ use seam::config::{EngineUrl, LocalEngineKind};
 use seam::model::{NodeName, Role};
 use seam::net::certs::CA_CERT;
 use seam::net::{Advertised, DEFAULT_MESH_PORT};
-use seam::setup::Setup;
 use seam::setup::found::{self, Engine};
+use seam::setup::{Setting, Setup};
 
 use super::{Init, hosts};
 use crate::exit::Failure;
@@ -68,7 +68,10 @@ impl Init {
         };
         let address = self.own_address(&host);
         let measures_rdma = engine.is_some() && !self.no_rdma && !address.is_loopback();
-        let (rdma, other_ports) = if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
+        let (mut rdma, other_ports) =
+            if measures_rdma { found::rdma_ports(Path::new("/")) } else { Default::default() };
+        // A pod's sysfs also lists the ports of its host, whose addresses it cannot use.
+        rdma.retain(|port| UdpSocket::bind((port.ip, 0)).is_ok());
         // Without `--certs`, use certificates that an earlier run or the user put in the output directory.
         let certs = self.certs.clone().or_else(|| dir.join(CA_CERT).exists().then(|| self.out.clone()));
         let usual = default_names(&host, self.port);
@@ -83,7 +86,11 @@ impl Init {
             (false, _) => dir.join("data"),
         };
         let seeds = self.seed.iter().cloned().map(String::from).collect();
-        let (port, settings) = (self.port, self.set.clone());
+        let (port, mut settings) = (self.port, Vec::new());
+        if self.no_rdma {
+            settings.extend("nics.probe_rdma=false".parse::<Setting>());
+        }
+        settings.extend_from_slice(&self.set);
         let setup =
             Setup { dir, data_dir, name, roles, address, port, seeds, cluster, throw_away, engine, rdma, settings };
         Ok(Resolved { setup, certs, is_address_found: self.address.is_none(), has_engine, other_ports })

@@ -111,8 +111,11 @@ fn found(Resolved { setup, is_address_found, has_engine, other_ports, .. }: &Res
         let _ = writeln!(text, "RDMA     {} at {}: its network is measured too", port.name, port.ip);
     }
     if !other_ports.is_empty() {
-        let _ =
-            writeln!(text, "RDMA     {}: not measured (down, InfiniBand, or no IP address)", other_ports.join(", "));
+        let _ = writeln!(
+            text,
+            "RDMA     {}: no rail (down, InfiniBand, or no IP address); probed if possible",
+            other_ports.join(", ")
+        );
     }
     text
 }

@@ -16,13 +16,11 @@ impl Findings<'_> {
     /// short of CPU time) cannot measure latency, so only its lossy paths count.
     pub(super) fn paths(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
         let (mesh, nics) = (self.mesh, &self.evidence.nics);
-        let is_reachable = |node: &NodeName| {
-            mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
-        };
         let cells = mesh.rows.iter().flat_map(|row| row.cells.iter().map(move |cell| (&row.source, cell)));
         let cells =
             cells.filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
-        let bad: Vec<_> = cells.filter(|(_, cell)| cell.is_bad() && is_reachable(&cell.to)).collect();
+        let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
+        let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, &cell.to)).collect();
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();
         for &(source, cell) in &bad {
             match cell.blame {
@@ -42,6 +40,16 @@ impl Findings<'_> {
         let mut unattributed: Vec<_> = bad.iter().filter(|(source, cell)| !is_reported(*source, &cell.to)).collect();
         unattributed.sort_by_key(|(_, cell)| std::cmp::Reverse(cell.state));
         unattributed.into_iter().take(MAX_FINDINGS).for_each(|(source, cell)| self.path(source, cell));
+    }
+
+    pub(super) fn is_reachable(&self, node: &NodeName) -> bool {
+        self.mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
+    }
+
+    /// Whether an agent has named a fault of this pair, or of one of its hosts, which explains the path's state.
+    fn has_kv_network_fault(&self, source: &NodeName, to: &NodeName) -> bool {
+        let mut faults = self.evidence.diagnoses.iter().filter(|it| it.topic == Topic::KvNetwork);
+        faults.any(|fault| fault.parts.iter().all(|part| part == source || part == to))
     }
 
     /// Reports each faulty NIC, the slowest first, except those that a finding about their host's paths has named.

@@ -53,3 +53,13 @@ fn a_bad_path_shows_its_figures_and_then_its_recovery() {
         assert!(headline.starts_with(&format!("the network to d1 is {state} (p99 9.0 ms, GFS 0.10)")), "{headline}");
     }
 }
+
+#[test]
+fn a_fault_of_the_kv_network_replaces_the_finding_of_its_path_unless_the_peer_is_gone() {
+    for (peer, expected) in [("d1", "the KV network drops packets"), ("d9", "the network to d1 is slow")] {
+        let found =
+            Diagnosis::new(Topic::KvNetwork, "the KV network drops packets").blaming([&node("p0"), &node(peer)]);
+        let mesh = fleet(gray("d1", "destination"), &Evidence { diagnoses: vec![found], ..Evidence::default() });
+        assert!(mesh.findings.len() == 1 && mesh.headline.starts_with(expected), "{:?}", mesh.findings);
+    }
+}

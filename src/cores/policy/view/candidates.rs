@@ -15,7 +15,7 @@ impl View {
         let mut found = Vec::with_capacity(self.rows.len());
         found.extend(self.rows.iter().filter_map(|row| {
             let peer = self.peers.get(&row.spec.id.destination)?;
-            let health = self.limits.limit(&row.spec.id, row.health);
+            let health = self.limits.for_decision(&row.spec.id, row.health);
             Some(self.candidate(now, &demand, peer, &row.spec, &row.target, health, row.evidence, row.heard))
         }));
         found

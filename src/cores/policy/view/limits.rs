@@ -6,9 +6,17 @@ use std::collections::BTreeMap;
 use super::Observed;
 use crate::base::model::{Blame, NodeName, ObservedPath, PathHealth, PathId};
 
-/// For each such path: the end that has a faulty NIC, if one has, and the best health that the fault allows.
+/// In this chunk a source reports to itself the worst KV rail to each host, as a limit on all of that host's paths.
+/// Engines choose their own rails, so a good one is no way around a bad one.
+pub(crate) const OTHER_RAILS_CHUNK: u16 = 2;
+
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct Limits(BTreeMap<PathId, (Option<Blame>, PathHealth)>);
+pub(super) struct Limits {
+    /// For each such path: the end that has a faulty NIC, if one has, and the best health that the fault allows.
+    own: BTreeMap<PathId, (Option<Blame>, PathHealth)>,
+    /// These count in decisions only, so that operators still see which rail is bad.
+    of_other_rails: BTreeMap<PathId, PathHealth>,
+}
 
 /// The end of a path whose NIC a report is about; `None` if the report is a measurement. `own` is this node, because a
 /// source does not gossip the faults of its NICs.
@@ -33,26 +41,37 @@ pub(super) fn measured<'a>(
 impl Limits {
     pub(super) fn of(observed: &Observed, own: &NodeName, source: &NodeName) -> Self {
         let mut faults = Self::default();
-        for ((observer, _), reports) in observed {
+        for ((observer, chunk), reports) in observed {
             for report in reports.iter().filter(|report| report.path.source == *source) {
+                if observer == own && *chunk == OTHER_RAILS_CHUNK {
+                    faults.of_other_rails.insert(report.path.clone(), report.health);
+                    continue;
+                }
                 let end = faulty_end(own, observer, report);
                 if end.is_none() && observer != own {
                     continue;
                 }
                 let (end, health) = (end.or(faults.blame(&report.path)), faults.limit(&report.path, report.health));
-                faults.0.insert(report.path.clone(), (end, health));
+                faults.own.insert(report.path.clone(), (end, health));
             }
         }
         faults
     }
 
     pub(super) fn blame(&self, path: &PathId) -> Option<Blame> {
-        self.0.get(path).and_then(|(end, _)| *end)
+        self.own.get(path).and_then(|(end, _)| *end)
     }
 
     /// A path's measured health, made no better than its limit.
     #[inline]
     pub(super) fn limit(&self, path: &PathId, health: PathHealth) -> PathHealth {
-        self.0.get(path).map_or(health, |(_, limit)| health.limited_by(limit))
+        self.own.get(path).map_or(health, |(_, limit)| health.limited_by(limit))
+    }
+
+    /// The health by which a decision ranks the path.
+    #[inline]
+    pub(super) fn for_decision(&self, path: &PathId, health: PathHealth) -> PathHealth {
+        let health = self.limit(path, health);
+        self.of_other_rails.get(path).map_or(health, |limit| health.limited_by(limit))
     }
 }

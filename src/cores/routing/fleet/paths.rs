@@ -5,7 +5,8 @@
 //! handovers ──┐                                ┌──▶ costs.rs: placement avoids the pair, by class
 //! tests ──────┼─▶ timing.rs ─▶ record.rs ──────┼──▶ schedule.rs: the next test transfers
 //! polls ──────┘   polls.rs         ▲           └──▶ report.rs: status, metrics, agents
-//!                 baseline.rs      └── sharing.rs: other gateways
+//!                 baseline.rs      ├── sharing.rs: other gateways
+//!                                  └── probes.rs: the agents' probes of the KV network
 //! ```
 //!
 //! One overdue transfer cannot tell a bad pair from a bad NIC at either end. So both of its engines are *suspects*,
@@ -14,6 +15,7 @@
 mod baseline;
 mod costs;
 mod polls;
+mod probes;
 mod record;
 mod report;
 mod schedule;
@@ -57,6 +59,9 @@ pub(crate) struct Paths {
     records: BTreeMap<Pair, Record>,
     /// The pairs that are in doubt or gray, if both engines are up.
     troubled: BTreeSet<Pair>,
+    /// The pairs that are avoided for what probes have found.
+    #[serde(default)]
+    lossy: BTreeSet<Pair>,
     /// Each suspect, with the pair that made it one.
     suspects: BTreeMap<EngineId, Pair>,
     /// The suspects whose own end is at fault: several of their pairs are gray, and none has been good since.
@@ -83,34 +88,42 @@ impl Paths {
     /// Whether no pair is in doubt or gray.
     #[inline]
     pub(crate) fn is_all_clear(&self) -> bool {
-        self.troubled.is_empty()
+        self.troubled.is_empty() && self.lossy.is_empty()
     }
 
     /// Whether the pair itself is in doubt or gray.
     pub(crate) fn is_troubled(&self, pair: Pair) -> bool {
-        self.troubled.contains(&pair)
+        self.troubled.contains(&pair) || self.lossy.contains(&pair)
     }
 
     /// Whether the pair is not troubled, and neither of its engines is a suspect.
     pub(crate) fn is_clear(&self, pair: Pair) -> bool {
-        self.culprit(pair).is_none()
+        self.culprit(pair).is_none() && !self.lossy.contains(&pair)
     }
 
     /// The troubled pair for whose sake `pair` is avoided: itself, or one that shares a suspect with it.
     #[inline]
     fn culprit(&self, pair: Pair) -> Option<Pair> {
-        if self.is_all_clear() {
+        if self.troubled.is_empty() {
             return None;
         }
         self.troubled.get(&pair).or_else(|| self.suspects.get(&pair.0)).or_else(|| self.suspects.get(&pair.1)).copied()
     }
 
     pub(crate) fn is_gray(&self, pair: Pair) -> bool {
-        self.is_troubled(pair) && self.trouble(pair).is_some_and(|trouble| trouble.is_gray)
+        self.has_gray_transfers(pair) || self.lossy.contains(&pair)
+    }
+
+    fn has_gray_transfers(&self, pair: Pair) -> bool {
+        self.troubled.contains(&pair) && self.trouble(pair).is_some_and(|trouble| trouble.is_gray)
     }
 
     pub(crate) fn gray_pairs(&self) -> impl Iterator<Item = Pair> + Clone {
-        self.troubled.iter().copied().filter(|pair| self.is_gray(*pair))
+        self.troubled.union(&self.lossy).copied().filter(|pair| self.is_gray(*pair))
+    }
+
+    fn pairs_with_gray_transfers(&self) -> impl Iterator<Item = Pair> {
+        self.troubled.iter().copied().filter(|pair| self.has_gray_transfers(*pair))
     }
 
     fn is_blamed(&self, engine: EngineId) -> bool {
@@ -140,7 +153,7 @@ impl Paths {
             }
         }
         let mut seen = BTreeSet::new();
-        let ends = self.gray_pairs().flat_map(|(prefill, decode)| [prefill, decode]);
+        let ends = self.pairs_with_gray_transfers().flat_map(|(prefill, decode)| [prefill, decode]);
         self.blamed = ends.filter(|engine| self.suspects.contains_key(engine) && !seen.insert(*engine)).collect();
     }
 
@@ -169,6 +182,7 @@ impl Paths {
 
     pub(super) fn forget(&mut self, id: EngineId, engines: &Engines) {
         self.records.retain(|pair, _| !has(*pair, id));
+        self.lossy.retain(|pair| !has(*pair, id));
         self.in_flight.retain(|_, transfer| !has(transfer.pair(), id));
         self.unsettled.remove(&id);
         self.counters.remove(&id);

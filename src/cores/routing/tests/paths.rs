@@ -3,6 +3,7 @@
 mod classes;
 mod copies;
 mod evidence;
+mod probes;
 mod tests_of_pairs;
 
 use super::*;

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::serving::entry;
 use super::{Checks, HOUR, SECOND};
+use crate::cores::kv_network::ports::MAX_PORTS;
 use crate::engines::open_routes::{ForwardEntry, administrative_word, is_valid_entry};
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
@@ -26,6 +27,8 @@ pub(in crate::io::config) fn check(config: &AgentConfig) -> Vec<Problem> {
     engines(&mut checks, config);
     gateway(&mut checks, config);
     secret(&mut checks, config);
+    checks.between("nics.probes_per_s", config.nics.probes_per_s, 0, 1_000);
+    checks.at_most("nics.kv", config.nics.kv.len(), MAX_PORTS);
     checks.0
 }
 

@@ -18,6 +18,8 @@ pub(crate) struct Fallbacks {
     pub(crate) private_ca: bool,
     /// The API picks any free port if the default one is in use.
     pub(crate) any_api_port: bool,
+    /// The advertised address is one that was found on the host, and follows its changes.
+    pub(crate) found_address: bool,
 }
 
 pub(super) trait Host {
@@ -52,6 +54,7 @@ impl ConfigSource {
             no_data_dir: !has("node.data_dir"),
             private_ca: !has("tls") && !has_secret,
             any_api_port: !has("api.bind"),
+            found_address: !has("mesh.advertise"),
         };
         let needs_peers = !self.hosted.is_empty() || !seeds(table).is_empty();
         if needs_peers && fallbacks.private_ca {

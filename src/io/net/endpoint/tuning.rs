@@ -9,6 +9,8 @@ use quinn::congestion::CubicConfig;
 use quinn::{MtuDiscoveryConfig, ServerConfig, TransportConfig, VarInt};
 use socket2::{Domain, Protocol, Socket, Type};
 
+use crate::io::net::device::{self, Binding};
+
 const KIB: u32 = 1024;
 const MIB: u32 = 1024 * KIB;
 
@@ -63,7 +65,7 @@ impl Traffic {
         }
     }
 
-    pub(super) fn socket(self, addr: SocketAddr) -> io::Result<UdpSocket> {
+    pub(super) fn socket(self, addr: SocketAddr, binding: Binding) -> io::Result<UdpSocket> {
         let buffer = match self {
             Self::Mesh | Self::Fabric => MIB,
             Self::Rail => 4 * MIB,
@@ -75,7 +77,10 @@ impl Traffic {
         if addr.is_ipv6() {
             let _ = socket.set_only_v6(false);
         }
-        socket.bind(&addr.into())?;
+        device::bind(&socket, addr, binding)?;
+        if self != Self::Mesh {
+            device::pin_if_ambiguous(&socket, addr.ip());
+        }
         Ok(socket.into())
     }
 

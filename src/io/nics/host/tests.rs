@@ -151,3 +151,105 @@ fn a_counter_that_is_refused_is_missing_and_is_not_read_again_until_the_link_cha
     let nic = host.read().remove(0);
     assert_eq!((nic.errors_per_s, nic.retransmissions_per_s), (Some(0.0), None));
 }
+
+#[test]
+fn loss_is_found_by_each_drivers_counters() {
+    for (packets, counters, expected) in [
+        (1_000_000, &[("packet_seq_err", 5_000)][..], "retransmits 5000 times a second"),
+        (1_000_000, &[("local_ack_timeout_err", 200), ("rp_cnp_handled", 900)], "has 200 timeouts a second"),
+        (1_000_000, &[("req_transport_retries_exceeded", 20)], "gives up 20 connections a second"),
+        (100_000, &[("roce_adp_retrans", 20_000)], "retransmits 20000 times a second"),
+        (100_000, &[("packet_seq_err", 5_000), ("np_cnp_sent", 6_000)], "retransmits 5000 times a second"),
+        (100_000, &[("req_rx_pkt_seq_err", 500)], "retransmits 500 times a second"),
+        (100_000, &[("tx_rdma_ack_timeout", 50)], "has 50 timeouts a second"),
+        (100_000, &[("packet_seq_err", 5_000), ("rp_cnp_handled", 6_000)], ""),
+        (100_000, &[("roce_adp_retrans", 200)], ""),
+        // The agent probes a peer that is unreachable.
+        (100, &[("local_ack_timeout_err", 8), ("req_transport_retries_exceeded", 2), ("roce_adp_retrans", 30)], ""),
+    ] {
+        let mut host = Host::new();
+        host.port("nic", &[0x10], COMPUTE, 400);
+        let [.., fault] = [0, 1, 2].map(|second| {
+            host.write("nic", "ports/1/counters/port_xmit_packets", &(second * packets).to_string());
+            for (name, per_s) in counters {
+                host.write("nic", &format!("ports/1/hw_counters/{name}"), &(second * per_s).to_string());
+            }
+            host.read().remove(0).fault.unwrap_or_default()
+        });
+        assert_eq!(fault, expected, "{counters:?}");
+    }
+}
+
+#[test]
+fn a_pod_that_has_only_virtual_functions_watches_them() {
+    let mut host = Host::new();
+    host.port("mlx5_22", &[0x10], COMPUTE, 400);
+    host.write("mlx5_22", "device/physfn/vendor", "0x15b3");
+    host.read();
+    host.write("mlx5_22", "ports/1/state", "1: DOWN");
+    assert_eq!(host.faults(), ["mlx5_22 is down []"]);
+}
+
+#[test]
+fn a_bond_has_the_rate_of_its_members_that_are_up() {
+    for (has_rdma, mode, down, expected) in [
+        (true, "802.3ad 4", "eth0", &["mlx5_bond_0 runs at 200 of 400 Gb/s []"][..]),
+        (true, "802.3ad 4", "eth1", &["mlx5_bond_0 runs at 200 of 400 Gb/s []"]),
+        (false, "802.3ad 4", "eth1", &["bond0 runs at 200 of 400 Gb/s []"]),
+        (true, "active-backup 1", "eth0", &[]),
+        (true, "802.3ad 4", "", &[]),
+    ] {
+        let mut host = Host::new();
+        fs::create_dir_all(host.sysfs.path().join("class/infiniband")).unwrap();
+        if has_rdma {
+            // Without a link, the driver reports 40 Gb/s.
+            host.port("mlx5_bond_0", &[0x10], COMPUTE, if down == "eth0" { 40 } else { 200 });
+            host.write("mlx5_bond_0", "device/net/eth0/ifindex", "2");
+        }
+        for (file, content) in [("bonding/slaves", "eth0 eth1"), ("bonding/mode", mode), ("operstate", "up")] {
+            host.write("../net/bond0", file, content);
+        }
+        for member in ["eth0", "eth1"] {
+            let state = if member == down { "down" } else { "up" };
+            for (file, content) in [("device/vendor", "0x15b3"), ("speed", "200000"), ("operstate", state)] {
+                host.write(&format!("../net/{member}"), file, content);
+            }
+            symlink("../bond0", host.sysfs.path().join("class/net").join(member).join("master")).unwrap();
+        }
+        assert_eq!(host.faults(), expected, "{mode} without {down}");
+        assert_eq!(host.read().len(), 1);
+    }
+}
+
+#[test]
+fn a_card_in_an_older_slot_is_faulty_only_below_that_slots_speed() {
+    for shows_slots in [true, false] {
+        let mut host = Host::new();
+        for (name, bus, speed) in [("a", 0x10, 32), ("b", 0x20, 32), ("c", 0x30, 16)] {
+            host.port(name, &[bus, bus + 1], COMPUTE, 800);
+            let links = [("current", speed), ("max", 64), ("../max", 32)];
+            for (which, speed) in links.into_iter().take(if shows_slots { 3 } else { 2 }) {
+                host.write(name, &format!("device/{which}_link_speed"), &format!("{speed}.0 GT/s PCIe"));
+                host.write(name, &format!("device/{which}_link_width"), "16");
+            }
+        }
+        assert_eq!(host.faults(), ["c has a PCIe link of x16 at 16 GT/s instead of x16 at 32 GT/s []"]);
+    }
+}
+
+#[test]
+fn representors_are_not_watched_and_do_not_displace_the_uplinks() {
+    let mut host = Host::hgx();
+    for (device, port) in (0..8).flat_map(|device| (2..=40).map(move |port| (device, port))) {
+        host.write(&format!("mlx5_{device}"), &format!("ports/{port}/state"), "4: ACTIVE");
+    }
+    for (port, device, name) in [(3, "rep0", "pf0vf0"), (4, "plane1", "p1")] {
+        host.write("mlx5_0", &format!("ports/{port}/gid_attrs/ndevs/0"), device);
+        host.write(&format!("../net/{device}"), "phys_port_name", name);
+    }
+    host.read();
+    for (device, port) in [("mlx5_0", 2), ("mlx5_0", 3), ("mlx5_0", 4), ("mlx5_7", 1)] {
+        host.write(device, &format!("ports/{port}/state"), "1: DOWN");
+    }
+    assert_eq!(host.faults(), ["mlx5_0:4 is down [0]", "mlx5_7 is down [7]"]);
+}

@@ -87,7 +87,15 @@ impl FabricRail {
         arena: Arc<Arena>,
         landing: Arc<dyn Landing>,
     ) -> Result<Self, NetError> {
-        let endpoint = Endpoint::bind_with(bind, identity, Traffic::Fabric, options)?;
+        Ok(Self::on_endpoint(Endpoint::bind_with(bind, identity, Traffic::Fabric, options)?, fabric, arena, landing))
+    }
+
+    pub(crate) fn on_endpoint(
+        endpoint: Endpoint,
+        fabric: Arc<dyn Fabric>,
+        arena: Arc<Arena>,
+        landing: Arc<dyn Landing>,
+    ) -> Self {
         let shared = Arc::new(Shared {
             fabric,
             arena,
@@ -100,7 +108,7 @@ impl FabricRail {
             tasks: TaskTracker::new(),
         });
         shared.tasks.spawn(receive::serve(endpoint.clone(), Arc::clone(&shared)));
-        Ok(Self { endpoint, shared })
+        Self { endpoint, shared }
     }
 
     /// The QUIC endpoint, for operations on all of its connections.

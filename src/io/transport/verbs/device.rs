@@ -204,12 +204,15 @@ impl Device {
 
     /// Describes the local end of a link.
     pub(super) fn end(&self, address: Address, queue_pair: u32, first_packet: u32) -> handshake::End {
+        // A subnet manager may give the port another LID at any time.
+        // SAFETY: the device is open.
+        let lid = unsafe { query_port(self.context, self.port.number) }.map_or(self.lid, |port| port.lid);
         handshake::End {
             queue_pair,
             first_packet,
             mtu: self.mtu,
             ethernet: self.port.is_ethernet(),
-            lid: self.lid,
+            lid,
             gid: address.gid,
         }
     }

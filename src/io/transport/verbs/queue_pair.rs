@@ -154,6 +154,7 @@ impl QueuePair {
         use sys::ibv_qp_attr_mask as Mask;
         let mut to = attributes(sys::ibv_qp_state::IBV_QPS_INIT);
         to.port_num = self.device().port.number;
+        to.pkey_index = self.device().port.partition_index();
         to.qp_access_flags = if receives { RECEIVE_ACCESS.unsigned_abs() } else { 0 };
         let mask = [Mask::IBV_QP_STATE, Mask::IBV_QP_PKEY_INDEX, Mask::IBV_QP_PORT, Mask::IBV_QP_ACCESS_FLAGS];
         self.modify("ibv_modify_qp to INIT", to, &mask)

@@ -4,6 +4,7 @@
 //! so the address is chosen by the type read here.
 
 use std::fs;
+use std::net::{IpAddr, Ipv6Addr};
 use std::path::{Path, PathBuf};
 
 use super::VerbsConfig;
@@ -15,6 +16,9 @@ const MAX_PORTS: usize = 256;
 const MAX_GIDS: usize = 1_024;
 /// The GID type that is routable between Ethernet networks.
 const ROCE_V2: &str = "RoCE v2";
+/// The boards that manage the NVLink switches of HGX B200 and B300. Their ports look like InfiniBand at 100 Gb/s, carry
+/// no KV, and log a kernel error whenever a counter is read.
+const MANAGEMENT_BOARDS: [&str; 2] = ["MT_0000001121", "NVD0000000079"];
 
 /// The error counters read from a port's `counters` and `hw_counters` directories: standard ones, then device-specific
 /// ones. Counters that a device lacks are skipped.
@@ -204,7 +208,33 @@ impl Port {
         ERRORS.into_iter().filter_map(read).collect()
     }
 
+    /// Whether the port has reliable-connection queue pairs. AWS's EFA, whose link layer is unknown, has none.
+    pub(crate) fn has_connections(&self) -> bool {
+        self.layer != "Unknown"
+    }
+
+    /// Whether this IP address is among the port's GIDs.
+    pub(crate) fn has_address(&self, address: IpAddr) -> bool {
+        !address.is_unspecified()
+            && self.gids.iter().filter_map(|gid| gid.raw).any(|raw| Ipv6Addr::from(raw).to_canonical() == address)
+    }
+
+    /// The index of the first partition in which the port is a full member, which UCX takes too.
+    #[cfg(any(test, feature = "verbs"))]
+    pub(super) fn partition_index(&self) -> u16 {
+        const FULL_MEMBER: u16 = 0x8000;
+        let key = |index: u16| {
+            let key = text(&self.folder.join(format!("pkeys/{index}")))?;
+            Some((index, u16::from_str_radix(key.trim_start_matches("0x"), 16).ok()?))
+        };
+        (0..=u16::MAX).map_while(key).find(|(_, key)| *key > FULL_MEMBER).map_or(0, |(index, _)| index)
+    }
+
     fn choose(&self, index: Option<u8>) -> Result<Chosen, NoPort> {
+        if !self.has_connections() {
+            let device = &self.device;
+            return Err(NoPort::None(format!("{device} has no reliable connections, like EFA; use the backend nixl")));
+        }
         if !self.is_active() {
             let (device, port) = (self.device.clone(), self.number);
             return Err(NoPort::Down { device, port, state: self.state.clone() });
@@ -262,7 +292,40 @@ fn rank(gid: &Gid) -> u8 {
     }
 }
 
-/// All ports of this host, by device and number.
+/// Whether a port leads to the network, and is neither an NVLink management port nor a representor of switchdev mode.
+pub(crate) fn carries_data(sysfs: &Path, device: &str, port: u32) -> bool {
+    let folder = sysfs.join("class/infiniband").join(device);
+    if text(&folder.join("board_id")).is_some_and(|board| MANAGEMENT_BOARDS.contains(&&*board)) {
+        return false;
+    }
+    if port <= 1 {
+        return true;
+    }
+    let file = |name: &str| text(&folder.join(format!("ports/{port}/{name}")));
+    match file("gid_attrs/ndevs/0") {
+        Some(interface) => !is_representor(&sysfs.join("class/net").join(interface)),
+        // A representor may have no GID. A device with more than two Ethernet ports is in switchdev mode.
+        None => !folder.join("ports/3").exists() || file("link_layer").as_deref() == Some("InfiniBand"),
+    }
+}
+
+/// Whether a network device stands for a function on the card's switch, such as `pf0vf3`. An uplink is `p0`.
+pub(crate) fn is_representor(folder: &Path) -> bool {
+    text(&folder.join("phys_port_name")).is_some_and(|name| name.contains("pf"))
+}
+
+/// Names the port that has `address` in a configuration that names no device.
+pub(crate) fn at_address(root: &Path, config: VerbsConfig, address: IpAddr) -> VerbsConfig {
+    if config.device.is_some() || config.port.is_some() {
+        return config;
+    }
+    match ports(root).into_iter().find(|port| port.has_address(address)) {
+        Some(port) => VerbsConfig { device: Some(port.device), port: Some(port.number), ..config },
+        None => config,
+    }
+}
+
+/// All ports of this host, by device and number. Those that carry no data come last.
 #[must_use]
 pub fn ports(root: &Path) -> Vec<Port> {
     let devices = root.join(DEVICES);
@@ -271,7 +334,12 @@ pub fn ports(root: &Path) -> Vec<Port> {
         numbers(&ports).into_iter().map(move |number| (device.clone(), ports.clone(), number))
     };
     let all = names(&devices).into_iter().flat_map(of);
-    all.filter_map(|(device, ports, number)| port(device, ports.join(number.to_string()), number))
+    let (first, last): (Vec<_>, Vec<_>) =
+        all.partition(|(device, _, number)| carries_data(&root.join("sys"), device, *number));
+    first
+        .into_iter()
+        .chain(last)
+        .filter_map(|(device, ports, number)| port(device, ports.join(number.to_string()), number))
         .take(MAX_PORTS)
         .collect()
 }
@@ -286,7 +354,8 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
         return Err(NoPort::NoDevice);
     }
     let is_configured = |port: &&Port| {
-        config.device.as_ref().is_none_or(|device| port.device == *device)
+        let carries_data = || carries_data(&root.join("sys"), &port.device, port.number.into());
+        config.device.as_ref().map_or_else(carries_data, |device| port.device == *device)
             && config.port.is_none_or(|number| port.number == number)
     };
     let mut tried: Vec<Result<Chosen, NoPort>> = Vec::new();
@@ -312,7 +381,7 @@ pub fn choose(root: &Path, config: &VerbsConfig) -> Result<Chosen, NoPort> {
     }
 }
 
-fn port(device: String, folder: PathBuf, number: u32) -> Option<Port> {
+pub(crate) fn port(device: String, folder: PathBuf, number: u32) -> Option<Port> {
     let of = |file: &str| text(&folder.join(file)).unwrap_or_else(|| "unknown".to_owned());
     let (state, layer, number) = (of("state"), of("link_layer"), u8::try_from(number).ok()?);
     Some(Port { device, number, state, layer, gids: gids(&folder), folder })
@@ -332,7 +401,7 @@ fn gid(folder: &Path, index: u32) -> Option<Gid> {
 
 /// Parses a GID as sysfs prints it: eight groups of four digits.
 fn parsed(text: &str) -> Option<[u8; 16]> {
-    let address: std::net::Ipv6Addr = text.parse().ok()?;
+    let address: Ipv6Addr = text.parse().ok()?;
     Some(address.octets())
 }
 
@@ -354,119 +423,4 @@ pub(crate) fn numbers(folder: &Path) -> Vec<u32> {
 }
 
 #[cfg(test)]
-mod tests {
-    use tempfile::TempDir;
-
-    use super::*;
-
-    const V4: &str = "0000:0000:0000:0000:0000:ffff:0a4d:0101";
-    const LINK: &str = "fe80:0000:0000:0000:5054:00ff:fe12:3456";
-    const V6: &str = "2001:0db8:0000:0000:0000:0000:0000:0001";
-    const NONE: &str = "0000:0000:0000:0000:0000:0000:0000:0000";
-
-    fn write(dir: &TempDir, path: &str, text: &str) {
-        let path = dir.path().join(DEVICES).join(path);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, format!("{text}\n")).unwrap();
-    }
-
-    fn device(dir: &TempDir, name: &str, state: &str, layer: &str, gids: &[(&str, &str)]) {
-        write(dir, &format!("{name}/ports/1/state"), state);
-        write(dir, &format!("{name}/ports/1/link_layer"), layer);
-        for (index, (kind, gid)) in gids.iter().enumerate() {
-            write(dir, &format!("{name}/ports/1/gid_attrs/types/{index}"), kind);
-            write(dir, &format!("{name}/ports/1/gids/{index}"), gid);
-        }
-    }
-
-    fn named(device: &str) -> VerbsConfig {
-        VerbsConfig { device: Some(device.to_owned()), ..VerbsConfig::default() }
-    }
-
-    #[test]
-    fn the_address_is_chosen_by_type_and_reach_before_index() {
-        let dir = TempDir::new().unwrap();
-        let gids = [
-            ("IB/RoCE v1", LINK),
-            ("RoCE v2", LINK),
-            ("IB/RoCE v1", V4),
-            ("RoCE v2", V6),
-            ("RoCE v2", NONE),
-            ("RoCE v2", V4),
-        ];
-        device(&dir, "mlx5_0", "4: ACTIVE", "Ethernet", &gids);
-        let chosen = choose(dir.path(), &VerbsConfig::default()).unwrap();
-        assert_eq!((chosen.port.device.as_str(), chosen.port.number, chosen.gid_index), ("mlx5_0", 1, 5));
-        assert!(is_ipv4(&chosen.gid));
-        let at = |index| choose(dir.path(), &VerbsConfig { gid_index: Some(index), ..VerbsConfig::default() });
-        assert_eq!(at(1).unwrap().gid_index, 1);
-        for unfit in [0, 2, 4, 9] {
-            let error = at(unfit).unwrap_err().to_string();
-            assert!(error.contains(&format!("no usable address at index {unfit}, found: IB/RoCE v1 at 0")), "{error}");
-        }
-    }
-
-    #[test]
-    fn an_address_is_found_again_after_its_index_changes() {
-        let dir = TempDir::new().unwrap();
-        device(&dir, "mlx5_0", "4: ACTIVE", "Ethernet", &[("RoCE v2", LINK), ("RoCE v2", V4)]);
-        let chosen = choose(dir.path(), &VerbsConfig::default()).unwrap();
-        let now = || chosen.port.address_now(None).map(|address| (address.gid_index, is_ipv4(&address.gid)));
-        assert_eq!(now(), Ok((1, true)));
-        // The kernel reports no type for an empty entry.
-        let gone = dir.path().join(DEVICES).join("mlx5_0/ports/1/gid_attrs/types/1");
-        fs::remove_file(&gone).unwrap();
-        write(&dir, "mlx5_0/ports/1/gids/1", NONE);
-        assert_eq!(now(), Ok((0, false)));
-        write(&dir, "mlx5_0/ports/1/gid_attrs/types/2", "RoCE v2");
-        write(&dir, "mlx5_0/ports/1/gids/2", V4);
-        assert_eq!(now(), Ok((2, true)));
-        let error = chosen.port.address_now(Some(1)).unwrap_err();
-        assert!(error.to_string().contains("no usable address at index 1"), "{error}");
-    }
-
-    #[test]
-    fn infiniband_needs_no_gid_type_and_indexes_sort_numerically() {
-        let dir = TempDir::new().unwrap();
-        let mut gids = vec![("", NONE); 9];
-        gids.extend([("IB/RoCE v1", LINK), ("IB/RoCE v1", LINK)]);
-        device(&dir, "mlx5_1", "4: ACTIVE", "InfiniBand", &gids);
-        assert_eq!(choose(dir.path(), &VerbsConfig::default()).unwrap().gid_index, 9);
-    }
-
-    #[test]
-    fn the_first_usable_port_is_chosen_and_errors_give_the_cause() {
-        let dir = TempDir::new().unwrap();
-        assert_eq!(choose(dir.path(), &VerbsConfig::default()), Err(NoPort::NoDevice));
-        device(&dir, "a", "1: DOWN", "Ethernet", &[("RoCE v2", V4)]);
-        let error = choose(dir.path(), &VerbsConfig::default()).unwrap_err().to_string();
-        assert!(error.starts_with("port 1 of a is in the state 1: DOWN, not ACTIVE; bring"), "{error}");
-        device(&dir, "b", "4: ACTIVE", "Ethernet", &[("IB/RoCE v1", V4)]);
-        let error = choose(dir.path(), &named("b")).unwrap_err().to_string();
-        let expected = "port 1 of b (Ethernet) has no address of the type RoCE v2, found: IB/RoCE v1 at 0; give";
-        assert!(error.starts_with(expected), "{error}");
-        let error = choose(dir.path(), &VerbsConfig::default()).unwrap_err().to_string();
-        assert!(error.starts_with("no RDMA port can be used: port 1 of a is in") && error.contains("; port 1 of b"));
-        device(&dir, "c", "4: ACTIVE", "Ethernet", &[("RoCE v2", V4)]);
-        assert_eq!(choose(dir.path(), &VerbsConfig::default()).unwrap().port.device, "c");
-        let error = choose(dir.path(), &named("d")).unwrap_err().to_string();
-        assert_eq!(error, "there is no RDMA device d; available: a port 1, b port 1, c port 1");
-        let second = VerbsConfig { port: Some(2), ..named("c") };
-        assert!(choose(dir.path(), &second).unwrap_err().to_string().contains("device c with a port 2;"));
-    }
-
-    #[test]
-    fn error_counters_are_read_from_both_directories() {
-        let dir = TempDir::new().unwrap();
-        device(&dir, "rxe0", "4: ACTIVE", "Ethernet", &[("RoCE v2", V4)]);
-        write(&dir, "rxe0/ports/1/hw_counters/retry_exceeded_err", "7");
-        write(&dir, "rxe0/ports/1/hw_counters/sent_pkts", "900");
-        write(&dir, "rxe0/ports/1/counters/link_downed", "2");
-        write(&dir, "rxe0/ports/1/counters/symbol_error", "N/A (no PMA)");
-        let port = ports(dir.path()).remove(0);
-        assert_eq!(port.errors(), [("link_downed", 2), ("retry_exceeded_err", 7)]);
-        assert_eq!(port.state_now(), "4: ACTIVE");
-        fs::remove_dir_all(dir.path().join(DEVICES)).unwrap();
-        assert_eq!(port.state_now(), "gone");
-    }
-}
+mod tests;

@@ -46,10 +46,16 @@ impl Paths {
     pub(crate) fn cost(&self, prefill: EngineId, decode: &Engine, is_strict: bool) -> PathCost {
         let pair = (prefill, decode.id);
         let token_us = decode.usual_transfer_us() + self.records.get(&pair).map_or(0, |record| record.extra_us);
-        match self.culprit(pair) {
+        let cost = match self.culprit(pair) {
             None => PathCost { token_us, penalty_us: 0 },
             Some(culprit) => self.cost_of_trouble((pair, culprit), token_us, is_strict),
-        }
+        };
+        let of_probes_us = match self.link_fault(pair) {
+            Some(fault) if fault.is_severe => 2 * DOUBT_US + HANGS_AFTER_MS * 1_000,
+            Some(_) if is_strict => 2 * DOUBT_US,
+            Some(_) | None => 0,
+        };
+        PathCost { penalty_us: cost.penalty_us.max(of_probes_us), ..cost }
     }
 
     fn cost_of_trouble(&self, (pair, culprit): (Pair, Pair), usual_us: u64, is_strict: bool) -> PathCost {

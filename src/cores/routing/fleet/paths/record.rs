@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::baseline::{LARGE_TOKENS, Reference, Samples};
 use super::transfer::Transfer;
 use crate::base::core::Mono;
+use crate::engines::LinkFault;
 
 pub(super) const STRIKES_TO_GRAY: u8 = 3;
 /// A fault must also have lasted this many milliseconds, which is longer than an engine usually stalls.
@@ -121,6 +122,9 @@ pub(super) struct Record {
     /// How much longer than its peers the pair takes for a token, in microseconds, if that is clearly more.
     pub(super) extra_us: u64,
     pub(super) trouble: Option<Trouble>,
+    /// What the probes of the prefill host's agent have found. Only they clear it, and they clear no `trouble`.
+    #[serde(default)]
+    pub(super) link_fault: Option<LinkFault>,
     /// The first transfer of two engines includes their handshake, so none adds a strike before this time.
     pub(super) connected_at: Option<Mono>,
     /// The start of the latest transfer, and of the latest good one.

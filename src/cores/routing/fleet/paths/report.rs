@@ -105,6 +105,9 @@ impl Fault {
 impl Paths {
     /// Why the pair is avoided, for `explain`.
     pub(crate) fn describe(&self, pair: Pair) -> Option<String> {
+        if let Some(fault) = self.link_fault(pair) {
+            return Some(format!("its KV path is gray: the network {}", fault.text));
+        }
         let culprit = self.culprit(pair)?;
         let trouble = self.trouble(culprit)?;
         let state = if trouble.is_gray { "gray" } else { "in doubt" };
@@ -119,9 +122,9 @@ impl Paths {
     fn gray_fault(&self, pair: Pair) -> Option<Fault> {
         let of_blamed = || {
             let engine = [pair.0, pair.1].into_iter().find(|engine| self.is_blamed(*engine))?;
-            self.gray_pairs().find(|gray| has(*gray, engine))
+            self.pairs_with_gray_transfers().find(|gray| has(*gray, engine))
         };
-        let gray = if self.is_gray(pair) { pair } else { of_blamed()? };
+        let gray = if self.has_gray_transfers(pair) { pair } else { of_blamed()? };
         self.trouble(gray).map(|trouble| trouble.fault)
     }
 }
@@ -163,7 +166,7 @@ impl Fleet {
             self.engines.by_id(id).is_some_and(|it: &Engine| it.endpoints.iter().any(|rank| !rank.silence.is_silent()))
         };
         let (mut of_engines, mut of_pairs) = (Vec::<PathFinding>::new(), Vec::new());
-        for pair in self.paths.gray_pairs().filter(|pair| answers(pair.0) && answers(pair.1)) {
+        for pair in self.paths.pairs_with_gray_transfers().filter(|pair| answers(pair.0) && answers(pair.1)) {
             let Some(fault) = self.paths.trouble(pair).map(|trouble| trouble.fault) else { continue };
             let finding = match (self.paths.is_blamed(pair.0), self.paths.is_blamed(pair.1)) {
                 (true, _) => PathFinding { prefill: name(pair.0), decode: None, fault },

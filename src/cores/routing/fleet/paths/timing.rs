@@ -366,6 +366,7 @@ impl Fleet {
 
     /// The periodic upkeep.
     pub(crate) fn refresh_paths(&mut self) {
+        self.read_link_faults();
         if self.paths.records.is_empty() {
             return;
         }

@@ -1,0 +1,54 @@
+//! What a prefill host and a decode host tell each other about their KV ports. Later versions may add fields.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::base::model::NodeName;
+use crate::cores::kv_network::ports::Port;
+
+/// Asks a decode host for its [`PortsResponse`].
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct PortsRequest {
+    pub(super) from: NodeName,
+    /// The caller's addresses, by which the decode host recognises the connections between their engines.
+    pub(super) addresses: Vec<IpAddr>,
+    /// The faults that count against single ports of the decode host.
+    pub(super) faults: Vec<PortFault>,
+    /// Some link to the decode host is faulty, so requests avoid it.
+    pub(super) has_faulty_link: bool,
+    /// The caller probes the decode host's rails, and so may ask about that host's stalls.
+    pub(super) probes_rails: bool,
+}
+
+/// The decode host has acknowledged all packets that reached these ports before it responded.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PortsResponse {
+    pub(super) ports: Vec<Port>,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) struct PortFault {
+    pub(super) port: String,
+    /// The text follows the port's name.
+    pub(super) text: String,
+    pub(super) is_severe: bool,
+}
+
+/// Asks a decode host for a queue pair that receives probes. It replaces an earlier one between the same ports.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct ConnectRequest {
+    pub(super) from: NodeName,
+    pub(super) from_port: String,
+    pub(super) to_port: String,
+    pub(super) greeting: Vec<u8>,
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct ConnectResponse {
+    pub(super) welcome: Option<Vec<u8>>,
+    /// There is no welcome because the decode host's port cannot reach the caller's.
+    pub(super) is_unreachable: bool,
+}

@@ -1,0 +1,119 @@
+//! One KV port of this host, with its sockets and its RDMA device.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
+
+use crate::cores::kv_network::links::Links;
+use crate::cores::kv_network::ports::{Listener, Port};
+use crate::cores::kv_network::train::Train;
+use crate::io::net::trains::{Egress, Responder, Sender};
+use crate::io::transport::fabric::Fabric;
+use crate::io::transport::verbs::VerbsConfig;
+
+/// A responder waits this long after a train's first packet, so that one wakeup serves all.
+const BATCH_DELAY: Duration = Duration::from_millis(1);
+/// A port without loss takes new source ports this often, so that it meets each path of the network in time.
+const FLOW_LIFETIME: Duration = Duration::from_secs(30);
+/// The sockets' default buffers hold the acknowledgements of this many trains with ease.
+const MAX_UNREAD_TRAINS: u32 = 16;
+
+#[derive(Default)]
+pub(super) struct OpenPort {
+    pub(super) port: Port,
+    /// It outlasts its address, so that the port's links fail instead of vanishing.
+    egress: Option<Egress>,
+    responder: Option<(Arc<Responder>, AbortOnDropHandle<()>)>,
+    sender: Option<(Sender, Instant)>,
+    unread_trains: u32,
+    pub(super) fabric: Option<Arc<dyn Fabric>>,
+    /// The last attempt to open the RDMA device.
+    pub(super) verbs_attempt: Option<(VerbsConfig, Instant)>,
+    /// Opening the sockets has failed, which is logged once.
+    pub(super) has_failed: bool,
+}
+
+/// Which sockets a port needs.
+#[derive(Clone, Copy)]
+pub(super) struct Duties {
+    pub(super) sends: bool,
+    pub(super) listens_at: Option<u16>,
+}
+
+impl OpenPort {
+    /// Opens the sockets if the port's address has changed, and renews the flows when they are due.
+    pub(super) fn refresh(&mut self, egress: &Egress, duties: Duties, links: &mut Links) -> io::Result<()> {
+        let has_changed = self.egress.as_ref() != Some(egress);
+        let is_old = self.sender.as_ref().is_some_and(|(_, since)| since.elapsed() >= FLOW_LIFETIME);
+        self.read_acks(links);
+        if duties.sends && (has_changed || is_old && links.is_lossless(&self.port.name)) {
+            self.sender = Some((Sender::open(egress)?, Instant::now()));
+            links.excuse_port(&self.port.name);
+        }
+        if has_changed && let Some(udp_port) = duties.listens_at {
+            if self.port.address() == Some(egress.interface.subnet.address) && self.responder.take().is_some() {
+                // Its task still holds the UDP port, so the next call opens the new one.
+                self.egress = None;
+                return Ok(());
+            }
+            let responder = Arc::new(listen(egress, udp_port)?);
+            let task = respond(UdpSocket::from_std(responder.socket.try_clone()?)?, responder.clone());
+            self.responder = Some((responder, AbortOnDropHandle::new(tokio::spawn(task))));
+        }
+        self.port.subnet = Some(egress.interface.subnet);
+        self.egress = Some(egress.clone());
+        Ok(())
+    }
+
+    /// Acknowledges all packets that have arrived, and describes the port as it is after that.
+    pub(super) fn describe(&self) -> Port {
+        let listener = self.responder.as_ref().map(|(responder, _)| {
+            responder.acknowledge();
+            Listener { udp_port: responder.port, token: responder.token, overflows: responder.overflows() }
+        });
+        Port { listener, ..self.port.clone() }
+    }
+
+    /// Returns whether the train has left.
+    pub(super) fn send(&mut self, train: &Train, links: &mut Links) -> bool {
+        if self.unread_trains >= MAX_UNREAD_TRAINS {
+            self.read_acks(links);
+        }
+        self.unread_trains += 1;
+        self.sender.as_ref().is_some_and(|(sender, _)| sender.send(train))
+    }
+
+    pub(super) fn read_acks(&mut self, links: &mut Links) {
+        self.unread_trains = 0;
+        if let Some((sender, _)) = &self.sender {
+            sender.read().iter().for_each(|ack| links.record_ack(ack));
+        }
+    }
+}
+
+/// Peers learn the UDP port from this host, so any will do if no firewall is in the way.
+fn listen(egress: &Egress, udp_port: u16) -> io::Result<Responder> {
+    match Responder::open(egress, udp_port) {
+        Err(error) if error.kind() == ErrorKind::AddrInUse => {
+            tracing::warn!(udp_port, "the UDP port for KV probes is in use; taking a free one");
+            Responder::open(egress, 0)
+        }
+        opened => opened,
+    }
+}
+
+/// `socket` is a second handle on the responder's, which only tells when packets have arrived.
+async fn respond(socket: UdpSocket, responder: Arc<Responder>) {
+    while socket.readable().await.is_ok() {
+        tokio::time::sleep(BATCH_DELAY).await;
+        _ = socket.try_io(Interest::READABLE, || match responder.acknowledge() {
+            true => Err(ErrorKind::WouldBlock.into()),
+            false => Ok(()),
+        });
+    }
+}

@@ -1,0 +1,236 @@
+//! Asks the decode hosts for their KV ports, and sends the probes that are due.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use super::messages::{ConnectRequest, PortsRequest, PortsResponse};
+use super::rdma::Write;
+use super::state::State;
+use super::verdicts::Verdicts;
+use crate::agent::parts::Parts;
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::call_one;
+use crate::base::core::Mono;
+use crate::base::model::{NodeName, Role};
+use crate::cores::kv_network::links::{Links, TRAIN_INTERVAL_MS, Turn, Written};
+use crate::cores::kv_network::ports::{Basis, MAX_PORTS, Port, pair};
+use crate::io::config::AgentConfig;
+use crate::io::transport::fabric::{self, FabricError};
+
+/// The milliseconds between two requests to a peer: at least, and for each peer. A peer without links is asked twice as
+/// often, and one that has to confirm a loss at once.
+const REQUEST_INTERVAL_MS: (u64, u64) = (2_000, 100);
+/// A peer is reported as not measured after this many requests in a row that gave no link.
+const MAX_VAIN_REQUESTS: u32 = 5;
+/// If the mesh shares a dead link, the peer cannot confirm the loss. Its silence does, after this many milliseconds in
+/// which other members have kept it in the mesh.
+const SILENCE_MS: u64 = 6_000;
+
+enum Event {
+    Ports { peer: NodeName, asked_at: Mono, response: Option<PortsResponse> },
+    Written { link: u64, result: Result<(Arc<dyn fabric::Link>, Duration), FabricError> },
+}
+
+#[derive(Default)]
+struct Peer {
+    last_request: Option<(Mono, PortsRequest)>,
+    is_awaited: bool,
+    has_links: bool,
+    vain_requests: u32,
+    /// The first of its requests in a row that had no response.
+    silent_since: Option<Mono>,
+}
+
+struct Prober {
+    parts: Arc<Parts>,
+    config: Arc<AgentConfig>,
+    peers: BTreeMap<NodeName, Peer>,
+    /// The RDMA connection of each link whose last write has passed.
+    connections: BTreeMap<u64, Arc<dyn fabric::Link>>,
+    /// At most one for each peer, and one for each port.
+    tasks: JoinSet<Event>,
+    verdicts: Verdicts,
+}
+
+/// Runs until it is dropped.
+pub(crate) async fn run(parts: Arc<Parts>, current: watch::Receiver<Arc<AgentConfig>>, seed: u64) {
+    parts.kv_network.lock().links = Links::new(seed);
+    let config = current.borrow().clone();
+    let mut prober = Prober {
+        parts,
+        config,
+        peers: BTreeMap::new(),
+        connections: BTreeMap::new(),
+        tasks: JoinSet::new(),
+        verdicts: Verdicts::default(),
+    };
+    let mut review_at = Instant::now();
+    loop {
+        let began = Instant::now();
+        if began >= review_at {
+            review_at = began + Duration::from_millis(TRAIN_INTERVAL_MS);
+            prober.config = current.borrow().clone();
+            prober.verdicts.read_paths(&prober.parts).await;
+            prober.review();
+        }
+        let next = began + prober.take_turn();
+        while let Ok(Some(event)) = timeout_at(next, prober.tasks.join_next()).await {
+            if let Ok(event) = event {
+                prober.handle(event);
+            }
+        }
+        tokio::time::sleep_until(next).await;
+    }
+}
+
+impl Prober {
+    fn spawn(&mut self, task: BoxFuture<'static, Event>) {
+        self.tasks.spawn(task);
+    }
+
+    /// Probes one link, and returns the time until the next turn.
+    fn take_turn(&mut self) -> Duration {
+        let (parts, now) = (self.parts.clone(), self.parts.cores.clock.now().mono);
+        let State { links, ports, .. } = &mut *parts.kv_network.lock();
+        let pause = Duration::from_millis(links.turn_interval_ms(self.config.nics.probes_per_s));
+        let Some(Turn { link: id, train, writes }) = links.next_turn(now) else { return pause };
+        let Some(link) = links.get(id) else { return pause };
+        let port = ports.get_mut(&link.own.name);
+        if writes && let Some(fabric) = port.as_ref().and_then(|port| port.fabric.clone()) {
+            let (from_port, to_port) = (link.own.name.clone(), link.theirs.name.clone());
+            let request =
+                ConnectRequest { from: self.config.node.name.clone(), from_port, to_port, greeting: Vec::new() };
+            let connection = self.connections.remove(&id);
+            let write = Write { cores: parts.cores.clone(), fabric, peer: link.peer.clone(), request, connection };
+            self.spawn(Box::pin(async move { Event::Written { link: id, result: write.run().await } }));
+        } else if writes {
+            links.record_write(id, Written::NotSent);
+        }
+        if let Some((train, port)) = train.zip(port)
+            && port.send(&train, links)
+        {
+            links.record_sent(now, &train);
+        }
+        pause
+    }
+
+    /// Judges the links, publishes the verdicts, and sends the requests that are due.
+    fn review(&mut self) {
+        let (parts, now) = (self.parts.clone(), self.parts.cores.clock.now().mono);
+        let mut members = parts.cores.hosts(|record| record.has_role(Role::Decode));
+        let state = &mut *parts.kv_network.lock();
+        if !state.is_enabled || !self.config.has_role(Role::Prefill) {
+            members.clear();
+        }
+        self.peers.retain(|peer, _| members.contains_key(peer));
+        state.peers.retain(|peer, _| members.contains_key(peer));
+        state.links.retain_peers(&|peer| members.contains_key(peer));
+        self.connections.retain(|link, _| state.links.get(*link).is_some());
+        state.ports.values_mut().for_each(|port| port.read_acks(&mut state.links));
+        let unconfirmed = state.links.settle(now);
+        let unlinked = self.peers.iter().filter(|(_, peer)| peer.vain_requests >= MAX_VAIN_REQUESTS);
+        state.unlinked = unlinked.map(|(name, _)| name.clone()).collect();
+        self.verdicts.publish(&parts, &self.config, state);
+
+        let faulty = Vec::from_iter(state.links.iter().filter(|link| link.fault().is_some()).map(|link| &link.peer));
+        let interval_ms = REQUEST_INTERVAL_MS.0.max(REQUEST_INTERVAL_MS.1 * members.len() as u64);
+        for name in members.into_keys() {
+            let request = PortsRequest {
+                from: self.config.node.name.clone(),
+                addresses: state.addresses.clone(),
+                faults: self.verdicts.faults_at(&name),
+                has_faulty_link: faulty.contains(&&name),
+                probes_rails: self.verdicts.probes_rails_of(&name),
+            };
+            let peer = self.peers.entry(name.clone()).or_default();
+            let interval_ms = if peer.has_links { interval_ms } else { interval_ms / 2 };
+            let is_due = peer
+                .last_request
+                .as_ref()
+                .is_none_or(|(at, last)| now.ms_since(*at) >= interval_ms || *last != request);
+            if peer.is_awaited || !is_due && !unconfirmed.contains(&name) {
+                continue;
+            }
+            peer.is_awaited = true;
+            peer.last_request = Some((now, request.clone()));
+            let cores = parts.cores.clone();
+            self.spawn(Box::pin(async move {
+                let response = call_one(&cores, &request.from.clone(), &name, &Rpc::KvPorts(request)).await;
+                Event::Ports { peer: name, asked_at: now, response }
+            }));
+        }
+    }
+
+    fn handle(&mut self, event: Event) {
+        let network = &self.parts.kv_network;
+        let state = &mut *network.lock();
+        match event {
+            Event::Written { link, result: Ok((connection, took)) } => {
+                self.connections.insert(link, connection);
+                state.links.record_write(link, Written::Passed { us: took.as_micros() as u32 });
+            }
+            Event::Written { link, result: Err(error) } => {
+                tracing::debug!(peer = state.links.get(link).map(|it| it.peer.as_str()), %error, "RDMA probe failed");
+                let is_lost = matches!(error, FabricError::PeerGone(_) | FabricError::TimedOut);
+                state.links.record_write(link, if is_lost { Written::Failed } else { Written::NotSent });
+            }
+            Event::Ports { peer: name, asked_at, response } => {
+                let Some(peer) = self.peers.get_mut(&name) else { return };
+                peer.is_awaited = false;
+                peer.vain_requests = peer.vain_requests.saturating_add(1);
+                let now = self.parts.cores.clock.now().mono;
+                let Some(PortsResponse { mut ports }) = response else {
+                    if now.ms_since(*peer.silent_since.get_or_insert(asked_at)) >= SILENCE_MS {
+                        state
+                            .links
+                            .confirm(now, asked_at, &|link| link.peer == name && self.verdicts.carries_mesh(link));
+                    }
+                    return;
+                };
+                peer.silent_since = None;
+                ports.truncate(MAX_PORTS);
+                let own = Vec::from_iter(state.ports.values().map(|open| open.port.clone()));
+                let pairs = pair_ports(state, &own, &ports);
+                peer.has_links = !pairs.is_empty();
+                // A host without ports says so itself.
+                if peer.has_links || ports.is_empty() {
+                    peer.vain_requests = 0;
+                }
+                let omitted = state.links.update_peer(now, asked_at, &name, pairs);
+                if omitted > 0 {
+                    self.parts.cores.metrics.dropped_many("kv_network", omitted as u64);
+                }
+                let known = state.peers.get(&name).into_iter().flatten();
+                if !known.map(Port::address).eq(ports.iter().map(Port::address)) {
+                    network.needs_survey.notify_one();
+                }
+                state.peers.insert(name, ports);
+            }
+        }
+    }
+}
+
+/// RDMA ports and configured ones pair rail by rail. For TCP, the route decides.
+fn pair_ports<'a>(state: &State, own: &'a [Port], theirs: &'a [Port]) -> Vec<(&'a Port, &'a Port)> {
+    let named = |name: &String| own.iter().find(|port| port.name == *name);
+    let mut pairs = Vec::new();
+    for is_rdma in [true, false] {
+        let chosen = Vec::from_iter(state.chosen.iter().filter_map(named).filter(|port| port.is_rdma == is_rdma));
+        let theirs = Vec::from_iter(theirs.iter().filter(|port| port.is_rdma == is_rdma));
+        let is_configured = state.basis == Basis::Configured || state.basis == Basis::Rails && theirs.len() > 1;
+        if is_rdma || is_configured && !chosen.is_empty() {
+            pairs.extend(pair(&chosen, &theirs));
+        } else {
+            pairs.extend(
+                theirs.into_iter().filter_map(|port| Some((named(&state.routes.get(&port.address()?)?.0)?, port))),
+            );
+        }
+    }
+    pairs
+}

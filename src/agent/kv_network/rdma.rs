@@ -1,0 +1,72 @@
+//! Probes over RDMA itself: one small write on a reliable connection, by the verbs backend.
+//!
+//! The queue pairs are set up over the mesh, so a port needs no IP address. Peers can write only to probe memory.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use super::messages::{ConnectRequest, ConnectResponse};
+use crate::agent::actors::handles::Cores;
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::call_one;
+use crate::base::model::NodeName;
+use crate::io::transport::fabric::{Fabric, FabricError, Link};
+use crate::io::transport::verbs::VerbsConfig;
+
+/// Four packets of the largest RDMA MTU.
+const WRITE_BYTES: u32 = 16 << 10;
+/// The device gives up sooner.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Blocks while the device is opened.
+#[cfg(feature = "verbs")]
+pub(super) fn open(config: &VerbsConfig, receives: bool) -> Result<Arc<dyn Fabric>, String> {
+    let arena =
+        crate::io::arena::Arena::anonymous(crate::base::model::PAGE_BYTES).map_err(|error| error.to_string())?;
+    match crate::io::transport::verbs::Verbs::start(config, receives, Arc::new(arena)) {
+        Ok(verbs) => Ok(Arc::new(verbs)),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+#[cfg(not(feature = "verbs"))]
+pub(super) fn open(_: &VerbsConfig, _: bool) -> Result<Arc<dyn Fabric>, String> {
+    Err("this build lacks the feature verbs, which the packages have".to_owned())
+}
+
+/// One write over one link.
+pub(super) struct Write {
+    pub(super) cores: Arc<Cores>,
+    pub(super) fabric: Arc<dyn Fabric>,
+    pub(super) peer: NodeName,
+    /// Its greeting is empty.
+    pub(super) request: ConnectRequest,
+    pub(super) connection: Option<Arc<dyn Link>>,
+}
+
+impl Write {
+    /// Returns the connection and the write's time. After a failure the next write needs a new connection, so a peer
+    /// whose agent has died causes one failure at most.
+    pub(super) async fn run(mut self) -> Result<(Arc<dyn Link>, Duration), FabricError> {
+        let connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => self.connect().await?,
+        };
+        let began = Instant::now();
+        connection.probe(WRITE_BYTES, WRITE_TIMEOUT).await?;
+        Ok((connection, began.elapsed()))
+    }
+
+    async fn connect(self) -> Result<Arc<dyn Link>, FabricError> {
+        let greeting = self.fabric.greet(&self.peer).await?;
+        let own = self.request.from.clone();
+        let rpc = Rpc::KvConnect(ConnectRequest { greeting: greeting.words, ..self.request });
+        match call_one(&self.cores, &own, &self.peer, &rpc).await {
+            Some(ConnectResponse { welcome: Some(welcome), .. }) => greeting.opening.connect(welcome).await,
+            Some(ConnectResponse { is_unreachable: true, .. }) => {
+                Err(FabricError::PeerGone("the peer has no route to this port".to_owned()))
+            }
+            Some(_) | None => Err(FabricError::Local("the peer has made no queue pair".to_owned())),
+        }
+    }
+}

@@ -1,0 +1,177 @@
+//! What an agent knows about its KV network, and its responses to other agents and to operators.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{Notify, watch};
+
+use super::messages::{ConnectRequest, ConnectResponse, PortFault, PortsRequest, PortsResponse};
+use super::port::OpenPort;
+use crate::agent::pair_reports::GrayPair;
+use crate::base::model::NodeName;
+use crate::cores::console::names;
+use crate::cores::kv_network::carrier::Carrier;
+use crate::cores::kv_network::links::Links;
+use crate::cores::kv_network::ports::{Basis, MAX_PORTS, Port};
+use crate::cores::kv_network::report::{HostView, unmeasured};
+use crate::cores::nics::Nic;
+use crate::cores::routing::Diagnosis;
+use crate::io::transport::fabric::{Entry, FabricError};
+
+/// The most addresses of one caller that are kept.
+pub(super) const MAX_ADDRESSES: usize = 256;
+
+#[derive(Default)]
+pub(crate) struct KvNetwork {
+    state: Mutex<State>,
+    /// The decode hosts to which all transfers cross a faulty link.
+    pub(crate) gray_pairs: watch::Sender<Vec<GrayPair>>,
+    /// Wakes the survey early, because a peer needs a port that is not open.
+    pub(super) needs_survey: Notify,
+}
+
+/// The maps have entries only for current members and their ports.
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) is_enabled: bool,
+    pub(super) addresses: Vec<IpAddr>,
+    /// The names of the ports that carry this host's KV caches, and how they were chosen.
+    pub(super) chosen: Vec<String>,
+    pub(super) basis: Basis,
+    /// Those, and the ones in `routes`.
+    pub(super) ports: BTreeMap<String, OpenPort>,
+    /// The configured names that this host does not have, and those that it has.
+    pub(super) unknown_names: Option<(String, String)>,
+
+    pub(super) callers: BTreeMap<NodeName, Caller>,
+    pub(super) carrier: Option<Carrier>,
+    pub(super) socket_error: Option<String>,
+
+    /// The ports of each decode host.
+    pub(super) peers: BTreeMap<NodeName, Vec<Port>>,
+    /// The decode hosts that do not respond, or none of whose ports has a partner here.
+    pub(super) unlinked: Vec<NodeName>,
+    /// The interface and the address from which TCP reaches each address in `peers`.
+    pub(super) routes: BTreeMap<IpAddr, (String, IpAddr)>,
+    pub(super) links: Links,
+    pub(super) own_faults: Vec<PortFault>,
+}
+
+/// A prefill host that probes this one.
+pub(super) struct Caller {
+    pub(super) request: PortsRequest,
+    /// The receiving queue pairs, each with the caller's port and this host's.
+    queue_pairs: Vec<((String, String), Arc<dyn Entry>)>,
+}
+
+impl KvNetwork {
+    pub(super) fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn serve_ports(
+        &self,
+        mut request: PortsRequest,
+        is_member: &dyn Fn(&NodeName) -> bool,
+    ) -> PortsResponse {
+        let is_member = is_member(&request.from);
+        let mut state = self.lock();
+        // If only some prefill hosts have fallen back to TCP, each probes what its own transfers take.
+        let mixed = state.carrier.as_ref().filter(|it| state.basis == Basis::Observed && !it.rdma.is_empty());
+        let wants_rdma = mixed.map(|carrier| !carrier.tcp_peers.contains(&request.from));
+        let ports = state.chosen.iter().filter_map(|name| state.ports.get(name)).map(OpenPort::describe);
+        let ports = ports.filter(|port| wants_rdma.is_none_or(|wanted| port.is_rdma == wanted)).collect();
+        request.addresses.truncate(MAX_ADDRESSES);
+        request.faults.truncate(MAX_PORTS);
+        if is_member && state.is_enabled {
+            let queue_pairs = state.callers.remove(&request.from).map(|it| it.queue_pairs).unwrap_or_default();
+            state.callers.insert(request.from.clone(), Caller { request, queue_pairs });
+        }
+        PortsResponse { ports }
+    }
+
+    pub(crate) async fn serve_connect(&self, request: ConnectRequest) -> ConnectResponse {
+        let fabric = self.lock().ports.get(&request.to_port).and_then(|port| port.fabric.clone());
+        let Some(fabric) = fabric else { return ConnectResponse::default() };
+        let welcome = match fabric.welcome(&request.from, request.greeting).await {
+            Ok(welcome) => welcome,
+            Err(error) => {
+                tracing::debug!(peer = %request.from, port = request.to_port, %error, "accepting RDMA probes failed");
+                return ConnectResponse { welcome: None, is_unreachable: matches!(error, FabricError::PeerGone(_)) };
+            }
+        };
+        let mut state = self.lock();
+        let Some(Caller { queue_pairs, .. }) = state.callers.get_mut(&request.from) else {
+            return ConnectResponse::default();
+        };
+        let ports = (request.from_port, request.to_port);
+        queue_pairs.retain(|(known, _)| *known != ports);
+        queue_pairs.insert(0, (ports, welcome.entry));
+        queue_pairs.truncate(2 * MAX_PORTS);
+        ConnectResponse { welcome: Some(welcome.words), is_unreachable: false }
+    }
+
+    /// Adds to this host's NICs whether they carry KV caches, and the faults that probes have found at single ports.
+    pub(crate) fn annotate(&self, nics: &mut [Nic]) {
+        let state = self.lock();
+        let is_used = |nic: &Nic| match state.basis {
+            Basis::Configured | Basis::Observed => state.chosen.contains(&nic.name),
+            _ => state.links.iter().any(|link| link.own.name == nic.name),
+        };
+        // An interface may be a VLAN or a bridge, which does not show the NIC below it.
+        let is_known = nics.iter().any(is_used);
+        let faults = state.own_faults.iter().chain(state.callers.values().flat_map(|caller| &caller.request.faults));
+        for nic in nics {
+            // A port that has been broken all along carries nothing either, so only the operator rules out an RDMA port.
+            if is_known && (is_used(nic) || nic.rdma_layer.is_none() || state.basis == Basis::Configured) {
+                nic.carries_kv = Some(is_used(nic));
+            }
+            if nic.fault.is_none()
+                && let Some(fault) = faults.clone().find(|fault| fault.port == nic.name)
+            {
+                nic.fault = Some(fault.text.clone());
+                nic.may_be_remote = true;
+                nic.bandwidth_ratio = if fault.is_severe { Some(0.0) } else { None };
+            }
+        }
+    }
+
+    /// One line about this host's KV network; `None` if it has no partner for transfers.
+    pub(crate) fn summary(&self, node: &NodeName, nics: &[Nic]) -> Option<String> {
+        let state = self.lock();
+        let mut parts = Vec::from_iter(state.view(node, nics).map(|view| view.summary()));
+        if !state.peers.is_empty() || !state.unlinked.is_empty() {
+            parts.push(state.links.summary());
+        }
+        if parts.is_empty() { None } else { Some(parts.join("; ")) }
+    }
+
+    pub(crate) fn diagnoses(&self, node: &NodeName, nics: &[Nic]) -> Vec<Diagnosis> {
+        let state = self.lock();
+        let mut all = state.links.diagnoses(node);
+        if let Some((unknown, known)) = &state.unknown_names {
+            let found = unmeasured(format!("{unknown} on {node}"))
+                .with_evidence("it is no RDMA port, and no interface with an address");
+            all.push(found.with_advice(format!("give --kv-interface some of these: {known}")));
+        }
+        all.extend(state.view(node, nics).and_then(|view| view.diagnosis()));
+        if !state.unlinked.is_empty() {
+            let found = unmeasured(format!("the KV network between {node} and {}", names(&state.unlinked)));
+            let found =
+                found.with_evidence("the agent there does not respond, is older than 0.6, or has other kinds of ports");
+            all.push(found.with_advice("check that agent, or name the devices of both hosts with --kv-interface"));
+        }
+        all
+    }
+}
+
+impl State {
+    fn view<'a>(&'a self, node: &'a NodeName, nics: &'a [Nic]) -> Option<HostView<'a>> {
+        if self.callers.is_empty() {
+            return None;
+        }
+        let (carrier, socket_error) = (self.carrier.as_ref(), self.socket_error.as_deref());
+        Some(HostView { node, basis: self.basis, ports: &self.chosen, carrier, nics, socket_error })
+    }
+}

@@ -1,0 +1,284 @@
+//! Finds out which ports carry this host's KV caches, and keeps them open for probes.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
+
+use super::port::Duties;
+use super::rdma;
+use super::state::{MAX_ADDRESSES, State};
+use super::usage::Usage;
+use crate::agent::parts::Parts;
+use crate::base::model::Role;
+use crate::cores::kv_network::ports::{Clues, MAX_PORTS, Port, choose};
+use crate::cores::nics::Nic;
+use crate::cores::nics::ranks::{self, EngineLayout};
+use crate::io::config::AgentConfig;
+use crate::io::net::device::{self, Interface};
+use crate::io::net::local::own_address_towards;
+use crate::io::net::trains::Egress;
+use crate::io::nics::devices::{RdmaDevice, rdma_device};
+
+const INTERVAL: Duration = Duration::from_secs(2);
+const VERBS_RETRY: Duration = Duration::from_secs(30);
+/// The IP packet of RoCE's largest MTU, with its headers over IPv6. No larger one has to pass.
+const MAX_RDMA_FRAME_BYTES: u32 = 4_180;
+/// Loopback has a far larger MTU than any wire.
+const MAX_FRAME_BYTES: u32 = 9_216;
+
+/// Runs until it is dropped.
+pub(crate) async fn run(parts: Arc<Parts>, config: watch::Receiver<Arc<AgentConfig>>) {
+    // Without the first reading of the NICs, a host would seem to have no RDMA port.
+    _ = parts.nics.subscribe().changed().await;
+    let (mut survey, mut due) = (Survey::default(), Instant::now());
+    loop {
+        let is_due = timeout_at(due, parts.kv_network.needs_survey.notified()).await.is_err();
+        if is_due {
+            due = Instant::now() + INTERVAL;
+        }
+        let (parts, config) = (parts.clone(), config.borrow().clone());
+        if !config.probes_kv_network() {
+            let mut state = parts.kv_network.lock();
+            *state = State { links: std::mem::take(&mut state.links), ..State::default() };
+            continue;
+        }
+        let round = move || {
+            survey.update(&parts, &config, is_due);
+            survey
+        };
+        survey = spawn_blocking(round).await.unwrap_or_default();
+    }
+}
+
+#[derive(Default)]
+struct Survey {
+    interfaces: Vec<Interface>,
+    nics: Vec<Nic>,
+    /// Each RDMA port, and whether it was up when it was looked up.
+    rdma: BTreeMap<String, (bool, Option<RdmaDevice>)>,
+    usage: Usage,
+}
+
+impl Survey {
+    fn update(&mut self, parts: &Parts, config: &AgentConfig, reads_usage: bool) {
+        self.read_devices(parts, config);
+        if reads_usage {
+            self.usage.read(parts, config, &self.interfaces, &self.nics);
+        }
+        let members = parts.cores.hosts(|_| true);
+        let mut state = parts.kv_network.lock();
+        state.is_enabled = true;
+        state.callers.retain(|caller, _| members.contains_key(caller));
+        let routable = self.interfaces.iter().map(|it| it.subnet.address).filter(|it| !it.is_loopback());
+        state.addresses = routable.take(MAX_ADDRESSES).collect();
+        self.choose_ports(&mut state, config);
+        self.find_routes(&mut state);
+        self.open_ports(&mut state, parts, config);
+        drop(state);
+        self.open_devices(parts, config);
+    }
+
+    fn read_devices(&mut self, parts: &Parts, config: &AgentConfig) {
+        let interfaces = device::interfaces();
+        if interfaces != self.interfaces {
+            self.rdma.clear();
+        }
+        self.interfaces = interfaces;
+        self.nics.clone_from(&parts.nics.borrow());
+        self.rdma.retain(|name, (was_up, _)| self.nics.iter().any(|nic| nic.name == *name && nic.is_up == *was_up));
+        for nic in self.nics.iter().filter(|nic| nic.rdma_layer.is_some()) {
+            let look_up = || (nic.is_up, rdma_device(&config.nics.sysfs, &nic.name, &self.interfaces));
+            self.rdma.entry(nic.name.clone()).or_insert_with(look_up);
+        }
+    }
+
+    fn device(&self, name: &str) -> Option<&RdmaDevice> {
+        self.rdma.get(name)?.1.as_ref()
+    }
+
+    fn interface_at(&self, address: IpAddr) -> Option<&Interface> {
+        self.interfaces.iter().find(|it| it.subnet.address == address)
+    }
+
+    /// The network device of an RDMA port stands for that port, unless the engines run TCP over it.
+    fn port_named(&self, name: &str, state: &State) -> String {
+        let has_tcp = state.carrier.iter().flat_map(|it| &it.tcp).any(|(interface, _)| interface == name);
+        let is_meant = |port: &&String| {
+            let interface = self.device(port).and_then(|it| it.interface.as_ref());
+            // UCX_NET_DEVICES writes the number of the first port too.
+            name.strip_suffix(":1") == Some(port) || !has_tcp && interface.is_some_and(|it| it.name == name)
+        };
+        self.rdma.keys().find(is_meant).map_or(name, String::as_str).to_owned()
+    }
+
+    fn choose_ports(&self, state: &mut State, config: &AgentConfig) {
+        let distinct = |names: &mut dyn Iterator<Item = String>| {
+            let mut kept = Vec::new();
+            for name in names {
+                if !kept.contains(&name) && !config.nics.ignore.contains(&name) && kept.len() < MAX_PORTS {
+                    kept.push(name);
+                }
+            }
+            kept
+        };
+        let configured = distinct(&mut config.kv_interfaces().iter().map(|name| self.port_named(name, state)));
+        let rails =
+            distinct(&mut config.kv_rails().filter_map(|rail| Some(self.interface_at(rail.bind.ip())?.name.clone())));
+        let interfaces = distinct(
+            &mut self.interfaces.iter().filter(|it| !it.subnet.address.is_loopback()).map(|it| it.name.clone()),
+        );
+        let clues = Clues {
+            configured: &configured,
+            carrier: state.carrier.as_ref(),
+            nics: &self.nics,
+            rails: &rails,
+            interfaces: &interfaces,
+        };
+        let (basis, chosen) = choose(&clues);
+        let exists = |name: &String| {
+            state.ports.contains_key(name)
+                || self.rdma.contains_key(name)
+                || self.interfaces.iter().any(|it| it.name == *name)
+        };
+        let (chosen, unknown): (Vec<_>, Vec<_>) = distinct(&mut chosen.into_iter()).into_iter().partition(exists);
+        let known = || Vec::from_iter(self.rdma.keys().chain(&interfaces).cloned()).join(", ");
+        let unknown_names = if unknown.is_empty() { None } else { Some((unknown.join(", "), known())) };
+        if unknown_names != state.unknown_names
+            && let Some((found, allowed)) = &unknown_names
+        {
+            tracing::warn!(
+                "--kv-interface: found {found}, allowed an RDMA port or an interface with an address: {allowed}"
+            );
+        }
+        if (basis, &chosen) != (state.basis, &state.chosen) {
+            tracing::info!(ports = ?chosen, ?basis, "chose the ports of the KV network");
+        }
+        state.basis = basis;
+        state.chosen = chosen;
+        state.unknown_names = unknown_names;
+    }
+
+    /// A route that has worked is kept. When an interface fails, the kernel falls back to the default route,
+    /// and the engines' connections do not.
+    fn find_routes(&self, state: &mut State) {
+        let wanted =
+            Vec::from_iter(state.peers.values().flatten().filter(|port| !port.is_rdma).filter_map(Port::address));
+        let is_proven =
+            |to: &IpAddr| state.links.iter().any(|link| link.theirs.address() == Some(*to) && link.is_measured());
+        state.routes.retain(|to, _| wanted.contains(to));
+        for to in wanted {
+            if !(state.routes.contains_key(&to) && is_proven(&to))
+                && let Some(interface) = own_address_towards(to).and_then(|own| self.interface_at(own))
+            {
+                state.routes.insert(to, (interface.name.clone(), interface.subnet.address));
+            }
+        }
+    }
+
+    fn open_ports(&self, state: &mut State, parts: &Parts, config: &AgentConfig) {
+        let State { ports, chosen, routes, carrier, links, .. } = state;
+        let mut wanted = Vec::from_iter(chosen.iter().chain(routes.values().map(|(name, _)| name)));
+        wanted.sort_unstable();
+        wanted.dedup();
+        wanted.retain(|name| config.nics.probe_rdma || !self.rdma.contains_key(*name));
+        let count = ports.len();
+        ports.retain(|name, _| wanted.contains(&name));
+        if ports.len() < count {
+            // A new port may have the address of a closed one, whose task still holds the UDP port.
+            return;
+        }
+        let used_addresses =
+            Vec::from_iter(carrier.iter().flat_map(|it| &it.tcp).chain(routes.values()).map(|it| it.1));
+        let listens_at = if config.has_role(Role::Decode) { Some(config.kv_probe_port()) } else { None };
+        let duties = Duties { sends: config.has_role(Role::Prefill), listens_at };
+        for name in wanted {
+            let open = ports.entry(name.clone()).or_default();
+            open.port.name.clone_from(name);
+            open.port.is_rdma |= self.rdma.contains_key(name);
+            open.port.spares_ranks = self.spares_ranks(name, parts, config);
+            let Some(egress) = self.egress(name, &used_addresses, config) else { continue };
+            let limit = if open.port.is_rdma { MAX_RDMA_FRAME_BYTES } else { MAX_FRAME_BYTES };
+            open.port.frame_bytes =
+                device::mtu(&egress.interface.name).map_or(open.port.frame_bytes, |mtu| mtu.min(limit) as u16);
+            let opened = open.refresh(&egress, duties, links);
+            if !open.has_failed
+                && let Err(error) = &opened
+            {
+                tracing::warn!(port = name, %error, "opening the sockets for KV probes failed; retrying");
+            }
+            open.has_failed = opened.is_err();
+        }
+    }
+
+    /// `None` if the port has no IP address.
+    fn egress(&self, name: &str, used_addresses: &[IpAddr], config: &AgentConfig) -> Option<Egress> {
+        if let Some(device) = self.device(name) {
+            let traffic_class = config.nics.traffic_class.or(device.verbs.traffic_class).unwrap_or(0);
+            return Some(Egress {
+                interface: device.interface.clone()?,
+                is_pinned: true,
+                is_rdma: true,
+                traffic_class,
+            });
+        }
+        let own = self.interfaces.iter().filter(|it| it.name == name);
+        let interface = own.min_by_key(|it| !used_addresses.contains(&it.subnet.address))?.clone();
+        let is_pinned = device::ambiguous(&self.interfaces, interface.subnet.address).is_some();
+        Some(Egress { interface, is_pinned, is_rdma: false, traffic_class: config.nics.traffic_class.unwrap_or(0) })
+    }
+
+    fn spares_ranks(&self, name: &str, parts: &Parts, config: &AgentConfig) -> bool {
+        let Some((nic, hosted)) = self.nics.iter().find(|nic| nic.name == name).zip(parts.hosted.get()) else {
+            return false;
+        };
+        let specs = config.hosted_engines();
+        let (mut users, mut all) = (0, 0);
+        for (spec, engine) in specs.iter().zip(hosted.report().engines()) {
+            let layout = EngineLayout {
+                listed: &spec.entry.nics,
+                ranks: engine.status.ranks.len().max(1),
+                is_only_engine: specs.len() == 1,
+            };
+            users += ranks::of_port(nic, &self.nics, layout).len();
+            all += layout.ranks;
+        }
+        (1..all).contains(&users)
+    }
+
+    /// Opens the RDMA devices, without the lock because that takes a while.
+    fn open_devices(&self, parts: &Parts, config: &AgentConfig) {
+        for (name, (is_up, device)) in &self.rdma {
+            let Some(mut verbs) = device.as_ref().map(|it| it.verbs.clone()) else { continue };
+            verbs.traffic_class = config.nics.traffic_class.or(verbs.traffic_class);
+            let is_due = parts.kv_network.lock().ports.get(name).is_some_and(|open| {
+                open.verbs_attempt
+                    .as_ref()
+                    .is_none_or(|(tried, at)| *tried != verbs || open.fabric.is_none() && at.elapsed() >= VERBS_RETRY)
+            });
+            if !is_due || !is_up {
+                continue;
+            }
+            let opened = rdma::open(&verbs, config.has_role(Role::Decode));
+            let mut state = parts.kv_network.lock();
+            let Some(open) = state.ports.get_mut(name) else { continue };
+            if open.verbs_attempt.is_none()
+                && let Err(cause) = &opened
+            {
+                let effect = if open.port.subnet.is_some() {
+                    "is probed only over UDP"
+                } else {
+                    "is not probed, as it has no IP address"
+                };
+                tracing::warn!(port = name, cause, "RDMA probes are not possible, so this port {effect}");
+            }
+            open.verbs_attempt = Some((verbs, Instant::now()));
+            open.port.has_verbs = opened.is_ok();
+            open.fabric = opened.ok();
+        }
+    }
+}

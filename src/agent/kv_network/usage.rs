@@ -1,0 +1,118 @@
+//! Reads what this host's TCP connections and RDMA ports have carried, and what its engines say that they have fetched.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::state::State;
+use crate::agent::engine::EngineReport;
+use crate::agent::parts::Parts;
+use crate::base::model::{NodeName, Role};
+use crate::cores::kv_network::carrier::{Channel, Detector};
+use crate::cores::kv_network::ports::{Port, rdma_ports};
+use crate::cores::kv_network::tcp::{Connection, Meter};
+use crate::cores::nics::Nic;
+use crate::io::config::AgentConfig;
+use crate::io::net::device::Interface;
+use crate::io::net::tcp_sockets;
+
+/// A connection that has sent this many segments between two readings shows the route of the KV caches.
+const BULK_SEGMENTS: u64 = 100;
+
+#[derive(Default)]
+pub(super) struct Usage {
+    meter: Meter,
+    detector: Detector,
+    /// The totals at the last reading.
+    peers: usize,
+    fetched_bytes: u64,
+    rdma_bytes: Vec<(Channel, u64)>,
+}
+
+impl Usage {
+    /// Blocks while the kernel lists its connections.
+    pub(super) fn read(&mut self, parts: &Parts, config: &AgentConfig, interfaces: &[Interface], nics: &[Nic]) {
+        let owners = peers_by_address(&parts.kv_network.lock());
+        if owners.is_empty() {
+            return;
+        }
+        let mut http_ports = Vec::from_iter(config.hosted_engines().iter().map(|engine| engine.entry.url.port()));
+        http_ports.extend(config.gateway.as_ref().map(|gateway| gateway.bind.port()));
+        let read = tcp_sockets::read(&|it| owners.contains_key(&it.remote.ip()) && it.may_carry_kv(&http_ports));
+        let mut state = parts.kv_network.lock();
+        state.socket_error = read.as_ref().err().map(ToString::to_string);
+        let mut connections = read.unwrap_or_default();
+        if connections.len() == tcp_sockets::MAX_CONNECTIONS {
+            parts.cores.metrics.dropped("kv_network");
+        }
+        self.meter.subtract_previous(&mut connections);
+        state.links.record_connections(&connections);
+
+        let interface_of =
+            |it: &Connection| Some(interfaces.iter().find(|own| own.subnet.address == it.local.ip())?.name.clone());
+        for (to, route) in &mut state.routes {
+            let mut own = connections.iter().filter(|it| it.remote.ip() == *to);
+            if own.clone().all(|it| it.local.ip() != route.1)
+                && let Some(bulk) = own.find(|it| it.counts.sent_segments >= BULK_SEGMENTS)
+                && let Some(interface) = interface_of(bulk)
+            {
+                *route = (interface, bulk.local.ip());
+            }
+        }
+        if config.has_role(Role::Decode)
+            && let Some(hosted) = parts.hosted.get()
+        {
+            let over_tcp = connections.iter().filter_map(|it| {
+                let peer = owners.get(&it.remote.ip())?.clone();
+                Some((
+                    Channel::Tcp { interface: interface_of(it)?, address: it.local.ip(), peer },
+                    it.counts.received_bytes,
+                ))
+            });
+            let received = over_tcp.chain(self.read_rdma(nics)).collect();
+            self.detector.lacks_rdma_counters = rdma_ports(nics).any(|nic| nic.rdma_received_bytes.is_none());
+            self.detector.has_faulty_link = state.callers.values().any(|caller| caller.request.has_faulty_link);
+            // The connections of a new peer bring their whole past, which only the engine's count can match.
+            let has_new_peers = std::mem::replace(&mut self.peers, state.callers.len()) < self.peers;
+            self.compare(&hosted.report(), received, has_new_peers);
+            state.carrier.clone_from(&self.detector.verdict);
+        }
+    }
+
+    /// The bytes that each RDMA port has received since the last reading.
+    fn read_rdma(&mut self, nics: &[Nic]) -> Vec<(Channel, u64)> {
+        let totals = nics.iter().filter_map(|nic| Some((Channel::Rdma(nic.name.clone()), nic.rdma_received_bytes?)));
+        let previous = std::mem::replace(&mut self.rdma_bytes, totals.collect());
+        let increase = |(channel, before): (Channel, u64)| {
+            let (_, total) = self.rdma_bytes.iter().find(|(known, _)| *known == channel)?;
+            Some((channel, total.checked_sub(before)?))
+        };
+        previous.into_iter().filter_map(increase).collect()
+    }
+
+    fn compare(&mut self, report: &EngineReport, received: Vec<(Channel, u64)>, has_new_peers: bool) {
+        let total = report.engines().map(|it| it.status.fetched_bytes).fold(0, u64::saturating_add);
+        let increase = total.saturating_sub(std::mem::replace(&mut self.fetched_bytes, total));
+        // An engine that counts its failed transfers counts their bytes too.
+        if total > 0 || report.engines().any(|it| it.status.transfer_failures.is_some()) {
+            self.detector.update(Some(increase), received);
+        } else if !has_new_peers && report.engines().any(|it| it.status.load.requests() > 0) {
+            self.detector.update(None, received);
+        }
+    }
+}
+
+/// Bridges such as `docker0` have the same address on every host, so an address of this host identifies a peer only if
+/// that runs here too.
+fn peers_by_address(state: &State) -> BTreeMap<IpAddr, NodeName> {
+    let mut owners = BTreeMap::new();
+    for (name, caller) in &state.callers {
+        let addresses = &caller.request.addresses;
+        let own = addresses.iter().filter(|it| *addresses == state.addresses || !state.addresses.contains(it));
+        owners.extend(own.map(|address| (*address, name.clone())));
+    }
+    for (name, ports) in &state.peers {
+        owners
+            .extend(ports.iter().filter_map(Port::address).filter(|it| !it.is_loopback()).map(|it| (it, name.clone())));
+    }
+    owners
+}

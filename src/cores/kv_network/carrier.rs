@@ -1,0 +1,138 @@
+//! Finds what carries a decode host's KV caches, by comparing the bytes that its engines report with those that its
+//! RDMA ports and its TCP connections to prefill hosts have received.
+//!
+//! An engine's metrics lag behind the kernel's counters, so all are compared as exponentially decaying sums.
+
+use std::net::IpAddr;
+
+use super::tcp::DECAY;
+use crate::base::model::NodeName;
+
+/// Fewer recent bytes prove nothing.
+const MIN_BYTES: f64 = 1_048_576.0;
+/// The same over RDMA and over TCP, for an engine that reports none. The first is above what probes send.
+const MIN_UNCOUNTED_BYTES: (f64, f64) = (256.0 * MIN_BYTES, 16.0 * MIN_BYTES);
+/// A port, an interface or a peer counts from this share of the bytes on.
+const MIN_SHARE: f64 = 0.02;
+/// A verdict that replaces another must hold for this many readings with traffic.
+const READINGS_TO_CHANGE: u32 = 3;
+
+/// What has carried the KV caches. If all is empty, they took shared memory, NVLink or something out of sight.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Carrier {
+    pub(crate) rdma: Vec<String>,
+    /// The interfaces, each with the address that the connections use.
+    pub(crate) tcp: Vec<(String, IpAddr)>,
+    /// The prefill hosts whose KV caches came over TCP.
+    pub(crate) tcp_peers: Vec<NodeName>,
+}
+
+/// A way by which bytes arrive.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Channel {
+    Rdma(String),
+    Tcp { interface: String, address: IpAddr, peer: NodeName },
+}
+
+impl Carrier {
+    fn kinds(&self) -> (bool, bool) {
+        (self.rdma.is_empty(), self.tcp.is_empty())
+    }
+
+    fn add(&mut self, channel: &Channel) {
+        match channel {
+            Channel::Rdma(port) if self.rdma.contains(port) => {}
+            Channel::Rdma(port) => self.rdma.insert(self.rdma.partition_point(|it| it < port), port.clone()),
+            Channel::Tcp { interface, address, peer } => {
+                self.tcp.retain(|(name, _)| name != interface);
+                self.tcp.insert(self.tcp.partition_point(|(it, _)| it < interface), (interface.clone(), *address));
+                if !self.tcp_peers.contains(peer) {
+                    self.tcp_peers.push(peer.clone());
+                }
+            }
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Detector {
+    fetched: f64,
+    /// One entry for each channel that has lately carried bytes.
+    received: Vec<(Channel, f64)>,
+    /// The readings in a row that have contradicted the verdict.
+    contradictions: u32,
+    /// The host has RDMA ports whose bytes cannot be read.
+    pub(crate) lacks_rdma_counters: bool,
+    /// Requests avoid a faulty link, so its lack of traffic does not show that the KV caches take another way.
+    pub(crate) has_faulty_link: bool,
+    pub(crate) verdict: Option<Carrier>,
+}
+
+impl Detector {
+    /// Takes the bytes since the last reading. `fetched` is `None` if the engines do not count theirs.
+    pub(crate) fn update(&mut self, fetched: Option<u64>, received: Vec<(Channel, u64)>) {
+        if self.has_faulty_link && self.verdict.is_some() {
+            return;
+        }
+        let is_first = self.fetched == 0.0;
+        self.fetched = self.fetched * DECAY + fetched.unwrap_or(0) as f64;
+        self.received.retain_mut(|(_, bytes)| {
+            *bytes *= DECAY;
+            *bytes >= 1.0
+        });
+        for (channel, bytes) in received {
+            match self.received.iter_mut().find(|(known, _)| *known == channel) {
+                Some((_, sum)) => *sum += bytes as f64,
+                None => self.received.push((channel, bytes as f64)),
+            }
+        }
+        let Some((over_rdma, over_tcp)) = self.kinds(fetched) else { return };
+        if is_first && fetched.is_some() && !over_tcp && !over_rdma {
+            // The first count covers the engine's whole past, of which only lasting connections keep a record.
+            self.fetched = f64::MIN_POSITIVE;
+            return;
+        }
+        let is_confirmed = self.verdict.as_ref().is_none_or(|known| known.kinds() == (!over_rdma, !over_tcp));
+        self.contradictions = if is_confirmed { 0 } else { self.contradictions + 1 };
+        if (1..READINGS_TO_CHANGE).contains(&self.contradictions) {
+            return;
+        }
+        // An RDMA port that carries nothing any more may be the one that is broken, so it stays.
+        let rdma = if over_rdma { self.verdict.take().unwrap_or_default().rdma } else { Vec::new() };
+        let mut carrier = Carrier { rdma, ..Carrier::default() };
+        for (is_tcp, carries) in [(false, over_rdma), (true, over_tcp)] {
+            let most = self.channels(is_tcp).map(|(_, bytes)| *bytes).fold(0.0, f64::max);
+            if carries {
+                self.channels(is_tcp)
+                    .filter(|(_, bytes)| *bytes >= most * MIN_SHARE)
+                    .for_each(|(it, _)| carrier.add(it));
+            }
+        }
+        self.verdict = Some(carrier);
+        self.contradictions = 0;
+    }
+
+    fn channels(&self, is_tcp: bool) -> impl Iterator<Item = &(Channel, f64)> {
+        self.received.iter().filter(move |(channel, _)| matches!(channel, Channel::Tcp { .. }) == is_tcp)
+    }
+
+    /// Whether RDMA carries KV caches, and whether TCP does. `None` if this reading shows nothing.
+    fn kinds(&self, fetched: Option<u64>) -> Option<(bool, bool)> {
+        let [rdma, tcp] = [false, true].map(|is_tcp| self.channels(is_tcp).map(|(_, bytes)| bytes).sum::<f64>());
+        match fetched {
+            None if self.lacks_rdma_counters => None,
+            // Without the engine's count, only a way that stands alone is the one.
+            None => match (rdma >= MIN_UNCOUNTED_BYTES.0, tcp >= MIN_UNCOUNTED_BYTES.1) {
+                (true, true) | (false, false) => None,
+                kinds => Some(kinds),
+            },
+            Some(bytes) if bytes == 0 || self.fetched < MIN_BYTES => None,
+            Some(_) => {
+                let (rdma, tcp) = (rdma / self.fetched, tcp / self.fetched);
+                // RDMA ports also carry collectives and storage, so a close match of the connections outweighs them.
+                let over_tcp = (0.8..=1.5).contains(&tcp) || tcp >= 0.1 && rdma < 0.95 && !self.lacks_rdma_counters;
+                Some((rdma >= 0.2 && !(over_tcp && tcp >= 0.8), over_tcp))
+            }
+        }
+    }
+}

@@ -1,0 +1,365 @@
+//! The links of a prefill host: which to probe next, and whose fault a bad one is.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use super::fault::{Cause, Fault};
+use super::loss::LossTrack;
+use super::ports::Port;
+use super::tcp::{Connection, Retransmissions};
+use super::train::{Ack, Train};
+use crate::base::core::Mono;
+use crate::base::model::NodeName;
+
+/// Further links are not probed.
+const MAX_LINKS: usize = 8_192;
+/// The most faulty links that are remembered after they have gone.
+const MAX_GONE: usize = 256;
+/// The interval between a link's trains if the budget allows it, and between its RDMA writes, in milliseconds.
+pub(crate) const TRAIN_INTERVAL_MS: u64 = 250;
+const WRITE_INTERVAL_MS: u64 = 500;
+/// If the budget is short, a link that may be turning bad gets this many turns for each turn of a healthy one.
+const SUSPECT_WEIGHT: u64 = 64;
+const FAULTY_WEIGHT: u64 = 8;
+/// This many failed RDMA writes in a row are a fault, and twice as many good ones end it.
+const WRITES_TO_FAIL: u32 = 3;
+/// After this many writes that could not be sent, the earlier results no longer count.
+const MAX_UNSENT_WRITES: u32 = 20;
+
+#[derive(Debug)]
+pub(crate) struct Link {
+    pub(crate) peer: NodeName,
+    pub(crate) own: Port,
+    pub(crate) theirs: Port,
+    pub(super) trains: LossTrack,
+    pub(super) writes: WriteTrack,
+    pub(super) retransmissions: Retransmissions,
+    next_train: u32,
+    probed_at: Mono,
+}
+
+/// The RDMA writes of one link. The transport resends lost packets, so these show only whether anything passes.
+#[derive(Debug, Default)]
+pub(super) struct WriteTrack {
+    /// The time of the quickest write; `None` until one has passed.
+    pub(super) shortest_us: Option<u32>,
+    pub(super) is_failing: bool,
+    /// The results in a row that contradict `is_failing`.
+    streak: u32,
+    /// The writes in a row that could not be sent.
+    unsent: u32,
+    is_in_flight: bool,
+    began_at: Mono,
+}
+
+impl Link {
+    pub(crate) fn key(&self) -> (&NodeName, &str, &str) {
+        (&self.peer, &self.own.name, &self.theirs.name)
+    }
+
+    pub(crate) fn fault(&self) -> Option<Fault> {
+        if self.trains.fault.is_none() && self.writes.shortest_us.is_some() && self.writes.is_failing {
+            return Some(Fault { cause: Cause::Rdma { udp_passes: self.trains.is_measured() }, loss: 1.0 });
+        }
+        self.trains.fault
+    }
+
+    pub(crate) fn is_measured(&self) -> bool {
+        self.trains.is_measured() || self.writes.shortest_us.is_some()
+    }
+
+    pub(crate) fn base_round_trip_us(&self) -> Option<u32> {
+        self.trains.base_round_trip_us().or(self.writes.shortest_us)
+    }
+
+    fn frame_bytes(&self) -> u16 {
+        self.own.frame_bytes.min(self.theirs.frame_bytes)
+    }
+
+    /// The link's next train; `None` if its ports have no addresses of one family.
+    pub(super) fn train(&self, id: u64) -> Option<Train> {
+        let (from, to, listener) = (self.own.address()?, self.theirs.address()?, self.theirs.listener?);
+        if from.is_ipv4() != to.is_ipv4() {
+            return None;
+        }
+        let to = SocketAddr::new(to, listener.udp_port);
+        Some(Train { link: id, number: self.next_train, to, token: listener.token, frame_bytes: self.frame_bytes() })
+    }
+
+    pub(super) fn has_verbs(&self) -> bool {
+        self.own.has_verbs && self.theirs.has_verbs
+    }
+
+    /// A verdict that no probe can revise would last for ever.
+    fn forget_unprobed(&mut self) {
+        if self.train(0).is_none() {
+            self.trains = LossTrack::default();
+        }
+        if !self.has_verbs() {
+            self.writes = WriteTrack::default();
+        }
+    }
+
+    fn weight(&self) -> u64 {
+        if self.fault().is_some() {
+            FAULTY_WEIGHT
+        } else if self.trains.has_recent_loss || self.writes.streak > 0 || self.retransmissions.excess().is_some() {
+            SUSPECT_WEIGHT
+        } else {
+            1
+        }
+    }
+}
+
+/// The result of an RDMA write.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Written {
+    Passed {
+        us: u32,
+    },
+    Failed,
+    /// One of the hosts could not take part, which says nothing about the network.
+    NotSent,
+}
+
+/// The probes of one link that are due.
+pub(crate) struct Turn {
+    pub(crate) link: u64,
+    pub(crate) train: Option<Train>,
+    /// Send an RDMA write, and report it to [`Links::record_write`].
+    pub(crate) writes: bool,
+}
+
+/// The smallest thing that a link's fault counts against.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// The ranks that use this host's port.
+    OwnRanks,
+    /// The ranks that use the peer's port.
+    TheirRanks,
+    /// The ranks at both ends, because no other link tells which port is at fault.
+    BothRanks,
+    /// All transfers between the two hosts.
+    Pair,
+}
+
+/// The links by their ids, which are never reused.
+#[derive(Debug, Default)]
+pub(crate) struct Links {
+    all: BTreeMap<u64, Link>,
+    next_id: u64,
+    /// The links that were faulty when they went, newest first. A restart of the peer's agent repairs nothing.
+    gone: Vec<Link>,
+}
+
+impl Links {
+    /// A random `first_id` keeps outsiders from forging acknowledgements.
+    pub(crate) fn new(first_id: u64) -> Self {
+        Self { next_id: first_id / 2, ..Self::default() }
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Link> + Clone {
+        self.all.values()
+    }
+
+    pub(crate) fn get(&self, id: u64) -> Option<&Link> {
+        self.all.get(&id)
+    }
+
+    /// Sets the links to a peer from its response to a request of `asked_at`. Returns the number beyond the limit.
+    pub(crate) fn update_peer(
+        &mut self,
+        now: Mono,
+        asked_at: Mono,
+        peer: &NodeName,
+        mut pairs: Vec<(&Port, &Port)>,
+    ) -> usize {
+        self.retain(&mut |link| {
+            if link.peer != *peer {
+                return true;
+            }
+            let is_same = |(own, theirs): &(&Port, &Port)| own.name == link.own.name && theirs.name == link.theirs.name;
+            let Some((own, theirs)) = pairs.iter().position(is_same).map(|at| pairs.remove(at)) else { return false };
+            if (own, theirs) == (&link.own, &link.theirs) {
+                link.trains.confirm(now, asked_at);
+                return true;
+            }
+            link.trains.excuse();
+            link.own.clone_from(own);
+            link.theirs.clone_from(theirs);
+            link.forget_unprobed();
+            true
+        });
+        let free = MAX_LINKS.saturating_sub(self.all.len());
+        for (own, theirs) in pairs.iter().copied().take(free) {
+            let mut link = Link {
+                peer: peer.clone(),
+                own: own.clone(),
+                theirs: theirs.clone(),
+                trains: LossTrack::default(),
+                writes: WriteTrack::default(),
+                retransmissions: Retransmissions::default(),
+                next_train: 0,
+                probed_at: now,
+            };
+            if let Some(at) = self.gone.iter().position(|old| old.key() == link.key()) {
+                let old = self.gone.remove(at);
+                link.trains.inherit(&old.trains);
+                link.writes = WriteTrack { is_in_flight: false, ..old.writes };
+                link.forget_unprobed();
+            }
+            self.all.insert(self.next_id, link);
+            self.next_id += 1;
+        }
+        pairs.len().saturating_sub(free)
+    }
+
+    pub(crate) fn retain_peers(&mut self, keep: &dyn Fn(&NodeName) -> bool) {
+        self.retain(&mut |link| keep(&link.peer));
+    }
+
+    fn retain(&mut self, keep: &mut dyn FnMut(&mut Link) -> bool) {
+        let unwanted =
+            Vec::from_iter(self.all.iter_mut().filter_map(|(id, link)| if keep(link) { None } else { Some(*id) }));
+        for link in unwanted.iter().filter_map(|id| self.all.remove(id)).filter(|link| link.fault().is_some()) {
+            self.gone.insert(0, link);
+            self.gone.truncate(MAX_GONE);
+        }
+    }
+
+    /// Counts the losses of some links up to `until`, although their peer has not confirmed them.
+    pub(crate) fn confirm(&mut self, now: Mono, until: Mono, is_meant: &dyn Fn(&Link) -> bool) {
+        self.all.values_mut().filter(|link| is_meant(link)).for_each(|link| link.trains.confirm(now, until));
+    }
+
+    /// The milliseconds between two turns. Spreading them evenly keeps one train from queueing behind another.
+    pub(crate) fn turn_interval_ms(&self, budget_per_s: u32) -> u64 {
+        TRAIN_INTERVAL_MS.div_ceil(self.all.len().max(1) as u64).max(1_000_u64.div_ceil(budget_per_s.max(1).into()))
+    }
+
+    /// Takes the link that has waited longest for its weight.
+    pub(crate) fn next_turn(&mut self, now: Mono) -> Option<Turn> {
+        // A timer's jitter must not cost a link its turn.
+        let due = self.all.iter().filter(|(_, link)| now.ms_since(link.probed_at) >= TRAIN_INTERVAL_MS * 9 / 10);
+        let (&id, link) = due.max_by_key(|(_, link)| now.ms_since(link.probed_at) * link.weight())?;
+        // One write at a time on each port bounds the timeouts that unreachable peers add to that port's counters.
+        let writes = link.has_verbs()
+            && now.ms_since(link.writes.began_at) >= WRITE_INTERVAL_MS
+            && !self.iter().any(|other| other.writes.is_in_flight && other.own.name == link.own.name);
+        let link = self.all.get_mut(&id)?;
+        let train = link.train(id);
+        link.trains.count_turn();
+        link.probed_at = now;
+        link.next_train = link.next_train.wrapping_add(1);
+        if writes {
+            link.writes.is_in_flight = true;
+            link.writes.began_at = now;
+        }
+        Some(Turn { link: id, train, writes })
+    }
+
+    pub(crate) fn record_sent(&mut self, now: Mono, train: &Train) {
+        if let Some(link) = self.all.get_mut(&train.link) {
+            link.trains.record_sent(now, train.number);
+        }
+    }
+
+    pub(crate) fn record_ack(&mut self, ack: &Ack) {
+        if let Some(link) = self.all.get_mut(&ack.link) {
+            link.trains.record_ack(ack);
+        }
+    }
+
+    pub(crate) fn record_write(&mut self, link: u64, written: Written) {
+        let Some(Link { writes, .. }) = self.all.get_mut(&link) else { return };
+        writes.is_in_flight = false;
+        writes.unsent = if matches!(written, Written::NotSent) { writes.unsent.saturating_add(1) } else { 0 };
+        if writes.unsent > MAX_UNSENT_WRITES {
+            writes.shortest_us = None;
+        }
+        let has_passed = match written {
+            Written::NotSent if writes.shortest_us.is_some() => return,
+            // Until a write has passed, any failure only shows that the link is not measured.
+            Written::NotSent | Written::Failed => false,
+            Written::Passed { us } => {
+                writes.is_failing &= writes.shortest_us.is_some();
+                writes.shortest_us = Some(writes.shortest_us.map_or(us, |known| known.min(us)));
+                true
+            }
+        };
+        writes.streak = if has_passed == writes.is_failing { writes.streak + 1 } else { 0 };
+        if writes.streak >= if has_passed { 2 * WRITES_TO_FAIL } else { WRITES_TO_FAIL } {
+            writes.is_failing = !has_passed;
+            writes.streak = 0;
+        }
+    }
+
+    /// Takes what this host's TCP connections have sent since their last reading.
+    pub(crate) fn record_connections(&mut self, connections: &[Connection]) {
+        for link in self.all.values_mut().filter(|link| !link.theirs.is_rdma) {
+            if link.fault().is_some() {
+                // The fault explains them, and they must not outlast it.
+                link.retransmissions = Retransmissions::default();
+                continue;
+            }
+            let own = connections.iter().filter(|it| Some(it.remote.ip()) == link.theirs.address());
+            link.retransmissions.add_reading(&mut own.map(|it| it.counts));
+        }
+    }
+
+    /// Drops the unanswered trains of a port whose sockets are about to close.
+    pub(crate) fn excuse_port(&mut self, port: &str) {
+        self.all.values_mut().filter(|link| link.own.name == port).for_each(|link| link.trains.excuse());
+    }
+
+    /// Whether all links of a port are free of loss, so that it may try other flows.
+    pub(crate) fn is_lossless(&self, port: &str) -> bool {
+        self.iter().all(|link| link.own.name != port || link.weight() == 1 && !link.trains.has_open_gaps())
+    }
+
+    /// Judges the trains that have ended. Returns the peers that have to confirm others.
+    pub(crate) fn settle(&mut self, now: Mono) -> Vec<NodeName> {
+        for link in self.all.values_mut() {
+            link.trains.settle(now, link.frame_bytes());
+        }
+        self.iter().filter(|link| link.trains.needs_confirmation(now)).map(|link| link.peer.clone()).collect()
+    }
+
+    /// What a bad link counts against.
+    pub(crate) fn scope(&self, link: &Link, is_bad: &dyn Fn(&Link) -> bool) -> Scope {
+        let from_port = self.iter().filter(|other| other.own.name == link.own.name);
+        if are_mostly_bad(&mut self.iter().filter(|other| other.peer == link.peer), is_bad) {
+            Scope::Pair
+        } else if are_mostly_bad(&mut from_port.clone(), is_bad) {
+            if link.own.spares_ranks { Scope::OwnRanks } else { Scope::Pair }
+        } else if !link.theirs.spares_ranks {
+            Scope::Pair
+        } else if link.own.spares_ranks && from_port.count() == 1 {
+            Scope::BothRanks
+        } else {
+            Scope::TheirRanks
+        }
+    }
+
+    /// This host's ports from which most links are bad.
+    pub(crate) fn faulty_ports(&self, is_bad: &dyn Fn(&Link) -> bool) -> Vec<&str> {
+        let mut ports = Vec::from_iter(self.iter().filter(|link| is_bad(link)).map(|link| link.own.name.as_str()));
+        ports.sort_unstable();
+        ports.dedup();
+        ports.retain(|port| are_mostly_bad(&mut self.iter().filter(|link| link.own.name == *port), is_bad));
+        ports
+    }
+}
+
+/// Whether at least two links are bad, and over two thirds of those that are measured.
+fn are_mostly_bad(links: &mut dyn Iterator<Item = &Link>, is_bad: &dyn Fn(&Link) -> bool) -> bool {
+    let (mut bad, mut good) = (0, 0);
+    for link in links {
+        if is_bad(link) {
+            bad += 1;
+        } else if link.is_measured() {
+            good += 1;
+        }
+    }
+    bad >= 2 && bad > 2 * good
+}

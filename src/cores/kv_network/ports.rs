@@ -1,0 +1,130 @@
+//! Chooses the ports that carry a host's KV caches, and pairs those of two hosts.
+
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use super::carrier::Carrier;
+use crate::cores::nics::Nic;
+
+/// The most ports of one host that are probed.
+pub(crate) const MAX_PORTS: usize = 64;
+
+/// An address, and the length of its network's prefix.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Subnet {
+    pub(crate) address: IpAddr,
+    pub(crate) prefix: u8,
+}
+
+impl Subnet {
+    pub(crate) fn contains(self, other: IpAddr) -> bool {
+        let equal_bits = match (self.address, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
+            _ => return false,
+        };
+        equal_bits >= self.prefix.into()
+    }
+}
+
+/// An RDMA port or a network interface, as its agent describes it to others. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Port {
+    pub(crate) name: String,
+    pub(crate) is_rdma: bool,
+    pub(crate) subnet: Option<Subnet>,
+    /// The size of a full IP packet of a KV transfer.
+    pub(crate) frame_bytes: u16,
+    /// The port can send and receive RDMA probes.
+    pub(crate) has_verbs: bool,
+    /// Some ranks of the host's engines do not use this port.
+    pub(crate) spares_ranks: bool,
+    pub(crate) listener: Option<Listener>,
+}
+
+/// Where a port receives trains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Listener {
+    pub(crate) udp_port: u16,
+    pub(crate) token: u64,
+    /// The packets that the host itself has dropped.
+    pub(crate) overflows: u64,
+}
+
+impl Port {
+    pub(crate) fn address(&self) -> Option<IpAddr> {
+        self.subnet.map(|subnet| subnet.address)
+    }
+}
+
+/// How a host's ports were chosen, from the best evidence to the weakest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Basis {
+    Configured,
+    Observed,
+    RdmaPorts,
+    Rails,
+    OnlyInterface,
+    #[default]
+    Unknown,
+}
+
+/// What is known about a host's ports. All lists have names.
+#[derive(Default)]
+pub(crate) struct Clues<'a> {
+    pub(crate) configured: &'a [String],
+    pub(crate) carrier: Option<&'a Carrier>,
+    pub(crate) nics: &'a [Nic],
+    /// The interfaces of the configured rails.
+    pub(crate) rails: &'a [String],
+    /// All interfaces that have an address, without loopback.
+    pub(crate) interfaces: &'a [String],
+}
+
+/// The RDMA ports that are meant to be up. If some are near the GPUs, the others serve storage or management.
+pub(crate) fn rdma_ports(nics: &[Nic]) -> impl Iterator<Item = &Nic> {
+    let has_topology = nics.iter().any(|nic| !nic.gpus.is_empty());
+    let in_use = nics.iter().filter(|nic| nic.rdma_layer.is_some() && (nic.is_up || nic.fault.is_some()));
+    in_use.filter(move |nic| !has_topology || !nic.gpus.is_empty())
+}
+
+pub(crate) fn choose(clues: &Clues<'_>) -> (Basis, Vec<String>) {
+    let observed = clues.carrier.map(|carrier| {
+        let is_near = |nic: &&Nic| !nic.gpus.is_empty();
+        let near = Vec::from_iter(rdma_ports(clues.nics).filter(is_near).map(|nic| nic.name.clone()));
+        // A port's counters cannot tell KV caches from storage traffic, and some ranks may have fetched nothing yet.
+        let rdma = if near.iter().any(|name| carrier.rdma.contains(name)) { near } else { carrier.rdma.clone() };
+        rdma.into_iter().chain(carrier.tcp.iter().map(|(interface, _)| interface.clone())).collect()
+    });
+    let options = [
+        (Basis::Configured, clues.configured.to_vec()),
+        (Basis::Observed, observed.unwrap_or_default()),
+        (Basis::RdmaPorts, rdma_ports(clues.nics).map(|nic| nic.name.clone()).collect()),
+        (Basis::Rails, clues.rails.to_vec()),
+        (Basis::OnlyInterface, if clues.interfaces.len() == 1 { clues.interfaces.to_vec() } else { Vec::new() }),
+    ];
+    options.into_iter().find(|(_, ports)| !ports.is_empty()).unwrap_or_default()
+}
+
+/// Gives each port of either host one partner, so two hosts with eight rails have eight links.
+pub(crate) fn pair<'a>(own: &[&'a Port], theirs: &[&'a Port]) -> Vec<(&'a Port, &'a Port)> {
+    let of_theirs = theirs.iter().enumerate().filter_map(|(at, port)| Some((partner(port, at, own)?, *port)));
+    let mut pairs = Vec::from_iter(of_theirs);
+    for (at, port) in own.iter().enumerate() {
+        if pairs.iter().all(|(paired, _)| paired.name != port.name) {
+            pairs.extend(partner(port, at, theirs).map(|other| (*port, other)));
+        }
+    }
+    pairs
+}
+
+/// Fabrics often join only the ports of one rail. Those share a subnet, or else a name or a position.
+fn partner<'a>(port: &Port, position: usize, others: &[&'a Port]) -> Option<&'a Port> {
+    let is_near = |other: &&Port| port.subnet.zip(other.address()).is_some_and(|(own, other)| own.contains(other));
+    let near = Vec::from_iter(others.iter().copied().filter(is_near));
+    let candidates = if near.is_empty() { others } else { &near };
+    let by_position = candidates.get(position.checked_rem(candidates.len())?);
+    candidates.iter().find(|other| other.name == port.name).or(by_position).copied()
+}

@@ -1,0 +1,193 @@
+//! Puts what a host knows about its KV network into words.
+
+use std::collections::BTreeSet;
+
+use super::carrier::Carrier;
+use super::links::{Link, Links};
+use super::ports::{Basis, rdma_ports};
+use crate::base::model::NodeName;
+use crate::cores::console::names;
+use crate::cores::nics::Nic;
+use crate::cores::routing::{Diagnosis, Topic};
+
+/// The most links of one host that are named.
+const MAX_NAMED: usize = 16;
+
+/// What a host has found out about its own ports.
+pub(crate) struct HostView<'a> {
+    pub(crate) node: &'a NodeName,
+    pub(crate) basis: Basis,
+    pub(crate) ports: &'a [String],
+    pub(crate) carrier: Option<&'a Carrier>,
+    pub(crate) nics: &'a [Nic],
+    /// Why the host's TCP connections cannot be read.
+    pub(crate) socket_error: Option<&'a str>,
+}
+
+pub(crate) fn unmeasured(what: String) -> Diagnosis {
+    Diagnosis::new(Topic::Unmeasured, format!("not measured: {what}"))
+}
+
+impl HostView<'_> {
+    /// What carries a decode host's KV caches, and which of its ports are probed.
+    pub(crate) fn summary(&self) -> String {
+        let why = match self.basis {
+            Basis::Observed => return self.carrier_text(),
+            Basis::Unknown => return format!("not measured; {}", self.carrier_text()),
+            Basis::Configured => "as configured",
+            Basis::RdmaPorts => "its RDMA ports",
+            Basis::Rails => "its rails",
+            Basis::OnlyInterface => "its only interface",
+        };
+        format!("{} ({why}); {}", names(self.ports), self.carrier_text())
+    }
+
+    fn carrier_text(&self) -> String {
+        let over = |how: &str, ports: String| if ports.is_empty() { None } else { Some(format!("{how} on {ports}")) };
+        let ways = self.carrier.map(|it| [over("RDMA", names(&it.rdma)), over("TCP", tcp_interfaces(it))]);
+        let ways = Vec::from_iter(ways.into_iter().flatten().flatten());
+        if !ways.is_empty() {
+            format!("KV arrives over {}", ways.join(" and over "))
+        } else if let Some(error) = self.socket_error {
+            format!("its TCP connections cannot be read: {error}")
+        } else if self.carrier.is_none() {
+            "no KV transfer has been seen yet".to_owned()
+        } else if rdma_ports(self.nics).any(|nic| nic.rdma_received_bytes.is_none()) {
+            "KV does not arrive over TCP, and the RDMA counters cannot be read".to_owned()
+        } else {
+            "KV is seen on neither TCP nor RDMA, as with shared memory, NVLink or another network namespace".to_owned()
+        }
+    }
+
+    pub(crate) fn diagnosis(&self) -> Option<Diagnosis> {
+        let node = self.node;
+        if self.basis == Basis::Unknown {
+            let found = unmeasured(format!("the KV network of {node}")).with_evidence(self.carrier_text());
+            return Some(found.with_advice("if KV caches cross a network, name its devices with --kv-interface"));
+        }
+        let carrier = self.carrier.filter(|carrier| !carrier.tcp.is_empty())?;
+        let is_intended = self.basis == Basis::Configured && carrier.tcp.iter().all(|(it, _)| self.ports.contains(it));
+        let unused = match rdma_ports(self.nics).filter(|nic| nic.is_up).count() {
+            _ if is_intended => return None,
+            0 if self.basis != Basis::Configured || self.ports.is_empty() => return None,
+            0 => format!("its KV interface is {}", names(self.ports)),
+            1 => "it has an active RDMA port".to_owned(),
+            count => format!("it has {count} active RDMA ports"),
+        };
+        let from = if carrier.rdma.is_empty() { String::new() } else { format!(" from {}", names(&carrier.tcp_peers)) };
+        let interfaces = tcp_interfaces(carrier);
+        let line = format!("{node} moves its KV{from} over TCP on {interfaces}, though {unused}");
+        let advice = "check /dev/infiniband, UCX_TLS and UCX_NET_DEVICES of the engines at both ends; \
+                      if TCP is intended, name its device with --kv-interface";
+        Some(Diagnosis::new(Topic::KvNetwork, line).with_advice(advice).blaming([node]))
+    }
+}
+
+fn tcp_interfaces(carrier: &Carrier) -> String {
+    names(carrier.tcp.iter().map(|(interface, _)| interface))
+}
+
+impl Link {
+    fn ends(&self) -> String {
+        format!("from {} to {}", self.own.name, self.theirs.name)
+    }
+
+    /// Why the link is not measured, or only in part, and what would change that.
+    fn gap(&self) -> Option<(&'static str, String)> {
+        if self.writes.is_failing && self.writes.shortest_us.is_none() {
+            Some((
+                "no RDMA connection works",
+                "check RDMA between these ports, for example with ib_write_bw".to_owned(),
+            ))
+        } else if self.is_measured() {
+            None
+        } else if self.trains.has_answered && self.trains.has_expired() {
+            Some((
+                "probes cannot be sent, or their receiver is overloaded",
+                "check both agents' logs and CPU time".to_owned(),
+            ))
+        } else if let Some(train) = self.train(0) {
+            let advice = format!("check that these ports are connected, and allow UDP port {}", train.to.port());
+            if self.trains.is_unanswered() { Some(("no probe has ever been answered", advice)) } else { None }
+        } else if self.has_verbs() {
+            None
+        } else {
+            Some((
+                "neither UDP nor RDMA probes are possible",
+                "see both agents' logs, or name other devices with --kv-interface".to_owned(),
+            ))
+        }
+    }
+}
+
+impl Links {
+    /// How a prefill host's links are probed.
+    pub(crate) fn summary(&self) -> String {
+        let measured = self.iter().filter(|link| link.is_measured());
+        let ports = names(BTreeSet::from_iter(measured.clone().map(|link| &link.own.name)));
+        if ports.is_empty() {
+            return "not measured".to_owned();
+        }
+        let mut text = format!("probes {} of {} links from {ports}", measured.clone().count(), self.iter().count());
+        if measured.clone().any(|link| link.own.is_rdma) {
+            let over_rdma = measured.clone().filter(|link| link.writes.shortest_us.is_some()).count();
+            text += &format!(", {over_rdma} of them over RDMA");
+        }
+        let counts = measured.filter(|link| link.trains.is_measured()).map(|link| link.trains.counts());
+        if let Some((lost, sent)) = counts.reduce(|sum, it| (sum.0 + it.0, sum.1 + it.1)) {
+            text += &format!("; {lost} of the last {sent} packets were lost");
+        }
+        text
+    }
+
+    /// The faults of the links of `node`, and then what is not measured.
+    pub(crate) fn diagnoses(&self, node: &NodeName) -> Vec<Diagnosis> {
+        let own_ports = self.faulty_ports(&|link| link.fault().is_some());
+        let mut all = Vec::<Diagnosis>::new();
+        for link in self.iter() {
+            let is_local = own_ports.contains(&link.own.name.as_str());
+            // Each pair of hosts, or each port of this one, is named once.
+            let is_known = |new: &Diagnosis| {
+                all.iter().any(|it| {
+                    it.parts == new.parts && it.topic == new.topic && (!is_local || it.evidence == new.evidence)
+                })
+            };
+            if all.len() < MAX_NAMED
+                && let Some(found) = diagnose(node, link, is_local)
+                && !is_known(&found)
+            {
+                all.push(found);
+            }
+        }
+        let mut gaps = self.iter().filter_map(|link| Some((link, link.gap()?)));
+        let peers = names(BTreeSet::from_iter(gaps.clone().map(|(link, _)| &link.peer)));
+        if let Some((link, (why, advice))) = gaps.next() {
+            let found = unmeasured(format!("the KV network from {node} to {peers}"));
+            all.push(found.with_evidence(format!("{}, {why}", link.ends())).with_advice(advice));
+        }
+        all
+    }
+}
+
+fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
+    let peer = &link.peer;
+    let Some(fault) = link.fault() else {
+        // TCP also resends what a full queue drops. So this is only shown, and only for a link that seems idle.
+        let share = link.retransmissions.excess()?;
+        if link.trains.is_busy() {
+            return None;
+        }
+        let line = format!("{node} resends {:.1} % of its TCP segments to {peer}", share * 100.0);
+        let found =
+            Diagnosis::new(Topic::Hint, line).with_evidence(format!("probes {} have found no fault", link.ends()));
+        return Some(found.with_advice("check the switch ports' drop counters").blaming([node, peer]));
+    };
+    let (line, evidence) = match is_local {
+        true => (format!("the KV network from {node} {fault}"), format!("probes from {} to most hosts", link.own.name)),
+        false => (format!("the KV network from {node} to {peer} {fault}"), format!("probes {}", link.ends())),
+    };
+    let alert = if fault.is_severe() { "SeamPathQuarantined" } else { "SeamPathGray" };
+    let found =
+        Diagnosis::new(Topic::KvNetwork, line).with_evidence(evidence).with_advice(fault.advice()).with_alert(alert);
+    Some(if is_local { found.blaming([node]) } else { found.blaming([node, peer]) })
+}

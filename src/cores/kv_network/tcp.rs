@@ -1,0 +1,79 @@
+//! The TCP connections between this host and other members, and what they have carried between two readings.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+/// Below this port are system services, such as SSH and Lustre.
+const FIRST_USER_PORT: u16 = 1_024;
+const NFS_PORT: u16 = 2_049;
+/// Retransmissions are reported from this share of at least this many recent segments on.
+const MAX_RESENT: (f64, f64) = (0.01, 2_000.0);
+/// The weight that a sum keeps from one reading to the next.
+pub(super) const DECAY: f64 = 0.875;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Counts {
+    pub(crate) received_bytes: u64,
+    /// The segments with data, also those that were resent.
+    pub(crate) sent_segments: u64,
+    pub(crate) resent_segments: u64,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Connection {
+    /// The kernel's unique number of the socket.
+    pub(crate) cookie: u64,
+    pub(crate) local: SocketAddr,
+    pub(crate) remote: SocketAddr,
+    pub(crate) counts: Counts,
+}
+
+impl Connection {
+    /// A socket does not show its process without privileges, so only those of known services are ruled out.
+    pub(crate) fn may_carry_kv(&self, http_ports: &[u16]) -> bool {
+        let is_service = |port: u16| port < FIRST_USER_PORT || port == NFS_PORT || http_ports.contains(&port);
+        !is_service(self.local.port()) && !is_service(self.remote.port())
+    }
+}
+
+/// The counts of each socket at the last reading.
+#[derive(Default)]
+pub(crate) struct Meter(BTreeMap<u64, Counts>);
+
+impl Meter {
+    /// Replaces each connection's totals with their increase. A new connection keeps its totals.
+    pub(crate) fn subtract_previous(&mut self, connections: &mut [Connection]) {
+        let previous = std::mem::take(&mut self.0);
+        for Connection { cookie, counts, .. } in connections {
+            self.0.insert(*cookie, *counts);
+            let before = previous.get(cookie).copied().unwrap_or_default();
+            counts.received_bytes = counts.received_bytes.saturating_sub(before.received_bytes);
+            counts.sent_segments = counts.sent_segments.saturating_sub(before.sent_segments);
+            counts.resent_segments = counts.resent_segments.saturating_sub(before.resent_segments);
+        }
+    }
+}
+
+/// The recent segments of one link, as exponentially decaying sums.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Retransmissions {
+    sent: f64,
+    resent: f64,
+}
+
+impl Retransmissions {
+    pub(super) fn add_reading(&mut self, increases: &mut dyn Iterator<Item = Counts>) {
+        self.sent *= DECAY;
+        self.resent *= DECAY;
+        for counts in increases {
+            self.sent += counts.sent_segments as f64;
+            self.resent += counts.resent_segments as f64;
+        }
+    }
+
+    /// The share that was resent, if it is too high.
+    pub(super) fn excess(self) -> Option<f64> {
+        let (share, least) = MAX_RESENT;
+        if self.sent >= least && self.resent >= self.sent * share { Some(self.resent / self.sent) } else { None }
+    }
+}

@@ -1,0 +1,110 @@
+//! What carries the KV caches, and which ports are probed.
+
+use super::super::carrier::{Carrier, Channel, Detector};
+use super::super::ports::{Basis, Clues, choose, pair};
+use super::super::report::HostView;
+use super::*;
+use crate::cores::nics::Nic;
+
+/// Takes some readings of megabytes: those that the engine reports, and those over RDMA and over TCP.
+fn read(detector: &mut Detector, times: u32, (fetched, rdma, tcp): (Option<u64>, u64, u64)) -> Option<(usize, usize)> {
+    let over_tcp = Channel::Tcp { interface: "eth0".to_owned(), address: [10, 0, 0, 1].into(), peer: name("p0") };
+    let received = vec![(Channel::Rdma("mlx5_0".to_owned()), rdma << 20), (over_tcp, tcp << 20)];
+    (0..times).for_each(|_| detector.update(fetched.map(|mb| mb << 20), received.clone()));
+    detector.verdict.as_ref().map(|it| (it.rdma.len(), it.tcp.len()))
+}
+
+fn rdma(count: u16) -> Vec<Nic> {
+    let nic = |number| Nic {
+        name: format!("mlx5_{number}"),
+        rdma_layer: Some("Ethernet".to_owned()),
+        is_up: true,
+        gpus: vec![number],
+        ..Nic::default()
+    };
+    (0..count).map(nic).collect()
+}
+
+#[test]
+fn the_carrier_is_what_matches_the_engines_bytes() {
+    for (megabytes, expected, why) in [
+        ((Some(100), 102, 1), Some((1, 0)), "a side channel is no fallback"),
+        ((Some(100), 0, 100), Some((0, 1)), "TCP"),
+        ((Some(100), 900, 100), Some((0, 1)), "collectives fill the RDMA port"),
+        ((Some(100), 102, 500), Some((1, 0)), "a file is copied"),
+        ((Some(100), 75, 25), Some((1, 1)), "one prefill host has fallen back"),
+        ((Some(100), 0, 0), Some((0, 0)), "shared memory"),
+        ((Some(0), 0, 500), None, "the engine fetches nothing"),
+        ((None, 0, 100), Some((0, 1)), "the engine does not count"),
+        ((None, 900, 100), None, "either may carry the KV of such an engine"),
+        ((None, 0, 1), None, "too little for such an engine"),
+    ] {
+        assert_eq!(read(&mut Detector::default(), 3, megabytes), expected, "{why}");
+    }
+}
+
+#[test]
+fn a_verdict_outlasts_idleness_and_follows_a_fallback() {
+    let mut detector = Detector::default();
+    assert_eq!(read(&mut detector, 1, (Some(90_000), 0, 0)), None, "the engine is older than the agent");
+    assert_eq!(read(&mut detector, 1, (Some(100), 100, 0)), Some((1, 0)));
+    assert_eq!(read(&mut detector, 500, (Some(0), 0, 0)), Some((1, 0)));
+    assert_eq!(read(&mut detector, 2, (Some(100), 0, 100)), Some((1, 0)));
+    assert_eq!(read(&mut detector, 1, (Some(100), 0, 100)), Some((0, 1)));
+}
+
+#[test]
+fn hidden_counters_and_avoided_links_prove_nothing() {
+    let blind = || {
+        let mut detector = Detector::default();
+        detector.lacks_rdma_counters = true;
+        detector
+    };
+    let verdicts = [(None, 0, 100), (Some(100), 0, 20), (Some(100), 0, 100)].map(|it| read(&mut blind(), 3, it));
+    assert_eq!(verdicts, [None, Some((0, 0)), Some((0, 1))]);
+    let mut detector = Detector::default();
+    read(&mut detector, 1, (Some(100), 75, 25));
+    detector.has_faulty_link = true;
+    assert_eq!(read(&mut detector, 100, (Some(100), 100, 0)), Some((1, 1)));
+}
+
+#[test]
+fn the_best_clue_chooses_the_ports_and_a_fallback_is_named() {
+    let list = |names: &str| Vec::from_iter(names.split_whitespace().map(str::to_owned));
+    let tcp = Carrier { tcp: vec![("eth0".to_owned(), [10, 0, 0, 1].into())], ..Carrier::default() };
+    let mut nics = rdma(3);
+    nics[2].gpus.clear();
+    let fallback = "d0 moves its KV over TCP on eth0, though it has 2 active RDMA ports";
+    for (configured, carrier, nics, interfaces, expected) in [
+        ("eth0", Some(&tcp), &nics[..], "eth0 kv0", (Basis::Configured, "eth0", "")),
+        ("", Some(&tcp), &nics, "eth0 kv0", (Basis::Observed, "eth0", fallback)),
+        ("", Some(&tcp), &[], "eth0 kv0", (Basis::Observed, "eth0", "")),
+        ("", None, &nics, "eth0", (Basis::RdmaPorts, "mlx5_0 mlx5_1", "")),
+        ("", None, &[], "eth0", (Basis::OnlyInterface, "eth0", "")),
+        ("", None, &[], "eth0 kv0", (Basis::Unknown, "", "not measured: the KV network of d0")),
+    ] {
+        let (basis, ports) =
+            choose(&Clues { configured: &list(configured), carrier, nics, rails: &[], interfaces: &list(interfaces) });
+        let found = HostView { node: &name("d0"), basis, ports: &ports, carrier, nics, socket_error: None }.diagnosis();
+        assert_eq!((basis, &*ports.join(" "), &*found.unwrap_or_default().line), expected);
+    }
+}
+
+#[test]
+fn ports_pair_by_subnet_then_by_name_and_none_is_left_out() {
+    let named = |name: &str, rail| Port { name: name.to_owned(), ..port(rail, 1) };
+    let own = [named("a", 0), named("b", 1)];
+    for (theirs, expected) in [
+        (vec![named("a", 1), named("b", 0)], "ba ab"),
+        (vec![named("b", 7), named("a", 8)], "bb aa"),
+        (vec![named("x", 7), named("y", 8)], "ax by"),
+        (vec![named("x", 7)], "ax bx"),
+        (vec![], ""),
+    ] {
+        let pairs = pair(&own.each_ref(), &Vec::from_iter(&theirs));
+        assert_eq!(
+            Vec::from_iter(pairs.iter().map(|(own, theirs)| format!("{}{}", own.name, theirs.name))).join(" "),
+            expected
+        );
+    }
+}

@@ -1,0 +1,39 @@
+//! The layout of a train: two packets on each of 16 flows, of which a quarter fill a whole frame.
+
+use std::net::SocketAddr;
+
+/// Sixteen source ports meet one bad ECMP member in four with a probability of 99 %.
+pub(crate) const FLOWS: u8 = 16;
+/// Packet N takes flow N modulo [`FLOWS`].
+pub(crate) const PACKETS: u8 = 2 * FLOWS;
+/// Only the first packets are timed, because the later ones queue behind their own train.
+pub(crate) const TIMED_PACKETS: u8 = 4;
+
+/// A train to send.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Train {
+    pub(crate) link: u64,
+    pub(crate) number: u32,
+    pub(crate) to: SocketAddr,
+    pub(crate) token: u64,
+    /// The size of its large IP packets.
+    pub(crate) frame_bytes: u16,
+}
+
+/// The acknowledgement of one packet.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ack {
+    pub(crate) link: u64,
+    pub(crate) train: u32,
+    pub(crate) packet: u8,
+    pub(crate) round_trip_us: Option<u32>,
+}
+
+/// A bit for each large packet of a train. The even and the odd flows take turns.
+pub(super) fn large_packets(train: u32) -> u32 {
+    0x5555_0000 << (train % 2)
+}
+
+pub(crate) fn is_large(train: u32, packet: u8) -> bool {
+    large_packets(train) & 1 << packet != 0
+}

@@ -1,0 +1,54 @@
+//! The rate of network devices, and of bonds of them.
+//!
+//! The RDMA port of a bond has the bond's state but the rate of its first member, so only the members show a lost link.
+
+use std::path::Path;
+
+use crate::cores::nics::Reading;
+use crate::io::transport::verbs::sysfs::text;
+
+pub(super) struct Bond {
+    pub(super) name: String,
+    pub(super) members: Vec<String>,
+    /// The rates of the members that are up.
+    rates: Vec<f64>,
+    is_active_backup: bool,
+}
+
+impl Bond {
+    /// The bond that the network device in `folder` is a member of. `net` has all network devices.
+    pub(super) fn of(net: &Path, folder: &Path) -> Option<Self> {
+        let master = folder.join("master");
+        let members = Vec::from_iter(text(&master.join("bonding/slaves"))?.split_whitespace().map(str::to_owned));
+        let up = members.iter().map(|name| net.join(name)).filter(|member| is_up(member));
+        Some(Self {
+            name: master.read_link().ok()?.file_name()?.to_str()?.to_owned(),
+            rates: up.filter_map(|member| network_gbps(&member)).collect(),
+            is_active_backup: text(&master.join("bonding/mode")).is_some_and(|mode| mode.starts_with("active-backup")),
+            members,
+        })
+    }
+
+    /// Gives the bond's port the rate of its members.
+    pub(super) fn apply(&self, port: &mut Reading) {
+        let Some(fastest) = self.rates.iter().copied().reduce(f64::max) else { return };
+        if self.is_active_backup {
+            port.gbps = Some(fastest);
+            return;
+        }
+        // While all members are up, the port's own rate is that of one of them, and may be the lower figure.
+        let limit = if self.rates.len() == self.members.len() { port.gbps.unwrap_or(fastest) } else { fastest };
+        port.gbps = Some(self.rates.iter().map(|rate| rate.min(limit)).sum());
+        port.bonded_gbps = Some(fastest * self.members.len() as f64);
+    }
+}
+
+pub(super) fn is_up(folder: &Path) -> bool {
+    text(&folder.join("operstate")).is_some_and(|state| state == "up")
+}
+
+/// `speed` is in Mb/s. Where it is unknown, it is -1, the same as an unsigned number, or unreadable.
+pub(super) fn network_gbps(folder: &Path) -> Option<f64> {
+    let mbps: i32 = text(&folder.join("speed"))?.parse().ok()?;
+    if mbps > 0 && mbps != 0xffff { Some(f64::from(mbps) / 1e3) } else { None }
+}
