@@ -78,6 +78,12 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub use crate::tools::doctor::engine::examine_all as examine_engines;
 
+    #[cfg(feature = "agent")]
+    pub mod demo {
+        pub use crate::tools::demo::noise::Noise;
+        pub use crate::tools::demo::run::{Audience, start, summary};
+    }
+
     pub mod engines {
         pub use crate::engines::*;
     }

@@ -29,11 +29,11 @@ const LEASE_TIMEOUT_MS: u64 = 250;
 const LEASE_ROUNDS: u32 = 8;
 const LOAD_INTERVAL_MS: u64 = 100;
 
-pub(crate) fn health(config: &Config) -> health::Settings {
+pub(crate) fn health(config: &AgentConfig) -> health::Settings {
     health::Settings {
         profile: config.policy.profile,
         thresholds: config.policy.thresholds.clone(),
-        max_late_ms: MAX_LATE_MS,
+        max_late_ms: MAX_LATE_MS * config.time_factor,
         max_paths: MAX_PATHS,
         canary_bytes: config.probe.bulk.max(MIN_CANARY_BYTES),
     }
@@ -82,7 +82,7 @@ pub(crate) fn policy(config: &AgentConfig) -> policy::Settings {
             (Mover::Seam, None) | (Mover::Engine, _) => u64::MAX / 2,
         },
         lease_ttl_ms: millis(config.transfer.lease_ttl),
-        lease_timeout_ms: LEASE_TIMEOUT_MS,
+        lease_timeout_ms: LEASE_TIMEOUT_MS * config.time_factor as u64,
         lease_rounds: LEASE_ROUNDS,
         transfer_budget_ms: millis(config.transfer.budget),
         transfer_attempts: config.transfer.attempts,
@@ -139,7 +139,7 @@ mod tests {
         for (bulk, canary_bytes) in [(0, 2 << 20), (4096, 2 << 20), (8 << 20, 8 << 20), (16 << 20, 16 << 20)] {
             config.probe.bulk = bulk;
             config.probe.payload = 1 << 20;
-            assert_eq!(health(&config).canary_bytes, canary_bytes, "{bulk}");
+            assert_eq!(health(&config.clone().into()).canary_bytes, canary_bytes, "{bulk}");
         }
         config.probe.bulk = 0;
         assert_eq!(probe(&config, 0).bulk_bytes, 0, "no bulk probes are scheduled");

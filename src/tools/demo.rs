@@ -18,12 +18,14 @@ mod gateway;
 mod host;
 mod input;
 mod machine;
+pub(crate) mod noise;
 mod plan;
 mod progress;
 mod report;
-mod run;
+pub(crate) mod run;
 mod show;
 mod source;
+mod story;
 mod summary;
 mod watch;
 

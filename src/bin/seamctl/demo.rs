@@ -7,8 +7,9 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use clap::Args;
-use seam::demo::{DECODE, DemoError, Options, PREFILL, Progress, REQUESTS, Run, SPEEDUP};
+use seam::demo::{DECODE, DemoError, Options, PREFILL, Progress, REQUESTS, SPEEDUP};
 use seam::trace::KvModel;
+use seam::unstable::demo::{Audience, Noise, start, summary};
 
 use crate::exit::{Failure, print};
 use crate::number::{integer, number};
@@ -46,18 +47,17 @@ pub(crate) struct Demo {
     /// The model that determines the KV bytes per token.
     #[arg(long, value_name = "NAME", default_value_t = Options::default().model)]
     model: KvModel,
-    /// Requests to send, 1 to 100000; fewer if the trace has fewer.
+    /// Requests to send, 1 to 100000; fewer if the trace has fewer [default: 500, or fewer on a slow machine].
     #[arg(
         long,
         value_name = "N",
-        default_value_t = Options::default().requests,
         allow_negative_numbers = true,
         value_parser = integer(REQUESTS)
     )]
-    requests: usize,
-    /// Playback speed relative to the trace, 0.1 to 10000.
-    #[arg(long, value_name = "X", default_value_t = Options::default().speedup, allow_negative_numbers = true, value_parser = number(SPEEDUP))]
-    speedup: f64,
+    requests: Option<usize>,
+    /// Playback speed relative to the trace, 0.1 to 10000 [default: 20, or less on a slow machine].
+    #[arg(long, value_name = "X", allow_negative_numbers = true, value_parser = number(SPEEDUP))]
+    speedup: Option<f64>,
     /// The random seed.
     #[arg(
         long,
@@ -88,18 +88,21 @@ impl Demo {
         if self.gateway {
             return gateway::run(gateway::Options { seed: self.seed, keep: self.keep, json: self.json }, &stop).await;
         }
+        let noise = Noise::measure().await;
+        let requests = if self.speedup.is_some() { Options::default().requests } else { noise.requests() };
         let options = Options {
             prefill: self.prefill,
             decode: self.decode,
             trace: self.trace,
             model: self.model,
-            requests: self.requests,
-            speedup: self.speedup,
+            requests: self.requests.unwrap_or(requests),
+            speedup: self.speedup.unwrap_or_else(|| noise.speedup()),
             seed: self.seed,
             journal_dir: self.journal_dir,
         };
         let journals = options.journal_dir.as_deref().map(shell::quote);
-        let run = Run::start(&options, &stop, &print_progress).await.map_err(|error| {
+        let audience = Audience { on_progress: &print_progress, on_story: &|line| progress(&line, false) };
+        let run = start(&options, noise, &stop, audience).await.map_err(|error| {
             clear_progress_line();
             match error {
                 DemoError::BadOption { .. } | DemoError::Trace(_) => Failure::usage(error),
@@ -110,7 +113,7 @@ impl Demo {
         let text = if self.json {
             serde_json::to_string(&run.report).map_err(Failure::failed)? + "\n"
         } else {
-            run.report.to_text(paint::colour(), self.keep, journals.as_deref())
+            summary(&run, paint::colour(), self.keep, journals.as_deref())
         };
         clear_progress_line();
         if self.keep {

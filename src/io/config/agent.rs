@@ -68,6 +68,8 @@ pub struct AgentConfig {
     pub(crate) has_listed_rails: bool,
     /// Whether `base.engine` is only a placeholder for the first of `engines` that this agent hosts.
     pub(crate) has_implied_engine: bool,
+    /// Multiplies the limits on this host's scheduling delay and on a lease request. Only the demo changes it.
+    pub(crate) time_factor: f64,
     /// Settings that were dropped or ignored, with the reasons.
     pub warnings: Vec<String>,
     /// The source to read again at a reload.
@@ -103,6 +105,7 @@ impl From<Config> for AgentConfig {
             nics: NicsConfig::default(),
             env_secrets: None,
             has_implied_engine: false,
+            time_factor: 1.0,
             warnings: Vec::new(),
             source: ConfigSource::default(),
             fallbacks: Fallbacks::default(),
@@ -179,6 +182,7 @@ impl AgentConfig {
             has_listed_rails: document.has_key("rails"),
             rails_with_bandwidth: rails_with_bandwidth(text),
             has_implied_engine,
+            time_factor: 1.0,
             ..base.into()
         };
         problems.extend(check::added::check(&config));

@@ -12,11 +12,11 @@ use tokio_util::sync::CancellationToken;
 use super::host::{HostSpec, Kind, config, hosts, journal};
 use super::plan::Plan;
 use super::{DemoError, Options};
-use crate::agent::Agent;
+use crate::agent::{Agent, launch};
 use crate::base::api::{PathLine, Status};
 use crate::base::model::PathState;
 use crate::io::arena::Arena;
-use crate::io::config::Config;
+use crate::io::config::{AgentConfig, Config};
 use crate::tools::client::Client;
 
 /// Timeout for the agents to find each other and measure their paths.
@@ -139,7 +139,9 @@ async fn start(
         text.push_str(&journal(&spec, journals));
     }
     let config = Config::from_toml(&text, &spec.name).map_err(|error| failed(error.to_string()))?;
-    let agent = Agent::start(config).await.map_err(|error| failed(error.to_string()))?;
+    let mut config = AgentConfig::from(config);
+    config.time_factor = plan.noise.factor();
+    let agent = launch::start(config).await.map_err(|error| failed(error.to_string()))?;
     let url = format!("http://{}", agent.api_addr());
     let client = Client::new(&url, None)?;
     Ok(Host { spec, url, client, agent })

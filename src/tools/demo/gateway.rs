@@ -12,7 +12,7 @@ use super::plan::Plan;
 use super::source::{Slot, Source, key};
 use super::summary::{Observation, Routed, TransferOutcome, is_degraded};
 use crate::base::api::RouteRequest;
-use crate::base::model::{Extent, ModelName, Outcome, PathId, WorkloadName};
+use crate::base::model::{Extent, ModelName, Outcome, PathId, Reason, WorkloadName};
 use crate::cores::policy::record::DecisionRecord;
 use crate::tools::client::{Client, Undelivered};
 
@@ -119,6 +119,7 @@ fn routed(record: &DecisionRecord, at_ms: f64) -> Routed {
         outcome: record.outcome,
         chosen: chosen.and_then(|candidate| Some((candidate.target.path.clone()?, candidate.path_state))),
         degraded_candidate: record.candidates.iter().any(|candidate| is_degraded(candidate.path_state)),
+        full_candidate: record.candidates.iter().any(|candidate| candidate.code == Reason::RejectedCapacity),
         source: record.id.node.to_string(),
         refusals: match record.outcome {
             Outcome::NoAdmissiblePool => record.candidates.iter().map(|candidate| candidate.code).collect(),

@@ -3,12 +3,11 @@
 use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use super::plan::Plan;
+use crate::base::model::builtin_workloads;
+use crate::cores::health::Thresholds;
 
-/// The interval between probes of a path.
-pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The name of each host's only rail.
 pub(crate) const RAIL: &str = "r0";
 /// The assumed bandwidth of a rail. It is low because all agents share loopback, and every byte is encrypted and hashed
@@ -82,13 +81,15 @@ fn write(
     writeln!(out, "[mesh]\nbind = \"127.0.0.1:0\"\nsize = \"local\"\nseeds = [{}]", seeds.join(", "))?;
     writeln!(out, "[tls]\ndev = true\ndev_dir = {}", quoted(&dir.join("ca")))?;
     writeln!(out, "[api]\nbind = \"127.0.0.1:0\"")?;
-    writeln!(out, "[probe]\ninterval = \"{}ms\"", PROBE_INTERVAL.as_millis())?;
-    // Twice the rate needed to probe every path at its interval.
-    let per_s = 2 * decode_hosts as u128 * 1_000 / PROBE_INTERVAL.as_millis();
+    let interval_ms = plan.noise.probe_interval().as_millis();
+    writeln!(out, "[probe]\ninterval = \"{interval_ms}ms\"")?;
+    // Enough for every path at its interval, and for the probes that confirm a slow one.
+    let per_s = 4 * decode_hosts as u128 * 1_000 / interval_ms;
     writeln!(out, "budget_per_s = {per_s}")?;
     // Disable bandwidth probes: between hosts in one process they would measure only CPU load.
     writeln!(out, "bulk = \"0B\"\n[policy.thresholds]")?;
     writeln!(out, "bandwidth_degraded = 0.0\nbandwidth_restricted = 0.0\nbandwidth_quarantine = 0.0")?;
+    write_limits(out, plan.noise.factor())?;
     writeln!(out, "[transfer]\nmover = \"seam\"")?;
     writeln!(out, "[arena]\npath = {}\nsize = \"{arena_bytes}B\"", quoted(&host.arena))?;
     if host.kind == Kind::Decode {
@@ -97,6 +98,22 @@ fn write(
     }
     writeln!(out, "[[rails]]\nname = \"{RAIL}\"\nbackend = \"mock\"\nbind = \"127.0.0.1:0\"")?;
     writeln!(out, "bandwidth_gbps = {BANDWIDTH_GBPS:.1}")
+}
+
+/// Continues `[policy.thresholds]` with the default limits on latency and jitter, multiplied by `factor`.
+fn write_limits(out: &mut String, factor: f64) -> std::fmt::Result {
+    let defaults = Thresholds::default();
+    writeln!(out, "latency_quarantine_ms = {:.1}", defaults.latency_quarantine_ms * factor)?;
+    writeln!(out, "jitter_restricted_ms = {:.1}", defaults.jitter_restricted_ms * factor)?;
+    for class in builtin_workloads() {
+        writeln!(out, "[[policy.workloads]]\nname = \"{}\"\ncriticality = {}", class.name, class.criticality)?;
+        writeln!(out, "latency_sla = \"{:.0}ms\"", class.latency_sla_ms * factor)?;
+        // A lower tolerance sets a limit of a few milliseconds, which no key multiplies.
+        writeln!(out, "jitter_tolerance = {}", class.jitter_tolerance.max(0.4))?;
+        writeln!(out, "is_release_path = {}", class.is_release_path)?;
+        writeln!(out, "is_prefill_decode_strict = {}", class.is_prefill_decode_strict)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

@@ -11,8 +11,7 @@ use super::report::{GrayReport, MachineReport, Report};
 
 /// The interval between measurements of scheduling delay.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(5);
-/// A scheduling delay of at least this long during a probe makes the path look degraded. It equals
-/// `latency_degraded_ms`.
+/// A scheduling delay of at least this long counts as a wait for a CPU.
 const HARMFUL_DELAY: Duration = Duration::from_millis(5);
 /// The share of the stream's duration above which such delays may hide a fault.
 const MAX_DELAYED_SHARE: f64 = 0.1;

@@ -7,6 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::SeedableRng;
 
 use super::Options;
+use super::noise::Noise;
 use crate::base::model::PAGE_BYTES;
 use crate::io::trace::{KvModel, Mix, TraceRequest};
 
@@ -15,7 +16,7 @@ pub(crate) const LARGEST_BYTES: u64 = 1024 * 1024;
 /// The size of a KV block, as in a paged prefill engine.
 pub(crate) const BLOCK_BYTES: u64 = 256 * 1024;
 /// Requests whose KV caches a prefill arena holds at once.
-pub(crate) const SLOTS: usize = 4;
+pub(crate) const SLOTS: usize = 16;
 /// One output token takes this long at speedup 1.
 pub(crate) const TOKEN_TIME_MS: f64 = 20.0;
 /// The target mean utilisation of a decode host's session limit.
@@ -87,6 +88,7 @@ pub(crate) struct Plan {
     pub(crate) slot_bytes: u64,
     pub(crate) prefill_arena_bytes: u64,
     pub(crate) decode_arena_bytes: u64,
+    pub(crate) noise: Noise,
 }
 
 impl Plan {
@@ -127,12 +129,13 @@ impl Plan {
             prefill_arena_bytes: slot_bytes * SLOTS as u64,
             decode_arena_bytes: busy.clamp(8 * slot_bytes, 256 * MIB).next_multiple_of(MIB),
             requests,
+            noise: Noise::default(),
         }
     }
 
     /// The index of the request at which the path turns gray.
-    pub(crate) fn half_way(&self) -> usize {
-        self.requests.len() / 2
+    pub(crate) fn fault_index(&self) -> usize {
+        self.requests.len() / 4
     }
 }
 
@@ -212,7 +215,7 @@ mod tests {
         let plan = plan(&Options::default(), &burst);
         assert_eq!(plan.slot_bytes, LARGEST_BYTES);
         assert_eq!(plan.decode_arena_bytes, 256 * MIB);
-        assert_eq!(plan.prefill_arena_bytes, 4 * MIB);
+        assert_eq!(plan.prefill_arena_bytes, 16 * MIB);
     }
 
     #[test]

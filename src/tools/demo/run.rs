@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
@@ -17,25 +17,25 @@ use super::engine::Engine;
 use super::gateway::{Counts, Gateway};
 use super::host::RAIL;
 use super::machine::Lateness;
+use super::noise::Noise;
 use super::plan::Plan;
 use super::progress::Progress;
 use super::report::{AgentReport, Interesting, Report, ScaleReport};
 use super::source::Source;
-use super::summary::{Fault, Observation, interesting, summarise};
+use super::summary::{Fault, Observation, gray, interesting, summarise};
 use super::watch::Watch;
-use super::{DemoError, Options, input};
-use crate::base::api::Done;
+use super::{DemoError, Options, input, story};
+use crate::base::api::{Done, PathLine};
 use crate::base::model::{BackendKind, ModelName, NodeName, PathId, PathState, RailName};
+use crate::cores::policy::record::DecisionRecord;
 
 /// Maximum requests in flight; further ones wait.
 const MAX_IN_FLIGHT: usize = 256;
 /// Timeout for reading back delivered bytes after the stream ends.
 const READ_BACK_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for the gray path's recovery.
-const RETURN_WITHIN: Duration = Duration::from_secs(10);
+const RETURN_WITHIN: Duration = Duration::from_secs(20);
 const PROGRESS_EVERY: Duration = Duration::from_secs(1);
-/// The latency around which the gray path jitters, in milliseconds.
-const GRAY_BASE_MS: f64 = 7.0;
 /// Maximum error messages in the report.
 const MAX_ERRORS: usize = 5;
 
@@ -43,6 +43,7 @@ const MAX_ERRORS: usize = 5;
 pub struct Run {
     /// The results.
     pub report: Report,
+    ending: Vec<String>,
     mesh: Mesh,
     tasks: Tasks,
 }
@@ -64,37 +65,7 @@ impl Run {
         stop: &CancellationToken,
         on_progress: &(dyn Fn(&Progress) + Sync),
     ) -> Result<Self, DemoError> {
-        options.check()?;
-        let (source, trace) = input::read(options)?;
-        let plan = Arc::new(Plan::new(options, options.model, &trace));
-        drop(trace);
-        let scale = scale(options, &plan, source);
-        on_progress(&Progress::Planned { prefill: options.prefill, decode: options.decode, scale: scale.clone() });
-        let mesh = Mesh::start(options, &plan, stop).await?;
-        on_progress(&Progress::Up { agents: agents(&mesh) });
-        let mut tasks = Tasks { stop: CancellationToken::new(), set: JoinSet::new() };
-        let lateness = Arc::new(Lateness::default());
-        tasks.set.spawn({
-            let (lateness, stop) = (lateness.clone(), tasks.stop.clone());
-            async move {
-                stop.run_until_cancelled(lateness.watch()).await;
-            }
-        });
-        let outcome = tokio::select! {
-            outcome = drive(options, plan, &mesh, &mut tasks, on_progress) => outcome,
-            () = stop.cancelled() => Err(DemoError::Interrupted),
-        };
-        match outcome {
-            Ok(report) => {
-                let report = Report { scale, agents: agents(&mesh), machine: lateness.judge(&report), ..report };
-                Ok(Self { report, mesh, tasks })
-            }
-            Err(error) => {
-                tasks.end().await;
-                mesh.shutdown().await;
-                Err(error)
-            }
-        }
+        start(options, Noise::measure().await, stop, Audience { on_progress, on_story: &|_| {} }).await
     }
 
     /// Stops the engines and the agents, and removes their files.
@@ -102,6 +73,66 @@ impl Run {
         self.tasks.end().await;
         self.mesh.shutdown().await;
     }
+}
+
+/// The receivers of a run's events.
+#[derive(Clone, Copy)]
+pub struct Audience<'a> {
+    /// Gets the phases and the counters.
+    pub on_progress: &'a (dyn Fn(&Progress) + Sync),
+    /// Gets a line for each thing that happens to the gray path.
+    pub on_story: &'a (dyn Fn(&str) + Sync),
+}
+
+/// As [`Run::start`], for a machine whose noise is known.
+///
+/// # Errors
+/// As for [`Run::start`].
+pub async fn start(
+    options: &Options,
+    noise: Noise,
+    stop: &CancellationToken,
+    audience: Audience<'_>,
+) -> Result<Run, DemoError> {
+    let on_progress = audience.on_progress;
+    options.check()?;
+    let (source, trace) = input::read(options)?;
+    let plan = Arc::new(Plan { noise, ..Plan::new(options, options.model, &trace) });
+    drop(trace);
+    let scale = scale(options, &plan, source);
+    (audience.on_story)(&noise.to_string());
+    on_progress(&Progress::Planned { prefill: options.prefill, decode: options.decode, scale: scale.clone() });
+    let mesh = Mesh::start(options, &plan, stop).await?;
+    on_progress(&Progress::Up { agents: agents(&mesh) });
+    let mut tasks = Tasks { stop: CancellationToken::new(), set: JoinSet::new() };
+    let lateness = Arc::new(Lateness::default());
+    tasks.set.spawn({
+        let (lateness, stop) = (lateness.clone(), tasks.stop.clone());
+        async move {
+            stop.run_until_cancelled(lateness.watch()).await;
+        }
+    });
+    let outcome = tokio::select! {
+        outcome = drive(options, plan, &mesh, &mut tasks, audience) => outcome,
+        () = stop.cancelled() => Err(DemoError::Interrupted),
+    };
+    match outcome {
+        Ok((report, ending)) => {
+            let report = Report { scale, agents: agents(&mesh), machine: lateness.judge(&report), ..report };
+            Ok(Run { report, ending, mesh, tasks })
+        }
+        Err(error) => {
+            tasks.end().await;
+            mesh.shutdown().await;
+            Err(error)
+        }
+    }
+}
+
+/// As [`Report::to_text`], with one decision in words and a comparison with round robin.
+#[must_use]
+pub fn summary(run: &Run, colour: bool, kept: bool, journals: Option<&str>) -> String {
+    run.report.to_text_with(&run.ending, colour, kept, journals)
 }
 
 impl Tasks {
@@ -116,8 +147,8 @@ async fn drive(
     plan: Arc<Plan>,
     mesh: &Mesh,
     tasks: &mut Tasks,
-    on_progress: &(dyn Fn(&Progress) + Sync),
-) -> Result<Report, DemoError> {
+    audience: Audience<'_>,
+) -> Result<(Report, Vec<String>), DemoError> {
     let mut prefill = Vec::new();
     for host in mesh.prefill() {
         prefill.push((host.client.clone(), Source::new(host.arena(&plan)?, plan.slot_bytes)));
@@ -146,7 +177,7 @@ async fn drive(
         counts: Counts::default(),
         used: std::sync::Mutex::default(),
     });
-    let stage = Stage { options, mesh, gateway: &gateway, watch: &watch, on_progress };
+    let stage = Stage { options, mesh, gateway: &gateway, watch: &watch, audience };
     stage.play().await
 }
 
@@ -156,13 +187,16 @@ struct Stage<'a> {
     mesh: &'a Mesh,
     gateway: &'a Arc<Gateway>,
     watch: &'a Watch,
-    on_progress: &'a (dyn Fn(&Progress) + Sync),
+    audience: Audience<'a>,
 }
 
 impl Stage<'_> {
-    async fn play(&self) -> Result<Report, DemoError> {
+    /// Returns the report, and the paragraphs that end its text.
+    async fn play(&self) -> Result<(Report, Vec<String>), DemoError> {
+        let (injected, gray_path) = watch::channel(None);
         let (mut observations, mut fault) = tokio::select! {
-            streamed = self.stream() => streamed?,
+            streamed = self.stream(&injected) => streamed?,
+            never = self.tell_detection(gray_path) => match never {},
             never = self.tick() => match never {},
         };
         let audit_log = &self.gateway.audit_log;
@@ -181,6 +215,9 @@ impl Stage<'_> {
             }
         }
         if let Some(fault) = &mut fault {
+            if let Some(text) = story::placement(&gray(&observations, &self.watch.changes(), fault)) {
+                self.tell(&text);
+            }
             self.clear(fault).await?;
         }
         let mut report = summarise(&observations, &self.watch.changes(), fault.as_ref());
@@ -192,11 +229,49 @@ impl Stage<'_> {
             let host = self.mesh.hosts.iter().find(|host| host.spec.name == routed.source)?;
             Some(Interesting { decision: routed.decision.clone(), api: host.url.clone(), why: why.to_owned() })
         });
-        Ok(report)
+        let mut ending = Vec::new();
+        if let Some(fault) = &fault {
+            ending.extend(self.example(&report).await.map(|record| story::decision(&record, &fault.path)));
+            let destinations = Vec::from_iter(self.mesh.decode().map(|host| host.spec.name.as_str()));
+            ending.push(story::round_robin(&observations, fault, &destinations));
+        }
+        Ok((report, ending))
     }
 
-    /// Sends each request at its scheduled time, and injects the fault half way through.
-    async fn stream(&self) -> Result<(Vec<Observation>, Option<Fault>), DemoError> {
+    /// The record of the report's example. After a long run, its agent no longer has it.
+    async fn example(&self, report: &Report) -> Option<DecisionRecord> {
+        let Interesting { decision, api, .. } = report.interesting.as_ref()?;
+        let host = self.mesh.hosts.iter().find(|host| host.url == *api)?;
+        host.client.get(&format!("/v1/decisions/{decision}")).await.ok()
+    }
+
+    fn tell(&self, text: &str) {
+        (self.audience.on_story)(&format!("{:6.1} s  {text}", self.gateway.audit_log.now_ms() / 1_000.0));
+    }
+
+    /// Tells how the first prefill host sees `path` now.
+    async fn tell_health(&self, path: &PathId) {
+        let Some(host) = self.mesh.prefill().next() else { return };
+        let lines: Vec<PathLine> = host.client.get("/v1/paths").await.unwrap_or_default();
+        if let Some(PathLine { health, .. }) = lines.iter().find(|line| line.path == *path) {
+            self.tell(&format!("{path} is {}, with a gray failure score (GFS) of {:.2}", health.state, health.gfs));
+        }
+    }
+
+    async fn tell_detection(&self, mut gray_path: watch::Receiver<Option<PathId>>) -> Infallible {
+        let path = gray_path.wait_for(Option::is_some).await.ok().and_then(|path| path.clone());
+        if let Some(path) = path {
+            self.watch.reaches(&path, |state| state != PathState::Healthy).await;
+            self.tell_health(&path).await;
+        }
+        std::future::pending().await
+    }
+
+    /// Sends each request at its scheduled time, and injects the fault after a quarter of them.
+    async fn stream(
+        &self,
+        injected: &watch::Sender<Option<PathId>>,
+    ) -> Result<(Vec<Observation>, Option<Fault>), DemoError> {
         let plan = &self.gateway.plan;
         let permits = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
         let mut serving = JoinSet::new();
@@ -205,8 +280,9 @@ impl Stage<'_> {
         let start = Instant::now();
         for (index, planned) in plan.requests.iter().enumerate() {
             sleep_until(start + planned.at).await;
-            if index == plan.half_way() {
-                fault = Some(self.turn_gray().await?);
+            if index == plan.fault_index() {
+                let fault = fault.insert(self.turn_gray().await?);
+                injected.send_replace(Some(fault.path.clone()));
             }
             let Ok(permit) = permits.clone().acquire_owned().await else { break };
             let gateway = self.gateway.clone();
@@ -229,19 +305,22 @@ impl Stage<'_> {
         Ok((observations.into_iter().flatten().collect(), fault))
     }
 
-    /// Injects jitter on the first prefill host's most used path.
+    /// Delays the first prefill host's most used path.
     async fn turn_gray(&self) -> Result<Fault, DemoError> {
         let (host, path) = self.gray_path()?;
+        self.tell_health(&path).await;
+        let delay_ms = self.gateway.plan.noise.fault_ms();
         let body = serde_json::json!({
             "rail": RAIL,
-            "mode": "jitter",
-            "base_ms": GRAY_BASE_MS,
+            "mode": "clean",
+            "base_ms": delay_ms,
             "peers": [path.destination],
             "seed": self.options.seed,
         });
         host.client.put::<Done>("/v1/faults", &body).await?;
         let on_ms = self.gateway.audit_log.now_ms();
-        (self.on_progress)(&Progress::Gray { path: path.to_string(), at_ms: on_ms });
+        (self.audience.on_progress)(&Progress::Gray { path: path.to_string(), at_ms: on_ms });
+        self.tell(&format!("it still delivers every byte, but {delay_ms} ms late"));
         Ok(Fault { path, on_ms, off_ms: None })
     }
 
@@ -263,9 +342,10 @@ impl Stage<'_> {
         host.client.put::<Done>("/v1/faults", &body).await?;
         let off_ms = self.gateway.audit_log.now_ms();
         fault.off_ms = Some(off_ms);
-        (self.on_progress)(&Progress::Cleared { path: fault.path.to_string(), at_ms: off_ms });
+        (self.audience.on_progress)(&Progress::Cleared { path: fault.path.to_string(), at_ms: off_ms });
         // If the path does not recover in time, the report shows that.
-        let _ = timeout(RETURN_WITHIN, self.watch.reaches(&fault.path, PathState::Healthy)).await;
+        let _ = timeout(RETURN_WITHIN, self.watch.reaches(&fault.path, |state| state == PathState::Healthy)).await;
+        self.tell_health(&fault.path).await;
         Ok(())
     }
 
@@ -274,7 +354,7 @@ impl Stage<'_> {
         loop {
             ticks.tick().await;
             let counts = &self.gateway.counts;
-            (self.on_progress)(&Progress::Stream {
+            (self.audience.on_progress)(&Progress::Stream {
                 elapsed_ms: self.gateway.audit_log.now_ms(),
                 requests: self.gateway.plan.requests.len(),
                 finished: counts.finished.load(Ordering::Relaxed),

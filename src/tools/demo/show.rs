@@ -39,14 +39,19 @@ impl Report {
     /// the suggested commands can use it. `journals` is the journals' directory, quoted for the shell.
     #[must_use]
     pub fn to_text(&self, colour: bool, kept: bool, journals: Option<&str>) -> String {
+        self.to_text_with(&[], colour, kept, journals)
+    }
+
+    /// As [`to_text`](Self::to_text), with further paragraphs before the suggested commands.
+    pub(super) fn to_text_with(&self, ending: &[String], colour: bool, kept: bool, journals: Option<&str>) -> String {
         let paint = Paint(colour);
         let mut text = String::new();
         // Writing to a string cannot fail.
-        let _ = self.write(&mut text, paint, kept, journals);
+        let _ = self.write(&mut text, paint, ending).and_then(|()| self.write_next(&mut text, paint, kept, journals));
         text
     }
 
-    fn write(&self, out: &mut String, paint: Paint, kept: bool, journals: Option<&str>) -> std::fmt::Result {
+    fn write(&self, out: &mut String, paint: Paint, ending: &[String]) -> std::fmt::Result {
         write_head(out, &self.scale, self.requests, self.stream_ms)?;
         writeln!(out)?;
         for line in self.table().to_string().lines() {
@@ -79,7 +84,7 @@ impl Report {
             let cut: String = error.chars().take(WIDTH - 12).collect();
             writeln!(out, "  error: {cut}")?;
         }
-        self.write_next(out, paint, kept, journals)
+        ending.iter().try_for_each(|text| writeln!(out).and_then(|()| paragraph(out, text)))
     }
 
     /// A table with one column per class, and one row per outcome or measure.

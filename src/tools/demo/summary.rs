@@ -32,6 +32,8 @@ pub(crate) struct Routed {
     pub(crate) chosen: Option<(PathId, PathState)>,
     /// Whether any candidate was in a degraded state.
     pub(crate) degraded_candidate: bool,
+    /// Whether any candidate was refused for its capacity, which hides what its health would have caused.
+    pub(crate) full_candidate: bool,
     /// The prefill host that made the decision.
     pub(crate) source: String,
     /// If no path was admissible, the reason for each candidate.
@@ -99,7 +101,9 @@ pub(crate) fn interesting<'a>(
     let source = fault.map(|fault| fault.path.source.as_str());
     let decided = || observations.iter().filter_map(|seen| seen.routed.as_ref().map(|routed| (seen.class, routed)));
     let with_gray = |routed: &Routed| routed.degraded_candidate && Some(routed.source.as_str()) == source;
-    let kept_away = decided().find(|(class, routed)| class.is_strict() && with_gray(routed) && on(routed, is_healthy));
+    let kept_away =
+        decided().filter(|(class, routed)| class.is_strict() && with_gray(routed) && on(routed, is_healthy));
+    let kept_away = kept_away.min_by_key(|(_, routed)| routed.full_candidate);
     let on_degraded = || decided().find(|(class, routed)| !class.is_strict() && on(routed, is_degraded));
     kept_away
         .map(|(_, routed)| (routed, "a strict request that kept away from a degraded path"))
@@ -150,7 +154,7 @@ fn transfers(observations: &[Observation]) -> Transfers {
     transfers
 }
 
-fn gray(observations: &[Observation], seen: &[StateChange], fault: &Fault) -> GrayReport {
+pub(crate) fn gray(observations: &[Observation], seen: &[StateChange], fault: &Fault) -> GrayReport {
     let of_path: Vec<_> = seen.iter().filter(|change| change.path == fault.path).collect();
     let detected = of_path.iter().find(|change| change.at_ms >= fault.on_ms && change.state != PathState::Healthy);
     let split_ms = detected.map_or(fault.on_ms, |change| change.at_ms);

@@ -102,11 +102,11 @@ impl Watch {
         self.seen().changes.clone()
     }
 
-    /// Waits until `path` is in `state`.
-    pub(crate) async fn reaches(&self, path: &PathId, state: PathState) {
+    /// Waits until `path` is in a wanted state.
+    pub(crate) async fn reaches(&self, path: &PathId, is_wanted: fn(PathState) -> bool) {
         loop {
             let changed = self.changed.notified();
-            if self.state(path) == Some(state) {
+            if self.state(path).is_some_and(is_wanted) {
                 return;
             }
             changed.await;
@@ -129,7 +129,7 @@ mod tests {
         let path: PathId = "p0>d0/r0/mock".parse().unwrap();
         let waiting = tokio::spawn({
             let (watch, path) = (watch.clone(), path.clone());
-            async move { watch.reaches(&path, PathState::DegradedUsable).await }
+            async move { watch.reaches(&path, |state| state == PathState::DegradedUsable).await }
         });
         for (at_ms, state) in [(0.5, PathState::Healthy), (1.0, PathState::Healthy), (2.0, PathState::DegradedUsable)] {
             watch.record(at_ms, path.clone(), state);

@@ -275,7 +275,7 @@ fn explained_request(
 }
 
 fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
-    let mut text = String::from("\n");
+    let mut text = result(&report.choosers).unwrap_or_default() + "\n";
     text.push_str(&choosers(&report.choosers));
     text.push('\n');
     text.push_str(&paragraph(
@@ -318,6 +318,20 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text.push_str(&seen.text());
     text.push_str("Next: --explain REQUEST shows one request as it was and as it would be; --json has everything\n");
     text
+}
+
+/// One sentence that compares Seam with the changed rules, or else with the baseline that did worst.
+fn result(rows: &[Row]) -> Option<String> {
+    let seam = rows.iter().find(|row| row.chooser == Chooser::Seam && row.strict > 0)?;
+    let rivals = rows.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
+    let changed = rows.iter().find(|row| row.chooser == Chooser::Changed);
+    let strict = count(seam.strict as usize, "strict request");
+    let mut text = format!("Seam chose a gray path for {} of {strict}", seam.strict_on_degraded);
+    if let Some(other) = changed.or_else(|| rivals.max_by_key(|row| row.strict_on_degraded)) {
+        let name = changed.map_or_else(|| other.chooser.to_string(), |_| "the changed rules".to_owned());
+        text += &format!("; {name} would have done so for {}", other.strict_on_degraded);
+    }
+    Some(paragraph(&(text + "."), 0))
 }
 
 fn choosers(rows: &[Row]) -> String {

@@ -18,6 +18,7 @@ fn observation(class: Class, at_ms: f64, chosen: Option<(&str, PathState)>, degr
             outcome,
             chosen: chosen.map(|(text, state)| (path(text), state)),
             degraded_candidate: degraded,
+            full_candidate: false,
             source: "p0".into(),
             refusals: match chosen {
                 None => vec![Reason::RejectedCapacity, Reason::RejectedLatencySlaViolation],
@@ -141,4 +142,14 @@ fn the_interesting_decision_is_a_strict_one_that_avoided_a_degraded_path() {
     assert_eq!(id(&[plain.clone(), on_degraded]).as_deref(), Some("p0.1.2"));
     assert_eq!(id(&[plain]).as_deref(), Some("p0.1.1"));
     assert_eq!(id(&[]), None);
+}
+
+#[test]
+fn round_robin_is_compared_on_the_strict_requests_during_the_fault() {
+    let on = |path| Some((path, PathState::Healthy));
+    let requests = [(1.0, on(GRAY)), (101.0, on(GRAY)), (102.0, on(CLEAN)), (103.0, None), (104.0, on(CLEAN))];
+    let mut observations = requests.map(|(at_ms, chosen)| observation(Class::Release, at_ms, chosen, true)).to_vec();
+    observations.push(observation(Class::Batch, 105.0, on(GRAY), true));
+    let text = crate::tools::demo::story::round_robin(&observations, &fault(), &["d0", "d1"]);
+    assert!(text.ends_with("2 of p0's 4 strict requests over the gray path. Seam sent 1, and refused 1."), "{text}");
 }

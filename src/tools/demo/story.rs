@@ -1,0 +1,45 @@
+//! Puts the course of a run into sentences.
+
+use super::plan::Class;
+use super::report::{GrayReport, Share};
+use super::summary::{Fault, Observation};
+use crate::base::model::PathId;
+use crate::cores::policy::explain::{conclusion, explain_candidate};
+use crate::cores::policy::record::DecisionRecord;
+
+/// What the path has carried since its fault was detected.
+pub(super) fn placement(gray: &GrayReport) -> Option<String> {
+    gray.detected_after_ms?;
+    let [strict, batch] = [true, false].map(|is_strict| {
+        let classes = Class::ALL.into_iter().filter(|class| class.is_strict() == is_strict);
+        let shares = classes.filter_map(|class| gray.after.get(class.as_str()));
+        let (count, of) = shares.fold((0, 0), |(count, of), share| (count + share.count, of + share.of));
+        format!("{count} of {of}")
+    });
+    Some(format!("since then it has carried {strict} strict requests, and {batch} batch requests"))
+}
+
+pub(super) fn decision(record: &DecisionRecord, gray: &PathId) -> String {
+    let mut text = format!("One decision, for a request of class {}: {}.", record.workload.name, conclusion(record));
+    text.extend(explain_candidate(record, gray).map(|verdict| format!(" The gray path was the one to {verdict}.")));
+    text
+}
+
+/// Compares Seam's choices from the start of the fault with those of a source that takes `destinations` in turn.
+pub(super) fn round_robin(observations: &[Observation], fault: &Fault, destinations: &[&str]) -> String {
+    let routed = observations.iter().filter_map(|seen| Some((seen.class, seen.routed.as_ref()?)));
+    let of_source = routed.filter(|(_, routed)| routed.source == fault.path.source.as_str());
+    let (mut seam, mut in_turn, mut refused) = (Share::default(), Share::default(), 0);
+    for ((class, routed), destination) in of_source.zip(destinations.iter().cycle()) {
+        if class.is_strict() && routed.at_ms >= fault.on_ms {
+            seam.add(routed.chosen.as_ref().is_some_and(|(path, _)| *path == fault.path));
+            in_turn.add(*destination == fault.path.destination.as_str());
+            refused += u64::from(routed.chosen.is_none());
+        }
+    }
+    format!(
+        "During the fault, round robin would have sent {} of {}'s {} strict requests over the gray path. Seam sent \
+         {}, and refused {refused}.",
+        in_turn.count, fault.path.source, in_turn.of, seam.count
+    )
+}
