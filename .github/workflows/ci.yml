@@ -95,7 +95,7 @@ jobs:
         run: >-
           docker run --rm --network none --volume "$PWD/target/packages:/packages:ro" quay.io/pypa/manylinux_2_28_x86_64
           sh -ec 'python3.12 -m venv /venv; /venv/bin/pip install --no-index /packages/*.whl;
-          /venv/bin/python -m seam.launch_router --check; /venv/bin/seamctl demo --requests 20'
+          /venv/bin/python -m seam_orchestrator.launch_router --check; /venv/bin/seamctl demo --requests 20'
       - uses: actions/upload-artifact@v4
         with:
           name: seam-${{ github.ref_name }}

@@ -6,8 +6,8 @@ For decode engines of vLLM 0.32, with this directory on PYTHONPATH:
 
 The `engine_id` of every engine begins with its agent's `node.name` and an @.
 SEAM_AGENT is the agent's URL; SEAM_TOKEN or SEAM_TOKEN_FILE gives its token, if any.
-`seam` in this directory is a symlink to Seam's Python client: copy the directory with
-`cp -rL`, or install the wheel.
+`seam_orchestrator` in this directory is a symlink to Seam's Python client: copy the
+directory with `cp -rL`, or install the wheel.
 """
 
 import json
@@ -17,7 +17,7 @@ import queue
 import threading
 from typing import Any
 
-import seam
+import seam_orchestrator as seam
 from vllm.distributed.kv_transfer.kv_connector.v1.nixl.connector import (
     NixlPullConnector,
 )

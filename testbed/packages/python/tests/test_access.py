@@ -6,7 +6,7 @@ import unittest
 from pathlib import Path
 from unittest import mock
 
-import seam
+import seam_orchestrator as seam
 from agents import TOKEN, Agent, seamctl
 
 

@@ -6,7 +6,7 @@ import unittest
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from unittest import mock
 
-import seam
+import seam_orchestrator as seam
 
 OK = b"HTTP/1.1 200 OK\r\n"
 STREAM = OK + b"content-type: text/event-stream\r\n\r\n"
@@ -53,12 +53,12 @@ class Answers(unittest.TestCase):
     def test_answers_and_events_are_bounded(self) -> None:
         client = seam.Client(self.serve(STREAM + b"data: 1234\n" * 100))
         with (
-            mock.patch("seam._http.MAX_BYTES", 100),
+            mock.patch("seam_orchestrator._http.MAX_BYTES", 100),
             self.assertRaisesRegex(seam.BadAnswer, "more than 100"),
         ):
             client.cancel("r")
         with (
-            mock.patch("seam._events.MAX_BYTES", 100),
+            mock.patch("seam_orchestrator._events.MAX_BYTES", 100),
             self.assertRaisesRegex(seam.BadAnswer, "more than 100"),
         ):
             list(client.events())
@@ -71,7 +71,7 @@ class Answers(unittest.TestCase):
         )
         client = seam.Client(self.serve(STREAM + stream))
         for piece_bytes in (1, 7, 1000):
-            with mock.patch("seam._events.PIECE_BYTES", piece_bytes):
+            with mock.patch("seam_orchestrator._events.PIECE_BYTES", piece_bytes):
                 self.assertEqual(
                     list(client.events()),
                     [{"kind": "lagged", "missed": 3}, {"kind": "lease"}],

@@ -5,7 +5,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-import seam
+import seam_orchestrator as seam
 from agents import TOKEN, Agent, wait_until
 
 KV_BYTES = 1 << 20

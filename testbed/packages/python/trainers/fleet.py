@@ -12,7 +12,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-import seam
+import seam_orchestrator as seam
 from agents import PATIENCE_S, wait_until
 
 ANY_API_PORT = "--set=api.bind=127.0.0.1:0"

@@ -7,17 +7,17 @@ import sys
 import unittest
 from importlib import import_module
 
-import seam
+import seam_orchestrator as seam
 from agents import wait_until
 from fleet import health, launched
-from seam.launch_router._command import flags_of
+from seam_orchestrator.launch_router._command import flags_of
 
 SGLANG = import_module("sglang_router.router_args").RouterArgs
 VLLM = import_module("vllm_router.router_args").RouterArgs
 
 
 def check(*flags: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "seam.launch_router", "--check", *flags]
+    command = [sys.executable, "-m", "seam_orchestrator.launch_router", "--check", *flags]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 

@@ -1,6 +1,6 @@
 """A client for a Seam agent's HTTP API, and a launcher for the gateway.
 
->>> agent = seam.Client()
+>>> agent = seam_orchestrator.Client()
 >>> decision = agent.route("interactive", kv_bytes=64 << 20)
 >>> if lease := decision["lease"]:
 ...     agent.release(lease["id"])

@@ -21,7 +21,7 @@ def launch_router(args: object, *flags: str) -> None:
     `args` is the `RouterArgs` of sglang-router or vllm-router. `flags` are further
     arguments of `seam-agent`, such as `"--set", "gateway.retries=2"`.
 
-    Raises `seam.Error` if the gateway fails. It prints the cause to standard error.
+    Raises `Error` if the gateway fails. It prints the cause to standard error.
     """
     gateway = subprocess.Popen(
         command(*flags_of(args), *flags),

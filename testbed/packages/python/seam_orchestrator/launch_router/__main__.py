@@ -1,4 +1,4 @@
-"""`python -m seam.launch_router`: `seam-agent` with a trainer's settings."""
+"""`python -m seam_orchestrator.launch_router`: `seam-agent` with a trainer's settings."""
 
 import os
 import sys
@@ -10,4 +10,4 @@ try:
     arguments = command(*sys.argv[1:])
     os.execv(arguments[0], arguments)
 except (Error, OSError) as error:
-    sys.exit(f"seam.launch_router: {error}")
+    sys.exit(f"seam_orchestrator.launch_router: {error}")
