@@ -72,11 +72,13 @@ jobs:
   release-packages:
     if: github.ref_type == 'tag'
     needs: [stage, oldest-rust]
-    runs-on: ubuntu-22.04
+    strategy:
+      matrix:
+        include:
+          - {arch: x86_64, runner: ubuntu-24.04}
+          - {arch: aarch64, runner: ubuntu-24.04-arm}
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
-    permissions:
-      contents: read
-      packages: write
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
@@ -93,14 +95,29 @@ jobs:
         run: for script in deb image wheel tarball trainers; do "testbed/packages/$script"; done
       - name: The wheel installs and runs with glibc 2.28
         run: >-
-          docker run --rm --network none --volume "$PWD/target/packages:/packages:ro" quay.io/pypa/manylinux_2_28_x86_64
+          docker run --rm --network none --volume "$PWD/target/packages:/packages:ro"
+          quay.io/pypa/manylinux_2_28_${{ matrix.arch }}
           sh -ec 'python3.12 -m venv /venv; /venv/bin/pip install --no-index /packages/*.whl;
           /venv/bin/python -m seam_orchestrator.launch_router --check; /venv/bin/seamctl demo --requests 20'
       - uses: actions/upload-artifact@v4
         with:
-          name: seam-${{ github.ref_name }}
+          name: seam-${{ github.ref_name }}-${{ matrix.arch }}
           path: target/packages/
           if-no-files-found: error
+
+  image-and-chart:
+    needs: release-packages
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    permissions:
+      contents: read
+      packages: write
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/download-artifact@v4
+        with:
+          pattern: seam-${{ github.ref_name }}-*
+          merge-multiple: true
       - uses: azure/setup-helm@v4
       - name: Publish the image and the chart
         env:
@@ -109,15 +126,19 @@ jobs:
           version=${GITHUB_REF_NAME#v} image=ghcr.io/${GITHUB_REPOSITORY,,}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
-          docker tag "seam:$version" "$image:$version"
-          docker push "$image:$version"
+          for arch in x86_64 aarch64; do
+            docker load --input "seam-image-$version-$arch.tar.gz"
+            docker tag "seam:$version" "$image:$version-$arch"
+            docker push "$image:$version-$arch"
+          done
+          docker buildx imagetools create --tag "$image:$version" "$image:$version"-{x86_64,aarch64}
           sed -i "s|^  repository: seam$|  repository: $image|" configs/helm/seam/values.yaml
           grep -qxF "  repository: $image" configs/helm/seam/values.yaml
           helm package configs/helm/seam
           helm push "seam-$version.tgz" "oci://$image/charts"
 
   github-release:
-    needs: release-packages
+    needs: image-and-chart
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -125,7 +146,8 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: seam-${{ github.ref_name }}
+          pattern: seam-${{ github.ref_name }}-*
+          merge-multiple: true
       - run: sha256sum seam* >SHA256SUMS
       - env:
           GH_TOKEN: ${{ github.token }}
@@ -136,7 +158,7 @@ jobs:
   pypi:
     # PyPI must know this workflow and environment as a trusted publisher.
     if: vars.PUBLISH_TO_PYPI == 'true'
-    needs: release-packages
+    needs: image-and-chart
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     environment: pypi
@@ -145,6 +167,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          name: seam-${{ github.ref_name }}
+          pattern: seam-${{ github.ref_name }}-*
+          merge-multiple: true
       - run: mkdir dist && mv ./*.whl dist
       - uses: pypa/gh-action-pypi-publish@release/v1
