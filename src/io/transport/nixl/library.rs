@@ -12,7 +12,9 @@ const NAME: &str = "libnixl_capi.so";
 /// The library directory of each wheel, and the package that it belongs to.
 const WHEELS: [(&str, &str); 2] = [(".nixl_cu12.mesonpy.libs", "nixl_cu12"), (".nixl_cu13.mesonpy.libs", "nixl_cu13")];
 /// The library directories under an installation prefix.
-const BELOW: [&str; 3] = ["lib/x86_64-linux-gnu", "lib64", "lib"];
+const BELOW: [&str; 3] = [MULTIARCH, "lib64", "lib"];
+/// Debian's library directory for this architecture.
+const MULTIARCH: &str = if cfg!(target_arch = "aarch64") { "lib/aarch64-linux-gnu" } else { "lib/x86_64-linux-gnu" };
 /// The oldest version whose function signatures are known to match.
 pub(super) const OLDEST: (u32, u32) = (1, 0);
 
