@@ -55,14 +55,24 @@ def quick_start(state: Path, started: list[Process]) -> None:
                 raise RuntimeError(f"{text}exited with status {done.returncode}:\n{output}{done.stderr}")
 
 
-def readme(state: Path, started: list[Process]) -> None:
-    (state / "hosts").write_text("127.0.0.1 localhost\n127.0.0.2 gpu-0\n127.0.0.3 gpu-1\n")
-    subprocess.run(["mount", "--bind", state / "hosts", "/etc/hosts"], check=True)
-    for host in "127.0.0.2", "127.0.0.3":
-        started.append(Process(host, ["seamctl", "mock-engine", "--host", host, "--port", "8000"], state / "readme.log"))
-    install, examine, watch, gateway, *_ = (text.strip() for _, text in blocks("README.md"))
+def readme_pool(state: Path, started: list[Process]) -> None:
+    readme(state, started, "--worker-urls", ("both", "both"))
+
+
+def readme_prefill_and_decode(state: Path, started: list[Process]) -> None:
+    readme(state, started, "--prefill", ("prefill", "decode"))
+
+
+def readme(state: Path, started: list[Process], flag: str, roles: tuple[str, str]) -> None:
+    """Examines, watches and routes to two engines, which the README's line with `flag` names."""
+    for host, role in zip(("127.0.0.2", "127.0.0.3"), roles, strict=True):
+        engine = ["seamctl", "mock-engine", "--host", host, "--port", "8000", "--role", role]
+        started.append(Process(host, engine, state / "readme.log"))
+    _demo, install, fleets, *steps = (text.strip() for language, text in blocks("README.md") if language == "sh")
     if install != "cargo install --locked --path .":
-        raise RuntimeError(f"the README begins with {install!r}")
+        raise RuntimeError(f"the README installs with {install!r}")
+    (fleet,) = (line for line in fleets.splitlines() if flag in line)
+    examine, watch, gateway = (f"{fleet}\nexec {step}" for step in steps[:3])
     started.append(Process("the watcher", ["bash", "-ec", watch], state / "readme.log"))
     wait_until(is_calm, TIMEOUT_S, "the watcher of the README has checked the engines", started)
     stop_all([started.pop()])
@@ -77,7 +87,10 @@ def readme(state: Path, started: list[Process]) -> None:
 def main() -> None:
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]
-    for page in quick_start, readme:
+    with tempfile.NamedTemporaryFile() as hosts:
+        Path(hosts.name).write_text("127.0.0.1 localhost\n127.0.0.2 gpu-0\n127.0.0.3 gpu-1\n")
+        subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
+    for page in quick_start, readme_pool, readme_prefill_and_decode:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
             started: list[Process] = []
             try:
