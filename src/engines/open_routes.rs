@@ -53,7 +53,11 @@ pub(crate) fn is_open(entries: &[ForwardEntry], path: &str) -> bool {
 
 /// Whether one of these entries sends an open `path` to all engines.
 pub(crate) fn goes_to_all(entries: &[ForwardEntry], path: &str) -> bool {
-    entries.iter().any(|entry| matches!(entry, ForwardEntry::Table { all_engines: true, .. }) && entry.opens(path))
+    entries.iter().filter(|entry| entry.opens(path)).any(|entry| match entry {
+        ForwardEntry::Table { all_engines, .. } => *all_engines,
+        // An engine that lacks a voice answers 400, so a later request could not search for it.
+        ForwardEntry::Path(_) => path == "/v1/audio/voices" || path.starts_with("/v1/audio/voices/"),
+    })
 }
 
 /// Explains why `path` is closed although it is below one of these prefixes.
@@ -109,6 +113,13 @@ mod tests {
             assert!(!is_open(&["/*".into(), "/v1/*".into()].map(ForwardEntry::Path), path), "{path}");
             assert!(is_open(&[ForwardEntry::Path(path.into())], path), "{path}");
         }
+    }
+
+    #[test]
+    fn voices_go_to_all_engines_unless_their_entry_says_otherwise() {
+        let (voices, all) = ("/v1/audio/voices", [ForwardEntry::Path("/v1/*".to_owned())]);
+        assert!(goes_to_all(&all, voices) && !goes_to_all(&all, "/v1/videos"));
+        assert!(!goes_to_all(&[ForwardEntry::Table { path: voices.to_owned(), all_engines: false }], voices));
     }
 
     #[test]

@@ -66,13 +66,13 @@ async fn the_client_gets_something_for_whatever_is_dropped_or_held() {
     for (route, frames, expected) in [
         (CHAT, vec![": the engine's keep-alive\n\n".to_owned()], ": keep-alive\n"),
         (MESSAGES, vec![named("message_start", ""), named("ping", "")], "event: ping"),
-        (CHAT, vec![text.clone(), chunk(&json!({}))], ": keep-alive\n"),
+        (CHAT, vec![text.clone(), chunk(&json!({}))], r#""delta":{}"#),
         (CHAT, vec![text, call], r#""delta":{}"#),
         (MESSAGES, vec![named("content_block_delta", ""), named("content_block_stop", "")], "event: ping"),
         (
             RESPONSES,
             vec![named("response.output_text.delta", ""), named("response.output_text.done", "")],
-            "event: ping",
+            ": keep-alive\n",
         ),
     ] {
         assert_received(route, STREAM, frames, &[HOLD], expected).await;

@@ -196,9 +196,10 @@ impl Choices {
                     merger.more(index, &bytes).map_err(ChoiceError::Merge)?;
                     // The part's own claim ends here, so that its bytes do not count twice.
                     drop(bytes);
-                    self.buffered
-                        .resize(&self.gateway, self.caller.client, total)
-                        .map_err(|_| ChoiceError::NoMemory)?;
+                    // If no engine can serve the whole request, only the merger's own limit applies.
+                    if self.buffered.resize(&self.gateway, self.caller.client, total).is_err() && self.may_aggregate() {
+                        return Err(ChoiceError::NoMemory.into());
+                    }
                 }
                 (index, Event::End) => merger.end(index).map_err(ChoiceError::Merge)?,
             }

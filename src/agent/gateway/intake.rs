@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::Request as HttpRequest;
 use axum::http::header::{ACCEPT_ENCODING, CONTENT_TYPE};
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
-use axum::response::Response;
+use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 
 use super::accounting::{self, Accounting};
@@ -42,10 +42,13 @@ pub(super) async fn serve(
     request.demand.is_key_removed = caller.name.is_some();
     let is_known_model = gateway.cores.router.read_router(|router| router.fleet().prepare(&mut request.demand));
     let mut accounting = Accounting::open(&gateway, id, &caller, (&request.demand, is_known_model), span);
-    if let Some(line) = &caller.line
-        && broadcast::applies(&gateway, route, line)
-    {
-        return Box::pin(broadcast::serve(&gateway, &caller, line, &request, accounting)).await;
+    if let Some(line) = caller.line.take_if(|line| broadcast::applies(&gateway, route, line)) {
+        // A client that disconnects must not leave only some of the engines changed.
+        let task = tokio::spawn(async move {
+            let _permit = permit;
+            broadcast::serve(&gateway, &caller, &line, &request, accounting).await
+        });
+        return task.await.unwrap_or_else(|_| StatusCode::INTERNAL_SERVER_ERROR.into_response());
     }
     let parts = request.parts().filter(|parts| {
         gateway

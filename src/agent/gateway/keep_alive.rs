@@ -58,8 +58,8 @@ impl EngineCalls {
         sleep(heartbeat::DELAY).await;
     }
 
-    fn keep_alive(&self, usual: &'static str) -> Body {
-        Body::from(if self.0.has_pings.load(Ordering::Relaxed) { PING } else { usual })
+    fn keep_alive(&self, route: Route, usual: &'static str) -> Body {
+        Body::from(if route == Route::Messages && self.0.has_pings.load(Ordering::Relaxed) { PING } else { usual })
     }
 
     pub(super) fn change_phase(&self, from: Option<Phase>, to: Option<Phase>) {
@@ -127,7 +127,7 @@ impl KeepAlive {
             () = calls.kept_alive() => {}
         }
         has_begun.store(true, Ordering::Relaxed);
-        let first = calls.keep_alive(text);
+        let first = calls.keep_alive(route, text);
         let bodies = stream::unfold(Some((response, calls)), move |pending| async move {
             let (mut response, calls) = pending?;
             tokio::select! {
@@ -136,7 +136,7 @@ impl KeepAlive {
                 () = sleep(interval) => {}
                 () = calls.kept_alive() => {}
             }
-            Some((calls.keep_alive(text), Some((response, calls))))
+            Some((calls.keep_alive(route, text), Some((response, calls))))
         });
         let body = stream::iter([first]).chain(bodies).flat_map(Body::into_data_stream);
         ([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-cache")], Body::from_stream(body)).into_response()

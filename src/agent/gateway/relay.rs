@@ -108,8 +108,9 @@ impl Relay {
         match (ready!(self.heartbeat.poll_due(context)), proxy.route) {
             // The client may be in the middle of an event.
             _ if self.guard.as_ref().is_some_and(|guard| guard.is_overflowed()) => Poll::Pending,
-            (Withheld::Event, Route::Messages | Route::Responses) => Poll::Ready(PING),
             _ if proxy.gateway.option(GatewayOptions::keep_alive).is_zero() => Poll::Pending,
+            // On `/v1/responses`, OpenAI's libraries reject an event of an unknown type.
+            (Withheld::Event, Route::Messages) => Poll::Ready(PING),
             _ => Poll::Ready(self.keep_alive),
         }
     }

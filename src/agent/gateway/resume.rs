@@ -168,14 +168,16 @@ impl ResumableStream {
     /// The bytes that the client gets in place of what is withheld.
     fn substitute(&self, withheld: Withheld) -> Bytes {
         let proxy = &self.upstream.proxy;
-        let mut text = String::new();
-        if !proxy.gateway.option(GatewayOptions::keep_alive).is_zero() {
-            text.push_str(keep_alive::text(Route::Chat, &proxy.caller.headers));
+        if self.transcript.is_overflowing() || proxy.gateway.option(GatewayOptions::keep_alive).is_zero() {
+            return Bytes::new();
         }
-        if withheld == Withheld::Event || text.is_empty() {
-            text.extend(self.transcript.empty_event());
+        // A comment joins the event after it, which some clients then skip. So that event should be an empty one.
+        let comment = keep_alive::text(Route::Chat, &proxy.caller.headers);
+        match (self.transcript.empty_event(), withheld) {
+            (Some(event), Withheld::Bytes) => event.into(),
+            (Some(event), Withheld::Event) => format!("{comment}{event}").into(),
+            (None, _) => comment.into(),
         }
-        text.into()
     }
 
     /// Passes on what the engine has sent.

@@ -36,7 +36,8 @@ def longest(url: str, route: str) -> Gaps:
     path, fields = REQUESTS[route]
     body = json.dumps({"model": MODEL, "stream": True, "temperature": 0, **fields})
     with closing(HTTPConnection(url.removeprefix("http://"), timeout=120)) as connection:
-        connection.request("POST", path, body, {"content-type": "application/json"})
+        # On /v1/responses, only Codex gets its keep-alives as events.
+        connection.request("POST", path, body, {"content-type": "application/json", "user-agent": "codex"})
         began, response = time.monotonic(), connection.getresponse()
         if response.status != 200:
             raise RuntimeError(f"{path}: status {response.status}: {response.read()!r}")

@@ -28,7 +28,9 @@ impl ResumableStream {
         if self.transcript.is_done() {
             return self.close(Ending::Complete);
         }
-        if let Some(events) = self.transcript.closing_events() {
+        if let Some(events) = self.transcript.closing_events()
+            && !self.transcript.is_overflowing()
+        {
             self.send(events);
             return self.close(Ending::Complete);
         }
@@ -54,7 +56,9 @@ impl ResumableStream {
             Some(event) => self.send([b"data: ", &event[..], b"\n\ndata: [DONE]\n\n"].concat()),
             None => {
                 // The client's connection breaks too, so that it does not take the response for complete.
-                self.send(proxy.error_event(&breakage.detail, &why));
+                if !self.transcript.is_overflowing() {
+                    self.send(proxy.error_event(&breakage.detail, &why));
+                }
                 self.ready.push_back(Err(breakage.detail));
             }
         }

@@ -27,7 +27,12 @@ pub(crate) struct Catalog {
 impl Catalog {
     /// Whether engines with this model are expected to appear.
     pub(crate) fn expects(&self, model: &str) -> bool {
-        self.configured.contains(model) || self.of_members.contains(model) || self.departed.contains_key(model)
+        self.configured.contains(model) || self.has_had_engine(model)
+    }
+
+    /// Whether a member names this model, or an engine that has left listed it.
+    pub(super) fn has_had_engine(&self, model: &str) -> bool {
+        self.of_members.contains(model) || self.departed.contains_key(model)
     }
 
     pub(super) fn depart(&mut self, now: Mono, model: String) {

@@ -65,7 +65,7 @@ impl Fleet {
         demand.lookup = match self.catalog.lookup(model) {
             Some(Lookup::OnDemand(base)) if is_served(&base) => Lookup::OnDemand(base),
             _ if self.has_model(model) => Lookup::Listed,
-            _ if self.engines_with_hidden_models().next().is_some() => Lookup::Unknown,
+            _ if self.may_be_unlisted(model) => Lookup::Unknown,
             _ if self.catalog.expects(model) => Lookup::Listed,
             // The engine with this model may not have reported yet.
             None if self.is_starting(self.now) => return false,
@@ -77,6 +77,15 @@ impl Fleet {
             || self.listed_models().find(|listed| listed.id == model).is_some_and(|listed| listed.parent.is_some());
         demand.adapter = is_adapter.then(|| key_of(model.as_bytes()));
         matches!(demand.lookup, Lookup::Listed | Lookup::OnDemand(_))
+    }
+
+    /// Whether an engine whose models are not known should get this one. A server without a list may answer under any
+    /// name, so it gets none that is known to be another engine's.
+    fn may_be_unlisted(&self, model: &str) -> bool {
+        let is_known =
+            || self.catalog.has_had_engine(model) || matches!(self.catalog.lookup(model), Some(Lookup::Alias(_)));
+        let mut engines = self.engines.iter().filter(|it| it.is_up() || it.is_resting());
+        engines.any(|it| it.status.hides_models || it.status.lacks_model_list && !is_known())
     }
 
     fn listed_models(&self) -> impl Iterator<Item = &Model> {

@@ -489,6 +489,11 @@ impl Transcript {
         Some(self.head.as_ref()?.event(&choices))
     }
 
+    /// Whether the client is in the middle of an event that was too large to hold.
+    pub(crate) fn is_overflowing(&self) -> bool {
+        self.is_overflowing
+    }
+
     /// A cut that needs no search, for a continuation that only fills a cache.
     #[must_use]
     pub fn rough_cut(&self) -> Cut {
