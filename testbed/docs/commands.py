@@ -14,6 +14,8 @@ from lib.processes import Process, stop_all, wait_until
 ROOT = Path(__file__).resolve().parents[2]
 API = "http://127.0.0.1:7980"
 TIMEOUT_S = 120
+# The addresses of gpu-0 and gpu-1 in the namespace. KV transfers between two hosts cannot use loopback addresses.
+HOSTS = ("192.0.2.2", "192.0.2.3")
 
 
 def blocks(page: str) -> list[tuple[str, str]]:
@@ -24,7 +26,8 @@ def blocks(page: str) -> list[tuple[str, str]]:
 def is_calm() -> bool:
     """Whether two engines have passed their first checks and are idle, as they are by the time that a person types."""
     report = json.loads(get(f"{API}/v1/checks") or "{}")
-    has_passed = [result["grade"] for result in report.get("results", [])] == ["right"] * 2 and not report["is_pending"]
+    grades = [result["grade"] for result in report.get("results", []) if not result.get("decode")]
+    has_passed = grades == ["right"] * 2 and not report["is_pending"]
     return has_passed and not any(it["ranks"][0]["requests"] for it in json.loads(get(f"{API}/v1/engines") or "[]"))
 
 
@@ -65,7 +68,7 @@ def readme_prefill_and_decode(state: Path, started: list[Process]) -> None:
 
 def readme(state: Path, started: list[Process], flag: str, roles: tuple[str, str]) -> None:
     """Examines, watches and routes to two engines, which the README's line with `flag` names."""
-    for host, role in zip(("127.0.0.2", "127.0.0.3"), roles, strict=True):
+    for host, role in zip(HOSTS, roles, strict=True):
         engine = ["seamctl", "mock-engine", "--host", host, "--port", "8000", "--role", role]
         started.append(Process(host, engine, state / "readme.log"))
     _demo, install, fleets, *steps = (text.strip() for language, text in blocks("README.md") if language == "sh")
@@ -87,8 +90,10 @@ def readme(state: Path, started: list[Process], flag: str, roles: tuple[str, str
 def main() -> None:
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]
+    for host in HOSTS:
+        subprocess.run(["sh", "-c", f"PATH=$PATH:/sbin:/usr/sbin ip address add {host} dev lo"], check=True)
     with tempfile.NamedTemporaryFile() as hosts:
-        Path(hosts.name).write_text("127.0.0.1 localhost\n127.0.0.2 gpu-0\n127.0.0.3 gpu-1\n")
+        Path(hosts.name).write_text(f"127.0.0.1 localhost\n{HOSTS[0]} gpu-0\n{HOSTS[1]} gpu-1\n")
         subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
     for page in quick_start, readme_pool, readme_prefill_and_decode:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
