@@ -61,10 +61,11 @@ async fn perform(gateway: Arc<Gateway>, check: Check) {
     let is_wrong = grade == Grade::Wrong;
     let control = if control.is_some() { control } else { ask_control(is_wrong).await };
     let has_broken = output == Err(NoOutput::Broken);
+    let is_overloaded = output == Err(NoOutput::Overloaded);
     let sample = sample(&prompt, grade, &output);
     let took_ms = began.elapsed().as_millis() as u64;
     let control = control.as_ref().map(|(legs, grade)| (legs, *grade));
-    let result = CheckResult { has_broken, ..check.result(grade, control, took_ms) };
+    let result = CheckResult { has_broken, is_overloaded, ..check.result(grade, control, took_ms) };
     gateway.cores.router.record_check((result, sample), true);
 }
 

@@ -123,7 +123,9 @@ impl<'a> Findings<'a> {
     fn raise_likely_cause(&mut self) {
         let faults =
             self.all.iter_mut().filter(|(it, finding)| it.topic <= Topic::Host && finding.level != Level::Notice);
-        if let Some((_, finding)) = faults.min_by_key(|(it, finding)| (finding.level, it.topic)) {
+        // A bad network mostly delays requests, so a dead engine is the likelier cause.
+        let is_network = |topic| matches!(topic, Topic::KvNetwork | Topic::Paths);
+        if let Some((_, finding)) = faults.min_by_key(|(it, finding)| (finding.level, is_network(it.topic), it.topic)) {
             finding.level = Level::Critical;
         }
     }

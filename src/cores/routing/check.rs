@@ -117,6 +117,7 @@ impl Check {
             is_chat: self.is_chat,
             grade,
             has_broken: false,
+            is_overloaded: false,
             control: control.map(|(legs, grade)| (legs.names(), grade)),
             took_ms,
         }
@@ -137,6 +138,9 @@ pub struct CheckResult {
     /// The prompt failed after an engine had got it, so it may have crashed that engine.
     #[serde(default)]
     pub has_broken: bool,
+    /// The engine refused the prompt with 429 or 503.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_overloaded: bool,
     /// The kind of prompt.
     pub kind: PromptKind,
     /// The outcome.

@@ -59,6 +59,15 @@ pub(super) async fn watch(cores: Arc<Cores>) {
 async fn connect(url: &str) -> Result<(), String> {
     let url: EngineUrl = url.parse().map_err(|_| "invalid URL")?;
     match timeout(CONNECT_TIMEOUT, TcpStream::connect((url.host().trim_matches(['[', ']']), url.port()))).await {
+        // The gateway's own lack of sockets says nothing about the engine.
+        Ok(Err(error))
+            if matches!(
+                error.raw_os_error(),
+                Some(libc::EMFILE | libc::ENFILE | libc::ENOBUFS | libc::EADDRNOTAVAIL)
+            ) =>
+        {
+            Ok(())
+        }
         Ok(result) => result.map(drop).map_err(|error| error.to_string()),
         Err(_) => Err(format!("timeout after {} s", CONNECT_TIMEOUT.as_secs())),
     }

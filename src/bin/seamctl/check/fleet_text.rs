@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use seam::console::names;
+use seam::model::NodeName;
 use seam::unstable::examine::{EngineResult, Examination, Output, PairResult, Speed};
 
 use crate::paint::one_line;
@@ -31,7 +32,10 @@ pub(super) fn text(examination: &Examination, seconds: u64, gateway_command: &st
         list("Notes", notes),
         list("Engine flags that would help Seam", &Vec::from_iter(flags)),
     ];
-    if engines.iter().any(|engine| !engine.is_at_fault) {
+    let is_sound = |name: &NodeName| engines.iter().any(|engine| engine.name == *name && !engine.is_at_fault);
+    let is_usable =
+        |pair: &PairResult| is_sound(&pair.prefill) && is_sound(&pair.decode) && pair.times_computing.is_none();
+    if engines.iter().any(|engine| !engine.is_at_fault) && (pairs.is_empty() || pairs.iter().any(is_usable)) {
         let which =
             if engines.iter().any(|it| it.is_at_fault) { "once those at fault are out" } else { "for these engines" };
         parts.push(format!("To start a gateway {which}:\n  {}\n", one_line(gateway_command)));

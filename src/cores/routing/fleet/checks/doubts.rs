@@ -37,6 +37,11 @@ impl PassRate {
 }
 
 impl Checker<'_, &mut Checks> {
+    pub(super) fn has_requests(&self, subject: Subject) -> bool {
+        let mut engines = subject.endpoints().filter_map(|id| self.engines.by_id(id.engine));
+        engines.any(|it| it.status.load.running > 0 || it.endpoints.iter().any(|rank| rank.responses > 0))
+    }
+
     pub(super) fn track_doubts(&mut self, model: &str, subject: Subject, kind: PromptKind, grade: Grade) {
         let is_unanswered = match grade {
             Grade::Timeout | Grade::Failed => true,
@@ -152,12 +157,23 @@ impl Checker<'_, &Checks> {
             if kind != PromptKind::Short
                 && is_unconfirmed
                 && self.checks.rate(&case.model, PromptKind::Short).is_reliable()
+                && !self.has_any_passed(&case.model, kind, case.checked_at)
             {
                 let count: &mut u32 = failures.entry((case.model.as_str(), kind)).or_default();
                 *count = count.saturating_add(case.failures);
             }
         }
         failures
+    }
+
+    fn has_any_passed(&self, model: &str, kind: PromptKind, since: Mono) -> bool {
+        let mut ranks = self.engines.iter().filter(|it| it.base_model() == Some(model)).flat_map(Engine::ranks);
+        ranks.any(|(id, _)| self.checks.of(id).passed_at[kind] >= since)
+    }
+
+    /// Whether the last check of one of an engine's ranks got no response.
+    pub(crate) fn has_timed_out(&self, engine: &Engine) -> bool {
+        engine.ranks().any(|(id, _)| self.checks.of(id).grade() == Some(Grade::Timeout))
     }
 
     /// The time since which all ranks of an engine's present process have passed a short check.

@@ -63,7 +63,10 @@ impl Checker<'_, &mut Checks> {
             let model = engine.filter(|it| it.has_one_model()).and_then(Engine::base_model).map(str::to_owned);
             if let Some(model) = model.filter(|_| self.checks.mode != CheckMode::Off) {
                 self.judge(&model, outcome);
-                self.track_doubts(&model, outcome.subject, kind, outcome.grade);
+                // A busy engine may shed load. An idle one that does so is broken.
+                if !(result.is_overloaded && self.has_requests(outcome.subject)) {
+                    self.track_doubts(&model, outcome.subject, kind, outcome.grade);
+                }
             }
             self.stamp(outcome);
         }

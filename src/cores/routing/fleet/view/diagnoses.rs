@@ -38,7 +38,7 @@ impl Fleet {
                 );
             }
             let found = match view.state {
-                State::Up if view.draining || view.ranks.iter().all(|rank| rank.wrong) => None,
+                State::Up if view.draining && !is_watching || view.ranks.iter().all(|rank| rank.wrong) => None,
                 State::Up => self.symptom(engine, &view, last_error(engine.id)),
                 _ => self.outage(gateway, engine, &view),
             };
@@ -241,7 +241,9 @@ impl Fleet {
         let passed_at = |engine: &Engine| self.checker().passed_at(engine).filter(|at| self.is_recent(*at));
         let has_traffic =
             |rank: &Endpoint| rank.responses > 0 || self.is_recent(rank.served_at.max(rank.outside_traffic.seen_at));
-        let unmeasured = serving().filter(|it| passed_at(it).is_none() && !it.endpoints.iter().any(has_traffic));
+        // Requests on one rank say nothing about another that hangs.
+        let is_in_use = |it: &Engine| it.endpoints.iter().any(has_traffic) && !self.checker().has_timed_out(it);
+        let unmeasured = serving().filter(|it| passed_at(it).is_none() && !is_in_use(it));
         Coverage {
             engines: serving().count() as u64,
             unmeasured: unmeasured.map(|engine| engine.contact.name.clone()).collect(),

@@ -49,3 +49,20 @@ fn a_passed_check_expires() {
     let coverage = lab.run(300_000).gateway().fleet().coverage();
     assert_eq!((coverage.unmeasured.len(), coverage.passed_within_ms), (2, None));
 }
+
+#[test]
+fn refusing_checks_for_overload_is_a_fault_only_on_an_idle_engine() {
+    for (running, expected) in [(0, 1), (5, 0)] {
+        let mut lab = Lab::healthy(pool_of(1));
+        let gateway = lab.gateway();
+        gateway.send(Input::CheckNow { engine: None, is_quick: true });
+        let now = gateway.after(1_000).now;
+        let check = gateway.fleet().checker().due_checks(now, &[]).remove(0);
+        gateway.change("w0", |status| status.load.running = running);
+        for _ in 0..2 {
+            let result = CheckResult { is_overloaded: true, ..check.result(Grade::Failed, None, 0) };
+            gateway.after(1_000).send(Input::Checked { result: Box::new(result), is_own: true });
+        }
+        assert_eq!(lines(&mut lab).len(), expected);
+    }
+}
