@@ -173,7 +173,7 @@ fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
     let peer = &link.peer;
     let Some(fault) = link.fault() else {
         // TCP also resends what a full queue drops. So this is only shown, and only for a link that seems idle.
-        let share = link.retransmissions.excess()?;
+        let share = link.retransmissions.lasting_excess()?;
         if link.trains.is_busy() {
             return None;
         }

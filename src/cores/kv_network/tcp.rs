@@ -8,6 +8,9 @@ const FIRST_USER_PORT: u16 = 1_024;
 const NFS_PORT: u16 = 2_049;
 /// Retransmissions are reported from this share of at least this many recent segments on.
 const MAX_RESENT: (f64, f64) = (0.01, 2_000.0);
+/// A burst of load causes retransmissions before enough probes have met its queue. So they must recur in this many
+/// readings.
+const MIN_BAD_READINGS: u32 = 10;
 /// The weight that a sum keeps from one reading to the next.
 pub(super) const DECAY: f64 = 0.875;
 
@@ -59,16 +62,24 @@ impl Meter {
 pub(super) struct Retransmissions {
     sent: f64,
     resent: f64,
+    bad_readings: u32,
 }
 
 impl Retransmissions {
     pub(super) fn add_reading(&mut self, increases: &mut dyn Iterator<Item = Counts>) {
         self.sent *= DECAY;
         self.resent *= DECAY;
+        let mut has_resent = false;
         for counts in increases {
             self.sent += counts.sent_segments as f64;
             self.resent += counts.resent_segments as f64;
+            has_resent |= counts.resent_segments > 0;
         }
+        self.bad_readings = self.excess().map_or(0, |_| self.bad_readings.saturating_add(has_resent.into()));
+    }
+
+    pub(super) fn lasting_excess(self) -> Option<f64> {
+        self.excess().filter(|_| self.bad_readings >= MIN_BAD_READINGS)
     }
 
     /// The share that was resent, if it is too high.

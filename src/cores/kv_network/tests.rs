@@ -278,7 +278,10 @@ fn tcp_retransmissions_are_shown_for_their_peer_and_move_nothing() {
     let mut lab = Lab::warm(2, 0);
     let counts = Counts { received_bytes: 0, sent_segments: 10_000, resent_segments: 400 };
     let [local, remote] = ["10.0.0.200:5000", "10.0.0.1:6000"].map(|it| it.parse().unwrap());
-    lab.links.record_connections(&[Connection { cookie: 1, local, remote, counts }]);
+    for _ in 0..10 {
+        assert!(lab.findings().is_empty(), "a burst is no finding");
+        lab.links.record_connections(&[Connection { cookie: 1, local, remote, counts }]);
+    }
     assert_eq!(lab.findings(), ["p0 resends 4.0 % of its TCP segments to d1"]);
     assert_eq!(lab.causes(), []);
 }
