@@ -29,7 +29,8 @@ async fn a_named_interface_is_probed_and_a_misspelt_one_is_not_measured() {
 async fn a_bad_kv_rail_counts_against_its_host_and_a_bad_management_rail_does_not() {
     // No scheduling delay makes a path gray, so only the injected faults do.
     const PATIENT: &str = "[probe]\ninterval = '100ms'\nbulk = '0B'\n\
-        [policy.thresholds]\nlatency_quarantine_ms = 30000\njitter_restricted_ms = 30000\n";
+        [policy.thresholds]\nlatency_quarantine_ms = 30000\njitter_restricted_ms = 30000\n\
+        [[policy.workloads]]\nname = 'release'\ncriticality = 0.95\nlatency_sla = '30s'\njitter_tolerance = 1.0\n";
     let rail =
         |name: &str| format!("[[rails]]\nname = '{name}'\ngroup = '{name}'\nbackend = 'mock'\nbind = '127.0.0.1:0'\n");
     let refuses = |host: &str| format!("faults = {{mode = 'refuse', peers = ['{host}']}}\n");

@@ -139,7 +139,7 @@ impl LossTrack {
     pub(super) fn settle(&mut self, now: Mono, frame_bytes: u16) {
         while let Some(&Pending { outcome, sent_at, confirmed_at }) = self.pending.front() {
             let is_confirmed = confirmed_at.is_some_and(|at| now.ms_since(at) >= PATIENCE_MS / 4);
-            if outcome.missing != 0 && !(is_confirmed && now.ms_since(sent_at) >= PATIENCE_MS) {
+            if outcome.missing != 0 && !(is_confirmed && now.ms_since(sent_at) >= self.patience_ms()) {
                 return;
             }
             self.pending.pop_front();
@@ -152,6 +152,12 @@ impl LossTrack {
                 self.judge(frame_bytes);
             }
         }
+    }
+
+    /// A deep queue holds a train for seconds, and its link is slow rather than dead.
+    fn patience_ms(&self) -> u64 {
+        let longest_us = self.judged.iter().filter_map(|train| train.round_trip_us).max().unwrap_or(0);
+        PATIENCE_MS.max(3 * u64::from(longest_us) / 1_000)
     }
 
     /// Whether enough trains have been judged to say something about the link.
@@ -289,5 +295,23 @@ impl Tally {
             return None;
         }
         Some(Fault { cause, loss: f64::from(self.lost) / f64::from(self.trains * u32::from(PACKETS)) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_behind_a_deep_queue_is_a_fault_only_after_several_round_trips() {
+        let slow = Outcome { number: 0, missing: 0, round_trip_us: Some(2_000_000) };
+        let mut track = LossTrack { has_answered: true, judged: [slow].into(), ..LossTrack::default() };
+        let at = |ms| Mono(0).plus_ms(ms);
+        (1..=6).for_each(|number| track.record_sent(at(0), number));
+        track.confirm(at(500), at(500));
+        for (ms, expected) in [(5_000, None), (6_000, Some(Cause::Dead))] {
+            track.settle(at(ms), 9_000);
+            assert_eq!(track.fault.map(|fault| fault.cause), expected);
+        }
     }
 }
