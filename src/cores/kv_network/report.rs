@@ -34,6 +34,7 @@ impl HostView<'_> {
         let why = match self.basis {
             Basis::Observed => return self.carrier_text(),
             Basis::Unknown => return format!("not measured; {}", self.carrier_text()),
+            Basis::Configured if self.ports.is_empty() => return "not measured; no named device exists".to_owned(),
             Basis::Configured => "as configured",
             Basis::RdmaPorts => "its RDMA ports",
             Basis::Rails => "its rails",
