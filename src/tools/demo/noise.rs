@@ -13,12 +13,13 @@ use super::Options;
 const MEASURE_FOR: Duration = Duration::from_millis(400);
 /// The agents keep about this many CPUs busy at their peaks.
 const THREADS: usize = 2;
-/// The agents share one process, so they delay each other even on an idle machine.
-const FACTORS: RangeInclusive<f64> = 8.0..=25.0;
+/// The agents share one process, so they delay each other even on an idle machine. The largest fault stays below
+/// `LATE_BY_MS`, from which batch requests would leave the path too.
+const FACTORS: RangeInclusive<f64> = 8.0..=11.0;
 /// A probe or a transfer waits for a CPU many times.
 const FACTOR_PER_MS: f64 = 2.0;
-/// At the default limits, this delay gives a GFS in the middle of `degraded_usable`.
-const FAULT_MS: f64 = 24.0;
+/// At the default limits, this delay gives a GFS of 0.21, which is `degraded_usable`.
+const FAULT_MS: f64 = 19.0;
 /// At this speed a debug build takes about half of two CPUs.
 const IDLE_SPEEDUP: f64 = if cfg!(dev_profile) { 7.0 } else { 20.0 };
 const MIN_SPEEDUP: f64 = 2.0;
@@ -97,7 +98,7 @@ mod tests {
     fn a_noisier_machine_gets_a_larger_fault_and_a_slower_pace_up_to_a_limit() {
         let noise = |(ms, waiting_share)| Noise { longest_wait: Duration::from_millis(ms), waiting_share };
         let [idle, busy, stalled] = [(0, 0.0), (8, 0.5), (60_000, 150.0)].map(noise);
-        assert_eq!([idle, busy, stalled].map(Noise::fault_ms), [192.0, 384.0, 600.0]);
+        assert_eq!([idle, busy, stalled].map(Noise::fault_ms), [152.0, 209.0, 209.0]);
         assert!(idle.speedup() > busy.speedup() && busy.speedup() > stalled.speedup());
         assert_eq!((stalled.speedup(), stalled.requests()), (2.0, 128));
     }
