@@ -1,4 +1,4 @@
-"""Starts a gateway in front of its own prefill and decode mock, and measures it under a workload."""
+"""Starts a gateway in front of two mock engines of its own, and measures it under a workload."""
 
 import json
 import os
@@ -35,24 +35,26 @@ class Setup:
 class Gateway:
     """Its processes run until `stack` is closed."""
 
-    def __init__(self, name: str, setup: Setup, stack: ExitStack) -> None:
+    def __init__(self, name: str, is_split: bool, setup: Setup, stack: ExitStack) -> None:
         self.name = name
+        self._is_split = is_split
         self._setup = setup
         self._stack = stack
         self._port = free_port()
         # sglang-router speaks only SGLang's protocol for prefill and decode.
-        kind = "sglang" if name == "sglang-router" else "vllm"
-        self._engines = {role: self._start_engine(kind, role) for role in ("prefill", "decode")}
+        kind = "sglang" if name == "sglang-router" and is_split else "vllm"
+        self._roles = ("prefill", "decode") if is_split else ("both", "both")
+        self._engines = [self._start_engine(kind, role) for role in self._roles]
         # A decode engine of SGLang serves no request alone.
-        self._direct = self._start_engine(kind, "both") if kind == "sglang" else self._engines["decode"]
+        self._direct = self._start_engine(kind, "both") if kind == "sglang" else self._engines[-1]
         self.threads = 1 if name in ("proxy", "seam-1") else setup.threads
         self._process = self._start("gateway", self._command(), self.threads)
-        hello = Workload(clients=1, seconds=0)
-        what = f"{name} splits a request"
+        hello = Workload(clients=1, seconds=0, is_split=is_split)
+        what = f"{name} serves a request"
         wait_until(lambda: self._send(hello).returncode == 0, START_TIMEOUT_S, what, [self._process])
 
     def measure(self, workload: Workload) -> dict[str, Any]:
-        for port in {self._engines["decode"], self._direct}:
+        for port in {self._engines[-1], self._direct}:
             call(f"{_url(port)}/mock/faults", {"slow": workload.token_ms}, "PUT")
         rss_before_kb = self._status("VmRSS")
         cpu_before_ns = self._cpu_ns()
@@ -92,23 +94,30 @@ class Gateway:
     def _start_engine(self, kind: str, role: str) -> int:
         port = free_port()
         flags = f"mock-engine {ENGINE} --kind {kind} --role {role} --name {role} --port {port}".split()
-        engine = self._start(role, [str(self._setup.programs / "seamctl"), *flags, "--faults", '{"slow": 0}'])
+        flags += ["--faults", '{"slow": 0}']
+        engine = self._start(f"{role}-{port}", [str(self._setup.programs / "seamctl"), *flags])
         wait_until(lambda: get(f"{_url(port)}/health") is not None, START_TIMEOUT_S, "the engine listens", [engine])
         return port
 
     def _command(self) -> list[str]:
+        first, second = self._engines
         if self.name == "proxy":
-            return [str(self._setup.tool), json.dumps({"proxy": {"port": self._port} | self._engines})]
-        flags = ["--decode", _url(self._engines["decode"]), "--prefill", _url(self._engines["prefill"])]
+            ports = {"port": self._port, "prefill": first if self._is_split else None, "decode": second}
+            return [str(self._setup.tool), json.dumps({"proxy": ports})]
+        if self._is_split:
+            flags = ["--decode", _url(second), "--prefill", _url(first)]
+        else:
+            flags = ["--worker-urls", _url(first), _url(second)]
         if self.name not in ROUTER_VERSIONS:
             flags = self._start_agents() if self.name == "seam-agents" else flags
-            return self._seam(f"--port={self._port}", "--set=gateway.local=false", *flags)
+            return self._seam(f"--port={self._port}", *["--set=gateway.local=false"] * self._is_split, *flags)
         if self.name == "vllm-router":
-            flags = ["--vllm-pd-disaggregation", *flags]
+            flags = ["--vllm-pd-disaggregation"] * self._is_split + flags
         elif self.name == "sglang-router":
-            flags = ["launch", "--pd-disaggregation", *flags, str(self._engines["prefill"])]
+            flags = ["launch", *flags, *[str(first), "--pd-disaggregation"] * self._is_split]
         else:
-            flags = ["launch", "--pd-disaggregation", "--disable-tokenizer-autoload", *self._list_workers()]
+            flags = ["--pd-disaggregation", *self._list_workers()] if self._is_split else flags
+            flags = ["launch", "--disable-tokenizer-autoload", *flags]
         program = pinned_program(self.name, ROUTER_VERSIONS[self.name])
         return [str(program), *flags, *f"{ROUTER} --port {self._port} --prometheus-port {free_port()}".split()]
 
@@ -121,18 +130,18 @@ class Gateway:
         secret.touch(0o600)
         secret.write_bytes(subprocess.check_output([self._setup.programs / "seamctl", "secret"]))
         seed, *ports = free_ports(3)
-        for (role, engine), port in zip(self._engines.items(), ports):
+        for role, engine, port in zip(self._roles, self._engines, ports):
             flags = f"--role {role} --engine {_url(engine)} --seed {HOST}:{seed} --set mesh.bind={HOST}:{port}"
             # A lease lasts until the engine's next poll, and instant engines serve thousands of requests until then.
-            flags += " --set decode.max_sessions=65536" * (role == "decode")
-            self._start(f"{role}-agent", self._seam(f"--secret-file={secret}", *flags.split()))
+            flags += " --set decode.max_sessions=65536" * (role != "prefill")
+            self._start(f"agent-{engine}", self._seam(f"--secret-file={secret}", *flags.split()))
         return [f"--secret-file={secret}", f"--set=mesh.bind={HOST}:{seed}"]
 
     def _list_workers(self) -> list[str]:
         """smg moves KV only for engines that are listed with their connector, which its flags cannot do."""
         workers = [
             {"url": _url(port), "worker_type": role, "kv_connector": "NixlConnector"}
-            for role, port in self._engines.items()
+            for role, port in zip(self._roles, self._engines)
         ]
         path = self._setup.folder / "workers.json"
         path.write_text(json.dumps({"version": 1, "workers": workers}))

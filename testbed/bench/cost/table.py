@@ -18,6 +18,8 @@ COLUMNS: dict[str, Callable[[Round], float]] = {
     "16 KB, until a stream begins": lambda it: it["start"]["cpu_us"],
     "each chunk": lambda it: (it["stream"]["cpu_us"] - it["start"]["cpu_us"]) / FURTHER_CHUNKS,
     "200 KB, plain": lambda it: it["long"]["cpu_us"],
+    "400 KB, until a stream begins": lambda it: it["coding"]["cpu_us"],
+    "the same, in a pool": lambda it: it["coding-pool"]["cpu_us"],
     "added first byte, 1 KB, p50": lambda it: it["paced"]["first_byte_us"] - it["paced"]["direct_first_byte_us"],
 }
 LABELS = {

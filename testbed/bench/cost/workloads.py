@@ -14,6 +14,8 @@ class Workload:
     token_ms: int = 0
     interval_ms: int | None = None
     """Paces a client's requests. Halfway between two of them, it sends one directly to the decode engine."""
+    is_split: bool = True
+    """The fleet is a prefill and a decode engine. Otherwise it is a pool of two engines that do both."""
 
 
 # `open` is first, because it measures the memory of a gateway that has served nothing else.
@@ -25,4 +27,7 @@ WORKLOADS = {
     "stream": Workload(clients=32, seconds=1, prompt_bytes=16_384, chunks=128, token_ms=5),
     "long": Workload(clients=4, seconds=1, prompt_bytes=200_000),
     "paced": Workload(clients=1, seconds=2, interval_ms=20),
+    # Coding agents send such prompts, and stream.
+    "coding": Workload(clients=4, seconds=1, prompt_bytes=400_000, chunks=1),
+    "coding-pool": Workload(clients=4, seconds=1, prompt_bytes=400_000, chunks=1, is_split=False),
 }

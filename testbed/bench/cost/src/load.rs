@@ -1,4 +1,4 @@
-//! The load generator. It prints its result as JSON, and fails at the first request that is not served and split.
+//! The load generator. It prints its result as JSON, and fails at the first request that is not served as intended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,6 +18,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Options {
     port: u16,
     engine_port: u16,
+    is_split: bool,
     clients: u64,
     seconds: f64,
     prompt_bytes: usize,
@@ -64,7 +65,7 @@ async fn client(number: u64, options: Options, chats: Arc<Chats>, end: Instant) 
     let mut due = Instant::now();
     loop {
         let served = timeout(TIMEOUT, chats.send(&gateway)).await??;
-        if !served.is_split {
+        if options.is_split && !served.is_split {
             return Err("a request was served without the prefill engine".into());
         }
         times.gateway.push(served.first_byte);

@@ -25,13 +25,14 @@ const KV_FIELD: &[u8] = br#""kv_transfer_params":"#;
 #[derive(Deserialize)]
 pub struct Options {
     port: u16,
-    prefill: u16,
+    /// Without it, the decode engine gets the request as it is.
+    prefill: Option<u16>,
     decode: u16,
 }
 
 pub async fn run(options: Options) -> Result<()> {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, options.port)).await?;
-    let prefill = Pool::new(options.prefill);
+    let prefill = options.prefill.map(Pool::new);
     let decode = Pool::new(options.decode);
     let service = service_fn(move |request| forward(request, prefill.clone(), decode.clone()));
     loop {
@@ -42,8 +43,17 @@ pub async fn run(options: Options) -> Result<()> {
     }
 }
 
-async fn forward(request: Request<Incoming>, prefill: Pool, decode: Pool) -> Result<Response<Relay>> {
-    let body = request.into_body().collect().await?.to_bytes();
+async fn forward(request: Request<Incoming>, prefill: Option<Pool>, decode: Pool) -> Result<Response<Relay>> {
+    let mut body = request.into_body().collect().await?.to_bytes();
+    if let Some(prefill) = prefill {
+        body = send_prefill_leg(&body, &prefill).await?;
+    }
+    let (response, connection) = decode.post(body).await?;
+    Ok(response.map(|body| Relay { body, pool: decode, connection: Some(connection) }))
+}
+
+/// Returns the body of the decode leg.
+async fn send_prefill_leg(body: &[u8], prefill: &Pool) -> Result<Bytes> {
     let fields = body.strip_suffix(b"}").ok_or("the body is not a JSON object")?;
 
     let (response, connection) = prefill.post([fields, PREFILL_FIELDS].concat().into()).await?;
@@ -52,9 +62,7 @@ async fn forward(request: Request<Incoming>, prefill: Pool, decode: Pool) -> Res
     // This is the response's last field, so the response's closing brace also closes the new body.
     let start = response.windows(KV_FIELD.len()).rposition(|window| window == KV_FIELD);
     let kv = start.and_then(|start| response.get(start..)).ok_or("the prefill engine returned no KV")?;
-
-    let (response, connection) = decode.post([fields, b",", kv].concat().into()).await?;
-    Ok(response.map(|body| Relay { body, pool: decode, connection: Some(connection) }))
+    Ok([fields, b",", kv].concat().into())
 }
 
 /// The decode engine's response, which releases its connection when it ends.
