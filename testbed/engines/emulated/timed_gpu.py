@@ -2,6 +2,7 @@
 
 The file named by TIMED_GPU_FACTOR holds a number by which all times are multiplied. It is read at every step.
 If TIMED_GPU_MODEL names the folder of distilgpt2, that real model answers the prompts of Seam's output check.
+If TIMED_GPU_COPIES is set instead, they get the right answer without any model, which takes no CPU time.
 """
 
 import os
@@ -37,8 +38,18 @@ def real_model(folder: str) -> Any:
     return import_module("transformers").AutoModelForCausalLM.from_pretrained(folder)
 
 
+def copied_answer(prompt: list[int], count: int) -> list[int]:
+    """The tokens that followed the prompt's last line when that first appeared."""
+    starts = [at for at in range(len(prompt)) if prompt[at : at + 2] == CHECK_START]
+    given = prompt[starts[-1] :]
+    end = next(at for at in starts if prompt[at : at + len(given)] == given) + len(given)
+    return prompt[end : end + count]
+
+
 def real_answer(prompt: list[int], count: int) -> list[int]:
-    """The answer to a prompt of the output check; empty for other prompts, or without a real model."""
+    """The answer to a prompt of the output check; empty for other prompts, or if nothing is set to answer."""
+    if os.environ.get("TIMED_GPU_COPIES") and prompt[:2] == CHECK_START:
+        return copied_answer(prompt, count)
     folder = os.environ.get("TIMED_GPU_MODEL")
     if not folder or prompt[:2] != CHECK_START or len(prompt) + count > REAL_CONTEXT:
         return []
