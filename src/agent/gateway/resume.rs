@@ -32,7 +32,7 @@ use crate::io::config::GatewayOptions;
 use continuation::Continuation;
 use migrate::WarmUp;
 
-/// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 26,000 tokens.
+/// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 23,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
 /// The limit on what one stream holds back: the events of some 50,000 tokens, or the ids of two million.
 const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
@@ -100,6 +100,7 @@ impl State {
             _ => (stream.upstream.proxy.gateway.option(GatewayOptions::keep_alive), Withheld::Bytes),
         };
         let text = stream.substitute(withheld);
+        stream.transcript.compact();
         let moved = async move {
             match pause {
                 Pause::Broken(breakage) => stream.recover(breakage).await,
@@ -185,7 +186,8 @@ impl ResumableStream {
         let result = match read {
             Read::Frame(frame) => {
                 let data = frame.into_data().unwrap_or_default();
-                let mut events = Vec::with_capacity(data.len());
+                // Most of a large frame is the prompt's ids, which the client does not get.
+                let mut events = Vec::with_capacity(data.len().min(4_096));
                 let result = self.transcript.relay(&data, &mut events);
                 self.upstream.proxy.output_tokens = self.transcript.output_tokens() as u64;
                 self.upstream.proxy.count_prompt(self.transcript.prompt_tokens() as u64);
@@ -248,7 +250,13 @@ impl ResumableStream {
     fn account_memory(&mut self) {
         self.limit_held_events();
         let Some(memory) = &mut self.memory else { return };
-        if memory.grow_to((self.transcript.memory() + self.plan.memory()).div_ceil(1_024)).is_err() {
+        let kib = |transcript: &Transcript| (transcript.memory() + self.plan.memory()).div_ceil(1_024);
+        // Parsing the prompt's ids costs more than all else that a stream needs, so it waits until memory is short.
+        if kib(&self.transcript) > memory.amount() && memory.pool().free() < memory.pool().capacity() / 4 * 3 {
+            self.transcript.compact();
+            drop(memory.split_off(memory.amount().saturating_sub(kib(&self.transcript))));
+        }
+        if memory.grow_to(kib(&self.transcript)).is_err() {
             self.upstream.proxy.gateway.cores.metrics.dropped("gateway_token_ids");
             self.transcript.give_up("the gateway's memory for token ids was full");
         }

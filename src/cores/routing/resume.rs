@@ -15,6 +15,7 @@ mod event;
 mod shape;
 mod splice;
 mod text;
+mod token_ids;
 mod transcript;
 
 pub use cut::{Cut, CutSearch, Search};

@@ -88,7 +88,7 @@ fn resumed(route: routing::Route, data: &[u8]) {
         let Some(cut) = find_cut(&transcript, &text) else { return };
         assert!(cut.tokens <= transcript.output_tokens());
         transcript = transcript.continuation(&cut).0;
-        let Ok(continuation) = plan.continuation(transcript.ids(), cut.tokens) else { return };
+        let Ok(continuation) = plan.continuation(&transcript.ids(), cut.tokens) else { return };
         for leg in [Leg::Prefill, Leg::PrefillToCache, Leg::Aggregated] {
             let body = continuation.body(leg, Additions::default()).joined();
             serde_json::from_slice::<BTreeMap<String, Box<RawValue>>>(&body).expect("a leg is a JSON object");

@@ -56,10 +56,10 @@ impl Continuation {
             }
             (Some(context), _) => {
                 transcript.convert_from_text();
-                plan.continuation_as_text(transcript.ids(), cut_tokens, context).map_err(|error| error.to_string())
+                plan.continuation_as_text(&transcript.ids(), cut_tokens, context).map_err(|error| error.to_string())
             }
             (None, Some(flag)) => Err(format!("the engines need {flag} to continue a chat that is not plain text")),
-            (None, None) => plan.continuation(transcript.ids(), cut_tokens).map_err(|error| error.to_string()),
+            (None, None) => plan.continuation(&transcript.ids(), cut_tokens).map_err(|error| error.to_string()),
         };
         let started = request.and_then(|request| origin.continue_with(request));
         async move { Ok(Self { upstream: started?.await?, transcript, events, cut_tokens }) }

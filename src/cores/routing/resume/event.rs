@@ -194,18 +194,6 @@ fn short_id(text: &[u8]) -> Option<(u32, usize)> {
     Some((id.wrapping_mul(10_000).wrapping_add(id >> 32) as u32, length))
 }
 
-/// Splits the line of a stream's first event into the prompt's token ids, and the line with an empty list in their
-/// place, so that the JSON parser need not walk over them.
-pub(super) fn without_prompt_ids(line: &[u8]) -> Option<(&[u8], Vec<u8>)> {
-    const NAME: &[u8] = br#""prompt_token_ids":"#;
-    let (before, rest) = line.split_at(memchr::memmem::find(line, NAME)? + NAME.len());
-    let (ids, after) = rest.split_at(memchr::memchr(b']', rest).filter(|_| rest.starts_with(b"["))? + 1);
-    let short = [before, b"[]", after].concat();
-    let event: Event<'_> = serde_json::from_slice(short.strip_prefix(b"data:")?).ok()?;
-    let is_the_field = range_in(&short, event.prompt_token_ids()?).start == before.len();
-    is_the_field.then_some((ids, short))
-}
-
 /// The position of a value in the line from which it was parsed.
 pub(super) fn range_in(line: &[u8], value: &RawValue) -> Range<usize> {
     let start = value.get().as_ptr().addr().wrapping_sub(line.as_ptr().addr());
@@ -309,12 +297,5 @@ mod tests {
             let list = format!("[{}]", items.join(","));
             prop_assert!(ids_in(list.as_bytes()).eq(expected));
         }
-    }
-
-    #[test]
-    fn only_the_prompts_own_ids_are_cut_out() {
-        let cut = without_prompt_ids(br#"data: {"id":"a","prompt_token_ids":[1,2],"choices":[]}"#).unwrap();
-        assert_eq!(cut, (&b"[1,2]"[..], br#"data: {"id":"a","prompt_token_ids":[],"choices":[]}"#.to_vec()));
-        assert_eq!(without_prompt_ids(br#"data: {"x":{"prompt_token_ids":[1]},"prompt_token_ids":[2]}"#), None);
     }
 }

@@ -133,7 +133,7 @@ impl Stream {
     fn continue_on(&mut self, engine: &Engine, needs_overlap: bool) -> Result<(), NotResumed> {
         let cut = self.search(needs_overlap).map_err(NotResumed::Refused)?;
         let (mut transcript, mut events) = self.transcript.continuation(&cut);
-        let mut unread = call(engine, &self.plan.continuation(transcript.ids(), cut.tokens).unwrap());
+        let mut unread = call(engine, &self.plan.continuation(&transcript.ids(), cut.tokens).unwrap());
         while !(transcript.is_verified() && (transcript.output_tokens() > cut.tokens || transcript.is_finished())) {
             assert!(!unread.is_empty(), "the continuation ended before it was verified");
             let frame: Vec<u8> = unread.drain(..self.frame_bytes.min(unread.len())).collect();

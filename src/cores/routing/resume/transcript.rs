@@ -2,20 +2,19 @@
 
 mod continuation;
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::cut::{Cut, MATCHED_CHARS, Tail, last_chars};
-use super::event::{
-    Channel, Edits, Event, Head, end_of_events, end_of_first_event, ids_in, unquote, without_prompt_ids,
-};
+use super::event::{Channel, Edits, Event, Head, end_of_events, end_of_first_event, unquote};
 use super::shape::Shape;
 use super::splice::{Mismatch, Prompt, Splice};
 use super::text::Text;
+use super::token_ids::TokenIds;
 use crate::cores::routing::{Extras, Route};
 
-/// The list of ids grows by this many at a time, so that little of its memory is unused.
-const GROWTH_TOKENS: usize = 512;
 /// The recorded end of the text is cut back when it has this many bytes.
 const MAX_TAIL_BYTES: usize = 256;
 /// The limit on one event. The first has the token ids of the prompt.
@@ -91,7 +90,7 @@ pub struct Transcript {
     /// The shape of the last event that had a usual one. A continuation's events need more edits, so it has none.
     shape: Option<Shape>,
     /// The prompt's token ids, then the output's. Empty once there is an `obstacle`.
-    ids: Vec<u32>,
+    ids: TokenIds,
     prompt_tokens: usize,
     output_tokens: usize,
     /// The output tokens up to the last event with reasoning.
@@ -114,6 +113,7 @@ impl Transcript {
     /// The transcript of a stream that has not begun. If it has no token ids, `marks` enclose its model's reasoning.
     pub(crate) fn new(options: StreamOptions, marks: Option<[&'static str; 2]>) -> Self {
         Self {
+            ids: TokenIds::new(!options.wants_token_ids && marks.is_none()),
             options,
             extras: Extras::default(),
             holds_calls: false,
@@ -124,7 +124,6 @@ impl Transcript {
             is_overflowing: false,
             head: None,
             shape: None,
-            ids: Vec::new(),
             prompt_tokens: 0,
             output_tokens: 0,
             reasoning_tokens: 0,
@@ -150,10 +149,11 @@ impl Transcript {
     /// # Errors
     /// The stream has failed. `out` has the events before that, and this engine's further bytes are of no use.
     pub fn relay(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
+        let known = self.partial.len();
+        let bytes = self.ids.cut_prompt(&mut self.partial, bytes);
         if self.partial.is_empty() && end_of_events(bytes, 0) == Some(bytes.len()) {
             return self.relay_events(bytes, out);
         }
-        let known = self.partial.len();
         self.partial.extend_from_slice(bytes);
         if self.is_overflowing {
             return self.relay_overflow(out);
@@ -203,10 +203,7 @@ impl Transcript {
             let sent = out.len();
             match line.strip_prefix(b"data:") {
                 Some(_) if self.relay_usual(line, out) => is_dropped = false,
-                Some(_) => {
-                    let short = self.take_prompt_ids(line);
-                    is_dropped = !self.relay_data((short.as_deref().unwrap_or(line), rest), out)?;
-                }
+                Some(_) => is_dropped = !self.relay_data((line, rest), out)?,
                 // The blank line that ends a dropped event.
                 None if std::mem::take(&mut is_dropped) => {}
                 None => out.extend_from_slice(line),
@@ -214,15 +211,6 @@ impl Transcript {
             self.hold_back(out, sent);
         }
         Ok(())
-    }
-
-    /// Records the prompt's ids from the first event, if its client does not get them, and returns the line without.
-    fn take_prompt_ids(&mut self, line: &[u8]) -> Option<Vec<u8>> {
-        let is_first = self.head.is_none() && self.splice.is_none() && self.prompt_tokens == 0;
-        let is_hidden = !self.options.wants_token_ids && self.text.is_none();
-        let (ids, short) = (is_first && is_hidden).then(|| without_prompt_ids(line))??;
-        self.prompt_tokens = self.push_ids(ids);
-        Some(short)
     }
 
     /// Passes on an event that has the usual shape. Returns whether it has.
@@ -307,11 +295,14 @@ impl Transcript {
     fn record(&mut self, event: &Event<'_>, edits: &mut Edits<'_>) -> Result<(), Mismatch> {
         if let Some(splice) = &mut self.splice {
             let tokens = self.prompt_tokens + self.inherited_tokens.unwrap_or(0);
-            splice.check(event, if self.text.is_some() { Prompt::Counted(tokens) } else { Prompt::Ids(&self.ids) })?;
+            let ids = self.ids.all().unwrap_or_default();
+            splice.check(event, if self.text.is_some() { Prompt::Counted(tokens) } else { Prompt::Ids(&ids) })?;
         } else if self.head.is_none() {
             self.head = Some(Head::of(event));
             match event.prompt_token_ids() {
-                Some(ids) if self.prompt_tokens == 0 => self.prompt_tokens = self.push_ids(ids.get().as_bytes()),
+                Some(ids) if self.prompt_tokens == 0 => {
+                    self.prompt_tokens = self.ids.cut_tokens() + self.push_ids(ids.get().as_bytes())
+                }
                 None if self.text.is_none() => self.give_up(NO_IDS),
                 _ => {}
             }
@@ -382,20 +373,8 @@ impl Transcript {
 
     /// Returns the number of ids in the list.
     fn push_ids(&mut self, list: &[u8]) -> usize {
-        let count = memchr::memchr_iter(b',', list).count() + 1;
-        if self.obstacle.is_some() {
-            return ids_in(list).count();
-        }
-        if self.ids.capacity() - self.ids.len() < count {
-            self.ids.reserve_exact(count + GROWTH_TOKENS);
-        }
-        let (known, mut are_numbers) = (self.ids.len(), true);
-        self.ids.extend(ids_in(list).map(|id| {
-            are_numbers &= id.is_some();
-            id.unwrap_or(0)
-        }));
-        let count = self.ids.len() - known;
-        if !are_numbers {
+        let (count, result) = self.ids.push(list);
+        if result.is_err() {
             self.give_up(NO_IDS);
         }
         count
@@ -441,7 +420,7 @@ impl Transcript {
     /// stays. Events that are held go to the client with the next one.
     pub fn give_up(&mut self, why: &'static str) {
         self.obstacle.get_or_insert(why);
-        self.ids = Vec::new();
+        self.ids.discard();
         self.text.iter_mut().for_each(Text::clear);
     }
 
@@ -453,8 +432,15 @@ impl Transcript {
 
     /// The token ids of the prompt and of the output so far.
     #[must_use]
-    pub fn ids(&self) -> &[u32] {
-        &self.ids
+    pub fn ids(&self) -> Cow<'_, [u32]> {
+        self.ids.all().unwrap_or_default()
+    }
+
+    /// Parses the prompt's token ids, which then take less memory, and are quicker to read.
+    pub(crate) fn compact(&mut self) {
+        if self.ids.compact().is_err() {
+            self.give_up(NO_IDS);
+        }
     }
 
     /// Whether a continuation is built from the request's messages, and not from token ids.
@@ -535,7 +521,7 @@ impl Transcript {
     /// The memory of what is kept for a continuation, in bytes.
     #[must_use]
     pub fn memory(&self) -> usize {
-        self.ids.capacity() * size_of::<u32>() + self.text.as_ref().map_or(0, Text::memory)
+        self.ids.memory() + self.text.as_ref().map_or(0, Text::memory)
     }
 
     /// Whether the events so far may go to the client. Those of a continuation may not at first.

@@ -294,7 +294,7 @@ fn a_plain_chat_continues_as_a_completion() {
         let cut = stream.find_cut().unwrap();
         let (mut transcript, events) = stream.transcript.continuation(&cut);
         transcript.convert_from_text();
-        let request = stream.plan.continuation_as_text(transcript.ids(), cut.tokens, 500).unwrap();
+        let request = stream.plan.continuation_as_text(&transcript.ids(), cut.tokens, 500).unwrap();
         stream.received.extend(events);
         (stream.unread, stream.transcript) = (call(&first.peer(), &request), transcript);
         assert_eq!(stream.finish(), unbroken(Route::Chat, &options, &first), "{options}");

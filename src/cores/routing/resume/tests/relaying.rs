@@ -124,12 +124,13 @@ fn after_an_unknown_event_the_token_ids_are_freed_and_still_hidden() {
 }
 
 #[test]
-fn token_ids_take_four_bytes_each_and_at_most_four_kilobytes_more() {
+fn compacted_token_ids_take_four_bytes_each_and_at_most_four_kilobytes_more() {
     let event = |prompt: Value, ids: Vec<u32>| {
         format!("data: {}\n\n", json!({"choices": [{"text": "a", "prompt_token_ids": prompt, "token_ids": ids}]}))
     };
     let relay = |transcript: &mut Transcript, event: &str| {
         transcript.relay(event.as_bytes(), &mut Vec::new()).unwrap();
+        transcript.compact();
         let (bytes, count) = (transcript.memory(), transcript.ids().len());
         assert!((4 * count..=4 * count + 4_096).contains(&bytes), "{bytes} bytes for {count} tokens");
     };

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Transcript;
+use super::{NO_IDS, Transcript};
 use crate::cores::routing::Route;
 use crate::cores::routing::resume::cut::{Cut, CutSearch, NO_CUT, Search, Withholding};
 use crate::cores::routing::resume::event::Channel;
@@ -16,6 +16,7 @@ impl Transcript {
     /// The stream cannot be resumed, at least not at its present position.
     pub fn search(&self, needs_overlap: bool) -> Result<Option<Search>, &'static str> {
         self.obstacle().map_or(Ok(()), Err)?;
+        let ids = self.ids.all().map_err(|_| NO_IDS)?;
         let (options, sent) = (&self.options, self.sent_tokens());
         // These clients would see a token twice if it were generated again.
         let must_keep_all = options.wants_each_token() && sent > 0;
@@ -29,7 +30,7 @@ impl Transcript {
             is_plain: tail.channel == Channel::Content && !options.has_tools,
             releases_partial_tokens: options.releases_partial_tokens,
         };
-        let ids = self.ids.get(..self.prompt_tokens + sent).ok_or(NO_CUT)?;
+        let ids = ids.get(..self.prompt_tokens + sent).ok_or(NO_CUT)?;
         let search = CutSearch::new(ids, sent, tail, withholding, must_keep_all);
         Ok(Some(Search::Tokens(search.with_overlap(needs_overlap))))
     }
@@ -49,7 +50,9 @@ impl Transcript {
             splice: Some(Box::new(splice)),
             ..self.clone()
         };
-        next.ids.truncate(self.prompt_tokens + cut.tokens);
+        if next.ids.truncate(self.prompt_tokens + cut.tokens).is_err() {
+            next.give_up(NO_IDS);
+        }
         if let Some(tail) = &mut next.tail {
             tail.tokens = tail.tokens.min(cut.tokens);
         }
