@@ -1,5 +1,6 @@
 //! The KV cache that a prefill engine holds for a request until a decode engine fetches it.
 
+use std::borrow::Cow;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,7 @@ pub(crate) const SIDE_CHANNEL: &str =
 pub(crate) struct KvOffer {
     pub(super) parameters: String,
     /// The prompt's token ids, if the engine returned them.
-    pub(super) tokens: Option<String>,
+    pub(super) tokens: Option<Bytes>,
 }
 
 impl KvOffer {
@@ -58,22 +59,25 @@ impl KvOffer {
         // The single output token may be a partial UTF-8 character, so decode lossily.
         let text = std::str::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
         let outline = Outline::of(&text);
+        let share = |value| match text {
+            Cow::Borrowed(_) => response.slice_ref(outline.original(value).as_bytes()),
+            Cow::Owned(_) => Bytes::copy_from_slice(outline.original(value).as_bytes()),
+        };
         let response: Prefilled<'_> = outline
             .parse()
             .map_err(|error| Cause::ServerError.because(format!("the response is not JSON: {error}")))?;
         let of_choice = || response.choices.into_iter().next().and_then(|choice| choice.prompt_token_ids);
         let tokens = response.prompt_token_ids.or_else(of_choice).filter(|tokens| tokens.get().starts_with('['));
-        let original = |value| outline.original(value).to_owned();
         let parameters = response
             .kv_transfer_params
-            .map(original)
+            .map(|value| outline.original(value).to_owned())
             .ok_or_else(|| first_token_failure(text.as_bytes()).unwrap_or_else(Failure::no_kv))?;
-        Ok(Self { parameters, tokens: tokens.map(original) })
+        Ok(Self { parameters, tokens: tokens.map(share) })
     }
 
     /// The decode leg that uses the offer.
     pub(super) fn leg(&self) -> Leg<'_> {
-        Leg::Decode { parameters: &self.parameters, tokens: self.tokens.as_deref() }
+        Leg::Decode { parameters: &self.parameters, tokens: self.tokens.as_ref() }
     }
 
     /// Returns the offer's address if the decode engine cannot reach it: it is a loopback address, and the two engine
@@ -188,7 +192,7 @@ impl KvOwner {
         if can_reject && !self.gateway.cores.router.read(|fleet, _| fleet.paths.is_clear(pair)) {
             return self.free_by_rejection(&target, &offer).await;
         }
-        let (attempt, parameters, tokens) = (format!("{}.0", self.attempt), &offer.parameters, offer.tokens.as_deref());
+        let (attempt, parameters, tokens) = (format!("{}.0", self.attempt), &offer.parameters, offer.tokens.as_ref());
         if self.request.demand.features.intersects(Features::NEED_OUTPUT) {
             // The engine would reject this request with a limit of one output token. Instead, open a stream and close
             // it after its first token.
@@ -229,7 +233,9 @@ mod tests {
         let response = br#"{"choices": [{"prompt_token_ids": [1, 2]}], "kv_transfer_params": {"remote_port":  7}}"#;
         let found = KvOffer::parse(&Bytes::from_static(response)).unwrap();
         assert_eq!(found.parameters, r#"{"remote_port":  7}"#);
-        assert_eq!(found.tokens.unwrap(), "[1, 2]");
+        let tokens = found.tokens.unwrap();
+        assert_eq!(tokens, "[1, 2]");
+        assert!(response.as_ptr_range().contains(&tokens.as_ptr()), "the ids must not be copied");
         let none =
             |text: &'static str| KvOffer::parse(&Bytes::from_static(text.as_bytes())).err().unwrap().cause.label();
         assert_eq!(none(r#"{"choices": [], "kv_transfer_params": null}"#), "no_kv");

@@ -81,6 +81,10 @@ pub struct Ask {
     pub fetches: bool,
 }
 
+fn owned(tokens: Option<&str>) -> Option<Bytes> {
+    tokens.map(|tokens| Bytes::copy_from_slice(tokens.as_bytes()))
+}
+
 impl Ask {
     pub fn read(route: Route, body: Bytes) -> Result<Self, BadBody> {
         let request = Request::parse(route.real(), body)?;
@@ -153,7 +157,7 @@ impl Ask {
         let body = |leg: Leg<'_>| self.request.body(leg, Additions::default());
         match errand {
             Errand::Prefill => body(Leg::Prefill),
-            Errand::Decode { parameters, tokens } => body(Leg::Decode { parameters, tokens }),
+            Errand::Decode { parameters, tokens } => body(Leg::Decode { parameters, tokens: owned(tokens).as_ref() }),
             Errand::Caching => body(Leg::PrefillToCache),
             Errand::Room { host, port, room } => {
                 body(Leg::Concurrent(&LegFields::Unlimited(bootstrap_fields(host, port, room))))
@@ -175,7 +179,7 @@ impl Ask {
 
     #[must_use]
     pub fn last_leg(&self, parameters: &str, tokens: Option<&str>) -> Bytes {
-        self.request.body(Leg::Discard { parameters, tokens }, Additions::default()).joined()
+        self.request.body(Leg::Discard { parameters, tokens: owned(tokens).as_ref() }, Additions::default()).joined()
     }
 
     #[must_use]

@@ -1,25 +1,65 @@
-//! A body that shares its bulk with the client's request, so that no leg copies a long prompt.
+//! A body that shares its bulk with the client's request and the prefill response, so that no leg copies a long prompt
+//! or its token ids.
 
 use std::io::IoSlice;
 
 use bytes::{Buf, Bytes};
 
-/// Up to three buffers, for a vectored write.
-// Boxed, because hyper allocates space for 32 requests per connection.
-#[derive(Clone, Debug, Default)]
-pub struct Pieces(Box<[Bytes; 3]>);
+/// A value of at least this size is shared. A shorter one is faster to copy.
+const MIN_SHARED_BYTES: usize = 4_096;
 
-impl Pieces {
-    /// Builds a body from `own`, with `shared` inserted at byte offset `at`.
-    pub(super) fn around(mut own: Bytes, at: usize, shared: Bytes) -> Self {
-        Self(Box::new([own.split_to(at), shared, own]))
+/// The buffers of one body, for a vectored write.
+// Kept small, because hyper allocates space for 32 requests per connection.
+#[derive(Clone, Debug, Default)]
+pub struct Pieces(Box<[Bytes]>);
+
+/// Builds a JSON object from text and from values that it shares.
+pub(super) struct ObjectBuilder {
+    /// All but the shared values. Each member ends with a comma.
+    pub(super) text: Vec<u8>,
+    /// The shared values, each with its offset in `text`.
+    shared: Vec<(usize, Bytes)>,
+}
+
+impl ObjectBuilder {
+    pub(super) fn new() -> Self {
+        let mut text = Vec::with_capacity(MIN_SHARED_BYTES);
+        text.push(b'{');
+        Self { text, shared: Vec::new() }
     }
 
+    pub(super) fn push(&mut self, texts: &[&str]) {
+        texts.iter().for_each(|text| self.text.extend_from_slice(text.as_bytes()));
+    }
+
+    pub(super) fn push_value(&mut self, value: &Bytes) {
+        if value.len() < MIN_SHARED_BYTES {
+            self.text.extend_from_slice(value);
+        } else {
+            self.shared.push((self.text.len(), value.clone()));
+        }
+    }
+
+    pub(super) fn finish(mut self) -> Pieces {
+        self.text.pop_if(|last| *last == b',');
+        self.text.push(b'}');
+        let (mut rest, mut taken) = (Bytes::from(self.text), 0);
+        let mut pieces = Vec::with_capacity(2 * self.shared.len() + 1);
+        for (at, value) in self.shared {
+            pieces.extend([rest.split_to(at - taken), value]);
+            taken = at;
+        }
+        pieces.push(rest);
+        Pieces(pieces.into())
+    }
+}
+
+impl Pieces {
     /// The bytes as one buffer, copied if there are several.
     #[must_use]
     pub fn joined(self) -> Bytes {
-        match *self.0 {
-            [all, second, third] if second.is_empty() && third.is_empty() => all,
+        match &*self.0 {
+            [all] => all.clone(),
             pieces => pieces.concat().into(),
         }
     }
@@ -27,7 +67,7 @@ impl Pieces {
 
 impl From<Bytes> for Pieces {
     fn from(all: Bytes) -> Self {
-        Self(Box::new([all, Bytes::new(), Bytes::new()]))
+        Self(Box::new([all]))
     }
 }
 
@@ -69,10 +109,24 @@ mod tests {
     use super::*;
 
     #[test]
+    fn every_long_value_is_shared() {
+        let (digits, mut object) = ("7".repeat(MIN_SHARED_BYTES), ObjectBuilder::new());
+        let long = Bytes::from(digits.clone());
+        for (name, value) in [("a:", &long), ("b:", &Bytes::from("1")), ("c:", &long)] {
+            object.push(&[name]);
+            object.push_value(value);
+            object.push(&[","]);
+        }
+        let pieces = object.finish();
+        assert_eq!(pieces.0.iter().filter(|piece| piece.as_ptr() == long.as_ptr()).count(), 2);
+        assert_eq!(pieces.joined(), format!("{{a:{digits},b:1,c:{digits}}}"));
+    }
+
+    #[test]
     fn a_partial_write_leaves_the_rest() {
         let whole = b"{a:long,b}";
         for written in 0..=whole.len() {
-            let mut pieces = Pieces::around("{a:,b}".into(), 3, "long".into());
+            let mut pieces = Pieces(["{a:", "long", ",b}"].map(Bytes::from).into());
             pieces.advance(written);
             let rest = &whole[written..];
             assert_eq!(pieces.remaining(), rest.len());

@@ -114,7 +114,7 @@ pub struct Request {
     /// prompt's media and text.
     is_only_tokens: bool,
     /// For the continuation of a chat: the JSON list of token ids that replaces its messages.
-    chat_token_ids: Option<Arc<str>>,
+    chat_token_ids: Option<Bytes>,
     /// The stream may be resumed, so engines that can are asked for its token ids.
     pub(crate) needs_token_ids: bool,
     /// The gateway may edit the stream, and so has its output counted by the engine.
@@ -259,7 +259,7 @@ impl Request {
 
     /// The size of the body in bytes.
     pub(crate) fn len(&self) -> usize {
-        self.body.len() + self.chat_token_ids.as_deref().map_or(0, str::len)
+        self.body.len() + self.chat_token_ids.as_ref().map_or(0, Bytes::len)
     }
 
     /// A top-level field as JSON text. Engines take the last of repeated fields.

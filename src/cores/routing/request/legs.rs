@@ -5,6 +5,7 @@ use std::io::Write as _;
 use bytes::Bytes;
 
 use super::{Extras, Field, Request, SAMPLING_PARAMS, TopLevel};
+use crate::cores::routing::pieces::ObjectBuilder;
 use crate::cores::routing::{Pieces, Route};
 use crate::engines::connector::LegFields;
 use crate::engines::reserved::is_reserved_field;
@@ -21,8 +22,6 @@ const OUTPUT_FIELDS: [&str; 7] = [
 ];
 /// Fields by which the first token could end the response. An engine then offers no KV cache.
 const STOP_FIELDS: [&str; 4] = ["ignore_eos", "stop", "stop_token_ids", "stop_sequences"];
-/// A value of at least this size is shared with the client's body. A shorter one is faster to copy.
-const MIN_SHARED_BYTES: usize = 4_096;
 const PARAMETERS: &str = r#""kv_transfer_params":"#;
 /// The start of transfer parameters that replace a chat's messages with token ids.
 const TOKEN_IDS: &str = r#"{"prompt_token_ids":"#;
@@ -39,14 +38,14 @@ pub enum Leg<'a> {
         /// The `kv_transfer_params` of the prefill response, unchanged.
         parameters: &'a str,
         /// The prompt's token ids, so that both legs agree even if their templates differ.
-        tokens: Option<&'a str>,
+        tokens: Option<&'a Bytes>,
     },
     /// Fetch an abandoned KV cache, because only a fetch frees it on the prefill engine.
     Discard {
         /// As for `Decode`.
         parameters: &'a str,
         /// As for `Decode`.
-        tokens: Option<&'a str>,
+        tokens: Option<&'a Bytes>,
     },
     /// One of the two concurrent legs that a connector built.
     Concurrent(&'a LegFields),
@@ -83,54 +82,57 @@ impl Request {
     /// The body of one leg.
     #[must_use]
     pub fn body(&self, leg: Leg<'_>, additions: Additions<'_>) -> Pieces {
-        let (all, own_ids) = (|_: &str| true, self.chat_token_ids.as_deref());
+        let own_ids = self.chat_token_ids.as_ref();
+        let mut body = match leg {
+            Leg::Aggregated if self.is_unchanged_by(additions) => return self.body.clone().into(),
+            Leg::Aggregated | Leg::Decode { .. } | Leg::Concurrent(LegFields::Unlimited(_)) => {
+                self.rewrite(|_| true, additions)
+            }
+            Leg::Prefill | Leg::PrefillToCache | Leg::Discard { .. } | Leg::Concurrent(LegFields::OneToken(_)) => {
+                self.one_token(additions)
+            }
+        };
         match leg {
             Leg::Prefill => {
-                let token_ids = if self.forwards_token_ids() { r#","return_token_ids":true"# } else { "" };
-                let [start, tokens, comma, rest] = with_token_ids(r#"{"do_remote_decode":true}"#, own_ids);
-                self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest, token_ids])
+                push_parameters(&mut body, r#"{"do_remote_decode":true}"#, own_ids);
+                if self.forwards_token_ids() {
+                    body.push(&[r#""return_token_ids":true,"#]);
+                }
             }
-            Leg::PrefillToCache => match own_ids {
-                Some(ids) => self.one_token(additions, &[",", PARAMETERS, TOKEN_IDS, ids, "}"]),
-                None => self.one_token(additions, &[]),
-            },
-            Leg::Decode { parameters, tokens } => {
-                let [start, tokens, comma, rest] =
-                    with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
-                self.rewrite(all, additions, &[&[PARAMETERS, start, tokens, comma, rest]])
+            Leg::Decode { parameters, tokens } | Leg::Discard { parameters, tokens } => {
+                push_parameters(&mut body, parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
             }
-            Leg::Discard { parameters, tokens } => {
-                let [start, tokens, comma, rest] =
-                    with_token_ids(parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
-                self.one_token(additions, &[",", PARAMETERS, start, tokens, comma, rest])
+            Leg::Concurrent(LegFields::Unlimited(fields) | LegFields::OneToken(fields)) => {
+                match fields.strip_prefix(PARAMETERS) {
+                    Some(parameters) => push_parameters(&mut body, parameters, own_ids),
+                    None => body.push(&[fields]),
+                }
             }
-            Leg::Concurrent(LegFields::Unlimited(fields)) => {
-                self.rewrite(all, additions, &[&fields_with_token_ids(fields, own_ids)])
-            }
-            Leg::Concurrent(LegFields::OneToken(fields)) => {
-                let [name, start, tokens, comma, rest] = fields_with_token_ids(fields, own_ids);
-                self.one_token(additions, &[",", name, start, tokens, comma, rest])
-            }
-            Leg::Aggregated => {
+            Leg::Aggregated | Leg::PrefillToCache => {
                 if let Some(ids) = own_ids {
-                    return self.rewrite(all, additions, &[&[PARAMETERS, TOKEN_IDS, ids, "}"]]);
+                    body.push(&[PARAMETERS, TOKEN_IDS]);
+                    body.push_value(ids);
+                    body.push(&["},"]);
                 }
-                let is_filtered = |field: &Field| is_reserved_field(&field.name);
-                let has_additions = Additions { ignores_stops: false, ..additions } != Additions::default();
-                if self.is_modified || has_additions || self.fields.iter().any(is_filtered) {
-                    return self.rewrite(all, additions, &[]);
-                }
-                self.body.clone().into()
             }
         }
+        body.finish()
+    }
+
+    /// Whether an aggregated leg can be the client's own body.
+    fn is_unchanged_by(&self, additions: Additions<'_>) -> bool {
+        !self.is_modified
+            && self.chat_token_ids.is_none()
+            && Additions { ignores_stops: false, ..additions } == Additions::default()
+            && !self.fields.iter().any(|field| is_reserved_field(&field.name))
     }
 
     fn forwards_token_ids(&self) -> bool {
         self.is_only_tokens && self.demand.route.forwards_token_ids()
     }
 
-    /// The request limited to one output token. `more` is JSON text that starts with a comma.
-    fn one_token(&self, additions: Additions<'_>, more: &[&str]) -> Pieces {
+    /// The request limited to one output token.
+    fn one_token(&self, additions: Additions<'_>) -> ObjectBuilder {
         let limit = self.demand.route.limit_field();
         let is_limit = |name: &str| {
             name == limit || OUTPUT_FIELDS.contains(&name) || additions.ignores_stops && STOP_FIELDS.contains(&name)
@@ -141,62 +143,46 @@ impl Request {
             let options = self.value(SAMPLING_PARAMS).and_then(|params| members_without(params, is_limit));
             let options = options.unwrap_or_default();
             let comma = if options.is_empty() { "" } else { "," };
-            let own = [r#""stream":false,""#, SAMPLING_PARAMS, r#"":{"#, &options, comma, "\"", limit, one, "}"];
-            return self.rewrite(|name| name != SAMPLING_PARAMS && !is_limit(name), additions, &[&own, more]);
+            let mut body = self.rewrite(|name| name != SAMPLING_PARAMS && !is_limit(name), additions);
+            body.push(&[r#""stream":false,""#, SAMPLING_PARAMS, r#"":{"#, &options, comma, "\"", limit, one, "},"]);
+            return body;
         }
         let capped = if self.value("max_completion_tokens").is_some() { r#","max_completion_tokens":1"# } else { "" };
-        let own = [r#""stream":false,""#, limit, one, capped];
-        self.rewrite(|name| !is_limit(name), additions, &[&own, more])
+        let mut body = self.rewrite(|name| !is_limit(name), additions);
+        body.push(&[r#""stream":false,""#, limit, one, capped, ","]);
+        body
     }
 
-    /// The client's fields that `keep` accepts and that are not reserved, then `additions`, then the JSON text `more`.
-    pub(super) fn rewrite(&self, keep: impl Fn(&str) -> bool, additions: Additions<'_>, more: &[&[&str]]) -> Pieces {
-        const ADDITIONS_BYTES: usize = 96;
-        let more = more.iter().copied().flatten();
-        let longest = self.fields.iter().map(|field| field.value.len()).max().filter(|len| *len >= MIN_SHARED_BYTES);
-        let bytes: usize = self.fields.iter().map(|field| field.name.len() + field.value.len() + 4).sum();
-        let added: usize = more.clone().map(|piece| piece.len()).sum();
-        let (mut body, mut shared) = (Vec::with_capacity(bytes - longest.unwrap_or(0) + added + ADDITIONS_BYTES), None);
-        body.push(b'{');
+    /// The client's fields that `keep` accepts and that are not reserved, and then `additions`.
+    pub(super) fn rewrite(&self, keep: impl Fn(&str) -> bool, additions: Additions<'_>) -> ObjectBuilder {
+        let mut body = ObjectBuilder::new();
         for Field { name, value } in &self.fields {
             let is_replaced = additions.priority.is_some() && &**name == "priority"
                 || additions.returns_token_ids && &**name == "return_token_ids"
                 || additions.extras.field() == Some(name);
-            if is_replaced || is_reserved_field(name) || !keep(name) || serde_json::to_writer(&mut body, name).is_err()
-            {
+            if is_replaced || is_reserved_field(name) || !keep(name) {
                 continue;
             }
-            body.push(b':');
-            if shared.is_none() && longest == Some(value.len()) {
-                shared = Some((body.len(), value.clone()));
-            } else {
-                body.extend_from_slice(value);
-            }
-            body.push(b',');
+            // Writing to a vector cannot fail.
+            let _ = serde_json::to_writer(&mut body.text, name);
+            body.push(&[":"]);
+            body.push_value(value);
+            body.push(&[","]);
         }
         let priority = additions.priority.map(|priority| ("priority", priority.into()));
         for (name, value) in priority.into_iter().chain(additions.rank) {
-            // Writing to a vector cannot fail.
-            let _ = write!(body, r#""{name}":{value},"#);
+            let _ = write!(body.text, r#""{name}":{value},"#);
         }
         if additions.returns_token_ids {
-            body.extend_from_slice(br#""return_token_ids":true,"#);
+            body.push(&[r#""return_token_ids":true,"#]);
         }
         if let Some(name) = additions.extras.field() {
-            let _ = write!(body, r#""{name}":{},"#, self.value_for(additions.extras));
+            let _ = write!(body.text, r#""{name}":{},"#, self.value_for(additions.extras));
         }
         if let Some((name, id)) = additions.request_id {
-            let _ = write!(body, r#""{name}":{},"#, serde_json::Value::from(id));
+            let _ = write!(body.text, r#""{name}":{},"#, serde_json::Value::from(id));
         }
-        if added == 0 && body.len() > 1 {
-            body.pop();
-        }
-        more.for_each(|piece| body.extend_from_slice(piece.as_bytes()));
-        body.push(b'}');
-        match shared {
-            Some((at, value)) => Pieces::around(body.into(), at, value),
-            None => body.into(),
-        }
+        body
     }
 }
 
@@ -208,17 +194,14 @@ pub(super) fn members_without(object: &[u8], drop: impl Fn(&str) -> bool) -> Opt
     Some(kept.collect::<Vec<_>>().join(","))
 }
 
-/// The transfer parameters with the prompt's token ids as their first member, in pieces.
-fn with_token_ids<'a>(parameters: &'a str, tokens: Option<&'a str>) -> [&'a str; 4] {
+/// Appends the transfer parameters, with the prompt's token ids as their first member.
+fn push_parameters(body: &mut ObjectBuilder, parameters: &str, tokens: Option<&Bytes>) {
     match (parameters.trim_start().strip_prefix('{'), tokens) {
-        (Some(rest), Some(tokens)) if !rest.trim_start().starts_with('}') => [TOKEN_IDS, tokens, ",", rest],
-        _ => [parameters, "", "", ""],
+        (Some(rest), Some(tokens)) if !rest.trim_start().starts_with('}') => {
+            body.push(&[PARAMETERS, TOKEN_IDS]);
+            body.push_value(tokens);
+            body.push(&[",", rest, ","]);
+        }
+        _ => body.push(&[PARAMETERS, parameters, ","]),
     }
-}
-
-/// A connector's fields for one leg, with the token ids added to its transfer parameters if it has those.
-fn fields_with_token_ids<'a>(fields: &'a str, tokens: Option<&'a str>) -> [&'a str; 5] {
-    let Some(parameters) = fields.strip_prefix(PARAMETERS) else { return [fields, "", "", "", ""] };
-    let [start, tokens, comma, rest] = with_token_ids(parameters, tokens);
-    [PARAMETERS, start, tokens, comma, rest]
 }

@@ -27,7 +27,7 @@ fn both_legs_have_the_same_prompt_and_their_own_output_limits() {
     assert_eq!(body_of(&request, Leg::Prefill), prefill);
     let (mut decode, parameters) = (body.clone(), r#"{"remote_port": 1}"#);
     decode["kv_transfer_params"] = json!({"remote_port": 1, "prompt_token_ids": [5, 6]});
-    assert_eq!(body_of(&request, Leg::Decode { parameters, tokens: Some("[5, 6]") }), decode);
+    assert_eq!(body_of(&request, Leg::Decode { parameters, tokens: Some(&"[5, 6]".into()) }), decode);
     let discard = body_of(&request, Leg::Discard { parameters, tokens: None });
     assert_eq!((&discard["max_tokens"], &discard["kv_transfer_params"]), (&json!(1), &json!({"remote_port": 1})));
     assert_eq!(bytes(&request, Leg::Aggregated), request.body);
@@ -66,7 +66,7 @@ fn reserved_fields_are_removed_however_they_are_spelled() {
     let nested = Request::parse(Route::Completions, nested.into()).unwrap();
     assert_eq!(bytes(&nested, Leg::Aggregated), r#"{"prompt":"a","vllm_xargs":{"mine":1}}"#);
     let only = Request::parse(Route::Completions, r#"{"prompt":"a"}"#.into()).unwrap();
-    assert_eq!(only.rewrite(|_| false, Additions::default(), &[]).joined(), "{}");
+    assert_eq!(only.rewrite(|_| false, Additions::default()).finish().joined(), "{}");
 }
 
 #[test]
@@ -209,7 +209,8 @@ fn token_ids_are_forwarded_only_for_text() {
     let forwards = |part: Value, more: Option<&str>| {
         let mut body = json!({"messages": [{"role": "user", "content": [{"type": "text", "text": "a"}, part]}]});
         more.into_iter().for_each(|name| body[name] = true.into());
-        let decode = body_of(&parse(Route::Chat, &body), Leg::Decode { parameters: r#"{"z":1}"#, tokens: Some("[7]") });
+        let decode =
+            body_of(&parse(Route::Chat, &body), Leg::Decode { parameters: r#"{"z":1}"#, tokens: Some(&"[7]".into()) });
         decode["kv_transfer_params"].get("prompt_token_ids").is_some()
     };
     assert!(forwards(json!({"type": "text", "text": "image_url"}), None));
@@ -506,7 +507,8 @@ fn every_leg_of_a_chats_continuation_has_the_token_ids() {
     let mut prefill = one_token.clone();
     prefill["return_token_ids"] = json!(true);
     assert_eq!(parameters_of(Leg::Prefill, prefill), json!({"do_remote_decode": true}));
-    let (parameters, tokens) = (r#"{"remote_port":1}"#, Some("[1,2,7,8,9]"));
+    let ids = "[1,2,7,8,9]".into();
+    let (parameters, tokens) = (r#"{"remote_port":1}"#, Some(&ids));
     assert_eq!(parameters_of(Leg::Decode { parameters, tokens }, generating.clone()), json!({"remote_port": 1}));
     assert_eq!(parameters_of(Leg::Discard { parameters, tokens }, one_token.clone()), json!({"remote_port": 1}));
 
