@@ -21,6 +21,7 @@ const CHUNK: usize = 2 * LANES;
 
 /// A JSON text with its long strings, other than keys, emptied and its long lists of integers shortened. The outline is
 /// valid JSON if and only if the whole text is.
+#[derive(Clone)]
 pub(crate) struct Outline<'a> {
     whole: &'a str,
     short: Cow<'a, str>,
@@ -43,6 +44,14 @@ impl<'a> Outline<'a> {
         Self { whole, short: if cuts.is_empty() { rest.into() } else { (short + rest).into() }, cuts }
     }
 
+    /// An outline that has every number of the text, because it cuts either only strings or nothing.
+    pub(crate) fn with_all_numbers(&self) -> Cow<'_, Self> {
+        if self.cuts.iter().all(|(at, _)| self.short.as_bytes().get(*at) == Some(&b'"')) {
+            return Cow::Borrowed(self);
+        }
+        Cow::Owned(Self { whole: self.whole, short: self.whole.into(), cuts: Vec::new() })
+    }
+
     /// Parses the outline. Read any value that may be long as a `&RawValue`, and pass it to
     /// [`original`](Self::original).
     ///
@@ -55,11 +64,27 @@ impl<'a> Outline<'a> {
     /// The uncut text of a value from [`parse`](Self::parse).
     pub(crate) fn original(&self, value: &RawValue) -> &'a str {
         let start = value.get().as_ptr().addr().wrapping_sub(self.short.as_ptr().addr());
-        let moved = |at: usize| {
-            let before = self.cuts.partition_point(|(cut, _)| *cut < at).checked_sub(1);
-            at + before.and_then(|before| self.cuts.get(before)).map_or(0, |(_, bytes)| *bytes)
-        };
+        let moved = |at: usize| at + self.removed_by(self.cuts.partition_point(|(cut, _)| *cut < at));
         self.whole.get(moved(start)..moved(start + value.get().len())).unwrap_or_default()
+    }
+
+    /// The outline's text for a value of the whole text; `None` if the value is from elsewhere.
+    pub(crate) fn shortened(&self, value: &str) -> Option<&str> {
+        let start = value.as_ptr().addr().checked_sub(self.whole.as_ptr().addr())?;
+        let moved = |at: usize| at - self.removed_by(self.cuts.partition_point(|(cut, bytes)| cut + bytes <= at));
+        self.short.get(moved(start)..moved(start + value.len()))
+    }
+
+    /// The content, with its escapes, of a string that the outline has emptied; `None` for any other string.
+    pub(crate) fn cut_from(&self, string: &str) -> Option<&'a str> {
+        let at = string.is_empty().then(|| string.as_ptr().addr().wrapping_sub(self.short.as_ptr().addr()))?;
+        let earlier = self.cuts.binary_search_by_key(&at, |(cut, _)| *cut).ok()?;
+        self.whole.get(at + self.removed_by(earlier)..at + self.removed_by(earlier + 1))
+    }
+
+    /// The bytes that the first `count` cuts remove.
+    fn removed_by(&self, count: usize) -> usize {
+        count.checked_sub(1).and_then(|last| self.cuts.get(last)).map_or(0, |(_, bytes)| *bytes)
     }
 }
 

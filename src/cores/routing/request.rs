@@ -8,6 +8,7 @@ mod options;
 mod parts;
 mod prompt;
 mod resume_plan;
+mod unescape;
 
 use std::borrow::Cow;
 use std::fmt;
@@ -187,7 +188,8 @@ impl Request {
         // A request that generates nothing needs no free KV cache, and has no prefix worth following.
         if !route.is_auxiliary() {
             let template = route.template_fields().iter().filter_map(|name| Some((*name, non_null(name)?)));
-            template.chain([(prompt_field, prompt)]).for_each(|(name, json)| text.add(name, json));
+            let outline = outline.with_all_numbers();
+            template.chain([(prompt_field, prompt)]).for_each(|(name, json)| text.add(name, json, &outline));
             let caches = CACHE_FIELDS.map(|name| non_null(name).map_or(Cow::Borrowed(""), string));
             let model = std::iter::once(demand.model.as_deref().unwrap_or(""));
             demand.blocks = blocks(model.chain(caches.iter().map(AsRef::as_ref)), text.text());

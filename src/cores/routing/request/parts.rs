@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::value::RawValue;
 
 use super::{Additions, BadBody, Leg, Prompt, Request, is_prompt_list};
-use crate::cores::routing::Route;
+use crate::cores::routing::{Outline, Route};
 
 /// The limit on prompts times choices. A larger request goes to one engine.
 const MAX_PARTS: usize = 4_096;
@@ -52,7 +52,7 @@ impl Request {
             Some(list) => {
                 let longest = list.iter().try_fold(0, |longest: u64, item| {
                     let mut text = Prompt::default();
-                    text.add(prompt_field, item.get());
+                    text.add(prompt_field, item.get(), &Outline::of(item.get()).with_all_numbers());
                     (!is_prompt_list(item.get())).then(|| longest.max(text.tokens()))
                 });
                 (list.iter().map(|item| prompt.slice_ref(item.get().as_bytes())).collect(), longest?)

@@ -8,12 +8,14 @@ use std::fmt;
 use std::io::Write as _;
 
 use serde::Deserializer;
-use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use twox_hash::XxHash64;
 
+use super::unescape::unescape;
 use super::{Text, member, string};
 use crate::cores::routing::BYTES_PER_TOKEN;
+use crate::cores::routing::outline::Outline;
 
 /// The estimate for an image, a sound or a file. Vision models use some hundreds to some thousands of tokens.
 const MEDIA_TOKENS: u64 = 1_000;
@@ -67,15 +69,15 @@ impl Prompt {
         !self.has_other_parts
     }
 
-    /// Adds a top-level field. `json` must be valid.
-    pub(super) fn add(&mut self, field: &str, json: &str) {
+    /// Adds a top-level field. `json` must be a valid value of the text that `outline` has, with all its numbers.
+    pub(super) fn add(&mut self, field: &str, json: &str, outline: &Outline<'_>) {
         let first = json.bytes().find(|byte| *byte != b'[' && !byte.is_ascii_whitespace());
         if first.is_some_and(|byte| byte.is_ascii_digit()) {
             return self.add_token_ids(json);
         }
         match field {
             "tools" | "documents" if first == Some(b']') => {}
-            "tools" | "documents" => self.walk(Form::Json, json),
+            "tools" | "documents" => self.walk(Form::Json, json, outline),
             "image_data" | "audio_data" => self.add_media_list(json, MEDIA_TOKENS),
             "video_data" => self.add_media_list(json, VIDEO_TOKENS),
             _ => {
@@ -84,16 +86,17 @@ impl Prompt {
                     "input" if json.starts_with('"') => self.text.extend_from_slice(b"\0user\0"),
                     _ => {}
                 }
-                self.walk(Form::Content { depth: 0 }, json);
+                self.walk(Form::Content { depth: 0 }, json, outline);
             }
         }
     }
 
-    fn walk(&mut self, form: Form, json: &str) {
+    fn walk(&mut self, form: Form, json: &str, outline: &Outline<'_>) {
+        let mut parser = serde_json::Deserializer::from_str(outline.shortened(json).unwrap_or(json));
         let before = (self.text.len(), self.opaque_bytes, self.opaque_tokens);
         // Decoding fails on half a surrogate pair or very deep nesting. Use the raw JSON then, and let the engine
         // decide whether it is valid.
-        if (Walk { prompt: self, form }).deserialize(&mut serde_json::Deserializer::from_str(json)).is_err() {
+        if (Walk { prompt: self, outline, form }).deserialize(&mut parser).is_err() {
             (_, self.opaque_bytes, self.opaque_tokens) = before;
             self.has_other_parts = true;
             self.text.truncate(before.0);
@@ -155,12 +158,14 @@ enum Form {
 /// Appends one JSON value to a prompt.
 struct Walk<'a> {
     prompt: &'a mut Prompt,
+    /// The parser reads this, so long strings arrive empty.
+    outline: &'a Outline<'a>,
     form: Form,
 }
 
 impl Walk<'_> {
     fn nested(&mut self, form: Form) -> Walk<'_> {
-        Walk { prompt: self.prompt, form }
+        Walk { prompt: self.prompt, outline: self.outline, form }
     }
 
     fn punctuate(&mut self, text: &str) {
@@ -189,10 +194,10 @@ impl Walk<'_> {
                     self.prompt.text.push(0);
                 }
                 "image_url" | "audio_url" | "input_audio" | "image_embeds" | "file" | "file_data" | "file_url" => {
-                    self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS)
+                    self.prompt.add_media(self.outline.original(map.next_value()?), MEDIA_TOKENS)
                 }
-                "source" => self.prompt.add_source(map.next_value::<&RawValue>()?.get()),
-                "video_url" => self.prompt.add_media(map.next_value::<&RawValue>()?.get(), VIDEO_TOKENS),
+                "source" => self.prompt.add_source(self.outline.original(map.next_value()?)),
+                "video_url" => self.prompt.add_media(self.outline.original(map.next_value()?), VIDEO_TOKENS),
                 "input" | "arguments" => map.next_value_seed(self.nested(Form::Json))?,
                 "type" => {
                     let kind = map.next_value::<&RawValue>()?.get().trim_matches('"');
@@ -201,7 +206,7 @@ impl Walk<'_> {
                 // These fields hold media even in a part without a `type`. A `uuid` refers to a media item that the
                 // engine has cached.
                 "uuid" | "image_pil" | "audio_embeds" | "video_embeds" | "prompt_embeds" => {
-                    self.prompt.add_media(map.next_value::<&RawValue>()?.get(), MEDIA_TOKENS)
+                    self.prompt.add_media(self.outline.original(map.next_value()?), MEDIA_TOKENS)
                 }
                 name if UNREAD.contains(&name) => _ = map.next_value::<IgnoredAny>()?,
                 _ => map.next_value_seed(self.nested(inner))?,
@@ -236,10 +241,17 @@ impl<'de> Visitor<'de> for Walk<'_> {
         f.write_str("any JSON")
     }
 
-    fn visit_str<E>(mut self, text: &str) -> Result<(), E> {
-        let after_header = text.strip_prefix(BILLING_HEADER).map(|it| it.split_once('\n').map_or("", |(_, rest)| rest));
+    fn visit_str<E: Error>(mut self, text: &str) -> Result<(), E> {
         self.punctuate("\"");
-        self.prompt.text.extend_from_slice(after_header.unwrap_or(text).as_bytes());
+        let (start, all) = (self.prompt.text.len(), &mut self.prompt.text);
+        match self.outline.cut_from(text) {
+            Some(content) => unescape(content, all).ok_or_else(|| E::custom("half a surrogate pair"))?,
+            None => all.extend_from_slice(text.as_bytes()),
+        }
+        if let Some(header) = all.get(start..).filter(|added| added.starts_with(BILLING_HEADER.as_bytes())) {
+            let length = memchr::memchr(b'\n', header).map_or(header.len(), |at| at + 1);
+            all.drain(start..start + length);
+        }
         self.punctuate("\"");
         Ok(())
     }
@@ -302,7 +314,7 @@ mod tests {
 
     fn of(field: &str, json: &str) -> Prompt {
         let mut prompt = Prompt::default();
-        prompt.add(field, json);
+        prompt.add(field, json, &Outline::of(json).with_all_numbers());
         prompt
     }
 
@@ -320,6 +332,30 @@ mod tests {
         assert_eq!(of("tools", "[ ]").text, b"");
         let ids = of("prompt", "[1, 22,\n 333]");
         assert_eq!((ids.tokens(), ids.is_text(), ids.text), (3, false, of("prompt", "[1,22,333]").text));
+    }
+
+    #[test]
+    fn the_outline_does_not_change_the_text() {
+        let long = r#"a \"b\"\n\u4f60 "#.repeat(6);
+        for part in [
+            format!(r#""text":"{long}","name":"","role":"{long}""#),
+            format!(r#""text":"{BILLING_HEADER}: {long}""#),
+            format!(r#""image_url":{{"url":"http{long}"}},"type":"{long}""#),
+            format!(r#""source":{{"type":"text","data":"{long}"}}"#),
+            format!(r#""input":{{"{long}":["{long}",[{}1]]}}"#, "12,".repeat(50)),
+            format!(r#""text":"{long}\ud800""#),
+        ] {
+            // Only the padded text is long enough for an outline.
+            let json = format!(r#"[{{"content":[{{{part}}}]}}]"#);
+            let padded = format!(r#"["{}",{json}]"#, long.repeat(20));
+            for field in ["messages", "tools"] {
+                let (mut found, expected) = (Prompt::default(), of(field, &json));
+                let value = &padded[padded.len() - 1 - json.len()..padded.len() - 1];
+                found.add(field, value, &Outline::of(&padded).with_all_numbers());
+                let summary = |it: Prompt| (it.tokens(), it.has_urls, it.has_other_parts, it.text);
+                assert_eq!(summary(found), summary(expected), "{field}: {part}");
+            }
+        }
     }
 
     #[test]
