@@ -16,10 +16,20 @@ impl Request {
             return None;
         }
         let (field, prompt) = self.prompt()?;
+        // Parsing a long prompt takes milliseconds, so a quick count comes first.
+        if ((max_words(prompt) + prompt.len() / MAX_LETTERS_PER_TOKEN) as u64) < limit {
+            return None;
+        }
         let tokens = min_tokens(&serde_json::from_slice(prompt).ok()?) as u64;
         let message = format!("{field}: found at least {tokens} tokens, allowed at most {limit}");
         (tokens > limit).then_some(Rejection { reason: RejectReason::PromptTooLong, message })
     }
+}
+
+/// An upper bound on the words and numbers in a JSON text whose white space is ASCII.
+fn max_words(json: &[u8]) -> usize {
+    let ends_word = |(before, byte): (&u8, &u8)| usize::from((*before != b' ') & matches!(byte, b' ' | b'\\' | b','));
+    json.iter().zip(json.get(1..).unwrap_or_default()).map(ends_word).sum::<usize>() + 1
 }
 
 /// A lower bound on a prompt's tokens: a number is one token id, and a word has at least one token.
