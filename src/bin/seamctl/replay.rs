@@ -22,7 +22,7 @@ use seam::rivals::{Choosable, Policy};
 use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
 use crate::paint::colour;
-use crate::table::{count, numbers};
+use crate::table::{count, numbers, paragraph};
 use config::With;
 use files::Files;
 pub(crate) use journal::{OTHER_FORMATS, find_segments, open as journals, open_beside};
@@ -193,7 +193,8 @@ impl Replay {
         ];
         let table = numbers(head, rows);
         let lines = table.lines().enumerate();
-        let mut text: String = lines.map(|(number, line)| paint(summary, number, line) + "\n").collect();
+        let mut text = result(summary).unwrap_or_default();
+        text.extend(lines.map(|(number, line)| paint(summary, number, line) + "\n"));
         let others = match self.rivals_see.unwrap_or_default() {
             _ if summary.policy_metrics.iter().all(|(policy, _)| *policy == Policy::Seam) => "",
             RivalsSee::Admissible => "The baselines chose from the pools that Seam admits (--rivals-see admissible).\n",
@@ -233,6 +234,21 @@ impl Replay {
         });
         text
     }
+}
+
+/// One sentence that compares Seam with the baselines.
+fn result(summary: &Summary) -> Option<String> {
+    let shares = |is_seam: bool| {
+        let rows = summary.policy_metrics.iter().filter(move |(policy, _)| (*policy == Policy::Seam) == is_seam);
+        rows.filter_map(|(_, metrics)| metrics.strict_healthy_pct)
+    };
+    let (seam, strict) = (shares(true).next()?, count(summary.strict_requests as usize, "strict request"));
+    let baselines = match shares(false).reduce(f64::min).zip(shares(false).reduce(f64::max)) {
+        Some((least, most)) if least < most => format!(", against {least:.1} to {most:.1} % without it"),
+        Some((all, _)) => format!(", against {all:.1} % without it"),
+        None => String::new(),
+    };
+    Some(paragraph(&format!("Seam gave {seam:.1} % of {strict} a healthy pool{baselines}."), 0) + "\n")
 }
 
 /// Prints the header and Seam's row in bold on a terminal.

@@ -122,7 +122,15 @@ pub(super) fn alternatives_text(Alternatives { requests, outcomes, files }: &Alt
         "endpoints\nused",
         "busiest\nendpoint %",
     ];
-    let mut text = numbers(head, outcomes.iter().map(row)) + "\n";
+    let mut text = String::new();
+    // The first row is the recording itself.
+    if let Some(Outcomes { rules, differ, .. }) = outcomes.iter().skip(1).max_by_key(|it| it.differ) {
+        let requests = count(*requests as usize, "request");
+        text =
+            paragraph(&format!("The gateway would have routed {differ} of {requests} differently under {rules}."), 0);
+        text.push('\n');
+    }
+    text += &(numbers(head, outcomes.iter().map(row)) + "\n");
     text += &paragraph(
         &format!(
             "{} routed again. Engines respond as recorded, so after the first choice that differs the figures are \
