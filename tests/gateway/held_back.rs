@@ -66,6 +66,7 @@ async fn the_client_gets_something_for_whatever_is_dropped_or_held() {
     for (route, frames, expected) in [
         (CHAT, vec![": the engine's keep-alive\n\n".to_owned()], ": keep-alive\n"),
         (MESSAGES, vec![named("message_start", ""), named("ping", "")], "event: ping"),
+        (RESPONSES, vec![named("response.created", ""), named("ping", "")], ": keep-alive\n"),
         (CHAT, vec![text.clone(), chunk(&json!({}))], r#""delta":{}"#),
         (CHAT, vec![text, call], r#""delta":{}"#),
         (MESSAGES, vec![named("content_block_delta", ""), named("content_block_stop", "")], "event: ping"),
@@ -94,16 +95,36 @@ async fn whatever_is_held_flows_beyond_the_limit() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_engine_serves_the_choices_that_there_is_no_memory_to_merge() {
-    let engines = Engines::default();
-    let [prefill, decode] =
-        [(); 2].map(|()| engines.start(Options { output_tokens: 200, ..options().scale_time(0.0) }));
-    let gateway = Host::direct(&[(&prefill, EngineRole::Prefill), (&decode, EngineRole::Decode)], &[NO_MEMORY]).await;
-    let body = with(plain(0), &json!({"n": 24, "max_tokens": 200}));
-    let reply = gateway.ask(PLAIN, &body).await;
-    assert_eq!(Vec::from_iter((0..24).map(|index| reply.choice(index))), expected_texts(&body));
-    assert!(decode.legs(Leg::Decode) > 0 && decode.legs(Leg::Aggregated) > 0);
+async fn nothing_is_added_to_an_event_that_is_cut_off_beyond_the_limit() {
+    let script = |_, body: Value| {
+        let text = chunk(&json!({"content": "a"})) + "data: " + &"x".repeat(20_000);
+        ready((body["user"] == "scripted").then(|| ([("content-type", STREAM)], text).into_response()))
+    };
+    let engine = Scripted::start(aggregated(), script).await;
+    let gateway = Host::pool_with(&[&engine.url], &[NO_MEMORY]).await;
+    let mut response = open(&gateway.url(), json_request(CHAT, &request(true))).await.unwrap();
+    let mut received = String::new();
+    while let Ok(part) = response.part().await {
+        received.push_str(str::from_utf8(&part.expect("the response must not look complete")).unwrap());
+    }
+    assert!(received.ends_with('x'), "{}", received.replace("xx", ""));
     gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn one_engine_serves_the_choices_that_there_is_no_memory_to_merge_if_it_may() {
+    for may_aggregate in [true, false] {
+        let engines = Engines::default();
+        let [prefill, decode] =
+            [(); 2].map(|()| engines.start(Options { output_tokens: 200, ..options().scale_time(0.0) }));
+        let settings = [NO_MEMORY, &format!("gateway.local={may_aggregate}")];
+        let gateway = Host::direct(&[(&prefill, EngineRole::Prefill), (&decode, EngineRole::Decode)], &settings).await;
+        let body = with(plain(0), &json!({"n": 24, "max_tokens": 200}));
+        let reply = gateway.ask(PLAIN, &body).await;
+        assert_eq!(Vec::from_iter((0..24).map(|index| reply.choice(index))), expected_texts(&body));
+        assert_eq!((decode.legs(Leg::Decode) > 0, decode.legs(Leg::Aggregated) > 0), (true, may_aggregate));
+        gateway.ends().await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,6 +21,16 @@ fn a_model_that_is_expected_is_unavailable_rather_than_unknown() {
 }
 
 #[test]
+fn a_server_without_a_model_list_does_not_stand_in_for_an_engine_that_has_left() {
+    let unlisted = EngineStatus { models: Vec::new(), lacks_model_list: true, ..worker() };
+    let mut gateway =
+        Gateway::direct([("w0", unlisted), ("w1", EngineStatus { models: vec![model("gone")], ..worker() })]);
+    gateway.send(Input::EngineRemoved(name("w1")));
+    assert_eq!(gateway.route(&named(&gateway, "gone")), "503 model_unavailable");
+    assert_eq!(gateway.route(&named(&gateway, "other")), "aggregated w0");
+}
+
+#[test]
 fn an_unknown_model_is_tried_on_one_engine_of_each_base_model() {
     let other = EngineStatus { models: vec![model("other")], ..worker() };
     let mut gateway = Gateway::direct([("w0", worker()), ("w1", worker()), ("w2", other)]);
