@@ -34,7 +34,9 @@ use migrate::WarmUp;
 
 /// The limit on the token ids and kept fields of all streams, in KiB: 10,000 streams of 23,000 tokens.
 pub(super) const MAX_TRANSCRIPTS_KIB: usize = 1 << 20;
-/// The limit on what one stream holds back: the events of some 50,000 tokens, or the ids of two million.
+/// Parsing a prompt's ids saves a third of their memory, but costs much CPU time. It starts when only this is free.
+const COMPACT_BELOW_FREE_KIB: usize = MAX_TRANSCRIPTS_KIB / 4 * 3;
+/// The limit on what one stream holds back: the events of some 50,000 tokens.
 const MAX_HELD_EVENT_BYTES: usize = 16 << 20;
 /// How often a flowing stream asks whether it should move, and how often while it waits for the move budget.
 const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
@@ -251,8 +253,7 @@ impl ResumableStream {
         self.limit_held_events();
         let Some(memory) = &mut self.memory else { return };
         let kib = |transcript: &Transcript| (transcript.memory() + self.plan.memory()).div_ceil(1_024);
-        // Parsing the prompt's ids costs more than all else that a stream needs, so it waits until memory is short.
-        if kib(&self.transcript) > memory.amount() && memory.pool().free() < memory.pool().capacity() / 4 * 3 {
+        if kib(&self.transcript) > memory.amount() && memory.pool().free() < COMPACT_BELOW_FREE_KIB {
             self.transcript.compact();
             drop(memory.split_off(memory.amount().saturating_sub(kib(&self.transcript))));
         }

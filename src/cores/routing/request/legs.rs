@@ -105,7 +105,7 @@ impl Request {
             Leg::Concurrent(LegFields::Unlimited(fields) | LegFields::OneToken(fields)) => {
                 match fields.strip_prefix(PARAMETERS) {
                     Some(parameters) => push_parameters(&mut body, parameters, own_ids),
-                    None => body.push(&[fields]),
+                    None => body.push(&[fields, ","]),
                 }
             }
             Leg::Aggregated | Leg::PrefillToCache => {

@@ -26,9 +26,12 @@ impl Request {
     }
 }
 
-/// An upper bound on the words and numbers in a JSON text whose white space is ASCII.
+/// An upper bound on the words and numbers in a JSON text.
 fn max_words(json: &[u8]) -> usize {
-    let ends_word = |(before, byte): (&u8, &u8)| usize::from((*before != b' ') & matches!(byte, b' ' | b'\\' | b','));
+    // The bytes above ASCII are those with which Unicode's white space begins.
+    let ends_word = |(before, byte): (&u8, &u8)| {
+        usize::from((*before != b' ') & matches!(byte, b' ' | b'\\' | b',' | 0xc2 | 0xe1..=0xe3))
+    };
     json.iter().zip(json.get(1..).unwrap_or_default()).map(ends_word).sum::<usize>() + 1
 }
 

@@ -27,8 +27,9 @@ pub(super) struct TokenIds {
     /// The text of the prompt's list without its brackets, in the pieces in which it arrived.
     unparsed: Vec<Box<[u8]>>,
     unparsed_bytes: usize,
-    /// The number of ids that were cut out.
-    cut_tokens: usize,
+    /// The size and the number of the ids that were cut out, whether or not they are kept.
+    extracted_bytes: usize,
+    extracted_tokens: usize,
     /// The ids that follow those of `unparsed`.
     parsed: Vec<u32>,
     /// If false, ids are only counted.
@@ -40,15 +41,23 @@ pub(super) struct TokenIds {
 pub(super) struct InvalidId;
 
 impl TokenIds {
-    /// Without `cuts_prompt`, the prompt's ids stay in their event.
-    pub(super) fn new(cuts_prompt: bool) -> Self {
-        let position = if cuts_prompt { Position::Before } else { Position::After };
-        Self { position, unparsed: Vec::new(), unparsed_bytes: 0, cut_tokens: 0, parsed: Vec::new(), is_kept: true }
+    /// Without `extracts_prompt`, the prompt's ids stay in their event.
+    pub(super) fn new(extracts_prompt: bool) -> Self {
+        let position = if extracts_prompt { Position::Before } else { Position::After };
+        Self {
+            position,
+            unparsed: Vec::new(),
+            unparsed_bytes: 0,
+            extracted_bytes: 0,
+            extracted_tokens: 0,
+            parsed: Vec::new(),
+            is_kept: true,
+        }
     }
 
     /// Takes the prompt's ids out of the stream's next bytes, which leaves their list empty. It appends the bytes
     /// before them to `partial`, which has the start of the current event, and returns the bytes after them.
-    pub(super) fn cut_prompt<'a>(&mut self, partial: &mut Vec<u8>, mut bytes: &'a [u8]) -> &'a [u8] {
+    pub(super) fn extract_prompt<'a>(&mut self, partial: &mut Vec<u8>, mut bytes: &'a [u8]) -> &'a [u8] {
         while self.position == Position::Before
             && let Some(at) = memchr2(b'[', b'\n', bytes)
         {
@@ -56,12 +65,19 @@ impl TokenIds {
             partial.extend_from_slice(read);
             (self.position, bytes) = (position_after(partial), rest);
         }
+        if self.position == Position::Inside
+            && self.extracted_tokens == 0
+            && bytes.first().is_some_and(|first| !first.is_ascii_digit())
+        {
+            self.position = Position::After;
+        }
         if self.position != Position::Inside {
             return bytes;
         }
         let (ids, rest) = bytes.split_at(memchr2(b']', b'\n', bytes).unwrap_or(bytes.len()));
         if !ids.is_empty() {
-            self.cut_tokens = self.cut_tokens.max(1) + memchr_iter(b',', ids).count();
+            self.extracted_tokens = self.extracted_tokens.max(1) + memchr_iter(b',', ids).count();
+            self.extracted_bytes += ids.len();
             if self.is_kept {
                 self.unparsed.push(ids.into());
                 self.unparsed_bytes += ids.len() + size_of::<Box<[u8]>>();
@@ -73,8 +89,12 @@ impl TokenIds {
         rest
     }
 
-    pub(super) fn cut_tokens(&self) -> usize {
-        self.cut_tokens
+    pub(super) fn extracted_bytes(&self) -> usize {
+        self.extracted_bytes
+    }
+
+    pub(super) fn extracted_tokens(&self) -> usize {
+        self.extracted_tokens
     }
 
     /// Appends the ids of a JSON list. Returns the number of its items, and whether all are valid.
@@ -100,11 +120,11 @@ impl TokenIds {
         if self.unparsed.is_empty() {
             return Ok(Cow::Borrowed(&self.parsed));
         }
-        let mut all = Vec::with_capacity(self.cut_tokens + self.parsed.capacity());
+        let mut all = Vec::with_capacity(self.extracted_tokens + self.parsed.capacity());
         for id in ids_in(&[b"[", &self.unparsed.concat()[..], b"]"].concat()) {
             all.push(id.ok_or(InvalidId)?);
         }
-        if all.len() != self.cut_tokens {
+        if all.len() != self.extracted_tokens {
             return Err(InvalidId);
         }
         all.extend_from_slice(&self.parsed);
@@ -140,7 +160,7 @@ impl TokenIds {
     }
 }
 
-/// The position at the end of `start`, which is a bracket or a line break before the prompt's ids.
+/// The position after `start`, which ends with a bracket or a line break before the prompt's ids.
 fn position_after(start: &[u8]) -> Position {
     fn last_data(text: &[u8]) -> Option<&[u8]> {
         text.get(memrchr(b'\n', text).map_or(0, |at| at + 1)..)?.strip_prefix(b"data:")
@@ -172,7 +192,7 @@ mod tests {
     fn cut(stream: &str, frame_bytes: usize) -> (String, TokenIds) {
         let (mut ids, mut left) = (TokenIds::new(true), Vec::new());
         for frame in stream.as_bytes().chunks(frame_bytes) {
-            let rest = ids.cut_prompt(&mut left, frame);
+            let rest = ids.extract_prompt(&mut left, frame);
             left.extend_from_slice(rest);
             _ = ids.compact();
         }
@@ -189,7 +209,7 @@ mod tests {
             for frame_bytes in 1..=stream.len() {
                 let (left, ids) = cut(&stream, frame_bytes);
                 assert_eq!(left, stream.replacen("1,22,333", "", 1));
-                assert_eq!((ids.cut_tokens(), &*ids.all().unwrap()), (3, &[1, 22, 333][..]));
+                assert_eq!((ids.extracted_tokens(), &*ids.all().unwrap()), (3, &[1, 22, 333][..]));
             }
         }
     }
@@ -199,17 +219,18 @@ mod tests {
         for stream in [
             r#"data: {"x":{"prompt_token_ids":[1]},"prompt_token_ids":[2]}"#,
             r#"data: {"x\"prompt_token_ids":[1]}"#,
+            r#"data: {"prompt_token_ids":[[1],[2]]}"#,
             r#": {"prompt_token_ids":[1]}"#,
             "data: {}\n\ndata: {\"prompt_token_ids\":[1]}",
         ] {
             let (left, ids) = cut(stream, 5);
-            assert_eq!((left.as_str(), ids.cut_tokens()), (stream, 0));
+            assert_eq!((left.as_str(), ids.extracted_tokens()), (stream, 0));
         }
     }
 
     #[test]
     fn an_invalid_id_is_found_when_the_ids_are_needed() {
-        for list in ["1,-2", "1,", " ", "null", "99999999999"] {
+        for list in ["1,-2", "1,", "1,null", "99999999999"] {
             let (_, ids) = cut(&format!(r#"data: {{"prompt_token_ids":[{list}]}}"#), 5);
             assert_eq!(ids.all(), Err(InvalidId), "{list}");
         }

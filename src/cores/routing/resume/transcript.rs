@@ -150,7 +150,15 @@ impl Transcript {
     /// The stream has failed. `out` has the events before that, and this engine's further bytes are of no use.
     pub fn relay(&mut self, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         let known = self.partial.len();
-        let bytes = self.ids.cut_prompt(&mut self.partial, bytes);
+        let bytes = self.ids.extract_prompt(&mut self.partial, bytes);
+        if self.ids.extracted_bytes() > MAX_EVENT_BYTES {
+            return Err(Interruption::TooLarge);
+        }
+        self.relay_after(known, bytes, out)
+    }
+
+    /// Relays `partial` and then `bytes`. No event ends in the first `known` bytes of `partial`.
+    fn relay_after(&mut self, known: usize, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         if self.partial.is_empty() && end_of_events(bytes, 0) == Some(bytes.len()) {
             return self.relay_events(bytes, out);
         }
@@ -186,7 +194,7 @@ impl Transcript {
         let rest = self.partial.split_off(end);
         out.extend(std::mem::take(&mut self.partial));
         self.is_overflowing = false;
-        self.relay(&rest, out)
+        self.relay_after(0, &rest, out)
     }
 
     /// Passes on an incomplete event, except for the two bytes that may begin the blank line after it.
@@ -300,9 +308,8 @@ impl Transcript {
         } else if self.head.is_none() {
             self.head = Some(Head::of(event));
             match event.prompt_token_ids() {
-                Some(ids) if self.prompt_tokens == 0 => {
-                    self.prompt_tokens = self.ids.cut_tokens() + self.push_ids(ids.get().as_bytes())
-                }
+                Some(_) if self.ids.extracted_tokens() > 0 => self.prompt_tokens = self.ids.extracted_tokens(),
+                Some(ids) if self.prompt_tokens == 0 => self.prompt_tokens = self.push_ids(ids.get().as_bytes()),
                 None if self.text.is_none() => self.give_up(NO_IDS),
                 _ => {}
             }
@@ -430,7 +437,7 @@ impl Transcript {
         self.obstacle.or(self.head.is_none().then_some(NO_IDS))
     }
 
-    /// The token ids of the prompt and of the output so far.
+    /// The token ids of the prompt and of the output so far; none if one is invalid. This may have to parse them.
     #[must_use]
     pub fn ids(&self) -> Cow<'_, [u32]> {
         self.ids.all().unwrap_or_default()

@@ -146,6 +146,23 @@ fn compacted_token_ids_take_four_bytes_each_and_at_most_four_kilobytes_more() {
 }
 
 #[test]
+fn a_prompt_whose_ids_are_sent_twice_is_recorded_once() {
+    let event =
+        br#"data: {"choices":[{"text":"a","prompt_token_ids":[1,2],"token_ids":[3]}],"prompt_token_ids":[1,2]}"#;
+    let mut transcript = new_transcript(Route::Completions, &json!({}));
+    transcript.relay(&[&event[..], b"\n\n"].concat(), &mut Vec::new()).unwrap();
+    assert_eq!((transcript.prompt_tokens(), &*transcript.ids()), (2, &[1, 2, 3][..]));
+}
+
+#[test]
+fn a_list_of_ids_without_an_end_breaks_the_stream() {
+    let (mut transcript, mebibyte) = (new_transcript(Route::Chat, &json!({})), vec![b'1'; 1 << 20]);
+    transcript.relay(br#"data: {"prompt_token_ids":["#, &mut Vec::new()).unwrap();
+    (0..64).for_each(|_| transcript.relay(&mebibyte, &mut Vec::new()).unwrap());
+    assert_eq!(transcript.relay(b"1", &mut Vec::new()), Err(Interruption::TooLarge));
+}
+
+#[test]
 fn a_glance_counts_the_output_tokens_and_sees_the_end() {
     for route in ROUTES {
         let events = call(&Engine { tokens_per_event: 3, ..engine() }, &parse(route, &json!({})));
