@@ -1,6 +1,6 @@
 //! Fits the demo to its machine. To an agent, a wait for a CPU looks like a slow path. So all limits on latency are
-//! multiplied by one factor, which puts them well above those waits, and so is the fault. The pace follows the CPU time
-//! that is left.
+//! multiplied by one factor, and so is the fault. The factor grows with those waits, up to a limit. The pace follows
+//! the CPU time that is left.
 
 use std::fmt;
 use std::ops::RangeInclusive;
@@ -93,12 +93,14 @@ fn waits() -> Vec<Duration> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cores::policy::late::LATE_BY_MS;
 
     #[test]
     fn a_noisier_machine_gets_a_larger_fault_and_a_slower_pace_up_to_a_limit() {
         let noise = |(ms, waiting_share)| Noise { longest_wait: Duration::from_millis(ms), waiting_share };
         let [idle, busy, stalled] = [(0, 0.0), (8, 0.5), (60_000, 150.0)].map(noise);
         assert_eq!([idle, busy, stalled].map(Noise::fault_ms), [152.0, 209.0, 209.0]);
+        assert!(stalled.fault_ms() < LATE_BY_MS);
         assert!(idle.speedup() > busy.speedup() && busy.speedup() > stalled.speedup());
         assert_eq!((stalled.speedup(), stalled.requests()), (2.0, 128));
     }

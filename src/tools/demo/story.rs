@@ -21,7 +21,7 @@ pub(super) fn placement(gray: &GrayReport) -> Option<String> {
 
 pub(super) fn decision(record: &DecisionRecord, gray: &PathId) -> String {
     let mut text = format!("One decision, for a request of class {}: {}.", record.workload.name, conclusion(record));
-    text.extend(explain_candidate(record, gray).map(|verdict| format!(" The gray path was the one to {verdict}.")));
+    text.extend(explain_candidate(record, gray).map(|verdict| format!(" The gray path led to {verdict}.")));
     text
 }
 
