@@ -47,6 +47,7 @@ mod nics;
 mod pair_reports;
 mod parts;
 pub mod reload;
+mod repoll;
 mod rpc;
 mod server;
 pub mod service;

@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use tower::ServiceExt as _;
 
 use super::{NewConnection, Reach, SendError};
+use crate::agent::repoll::Repoll;
 use crate::base::causes::with_causes;
 use crate::cores::routing::Pieces;
 
@@ -117,7 +118,7 @@ impl Pool {
         let stream = stream.map_err(|error| connect_error(&*error))?;
         let (sender, connection) = handshake(stream).await.map_err(|error| unreached(with_causes(&error)))?;
         // A connection error reaches the caller through the response.
-        tokio::spawn(connection.with_upgrades());
+        tokio::spawn(Repoll::new(connection.with_upgrades()));
         Ok(sender)
     }
 }

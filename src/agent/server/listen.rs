@@ -28,6 +28,7 @@ use super::limits::{DEAD_PEER, HEAD_BYTES};
 use super::socket::EagerEof;
 use super::state::ServerState;
 use super::{handoff, http2};
+use crate::agent::repoll::Repoll;
 
 /// The first byte of a TLS connection.
 const TLS_HANDSHAKE: u8 = 0x16;
@@ -188,7 +189,7 @@ pub(super) async fn accept_tcp(listener: TcpListener, connections: Connections<i
         // Responses are single writes, so disable Nagle. The TCP timeout frees the place of a dead client.
         let _ = stream.set_nodelay(true);
         let _ = socket2::SockRef::from(&stream).set_tcp_user_timeout(Some(DEAD_PEER));
-        tasks.spawn(connections.clone().serve_tcp(stream, place));
+        tasks.spawn(Repoll::new(connections.clone().serve_tcp(stream, place)));
     }
     // Close the listener first, so that new clients are refused instead of waiting in the backlog.
     drop(listener);
