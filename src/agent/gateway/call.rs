@@ -14,8 +14,8 @@ use axum::http::header::CONTENT_TYPE;
 use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-use hyper::body::Frame;
+use http_body_util::{BodyExt, Full};
+use hyper::body::{Body as _, Frame};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
@@ -343,13 +343,22 @@ async fn collect(response: Response<ResponseBody>, limit: usize) -> Result<Respo
     Ok(Response::from_parts(parts, collect_body(&mut body, limit).await?))
 }
 
+/// Copies each frame as it arrives, while it is in the CPU's cache, so that the connection can reuse its buffer.
 async fn collect_body(body: &mut ResponseBody, limit: usize) -> Result<Bytes, Failure> {
-    match Limited::new(body, limit).collect().await {
-        Ok(body) => Ok(body.to_bytes()),
-        Err(error) if error.is::<LengthLimitError>() => {
+    let mut all = Vec::new();
+    while let Some(frame) = body.frame().await {
+        let frame = frame.map_err(|error| Cause::Disconnected.because(format!("the response was cut off: {error}")))?;
+        let Ok(data) = frame.into_data() else { continue };
+        let to_come = data.len().saturating_add(body.size_hint().lower() as usize);
+        if to_come > limit - all.len() {
             // The limit is the gateway's own, so the engine has not failed.
-            Err(Cause::Unsupported.because(format!("the response has more than {limit} bytes")))
+            return Err(Cause::Unsupported.because(format!("the response has more than {limit} bytes")));
         }
-        Err(error) => Err(Cause::Disconnected.because(format!("the response was cut off: {error}"))),
+        if all.is_empty() && body.is_end_stream() {
+            return Ok(data);
+        }
+        all.reserve(to_come);
+        all.extend_from_slice(&data);
     }
+    Ok(all.into())
 }

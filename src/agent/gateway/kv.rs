@@ -17,6 +17,7 @@ use super::state::Gateway;
 use crate::cores::routing::{Cause, EngineId, Failure, Leg, Outline, Request, Target};
 use crate::engines::Features;
 use crate::engines::aborts::{ABORTED, has_abort_reason};
+use crate::engines::signals::{PromptCounts, Scanner};
 
 /// An engine frees a KV cache that was not fetched after this long.
 pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
@@ -35,6 +36,8 @@ pub(crate) struct KvOffer {
     pub(super) parameters: String,
     /// The prompt's token ids, if the engine returned them.
     pub(super) tokens: Option<Bytes>,
+    /// The usage of the prefill leg.
+    pub(super) counts: Option<PromptCounts>,
 }
 
 impl KvOffer {
@@ -53,12 +56,12 @@ impl KvOffer {
             #[serde(borrow, default)]
             prompt_token_ids: Option<&'a RawValue>,
         }
-        if has_abort_reason(response) {
-            return Err(Cause::Lost.because(ABORTED));
-        }
         // The single output token may be a partial UTF-8 character, so decode lossily.
         let text = std::str::from_utf8(response).map_or_else(|_| String::from_utf8_lossy(response), Into::into);
         let outline = Outline::of(&text);
+        if has_abort_reason(outline.as_bytes()) {
+            return Err(Cause::Lost.because(ABORTED));
+        }
         let share = |value| match text {
             Cow::Borrowed(_) => response.slice_ref(outline.original(value).as_bytes()),
             Cow::Owned(_) => Bytes::copy_from_slice(outline.original(value).as_bytes()),
@@ -72,7 +75,8 @@ impl KvOffer {
             .kv_transfer_params
             .map(|value| outline.original(value).to_owned())
             .ok_or_else(|| first_token_failure(text.as_bytes()).unwrap_or_else(Failure::no_kv))?;
-        Ok(Self { parameters, tokens: tokens.map(share) })
+        let counts = Scanner::default().read_counts(outline.as_bytes()).prompt;
+        Ok(Self { parameters, tokens: tokens.map(share), counts })
     }
 
     /// The decode leg that uses the offer.
@@ -250,7 +254,7 @@ mod tests {
     fn an_offer_on_loopback_is_unreachable_from_other_hosts() {
         let at = |remote: &str, prefill: &str, decode: &str| {
             let parameters = format!(r#"{{"remote_host": "{remote}"}}"#);
-            KvOffer { parameters, tokens: None }.unreachable_address(prefill, decode)
+            KvOffer { parameters, tokens: None, counts: None }.unreachable_address(prefill, decode)
         };
         let (one, other) = ("http://10.0.0.1:8000", "http://10.0.0.2:8000");
         assert_eq!(at("127.0.0.1", one, other).as_deref(), Some("127.0.0.1"));

@@ -52,6 +52,11 @@ impl<'a> Outline<'a> {
         Cow::Owned(Self { whole: self.whole, short: self.whole.into(), cuts: Vec::new() })
     }
 
+    /// The text after the cuts.
+    pub(crate) fn as_bytes(&self) -> &[u8] {
+        self.short.as_bytes()
+    }
+
     /// Parses the outline. Read any value that may be long as a `&RawValue`, and pass it to
     /// [`original`](Self::original).
     ///

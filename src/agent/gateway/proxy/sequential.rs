@@ -1,6 +1,5 @@
 //! Sends the prefill leg, and then the decode leg.
 
-use bytes::Bytes;
 use futures_util::future::OptionFuture;
 
 use super::super::agent_call::AgentCall;
@@ -42,9 +41,9 @@ impl Proxy {
             }
         };
         match outcome {
-            Ok(Outcome::Served((response, kv))) => {
+            Ok(Outcome::Served((usage, kv))) => {
                 self.kv = kv;
-                if let Some(usage) = Usage::find(self.route, &response) {
+                if let Some(usage) = usage {
                     self.record_usage(usage);
                 }
                 if asks && held.is_none() {
@@ -92,14 +91,18 @@ impl Proxy {
     }
 }
 
-/// Returns the response of a prefill leg with its KV cache, which is freed if nobody takes it.
-async fn compute(owned: OwnedCall, returns_offer: bool) -> Result<Outcome<(Bytes, Option<HeldKv>)>, CallError> {
+/// Returns the usage of a prefill leg with its KV cache, which is freed if nobody takes it.
+async fn compute(owned: OwnedCall, returns_offer: bool) -> Result<Outcome<(Option<Usage>, Option<HeldKv>)>, CallError> {
     let response = match owned.call().prefill(if returns_offer { Leg::Prefill } else { Leg::PrefillToCache }).await? {
         Outcome::Served(response) => response,
         Outcome::ClientError(response) => return Ok(Outcome::ClientError(response)),
     };
     let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose()?;
     let OwnedCall { gateway, target: prefill, request, caller, attempt, .. } = owned;
+    let usage = match &offer {
+        Some(offer) => offer.counts.map(|counts| Usage::of(request.demand.route, counts)),
+        None => Usage::find(request.demand.route, &response),
+    };
     let held = offer.map(|offer| HeldKv::new(Some(offer), KvOwner { gateway, prefill, request, caller, attempt }));
-    Ok(Outcome::Served((response, held)))
+    Ok(Outcome::Served((usage, held)))
 }
