@@ -15,6 +15,8 @@ from lib.venvs import ROUTER_VERSIONS, pinned_program
 from workloads import Workload
 
 NAMES = ("proxy", "seam", "seam-1", "seam-agents", *ROUTER_VERSIONS)
+BUILD = Path.home() / ".cache/seam/cost"
+TOOL = BUILD / "release/examples/gateway-cost"
 START_TIMEOUT_S = 60
 # Only tokens take time, which the fault `slow` scales. No workload fills these engines.
 ENGINE = "--model mock --token-ms 1 --prefill-ms 0 --batch-ms 0 --fetch-ms 0 --fetch-latency-ms 0"
@@ -49,6 +51,7 @@ class Gateway:
         self._direct = self._start_engine(kind, "both") if kind == "sglang" else self._engines[-1]
         self.threads = 1 if name in ("proxy", "seam-1") else setup.threads
         self._process = self._start("gateway", self._command(), self.threads)
+        self.pid = self._process.pid
         hello = Workload(clients=1, seconds=0, is_split=is_split)
         what = f"{name} serves a request"
         wait_until(lambda: self._send(hello).returncode == 0, START_TIMEOUT_S, what, [self._process])
@@ -76,10 +79,10 @@ class Gateway:
 
     def _cpu_ns(self) -> int:
         """Reads the clock that clock_getcpuclockid(3) would name. /proc counts only in steps of 10 ms."""
-        return time.clock_gettime_ns(~self._process.pid << 3 | 2)
+        return time.clock_gettime_ns(~self.pid << 3 | 2)
 
     def _status(self, field: str) -> int:
-        return int(Path(f"/proc/{self._process.pid}/status").read_text().split(f"\n{field}:")[1].split()[0])
+        return int(Path(f"/proc/{self.pid}/status").read_text().split(f"\n{field}:")[1].split()[0])
 
     def _start(self, part: str, command: list[str], threads: int = 1) -> Process:
         name = f"{self.name}-{part}"
