@@ -55,11 +55,14 @@ def chat(client: openai.OpenAI, *messages: str) -> Answer:
 def measure(client: openai.OpenAI, engine: Engine, *messages: str) -> Turn:
     queries, hits = per_rank(engine, QUERIES), per_rank(engine, HITS)
     answer = chat(client, *messages)
-    wait_until(
-        lambda: per_rank(engine, QUERIES) != queries, 10, "vLLM counts the request"
-    )
-    after = per_rank(engine, QUERIES)
-    used = [rank for rank in range(RANKS) if after[rank] != queries[rank]]
+
+    def ranks_reached() -> list[int]:
+        # A rank that seems slow also gets test prompts, which are much shorter.
+        now = per_rank(engine, QUERIES)
+        return [it for it in range(RANKS) if now[it] - queries[it] >= OPENING_TOKENS]
+
+    wait_until(lambda: bool(ranks_reached()), 10, "vLLM counts the request")
+    used, after = ranks_reached(), per_rank(engine, QUERIES)
     if len(used) != 1:
         raise RuntimeError(f"{answer.request_id} reached the ranks {used}")
     [rank] = used
