@@ -108,9 +108,12 @@ class Rig:
     async def phases(self) -> None:
         async with self.seam(cut) as url:
             for route in libraries.ROUTES:
+                # If its API server falls behind, vLLM itself loses the end of a call on /v1/responses.
+                for engine in self.engines:
+                    engine.set_factor(GAP_TOKEN_MS if route == "responses" else TOKEN_MS[cut])
                 case = Case("unbroken", script.CALLS, [], extra={"temperature": 0})
-                direct, proxied = [(await self.ask(it, route, case, []))[2] for it in (self.engines[0].url, url)]
-                is_same = proxied is not None and proxied == direct
+                direct, proxied = [await self.ask(it, route, case, []) for it in (self.engines[0].url, url)]
+                is_same = proxied[2] is not None and proxied == direct
                 self.report(f"{route}, unbroken", "same" if is_same else "differs", f"{proxied} {direct}", is_same)
         for route, settings in [*((route, []) for route in libraries.ROUTES), ("chat", [HOLD])]:
             await self.compare_gaps(route, settings)
