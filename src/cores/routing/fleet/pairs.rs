@@ -93,9 +93,18 @@ impl Engines {
         })
     }
 
+    /// Whether one of the [`paired_decodes`](Self::paired_decodes) passes `test`. A partner of the first prefill engine
+    /// usually does, which saves grouping the others.
+    fn any_paired_decode(&self, demand: &Demand, test: impl Fn(&Engine) -> bool) -> bool {
+        let context = self.needed_context(demand);
+        let Some(first) = self.iter().find(|engine| engine.can_prefill(demand, context)) else { return false };
+        let partner = self.iter().find(|engine| engine.can_decode(demand) && first.pairs_with(engine, demand, context));
+        partner.is_some_and(&test) || self.paired_decodes(demand).any(test)
+    }
+
     /// Whether there are engines for both legs.
     pub(crate) fn can_split(&self, demand: &Demand) -> bool {
-        self.paired_decodes(demand).next().is_some()
+        self.any_paired_decode(demand, |_| true)
     }
 
     /// The request feature that none of its prefill engines can split, if any.
@@ -158,7 +167,7 @@ impl Engines {
 
     /// Whether the agents of all the request's decode endpoints are short of KV memory.
     pub(crate) fn is_short_of_leases(&self, demand: &Demand) -> bool {
-        self.paired_decodes(demand).flat_map(|engine| &engine.endpoints).all(|rank| rank.is_short_of_leases(demand))
+        !self.any_paired_decode(demand, |engine| engine.endpoints.iter().any(|rank| !rank.is_short_of_leases(demand)))
     }
 
     /// A hash that is equal for requests which the same engines can serve, and changes when engines or models do.
@@ -176,10 +185,13 @@ impl Engines {
     /// The size of the request's lease: its KV cache where that is largest, but no more than some decode engine has
     /// free. The request may share blocks with others, so only the engine can tell whether it fits.
     pub(crate) fn kv_bytes(&self, demand: &Demand) -> u64 {
-        let decodes = self.iter().filter(|engine| engine.has_role(Role::Decode) && engine.serves(demand));
+        let decodes = self.iter().filter(|engine| engine.has_role(Role::Decode));
         let free = |load: &Load| if load.kv_tokens == 0 { u64::MAX } else { load.kv_tokens_free };
         let bytes = |load: &Load| load.bytes_per_token.saturating_mul(demand.tokens.min(free(load)));
-        decodes.map(|engine| bytes(&engine.status.load)).max().unwrap_or(0).max(1)
+        decodes.fold(1, |largest, engine| match bytes(&engine.status.load) {
+            bytes if bytes > largest && engine.serves(demand) => bytes,
+            _ => largest,
+        })
     }
 
     /// Whether all the request's engines are aggregated engines, so that there is nothing to split.
