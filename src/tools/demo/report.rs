@@ -130,7 +130,7 @@ pub struct GrayReport {
     pub timeline: Vec<StateAt>,
     /// By class, the share of the source's placed requests that used the path before the fault was detected.
     pub before: BTreeMap<String, Share>,
-    /// The same share after detection.
+    /// The same share after detection. If the fault was never detected, its start divides the two shares.
     pub after: BTreeMap<String, Share>,
 }
 

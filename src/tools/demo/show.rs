@@ -224,7 +224,11 @@ fn write_gray(out: &mut String, paint: Paint, path: &str, gray: &GrayReport, is_
         (None, _) => {}
     }
     wrap(out, "  states: ", &timeline(&gray.timeline))?;
-    writeln!(out, "  {:<26} {:>17} {:>17}", "requests sent on this path", "before detection", "after detection")?;
+    let (before, after) = match gray.detected_after_ms {
+        Some(_) => ("before detection", "after detection"),
+        None => ("before the fault", "since the fault"),
+    };
+    writeln!(out, "  {:<26} {before:>17} {after:>17}", "requests sent on this path")?;
     for class in Class::ALL {
         let of = |side: &std::collections::BTreeMap<String, Share>| {
             let share = side.get(class.as_str()).copied().unwrap_or_default();

@@ -281,7 +281,8 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text.push_str(&paragraph(
         &format!(
             "{} replayed. Path states follow the recorded rules. \"worse\" means neither healthy nor restored. \
-             \"observed\" is the latency of the next probe on the chosen path.",
+             \"observed\" is the latency of the next probe on the chosen path, and \"lost\" counts those probes \
+             that got no reply.",
             count(report.requests as usize, "request")
         ),
         0,
@@ -320,7 +321,7 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text
 }
 
-/// One sentence that compares Seam with the changed rules, or else with the baseline that did worst.
+/// Compares Seam with the changed rules, or else with the baseline that did worst.
 fn result(rows: &[Row]) -> Option<String> {
     let seam = rows.iter().find(|row| row.chooser == Chooser::Seam && row.strict > 0)?;
     let rivals = rows.iter().filter(|row| matches!(row.chooser, Chooser::Rival(_)));
@@ -331,7 +332,12 @@ fn result(rows: &[Row]) -> Option<String> {
         let name = changed.map_or_else(|| other.chooser.to_string(), |_| "the changed rules".to_owned());
         text += &format!("; {name} would have done so for {}", other.strict_on_degraded);
     }
-    Some(paragraph(&(text + "."), 0))
+    text.push('.');
+    let chose_gray = |row: &Row| row.strict_on_degraded > 0 || row.tolerant_on_degraded_pct.is_some_and(|it| it > 0.0);
+    if !rows.iter().any(chose_gray) {
+        text += " No policy chose a gray path at all, so the recording may hold no detected fault.";
+    }
+    Some(paragraph(&text, 0))
 }
 
 fn choosers(rows: &[Row]) -> String {
@@ -430,4 +436,49 @@ const INDENT: usize = 2;
 
 fn indented(text: &str) -> String {
     text.lines().map(|line| format!("{:INDENT$}{line}\n", "")).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn row(chooser: Chooser, strict_on_degraded: u64) -> Row {
+        Row {
+            chooser,
+            requests: 10,
+            refused: 0,
+            differs: 0,
+            strict: 10,
+            strict_on_healthy_pct: None,
+            strict_on_degraded,
+            tolerant: 0,
+            tolerant_on_degraded_pct: None,
+            tolerant_on_healthy: 0,
+            neither: 0,
+            observed_p50_ms: None,
+            observed_p99_ms: None,
+            observed_lost: 0,
+            not_observed: 0,
+        }
+    }
+
+    fn opening(rows: &[Row]) -> String {
+        result(rows).unwrap_or_default().trim().replace('\n', " ")
+    }
+
+    #[test]
+    fn the_result_compares_seam_with_the_changed_rules() {
+        assert_eq!(
+            opening(&[row(Chooser::Seam, 1), row(Chooser::Changed, 4)]),
+            "Seam chose a gray path for 1 of 10 strict requests; the changed rules would have done so for 4."
+        );
+    }
+
+    #[test]
+    fn the_result_doubts_the_fault_only_if_no_request_took_a_gray_path() {
+        let healthy = row(Chooser::Seam, 0);
+        let batch_on_gray = Row { tolerant_on_degraded_pct: Some(50.0), ..healthy.clone() };
+        assert!(opening(&[healthy]).contains("no detected fault"));
+        assert!(!opening(&[batch_on_gray]).contains("no detected fault"));
+    }
 }

@@ -96,6 +96,7 @@ fn an_undetected_fault_has_no_recovery_message() {
     let text = unseen.to_text(false, false, None);
     assert!(text.contains("  NOT DETECTED before the stream ended"), "{text}");
     assert!(text.contains("\n  cleared at 4.20 s\n"), "{text}");
+    assert!(text.contains("since the fault") && !text.contains("after detection"), "{text}");
 }
 
 #[test]
