@@ -16,6 +16,8 @@ concurrency:
 env:
   # Pinned, because clippy's lints, the instruction counts and rustdoc's JSON all change with the compiler.
   RUSTUP_TOOLCHAIN: "1.95.0"
+  # The bindings of rdma-sys cannot be generated with libclang 16 or later.
+  LIBCLANG_PATH: /usr/lib/llvm-14/lib
 
 jobs:
   stages:
@@ -47,12 +49,13 @@ jobs:
         with:
           key: ${{ matrix.stage }}
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      - run: sudo apt-get update && sudo apt-get install --yes libclang-14-dev
       - if: matrix.stage == 'lint'
         uses: taiki-e/install-action@v2
         with:
           tool: cargo-deny@0.19.0
       # These run their engines in a network namespace.
-      - if: contains(fromJSON('["sglang", "mooncake", "emulated", "streams", "llama", "wrong", "manual", "fabric-race"]'), matrix.stage)
+      - if: contains(fromJSON('["sglang", "mooncake", "emulated", "streams", "llama", "wrong", "manual", "fabric-race", "kv-probes"]'), matrix.stage)
         run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: .ci/run ${{ matrix.stage }}
       - if: ${{ !cancelled() && contains(fromJSON('["sglang", "emulated"]'), matrix.stage) }}
@@ -86,9 +89,6 @@ jobs:
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid | sed 's/.*[#@]//')"
       - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv libibverbs-dev librdmacm-dev libclang-14-dev ibverbs-providers
       - run: testbed/packages/portable
-        env:
-          # The bindings of rdma-sys cannot be generated with libclang 16 or later.
-          LIBCLANG_PATH: /usr/lib/llvm-14/lib
       - name: Pack the programs, and test them through the launcher
         env:
           SEAM_BIN: target/portable
