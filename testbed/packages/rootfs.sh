@@ -69,12 +69,16 @@ with_ca_certificates() {
 }
 
 # Health checks, and the scripts that write configurations under Compose and Kubernetes, run in this image.
+# This busybox shares the programs' C library. Unlike the static one, its shell finds only applets that have a link.
 with_shell() {
-    local root=$1 program
-    unpack busybox-static
-    install -D "$(find "$work/busybox-static" -type f -path '*/bin/busybox')" "$root/bin/busybox"
-    for program in sh base64 cat cp head ls mkdir sed tr; do
-        ln -s busybox "$root/bin/$program"
+    local root=$1 program library
+    unpack busybox
+    install -D "$(find "$work/busybox" -type f -path '*/bin/busybox')" "$root/bin/busybox"
+    for library in $(libraries "$root/bin/busybox"); do
+        install -D "$library" "$root$library"
+    done
+    for program in $("$root/bin/busybox" --list); do
+        [ -e "$root/bin/$program" ] || ln -s busybox "$root/bin/$program"
     done
 }
 
@@ -87,7 +91,7 @@ with_licences() {
     take_licences "$docs/seam"
     install -m 644 "$top/LICENSE" "$docs/seam/LICENSE"
     {
-        for package in ca-certificates busybox-static; do
+        for package in ca-certificates busybox; do
             install -D -m 644 {"$work/$package","$root"}"/usr/share/doc/$package/copyright"
             dpkg-deb --show --showformat="$format" "$work/$package"_*.deb
         done

@@ -3,7 +3,7 @@
 . /trials/checks.sh
 
 has_system_licences() {
-    for package in libc6 libgcc-s1 busybox-static ca-certificates; do
+    for package in libc6 libgcc-s1 busybox ca-certificates; do
         ls "/usr/share/doc/$package/copyright" && busybox grep "^$package: " /usr/share/doc/seam/DEBIAN-SOURCES.txt || return
     done
     ls /usr/share/common-licenses/GPL-2 /usr/share/common-licenses/GPL-3 /usr/share/common-licenses/LGPL-2.1
@@ -11,7 +11,7 @@ has_system_licences() {
 
 check "it has the licences of what the programs link" has_licences /usr/share/doc/seam
 check "and those of its libraries and its shell" has_system_licences
-check "it runs without root" prints 'uid=10001(seam) gid=10001(seam)' sh -c 'busybox id | busybox cut -d " " -f 1,2'
+check "it runs without root" prints 'uid=10001(seam) gid=10001(seam)' sh -c 'id | cut -d " " -f 1,2'
 check "it has the public CA certificates" busybox grep -c 'BEGIN CERTIFICATE' /etc/ssl/certs/ca-certificates.crt
 check "seamctl init configures a gateway" seamctl init --role gateway --out /etc/seam
 # shellcheck disable=SC2086
