@@ -3,7 +3,7 @@
 //! `cargo bench --profile dev --bench journal_integrity -- mesh [REQUESTS] | kills [TIMES [SEED]]`
 //!
 //! - `mesh`: sends 2,000 requests through two prefill and two decode hosts while a path is gray, a decode host is
-//!   killed and another joins. Every node's journal must replay identically. With one threshold changed, each choice
+//!   killed and another joins. Every node's journal must replay identically. Under other rules, each choice
 //!   that differs must name its rule.
 //! - `kills`: kills agents at random times under load (default: 8 times; the full run is 50). After each kill the
 //!   journal must be readable, replay identically to its end, and have lost no more than `journal.fsync` allows.

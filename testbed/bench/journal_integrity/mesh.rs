@@ -16,8 +16,18 @@ use crate::support::process::{Setup, Site};
 pub(crate) const REQUESTS: u64 = 2_000;
 /// Callers per prefill host.
 const CALLERS: usize = 2;
-/// A threshold override so high that jitter hardly matters.
-const CHANGED: &str = "[policy.thresholds]\njitter_restricted_ms = 800.0\n";
+/// Rules under which jitter hardly matters, and no path is fast enough for batch. The second rule changes choices even
+/// if the hosts were too short of CPU to notice the injected jitter.
+const CHANGED: &str = r#"
+[policy.thresholds]
+jitter_restricted_ms = 800.0
+
+[[policy.workloads]]
+name = "batch"
+criticality = 0.1
+latency_sla = "1us"
+jitter_tolerance = 1.0
+"#;
 
 pub(crate) async fn run(requests: u64) {
     let site = Site::new();
@@ -61,7 +71,7 @@ pub(crate) async fn run(requests: u64) {
     for host in [&p0, &p1, &d0, &d1, &d2] {
         verify(&site, &host.name, host.name != "d1");
     }
-    replay_with_changed_threshold(&folder(&site, "p0"), &p0.config);
+    replay_with_changed_rules(&folder(&site, "p0"), &p0.config);
 }
 
 async fn wait_until_sent(load: &Load, requests: u64) {
@@ -92,14 +102,14 @@ fn verify(site: &Site, name: &str, closed: bool) {
     println!("{name}: also verified starting from each of {starts} later segments");
 }
 
-/// Replays with one threshold changed. Each choice that differs must be listed with the rule that explains it.
-fn replay_with_changed_threshold(dir: &Path, config: &Path) {
+/// Replays under other rules. Each choice that differs must be listed with the rule that explains it.
+fn replay_with_changed_rules(dir: &Path, config: &Path) {
     let changed = config.with_extension("changed.toml");
     std::fs::write(&changed, format!("{}\n{CHANGED}", std::fs::read_to_string(config).unwrap())).unwrap();
     let (status, found) = seamctl_replay(&[dir.to_str().unwrap(), "--config", changed.to_str().unwrap()]);
     assert_eq!(status, Some(0), "{found:#}");
     let changes: &Vec<Value> = found["changes"].as_array().unwrap();
-    println!("one threshold changed: {} of {} requests get another choice", changes.len(), found["requests"]);
+    println!("under other rules, {} of {} requests get another choice", changes.len(), found["requests"]);
     assert!(!changes.is_empty(), "{found:#}");
     for change in changes {
         let codes = ["now", "then"].map(|when| change[when]["code"].as_str());
