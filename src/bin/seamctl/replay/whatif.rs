@@ -335,7 +335,7 @@ fn result(rows: &[Row]) -> Option<String> {
     text.push('.');
     let chose_gray = |row: &Row| row.strict_on_degraded > 0 || row.tolerant_on_degraded_pct.is_some_and(|it| it > 0.0);
     if !rows.iter().any(chose_gray) {
-        text += " No policy chose a gray path at all, so the recording may hold no detected fault.";
+        text += " The table shows no use of a gray path: the policies avoided it, or there was no detected fault.";
     }
     Some(paragraph(&text, 0))
 }
