@@ -22,8 +22,8 @@ seam_rootfs() {
 
 # Copies a program and its shared libraries into an image's root directory.
 with_libraries() {
-    local root=$1 program=$2 library
-    install -D "$program" "$root/usr/bin/${program##*/}"
+    local root=$1 program=$2 directory=${3:-/usr/bin} library
+    install -D "$program" "$root$directory/${program##*/}"
     for library in $(libraries "$program"); do
         install -D "$library" "$root$library"
     done
@@ -71,12 +71,9 @@ with_ca_certificates() {
 # Health checks, and the scripts that write configurations under Compose and Kubernetes, run in this image.
 # This busybox shares the programs' C library. Unlike the static one, its shell finds only applets that have a link.
 with_shell() {
-    local root=$1 program library
+    local root=$1 program
     unpack busybox
-    install -D "$(find "$work/busybox" -type f -path '*/bin/busybox')" "$root/bin/busybox"
-    for library in $(libraries "$root/bin/busybox"); do
-        install -D "$library" "$root$library"
-    done
+    with_libraries "$root" "$(find "$work/busybox" -type f -path '*/bin/busybox')" /bin
     for program in $("$root/bin/busybox" --list); do
         [ -e "$root/bin/$program" ] || ln -s busybox "$root/bin/$program"
     done

@@ -25,16 +25,14 @@ prints() {
 # Succeeds if a directory has the licence texts of the standard library and of every crate in /crates.
 has_licences() {
     [ -s /crates ] && [ -s "$1/RUST-STD-COPYRIGHT.html" ] || return
-    # The image has these tools only inside busybox.
-    box=$(command -v busybox || true)
     # shellcheck disable=SC2016
-    with_text=$($box awk '/^==== / { crate = $2 " " $3 } /^---- / { print crate }' "$1/THIRD-PARTY-LICENSES.txt")
+    with_text=$(awk '/^==== / { crate = $2 " " $3 } /^---- / { print crate }' "$1/THIRD-PARTY-LICENSES.txt")
     while read -r crate; do
-        echo "$with_text" | $box grep -qxF "$crate" || { echo "no licence text for $crate" && return 1; }
+        echo "$with_text" | grep -qxF "$crate" || { echo "no licence text for $crate" && return 1; }
     done </crates
     # The text of foca's licence, and that of the C code inside libmimalloc-sys.
-    $box grep 'Mozilla Public License Version 2.0' "$1/THIRD-PARTY-LICENSES.txt" &&
-        $box grep 'Microsoft Corporation, Daan Leijen' "$1/THIRD-PARTY-LICENSES.txt"
+    grep 'Mozilla Public License Version 2.0' "$1/THIRD-PARTY-LICENSES.txt" &&
+        grep 'Microsoft Corporation, Daan Leijen' "$1/THIRD-PARTY-LICENSES.txt"
 }
 
 # Prints what the Debian package has left on this system.
