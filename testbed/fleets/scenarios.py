@@ -1,0 +1,123 @@
+"""The fleets, their loads and their faults. A rank is named like `d0.3`: rank 3 of the first decode engine."""
+
+from dataclasses import dataclass, replace
+from typing import Literal
+
+
+@dataclass(frozen=True)
+class Fault:
+    part: str
+    """A rank, whose NIC is meant, or `uplink`: all pairs between even and odd engines."""
+    speed: float = 1.0
+    """The share of its rate that is left. At 0, transfers hang."""
+    stalls: float = 0.0
+    """The share of its transfers that first stall for 1 to 2 s."""
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """The default speeds are those of the race on real vLLM."""
+
+    prefills: int
+    decodes: int
+    rate: float
+    """Requests a second."""
+    ranks: int = 1
+    """The data-parallel ranks of each engine. Each has its own NIC."""
+    lockstep: bool = True
+    """An engine's ranks step together, as with expert parallelism."""
+    url_per_rank: bool = False
+    fault: Fault | None = None
+    seconds: tuple[int, int, int] = (30, 60, 20)
+    """The time before, during and after the fault. The figures cover the second phase, also without a fault."""
+    load: Literal["chats", "bursts", "agents"] = "chats"
+    output_tokens: int = 100
+    step_s: float = 0.021
+    compute_us: float = 114
+    """What each prompt token adds to a step."""
+    transfer_us: float = 31.5
+    """The time to move one token, on a NIC that carries nothing else."""
+    spread: float = 0.2
+    """The sigma of each transfer's log-normal factor, whose mean is 1."""
+    tail: float = 0.0
+    """The share of all transfers that first stall for 0.2 to 2 s, by a Pareto law."""
+    incast: float = 0.0
+    """Each further transfer on a NIC adds this share to the work of all on it."""
+    handshake_s: float = 0.0
+    """The delay before the first transfer between two ranks."""
+    decode_sessions: int | None = None
+    """A decode rank's `--max-num-seqs`. The gateway is configured with it."""
+    has_prefix_cache: bool = True
+    restart_at: int | None = None
+    """When a new gateway replaces the first, in seconds after the warm-up."""
+
+
+RACE = Scenario(2, 3, 4.5, seconds=(20, 30, 12), output_tokens=24, spread=0.05)
+WIDE = Scenario(16, 32, 36)
+DP1 = Scenario(1, 1, 14, ranks=8)
+DP2 = Scenario(2, 2, 28, ranks=8)
+FOUR = Scenario(4, 4, 8)
+LONG = replace(FOUR, seconds=(30, 120, 20))
+FAST = replace(FOUR, rate=16, compute_us=38, transfer_us=8)
+AGENTS = replace(FAST, rate=6, load="agents", output_tokens=300, seconds=(60, 90, 20))
+# A response takes 5.4 s. Strict requests then fill 13 of two engines' 16 sessions, and all requests 19.4 of 24.
+LIMIT = replace(RACE, rate=3.6, output_tokens=256, decode_sessions=8, seconds=(30, 90, 20))
+
+
+def slow(base: Scenario, part: str, speed: float = 0.1) -> Scenario:
+    return replace(base, fault=Fault(part, speed))
+
+
+def jitter(base: Scenario, part: str, share: float) -> Scenario:
+    return replace(base, fault=Fault(part, stalls=share))
+
+
+def noisy(base: Scenario) -> Scenario:
+    return replace(base, spread=0.55, tail=0.01, incast=0.2, load="bursts")
+
+
+SCENARIOS = {
+    "race-none": RACE,
+    "race-prefill": slow(RACE, "p0.0"),
+    "wide-none": WIDE,
+    "wide-decode": slow(WIDE, "d5.0"),
+    "wide-prefill": slow(WIDE, "p5.0"),
+    "wide-decode-hang": slow(WIDE, "d5.0", 0),
+    "wide-prefill-hang": slow(WIDE, "p5.0", 0),
+    "dp1-none": DP1,
+    "dp1-decode": slow(DP1, "d0.3"),
+    "dp1-prefill": slow(DP1, "p0.3"),
+    "dp1-decode-hang": slow(DP1, "d0.3", 0),
+    "dp1-prefill-urls": slow(replace(DP1, url_per_rank=True), "p0.3"),
+    "dp1-decode-hang-urls": slow(replace(DP1, url_per_rank=True), "d0.3", 0),
+    "dp1-apart-none": replace(DP1, lockstep=False),
+    "dp1-apart-prefill": slow(replace(DP1, lockstep=False), "p0.3"),
+    "dp2-none": DP2,
+    "dp2-decode": slow(DP2, "d0.3"),
+    "dp2-prefill": slow(DP2, "p0.3"),
+    "dp2-prefill-hang": slow(DP2, "p0.3", 0),
+    "dp2-busy-prefill": slow(replace(DP2, rate=40), "p0.3"),
+    "uplink-four": slow(FOUR, "uplink"),
+    "uplink-wide": slow(WIDE, "uplink"),
+    "four-none": FOUR,
+    "four-decode": slow(FOUR, "d1.0"),
+    "jitter-5": jitter(LONG, "d1.0", 0.05),
+    "jitter-10": jitter(LONG, "d1.0", 0.10),
+    "jitter-25": jitter(LONG, "d1.0", 0.25),
+    "mild-2": slow(FOUR, "d1.0", 1 / 2),
+    "mild-3": slow(FOUR, "d1.0", 1 / 3),
+    "noise-four": noisy(LONG),
+    "noise-wide": noisy(WIDE),
+    "noise-dp2": noisy(DP2),
+    "noise-jitter-25": jitter(noisy(LONG), "d1.0", 0.25),
+    "handshakes-dp1": replace(DP1, handshake_s=1, seconds=(0, 60, 0)),
+    "fast-decode": slow(FAST, "d1.0"),
+    "agents-none": AGENTS,
+    "agents-decode": slow(AGENTS, "d1.0"),
+    "agents-prefill": slow(AGENTS, "p1.0"),
+    "limit-none": LIMIT,
+    "limit-decode": slow(LIMIT, "d0.0"),
+    "restart-none": replace(AGENTS, restart_at=20),
+    "restart-decode": slow(replace(FOUR, restart_at=20), "d1.0"),
+    "uncached-decode": slow(replace(FOUR, has_prefix_cache=False), "d1.0"),
+}
