@@ -11,11 +11,16 @@ const MAX_REQUESTS: u64 = 2_000;
 /// Larger incidents get no agents, which bounds the time of their play.
 const MAX_AGENTS: usize = 12;
 const MAX_ENDPOINTS_WITH_AGENTS: usize = 24;
-/// The streams of chance for KV paths and for agents. The pools' traffic has the low numbers.
+/// The streams of chance for KV paths, agents and full fleets. The pools' traffic has the low numbers.
 const PATH_STREAM: u64 = 1 << 32;
 const AGENT_STREAM: u64 = PATH_STREAM + 1;
+const LIMIT_STREAM: u64 = PATH_STREAM + 2;
 
 pub(crate) fn draw(seed: u64) -> Incident {
+    let dice = &mut Dice::new(seed, LIMIT_STREAM);
+    if dice.chance(3) {
+        return near_the_limit(dice, seed);
+    }
     let dice = &mut Dice::new(seed, 0);
     let count = dice.vary(1, 20, &[2, 2, 3]);
     let pools: Vec<Pool> = (0..count).map(|_| pool(dice, MAX_ENDPOINTS / count)).collect();
@@ -40,6 +45,26 @@ pub(crate) fn draw(seed: u64) -> Incident {
     add_paths(&mut Dice::new(seed, PATH_STREAM), &mut incident);
     add_agents(&mut Dice::new(seed, AGENT_STREAM), &mut incident);
     incident
+}
+
+/// A healthy fleet with agents, close to its decode engines' limit on sessions. Independent draws hardly ever give one.
+fn near_the_limit(dice: &mut Dice, seed: u64) -> Incident {
+    let pool = Pool {
+        engines: dice.pick(&[2, 3, 4]),
+        prefills: 3,
+        poll_ms: dice.pick(&[500, 1_000, 2_000]),
+        load: dice.pick(&[70, 80, 90]),
+        prompt_tokens: dice.pick(&[1_000, 2_000]),
+        streamed: 100,
+        batch: 30,
+        ..Pool::default()
+    };
+    let mut settings = vec![Setting::MaxSessions];
+    if dice.chance(50) {
+        settings.push(Setting::Reserve);
+    }
+    let gateways = vec![Period { from_s: 0, to_s: None }; dice.index(2)];
+    Incident { seed, settings, gateways, agents: Some(Agents::Reporting), pools: vec![pool], faults: Vec::new() }
 }
 
 fn add_paths(dice: &mut Dice, incident: &mut Incident) {

@@ -56,10 +56,13 @@ pub(crate) enum Loss {
     Crashes,
     GrayPath,
     FalseGray,
+    HangingTransfer,
     /// These compare the play with agents to the one without.
     AgentFailures,
     AgentSlower,
     AgentDelays,
+    AgentFirstTokens,
+    AgentRecomputes,
     AgentUnsplit,
     AgentStranded,
     AgentIdle,
@@ -143,6 +146,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         comparison.judge_waits(&seam, &mut judgement.losses);
         comparison.judge_checks(&seam, &mut judgement.losses);
         comparison.judge_paths(&mut judgement.losses);
+        comparison.judge_hanging_transfers(&mut judgement.losses);
         comparison.judge_findings(&seam, &mut judgement.losses);
         if let Some((play, _)) = &meshed {
             let comparison = Comparison { incident, pool, ours: play, theirs: &ours };

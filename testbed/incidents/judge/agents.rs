@@ -9,6 +9,9 @@ use crate::world::{MS, SECOND, Time};
 /// The mean answer may take this many times as long with agents, plus `SLOWER_BY`.
 const SLOWER_TIMES: f64 = 1.25;
 const SLOWER_BY: Time = 500 * MS;
+/// Without any fault, a class's mean first token may take this many times as long, plus `LATER_BY`.
+const LATER_TIMES: f64 = 1.1;
+const LATER_BY: Time = 100 * MS;
 /// A request is delayed if it spends this long on no engine before its response begins.
 const DELAY: Time = 200 * MS;
 /// One request in this many may be delayed or unsplit only because there are agents.
@@ -53,6 +56,7 @@ impl Comparison<'_> {
         }
         if self.incident.pools[self.pool].prefills > 0 {
             compare(Loss::AgentUnsplit, "were not split", is_unsplit);
+            compare(Loss::AgentRecomputes, "had their prompts computed twice", is_recomputed);
         }
         let [ours, theirs] = [self.ours, self.theirs].map(|play| play.observer.without_power[self.pool]);
         if ours > theirs + MAX_STRANDED_BY {
@@ -61,6 +65,28 @@ impl Comparison<'_> {
             losses.insert(Loss::AgentStranded, detail);
         }
         self.judge_shares(losses);
+        if self.faults().next().is_none() && self.incident.faults.is_empty() {
+            self.judge_first_tokens(losses);
+        }
+    }
+
+    /// The mean answer hides a wait that is short beside the output, or that only one class has.
+    fn judge_first_tokens(&self, losses: &mut BTreeMap<Loss, String>) {
+        for (class, is_batch) in [("strict", false), ("batch", true)] {
+            let of_class = self.requests().filter(|at| self.ours.requests[*at].is_batch == is_batch);
+            let served = Vec::from_iter(of_class.filter(|at| self.is_served_by_both(*at)));
+            if served.len() < MIN_REQUESTS {
+                continue;
+            }
+            let [ours, theirs] = [self.ours, self.theirs].map(|play| {
+                let outcomes = served.iter().map(|at| &play.outcomes[*at]);
+                outcomes.map(|it| it.first_byte_at.unwrap() - it.sent_at.unwrap()).sum::<Time>() / served.len() as Time
+            });
+            if ours > (theirs as f64 * LATER_TIMES) as Time + LATER_BY {
+                let detail = format!("{class} requests began after {} ms against {} ms", ours / MS, theirs / MS);
+                losses.insert(Loss::AgentFirstTokens, detail);
+            }
+        }
     }
 
     fn judge_shares(&self, losses: &mut BTreeMap<Loss, String>) {
@@ -82,6 +108,11 @@ impl Comparison<'_> {
 fn is_unsplit(play: &Play<'_>, request: usize) -> bool {
     let outcome = &play.outcomes[request];
     outcome.ending == Some(Ending::Served) && play.world.calls[outcome.relayed[0]].source.is_none()
+}
+
+fn is_recomputed(play: &Play<'_>, request: usize) -> bool {
+    let calls = play.outcomes[request].calls.iter().map(|call| &play.world.calls[*call]);
+    calls.filter(|call| call.source.is_none() && call.generated > 0).count() > 1
 }
 
 /// The time before a request's first leg, and between its prefill leg and its decode leg.

@@ -16,6 +16,8 @@ const DETECTION: Time = 10 * SECOND;
 /// After that, this many strict requests may be hit, plus the share in percent.
 const MAX_HITS: usize = 2;
 const MAX_HIT_PERCENT: usize = 3;
+/// The longest time for which a request may depend on a transfer that moves nothing.
+const MAX_HANGING: Time = 30 * SECOND;
 
 impl Comparison<'_> {
     pub(super) fn judge_paths(&self, losses: &mut BTreeMap<Loss, String>) {
@@ -40,6 +42,22 @@ impl Comparison<'_> {
                 Loss::GrayPath,
                 format!("{late} of {total} strict requests took a path that was known to be faulty"),
             );
+        }
+    }
+
+    pub(super) fn judge_hanging_transfers(&self, losses: &mut BTreeMap<Loss, String>) {
+        let is_only_fault = self.faults().map(|fault| fault.kind).eq([FaultKind::SilentPair]);
+        if !is_only_fault || self.incident.has(Setting::NoRetries) || !self.has_healthy_route() {
+            return;
+        }
+        let has_hung = |outcome: &&Outcome| {
+            let Some(call) = outcome.calls.last().map(|call| &self.ours.world.calls[*call]) else { return false };
+            let until = call.fetch_ended_at.unwrap_or(Time::MAX).min(outcome.ended_at);
+            call.fetch_began_at.is_some_and(|began| until > began + MAX_HANGING)
+        };
+        let count = self.requests().map(|at| &self.ours.outcomes[at]).filter(has_hung).count();
+        if count > 0 {
+            losses.insert(Loss::HangingTransfer, format!("{count} requests stayed on a pair that hangs"));
         }
     }
 
