@@ -210,6 +210,16 @@ fn the_routing_log_of_0_5_still_opens_whole() {
     assert_opens_whole(Path::new("tests/data/routing-log-e7ad922"), 12);
 }
 
+/// One of its two pairs turned gray, so it has overdue transfers, test transfers and a copy.
+#[test]
+fn the_routing_log_of_0_6_still_opens_whole() {
+    let log = Path::new("tests/data/routing-log-573ef63");
+    assert_opens_whole(log, 12);
+    let entries = lines(log, "journal cat");
+    let count = |input: &str| entries.iter().filter(|line| line["entry"]["input"].get(input).is_some()).count();
+    assert_eq!(["Overdue", "Test", "Hedge"].map(count), [7, 6, 1]);
+}
+
 fn assert_opens_whole(log: &Path, requests: usize) {
     let files = &lines(log, "journal verify --json")[0]["files"];
     assert!(files.as_array().unwrap().iter().all(|file| file["state"] == "sound"), "{files}");

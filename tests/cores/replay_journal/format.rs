@@ -229,14 +229,27 @@ fn every_journal_command_accepts_first_release_journals() {
 #[test]
 fn the_journals_of_0_5_open_whole_and_replay() {
     let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-e7ad922"));
-    let print = |args: &[&str]| {
-        let output = seamctl(dir, args);
-        assert_eq!(output.status.code(), Some(0), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
-        String::from_utf8(output.stdout).unwrap()
-    };
+    let print = |args: &[&str]| stdout_of(dir, args);
     assert_eq!(print(&["journal", "verify", "--json", "."]).matches(r#""sound""#).count(), 3);
     assert!(print(&["journal", "cat", "--snapshots", "."]).contains(r#""Handover""#));
     assert!(!print(&["replay", "--verify", "."]).contains("this build decided"));
+}
+
+/// A gateway, a prefill and two decode hosts of 0.6 served twelve split requests and a copy. One pair turned gray.
+#[test]
+fn the_journals_of_0_6_open_whole_and_replay() {
+    let dir = Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/data/journal-573ef63"));
+    let print = |args: &[&str]| stdout_of(dir, args);
+    assert_eq!(print(&["journal", "verify", "--json", "."]).matches(r#""sound""#).count(), 6);
+    assert!(print(&["journal", "cat", "--snapshots", "."]).contains(r#""degraded_restricted""#));
+    assert!(!print(&["replay", "--verify", "."]).contains("this build decided"));
+}
+
+/// Runs `seamctl`, which must succeed.
+fn stdout_of(dir: &Path, args: &[&str]) -> String {
+    let output = seamctl(dir, args);
+    assert_eq!(output.status.code(), Some(0), "{args:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout).unwrap()
 }
 
 /// Covers the sync messages of the first release and the records in them.
