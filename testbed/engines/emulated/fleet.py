@@ -50,10 +50,12 @@ FLAGS = [
     "--enable-prompt-tokens-details",
 ]  # fmt: skip
 NIXL = json.dumps({"kv_connector": "NixlConnector", "kv_role": "kv_both"})
+NIXL_PUSH = json.dumps({"kv_connector": "NixlPushConnector", "kv_role": "kv_both"})
 # For each connector: the executor, and more flags.
 CONNECTORS = {
     "": ["timed_gpu.TimedGpu"],
     "nixl": ["timed_links.TimedNixl", "--kv-transfer-config", NIXL],
+    "nixl_push": ["timed_links.TimedNixlPush", "--kv-transfer-config", NIXL_PUSH],
     "scripted": ["scripted_gpu.ScriptedGpu"],
     "offload": ["timed_links.TimedOffload", "--kv-offloading-size", "32"],
 }

@@ -1,9 +1,10 @@
-"""The workers' halves of two KV connectors, on top of timed_gpu.py. The schedulers' halves are vLLM's own.
+"""The workers' halves of three KV connectors, on top of timed_gpu.py. The schedulers' halves are vLLM's own.
 
 No KV moves: a request waits for as long as its transfer would take.
 """
 
 import contextlib
+import json
 import socket
 import time
 from typing import Any
@@ -82,6 +83,44 @@ class TimedNixl(TimedLink):
             while True:
                 freed.append(self.socket.recv(1024).decode())
         return KVConnectorOutput({id for id in freed if self.expiries.pop(id, None)}, received)
+
+
+class TimedNixlPush(TimedNixl):
+    """As in vLLM 0.36, the decode engine registers a `transfer_id`, and the prefill engine writes the KV that has it.
+
+    The registration and the end of the write are datagrams. A KV cache that nobody registers for never expires.
+    """
+
+    def _init_executor(self) -> None:
+        super()._init_executor()
+        # By transfer id: the prefill request and its number of blocks; the decode request and its engine's address.
+        self.computed: dict[str, tuple[str, int]] = {}
+        self.registered: dict[str, tuple[str, Any]] = {}
+
+    def exchange(self, orders: Any) -> KVConnectorOutput:
+        for id, (blocks, transfer_id) in orders.push_finished_blocks.items():
+            self.computed[transfer_id] = id, sum(map(len, blocks))
+        for id, it in orders.push_registrations.items():
+            self.notify((it["remote_host"], it["remote_port"]), id=id, transfer_id=it["transfer_id"])
+        sent, received = set(), set()
+        with contextlib.suppress(BlockingIOError):
+            while True:
+                data, sender = self.socket.recvfrom(4096)
+                message = json.loads(data)
+                if "transfer_id" in message:
+                    self.registered[message["transfer_id"]] = message["id"], sender
+                else:
+                    received.add(message["id"])
+        for transfer_id in self.computed.keys() & self.registered.keys():
+            id, count = self.computed.pop(transfer_id)
+            self.begin(count, (id, *self.registered.pop(transfer_id)))
+        for id, decode_id, address in self.take_finished():
+            self.notify(address, id=decode_id)
+            sent.add(id)
+        return KVConnectorOutput(sent, received)
+
+    def notify(self, address: tuple[str, int], **message: str) -> None:
+        self.socket.sendto(json.dumps(message).encode(), address)
 
 
 class TimedOffload(TimedLink):

@@ -33,9 +33,20 @@ def start(kind: str, host: Host, installed: Path, state: Path, logs: Path, share
     command, environment = _vllm(host, model, state) if kind == "vllm" else _sglang(host, model, state)
     if shares_memory:
         environment["UCX_TLS"] = "sm,tcp,self"
-    command += ["--host", "0.0.0.0", "--port", "8000", "--served-model-name", MODELS[kind], "--dtype", "float32"]
-    command = [*host.enter, installed / "bin/python", "-P", *command]
-    return Process(host.name, command, logs / f"{host.name}.log", os.environ | ENVIRONMENT | environment)
+    return _run(host.name, host, installed, logs, ([*command, *_common_flags(kind)], environment))
+
+
+def start_with_lmcache(host: Host, installed: Path, state: Path, logs: Path) -> list[Process]:
+    """Starts an LMCache server, and vLLM with both it and NIXL, as in LMCache's guide to disaggregated prefill."""
+    server: list[str | Path] = [
+        "-m", "lmcache.v1.multiprocess.server", "--host", "127.0.0.1", "--l1-size-gb", "0.5",
+        "--eviction-policy", "LRU", "--supported-transfer-mode", "auto",
+    ]  # fmt: skip
+    engine, environment = _vllm(host, installed / "model" / MODELS["vllm"], state, has_lmcache=True)
+    engine += _common_flags("vllm")
+    environment |= {"LMCACHE_TRACK_USAGE": "false", "PYTHONPATH": str(installed / "lmcache")}
+    commands = {f"{host.name}-lmcache": server, host.name: engine}
+    return [_run(name, host, installed, logs, (command, environment)) for name, command in commands.items()]
 
 
 def is_ready(kind: str, host: Host) -> bool:
@@ -43,13 +54,29 @@ def is_ready(kind: str, host: Host) -> bool:
     return get(f"{host.url}/{'health' if kind == 'vllm' else 'ready'}") is not None
 
 
-def _vllm(host: Host, model: Path, state: Path) -> Launch:
+def _run(name: str, host: Host, installed: Path, logs: Path, launch: Launch) -> Process:
+    command, environment = launch
+    command = [*host.enter, installed / "bin/python", "-P", *command]
+    return Process(name, command, logs / f"{name}.log", os.environ | ENVIRONMENT | environment)
+
+
+def _common_flags(kind: str) -> list[str]:
+    return ["--host", "0.0.0.0", "--port", "8000", "--served-model-name", MODELS[kind], "--dtype", "float32"]
+
+
+def _vllm(host: Host, model: Path, state: Path, has_lmcache: bool = False) -> Launch:
     role = "kv_producer" if host.role == "prefill" else "kv_consumer"
-    transfer = {"kv_connector": "NixlConnector", "kv_role": role, "kv_load_failure_policy": "recompute"}
+    transfer: dict[str, object] = {"kv_connector": "NixlConnector", "kv_role": role}
+    if has_lmcache:
+        both = {"connectors": [transfer, {"kv_connector": "LMCacheMPConnector", "kv_role": "kv_both"}]}
+        transfer = {"kv_connector": "MultiConnector", "kv_role": role, "kv_connector_extra_config": both}
+    transfer["kv_load_failure_policy"] = "recompute"
     command: list[str | Path] = [
         SERVERS / "engine.py", "--model", model, "--enforce-eager", "--max-model-len", "1024", "--max-num-seqs", "16",
         "--block-size", "32", "--enable-prefix-caching", "--kv-cache-memory-bytes", str(512 << 20),
         "--kv-transfer-config", json.dumps(transfer), "--enable-log-requests", "--disable-uvicorn-access-log",
+        # This is for LMCache, but NIXL pairs only engines that agree on it.
+        "--disable-hybrid-kv-cache-manager",
     ]  # fmt: skip
     return command, {
         # UCX would otherwise use shared memory, since the hosts share a kernel.

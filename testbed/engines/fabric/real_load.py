@@ -26,11 +26,15 @@ class Request:
     route: str = ""
 
 
-def send(url: str, model: str, tokens: int, request: Request) -> None:
-    prompt = " ".join([request.id, *random.Random(request.id).choices(WORDS.split(), k=tokens)])
+def message(model: str, tokens: int, request_id: str) -> tuple[bytes, dict[str, str]]:
+    """The body and the headers of a request to `/v1/completions`."""
+    prompt = " ".join([request_id, *random.Random(request_id).choices(WORDS.split(), k=tokens)])
     body = {"model": model, "prompt": prompt, "max_tokens": OUTPUT_TOKENS, "temperature": 0, "stream": True}
-    headers = {"content-type": "application/json", "x-request-id": request.id}
-    post = urllib.request.Request(f"{url}/v1/completions", json.dumps(body).encode(), headers)
+    return json.dumps(body).encode(), {"content-type": "application/json", "x-request-id": request_id}
+
+
+def send(url: str, model: str, tokens: int, request: Request) -> None:
+    post = urllib.request.Request(f"{url}/v1/completions", *message(model, tokens, request.id))
     began, is_finished = time.monotonic(), False
     try:
         with open_url(post, timeout=TIMEOUT_S) as response:
