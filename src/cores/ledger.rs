@@ -25,6 +25,7 @@ mod engine;
 mod headroom;
 mod messages;
 mod pages;
+mod polled;
 mod recovery;
 mod silence;
 mod terms;
@@ -94,6 +95,8 @@ pub struct Ledger {
     settings: Settings,
     /// The engine's latest report.
     engine: EngineWord,
+    #[serde(default)]
+    polled: polled::PolledSessions,
     /// The engine's reporting pattern.
     #[serde(default)]
     habit: ReportCadence,
@@ -162,6 +165,9 @@ impl Core for Ledger {
             }
             Input::Quiet { lease } => self.on_stream_closed(&lease, out),
             Input::EngineRelease { key, lease } => {
+                if lease.node == self.node && lease.generation == self.generation {
+                    self.polled.end(lease.number);
+                }
                 let changed = self.release(now, &lease, out);
                 out.push(Output::Reply { key, reply: LeaseCallReply::Changed(changed) });
             }
@@ -217,6 +223,7 @@ impl Ledger {
             generation,
             epoch_ms: None,
             engine: EngineWord::default(),
+            polled: polled::PolledSessions::default(),
             habit: ReportCadence::default(),
             earlier_started_ms: None,
             draining: false,

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use super::agent_call::AgentCall;
 use crate::agent::actors::handles::Cores;
@@ -27,8 +27,6 @@ const LEASE_TIMEOUT: Duration = Duration::from_secs(5);
 const TTL_MS: u64 = 10_000;
 /// The limit on unsent notices: more than the requests that can be in flight.
 const MAX_UNSENT: usize = 65_536;
-/// This long after a request is sent, the agent has seen it in the engine's metrics, so its lease is no longer needed.
-const POLLED_AFTER: Duration = Duration::from_secs(3);
 /// Notices are batched for this long, because a message for each request would cost as much as proxying the request.
 const BATCH_WINDOW: Duration = Duration::from_millis(10);
 const MAX_BATCH: usize = 1_024;
@@ -79,20 +77,16 @@ impl Drop for HeldPlacement {
     }
 }
 
-/// The lease of a request that was sent to its engine. Dropping it within [`POLLED_AFTER`] releases the lease, so that
-/// a short request stops counting as load when it ends.
+/// The lease of a request that was sent to its engine. Dropping it tells the decode host that the session is free.
 pub(super) struct ActiveLease {
     notices: mpsc::Sender<Notice>,
     lease: LeaseId,
-    since: Instant,
 }
 
 impl Drop for ActiveLease {
     fn drop(&mut self) {
-        if self.since.elapsed() < POLLED_AFTER {
-            // If the notice is lost, the next poll frees the lease.
-            let _ = self.notices.try_send(Notice::Ended(self.lease.clone()));
-        }
+        // If the notice is lost, the next poll frees the session.
+        let _ = self.notices.try_send(Notice::Ended(self.lease.clone()));
     }
 }
 
@@ -207,7 +201,7 @@ impl Leases {
         if self.notices.try_send(Notice::Sent(lease.clone())).is_err() {
             self.cores.metrics.dropped("gateway_begun");
         }
-        ActiveLease { notices: self.notices.clone(), lease, since: Instant::now() }
+        ActiveLease { notices: self.notices.clone(), lease }
     }
 }
 

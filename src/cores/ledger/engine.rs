@@ -60,6 +60,7 @@ impl Ledger {
             }
         }
         let before = std::mem::replace(&mut self.engine, report);
+        self.polled.begin_poll(before.active_sessions);
         let repeats = !has_adopted_more && self.engine.repeats(&before);
         self.update_cadence(now, repeats);
         true
@@ -117,6 +118,7 @@ impl Ledger {
     pub(super) fn free_counted(&mut self, lease: &LeaseId, out: &mut Vec<Output>) {
         if self.find(lease).is_some_and(|held| held.stage == Stage::Delivered) {
             self.free(lease.number, out);
+            self.polled.add(lease.number);
         }
     }
 

@@ -35,7 +35,7 @@ impl Ledger {
     }
 
     pub(super) fn used_sessions(&self) -> u32 {
-        self.engine.active_sessions.saturating_add(self.unabsorbed_sessions)
+        self.polled.in_use(self.engine.active_sessions).saturating_add(self.unabsorbed_sessions)
     }
 
     pub(super) fn max_sessions(&self) -> u32 {

@@ -12,8 +12,6 @@ use crate::world::{MS, SECOND, Time, World};
 const SLOW_AFTER: Time = 200 * MS;
 const MAX_WAIT: Time = 500 * MS;
 const TTL: Time = 10 * SECOND;
-/// This long after a request is sent, a poll has freed its lease.
-const POLLED_AFTER: Time = 3 * SECOND;
 
 /// What one flow holds at agents, or awaits from them.
 #[derive(Default)]
@@ -26,8 +24,8 @@ pub(super) struct Holdings {
     waiter: Option<Waiter>,
     /// A lease that a prefill host holds, with that host and the last renewal.
     unused: Option<(LeaseId, NodeName, Time)>,
-    /// The lease of a request that was sent at this time.
-    active: Option<(LeaseId, Time)>,
+    /// The lease of a request that was sent.
+    active: Option<LeaseId>,
 }
 
 enum Waiter {
@@ -191,7 +189,7 @@ impl Seam {
 
     fn activate(&mut self, world: &mut World<'_>, id: FlowId, lease: LeaseId) {
         self.mesh().call(world, &lease.node, Rpc::Begun(lease.clone()));
-        self.flow(id).holdings.active = Some((lease, world.now));
+        self.flow(id).holdings.active = Some(lease);
     }
 
     /// Uses the placement's lease if the decode leg goes to its host, and releases it otherwise.
@@ -216,9 +214,7 @@ impl Seam {
     /// Releases what an attempt that is over has held.
     pub(super) fn release_leases(&mut self, world: &mut World<'_>, id: FlowId) {
         self.use_placement(world, id, false);
-        if let Some((lease, since)) = std::mem::take(&mut self.flow(id).holdings).active
-            && world.now < since + POLLED_AFTER
-        {
+        if let Some(lease) = std::mem::take(&mut self.flow(id).holdings).active {
             self.mesh().call(world, &lease.node.clone(), Rpc::Release(lease));
         }
     }

@@ -89,14 +89,9 @@ impl Fleet {
         }
     }
 
-    /// Excludes all engines but those to which an agent's objection is at most `strongest`.
-    pub(crate) fn exclude_all_but(
-        &self,
-        objections: &[(NodeName, Objection)],
-        strongest: Objection,
-        from: &mut Exclusions,
-    ) {
-        let others = self.engines.iter().filter(|it| it.objection(objections).is_none_or(|found| found > strongest));
+    /// Excludes all engines but those that an agent has passed over without evidence.
+    pub(crate) fn exclude_all_but_unconfirmed(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
+        let others = self.engines.iter().filter(|it| it.objection(objections) != Some(Objection::Unconfirmed));
         others.for_each(|engine| from.add_engine(engine.id));
     }
 }

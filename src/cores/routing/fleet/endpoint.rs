@@ -73,7 +73,7 @@ pub(crate) struct Endpoint {
     pub(super) global_rank: Option<u32>,
     pub(super) state: State,
     pub(super) load: Load,
-    /// An agent grants the endpoint's leases, and learns that a response has ended only by polling.
+    /// An agent grants the endpoint's leases.
     pub(super) has_agent: bool,
     /// The session limit is no operator's, so the engine's own count of requests does not count against it.
     pub(super) has_default_limit: bool,
@@ -101,8 +101,10 @@ pub(crate) struct Endpoint {
     pub(super) outside_traffic: OutsideTraffic,
     /// The time since which the endpoint has reported no requests.
     pub(super) idle_since: Option<Mono>,
-    /// The end of the backoff after an overload response or a refused lease.
+    /// The end of the backoff after an overload response.
     pub(super) backoff_until: Mono,
+    /// The same after a refused lease. A response that ends frees a session, and so ends this backoff.
+    pub(super) lease_backoff_until: Mono,
     /// The number of overload backoffs since the last success.
     pub(super) backoffs: u32,
     /// The sequence number of the choice that caused the first of them.
@@ -113,9 +115,9 @@ pub(crate) struct Endpoint {
     pub(super) responses: u32,
     /// The requests that an agent is expected to place here while their prompts are computed.
     pub(super) expected: u32,
-    /// `responses` at the time of the last load report.
+    /// The responses of all gateways at the time of the last load report.
     pub(super) reported_responses: u32,
-    /// Responses that have ended since the last load report.
+    /// The responses of all gateways that have ended since the last load report.
     pub(super) ended_responses: u32,
     /// The tokens that decode legs have brought since the last load report.
     pub(super) unreported_tokens: u64,
@@ -176,7 +178,7 @@ impl Endpoint {
         self.speed.tokens_per_step = rank.tokens_per_step;
         self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
-        (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.responses, 0, 0);
+        (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.work().responses, 0, 0);
 
         (self.state, self.load) = (state, load);
     }
@@ -201,7 +203,12 @@ impl Endpoint {
     /// Whether no session limit and no backoff keeps a request away.
     #[inline]
     pub(super) fn has_slot(&self, now: Mono, admission: Admission) -> bool {
-        self.backoff_until <= now && self.has_session(admission)
+        !self.is_backed_off(now) && self.has_session(admission)
+    }
+
+    #[inline]
+    fn is_backed_off(&self, now: Mono) -> bool {
+        self.backoff_until > now || self.lease_backoff_until > now
     }
 
     #[inline]
@@ -259,8 +266,17 @@ impl Endpoint {
     pub(super) fn set_peer_work(&mut self, gateway: &NodeName, work: Work) {
         let is_empty = work == Work::default();
         let previous = if is_empty { self.peers.remove(gateway) } else { self.peers.insert(gateway.clone(), work) };
-        if previous.unwrap_or_default() != work {
+        let previous = previous.unwrap_or_default();
+        if previous != work {
+            self.record_ended(previous.responses.saturating_sub(work.responses));
             self.peer_work = Work::sum(self.peers.values().copied());
+        }
+    }
+
+    pub(super) fn record_ended(&mut self, responses: u32) {
+        self.ended_responses = self.ended_responses.saturating_add(responses);
+        if responses > 0 {
+            self.lease_backoff_until = Mono(0);
         }
     }
 
@@ -321,18 +337,8 @@ impl Endpoint {
         if self.batch_size() == 0 { 0 } else { used }
     }
 
-    /// The sessions in use. The engine's count may be half a second old, so the gateways' count applies if it is
-    /// higher.
-    pub(super) fn requests(&self) -> u32 {
-        if !self.has_agent {
-            return self.batch_size();
-        }
-        let work = self.work();
-        self.load.requests().max(work.responses).saturating_add(work.cancelled)
-    }
-
-    /// The requests that a new one would share the batch with. Excludes those that have ended since the last report, so
-    /// that a conversation's finished turn does not count as load and push the next turn away from its cache.
+    /// The sessions in use: the engine's count without the requests that have ended since, or the gateways' count if
+    /// that is higher.
     pub(super) fn batch_size(&self) -> u32 {
         let (work, ended) = (self.work(), self.ended_responses.min(self.reported_responses));
         self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
@@ -342,18 +348,18 @@ impl Endpoint {
     pub(super) fn free_sessions(&self) -> u32 {
         let Work { responses, cancelled, .. } = self.work();
         let in_batch = responses.saturating_add(cancelled).saturating_sub(self.adapters.blocked_requests());
-        let used = if self.has_default_limit { in_batch } else { self.requests() };
+        let used = if self.has_default_limit { in_batch } else { self.batch_size() };
         if self.load.max_sessions == 0 { u32::MAX } else { self.load.max_sessions.saturating_sub(used) }
     }
 
     /// Whether the endpoint's agent may refuse a lease for lack of KV memory, until a running request has freed some.
     pub(super) fn is_short_of_leases(&self, demand: &Demand) -> bool {
-        self.has_agent && self.load.kv_tokens_free < demand.tokens.min(self.load.kv_tokens) && self.requests() > 0
+        self.has_agent && self.load.kv_tokens_free < demand.tokens.min(self.load.kv_tokens) && self.batch_size() > 0
     }
 
     /// Whether the endpoint has no slot for a reason that agents cannot see: a backoff, or cancelled requests.
     pub(super) fn is_unavailable_to_agents(&self, now: Mono) -> bool {
-        self.backoff_until > now || self.work().cancelled > 0 && self.free_sessions() == 0
+        self.is_backed_off(now) || self.work().cancelled > 0 && self.free_sessions() == 0
     }
 
     /// Clears what was learned about the endpoint, after its engine has restarted or lost its state.

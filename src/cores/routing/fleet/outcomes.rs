@@ -131,9 +131,7 @@ impl Dispatcher<'_> {
     /// Backs off briefly from an engine whose request got no lease.
     pub(crate) fn back_off_for_leases(&mut self, engine: EngineId) {
         let endpoints = self.fleet.engines.by_id_mut(engine).into_iter().flat_map(|engine| &mut engine.endpoints);
-        endpoints.for_each(|endpoint| {
-            endpoint.backoff_until = endpoint.backoff_until.max(self.fleet.now.plus_ms(BACKOFF_MS))
-        });
+        endpoints.for_each(|endpoint| endpoint.lease_backoff_until = self.fleet.now.plus_ms(BACKOFF_MS));
     }
 
     /// Backs off exponentially from an endpoint that returned 429 or 503, or from all ranks if the request selected

@@ -170,6 +170,20 @@ impl Engines {
         !self.any_paired_decode(demand, |engine| engine.endpoints.iter().any(|rank| !rank.is_short_of_leases(demand)))
     }
 
+    /// Whether an operator has limited the sessions of all the request's decode engines, and over half are taken. A
+    /// ledger may then know of other gateways' requests that fill the rest.
+    pub(crate) fn is_near_session_limit(&self, demand: &Demand) -> bool {
+        if self.any_paired_decode(demand, |it| it.status.has_default_limit || it.status.load.max_sessions == 0) {
+            return false;
+        }
+        let (mut taken, mut limit) = (u64::from(self.claimed_sessions(demand)), 0);
+        for rank in self.paired_decodes(demand).flat_map(|engine| &engine.endpoints) {
+            taken += u64::from(rank.batch_size());
+            limit += u64::from(rank.load.max_sessions);
+        }
+        2 * taken > limit
+    }
+
     /// A hash that is equal for requests which the same engines can serve, and changes when engines or models do.
     pub(crate) fn fingerprint(&self, demand: &Demand, more: impl Hash) -> u64 {
         let (mut hasher, context) = (FixedState::default().build_hasher(), self.needed_context(demand));

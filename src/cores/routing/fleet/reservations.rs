@@ -114,7 +114,7 @@ impl Dispatcher<'_> {
             endpoint.adapters.release(target.choice);
             endpoint.responses = endpoint.responses.saturating_sub(1);
             endpoint.queue.record_ended();
-            endpoint.ended_responses = endpoint.ended_responses.saturating_add(1);
+            endpoint.record_ended(1);
         }
     }
 

@@ -232,7 +232,7 @@ impl Fleet {
             failing: self.checker().unanswered(id).is_some(),
             slow: rank.speed.if_slow().map(|_| rank.speed.slowdown()),
             nic_fault: status.nic_fault(id.rank).map(|fault| fault.text.clone()),
-            requests: rank.requests().max(rank.prefills),
+            requests: rank.batch_size().max(rank.prefills),
             waiting: rank.load.waiting,
             max_sessions: rank.load.max_sessions,
             kv_tokens: rank.load.kv_tokens,

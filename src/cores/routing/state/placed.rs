@@ -15,6 +15,14 @@ impl RequestState {
         self.objections.as_deref().unwrap_or_default()
     }
 
+    /// A host that was full before the prompt was computed may have a free session by now. If none has, the request
+    /// waits in an engine as it would without agents, because a wait in the gateway would lose its KV cache.
+    pub(super) fn expire_full_objections(&mut self) {
+        if let Some(objections) = &mut self.objections {
+            objections.retain(|(_, objection)| *objection != Objection::Full);
+        }
+    }
+
     /// The decode endpoints that the router may not choose for `prefill` without its agent.
     pub(super) fn forbidden_decodes(&self, fleet: &Fleet, prefill: EngineId) -> Exclusions {
         let mut excluded = self.excluded_decodes(prefill);
@@ -69,20 +77,23 @@ impl RequestState {
         placed: &Pick<'_>,
     ) -> Option<(Pick<'a>, &'static str)> {
         let has_failed = placed.verdict.fault().is_some();
-        if !has_failed && self.objections().is_empty() {
+        if !has_failed && !placed.is_held && self.objections().is_empty() {
             return None;
         }
         let mut excluded = self.forbidden_decodes(fleet, prefill);
         let reason = if has_failed {
             "which has since shown a fault"
         } else if placed.is_held {
-            fleet.exclude_all_but(self.objections(), Objection::Full, &mut excluded);
             "which has no capacity"
         } else {
-            fleet.exclude_all_but(self.objections(), Objection::Unconfirmed, &mut excluded);
+            fleet.exclude_all_but_unconfirmed(self.objections(), &mut excluded);
             "but had no evidence against a cheaper host"
         };
         let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
+        // The lease has a session, so a wait behind it is short.
+        if !has_failed && (other.is_held || other.cost.fault_us() > placed.cost.fault_us()) {
+            return None;
+        }
         let rank = |pick: &Pick<'_>| -> (Verdict, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
         if rank(&other) < rank(placed) { Some((other, reason)) } else { None }
     }

@@ -72,7 +72,11 @@ impl RequestState {
         };
         // Do not compute a prompt that no decode host may take.
         let is_concurrent = prefill.engine.pairing.connector.is_concurrent();
-        if is_concurrent || self.unplaced > 0 || fleet.engines.is_short_of_leases(&self.demand) {
+        if is_concurrent
+            || self.unplaced > 0
+            || fleet.engines.is_short_of_leases(&self.demand)
+            || fleet.engines.is_near_session_limit(&self.demand)
+        {
             self.stage = Stage::Placing { prefill: prefill.clone() };
             return Step::Place { prefill, query };
         }
@@ -155,6 +159,7 @@ impl RequestState {
         if let Some(rejection) = self.reject_if_late(fleet.now) {
             return rejection;
         }
+        self.expire_full_objections();
         let choice = match (plan, placed.unwrap_or(Err(NoPlacement::Silent))) {
             (DecodePlan::Placed(placement), _) | (DecodePlan::Agent, Ok(placement)) => {
                 self.choose_on_host(fleet, &prefill, placement)

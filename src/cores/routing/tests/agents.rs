@@ -28,9 +28,8 @@ fn only_orders_and_limits_keep_a_refused_request_from_being_split() {
     for (objections, has_default_limit, expected) in [
         ([Unconfirmed, Unconfirmed], false, "decode d0 from p0"),
         ([Forbidden, Gray], false, "decode d1 from p0"),
-        ([Full, Unconfirmed], false, "decode d1 from p0"),
         ([Full, Full], true, "decode d0 from p0"),
-        ([Full, Full], false, "wait"),
+        ([Full, Full], false, "decode d0 from p0"),
         ([Draining, Draining], true, "wait"),
         ([Forbidden, Forbidden], false, "aggregated d0"),
     ] {
@@ -38,6 +37,47 @@ fn only_orders_and_limits_keep_a_refused_request_from_being_split() {
         let step = gateway.after_objections(&objections, StepResult::Prefilled(Some(refusal())));
         assert_eq!(step, expected, "{objections:?}");
     }
+}
+
+/// Three of the four sessions of each decode engine are in use.
+fn nearly_full() -> Gateway {
+    let mut status = decode();
+    status.load.running = 3;
+    one_prefill(status)
+}
+
+#[test]
+fn near_a_set_limit_a_request_waits_before_its_prompt_is_computed() {
+    let mut gateway = nearly_full();
+    let running = gateway.begin(&short(), "aggregated d0");
+    let request = gateway.begin(&long('a'), "place p0");
+    gateway.send(Input::Objections(request, vec![(name("d0"), Full), (name("d1"), Full)]));
+    assert_eq!(gateway.next(request, StepResult::Placed(refusal())), "wait");
+    assert_eq!(gateway.after(10).hand_off(), NOBODY);
+    gateway.end(running);
+    assert_eq!(gateway.hand_off(), [request], "the free session is used without a backoff or a poll");
+}
+
+#[test]
+fn a_host_that_was_full_before_the_prefill_is_used_once_it_has_capacity() {
+    let mut gateway = nearly_full();
+    let request = gateway.begin(&long('a'), "place p0");
+    gateway.send(Input::Objections(request, vec![(name("d0"), Full), (name("d1"), Gray)]));
+    assert_eq!(gateway.next(request, StepResult::Placed(refusal())), "prefill p0");
+    gateway.change("d0", |status| status.load.running = 0);
+    assert_eq!(gateway.next(request, prefilled()), "decode d0 from p0");
+}
+
+#[test]
+fn a_session_of_any_gateway_is_free_as_soon_as_it_has_ended() {
+    let mut gateway = Gateway::with_agents([("d0", decode())]);
+    let own = gateway.begin(&short(), "aggregated d0");
+    gateway.send(peer_input(json!({"work": {"d0": {"answering": 2}}})));
+    gateway.change("d0", |status| status.load.running = 4);
+    gateway.end(own);
+    assert_eq!(gateway.requests(), [3]);
+    gateway.send(peer_input(json!({"work": {"d0": {"answering": 1}}})));
+    assert_eq!(gateway.requests(), [2]);
 }
 
 #[test]

@@ -102,7 +102,7 @@ impl Checker<'_, &Checks> {
     /// Whether to give up a prompt that has had no response for this many milliseconds.
     pub fn is_check_late(&self, subject: Subject, waited_ms: u64) -> bool {
         let extension_ms = |rank: &Endpoint| match rank.load.is_read {
-            _ if rank.requests() <= 1 || rank.state != State::Up || rank.silence.is_silent() => 0,
+            _ if rank.batch_size() <= 1 || rank.state != State::Up || rank.silence.is_silent() => 0,
             true => MAX_EXTENSION_MS,
             false => rank.silence.answer_ms().min(MAX_EXTENSION_MS),
         };
@@ -254,7 +254,7 @@ impl Planner<'_> {
             return;
         }
         let checked_at = state.last.map_or(Mono(0), |(at, _)| at);
-        let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.requests() == 0;
+        let is_avoided = rank.silence.is_silent() || rank.speed.if_slow().is_some() && rank.batch_size() == 0;
         let is_due = |model| {
             let interval_ms = if state.unanswered > 0 {
                 repeat_ms(state.unanswered)

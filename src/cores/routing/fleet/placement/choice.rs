@@ -121,7 +121,7 @@ impl<'a> Placer<'a> {
         let reserved = |total| (sum(total) as f64 * leaves) as u64;
         let taken = reserved(|rank| rank.load.max_sessions.into()) + u64::from(self.engines.claimed_sessions(demand));
         let lacks_kv = sum(|rank| rank.load.kv_tokens_free) < reserved(|rank| rank.load.kv_tokens);
-        lacks_kv && sum(|rank| rank.requests().into()) > 0
+        lacks_kv && sum(|rank| rank.batch_size().into()) > 0
             || ranks.clone().next().is_some() && sum(|rank| rank.free_sessions().into()) <= taken
     }
 
