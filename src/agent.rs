@@ -382,7 +382,12 @@ impl Agent {
             let notice = self.config.borrow().gateway.as_ref().map(|gateway| gateway.notice);
             tokio::time::sleep(notice.unwrap_or_default()).await;
             self.parts.cores.router.step(routing::Input::Stop);
+            let drain = self.config.borrow().gateway.as_ref().map(|gateway| gateway.drain);
+            let deadline = Instant::now() + drain.unwrap_or_default();
             gateway.shutdown().await;
+            if let Some(handle) = self.parts.gateway.get() {
+                _ = tokio::time::timeout_at(deadline, handle.await_kv_legs()).await;
+            }
         }
         self.service.close();
         self.parts.cores.drain.set_leaving(|input| self.parts.cores.send_to_own_ledger(input));

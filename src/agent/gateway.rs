@@ -40,6 +40,7 @@ mod keep_alive;
 mod keys;
 mod known_fields;
 mod kv;
+mod kv_leg;
 mod leases;
 mod log;
 mod members;
@@ -159,6 +160,7 @@ fn start_shared(
     let shared = Arc::new(Gateway {
         leases: Arc::new(leases::Leases::start(cores.clone(), node.clone(), generation)),
         overdue: Arc::default(),
+        abandoned: kv_leg::AbandonedLegs::default(),
         cores,
         engines,
         log,

@@ -55,8 +55,8 @@ pub use explain::explain;
 pub(crate) use explain::summarize;
 pub(crate) use fleet::{CacheView, Exclusions};
 pub use fleet::{
-    Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, LeaseTerms, PairView, PathFinding,
-    PeerUpdate, Proof, RankView, Restrictions, StatusUpdate, Target, TestEvent, TransferTest, WaitReason,
+    Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, LeaseTerms, LegEnd, PairView,
+    PathFinding, PeerUpdate, Proof, RankView, Restrictions, StatusUpdate, Target, TestEvent, TransferTest, WaitReason,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;

@@ -1,6 +1,7 @@
 //! Seam's gateways in simulated time. Each has the real `Router`. The code here does what `src/agent/gateway` and
 //! `src/agent/engine` do around it, with the same intervals, and decides nothing.
 
+mod abandoned;
 mod checks;
 mod leases;
 mod members;
@@ -20,6 +21,7 @@ use seam::unstable::routing::{
     Target, WaitReason,
 };
 
+use self::abandoned::AbandonedLeg;
 use self::checks::RunningCheck;
 use self::polls::Watcher;
 use self::requests::{Flow, FlowId};
@@ -54,6 +56,7 @@ enum Timer {
 #[derive(Clone, Copy)]
 enum Owner {
     Flow(FlowId),
+    Abandoned(CallId),
     Check(usize),
     Test(usize),
     Trial,
@@ -89,6 +92,7 @@ pub(crate) struct Seam {
     flow_of: BTreeMap<usize, FlowId>,
     /// The [`Request::parent`] of each conversation that has one.
     parents: BTreeMap<u64, (u64, u64)>,
+    abandoned: BTreeMap<CallId, AbandonedLeg>,
     checks: BTreeMap<usize, RunningCheck>,
     tests: BTreeMap<usize, RunningTest>,
     last_id: usize,
@@ -181,6 +185,7 @@ impl Seam {
             flows: BTreeMap::new(),
             flow_of: BTreeMap::new(),
             parents: BTreeMap::new(),
+            abandoned: BTreeMap::new(),
             checks: BTreeMap::new(),
             tests: BTreeMap::new(),
             last_id: 0,
@@ -298,6 +303,7 @@ impl Seam {
             }
         }
         self.time_out_checks(world);
+        self.review_abandoned(world, false);
         if world.now.is_multiple_of(2 * TICK) {
             self.review_flows(world);
         }
@@ -341,6 +347,7 @@ impl Front for Seam {
     fn on_reply(&mut self, world: &mut World<'_>, call: CallId, reply: Reply) {
         match self.owners[call] {
             Owner::Flow(flow) => self.on_flow_reply(world, flow, call, reply),
+            Owner::Abandoned(leg) => self.on_abandoned_reply(world, leg, call, reply),
             Owner::Check(check) => self.on_check_reply(world, check, call, reply),
             Owner::Test(test) => self.on_test_reply(world, test, call, reply),
             // The next poll looks at the call.
@@ -381,6 +388,10 @@ impl Front for Seam {
             self.on_notice(world, notice);
         }
         self.perform_steps(world);
+    }
+
+    fn stop(&mut self, world: &mut World<'_>) {
+        self.review_abandoned(world, true);
     }
 
     fn responses(&mut self) -> Vec<(usize, Response)> {

@@ -16,6 +16,8 @@ pub(crate) trait Front {
     fn on_reply(&mut self, world: &mut World<'_>, call: CallId, reply: Reply);
     fn on_timer(&mut self, world: &mut World<'_>, timer: usize);
     fn on_message(&mut self, _: &mut World<'_>, _message: usize) {}
+    /// Ends what has outlived the last client.
+    fn stop(&mut self, _: &mut World<'_>) {}
     /// Takes what has been sent to clients since the last call.
     fn responses(&mut self) -> Vec<(usize, Response)>;
 }
@@ -106,6 +108,7 @@ impl<'a> Play<'a> {
             }
         }
         (0..self.requests.len()).for_each(|request| self.leave(front, request, Ending::Unanswered));
+        front.stop(&mut self.world);
     }
 
     fn handle(&mut self, front: &mut impl Front, event: Event) {

@@ -3,6 +3,7 @@
 
 mod blame;
 mod optional_fields;
+mod owned;
 mod socket;
 mod start;
 
@@ -30,6 +31,7 @@ use crate::cores::routing::{Additions, Cause, Extras, Failure, Input, Leg, Piece
 use crate::engines::aborts::has_abort_reason;
 use crate::engines::adapter::RankSelector;
 use crate::engines::{EngineKind, error_responses};
+pub(super) use owned::OwnedCall;
 
 /// The size limit of a buffered response. It is large because a prefill response may include the prompt's logprobs.
 const MAX_BUFFERED: usize = 64 << 20;
@@ -55,6 +57,8 @@ pub(super) struct Call<'a> {
     /// False for the second request to an engine that may have rejected such a field.
     adds_optional_fields: bool,
     has_handover: bool,
+    /// The call ends if the router gives it up.
+    is_watched: bool,
 }
 
 /// Why a call failed, with the engine's error response if there was one.
@@ -135,6 +139,7 @@ impl<'a> Call<'a> {
             stall: None,
             adds_optional_fields: true,
             has_handover: false,
+            is_watched: true,
         }
     }
 
@@ -201,10 +206,13 @@ impl<'a> Call<'a> {
     }
 
     /// Waits for `work`, unless the router gives up on the engine.
-    async fn unless_lost<T>(
+    pub(super) async fn unless_lost<T>(
         &self,
         mut work: impl Future<Output = Result<T, CallError>> + Unpin,
     ) -> Result<T, CallError> {
+        if !self.is_watched {
+            return work.await;
+        }
         let cores = &self.gateway.cores;
         let sent = (cores.clock.now().mono, self.request.demand.fetches_media);
         let mut interval = if self.has_handover { HANDOVER_CHECK_INTERVAL } else { LOSS_CHECK_INTERVAL };
@@ -217,6 +225,7 @@ impl<'a> Call<'a> {
             }
             match cores.router.read_router(|router| router.remedy(self.number, self.target, sent)) {
                 Some(Remedy::Abandon(why)) => return Err(Cause::Lost.because(why).into()),
+                Some(Remedy::Reroute(why)) => return Err(Cause::KvHangs.because(why).into()),
                 Some(Remedy::Discard(why)) => return Err(Cause::WrongOutput.because(why).into()),
                 Some(copy @ (Remedy::Copy(_) | Remedy::Hedge(_))) => {
                     if let Some(stall) = self.stall {

@@ -7,16 +7,17 @@ use std::sync::Arc;
 use axum::http::header::CONTENT_LENGTH;
 use axum::response::Response;
 use bytes::Bytes;
+use futures_util::FutureExt;
 use hyper::body::Frame;
 use serde_json::Value;
+use tokio::sync::oneshot;
 
-use super::call::{Call, CallError, Outcome, Started};
-use super::caller::Caller;
+use super::call::{Call, CallError, Outcome, OwnedCall, Started};
 use super::headers;
 use super::kv::{KV_EXPIRY, first_token_failure};
-use super::state::Gateway;
-use crate::cores::routing::{Cause, Leg, Request, Target};
-use crate::engines::connector::{Calls, ConcurrentLegs, LegFields};
+use super::kv_leg::{Arrival, KvLeg};
+use crate::cores::routing::{Cause, Leg, Target};
+use crate::engines::connector::{Calls, ConcurrentLegs, LegFields, Protocol};
 use crate::engines::error_responses::is_schema_error;
 
 /// Why a pair of legs has no response.
@@ -42,72 +43,83 @@ pub(super) fn build_legs(prefill: &Target) -> Option<ConcurrentLegs> {
     build(prefill.engine.pairing.bootstrap_server()?, prefill.rank, getrandom::u64().ok()?)
 }
 
-/// One attempt. It owns all that it needs, because its prefill leg may outlive the request.
+impl Arrival for Result<Started, Stopped> {
+    fn has_arrived(&self) -> bool {
+        self.is_ok()
+    }
+}
+
+/// One attempt. It owns all that it needs, because its legs may outlive the request.
 pub(super) struct Pair {
-    pub(super) gateway: Arc<Gateway>,
-    pub(super) caller: Arc<Caller>,
-    pub(super) request: Arc<Request>,
-    /// The request's id in the router; `None` for a check.
-    pub(super) number: Option<u64>,
-    pub(super) name: String,
-    pub(super) prefill: Target,
+    pub(super) prefill: Arc<OwnedCall>,
+    pub(super) decode: Arc<OwnedCall>,
     pub(super) legs: ConcurrentLegs,
-    pub(super) needs_new_connection: bool,
 }
 
 impl Pair {
-    /// Sends both legs at once, and calls `on_prefilled` with the prefill response. The decode response is used only
-    /// after the prefill leg has succeeded: decode engines have been seen to return another prompt's text when the
-    /// prefill leg was rejected.
-    pub(super) async fn exchange(self, decode: &Target, on_prefilled: impl FnOnce(&Bytes)) -> Result<Started, Stopped> {
-        let (protocol, pair) = (self.prefill.engine.pairing.connector.protocol(), Arc::new(self));
-        let cleanup = if protocol.prefill_must_finish { Cleanup::Finish } else { Cleanup::Close };
-        let mut leg = PrefillLeg { pair: pair.clone(), running: Some(Box::pin(pair.clone().prefill())), cleanup };
-        let call = pair.call(decode).with_handover();
-        let both = async {
-            let prefilled = async {
-                let Some(running) = &mut leg.running else { return Ok(Bytes::new()) };
-                let response = running.await;
-                leg.running = None;
-                response.inspect(on_prefilled)
-            };
-            let started = async {
-                let outcome = call.start_successfully(Leg::Concurrent(&pair.legs.decode)).await;
-                match outcome.map_err(Stopped::Decode)? {
-                    Outcome::Served(started) => Ok(started),
-                    Outcome::ClientError(response) => Err(Stopped::DecodeRejected(response)),
-                }
-            };
-            let (prefilled, mut started) = tokio::try_join!(prefilled, started)?;
-            if let Some(add) = protocol.add_prompt_logprobs.filter(|_| pair.request.needs_prompt_logprobs) {
-                add_prompt_logprobs(&call, add, &prefilled, &mut started).await?;
-            }
-            Ok(started)
+    /// Sends both legs at once, and calls `on_prefilled` with the prefill response. The KV cache may move at any time,
+    /// so both legs stay open if the request gives them up.
+    pub(super) async fn exchange(self, on_prefilled: impl FnOnce(&Bytes)) -> Result<Started, Stopped> {
+        let (pair, (prefilled, response)) = (Arc::new(self), oneshot::channel());
+        let legs = KvLeg::new(pair.decode.clone(), pair.clone().run(prefilled));
+        let decode = pair.decode.call().with_handover();
+        let prefilling = async {
+            let response = pair.prefill.call().unless_lost(response.map(Ok)).await.map_err(Stopped::Prefill)?;
+            Ok(response.inspect(on_prefilled).unwrap_or_default())
         };
-        let result = both.await;
+        let starting = async { decode.unless_lost(legs.map(Ok)).await.map_err(Stopped::Decode) };
+        let (response, started) = tokio::try_join!(prefilling, starting)?;
+        let mut started = started?;
+        if let Some(add) = pair.protocol().add_prompt_logprobs
+            && pair.decode.request.needs_prompt_logprobs
+        {
+            add_prompt_logprobs(&decode, add, &response, &mut started).await?;
+        }
+        Ok(started)
+    }
+
+    fn protocol(&self) -> &'static Protocol {
+        self.prefill.target.engine.pairing.connector.protocol()
+    }
+
+    /// The decode response is used only after the prefill leg has succeeded: decode engines have been seen to return
+    /// another prompt's text when the prefill leg was rejected.
+    async fn run(self: Arc<Self>, prefilled: oneshot::Sender<Bytes>) -> Result<Started, Stopped> {
+        let protocol = self.protocol();
+        let cleanup = if protocol.prefill_must_finish { Cleanup::Finish } else { Cleanup::Close };
+        let mut leg = PrefillLeg { pair: self.clone(), running: Some(Box::pin(self.clone().prefill())), cleanup };
+        let prefilling = async {
+            let Some(running) = &mut leg.running else { return Ok(()) };
+            let response = running.await;
+            leg.running = None;
+            let is_abandoned = prefilled.send(response?).is_err();
+            // The KV cache has arrived, and an unstreamed response would be generated in full for nobody.
+            if is_abandoned && protocol.prefill_awaits_transfer && !self.decode.request.demand.is_streamed {
+                return Err(Stopped::Decode(Cause::Aborted.because("the request has given up its legs").into()));
+            }
+            Ok(())
+        };
+        let starting = async {
+            let outcome = self.decode.unwatched().start_successfully(Leg::Concurrent(&self.legs.decode)).await;
+            match outcome.map_err(Stopped::Decode)? {
+                Outcome::Served(started) => Ok(started),
+                Outcome::ClientError(response) => Err(Stopped::DecodeRejected(response)),
+            }
+        };
+        let result = tokio::try_join!(prefilling, starting).map(|((), started)| started);
         let is_unasked = match &result {
             Err(Stopped::DecodeRejected(response)) => is_schema_error(response.body()),
             Err(Stopped::Decode(error)) => error.is_unsent(),
             _ => false,
         };
-        leg.cleanup = match &result {
-            _ if is_unasked && protocol.prefill_must_finish => Cleanup::FinishAndDiscard,
-            // The decode engine may only be slow, and still be waiting for the KV cache.
-            Err(Stopped::Decode(error)) if matches!(error.failure.cause, Cause::Lost | Cause::WrongOutput) => cleanup,
-            _ => Cleanup::Close,
-        };
+        leg.cleanup =
+            if is_unasked && protocol.prefill_must_finish { Cleanup::FinishAndDiscard } else { Cleanup::Close };
         result
     }
 
-    fn call<'a>(&'a self, target: &'a Target) -> Call<'a> {
-        let mut call = Call::new(&self.gateway, target, &self.request, &self.caller, &self.name);
-        (call.needs_new_connection, call.number) = (self.needs_new_connection, self.number);
-        call
-    }
-
     async fn prefill(self: Arc<Self>) -> Result<Bytes, Stopped> {
-        let mut call = self.call(&self.prefill);
-        let engine = &self.prefill.engine;
+        let mut call = self.prefill.unwatched();
+        let engine = &self.prefill.target.engine;
         let numbered = |position: u32| match engine.pairing.ranks.get(position as usize) {
             Some((global, _)) if engine.takes_global_ranks => *global,
             _ => position,
@@ -127,13 +139,17 @@ impl Pair {
 
     /// Makes any decode engine fetch the KV cache, only so that the prefill engine frees it.
     async fn discard(&self) {
-        let (router, prefill) = (&self.gateway.cores.router, self.prefill.endpoint.engine);
-        let Some(target) = router.read(|fleet, _| fleet.discarder(&self.request.demand, prefill)) else {
-            return;
-        };
+        let OwnedCall { gateway, target: prefill, request, .. } = &*self.prefill;
+        let target = gateway.cores.router.read(|fleet, _| fleet.discarder(&request.demand, prefill.endpoint.engine));
+        let Some(call) = target.map(|target| Arc::new(self.prefill.for_cleanup(target))) else { return };
         let (LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = &self.legs.decode;
-        let (leg, call) = (LegFields::OneToken(fields.clone()), self.call(&target));
-        let _ = tokio::time::timeout(KV_EXPIRY, call.read_whole(Leg::Concurrent(&leg))).await;
+        let fields = LegFields::OneToken(fields.clone());
+        let leg =
+            KvLeg::new(
+                call.clone(),
+                async move { call.unwatched().read_whole(Leg::Concurrent(&fields)).await.is_ok() },
+            );
+        _ = tokio::time::timeout(KV_EXPIRY, leg).await;
     }
 }
 
@@ -161,9 +177,10 @@ impl Drop for PrefillLeg {
     fn drop(&mut self) {
         let (pair, running, cleanup) = (self.pair.clone(), self.running.take(), self.cleanup);
         if cleanup == Cleanup::FinishAndDiscard || cleanup == Cleanup::Finish && running.is_some() {
-            self.pair.gateway.cores.runtime.spawn(async move {
+            self.pair.prefill.gateway.cores.runtime.spawn(async move {
+                let watcher = pair.prefill.for_cleanup(pair.prefill.target.clone());
                 let has_kv = match running {
-                    Some(running) => running.await.is_ok(),
+                    Some(running) => matches!(watcher.call().unless_lost(running.map(Ok)).await, Ok(Ok(_))),
                     None => true,
                 };
                 if has_kv && cleanup == Cleanup::FinishAndDiscard {

@@ -5,6 +5,7 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard};
 
 use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 
 use super::keys::Keys;
 use crate::agent::server::{Access, ApiError, Protocols, gateway_acceptor};
@@ -34,13 +35,20 @@ impl ClientAccess {
 pub(crate) struct GatewayHandle {
     access: RwLock<ClientAccess>,
     stopping: CancellationToken,
+    /// The decode legs whose KV caches may be in flight.
+    pub(super) kv_legs: TaskTracker,
     /// The requests in each [`Phase`].
     phases: [AtomicUsize; Phase::ALL.len()],
 }
 
 impl GatewayHandle {
     pub(crate) fn new(access: ClientAccess) -> Self {
-        Self { access: RwLock::new(access), stopping: CancellationToken::new(), phases: Default::default() }
+        Self {
+            access: RwLock::new(access),
+            stopping: CancellationToken::new(),
+            kv_legs: TaskTracker::new(),
+            phases: Default::default(),
+        }
     }
 
     pub(super) fn access(&self) -> RwLockReadGuard<'_, ClientAccess> {
@@ -59,6 +67,15 @@ impl GatewayHandle {
     /// From now on, fails the readiness check and asks clients to close their connections.
     pub(crate) fn mark_stopping(&self) {
         self.stopping.cancel();
+    }
+
+    /// Waits until no decode leg has its KV cache in flight.
+    pub(crate) async fn await_kv_legs(&self) {
+        self.kv_legs.close();
+        if !self.kv_legs.is_empty() {
+            tracing::info!(legs = self.kv_legs.len(), "waiting for KV transfers in flight, within gateway.drain");
+        }
+        self.kv_legs.wait().await;
     }
 
     pub(super) fn is_stopping(&self) -> bool {

@@ -1,31 +1,23 @@
 //! The KV cache that a prefill engine holds for a request until a decode engine fetches it.
 
+mod held;
+
 use std::borrow::Cow;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use tokio::time::{sleep, timeout};
 
-use super::call::Call;
-use super::caller::Caller;
-use super::state::Gateway;
-use crate::cores::routing::{Cause, EngineId, Failure, Leg, Outline, Request, Target};
-use crate::engines::Features;
+use crate::cores::routing::{Cause, Failure, Leg, Outline};
 use crate::engines::aborts::{ABORTED, has_abort_reason};
 use crate::engines::signals::{PromptCounts, Scanner};
+pub(super) use held::HeldKv;
 
 /// An engine frees a KV cache that was not fetched after this long.
 pub(super) const KV_EXPIRY: Duration = Duration::from_secs(30);
-
-/// By this time a cancelled leg has been closed, and a poll has shown whether a fetch has failed.
-const FAILURE_SHOWS_AFTER: Duration = Duration::from_millis(1_500);
-/// A model name in JSON that makes an engine reject a leg, and free its KV cache without a transfer.
-const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
 
 /// The remedy for a KV cache that other hosts cannot fetch.
 pub(crate) const SIDE_CHANNEL: &str =
@@ -122,110 +114,6 @@ pub(super) fn first_token_failure(response: &[u8]) -> Option<Failure> {
 fn host(url: &str) -> Option<&str> {
     let authority = url.split_once(':')?.1.strip_prefix("//")?.split('/').next()?;
     Some(authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']')).map_or(authority, |(host, _)| host))
-}
-
-/// Owns an offer. If it is dropped while the prefill engine still holds the KV cache, a decode engine frees that.
-pub(super) struct HeldKv {
-    /// `None` once a decode engine may have fetched the KV cache. A second fetch could return another prompt's.
-    pub(super) offer: Option<Arc<KvOffer>>,
-    /// The offer after that, and the decode engine that got it.
-    pub(super) sent: Option<(Arc<KvOffer>, EngineId)>,
-    pub(super) has_response: bool,
-    pub(super) owner: KvOwner,
-}
-
-/// The request whose KV cache is held.
-#[derive(Clone)]
-pub(super) struct KvOwner {
-    pub(super) gateway: Arc<Gateway>,
-    pub(super) prefill: Target,
-    pub(super) request: Arc<Request>,
-    pub(super) caller: Arc<Caller>,
-    /// The attempt that computed it.
-    pub(super) attempt: String,
-}
-
-impl HeldKv {
-    pub(super) fn new(offer: Option<KvOffer>, owner: KvOwner) -> Self {
-        Self { offer: offer.map(Arc::new), sent: None, has_response: false, owner }
-    }
-
-    /// Takes the offer for a leg on `decode`.
-    pub(super) fn send_to(&mut self, decode: &Target) -> Option<Arc<KvOffer>> {
-        let offer = self.offer.take()?;
-        self.sent = Some((offer.clone(), decode.endpoint.engine));
-        Some(offer)
-    }
-
-    /// Records that the decode engine has not seen the offer, so that another one can still use it.
-    pub(super) fn take_back(&mut self) {
-        self.offer = self.sent.take().map(|(offer, _)| offer);
-    }
-}
-
-impl Drop for HeldKv {
-    fn drop(&mut self) {
-        let (cores, source) = (&self.owner.gateway.cores, self.owner.prefill.endpoint.engine);
-        if let Some(offer) = self.offer.take() {
-            cores.runtime.spawn(self.owner.clone().discard(offer));
-        } else if let Some((offer, decode)) = self.sent.take()
-            && cores.router.read(|fleet, _| fleet.has_had_trouble((source, decode)))
-        {
-            cores.runtime.spawn(self.owner.clone().free_after_failure(offer, decode, self.has_response));
-        }
-    }
-}
-
-impl KvOwner {
-    /// The decode endpoint that would free the KV cache, and whether it can do so without a transfer.
-    fn discarder(&self, offer: &KvOffer) -> Option<(Target, bool)> {
-        self.gateway.cores.router.read(|fleet, _| {
-            let target = fleet.discarder(&self.request.demand, self.prefill.endpoint.engine)?;
-            let can_reject = fleet.frees_by_rejection(&self.request.demand, target.endpoint.engine);
-            offer
-                .unreachable_address(&self.prefill.engine.url, &target.engine.url)
-                .is_none()
-                .then_some((target, can_reject))
-        })
-    }
-
-    /// Frees a KV cache that no decode engine has been offered.
-    async fn discard(self, offer: Arc<KvOffer>) {
-        let Some((target, can_reject)) = self.discarder(&offer) else { return };
-        let pair = (self.prefill.endpoint.engine, target.endpoint.engine);
-        if can_reject && !self.gateway.cores.router.read(|fleet, _| fleet.paths.is_clear(pair)) {
-            return self.free_by_rejection(&target, &offer).await;
-        }
-        let (attempt, parameters, tokens) = (format!("{}.0", self.attempt), &offer.parameters, offer.tokens.as_ref());
-        if self.request.demand.features.intersects(Features::NEED_OUTPUT) {
-            // The engine would reject this request with a limit of one output token. Instead, open a stream and close
-            // it after its first token.
-            let stream = Request::clone(&self.request).with_field("stream", "true");
-            let call = Call::new(&self.gateway, &target, &stream, &self.caller, &attempt);
-            let _ = timeout(KV_EXPIRY, call.start(Leg::Decode { parameters, tokens })).await;
-        } else {
-            let call = Call::new(&self.gateway, &target, &self.request, &self.caller, &attempt);
-            let _ = timeout(KV_EXPIRY, call.read_whole(Leg::Discard { parameters, tokens })).await;
-        }
-    }
-
-    /// Frees a KV cache whose fetch over a bad path was cancelled or has failed, which the prefill engine is not told.
-    async fn free_after_failure(self, offer: Arc<KvOffer>, decode: EngineId, has_response: bool) {
-        sleep(FAILURE_SHOWS_AFTER).await;
-        let pair = (self.prefill.endpoint.engine, decode);
-        if (!has_response || self.gateway.cores.router.read(|fleet, _| fleet.paths.is_failing(pair)))
-            && let Some((target, true)) = self.discarder(&offer)
-        {
-            self.free_by_rejection(&target, &offer).await;
-        }
-    }
-
-    async fn free_by_rejection(&self, target: &Target, offer: &KvOffer) {
-        let invalid = Request::clone(&self.request).with_field("model", UNKNOWN_MODEL);
-        let attempt = format!("{}.0", self.attempt);
-        let call = Call::new(&self.gateway, target, &invalid, &self.caller, &attempt);
-        let _ = timeout(KV_EXPIRY, call.read_whole(Leg::Discard { parameters: &offer.parameters, tokens: None })).await;
-    }
 }
 
 #[cfg(test)]

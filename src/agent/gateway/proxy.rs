@@ -2,7 +2,7 @@
 
 mod concurrent;
 mod copies;
-mod handover;
+mod lingering;
 mod moves;
 mod sequential;
 mod stages;
@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::accounting::{Accounting, Ending};
 use super::agent_call::AgentCall;
-use super::call::{self, Call, CallError, Outcome, Started};
+use super::call::{self, Call, CallError, Outcome, OwnedCall, Started};
 use super::caller::Caller;
 use super::error::GatewayError;
 use super::kv::HeldKv;
@@ -265,6 +265,19 @@ impl Proxy {
         (call.needs_new_connection, call.number, call.stall) =
             (self.needs_new_connection, Some(self.id), attempt.stall);
         call
+    }
+
+    fn owned_call(&self, attempt: Attempt<'_>, target: &Target) -> Arc<OwnedCall> {
+        Arc::new(OwnedCall {
+            gateway: self.gateway.clone(),
+            target: target.clone(),
+            request: attempt.request.clone(),
+            caller: self.caller.clone(),
+            attempt: attempt.name.to_owned(),
+            needs_new_connection: self.needs_new_connection,
+            number: Some(self.id),
+            stall: attempt.stall.cloned(),
+        })
     }
 
     /// Asks the agent of `prefill` for a decode host.

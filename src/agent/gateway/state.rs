@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::handles::GatewayHandle;
 use super::known_fields::KnownFields;
+use super::kv_leg::AbandonedLegs;
 use super::leases::Leases;
 use super::log::Log;
 use super::probes::ProbeLog;
@@ -37,6 +38,7 @@ pub(super) struct Gateway {
     pub(super) leases: Arc<Leases>,
     /// Wakes the task of the test transfers when a handover is overdue.
     pub(super) overdue: Arc<Notify>,
+    pub(super) abandoned: AbandonedLegs,
     pub(super) handle: Arc<GatewayHandle>,
     /// The requests in flight. Each takes a connection, so this keeps one client from taking all of those.
     pub(super) in_flight: Arc<Pool>,

@@ -45,7 +45,6 @@ pub(super) async fn test(gateway: Weak<Gateway>) {
     }
 }
 
-/// A test that hangs stays open, because its engines keep its KV blocks until the transfer has ended either way.
 async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens }: TransferTest) {
     let body = json!({"model": model, "prompt": WORD.repeat(tokens as usize), "max_tokens": 1, "stream": true});
     let Ok(exchange) = Exchange::new(&gateway, Route::Completions, &body) else { return };

@@ -7,6 +7,7 @@
 //! Estimates rank, and only proof refuses: what the gateway believes about an engine may change where a request goes and
 //! when, but never fails it. The other modules keep the list of engines and their load current.
 
+mod abandoned;
 mod adapters;
 mod agent_pause;
 mod agents;
@@ -60,6 +61,8 @@ use super::{Demand, Weights};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::{Load, State};
+pub(super) use abandoned::AbandonedLeg;
+pub use abandoned::LegEnd;
 pub use agents::LeaseTerms;
 use catalog::Catalog;
 use checks::{Checks, Culprit, Verdicts};
@@ -103,6 +106,8 @@ pub struct Fleet {
     pub(crate) engines: Engines,
     pub(super) health: Health,
     pub(crate) paths: Paths,
+    /// The gateway limits their number.
+    abandoned: BTreeMap<u64, AbandonedLeg>,
     pub(super) placement: History,
     pub(crate) queue: Queue,
     pub(super) weights: Weights,

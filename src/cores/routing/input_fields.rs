@@ -64,6 +64,8 @@ impl Input {
             | Self::Copy { .. }
             | Self::Hedge { .. }
             | Self::Overdue(_)
+            | Self::LegAbandoned { .. }
+            | Self::LegEnded(..)
             | Self::AbandonMove(_)
             | Self::Evacuate(_)
             | Self::End(_)
@@ -78,6 +80,7 @@ impl Input {
             | Self::Continue { request, .. }
             | Self::Copy { request, .. }
             | Self::Hedge { request, .. }
+            | Self::LegAbandoned { request, .. }
             | Self::Overdue(request)
             | Self::Result(request, _)
             | Self::Objections(request, _)
@@ -121,6 +124,7 @@ impl Input {
             | Self::PeerPrefixes(..)
             | Self::Transfer { .. }
             | Self::Test(..)
+            | Self::LegEnded(..)
             | Self::Evacuate(_) => None,
         }
     }

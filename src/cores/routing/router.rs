@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::copy_on_write::CopyOnWrite;
 use super::fleet::Owner;
 use super::{
-    Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, PeerUpdate, Progress, Proof, Remedy,
-    RequestState, Restrictions, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, Trace, Usage,
-    Verdict,
+    Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, LegEnd, PeerUpdate, Progress, Proof,
+    Remedy, RequestState, Restrictions, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, Trace,
+    Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
@@ -104,6 +104,15 @@ pub enum Input {
     Test(u64, TestEvent),
     /// A request's leg is still in flight at the time of `Fleet::handover_due`, or later.
     Overdue(u64),
+    /// A request no longer waits for its decode leg, which stays open. This precedes the request's result or end.
+    LegAbandoned {
+        /// The request.
+        request: u64,
+        /// A number that is unique among such legs.
+        leg: u64,
+    },
+    /// An abandoned leg has ended.
+    LegEnded(u64, LegEnd),
     /// A request has arrived.
     Begin {
         /// The request's id in later inputs and outputs.
@@ -377,6 +386,12 @@ impl Core for Router {
             Input::Transfer { .. } => {}
             Input::Test(test, event) => fleet.record_test(test, event),
             Input::Overdue(request) => fleet.review_transfer(Owner::Request(request)),
+            Input::LegAbandoned { request, leg } => {
+                if let Some(state) = self.requests.get_mut(&request) {
+                    state.abandon_leg(&mut fleet.dispatcher(None), leg);
+                }
+            }
+            Input::LegEnded(leg, end) => fleet.dispatcher(None).end_abandoned_leg(leg, end),
             Input::Begin { request, name, demand, class, deadline } => {
                 out.extend(self.begin(request, Some(RequestState::new(demand, self.rules, name, class, deadline))));
             }

@@ -16,6 +16,7 @@
 mod blame;
 mod deferral;
 mod handover;
+mod hanging;
 mod moves;
 mod placed;
 mod rejections;
@@ -108,6 +109,8 @@ pub(crate) struct RequestState {
     sent_at: Mono,
     /// The only engine that may get its next attempt, after two crashes.
     confined_to: Option<EngineId>,
+    /// The legs of the current attempt stay open without the request.
+    has_abandoned_legs: bool,
     copy_of: Option<u64>,
     /// The request has had a copy because its handover was overdue, or is such a copy.
     is_hedged: bool,
@@ -228,6 +231,7 @@ impl RequestState {
             was_admitted: false,
             sent_at: Mono(0),
             confined_to: None,
+            has_abandoned_legs: false,
             copy_of: None,
             is_hedged: false,
             suspended_limits: None,
@@ -304,11 +308,11 @@ impl RequestState {
                 }
             }
             (Stage::Concurrent { prefill, decode }, StepResult::PrefillFailed(failure)) => {
-                split::abort_concurrent(fleet, &prefill, &decode, &failure);
+                self.abort_concurrent(fleet, &prefill, &decode, &failure);
                 self.fail(fleet, FailedLeg::Prefill { prefill: &prefill, decode: Some(&decode) }, &failure)
             }
             (Stage::Concurrent { prefill, decode }, StepResult::Failed(failure)) => {
-                split::abort_concurrent(fleet, &prefill, &decode, &failure);
+                self.abort_concurrent(fleet, &prefill, &decode, &failure);
                 self.fail(fleet, FailedLeg::Decode { prefill: &prefill, decode: &decode }, &failure)
             }
             (Stage::Aggregated { target }, StepResult::Failed(failure)) => {
@@ -407,7 +411,11 @@ impl RequestState {
             Stage::New | Stage::Waiting(_) | Stage::Done => {}
             Stage::Placing { prefill } | Stage::Prefilling { prefill, .. } => fleet.release_prefill(&prefill),
             Stage::Concurrent { prefill, decode } => {
-                fleet.release_prompt(&prefill);
+                if self.has_abandoned_legs {
+                    fleet.leave_prompt(&prefill);
+                } else {
+                    fleet.release_prompt(&prefill);
+                }
                 fleet.release_response(&decode);
             }
             Stage::Decoding { decode, .. } => fleet.release_response(&decode),
@@ -541,6 +549,7 @@ impl RequestState {
 
     fn start_attempt(&mut self) {
         self.attempt_count += 1;
+        self.has_abandoned_legs = false;
         if self.attempts.len() >= MAX_ATTEMPTS {
             // Keep the first attempt and the newest ones.
             self.attempts.remove(1);

@@ -163,6 +163,8 @@ pub enum Cause {
     KvUnreachable,
     /// The output check has excluded the endpoint or its pair.
     WrongOutput,
+    /// The KV transfer is far later than a slow path explains.
+    KvHangs,
 }
 
 impl Cause {
@@ -190,7 +192,7 @@ impl Cause {
             Self::ServerError => "unable",
             Self::Overloaded => "busy",
             Self::Unsupported | Self::NoModel | Self::TooLong => "absent",
-            Self::Lost | Self::Aborted => "lost",
+            Self::Lost | Self::Aborted | Self::KvHangs => "lost",
             Self::NoKv => "no_kv",
             Self::KvUnreachable => "hidden",
             Self::WrongOutput => "wrong_output",

@@ -271,6 +271,12 @@ pub const DEFINITIONS: &[Definition] = &[
         &["prompt", "result"],
         "Prompts of the output check that this gateway has sent, by kind (short, cached, long) and result: right, wrong, timeout, failed or rejected. Healthy engines get some wrong.",
     ),
+    counter(
+        "seam_gateway_abandoned_legs_total",
+        None,
+        &["result"],
+        "Decode legs that were given up before their first token, by result: finished, or closed at a limit (timeout or overflow) while their KV caches may have been in flight.",
+    ),
     counter("seam_gateway_hedges_total", None, &[], "Copies of strict requests whose KV transfers were overdue."),
     counter(
         "seam_gateway_transfer_tests_total",

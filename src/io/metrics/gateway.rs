@@ -98,6 +98,11 @@ impl Metrics {
         self.registry.counter("seam_gateway_hedges_total", Vec::new()).increment(count);
     }
 
+    /// Counts the end of a decode leg that nobody waited for any more.
+    pub(crate) fn gateway_abandoned_leg(&self, result: &'static str) {
+        self.registry.counter("seam_gateway_abandoned_legs_total", vec![Label::new("result", result)]).increment(1);
+    }
+
     /// Counts a test transfer.
     pub(crate) fn gateway_tested(&self, result: &'static str) {
         self.registry.counter("seam_gateway_transfer_tests_total", vec![Label::new("result", result)]).increment(1);

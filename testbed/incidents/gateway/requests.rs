@@ -228,6 +228,7 @@ impl Seam {
             Reply::Error { status, text } => {
                 let Some(cause) = Cause::of_status(status, &flow.demand) else {
                     self.report(world, id, Input::Invalid(id));
+                    self.close_legs(world, id);
                     return self.fail(world, id, format!("{status} {text}"));
                 };
                 let signature = (status == 500).then_some(0);
@@ -246,8 +247,12 @@ impl Seam {
     }
 
     fn fail_leg(&mut self, world: &mut World<'_>, id: FlowId, call: CallId, failure: Failure) {
-        self.close_legs(world, id);
         let is_prefill = self.flow(id).prefill.as_ref().is_some_and(|(prefill, _)| *prefill == call);
+        // The call is still open if the router has given it up.
+        if world.calls[call].is_open && world.calls[call].generated == 0 {
+            self.abandon_legs(world, id);
+        }
+        self.close_legs(world, id);
         let result = if is_prefill { StepResult::PrefillFailed(failure) } else { StepResult::Failed(failure) };
         self.report(world, id, Input::Result(id, result));
     }
@@ -285,6 +290,7 @@ impl Seam {
         });
         let (call, cause, detail) = match found {
             Some((call, Remedy::Abandon(why))) => (call, Cause::Lost, why),
+            Some((call, Remedy::Reroute(why))) => (call, Cause::KvHangs, why),
             Some((call, Remedy::Discard(why))) => (call, Cause::WrongOutput, why),
             Some((_, Remedy::Copy(_))) if flow.successor.is_none() && flow.origin.is_none() => {
                 let copy = self.add_successor(id, 0);
@@ -330,6 +336,7 @@ impl Seam {
 
     pub(super) fn release(&mut self, world: &mut World<'_>, id: FlowId, last_input: Input) {
         self.cancel_successor(world, id);
+        self.abandon_legs(world, id);
         self.close_legs(world, id);
         self.report(world, id, last_input);
         self.flows.remove(&id);

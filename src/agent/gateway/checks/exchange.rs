@@ -8,10 +8,10 @@ use axum::http::{HeaderMap, HeaderValue};
 use serde_json::Value;
 use tokio::time::Instant;
 
-use super::super::call::{Call, CallError, Outcome, Started};
+use super::super::call::{Call, CallError, Outcome, OwnedCall, Started};
 use super::super::caller::Caller;
 use super::super::concurrent_legs::{Pair, Stopped, build_legs};
-use super::super::kv::{HeldKv, KvOffer, KvOwner};
+use super::super::kv::{HeldKv, KvOffer};
 use super::super::probes::Timing;
 use super::super::state::Gateway;
 use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, TestEvent};
@@ -157,6 +157,19 @@ impl<'a> Exchange<'a> {
         Call::new(self.gateway, target, &self.request, &self.caller, &self.name)
     }
 
+    fn owned_call(&self, target: &Target) -> OwnedCall {
+        OwnedCall {
+            gateway: self.gateway.clone(),
+            target: target.clone(),
+            request: self.request.clone(),
+            caller: self.caller.clone(),
+            attempt: self.name.clone(),
+            needs_new_connection: false,
+            number: None,
+            stall: None,
+        }
+    }
+
     async fn sequential(
         &self,
         (prefill, decode): (&Target, &Target),
@@ -167,40 +180,32 @@ impl<'a> Exchange<'a> {
         let leg = if returns_offer { Leg::Prefill } else { Leg::PrefillToCache };
         let response = served(self.call(prefill).prefill(leg).await)?;
         let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose().map_err(|_| NoOutput::Unserved)?;
-        let owner = KvOwner {
-            gateway: self.gateway.clone(),
-            prefill: prefill.clone(),
-            request: self.request.clone(),
-            caller: self.caller.clone(),
-            attempt: self.name.clone(),
-        };
-        let mut held = HeldKv::new(offer, owner);
+        let held = offer.map(|offer| HeldKv::new(offer, self.owned_call(prefill).into()));
         if held
-            .offer
             .as_ref()
-            .is_some_and(|it| it.unreachable_address(&prefill.engine.url, &decode.engine.url).is_some())
+            .is_some_and(|it| it.offer.unreachable_address(&prefill.engine.url, &decode.engine.url).is_some())
         {
             return Err(NoOutput::Unserved);
         }
-        let salted = salt.map(|salt| Request::clone(&self.request).with_field("cache_salt", salt));
-        let call = Call::new(self.gateway, decode, salted.as_ref().unwrap_or(&self.request), &self.caller, &self.name);
+        let mut call = self.owned_call(decode);
+        if let Some(salt) = salt {
+            call.request = Arc::new(Request::clone(&self.request).with_field("cache_salt", salt));
+        }
         if let Some(timed) = &mut timed {
             timed.begin();
         }
-        let offer = held.send_to(decode);
-        let leg = offer.as_deref().map_or(Leg::Aggregated, KvOffer::leg);
         let sent_at = Instant::now();
-        let outcome = call.start_successfully(leg).await;
-        match &outcome {
-            Ok(Outcome::Served(_)) => {
-                held.has_response = true;
-                timed.iter_mut().for_each(|timed| timed.end(TestEvent::Arrived));
-            }
-            // The engine has not seen the offer, so another has to free its KV cache.
-            Err(error) if error.failure.cause == Cause::Connect => held.take_back(),
-            Ok(Outcome::ClientError(_)) | Err(_) => {}
+        let started = served(match held {
+            Some(held) => held.fetch(call.into()).await.outcome,
+            None => call.call().start(Leg::Aggregated).await,
+        })?;
+        if !started.parts.status.is_success() {
+            return Err(NoOutput::Rejected);
         }
-        Ok((sent_at, served(outcome)?))
+        if let Some(timed) = &mut timed {
+            timed.end(TestEvent::Arrived);
+        }
+        Ok((sent_at, started))
     }
 
     async fn concurrent(
@@ -213,16 +218,7 @@ impl<'a> Exchange<'a> {
         if let (Some(salt), LegFields::Unlimited(fields) | LegFields::OneToken(fields)) = (salt, &mut legs.decode) {
             fields.extend([r#","cache_salt":"#, &salt]);
         }
-        let pair = Pair {
-            gateway: self.gateway.clone(),
-            caller: self.caller.clone(),
-            request: self.request.clone(),
-            number: None,
-            name: self.name.clone(),
-            prefill: prefill.clone(),
-            legs,
-            needs_new_connection: false,
-        };
+        let pair = Pair { prefill: self.owned_call(prefill).into(), decode: self.owned_call(decode).into(), legs };
         let prefill_awaits_transfer = prefill.engine.pairing.connector.protocol().prefill_awaits_transfer;
         if let Some(timed) = timed.as_mut().filter(|_| prefill_awaits_transfer) {
             timed.begin();
@@ -232,7 +228,7 @@ impl<'a> Exchange<'a> {
             Some(timed) => timed.begin(),
             None => {}
         };
-        let started = pair.exchange(decode, on_prefilled).await.map_err(|stopped| match stopped {
+        let started = pair.exchange(on_prefilled).await.map_err(|stopped| match stopped {
             Stopped::Prefill(error) | Stopped::Decode(error) => failed(error),
             Stopped::PrefillRejected(_) | Stopped::DecodeRejected(_) => NoOutput::Rejected,
         })?;

@@ -18,23 +18,14 @@ impl Proxy {
         self.set_phase(Some(Phase::Prefill));
         let Some(legs) = build_legs(prefill) else { return Next::Report(StepResult::PrefillFailed(Failure::no_kv())) };
         self.activate_lease(is_placed);
-        let pair = Pair {
-            gateway: self.gateway.clone(),
-            caller: self.caller.clone(),
-            request: attempt.request.clone(),
-            number: Some(self.id),
-            name: attempt.name.to_owned(),
-            prefill: prefill.clone(),
-            legs,
-            needs_new_connection: self.needs_new_connection,
-        };
+        let pair = Pair { prefill: self.owned_call(attempt, prefill), decode: self.owned_call(attempt, decode), legs };
         let on_prefilled = |response: &Bytes| {
             Usage::find(self.route, response).into_iter().for_each(|usage| self.record_cache_hits(usage));
             self.gateway.cores.router.step(Input::PrefillDone(self.id));
             self.set_phase(Some(Phase::Answering));
             self.set_stage(Some(self.transfer_stage()));
         };
-        match pair.exchange(decode, on_prefilled).await {
+        match pair.exchange(on_prefilled).await {
             Ok(started) => self.on_response(decode, Ok(Outcome::Served(started))),
             Err(Stopped::PrefillRejected(response) | Stopped::DecodeRejected(response)) => Next::ClientError(response),
             Err(Stopped::Prefill(error)) => Next::Report(StepResult::PrefillFailed(self.keep_error(error))),

@@ -63,7 +63,7 @@ impl Proxy {
                 (why, is_hedge) = match stall.take_remedy() {
                     Some(Remedy::Copy(why)) => (why, false),
                     Some(Remedy::Hedge(why)) => (why, true),
-                    Some(Remedy::Abandon(_) | Remedy::Discard(_)) | None => continue,
+                    Some(Remedy::Abandon(_) | Remedy::Reroute(_) | Remedy::Discard(_)) | None => continue,
                 };
                 let mut copy = Box::pin(origin.copy(request, &why, is_hedge));
                 tokio::select! {

@@ -1,12 +1,14 @@
 //! Sends the prefill leg, and then the decode leg.
 
+use std::sync::Arc;
+
 use futures_util::future::OptionFuture;
 
 use super::super::agent_call::AgentCall;
-use super::super::call::{CallError, Outcome};
-use super::super::kv::{HeldKv, KvOffer, KvOwner, SIDE_CHANNEL};
+use super::super::call::{CallError, Outcome, OwnedCall};
+use super::super::kv::{HeldKv, KvOffer, SIDE_CHANNEL};
 use super::super::leases::Placed;
-use super::handover::OwnedCall;
+use super::lingering::Lingering;
 use super::{Attempt, Next, Proxy, await_placement};
 use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target, Usage};
 
@@ -23,7 +25,8 @@ impl Proxy {
         let (asks, mut held) = (query.is_some(), self.placement.take().map(|held| Placed::from(Ok(held))));
         let mut placing = query.and_then(|query| self.place(attempt, &prefill, query));
         let outcome = {
-            let mut prefilling = self.run_leg((attempt, &prefill), returns_offer, |call| compute(call, returns_offer));
+            let leg = compute(self.owned_call(attempt, &prefill), returns_offer);
+            let mut prefilling = Lingering::new(leg, returns_offer, self.gateway.cores.runtime.clone());
             loop {
                 let leased =
                     held.as_ref().and_then(|held| held.result.as_ref().ok()).filter(|it| it.placement.lease.is_some());
@@ -65,7 +68,7 @@ impl Proxy {
         is_placed: bool,
     ) -> Next {
         self.set_phase(Some(Phase::Answering));
-        let offer = self.kv.as_ref().and_then(|kv| kv.offer.as_ref());
+        let offer = self.kv.as_ref().map(|kv| &kv.offer);
         if let Some(address) =
             offer.and_then(|offer| offer.unreachable_address(&prefill.engine.url, &decode.engine.url))
         {
@@ -76,33 +79,32 @@ impl Proxy {
             return Next::Report(StepResult::Failed(Cause::KvUnreachable.because(detail)));
         }
         self.activate_lease(is_placed);
-        let offer = self.kv.as_mut().and_then(|kv| kv.send_to(decode));
-        let started = self.run_leg((attempt, decode), offer.is_some(), |owned| async move {
-            owned.call().with_handover().start(offer.as_deref().map_or(Leg::Aggregated, KvOffer::leg)).await
-        });
-        let outcome = started.await;
-        match (&outcome, &mut self.kv) {
-            (Ok(Outcome::Served(started)), Some(kv)) if started.is_schema_error() => kv.take_back(),
-            (Ok(Outcome::Served(_)), Some(kv)) => kv.has_response = true,
-            (Err(error), Some(kv)) if error.is_unsent() => kv.take_back(),
-            _ => {}
-        }
+        let outcome = match self.kv.take() {
+            Some(kv) => {
+                let fetched = kv.fetch(self.owned_call(attempt, decode)).await;
+                self.kv = fetched.kv;
+                fetched.outcome
+            }
+            None => self.call(attempt, decode).start(Leg::Aggregated).await,
+        };
         self.on_response(decode, outcome)
     }
 }
 
 /// Returns the usage of a prefill leg with its KV cache, which is freed if nobody takes it.
-async fn compute(owned: OwnedCall, returns_offer: bool) -> Result<Outcome<(Option<Usage>, Option<HeldKv>)>, CallError> {
+async fn compute(
+    owned: Arc<OwnedCall>,
+    returns_offer: bool,
+) -> Result<Outcome<(Option<Usage>, Option<HeldKv>)>, CallError> {
     let response = match owned.call().prefill(if returns_offer { Leg::Prefill } else { Leg::PrefillToCache }).await? {
         Outcome::Served(response) => response,
         Outcome::ClientError(response) => return Ok(Outcome::ClientError(response)),
     };
     let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose()?;
-    let OwnedCall { gateway, target: prefill, request, caller, attempt, .. } = owned;
+    let route = owned.request.demand.route;
     let usage = match &offer {
-        Some(offer) => offer.counts.map(|counts| Usage::of(request.demand.route, counts)),
-        None => Usage::find(request.demand.route, &response),
+        Some(offer) => offer.counts.map(|counts| Usage::of(route, counts)),
+        None => Usage::find(route, &response),
     };
-    let held = offer.map(|offer| HeldKv::new(Some(offer), KvOwner { gateway, prefill, request, caller, attempt }));
-    Ok(Outcome::Served((usage, held)))
+    Ok(Outcome::Served((usage, offer.map(|offer| HeldKv::new(offer, owned)))))
 }

@@ -189,6 +189,11 @@ impl Endpoint {
         self.full_at.into_iter().chain(max_sessions).min()
     }
 
+    /// The requests that may have been waiting for their KV caches at the last report.
+    pub(super) fn fetching(&self) -> u32 {
+        self.load.waiting.saturating_sub(self.queued.unwrap_or(0))
+    }
+
     /// Whether less than a quarter of its batch or of its KV memory is free.
     pub(super) fn is_nearly_full(&self) -> bool {
         self.batch_limit().is_some_and(|limit| self.batch_size() >= limit - limit / 4)

@@ -85,6 +85,16 @@ impl Paths {
         self.records.get(&pair)?.trouble.as_ref()
     }
 
+    pub(super) fn is_in_flight(&self, owner: Owner) -> bool {
+        self.in_flight.contains_key(&owner)
+    }
+
+    pub(super) fn change_owner(&mut self, from: Owner, owner: Owner) {
+        if let Some(transfer) = self.in_flight.remove(&from) {
+            self.in_flight.insert(owner, Transfer { owner, ..transfer });
+        }
+    }
+
     /// Whether no pair is in doubt or gray.
     #[inline]
     pub(crate) fn is_all_clear(&self) -> bool {

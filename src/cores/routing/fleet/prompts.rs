@@ -73,6 +73,13 @@ impl Prompts {
         self.take(at).map(|(prompt, _)| prompt)
     }
 
+    /// Lets a prompt expire by its estimate, because nobody will report when it is computed.
+    pub(super) fn stop_observing(&mut self, id: u64) {
+        if let Some((prompt, _)) = self.position(id).and_then(|at| self.queue.get_mut(at)) {
+            prompt.is_observed = false;
+        }
+    }
+
     fn position(&self, id: u64) -> Option<usize> {
         self.queue.binary_search_by_key(&id, |(prompt, _)| prompt.id).ok()
     }

@@ -87,6 +87,14 @@ impl Dispatcher<'_> {
         }
     }
 
+    /// Stops waiting for a prompt that its engine goes on computing.
+    pub(crate) fn leave_prompt(&mut self, target: &Target) {
+        if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            endpoint.prompts.stop_observing(target.choice);
+            endpoint.silence.release(target.choice);
+        }
+    }
+
     /// Releases a prompt that the engine has not begun, and removes its new blocks from the prefix index.
     pub(crate) fn discard_prompt(&mut self, target: &Target) {
         let now = self.fleet.now;

@@ -61,6 +61,9 @@ impl RequestState {
             return self.proceed(fleet, NextAttempt::Split);
         }
         self.update_attempt(|attempt| attempt.failed = Some(format!("{target}: {failure}")));
+        if let (Cause::KvHangs, Some(prefill)) = (failure.cause, source) {
+            return self.leave_hanging_path(fleet, prefill, target);
+        }
         (self.failed_prefill.is_retry, self.failed_decode.is_retry) = (true, true);
         self.readmit(fleet, self.failed_at);
         self.failed_at = fleet.now;
@@ -137,7 +140,7 @@ impl RequestState {
                 self.mark_aborted(fleet, target);
                 (true, false)
             }
-            Cause::ServerError | Cause::Lost | Cause::Disconnected => {
+            Cause::ServerError | Cause::Lost | Cause::KvHangs | Cause::Disconnected => {
                 self.suspect_crash(fleet, leg, failure.cause);
                 // Two decode engines may both have failed to fetch from their common prefill engine.
                 let is_same_source =
@@ -225,6 +228,16 @@ impl RequestState {
                 self.failed_decode.add(target, is_rank_fault);
             }
         }
+    }
+
+    /// The prefill endpoints that are not tried again.
+    pub(super) fn excluded_prefills(&self, fleet: &Fleet) -> Exclusions {
+        let mut excluded = self.failed_prefill.clone();
+        if self.failures > 0 || !self.failed_pairs.is_empty() {
+            let has_failed = |prefill, decode| self.excluded_decodes(prefill).covers_engine(decode);
+            fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
+        }
+        excluded
     }
 
     /// The decode endpoints that are not tried again with this prefill engine.

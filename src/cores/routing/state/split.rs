@@ -3,7 +3,7 @@
 use super::{DecodePlan, NextAttempt, RequestState, Stage};
 
 use crate::cores::routing::fleet::{
-    BACKOFF_MS, Choice, DecodeSearch, Dispatcher, EngineId, Scope, Verdict, WaitReason,
+    AbandonedLeg, BACKOFF_MS, Choice, DecodeSearch, Dispatcher, EngineId, Scope, Verdict, WaitReason,
 };
 use crate::cores::routing::{
     Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
@@ -35,11 +35,7 @@ impl RequestState {
             fleet.record_prefix_use(prefix_use);
             return self.aggregate(fleet, NotSplit::Short);
         }
-        let mut excluded = self.failed_prefill.clone();
-        if self.failures > 0 {
-            let has_failed = |prefill, decode| self.excluded_decodes(prefill).covers_engine(decode);
-            fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
-        }
+        let excluded = self.excluded_prefills(fleet);
         let best = fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded);
         if let Some(costs) = best.as_ref().and_then(|best| self.avoids_gray_unsplit(fleet, best)) {
             self.local_costs = Some(costs);
@@ -185,11 +181,43 @@ impl RequestState {
         }
     }
 
+    /// Releases both concurrent legs after one has failed.
+    pub(super) fn abort_concurrent(
+        &self,
+        fleet: &mut Dispatcher<'_>,
+        prefill: &Target,
+        decode: &Target,
+        failure: &Failure,
+    ) {
+        fleet.release_prompt(prefill);
+        fleet.release_response(decode);
+        // After an error response or a failed connect, no transfer is in progress.
+        if !self.has_abandoned_legs && matches!(failure.cause, Cause::Disconnected | Cause::Lost | Cause::WrongOutput) {
+            fleet.hold_cancelled_slot(prefill, decode);
+        }
+    }
+
+    /// Records that the attempt's decode leg stays open under this id.
+    pub(crate) fn abandon_leg(&mut self, fleet: &mut Dispatcher<'_>, id: u64) {
+        let Some((Some(prefill), decode)) = self.legs() else { return };
+        let leg = AbandonedLeg {
+            prefill: prefill.clone(),
+            decode: decode.clone(),
+            sent_at: self.sent_at,
+            is_streamed: self.demand.is_streamed,
+            is_prefilling: matches!(self.stage, Stage::Concurrent { .. }),
+        };
+        fleet.abandon_leg(self.number, id, leg);
+        self.has_abandoned_legs = true;
+    }
+
     /// Records that the client has disconnected. Call this before [`end`](Self::end).
     pub(crate) fn cancel(&self, fleet: &mut Dispatcher<'_>) {
         match &self.stage {
             Stage::Concurrent { prefill, decode } => {
-                fleet.hold_cancelled_slot(prefill, decode);
+                if !self.has_abandoned_legs {
+                    fleet.hold_cancelled_slot(prefill, decode);
+                }
                 fleet.record_abandoned(prefill);
                 fleet.record_abandoned(decode);
             }
@@ -325,15 +353,5 @@ impl RequestState {
             true => self.aggregate(fleet, NotSplit::NoPath),
             false => self.pause(fleet, NextAttempt::Split, fleet.now.plus_ms(BACKOFF_MS)),
         }
-    }
-}
-
-/// Releases both concurrent legs after one has failed and the gateway has closed the other.
-pub(super) fn abort_concurrent(fleet: &mut Dispatcher<'_>, prefill: &Target, decode: &Target, failure: &Failure) {
-    fleet.release_prompt(prefill);
-    fleet.release_response(decode);
-    // After an error response or a failed connect, no transfer is in progress.
-    if matches!(failure.cause, Cause::Disconnected | Cause::Lost | Cause::WrongOutput) {
-        fleet.hold_cancelled_slot(prefill, decode);
     }
 }

@@ -11,17 +11,20 @@ use crate::cores::routing::{Cause, Demand, Exclusions, Fleet, Route, Rules, Targ
 
 /// Without `engine.stuck_after`, a response that has begun is given up after this many milliseconds on a stuck engine.
 const STUCK_RESPONSE_MS: u64 = 300_000;
+const KV_HANGS: &str = "the KV transfer hangs";
 
 /// What to do about a leg that shows no progress. Holds the sign of that.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Remedy {
-    /// Begin a copy, unless one is running. Whichever responds first is served, and the other is cancelled.
+    /// Begin a copy, unless one is running. Whichever responds first is served, and the other is given up.
     Copy(String),
     /// Likewise, for a strict request whose KV transfer is overdue. Begin the copy with `Input::Hedge`.
     Hedge(String),
-    /// Close the leg, and report it as lost.
+    /// Give up the leg, and report it as lost.
     Abandon(String),
-    /// Close the leg, because its output will be wrong.
+    /// Give up the leg, and report that its KV transfer hangs.
+    Reroute(String),
+    /// Give up the leg, because its output will be wrong.
     Discard(String),
 }
 
@@ -39,7 +42,7 @@ impl RequestState {
         let hangs = is_responder && fleet.overdue_handover(self.number).is_some_and(|it| it.hangs);
         let is_ignored = || match fleet.engines.is_ignored(fleet.now, target) {
             true => Some("the engine answers no requests"),
-            false if hangs => Some("the KV transfer hangs"),
+            false if hangs => Some(KV_HANGS),
             false => None,
         };
         let loss = loss.or_else(|| self.is_copy().then(is_ignored)?.map(str::to_owned));
@@ -60,6 +63,9 @@ impl RequestState {
         // A leg that is closed is lost, so its retry must not run into a short limit on waiting.
         let abandon = |why| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS).then_some(Remedy::Abandon(why));
         if self.stalled_leg().is_none() {
+            if loss.is_none() && is_responder && self.can_leave_hanging_path(fleet) {
+                return Some(Remedy::Reroute(KV_HANGS.to_owned()));
+            }
             return abandon(loss?);
         }
         let why = loss.as_deref().or_else(is_ignored)?;

@@ -21,6 +21,7 @@ impl Gateway {
         match self.router.remedy(Some(request), target, (NOW, false)) {
             Some(Remedy::Copy(_) | Remedy::Hedge(_)) => "copy",
             Some(Remedy::Abandon(_)) => "abandon",
+            Some(Remedy::Reroute(_)) => "reroute",
             Some(Remedy::Discard(_)) => "discard",
             None => "stay",
         }

@@ -129,8 +129,15 @@ impl Fleet {
     pub(crate) fn overdue_handover(&self, request: u64) -> Option<Overdue> {
         let transfer = self.paths.in_flight.get(&Owner::Request(request)).filter(|it| it.is_late && !it.has_failed)?;
         let (pair, elapsed_ms) = (transfer.pair(), transfer.elapsed_ms(self.now));
-        let hangs = elapsed_ms >= transfer.limit_ms().saturating_mul(2).saturating_add(HANGS_AFTER_MS);
-        Some(Overdue { pair, elapsed_ms, expected_ms: transfer.expected_ms(), hangs })
+        Some(Overdue { pair, elapsed_ms, expected_ms: transfer.expected_ms(), hangs: transfer.hangs(self.now) })
+    }
+
+    /// Whether a request has waited long on a pair whose transfers hang. Its own handover is never overdue if it may be
+    /// waiting in a full engine.
+    pub(crate) fn waits_on_failing_pair(&self, request: u64) -> bool {
+        self.paths.in_flight.get(&Owner::Request(request)).is_some_and(|it| {
+            !it.has_failed && it.hangs(self.now) && self.paths.is_gray(it.pair()) && self.paths.is_failing(it.pair())
+        })
     }
 }
 

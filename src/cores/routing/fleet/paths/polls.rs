@@ -67,8 +67,7 @@ impl Fleet {
         let Some(rank) = self.engines.endpoint(id).filter(|rank| rank.load.is_read) else { return };
         let (now, is_full) = (self.now, rank.queued > Some(0));
         let tells_fetching = rank.queued.is_some();
-        let (fetching, of_peers) =
-            (rank.load.waiting.saturating_sub(rank.queued.unwrap_or(0)), rank.work().responses - rank.responses);
+        let (fetching, of_peers) = (rank.fetching(), rank.work().responses - rank.responses);
         let transfers = Vec::from_iter(self.paths.in_flight.values().filter(|it| it.decode == id).cloned());
         let may_be_hidden = |it: &Transfer| it.signal == Signal::Polls && polled_at >= it.due();
         let hidden = transfers.iter().filter(|it| may_be_hidden(it)).count() as u32;

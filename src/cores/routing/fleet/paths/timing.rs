@@ -208,7 +208,7 @@ impl Fleet {
         }
     }
 
-    pub(super) fn end_transfer(&mut self, owner: Owner, is_complete: bool) {
+    pub(crate) fn end_transfer(&mut self, owner: Owner, is_complete: bool) {
         let Some(mut transfer) = self.paths.in_flight.remove(&owner) else { return };
         let (now, decode) = (self.now, transfer.decode.engine);
         (transfer.ended_at, transfer.is_complete) = (Some(now), is_complete);

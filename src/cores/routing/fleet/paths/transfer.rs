@@ -16,6 +16,8 @@ const SMALL_SLACK_FACTOR: u64 = 10;
 /// What a transfer belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) enum Owner {
+    /// A leg that has outlived its attempt. These sort first, because they are the oldest.
+    Abandoned(u64),
     Request(u64),
     Test(u64),
 }
@@ -111,6 +113,11 @@ impl Transfer {
 
     pub(super) fn due(&self) -> Mono {
         self.since.plus_ms(self.limit_ms())
+    }
+
+    /// Whether it is far later than a slow path explains.
+    pub(super) fn hangs(&self, now: Mono) -> bool {
+        self.elapsed_ms(now) >= self.limit_ms().saturating_mul(LATE_FACTOR).saturating_add(HANGS_AFTER_MS)
     }
 
     /// Whether it would still be running if its path were healthy. Only then can other work delay it.

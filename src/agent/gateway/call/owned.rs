@@ -1,0 +1,44 @@
+//! A call that can outlive its request.
+
+use std::sync::Arc;
+
+use super::super::caller::Caller;
+use super::super::stall::Stall;
+use super::super::state::Gateway;
+use super::Call;
+use crate::cores::routing::{Request, Target};
+
+/// The fields are those of [`Call`].
+#[derive(Clone)]
+pub(in crate::agent::gateway) struct OwnedCall {
+    pub(in crate::agent::gateway) gateway: Arc<Gateway>,
+    pub(in crate::agent::gateway) target: Target,
+    pub(in crate::agent::gateway) request: Arc<Request>,
+    pub(in crate::agent::gateway) caller: Arc<Caller>,
+    pub(in crate::agent::gateway) attempt: String,
+    pub(in crate::agent::gateway) needs_new_connection: bool,
+    pub(in crate::agent::gateway) number: Option<u64>,
+    pub(in crate::agent::gateway) stall: Option<Stall>,
+}
+
+impl OwnedCall {
+    pub(in crate::agent::gateway) fn call(&self) -> Call<'_> {
+        Call {
+            needs_new_connection: self.needs_new_connection,
+            number: self.number,
+            stall: self.stall.as_ref(),
+            ..Call::new(&self.gateway, &self.target, &self.request, &self.caller, &self.attempt)
+        }
+    }
+
+    /// The call for a leg that must not close when the router gives it up. Whoever waits for the leg watches it with
+    /// [`Call::unless_lost`].
+    pub(in crate::agent::gateway) fn unwatched(&self) -> Call<'_> {
+        Call { is_watched: false, ..self.call() }
+    }
+
+    /// A call that only frees this one's KV cache, and that the router does not know of.
+    pub(in crate::agent::gateway) fn for_cleanup(&self, target: Target) -> Self {
+        Self { target, attempt: format!("{}.0", self.attempt), number: None, stall: None, ..self.clone() }
+    }
+}

@@ -1,0 +1,142 @@
+//! Has a decode engine fetch a KV cache, and frees the cache if none does.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::time::{sleep, timeout};
+
+use super::super::call::{CallError, Outcome, OwnedCall, Started};
+use super::super::kv_leg::{Arrival, KvLeg};
+use super::{KV_EXPIRY, KvOffer};
+use crate::cores::routing::{EngineId, Leg, Request};
+use crate::engines::Features;
+
+/// By this time a poll has shown whether a fetch has failed.
+const FAILURE_SHOWS_AFTER: Duration = Duration::from_millis(1_500);
+/// A model name in JSON that makes an engine reject a leg, and free its KV cache without a transfer.
+const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
+
+/// Owns an offer. If it is dropped while the prefill engine still holds the KV cache, a decode engine frees that.
+pub(in crate::agent::gateway) struct HeldKv {
+    pub(in crate::agent::gateway) offer: Arc<KvOffer>,
+    prefill: Arc<OwnedCall>,
+    /// The decode engine that may have fetched the KV cache. A second fetch could return another prompt's.
+    sent_to: Option<EngineId>,
+    has_response: bool,
+}
+
+/// The outcome of a decode leg.
+pub(in crate::agent::gateway) struct Fetched {
+    pub(in crate::agent::gateway) outcome: Result<Outcome<Started>, CallError>,
+    /// The KV cache, if the engine has not seen its offer, so that another one can still use it.
+    pub(in crate::agent::gateway) kv: Option<HeldKv>,
+}
+
+impl Arrival for Fetched {
+    fn has_arrived(&self) -> bool {
+        matches!(&self.outcome, Ok(Outcome::Served(started)) if started.parts.status.is_success())
+    }
+}
+
+impl HeldKv {
+    pub(in crate::agent::gateway) fn new(offer: KvOffer, prefill: Arc<OwnedCall>) -> Self {
+        Self { offer: Arc::new(offer), prefill, sent_to: None, has_response: false }
+    }
+
+    /// Sends the decode leg. The leg owns the KV cache, so that nothing frees the cache while the engine reads it.
+    pub(in crate::agent::gateway) async fn fetch(self, decode: Arc<OwnedCall>) -> Fetched {
+        let leg = KvLeg::new(decode.clone(), self.send(decode.clone()));
+        let watched = decode.call().with_handover().unless_lost(leg.map(Ok)).await;
+        watched.unwrap_or_else(|error| Fetched { outcome: Err(error), kv: None })
+    }
+
+    async fn send(mut self, decode: Arc<OwnedCall>) -> Fetched {
+        self.sent_to = Some(decode.target.endpoint.engine);
+        let outcome = decode.unwatched().start(self.offer.leg()).await;
+        match &outcome {
+            Ok(Outcome::Served(started)) if started.is_schema_error() => self.sent_to = None,
+            Ok(Outcome::Served(_)) => self.has_response = true,
+            Err(error) if error.is_unsent() => self.sent_to = None,
+            Ok(Outcome::ClientError(_)) | Err(_) => {}
+        }
+        Fetched { outcome, kv: if self.sent_to.is_none() { Some(self) } else { None } }
+    }
+}
+
+impl Drop for HeldKv {
+    fn drop(&mut self) {
+        let (cores, source) = (&self.prefill.gateway.cores, self.prefill.target.endpoint.engine);
+        let leftover = || Leftover { offer: self.offer.clone(), prefill: self.prefill.clone() };
+        match self.sent_to {
+            None => _ = cores.runtime.spawn(leftover().discard()),
+            Some(decode) if cores.router.read(|fleet, _| fleet.has_had_trouble((source, decode))) => {
+                cores.runtime.spawn(leftover().free_after_failure(decode, self.has_response));
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+/// A KV cache that no request needs any more.
+struct Leftover {
+    offer: Arc<KvOffer>,
+    prefill: Arc<OwnedCall>,
+}
+
+impl Leftover {
+    /// The call that would free the KV cache, and whether its engine can do so without a transfer.
+    fn discarder(&self) -> Option<(OwnedCall, bool)> {
+        let OwnedCall { gateway, target: prefill, request, .. } = &*self.prefill;
+        let (target, can_reject) = gateway.cores.router.read(|fleet, _| {
+            let target = fleet.discarder(&request.demand, prefill.endpoint.engine)?;
+            let can_reject = fleet.frees_by_rejection(&request.demand, target.endpoint.engine);
+            Some((target, can_reject))
+        })?;
+        if self.offer.unreachable_address(&prefill.engine.url, &target.engine.url).is_some() {
+            return None;
+        }
+        Some((self.prefill.for_cleanup(target), can_reject))
+    }
+
+    /// Frees a KV cache that no decode engine has been offered.
+    async fn discard(self) {
+        let Some((mut call, can_reject)) = self.discarder() else { return };
+        let pair = (self.prefill.target.endpoint.engine, call.target.endpoint.engine);
+        if can_reject && !call.gateway.cores.router.read(|fleet, _| fleet.paths.is_clear(pair)) {
+            return self.free_by_rejection(call).await;
+        }
+        // The engine would reject such a request with a limit of one output token. Instead, open a stream and close it
+        // after its first token.
+        let needs_output = call.request.demand.features.intersects(Features::NEED_OUTPUT);
+        if needs_output {
+            call.request = Arc::new(Request::clone(&call.request).with_field("stream", "true"));
+        }
+        let call = Arc::new(call);
+        let leg = KvLeg::new(call.clone(), async move {
+            if needs_output {
+                return call.unwatched().start(self.offer.leg()).await.is_ok();
+            }
+            let leg = Leg::Discard { parameters: &self.offer.parameters, tokens: self.offer.tokens.as_ref() };
+            call.unwatched().read_whole(leg).await.is_ok()
+        });
+        _ = timeout(KV_EXPIRY, leg).await;
+    }
+
+    /// Frees a KV cache whose fetch over a bad path was cut or has failed, which the prefill engine is not told.
+    async fn free_after_failure(self, decode: EngineId, has_response: bool) {
+        sleep(FAILURE_SHOWS_AFTER).await;
+        let pair = (self.prefill.target.endpoint.engine, decode);
+        if (!has_response || self.prefill.gateway.cores.router.read(|fleet, _| fleet.paths.is_failing(pair)))
+            && let Some((call, true)) = self.discarder()
+        {
+            self.free_by_rejection(call).await;
+        }
+    }
+
+    async fn free_by_rejection(&self, mut call: OwnedCall) {
+        call.request = Arc::new(Request::clone(&call.request).with_field("model", UNKNOWN_MODEL));
+        let leg = Leg::Discard { parameters: &self.offer.parameters, tokens: None };
+        _ = timeout(KV_EXPIRY, call.call().read_whole(leg)).await;
+    }
+}
