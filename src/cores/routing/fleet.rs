@@ -24,6 +24,7 @@ mod engine_queue;
 mod exclusions;
 mod health;
 mod legs;
+mod lockstep;
 mod median;
 mod membership;
 mod models;
@@ -113,6 +114,8 @@ pub struct Fleet {
     pub(super) weights: Weights,
     pub(crate) checks: Checks,
     protection: Protection,
+    /// By [`Engine::sibling_group`].
+    siblings: BTreeMap<EngineId, lockstep::Siblings>,
     last_id: u32,
     decode_hosts: BTreeSet<NodeName>,
     /// The part of `decode_hosts` that has reported no engine yet.

@@ -74,8 +74,9 @@ impl Fleet {
         let medians: Vec<_> = self.engines.iter().map(|engine| medians.get(engine.base_model()?).copied()).collect();
         for (engine, medians) in self.engines.iter_mut().zip(medians) {
             let [usual, current, delay] = medians.unwrap_or_default();
-            for Endpoint { pace, prompts, queue, .. } in &mut engine.endpoints {
-                pace.refresh(now, usual, current);
+            for Endpoint { pace, prompts, queue, shared_step, .. } in &mut engine.endpoints {
+                // A rank's own times are mostly its siblings' if they step together.
+                pace.refresh(now, usual, if shared_step.is_some() { None } else { current });
                 prompts.expire(now, pace.own_us);
                 queue.usual_delay_us = delay.map(|us| us as u64);
             }

@@ -8,6 +8,7 @@ use super::adapters::Adapters;
 use super::cache_misses::Misses;
 use super::engine_queue::EngineQueue;
 use super::health::{ErrorRate, Silence, Speed};
+use super::lockstep::SharedStep;
 use super::offload::Offload;
 use super::outside_traffic::OutsideTraffic;
 use super::pace::Pace;
@@ -110,6 +111,8 @@ pub(crate) struct Endpoint {
     /// The sequence number of the choice that caused the first of them.
     pub(super) overloaded_by: u64,
     pub(super) prompts: Prompts,
+    /// Set on a prefill rank that steps together with its siblings.
+    pub(super) shared_step: Option<SharedStep>,
     /// See [`Work`].
     pub(super) prefills: u32,
     pub(super) responses: u32,
@@ -298,6 +301,9 @@ impl Endpoint {
     /// The time until the prompts of all gateways are computed, in microseconds.
     #[inline]
     pub(super) fn queue_us(&self, now: Mono) -> u64 {
+        if let Some(step) = self.shared_step {
+            return step.queue_us(now, self.queued_tokens(), self.pace.own_us).min(MAX_QUEUE_US);
+        }
         let of_peers = self.peer_tokens() * self.pace.own_us;
         self.prompts.remaining_us(now, &self.pace).saturating_add(of_peers).min(MAX_QUEUE_US)
     }

@@ -81,6 +81,8 @@ pub(crate) struct Engine {
     pub(super) max_model_len: u64,
     /// One endpoint for each data-parallel rank; never empty.
     pub(super) endpoints: Vec<Endpoint>,
+    /// Names the engines whose ranks may step together, by one of them; `None` if its only rank has no siblings.
+    pub(super) sibling_group: Option<EngineId>,
     /// The engine's host is blamed for its degraded outgoing network paths.
     pub(super) is_blamed: bool,
     /// The time in which its model's pairs usually transfer the KV cache of a token, in microseconds; 0 if unknown.

@@ -214,6 +214,7 @@ impl Fleet {
             status,
             max_model_len: u64::MAX,
             endpoints: vec![Endpoint::default()],
+            sibling_group: None,
             is_blamed: false,
             transfer_us: 0,
             no_kv_until: None,
@@ -276,6 +277,7 @@ impl Fleet {
         self.expire_orphans(now);
         self.free_cancelled_slots(|at, _| now.ms_since(at) >= CANCELLED_SLOT_MS);
         self.health.refresh(now, &mut self.engines);
+        self.group_siblings();
         self.refresh_paths();
         self.refresh_paces(now);
         self.expire_token_ratios();

@@ -11,6 +11,7 @@ use crate::base::core::Mono;
 pub(super) struct Prompt {
     /// The sequence number of the choice that sent the prompt to this endpoint.
     pub(super) id: u64,
+    pub(super) sent_at: Mono,
     /// The prompt's uncached tokens.
     pub(super) tokens: u64,
     /// The gateway will see when the prompt is computed. False for an aggregated request that is not streamed.
@@ -48,6 +49,11 @@ impl Prompts {
         }
         self.tokens += prompt.tokens;
         self.queue.push_back((prompt, Run { since: self.since, tokens: self.tokens + other_tokens }));
+    }
+
+    /// The time at which a queued prompt was sent, and the tokens that were queued with it then.
+    pub(super) fn start_of(&self, id: u64) -> Option<(Mono, u64)> {
+        self.queue.get(self.position(id)?).map(|(prompt, run)| (prompt.sent_at, run.tokens))
     }
 
     /// Removes a computed prompt. Returns its run, if that is a valid sample of the endpoint's prefill speed.

@@ -45,7 +45,7 @@ impl Dispatcher<'_> {
         } else {
             let (id, tokens) = (target.choice, target.uncached_tokens);
             let is_observed = *purpose == Purpose::Prefill || demand.is_streamed && !lacks_slot;
-            let prompt = Prompt { id, tokens, is_observed, index_uses, new_blocks };
+            let prompt = Prompt { id, sent_at: now, tokens, is_observed, index_uses, new_blocks };
             endpoint.prompts.push(now, prompt, endpoint.peer_tokens());
         }
     }
@@ -73,8 +73,12 @@ impl Dispatcher<'_> {
         self.record_success(target, None);
         let now = self.fleet.now;
         if let Some(endpoint) = self.fleet.engines.endpoint_mut(target.endpoint) {
+            let start = endpoint.prompts.start_of(target.choice);
             let run = endpoint.prompts.finish(now, target.choice);
             endpoint.pace.record(now, run);
+            if let Some((sent_at, tokens)) = start {
+                self.fleet.record_step(target.endpoint, sent_at, tokens);
+            }
         }
     }
 
