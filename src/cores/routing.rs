@@ -56,7 +56,8 @@ pub(crate) use explain::summarize;
 pub(crate) use fleet::{CacheView, Exclusions};
 pub use fleet::{
     Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, LeaseTerms, LegEnd, PairView,
-    PathFinding, PeerUpdate, Proof, RankView, Restrictions, StatusUpdate, Target, TestEvent, TransferTest, WaitReason,
+    PathFinding, PeerUpdate, Proof, RankView, Restrictions, StatusUpdate, Target, TestEvent, TestReason, TransferTest,
+    WaitReason,
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;
@@ -71,7 +72,7 @@ pub use resume::{Cut, CutSearch, Interruption, Mismatch, Search, TextSearch, Tra
 pub(crate) use resume::{end_of_events, end_of_first_event};
 pub use route::Route;
 pub use router::{Input, Output, Router};
-pub use rules::{HedgeMode, Policy, QueueMode, ResumeMode, Rules};
+pub use rules::{HedgeMode, Policy, QueueMode, ResumeMode, Rules, TestMode};
 pub(crate) use signs::Signs;
 pub use span::Span;
 pub use state::{Move, MoveCause, Progress, Remedy, Verdict};

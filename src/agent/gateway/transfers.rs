@@ -7,22 +7,27 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
+use twox_hash::XxHash64;
 
-use super::checks::exchange::{Exchange, Timed};
+use super::checks::exchange::{Exchange, NoOutput, Timed};
 use super::kv::KV_EXPIRY;
 use super::state::Gateway;
 use crate::agent::pair_reports::{GrayPair, REPEAT_INTERVAL};
 use crate::agent::rpc::client::call_one;
 use crate::agent::rpc::{Ack, Rpc};
 use crate::base::model::NodeName;
-use crate::cores::routing::{Route, Subject, TransferTest};
+use crate::cores::routing::{Input, Route, Subject, Target, TestEvent, TransferTest};
 
 /// How often the router is asked for tests: while all pairs are clear, and while some are not.
 const CLEAR_INTERVAL: Duration = Duration::from_millis(250);
 const TROUBLE_INTERVAL: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-/// One token for nearly every tokenizer.
-const WORD: &str = " the";
+/// With a space before it, each is one token for nearly every tokenizer.
+const WORDS: &str = "act add age air all and any arm art ask bad bag bar bed big bit box boy bus but buy can cap car \
+    cat cut day did dog dry ear eat end eye far few fit fix fly for fun gas get got had has hat her him his hit hot \
+    how ice its job key law lay led leg let lot low man map may men met mix net new nor not now off oil old one our \
+    out own pay per put ran raw red row run sat saw say sea see set she sit six sky son sum sun tax ten the too top \
+    try two use war was way who why win yes yet you";
 
 /// Runs until the gateway stops.
 pub(super) async fn test(gateway: Weak<Gateway>) {
@@ -37,6 +42,7 @@ pub(super) async fn test(gateway: Weak<Gateway>) {
             gateway.cores.router.read(|fleet, now| (fleet.due_tests(now, &subjects), fleet.paths.is_all_clear()));
         for test in due {
             let subject = test.legs.ids();
+            report_test(&gateway, TestEvent::Sent(subject, test.tokens, test.reason));
             running.insert(tasks.spawn(perform(gateway.clone(), test)).id(), subject);
         }
         let overdue = gateway.overdue.clone();
@@ -45,18 +51,40 @@ pub(super) async fn test(gateway: Weak<Gateway>) {
     }
 }
 
-async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens }: TransferTest) {
-    let body = json!({"model": model, "prompt": WORD.repeat(tokens as usize), "max_tokens": 1, "stream": true});
+async fn perform(gateway: Arc<Gateway>, TransferTest { legs, model, tokens, .. }: TransferTest) {
+    let body = json!({"model": model, "prompt": prompt(tokens), "max_tokens": 1, "stream": true});
     let Ok(exchange) = Exchange::new(&gateway, Route::Completions, &body) else { return };
     let began = Instant::now();
     let result = match timeout(KV_EXPIRY, exchange.transfer(&legs, Timed::new(&gateway, &legs, tokens))).await {
-        Ok(Ok(())) => "done",
+        Ok(Ok(())) => {
+            report_test(&gateway, TestEvent::Answered(legs.ids()));
+            "done"
+        }
+        Ok(Err(NoOutput::Broken)) => {
+            let process = |leg: &Target| (leg.endpoint.engine, leg.engine.process);
+            let processes = Subject { prefill: legs.prefill.as_ref().map(process), target: process(&legs.target) };
+            report_test(&gateway, TestEvent::Broken(processes));
+            "failed"
+        }
         Ok(Err(_)) => "failed",
         Err(_) => "timeout",
     };
     let (prefill, ms) = (legs.prefill.as_ref().map(tracing::field::display), began.elapsed().as_millis() as u64);
     tracing::debug!(prefill, decode = %legs.target, tokens, ms, result, "tested a KV path");
     gateway.cores.metrics.gateway_tested(result);
+}
+
+/// Reports an event that belongs to no timed transfer, and so needs no number.
+fn report_test(gateway: &Gateway, event: TestEvent) {
+    gateway.cores.router.step(Input::Test(0, event));
+}
+
+/// The start of one fixed text, which prefill engines therefore cache. Its words vary, because a repeated token would
+/// go to the same few experts, and slow the step of all ranks.
+fn prompt(tokens: u64) -> String {
+    let words = Vec::from_iter(WORDS.split(' '));
+    let word = |at: u64| words.get(XxHash64::oneshot(0, &at.to_le_bytes()) as usize % words.len());
+    (0..tokens).filter_map(word).flat_map(|word| [" ", word]).collect()
 }
 
 /// Runs until the gateway is dropped. An agent forgets a report that is not repeated.
@@ -88,5 +116,20 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
             tokio::spawn(async move { call_one::<Ack>(&gateway.cores, &gateway.node, &host, &rpc).await });
         }
         reported = gray;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn all_tests_begin_with_the_same_varied_words() {
+        let short = prompt(2_048);
+        assert!(prompt(4_096).starts_with(&short));
+        assert_eq!((short.len(), short.split_whitespace().count()), (4 * 2_048, 2_048));
+        assert!(BTreeSet::from_iter(short.split_whitespace()).len() > 100);
     }
 }

@@ -5,7 +5,7 @@ use std::fmt;
 use super::Weights;
 
 /// An engine computes this many prompt tokens beside a decode step without making the step much longer.
-const UNNOTICED_TOKENS: u64 = 256;
+pub(super) const UNNOTICED_TOKENS: u64 = 256;
 /// The cost of a faulty NIC, and of each other reason for doubt, in microseconds. It is a cost rather than a ban,
 /// because such an endpoint still beats a long queue, or computing a long cached prompt again.
 pub(super) const DOUBT_US: u64 = 1_000_000;

@@ -244,6 +244,7 @@ impl Router {
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
         (self.rules, self.fleet.weights) = (rules, rules.weights);
         (self.fleet.checks.mode, self.fleet.checks.may_aggregate) = (rules.output_check, rules.local);
+        self.fleet.paths.test_mode = rules.transfer_tests;
         self.fleet.health.thresholds = thresholds;
     }
 

@@ -56,6 +56,17 @@ pub enum HedgeMode {
     Off,
 }
 
+/// Whether the gateway sends test transfers of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TestMode {
+    /// It tests the KV paths that are in doubt or gray.
+    #[default]
+    On,
+    /// Only clients' requests and the output check cross them.
+    Off,
+}
+
 /// The settings of `[gateway]` that the router needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rules {
@@ -98,6 +109,9 @@ pub struct Rules {
     /// Which overdue requests get a copy.
     #[serde(default)]
     pub hedge: HedgeMode,
+    /// Whether KV paths get test transfers.
+    #[serde(default)]
+    pub transfer_tests: TestMode,
 }
 
 impl Default for Rules {
@@ -119,6 +133,7 @@ impl Default for Rules {
             queue: QueueMode::default(),
             awaits_models: false,
             hedge: HedgeMode::default(),
+            transfer_tests: TestMode::default(),
         }
     }
 }

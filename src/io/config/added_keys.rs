@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 31] = [
+pub(super) const ADDED_KEYS: [&str; 32] = [
     "engines",
     "engine_tls",
     "gateway.policy",
@@ -9,6 +9,7 @@ pub(super) const ADDED_KEYS: [&str; 31] = [
     "gateway.decode_policy",
     "gateway.retries",
     "gateway.hedge",
+    "gateway.transfer_tests",
     "gateway.resume",
     "gateway.hold_tool_calls",
     "gateway.output_check",

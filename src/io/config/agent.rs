@@ -332,6 +332,7 @@ impl AgentConfig {
             prefill_policy: options.prefill_policy.unwrap_or(policy),
             decode_policy: options.decode_policy.unwrap_or(policy),
             hedge: options.hedge.unwrap_or_default(),
+            transfer_tests: options.transfer_tests.unwrap_or_default(),
             resume: options.resume(),
             output_check: options.output_check.unwrap_or_default(),
             new_conversation_wait_ms: (options.new_conversation_wait)

@@ -12,7 +12,7 @@ use super::discovery::DiscoveryConfig;
 use super::units::{Size, Span, duration};
 use super::{ApiTls, EngineUrl};
 use crate::base::model::WorkloadName;
-use crate::cores::routing::{CheckMode, HedgeMode, Policy, QueueMode, ResumeMode, Rules, Weights};
+use crate::cores::routing::{CheckMode, HedgeMode, Policy, QueueMode, ResumeMode, Rules, TestMode, Weights};
 use crate::engines::open_routes::ForwardEntry;
 
 /// `[gateway]`: the OpenAI-compatible gateway for all engines of the mesh.
@@ -82,6 +82,7 @@ pub(crate) struct GatewayOptions {
     pub(super) decode_policy: Option<Policy>,
     pub(super) retries: Option<u32>,
     pub(super) hedge: Option<HedgeMode>,
+    pub(super) transfer_tests: Option<TestMode>,
     pub(super) resume: Option<ResumeMode>,
     /// Whether a chat's tool calls and structured output reach the client only once they are complete.
     #[serde(skip_serializing_if = "std::ops::Not::not")]

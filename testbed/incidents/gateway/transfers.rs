@@ -68,7 +68,8 @@ impl Seam {
             self.gateways[gateway].tests_at = world.now + TROUBLE_INTERVAL;
             self.at(world, world.now + TROUBLE_INTERVAL, Timer::PlanTests(gateway));
         }
-        for TransferTest { legs, tokens, .. } in due {
+        for TransferTest { legs, tokens, reason, .. } in due {
+            self.step(world.now, gateway, Input::Test(0, TestEvent::Sent(legs.ids(), tokens, reason)));
             self.last_id += 1;
             let (id, prefill) = (self.last_id, legs.prefill.clone().unwrap());
             self.trace(world.now, || {
@@ -131,12 +132,11 @@ impl Seam {
             return;
         }
         self.begin_timing(world, id);
-        let RunningTest { gateway, calls, has_arrived, .. } = self.tests.remove(&id).unwrap();
+        let RunningTest { gateway, legs, calls, has_arrived, .. } = self.tests.remove(&id).unwrap();
         calls.into_iter().for_each(|call| world.close(call));
         self.trace(world.now, || format!("test {id} has {}", if has_arrived { "ended" } else { "failed" }));
-        if !has_arrived {
-            self.step(world.now, gateway, Input::Test(id as u64, TestEvent::Failed));
-        }
+        let event = if has_arrived { TestEvent::Answered(legs.ids()) } else { TestEvent::Failed };
+        self.step(world.now, gateway, Input::Test(id as u64, event));
     }
 
     /// Notes a gateway's findings for the judge. The first gateway also reports its gray pairs to their agents.

@@ -81,6 +81,8 @@ pub(crate) struct Endpoint {
     pub(super) speed: Speed,
     /// Set if a NIC that carries the endpoint's KV caches has a fault.
     pub(super) nic_is_down: Option<bool>,
+    /// The late KV transfers in flight that its NIC may be holding up. They are counted only if it has siblings.
+    pub(super) late_transfers: u32,
     /// The time since which the endpoint has reported no new tokens.
     pub(super) quiet_since: Option<Mono>,
     /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
@@ -334,7 +336,7 @@ impl Endpoint {
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
-            path_us,
+            path_us: path_us + u64::from(self.late_transfers) * cost::DOUBT_US,
             lockstep,
             is_wrong: false,
         }

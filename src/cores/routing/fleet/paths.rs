@@ -13,6 +13,7 @@
 //! each until another of its pairs has carried a good transfer.
 
 mod baseline;
+mod budget;
 mod costs;
 mod polls;
 mod probes;
@@ -22,15 +23,19 @@ mod schedule;
 mod sharing;
 mod timing;
 mod transfer;
+mod unsplit;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Engine, EngineId, Engines};
+use super::{EndpointId, Engine, EngineId, Engines};
 use crate::base::core::Mono;
+use crate::cores::routing::TestMode;
 use crate::engines::TransferFailures;
 use baseline::Samples;
+use budget::Budget;
+pub use budget::TestReason;
 pub(crate) use costs::PathCost;
 use record::{Record, Trouble};
 pub use report::{PairView, PathFinding};
@@ -39,6 +44,7 @@ pub(super) use sharing::SharedPair;
 pub use timing::TestEvent;
 pub(crate) use transfer::Owner;
 use transfer::Transfer;
+pub(crate) use unsplit::Stall;
 
 /// The prefill and the decode engine. All their ranks share one record.
 pub(crate) type Pair = (EngineId, EngineId);
@@ -72,6 +78,14 @@ pub(crate) struct Paths {
     /// The transfers that have ended, until a poll of their decode engine has shown what happened there.
     unsettled: BTreeMap<EngineId, Vec<Transfer>>,
     counters: BTreeMap<EngineId, Counters>,
+    /// By the hash of the base model.
+    budgets: BTreeMap<u64, Budget>,
+    repaid_at: Mono,
+    pub(crate) test_mode: TestMode,
+    /// The gray pairs that clients' requests try in place of tests, each with whether strict ones do too.
+    half_open: BTreeMap<Pair, bool>,
+    /// The ranks that count late transfers.
+    late_ranks: Vec<EndpointId>,
     /// The handovers that must begin before the budget for copies is full again.
     copy_debt: u32,
     /// The copies of overdue requests since startup.
@@ -83,6 +97,10 @@ pub(crate) struct Paths {
 impl Paths {
     fn trouble(&self, pair: Pair) -> Option<&Trouble> {
         self.records.get(&pair)?.trouble.as_ref()
+    }
+
+    fn budget(&self, model: u64) -> Budget {
+        self.budgets.get(&model).copied().unwrap_or_default()
     }
 
     pub(super) fn is_in_flight(&self, owner: Owner) -> bool {
@@ -169,6 +187,8 @@ impl Paths {
 
     /// Drops the doubts that nothing has confirmed, and notices the engines that have gone down or come up.
     fn refresh(&mut self, now: Mono, engines: &Engines) {
+        let seconds = now.ms_since(std::mem::replace(&mut self.repaid_at, now)) as f64 / 1e3;
+        self.budgets.values_mut().for_each(|budget| budget.repay(seconds));
         let mut troubled = Vec::new();
         for (pair, record) in &mut self.records {
             record.expire(now);
@@ -197,6 +217,7 @@ impl Paths {
         self.unsettled.remove(&id);
         self.counters.remove(&id);
         self.of_model.retain(|model, _| engines.iter().any(|engine| engine.model_key() == *model));
+        self.budgets.retain(|model, _| engines.iter().any(|engine| engine.model_key() == *model));
         self.reindex(engines, []);
     }
 }

@@ -4,8 +4,10 @@
 use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
 use crate::cores::routing::cost::{DOUBT_US, SPLIT_US};
-use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, Verdict};
-use crate::cores::routing::{Exclusions, Fleet, HedgeMode, NotSplit, Policy, RejectReason, Rules, Step, Target};
+use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, Stall, Verdict};
+use crate::cores::routing::{
+    EndpointId, Exclusions, Fleet, HedgeMode, NotSplit, Policy, RejectReason, Rules, Step, Target,
+};
 
 /// Another way for a request whose prompt has been computed once. Times are in microseconds.
 #[derive(Clone, Copy)]
@@ -14,7 +16,8 @@ struct Detour {
     delay_us: u64,
     /// The cost of its own path, and of the streams that it stalls.
     harm_us: u64,
-    is_split: bool,
+    /// Set if a decode engine computes the prompt.
+    stall: Option<Stall>,
 }
 
 fn is_ready(pick: &Pick<'_>) -> bool {
@@ -52,18 +55,21 @@ impl RequestState {
         [self.rules.policy, self.rules.prefill_policy, self.rules.decode_policy] == [Policy::Seam; 3]
     }
 
-    /// The decode endpoint that would serve the request unsplit, if it may avoid a gray path in that way.
-    fn unsplit_candidate<'a>(&self, fleet: &'a Fleet) -> Option<Pick<'a>> {
+    /// The decode endpoint that would serve the request unsplit, if it may avoid a transfer between `ends` in that way.
+    fn unsplit_candidate<'a>(&self, fleet: &'a Fleet, ends: (EndpointId, EndpointId)) -> Option<(Pick<'a>, Stall)> {
         if !self.rules.splits_by_cost || !self.is_routed_by_cost() || !self.rules.allows_aggregated(fleet, &self.demand)
         {
             return None;
         }
-        fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)
+        let pick =
+            fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)?;
+        let stall = fleet.stall_of(&self.demand, &pick);
+        if fleet.may_stall(stall, ends, pick.uncached_tokens(&self.demand)) { Some((pick, stall)) } else { None }
     }
 
     /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
     /// gray paths. `prefill` is the best prefill endpoint.
-    pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<(u64, u64)> {
+    pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), Stall)> {
         if fleet.paths.is_all_clear() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
@@ -71,12 +77,13 @@ impl RequestState {
         if !self.class.is_strict() && prefill.cost.fault_us() < DOUBT_US {
             return None;
         }
-        let local_us = self.unsplit_candidate(fleet)?.cost.total_us();
         let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
+        let (local, stall) = self.unsplit_candidate(fleet, (prefill.id, decode.id))?;
+        let local_us = local.cost.total_us() - local.cost.stall_us() + stall.total_us;
         // The cost of a prefill endpoint already includes that of its best path.
         let split_us =
             SPLIT_US + prefill.cost.total_us() + decode.cost.total_us() - decode.path_excess_us(&self.demand);
-        if local_us < split_us { Some((local_us / 1_000, split_us / 1_000)) } else { None }
+        if local_us < split_us { Some(((local_us / 1_000, split_us / 1_000), stall)) } else { None }
     }
 
     fn search_by_cost<'a>(&'a self, prefill: &Pick<'_>, excluded: &'a Exclusions) -> DecodeSearch<'a> {
@@ -89,10 +96,11 @@ impl RequestState {
         }
     }
 
-    /// The best way that avoids `pair` and has capacity now. `excluded` applies to its prefill leg.
+    /// The best way that avoids the pair of `ends` and has capacity now. `excluded` applies to its prefill leg.
     ///
     /// While others queue, the request takes no second prefill slot. Unsplit, it needs only the slot that it would take.
-    fn detour(&self, fleet: &Fleet, pair: Pair, excluded: &Exclusions) -> Option<Detour> {
+    fn detour(&self, fleet: &Fleet, ends: (EndpointId, EndpointId), excluded: &Exclusions) -> Option<Detour> {
+        let pair = (ends.0.engine, ends.1.engine);
         if !self.is_routed_by_cost() || !fleet.paths.may_repeat(pair) {
             return None;
         }
@@ -106,14 +114,14 @@ impl RequestState {
             }
             let harm_us = decode.path_excess_us(&self.demand);
             let delay_us = SPLIT_US + prefill.cost.delay_us() + decode.cost.delay_us().saturating_sub(harm_us);
-            Some(Detour { delay_us, harm_us, is_split: true })
+            Some(Detour { delay_us, harm_us, stall: None })
         });
         let mut unsplit = None;
         if fleet.paths.is_avoided_for_gray(pair) {
-            unsplit = self.unsplit_candidate(fleet).map(|pick| Detour {
+            unsplit = self.unsplit_candidate(fleet, ends).map(|(pick, stall)| Detour {
                 delay_us: pick.cost.delay_us(),
-                harm_us: pick.cost.stall_us(),
-                is_split: false,
+                harm_us: stall.total_us,
+                stall: Some(stall),
             });
         }
         split.into_iter().chain(unsplit).min_by_key(|detour| detour.delay_us + detour.harm_us)
@@ -142,13 +150,15 @@ impl RequestState {
         };
         others.add_engine(pair.0);
         let stay_us = fleet.placer().path_delay_us(pair, choice.choice.target.uncached_tokens);
-        let Some(detour) = self.detour(fleet, pair, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
+        let ends = (prefill.endpoint, choice.choice.target.endpoint);
+        let Some(detour) = self.detour(fleet, ends, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
             return self.decode(fleet, prefill, choice);
         };
         fleet.charge_repeat(pair);
         let target = &choice.choice.target;
         self.update_attempt(|attempt| attempt.failed = Some(format!("not sent to {target}: {why}")));
-        if !detour.is_split {
+        if let Some(stall) = detour.stall {
+            fleet.charge_stall(stall);
             self.local_costs = Some(((detour.delay_us + detour.harm_us) / 1_000, stay_us / 1_000));
             return self.aggregate(fleet, NotSplit::NoPath);
         }
@@ -175,7 +185,7 @@ impl RequestState {
         if !fleet.paths.has_past(overdue.pair) && !fleet.paths.is_avoided_for_gray(overdue.pair) {
             return None;
         }
-        let detour = self.detour(fleet, overdue.pair, &self.failed_prefill)?;
+        let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;
         if overdue.elapsed_ms < overdue.expected_ms + detour.delay_us / 1_000 {
             return None;
         }
@@ -205,7 +215,11 @@ impl RequestState {
         fleet.count_hedge();
         let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
         let copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
-        let not_split = if detour.is_split { None } else { Some(NotSplit::NoPath) };
+        let mut not_split = None;
+        if let Some(stall) = detour.stall {
+            fleet.charge_stall(stall);
+            not_split = Some(NotSplit::NoPath);
+        }
         Some(Self {
             copy_of: Some(self.number),
             is_hedged: true,

@@ -37,7 +37,8 @@ impl RequestState {
         }
         let excluded = self.excluded_prefills(fleet);
         let best = fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &excluded);
-        if let Some(costs) = best.as_ref().and_then(|best| self.avoids_gray_unsplit(fleet, best)) {
+        if let Some((costs, stall)) = best.as_ref().and_then(|best| self.avoids_gray_unsplit(fleet, best)) {
+            fleet.charge_stall(stall);
             self.local_costs = Some(costs);
             return self.aggregate(fleet, NotSplit::NoPath);
         }

@@ -199,7 +199,8 @@ impl Lab {
             }
             let running = Vec::from_iter(self.fetches.iter().filter_map(|fetch| Some(fetch.owner.err()?.1)));
             let due = if self.runs_tests { self.gateway.fleet().due_tests(now, &running) } else { Vec::new() };
-            for TransferTest { legs, tokens, .. } in due {
+            for TransferTest { legs, tokens, reason, .. } in due {
+                self.gateway.send(Input::Test(0, TestEvent::Sent(legs.ids(), tokens, reason)));
                 let (number, prefill) = (self.tests.len() as u64, legs.prefill.clone().unwrap());
                 self.tests.push((format!("{prefill}>{}", legs.target), tokens));
                 self.gateway.send(Input::Test(number, TestEvent::Began(legs.ids(), tokens)));
@@ -217,7 +218,9 @@ impl Lab {
             Ok(request) => {
                 [Input::PrefillDone, Input::FirstByte, Input::End].map(|it| self.gateway.send(it(request))).len()
             }
-            Err((test, _)) => self.gateway.send(Input::Test(test, TestEvent::Arrived)).len(),
+            Err((test, legs)) => {
+                [TestEvent::Arrived, TestEvent::Answered(legs)].map(|it| self.gateway.send(Input::Test(test, it))).len()
+            }
         };
     }
 

@@ -10,7 +10,7 @@ use crate::io::config::ConfigSource;
 type CopyKey = fn(&mut Rules, &Rules);
 
 /// The keys that a router reads.
-const KEYS: [(&str, CopyKey); 18] = [
+const KEYS: [(&str, CopyKey); 19] = [
     ("gateway.policy", |to, from| {
         (to.policy, to.prefill_policy, to.decode_policy) = (from.policy, from.prefill_policy, from.decode_policy);
     }),
@@ -26,6 +26,7 @@ const KEYS: [(&str, CopyKey); 18] = [
     ("gateway.new_conversation_wait", |to, from| to.new_conversation_wait_ms = from.new_conversation_wait_ms),
     ("gateway.queue", |to, from| to.queue = from.queue),
     ("gateway.hedge", |to, from| to.hedge = from.hedge),
+    ("gateway.transfer_tests", |to, from| to.transfer_tests = from.transfer_tests),
     ("gateway.output_check", |to, from| to.output_check = from.output_check),
     ("gateway.cost.cache", |to, from| to.weights.cache_percent = from.weights.cache_percent),
     ("gateway.cost.evict", |to, from| to.weights.evict_percent = from.weights.evict_percent),

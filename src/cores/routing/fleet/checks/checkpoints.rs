@@ -39,6 +39,8 @@ pub(super) struct Trial {
 pub(super) struct Checkpoint {
     pub(super) is_chat: bool,
     pub(super) trials: ByKind<Trial>,
+    /// The prompt of test transfers.
+    tests: Trial,
     /// The short prompts that have failed in this form, while none has passed.
     failures: u32,
     has_switched: bool,
@@ -49,15 +51,40 @@ pub(super) struct Checkpoint {
     pub(super) listed_at: Mono,
 }
 
-/// An engine on which a check has broken.
+/// A prompt that the gateway makes up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+enum OwnPrompt {
+    Check { kind: PromptKind, is_chat: bool },
+    TestTransfer,
+}
+
+/// An engine on which such a prompt has broken.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(super) struct Suspect {
     engine: EngineId,
     process: u64,
     pub(super) checkpoint: u64,
-    kind: PromptKind,
-    is_chat: bool,
+    prompt: OwnPrompt,
     at: Mono,
+}
+
+impl Trial {
+    fn record_survivor(&mut self, engine: EngineId) {
+        self.crashed.remove(&engine);
+        self.is_harmless = true;
+        self.crashes = 0;
+    }
+}
+
+impl Checkpoint {
+    /// `None` if its checks have the other form by now.
+    fn trial(&mut self, prompt: OwnPrompt) -> Option<&mut Trial> {
+        match prompt {
+            OwnPrompt::Check { kind, is_chat } if is_chat == self.is_chat => Some(&mut self.trials[kind]),
+            OwnPrompt::Check { .. } => None,
+            OwnPrompt::TestTransfer => Some(&mut self.tests),
+        }
+    }
 }
 
 impl Engine {
@@ -91,10 +118,31 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
                 (kind == PromptKind::Short || self.checks.of(other.target).extra == Some(kind))
                     && self.engines.by_id(other.target.engine).is_some_and(|it| it.checkpoint() == key)
             };
-            let suspects = self.checks.suspects.iter().filter(|it| (it.checkpoint, it.kind) == (key, kind)).count();
+            let suspects = self.suspects_of(key, OwnPrompt::Check { kind, is_chat: self.checkpoint(engine).is_chat });
             suspects + running.filter(is_alike).take(most).count() < most
         };
         trial.paused_until <= self.now && (trial.is_harmless || has_room())
+    }
+
+    /// Whether this prefill engine may get a test transfer now, beside so many others. A test is a completion.
+    pub(crate) fn may_test(&self, engine: &Engine, running: usize) -> bool {
+        let Checkpoint { tests, trials, is_chat, other_paused_until, .. } = self.checkpoint(engine);
+        let completions_paused_until =
+            if *is_chat { *other_paused_until } else { trials[PromptKind::Short].paused_until };
+        let at_risk = running + self.suspects_of(engine.checkpoint(), OwnPrompt::TestTransfer);
+        let has_room =
+            tests.is_harmless && tests.crashes == 0 || at_risk < MAX_CRASHES.saturating_sub(tests.crashes).max(1);
+        has_room && tests.paused_until.max(completions_paused_until) <= self.now
+    }
+
+    /// The models whose test transfers are paused, because engines have crashed under them.
+    pub(crate) fn models_without_tests(&self) -> BTreeSet<&str> {
+        let paused = self.engines.iter().filter(|engine| self.checkpoint(engine).tests.paused_until > self.now);
+        paused.filter_map(Engine::base_model).collect()
+    }
+
+    fn suspects_of(&self, checkpoint: u64, prompt: OwnPrompt) -> usize {
+        self.checks.suspects.iter().filter(|it| (it.checkpoint, it.prompt) == (checkpoint, prompt)).count()
     }
 
     /// What an operator should know about the checks of this model.
@@ -120,6 +168,14 @@ impl<C: Deref<Target = Checks>> Checker<'_, C> {
     }
 }
 
+impl Checks {
+    fn add_suspect(&mut self, suspect: Suspect) {
+        if self.suspects.iter().all(|other| other.engine != suspect.engine) {
+            self.suspects.push(suspect);
+        }
+    }
+}
+
 impl Checker<'_, &mut Checks> {
     /// Notes the engines of a check that has broken, so that their next polls can show a crash.
     pub(super) fn suspect_crash(&mut self, result: &CheckResult) {
@@ -127,13 +183,28 @@ impl Checker<'_, &mut Checks> {
         let Some(checkpoint) = engines().next().map(Engine::checkpoint) else { return };
         for engine in engines() {
             let Some(&process) = result.processes.get(&engine.contact.name) else { continue };
-            let (kind, is_chat) = (result.kind, result.is_chat);
-            let suspect = Suspect { engine: engine.id, process, checkpoint, kind, is_chat, at: self.now };
-            if self.checks.suspects.iter().all(|other| other.engine != engine.id) {
-                self.checks.suspects.push(suspect);
-            }
+            let prompt = OwnPrompt::Check { kind: result.kind, is_chat: result.is_chat };
+            self.checks.add_suspect(Suspect { engine: engine.id, process, checkpoint, prompt, at: self.now });
         }
         self.settle_suspects();
+    }
+
+    /// The same for a test transfer. Each leg has its engine's process.
+    pub(crate) fn suspect_test(&mut self, legs: &Subject<(EngineId, u64)>) {
+        let Some(source) = legs.prefill.and_then(|(engine, _)| self.engines.by_id(engine)) else { return };
+        let (checkpoint, prompt) = (source.checkpoint(), OwnPrompt::TestTransfer);
+        for &(engine, process) in legs.endpoints() {
+            self.checks.add_suspect(Suspect { engine, process, checkpoint, prompt, at: self.now });
+        }
+        self.settle_suspects();
+    }
+
+    pub(crate) fn record_harmless_test(&mut self, legs: Subject) {
+        if let Some(source) = legs.prefill.and_then(|rank| self.engines.by_id(rank.engine))
+            && let Some(trial) = self.trial(source.checkpoint(), OwnPrompt::TestTransfer)
+        {
+            legs.endpoints().for_each(|rank| trial.record_survivor(rank.engine));
+        }
     }
 
     /// Counts the suspects that have crashed, and clears those that have not.
@@ -146,23 +217,21 @@ impl Checker<'_, &mut Checks> {
                 self.count_crash(engine, suspect);
             } else if self.now.ms_since(suspect.at) < NOTICED_WITHIN_MS {
                 self.checks.suspects.push(suspect);
-            } else if let Some(trial) = self.trial(suspect.checkpoint, suspect.kind, suspect.is_chat) {
+            } else if let Some(trial) = self.trial(suspect.checkpoint, suspect.prompt) {
                 trial.is_harmless = true;
             }
         }
     }
 
-    /// `None` if the checkpoint has the other form by now.
-    fn trial(&mut self, checkpoint: u64, kind: PromptKind, is_chat: bool) -> Option<&mut Trial> {
+    fn trial(&mut self, checkpoint: u64, prompt: OwnPrompt) -> Option<&mut Trial> {
         let listed_at = self.now;
         let new = || Checkpoint { listed_at, ..Checkpoint::default() };
-        let checkpoint = self.checks.checkpoints.entry(checkpoint).or_insert_with(new);
-        (checkpoint.is_chat == is_chat).then(|| &mut checkpoint.trials[kind])
+        self.checks.checkpoints.entry(checkpoint).or_insert_with(new).trial(prompt)
     }
 
-    fn count_crash(&mut self, engine: &Engine, Suspect { checkpoint: key, kind, is_chat, .. }: Suspect) {
+    fn count_crash(&mut self, engine: &Engine, Suspect { checkpoint: key, prompt, .. }: Suspect) {
         let (now, engines) = (self.now, self.engines);
-        let Some(trial) = self.trial(key, kind, is_chat).filter(|trial| trial.paused_until <= now) else { return };
+        let Some(trial) = self.trial(key, prompt).filter(|trial| trial.paused_until <= now) else { return };
         trial.crashed.retain(|id| engines.by_id(*id).is_some());
         trial.crashes += 1;
         if trial.crashed.insert(engine.id) && trial.crashes < MAX_CRASHES {
@@ -172,9 +241,10 @@ impl Checker<'_, &mut Checks> {
         let Some(checkpoint) = self.checks.checkpoints.get_mut(&key) else { return };
         let until = now.plus_ms(FIRST_PAUSE_MS << (2 * checkpoint.pauses.min(MAX_PAUSE_STEPS)));
         checkpoint.pauses = checkpoint.pauses.saturating_add(1);
-        let trial = &mut checkpoint.trials[kind];
+        let Some(trial) = checkpoint.trial(prompt) else { return };
         (trial.paused_until, trial.is_harmless, trial.crashes) = (until, false, MAX_CRASHES);
-        if kind == PromptKind::Short && !trial.has_passed && !is_chat && engine.continues_chats() {
+        let is_first_form = prompt == OwnPrompt::Check { kind: PromptKind::Short, is_chat: false };
+        if is_first_form && !trial.has_passed && engine.continues_chats() {
             checkpoint.other_paused_until = until;
             self.switch_form(key);
         }
@@ -184,11 +254,10 @@ impl Checker<'_, &mut Checks> {
     /// after a change of form.
     pub(super) fn learn(&mut self, id: EngineId, (kind, is_chat): (PromptKind, bool), grade: Grade) -> bool {
         let Some(engine) = self.engines.by_id(id) else { return false };
-        let Some(trial) = self.trial(engine.checkpoint(), kind, is_chat) else { return false };
+        let Some(trial) = self.trial(engine.checkpoint(), OwnPrompt::Check { kind, is_chat }) else { return false };
         trial.has_passed |= grade == Grade::Right;
         if grade != Grade::Failed {
-            trial.crashed.remove(&id);
-            (trial.is_harmless, trial.crashes) = (true, 0);
+            trial.record_survivor(id);
         }
         true
     }

@@ -16,6 +16,8 @@ const CLASS_WEIGHT: u64 = 3;
 /// While no pair is gray, one request in this many is copied or rerouted at most, after a burst of `COPY_BURST`.
 const HANDOVERS_PER_COPY: u32 = 125;
 const COPY_BURST: u32 = 5;
+/// The same for requests on gray paths, which share that budget.
+const HANDOVERS_PER_GRAY_COPY: u32 = 10;
 
 /// The terms that a path adds to the cost of a decode leg, in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -48,6 +50,9 @@ impl Paths {
         let token_us = decode.usual_transfer_us() + self.records.get(&pair).map_or(0, |record| record.extra_us);
         let cost = match self.culprit(pair) {
             None => PathCost { token_us, penalty_us: 0 },
+            Some(culprit) if self.half_open.get(&culprit).is_some_and(|for_strict| *for_strict || !is_strict) => {
+                PathCost { token_us, penalty_us: 0 }
+            }
             Some(culprit) => self.cost_of_trouble((pair, culprit), token_us, is_strict),
         };
         let of_probes_us = match self.link_fault(pair) {
@@ -113,13 +118,33 @@ impl Paths {
         self.is_gray(pair) || is_gray(self.suspects.get(&pair.0)) || is_gray(self.suspects.get(&pair.1))
     }
 
-    /// Whether a request on this pair may be computed a second time. Doubts also arise in overload, so they get a budget.
+    /// Whether a request on this pair may be computed a second time. Doubts also arise in overload, so they
+    /// leave half of the budget to gray paths.
     pub(crate) fn may_repeat(&self, pair: Pair) -> bool {
-        self.copy_debt <= (COPY_BURST - 1) * HANDOVERS_PER_COPY || self.is_avoided_for_gray(pair)
+        let limit = (COPY_BURST - 1) * HANDOVERS_PER_COPY;
+        self.copy_debt <= if self.is_avoided_for_gray(pair) { 2 * limit } else { limit }
     }
 }
 
 impl Fleet {
+    /// Counts each late transfer as load on its two ranks. A pair's record covers all its ranks, so nothing else would
+    /// prefer the siblings of a rank whose NIC is congested.
+    pub(super) fn count_late_transfers(&mut self) {
+        for id in std::mem::take(&mut self.paths.late_ranks) {
+            if let Some(rank) = self.engines.endpoint_mut(id) {
+                rank.late_transfers = 0;
+            }
+        }
+        for id in self.paths.in_flight.values().filter(|it| it.is_late).flat_map(|it| [it.prefill, it.decode]) {
+            if self.engines.by_id(id.engine).is_some_and(|engine| engine.endpoints.len() > 1)
+                && let Some(rank) = self.engines.endpoint_mut(id)
+            {
+                rank.late_transfers += 1;
+                self.paths.late_ranks.push(id);
+            }
+        }
+    }
+
     /// Whether the pair is in doubt or gray, or has just been. A transfer of that time may still hang.
     pub(crate) fn has_had_trouble(&self, pair: Pair) -> bool {
         let has_changed = |record: &Record| record.version > 0 && self.now.ms_since(record.changed_at) < DOUBT_HOLDS_MS;
@@ -145,9 +170,7 @@ impl Dispatcher<'_> {
     /// Charges the budget for a request on this pair that is computed a second time.
     pub(crate) fn charge_repeat(&mut self, pair: Pair) {
         let paths = &mut self.fleet.paths;
-        if !paths.is_avoided_for_gray(pair) {
-            paths.copy_debt += HANDOVERS_PER_COPY;
-        }
+        paths.copy_debt += if paths.is_avoided_for_gray(pair) { HANDOVERS_PER_GRAY_COPY } else { HANDOVERS_PER_COPY };
     }
 
     pub(crate) fn count_hedge(&mut self) {

@@ -1,20 +1,25 @@
 //! Decides which test transfers are due.
 //!
-//! A test needs almost no GPU time: the prefill engine has its prompt cached, and a new `cache_salt` makes the decode
-//! engine fetch all of it. But it evicts its size from the decode engine's cache, and it takes the link from clients.
+//! The prefill engine usually has a test's prompt cached, and a new `cache_salt` makes the decode engine fetch all of
+//! it. A test evicts its size from the decode engine's cache, and takes the link from clients, so it has a budget.
+
+use std::collections::BTreeMap;
 
 use super::baseline::HANGS_AFTER_MS;
-use super::record::{DOUBT_HOLDS_MS, TEST_TOKENS, Trouble};
+use super::budget::{FULL_PREFILL_WEIGHT, TestReason};
+use super::record::{DOUBT_HOLDS_MS, STRIKES_TO_GRAY, TEST_TOKENS, Trouble};
 use super::{Pair, has};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId, Fleet, Target};
-use crate::cores::routing::{Demand, Route, Subject};
+use crate::cores::routing::{Demand, Route, Subject, TestMode};
 
 /// The pause between the tests of a pair that is in doubt, and between those of a gray pair that passes, in milliseconds.
 const DOUBT_PAUSE_MS: u64 = 200;
 const PASS_PAUSE_MS: u64 = 500;
 /// The interval between the tests of a gray pair or host is a quarter of its fault's age, within these milliseconds.
 const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 4_000);
+/// Without tests, a gray pair is tried by tolerant and by strict requests after these milliseconds without evidence.
+const HALF_OPEN_AFTER_MS: (u64, u64) = (10_000, 30_000);
 /// The limit on a gateway's tests in flight.
 const MAX_TESTS: usize = 32;
 /// A test leaves this many tokens of the context to special tokens and to its output.
@@ -29,15 +34,33 @@ pub struct TransferTest {
     pub model: String,
     /// The size of the prompt.
     pub tokens: u64,
+    /// The budget that pays for it.
+    pub reason: TestReason,
 }
 
 /// A pair that needs a test.
+#[derive(Clone, Copy)]
 struct Wanted {
     pair: Pair,
     ranks: (u16, u16),
     tokens: u64,
+    reason: TestReason,
     /// It is one of the tests that share the interval of this suspect.
     paced_by: Option<EngineId>,
+}
+
+impl Engine {
+    /// What a test of this prefill engine takes from the budget, in tokens.
+    fn cost_of_test(&self, tokens: u64) -> u64 {
+        if self.status.lacks_prefix_cache { FULL_PREFILL_WEIGHT * tokens } else { tokens }
+    }
+}
+
+impl Trouble {
+    fn test_reason(&self) -> TestReason {
+        let is_evident = self.is_gray || self.strikes >= STRIKES_TO_GRAY || self.fault.is_total();
+        if is_evident { TestReason::Fault } else { TestReason::Doubt }
+    }
 }
 
 impl Fleet {
@@ -53,20 +76,51 @@ impl Fleet {
         let is_late =
             |pair: Pair| self.paths.in_flight.values().any(|it| it.is_test() && it.is_late && it.pair() == pair);
         let mut busy = Vec::from_iter(taken.iter().filter(|pair| !is_late(**pair)).flat_map(|pair| [pair.0, pair.1]));
-        let mut due = Vec::new();
-        for Wanted { pair, ranks, tokens, paced_by } in self.wanted_tests(now) {
+        let (mut due, mut budgets) = (Vec::new(), BTreeMap::new());
+        for wanted @ Wanted { pair, paced_by, reason, .. } in self.wanted_tests(now) {
+            let Some(engine) = self.engines.by_id(pair.0) else { continue };
+            let budget = budgets.entry(engine.model_key()).or_insert_with_key(|model| self.paths.budget(*model));
+            if !budget.allows_test(reason) || !self.may_test(pair, busy.len() / 2) {
+                continue;
+            }
             let is_paced =
                 paced_by.is_some_and(|engine| taken.iter().any(|it| has(*it, engine) && !self.has_hung(*it)));
             if taken.len() >= MAX_TESTS || is_paced || taken.contains(&pair) || busy.iter().any(|it| has(pair, *it)) {
                 continue;
             }
-            if let Some(test) = self.test_of(now, pair, ranks, tokens) {
+            if let Some(test) = self.test_of(now, wanted) {
+                budget.charge_test(reason, engine.cost_of_test(test.tokens));
                 due.push(test);
                 taken.push(pair);
                 busy.extend([pair.0, pair.1]);
             }
         }
         due
+    }
+
+    /// Whether the switch and the guard against crashes allow a test beside this many others.
+    fn may_test(&self, pair: Pair, running: usize) -> bool {
+        self.paths.test_mode == TestMode::On
+            && self.engines.by_id(pair.0).is_some_and(|engine| self.checker().may_test(engine, running))
+    }
+
+    pub(super) fn charge_test(&mut self, subject: Subject, tokens: u64, reason: TestReason) {
+        if let Some(engine) = subject.prefill.and_then(|rank| self.engines.by_id(rank.engine)) {
+            self.paths.budgets.entry(engine.model_key()).or_default().charge_test(reason, engine.cost_of_test(tokens));
+        }
+    }
+
+    /// Lets requests try the gray pairs that may not be tested, as a half-open circuit breaker does.
+    pub(super) fn open_untested_pairs(&mut self) {
+        let mut half_open = BTreeMap::new();
+        for pair in self.paths.pairs_with_gray_transfers().filter(|pair| !self.may_test(*pair, 0)) {
+            let Some(trouble) = self.paths.trouble(pair) else { continue };
+            let quiet_ms = if trouble.passes > 0 { u64::MAX } else { self.now.ms_since(trouble.judged_at) };
+            if quiet_ms >= HALF_OPEN_AFTER_MS.0 {
+                half_open.insert(pair, quiet_ms >= HALF_OPEN_AFTER_MS.1);
+            }
+        }
+        self.paths.half_open = half_open;
     }
 
     fn has_hung(&self, pair: Pair) -> bool {
@@ -85,14 +139,21 @@ impl Fleet {
         let mut want = |urgency: u8, it: Wanted| wanted.push((urgency, tested_at(it.pair), it));
 
         for (pair, trouble) in paths.troubled.iter().filter_map(|pair| Some((*pair, paths.trouble(*pair)?))) {
-            let test = Wanted { pair, ranks: trouble.fault.ranks, tokens: trouble.test_tokens, paced_by: None };
+            let test = Wanted {
+                pair,
+                ranks: trouble.fault.ranks,
+                tokens: trouble.test_tokens,
+                reason: trouble.test_reason(),
+                paced_by: None,
+            };
+            let routine = Wanted { reason: TestReason::Routine, ..test };
             let blamed = [pair.0, pair.1].into_iter().find(|engine| paths.is_blamed(*engine));
             match blamed {
                 _ if trouble.passes > 0 && has_paused(pair, PASS_PAUSE_MS) => want(1, test),
                 None if !trouble.is_gray && has_paused(pair, DOUBT_PAUSE_MS) => want(0, test),
-                None if has_paused(pair, interval_ms(trouble)) => want(3, test),
+                None if has_paused(pair, interval_ms(trouble)) => want(3, routine),
                 Some(engine) if troubled_of(engine).all(|it| has_paused(it, interval_ms(trouble))) => {
-                    want(3, Wanted { paced_by: blamed, ..test });
+                    want(3, Wanted { paced_by: blamed, ..routine });
                 }
                 Some(_) | None => {}
             }
@@ -112,8 +173,19 @@ impl Fleet {
                 if is_independent
                     && has_paused(pair, if trouble.is_gray { interval_ms(trouble) } else { 2 * PASS_PAUSE_MS })
                 {
-                    let paced_by = if is_alone { None } else { Some(suspect) };
-                    want(if is_alone { 2 } else { 3 }, Wanted { pair, ranks, tokens: trouble.test_tokens, paced_by });
+                    let test = Wanted {
+                        pair,
+                        ranks,
+                        tokens: trouble.test_tokens,
+                        reason: trouble.test_reason(),
+                        paced_by: None,
+                    };
+                    if is_alone {
+                        want(2, test);
+                    } else {
+                        let reason = if trouble.is_gray { TestReason::Routine } else { test.reason };
+                        want(3, Wanted { reason, paced_by: Some(suspect), ..test });
+                    }
                 }
             }
         }
@@ -125,7 +197,16 @@ impl Fleet {
                 let is_unproven =
                     record.passed_at < Some(record.used_at) && at.ms_since(record.used_at) < 6 * DOUBT_HOLDS_MS;
                 if is_unproven && record.trouble.is_none() && has_paused(pair, 6 * DOUBT_HOLDS_MS) {
-                    want(4, Wanted { pair, ranks: (0, 0), tokens: TEST_TOKENS.0, paced_by: None });
+                    want(
+                        4,
+                        Wanted {
+                            pair,
+                            ranks: (0, 0),
+                            tokens: TEST_TOKENS.0,
+                            reason: TestReason::Doubt,
+                            paced_by: None,
+                        },
+                    );
                 }
             }
         }
@@ -134,7 +215,8 @@ impl Fleet {
     }
 
     /// The test of a pair; `None` if it would harm clients, if it would show nothing, or if the fleet is idle.
-    fn test_of(&self, now: Mono, pair: Pair, (from, to): (u16, u16), tokens: u64) -> Option<TransferTest> {
+    fn test_of(&self, now: Mono, wanted: Wanted) -> Option<TransferTest> {
+        let Wanted { pair, ranks: (from, to), tokens, reason, .. } = wanted;
         let (prefill, decode) = self.engines.by_id(pair.0).zip(self.engines.by_id(pair.1))?;
         let since = Mono(now.0.saturating_sub(3 * DOUBT_HOLDS_MS * 1_000_000));
         let is_serving = |engine: &Engine| engine.endpoints.iter().any(|rank| rank.has_served_since(since));
@@ -150,6 +232,6 @@ impl Fleet {
             if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }
         };
         let legs = self.checker().legs(Subject::split(pick(prefill, from)?, pick(decode, to)?))?;
-        Some(TransferTest { legs, model: decode.base_model()?.to_owned(), tokens })
+        Some(TransferTest { legs, model: decode.base_model()?.to_owned(), tokens, reason })
     }
 }

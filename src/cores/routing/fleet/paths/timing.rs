@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::baseline::{HANGS_AFTER_MS, LARGE_TOKENS, LATE_FACTOR, Limit, OWN_SAMPLES, Sample, Size};
 use super::record::{DOUBT_HOLDS_MS, MIN_FAULT_MS, Record, STRIKES_TO_GRAY};
 use super::transfer::{Owner, Signal, Transfer};
-use super::{MAX_PAIRS, Pair, has};
+use super::{MAX_PAIRS, Pair, TestReason, has};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Dispatcher, Endpoint, EndpointId, Engine, EngineId, Fleet, Target};
 use crate::cores::routing::{Demand, Subject};
@@ -18,6 +18,12 @@ pub(super) const MAX_BESIDE: usize = 64;
 /// The progress of a transfer that the gateway makes without a client: a test, or a long output check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TestEvent {
+    /// A test of this many tokens has been sent. An output check has no such event, because it has its own budget.
+    Sent(Subject, u64, TestReason),
+    /// A test has been answered in full.
+    Answered(Subject),
+    /// A test has broken as it would if an engine had crashed. Each leg has its engine's `Contact::process`.
+    Broken(Subject<(EngineId, u64)>),
     /// The transfer begins between these endpoints, with this many tokens.
     Began(Subject, u64),
     /// The KV cache has arrived.
@@ -60,6 +66,9 @@ impl Dispatcher<'_> {
             transfer.signal = Signal::EngineTimes;
         }
         self.fleet.paths.copy_debt = self.fleet.paths.copy_debt.saturating_sub(1);
+        if let Some(model) = self.paths.records.get(&transfer.pair()).and_then(|record| record.model) {
+            self.fleet.paths.budgets.entry(model).or_default().record_handover(decode.uncached_tokens);
+        }
         self.fleet.start_transfer(transfer);
     }
 
@@ -82,6 +91,9 @@ impl Fleet {
                 self.start_transfer(transfer);
             }
             TestEvent::Began(..) => {}
+            TestEvent::Sent(subject, tokens, reason) => self.charge_test(subject, tokens, reason),
+            TestEvent::Answered(subject) => self.update_checks(|checker| checker.record_harmless_test(subject)),
+            TestEvent::Broken(legs) => self.update_checks(|checker| checker.suspect_test(&legs)),
             TestEvent::Arrived => self.end_transfer(owner, true),
             TestEvent::Failed => {
                 let pair = self.paths.in_flight.get(&owner).map(Transfer::pair);
@@ -367,6 +379,7 @@ impl Fleet {
     /// The periodic upkeep.
     pub(crate) fn refresh_paths(&mut self) {
         self.read_link_faults();
+        self.count_late_transfers();
         if self.paths.records.is_empty() {
             return;
         }
@@ -375,6 +388,7 @@ impl Fleet {
         Vec::from_iter(overdue.map(|it| it.owner)).into_iter().for_each(|owner| self.review_transfer(owner));
         self.drop_unpolled();
         self.paths.refresh(now, &self.engines);
+        self.open_untested_pairs();
         let times = Vec::from_iter(self.paths.of_model.iter().map(|(model, samples)| (*model, samples.token_us())));
         for engine in self.engines.iter_mut().filter(|engine| !engine.status.aggregated_only) {
             let (model, includes_prefill) =

@@ -184,6 +184,10 @@ impl Fleet {
                 found.with_evidence(format!("{failures} have failed, while short prompts pass")).with_advice(advice),
             );
         }
+        for model in checker.models_without_tests() {
+            let found = Diagnosis::new(Topic::Unmeasured, format!("test transfers of {model} are paused"));
+            all.push(found.with_evidence("its engines crashed during them").with_advice("read the engines' logs"));
+        }
         for results in checker.model_results() {
             if let Some(why) = results.warning.or(results.cannot_be_checked) {
                 let found = Diagnosis::new(Topic::Unmeasured, format!("not measured: the output of {}", results.model));

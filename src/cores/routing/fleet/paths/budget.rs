@@ -1,0 +1,126 @@
+//! The budgets of the remedies for bad KV paths, for one model. A wrong verdict multiplies remedies, so each budget also
+//! holds while paths are gray.
+//!
+//! Each is a leaky bucket: a remedy adds its cost to a debt, clients' traffic repays that, and a remedy may begin only
+//! while the debt is below a limit.
+
+use serde::{Deserialize, Serialize};
+
+use super::record::TEST_TOKENS;
+
+/// Tests may move these shares of the tokens that clients' handovers move.
+const DOUBT_SHARE: f64 = 0.01;
+const FAULT_SHARE: f64 = 0.09;
+/// They may always move this many tokens a second, or a verdict that has stopped all handovers could never end.
+const MIN_DOUBT_RATE: f64 = 32.0;
+const MIN_FAULT_RATE: f64 = 512.0;
+/// The time constant of the EWMA of the clients' rate, in seconds.
+const RATE_WINDOW_S: f64 = 10.0;
+/// A test that has to be computed each time counts this many times, since GPU time is scarcer than bandwidth.
+pub(super) const FULL_PREFILL_WEIGHT: u64 = 3;
+/// Unsplit prompts may stall the model's streams for this share of their time, after a burst of this many seconds.
+const STALL_SHARE: f64 = 0.11;
+const STALL_BURST_S: f64 = 0.75;
+
+/// Why a test transfer is sent. It decides which budget pays, and how deep into that the test may reach.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum TestReason {
+    /// A transfer was late, as some are in any fleet.
+    Doubt,
+    /// A fault is evident, and the test shows how far it reaches or confirms its repair.
+    Fault,
+    /// A gray path is tested again. Such tests leave most of their budget to those of `Fault`.
+    Routine,
+}
+
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Budget {
+    /// The tokens that clients' handovers have moved, each faded by its age.
+    recent_tokens: f64,
+    /// In tokens.
+    doubt_debt: f64,
+    fault_debt: f64,
+    /// In seconds for which all streams of the model stand still.
+    stall_debt_s: f64,
+}
+
+impl Budget {
+    pub(super) fn record_handover(&mut self, tokens: u64) {
+        self.recent_tokens += tokens as f64;
+    }
+
+    pub(super) fn repay(&mut self, seconds: f64) {
+        let faded_tokens = self.recent_tokens * (seconds / RATE_WINDOW_S).min(1.0);
+        self.recent_tokens -= faded_tokens;
+        self.doubt_debt = (self.doubt_debt - (DOUBT_SHARE * faded_tokens).max(MIN_DOUBT_RATE * seconds)).max(0.0);
+        self.fault_debt = (self.fault_debt - (FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * seconds)).max(0.0);
+        self.stall_debt_s = (self.stall_debt_s - STALL_SHARE * seconds).max(0.0);
+    }
+
+    pub(super) fn allows_test(&self, reason: TestReason) -> bool {
+        let (debt, smallest_tests) = match reason {
+            TestReason::Doubt => (self.doubt_debt, 5),
+            TestReason::Fault => (self.fault_debt, 16),
+            TestReason::Routine => (self.fault_debt, 2),
+        };
+        debt < (smallest_tests * TEST_TOKENS.0) as f64
+    }
+
+    pub(super) fn charge_test(&mut self, reason: TestReason, tokens: u64) {
+        match reason {
+            TestReason::Doubt => self.doubt_debt += tokens as f64,
+            TestReason::Fault | TestReason::Routine => self.fault_debt += tokens as f64,
+        }
+    }
+
+    pub(super) fn allows_stall(&self) -> bool {
+        self.stall_debt_s < STALL_BURST_S
+    }
+
+    pub(super) fn charge_stall(&mut self, seconds: f64) {
+        self.stall_debt_s += seconds;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The tokens a second of tests that are always due, over an hour.
+    fn test_rate(reason: TestReason, client_rate: u64) -> u64 {
+        let (mut budget, mut tokens) = (Budget::default(), 0);
+        for _ in 0..4 * 3_600 {
+            budget.record_handover(client_rate / 4);
+            budget.repay(0.25);
+            while budget.allows_test(reason) {
+                budget.charge_test(reason, TEST_TOKENS.0);
+                tokens += TEST_TOKENS.0;
+            }
+        }
+        tokens / 3_600
+    }
+
+    #[test]
+    fn tests_take_their_share_of_the_traffic_and_never_stop() {
+        for (reason, client_rate, expected) in [
+            (TestReason::Doubt, 100_000, 1_000),
+            (TestReason::Fault, 100_000, 9_000),
+            (TestReason::Routine, 100_000, 9_000),
+            (TestReason::Routine, 0, 512),
+        ] {
+            let rate = test_rate(reason, client_rate);
+            assert!(rate.abs_diff(expected) <= expected / 100, "{reason:?} beside {client_rate}: {rate}");
+        }
+    }
+
+    #[test]
+    fn noise_and_routine_leave_budget_for_a_new_fault() {
+        let mut budget = Budget::default();
+        for reason in [TestReason::Doubt, TestReason::Routine] {
+            while budget.allows_test(reason) {
+                budget.charge_test(reason, TEST_TOKENS.1);
+            }
+        }
+        assert!(budget.allows_test(TestReason::Fault));
+    }
+}
