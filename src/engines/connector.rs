@@ -45,7 +45,8 @@ impl Connector {
 
     pub(crate) fn protocol(self) -> &'static Protocol {
         match self {
-            Self::Nixl | Self::NixlPush => &nixl::PROTOCOL,
+            Self::Nixl => &nixl::PROTOCOL,
+            Self::NixlPush => &nixl::PUSH_PROTOCOL,
             Self::Mooncake => &mooncake::PROTOCOL,
             // An unknown connector is never paired, so its engine gets only aggregated requests.
             Self::SharedCache | Self::Unknown => &shared_cache::PROTOCOL,

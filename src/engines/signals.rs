@@ -3,10 +3,14 @@
 //! Engines repeat a client's metadata, tools and documents, which may have fields with the same names. So a field
 //! counts only at its place in the JSON. The scanner follows the nesting from frame to frame, and buffers nothing.
 
+mod cache_hits;
+
 use std::sync::LazyLock;
 
 use memchr::memmem::{self, Finder};
 use memchr::{memchr, memchr3};
+
+pub(crate) use cache_hits::CacheHitEditor;
 
 /// The depth of the deepest field that is read: `response.usage.input_tokens_details.cached_tokens`.
 const MAX_DEPTH: usize = 4;
@@ -67,6 +71,13 @@ pub(crate) struct PromptCounts {
     pub(crate) cache_written: u32,
 }
 
+impl PromptCounts {
+    /// The counts in a whole response, if it has any.
+    pub(crate) fn find(body: &[u8]) -> Option<Self> {
+        Scanner::default().read_counts(body).prompt
+    }
+}
+
 /// What the scanner has found in one frame.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Signals {
@@ -105,11 +116,13 @@ pub(crate) struct Scanner {
 impl Scanner {
     /// Reads the token counts in the next frame. Whole events without any count cost only one search.
     pub(crate) fn read_counts(&mut self, frame: &[u8]) -> Signals {
+        if self.has_no_counts(frame) { Signals::default() } else { self.read(frame) }
+    }
+
+    #[inline]
+    fn has_no_counts(&self, frame: &[u8]) -> bool {
         static COUNT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("_tokens\""));
-        if self.depth == 0 && frame.ends_with(b"\n\n") && COUNT.find(frame).is_none() {
-            return Signals::default();
-        }
-        self.read(frame)
+        self.depth == 0 && frame.ends_with(b"\n\n") && COUNT.find(frame).is_none()
     }
 
     pub(super) fn read(&mut self, mut frame: &[u8]) -> Signals {

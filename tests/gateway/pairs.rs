@@ -60,11 +60,14 @@ async fn push_connectors_get_nixl_legs_and_shared_cache_connectors_get_plain_leg
             gateway.ask(PLAIN, &plain(0)).await.choice(0) == expected_text(&plain(0))
         })
         .await;
+        let mut transfer_ids = Vec::new();
         for (host, tokens) in hosts.iter().zip([1, 6]) {
             let mut legs = host.engine().newest().into_iter().map(|seen| seen.json());
             let leg = legs.find(|leg| leg["max_tokens"] == tokens).unwrap();
             assert_eq!(leg.get("kv_transfer_params").is_some(), names_kv);
+            transfer_ids.push(leg["kv_transfer_params"]["transfer_id"].clone());
         }
+        assert_eq!((transfer_ids[0].is_string(), &transfer_ids[0]), (names_kv, &transfer_ids[1]));
         end(hosts.into_iter().chain([gateway])).await;
     }
 }

@@ -291,6 +291,9 @@ impl<'a> Call<'a> {
         let optional = self.optional_fields(leg);
         let in_body = optional.priority.filter(|_| self.request.is_json());
         let mut additions = Additions { priority: in_body, ignores_stops: true, ..optional };
+        if engine.pairing.connector.protocol().pushes_by_id {
+            additions.transfer_id = Some(self.attempt);
+        }
         if let Some(adapter) = engine.kind.map(EngineKind::adapter) {
             let selector = adapter.rank_selector_on(route.path(), &engine.pairing.facts);
             match (selector.unwrap_or(adapter.rank_selector), self.rank) {

@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use crate::cores::routing::{Cause, Failure, Leg, Outline};
 use crate::engines::aborts::{ABORTED, has_abort_reason};
-use crate::engines::signals::{PromptCounts, Scanner};
+use crate::engines::signals::PromptCounts;
 pub(super) use held::HeldKv;
 
 /// An engine frees a KV cache that was not fetched after this long.
@@ -67,8 +67,13 @@ impl KvOffer {
             .kv_transfer_params
             .map(|value| outline.original(value).to_owned())
             .ok_or_else(|| first_token_failure(text.as_bytes()).unwrap_or_else(Failure::no_kv))?;
-        let counts = Scanner::default().read_counts(outline.as_bytes()).prompt;
+        let counts = PromptCounts::find(outline.as_bytes());
         Ok(Self { parameters, tokens: tokens.map(share), counts })
+    }
+
+    /// Whether the offer tells the decode engine how much of the prompt was cached, for the client's usage.
+    pub(super) fn has_cache_hits(&self) -> bool {
+        memchr::memmem::rfind(self.parameters.as_bytes(), br#""remote_prefill_cached_tokens""#).is_some()
     }
 
     /// The decode leg that uses the offer.

@@ -31,6 +31,7 @@ use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
     Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
 };
+use crate::engines::signals::PromptCounts;
 use crate::io::config::GatewayOptions;
 
 /// A request in flight. Dropping it at any point releases all that it holds.
@@ -64,6 +65,8 @@ pub(super) struct Proxy {
     has_prompt_count: bool,
     /// The usage that the current leg reports has the prompt's cache hits.
     has_cache_usage: bool,
+    /// The usage of the current prefill leg, if the decode engine will misreport its cache hits.
+    pub(super) prefill_counts: Option<PromptCounts>,
     /// A pooled connection to an engine was found closed, so later attempts open a new one.
     needs_new_connection: bool,
     /// The tokens that the client has got, from all engines that served its stream.
@@ -164,6 +167,7 @@ impl Proxy {
             is_indexed: !demand.blocks.is_empty(),
             has_prompt_count: false,
             has_cache_usage: false,
+            prefill_counts: None,
             needs_new_connection: false,
             output_tokens: 0,
             is_broken: false,

@@ -64,7 +64,10 @@ pub(super) async fn serve(
     let signs = kind.and_then(|kind| kind.adapter().abort_signs).filter(|_| !passes_aborts && !route.is_auxiliary());
     let guard = is_readable && (signs.is_some() || extras.field().is_some());
     let guard = guard.then(|| EndGuard::new(route, signs, extras));
-    if filter.is_some() || guard.is_some() || matches!(plan, Some(Ok(_))) {
+    if parts.headers.contains_key(CONTENT_ENCODING) || !parts.status.is_success() {
+        proxy.prefill_counts = None;
+    }
+    if filter.is_some() || guard.is_some() || proxy.prefill_counts.is_some() || matches!(plan, Some(Ok(_))) {
         parts.headers.remove(CONTENT_LENGTH);
     }
     let upstream = Upstream::new(first, rest, proxy);

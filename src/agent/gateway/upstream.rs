@@ -12,8 +12,8 @@ use super::accounting::Ending;
 use super::output_tokens;
 use super::proxy::Proxy;
 use crate::agent::http::ResponseBody;
-use crate::cores::routing::{Input, Signs, Usage};
-use crate::engines::signals::Scanner;
+use crate::cores::routing::{Input, Route, Signs, Usage};
+use crate::engines::signals::{CacheHitEditor, Scanner};
 
 /// After this long without a byte, the engine's status is checked. Equals the minimum value of `engine.stuck_after`.
 const STALL: Duration = Duration::from_secs(1);
@@ -53,13 +53,16 @@ pub(super) struct Upstream {
     stall_check: Option<Pin<Box<Sleep>>>,
     signs: Signs,
     scanner: Scanner,
+    editor: Option<Box<CacheHitEditor>>,
     /// Set if no transcript counts the output tokens.
     pub(super) counts_output: bool,
 }
 
 impl Upstream {
     pub(super) fn new(first: Option<Frame<Bytes>>, rest: ResponseBody, proxy: Box<Proxy>) -> Self {
+        let editor = |counts| Box::new(CacheHitEditor::new(counts, proxy.route == Route::Messages));
         Self {
+            editor: proxy.prefill_counts.map(editor),
             first,
             rest,
             proxy,
@@ -73,8 +76,7 @@ impl Upstream {
 
     pub(super) fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Read> {
         if let Some(first) = self.first.take() {
-            self.inspect(&first);
-            return Poll::Ready(Read::Frame(first));
+            return Poll::Ready(self.accept(first));
         }
         if let Some(why) = self.proxy.wrong_output() {
             return Poll::Ready(Read::Broken(Breakage::new(Ending::WrongOutput, why)));
@@ -83,14 +85,22 @@ impl Upstream {
         Poll::Ready(match frame {
             Some(Ok(frame)) => {
                 self.last_frame_at = Instant::now();
-                self.inspect(&frame);
-                Read::Frame(frame)
+                self.accept(frame)
             }
             Some(Err(error)) => {
                 Read::Broken(Breakage::new(Ending::EngineDisconnected, format!("the connection broke: {error}")))
             }
             None => Read::End,
         })
+    }
+
+    #[inline]
+    fn accept(&mut self, mut frame: Frame<Bytes>) -> Read {
+        if let Some(editor) = &mut self.editor {
+            frame = frame.map_data(|data| editor.edit(data));
+        }
+        self.inspect(&frame);
+        Read::Frame(frame)
     }
 
     fn inspect(&mut self, frame: &Frame<Bytes>) {
@@ -135,6 +145,9 @@ impl Upstream {
     }
 
     pub(super) fn size_hint(&self) -> SizeHint {
+        if self.editor.is_some() {
+            return SizeHint::default();
+        }
         let mut hint = self.rest.size_hint();
         let first = self.first.as_ref().and_then(Frame::data_ref).map_or(0, |data| data.len() as u64);
         match hint.exact() {

@@ -50,6 +50,7 @@ mod restrictions;
 mod reuse;
 mod scaling;
 mod target;
+mod unsplit_runs;
 mod view;
 mod young_tokens;
 
@@ -116,6 +117,8 @@ pub struct Fleet {
     protection: Protection,
     /// By [`Engine::sibling_group`].
     siblings: BTreeMap<EngineId, lockstep::Siblings>,
+    /// By base model.
+    unsplit_runs: BTreeMap<String, unsplit_runs::UnsplitRun>,
     last_id: u32,
     decode_hosts: BTreeSet<NodeName>,
     /// The part of `decode_hosts` that has reported no engine yet.

@@ -354,6 +354,7 @@ impl RequestState {
         }
         if self.outcome == Outcome::Pending {
             self.outcome = Outcome::Responding;
+            self.record_mode(fleet);
             fleet.confirm(&std::mem::take(&mut self.suspects));
             if let Some(target) = self.responder() {
                 fleet.record_model(&self.demand, target);

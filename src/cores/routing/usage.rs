@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Route;
 use super::demand::key_of;
-use crate::engines::signals::{PromptCounts, Scanner, response_id};
+use crate::engines::signals::{PromptCounts, response_id};
 
 /// An engine's own count of a prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,11 +16,6 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// The usage in a whole response, if it has one.
-    pub(crate) fn find(route: Route, body: &[u8]) -> Option<Self> {
-        Some(Self::of(route, Scanner::default().read_counts(body).prompt?))
-    }
-
     pub(crate) fn of(route: Route, counts: PromptCounts) -> Self {
         let tokens = u64::from(counts.tokens);
         match route {
@@ -48,8 +43,11 @@ mod tests {
 
     #[test]
     fn each_route_has_its_own_fields() {
-        let find =
-            |route, text: &str| Usage::find(route, text.as_bytes()).map(|it| (it.prompt_tokens, it.cached_tokens));
+        let find = |route, text: &str| {
+            PromptCounts::find(text.as_bytes())
+                .map(|it| Usage::of(route, it))
+                .map(|it| (it.prompt_tokens, it.cached_tokens))
+        };
         let chat = r#"{"usage":{"prompt_tokens":90,"prompt_tokens_details":{"cached_tokens": 64}}}"#;
         assert_eq!(find(Route::Chat, chat), Some((90, Some(64))));
         assert_eq!(

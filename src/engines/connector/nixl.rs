@@ -9,7 +9,12 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     holds_cancelled_slots: false,
     prefill_must_finish: false,
     prefill_awaits_transfer: false,
+    pushes_by_id: false,
+    counts_fetched_as_cached: true,
     add_prompt_logprobs: None,
     counts_running_prefills: true,
     rank_directory: None,
 };
+
+/// vLLM 0.32 matches the legs by their request id, and 0.36 by a `transfer_id` that the prefill response does not repeat.
+pub(super) const PUSH_PROTOCOL: Protocol = Protocol { pushes_by_id: true, ..PROTOCOL };

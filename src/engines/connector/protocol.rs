@@ -16,6 +16,11 @@ pub(crate) struct Protocol {
     pub(crate) prefill_must_finish: bool,
     /// Whether a prefill leg ends only when its KV cache has been transferred.
     pub(crate) prefill_awaits_transfer: bool,
+    /// Whether the prefill engine writes the KV cache to the decode leg that has the same id. The decode engine then
+    /// has no metrics of its transfers, and only a transfer frees a KV cache.
+    pub(crate) pushes_by_id: bool,
+    /// Whether a decode response may count the transferred tokens as cache hits.
+    pub(crate) counts_fetched_as_cached: bool,
     /// Copies the prompt logprobs from the prefill response into the decode response, if the connector allows that.
     /// Returns `None` if the prefill response lacks them.
     pub(crate) add_prompt_logprobs: Option<fn(prefill: &Value, decode: &mut Value) -> Option<()>>,

@@ -20,6 +20,8 @@ pub(super) const PROTOCOL: Protocol = Protocol {
     holds_cancelled_slots: true,
     prefill_must_finish: false,
     prefill_awaits_transfer: true,
+    pushes_by_id: false,
+    counts_fetched_as_cached: false,
     add_prompt_logprobs: Some(add_prompt_logprobs),
     counts_running_prefills: false,
     rank_directory: None,

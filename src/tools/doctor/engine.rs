@@ -173,10 +173,12 @@ impl Checker {
             let prompt = br#"{"prompt":"Seam looks whether this engine hands over its KV.","temperature":0}"#;
             let prompt =
                 Request::parse(Route::Completions, prompt.as_slice().into()).map_err(|error| error.to_string())?;
+            // An engine that pushes its KV caches offers none without an id. Others ignore it.
+            let id = format!("seam-doctor-{:016x}", getrandom::u64().unwrap_or_default());
+            let additions = Additions { transfer_id: Some(&id), ..Additions::default() };
             let request = http::request(Method::POST, &format!("{url}/v1/completions"), self.credentials.key.as_ref());
-            let request = request
-                .header(CONTENT_TYPE, "application/json")
-                .body(Full::new(prompt.body(Leg::Prefill, Additions::default())));
+            let request =
+                request.header(CONTENT_TYPE, "application/json").body(Full::new(prompt.body(Leg::Prefill, additions)));
             match http::fetch(self.to_engine(), request, MAX_RESPONSE_BYTES, FIRST_TOKEN_TIMEOUT).await {
                 Ok((status, body)) if status.is_success() => Ok(KvOffer::parse(&body)),
                 Ok((status, _)) => Err(format!("POST {url}/v1/completions: {status}")),

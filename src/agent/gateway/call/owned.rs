@@ -39,6 +39,7 @@ impl OwnedCall {
 
     /// A call that only frees this one's KV cache, and that the router does not know of.
     pub(in crate::agent::gateway) fn for_cleanup(&self, target: Target) -> Self {
-        Self { target, attempt: format!("{}.0", self.attempt), number: None, stall: None, ..self.clone() }
+        let suffix = if target.engine.pairing.connector.protocol().pushes_by_id { "" } else { ".0" };
+        Self { target, attempt: [&self.attempt, suffix].concat(), number: None, stall: None, ..self.clone() }
     }
 }

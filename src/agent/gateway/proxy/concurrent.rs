@@ -6,6 +6,7 @@ use super::super::call::Outcome;
 use super::super::concurrent_legs::{Pair, Stopped, build_legs};
 use super::{Attempt, Next, Proxy};
 use crate::cores::routing::{Failure, Input, Phase, StepResult, Target, Usage};
+use crate::engines::signals::PromptCounts;
 
 impl Proxy {
     pub(super) async fn concurrent(
@@ -20,7 +21,12 @@ impl Proxy {
         self.activate_lease(is_placed);
         let pair = Pair { prefill: self.owned_call(attempt, prefill), decode: self.owned_call(attempt, decode), legs };
         let on_prefilled = |response: &Bytes| {
-            Usage::find(self.route, response).into_iter().for_each(|usage| self.record_cache_hits(usage));
+            if let Some(counts) = PromptCounts::find(response) {
+                self.record_cache_hits(Usage::of(self.route, counts));
+                if prefill.engine.pairing.connector.protocol().counts_fetched_as_cached {
+                    self.prefill_counts = Some(counts);
+                }
+            }
             self.gateway.cores.router.step(Input::PrefillDone(self.id));
             self.set_phase(Some(Phase::Answering));
             self.set_stage(Some(self.transfer_stage()));

@@ -11,6 +11,7 @@ use super::super::leases::Placed;
 use super::lingering::Lingering;
 use super::{Attempt, Next, Proxy, await_placement};
 use crate::cores::routing::{Cause, Leg, Phase, PlacementQuery, StepResult, Target, Usage};
+use crate::engines::signals::PromptCounts;
 
 impl Proxy {
     /// Sends the prefill leg. Meanwhile it asks for a decode host if there is a `query`, and renews the lease.
@@ -44,10 +45,15 @@ impl Proxy {
             }
         };
         match outcome {
-            Ok(Outcome::Served((usage, kv))) => {
+            Ok(Outcome::Served((counts, kv))) => {
+                if prefill.engine.pairing.connector.protocol().counts_fetched_as_cached
+                    && !kv.as_ref().is_some_and(|kv| kv.offer.has_cache_hits())
+                {
+                    self.prefill_counts = counts;
+                }
                 self.kv = kv;
-                if let Some(usage) = usage {
-                    self.record_usage(usage);
+                if let Some(counts) = counts {
+                    self.record_usage(Usage::of(self.route, counts));
                 }
                 if asks && held.is_none() {
                     held = Some(Box::pin(await_placement(placing)).await);
@@ -95,16 +101,12 @@ impl Proxy {
 async fn compute(
     owned: Arc<OwnedCall>,
     returns_offer: bool,
-) -> Result<Outcome<(Option<Usage>, Option<HeldKv>)>, CallError> {
+) -> Result<Outcome<(Option<PromptCounts>, Option<HeldKv>)>, CallError> {
     let response = match owned.call().prefill(if returns_offer { Leg::Prefill } else { Leg::PrefillToCache }).await? {
         Outcome::Served(response) => response,
         Outcome::ClientError(response) => return Ok(Outcome::ClientError(response)),
     };
     let offer = returns_offer.then(|| KvOffer::parse(&response)).transpose()?;
-    let route = owned.request.demand.route;
-    let usage = match &offer {
-        Some(offer) => offer.counts.map(|counts| Usage::of(route, counts)),
-        None => Usage::find(route, &response),
-    };
-    Ok(Outcome::Served((usage, offer.map(|offer| HeldKv::new(offer, owned)))))
+    let counts = offer.as_ref().map_or_else(|| PromptCounts::find(&response), |offer| offer.counts);
+    Ok(Outcome::Served((counts, offer.map(|offer| HeldKv::new(offer, owned)))))
 }

@@ -31,6 +31,7 @@ impl Proxy {
         if let Some(target) = computes_prompt {
             let tokens = attempt.request.demand.tokens;
             self.has_prompt_count = false;
+            self.prefill_counts = None;
             self.accounting.set_cached(tokens, tokens.saturating_sub(target.uncached_tokens));
         }
     }

@@ -33,6 +33,9 @@ impl Fleet {
 
     /// Whether this engine has its prefill engine free a KV cache by rejecting the request's leg, which takes no transfer.
     pub(crate) fn frees_by_rejection(&self, demand: &Demand, decode: EngineId) -> bool {
-        self.engines.by_id(decode).is_some_and(|engine| engine.status.frees_rejected_kv(demand.route.path()))
+        self.engines.by_id(decode).is_some_and(|engine| {
+            !engine.status.pairing.connector.protocol().pushes_by_id
+                && engine.status.frees_rejected_kv(demand.route.path())
+        })
     }
 }

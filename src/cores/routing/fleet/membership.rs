@@ -281,6 +281,7 @@ impl Fleet {
         self.refresh_paths();
         self.refresh_paces(now);
         self.expire_token_ratios();
+        self.expire_unsplit_runs();
         self.refresh_protection(now);
         self.engines.endpoints_mut().for_each(|endpoint| endpoint.queue.expire(now));
         self.catalog.expire(now);

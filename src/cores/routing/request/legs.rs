@@ -1,5 +1,6 @@
 //! Builds the bodies that engines receive: the client's body without reserved fields, plus the fields of each leg.
 
+use std::borrow::Cow;
 use std::io::Write as _;
 
 use bytes::Bytes;
@@ -62,6 +63,8 @@ pub struct Additions<'a> {
     pub rank: Option<(&'static str, u32)>,
     /// The field with the id that the engine logs, and its value.
     pub request_id: Option<(&'static str, &'a str)>,
+    /// Added to the transfer parameters of both sequential legs.
+    pub transfer_id: Option<&'a str>,
     /// Disables stop conditions, so that a one-token leg always ends by its token limit.
     pub ignores_stops: bool,
     /// Asks for the token ids of the prompt and of each event.
@@ -94,13 +97,15 @@ impl Request {
         };
         match leg {
             Leg::Prefill => {
-                push_parameters(&mut body, r#"{"do_remote_decode":true}"#, own_ids);
+                let parameters = with_transfer_id(r#"{"do_remote_decode":true}"#, additions.transfer_id);
+                push_parameters(&mut body, &parameters, own_ids);
                 if self.forwards_token_ids() {
                     body.push(&[r#""return_token_ids":true,"#]);
                 }
             }
             Leg::Decode { parameters, tokens } | Leg::Discard { parameters, tokens } => {
-                push_parameters(&mut body, parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
+                let parameters = with_transfer_id(parameters, additions.transfer_id);
+                push_parameters(&mut body, &parameters, tokens.filter(|_| self.is_only_tokens).or(own_ids));
             }
             Leg::Concurrent(LegFields::Unlimited(fields) | LegFields::OneToken(fields)) => {
                 match fields.strip_prefix(PARAMETERS) {
@@ -123,7 +128,7 @@ impl Request {
     fn is_unchanged_by(&self, additions: Additions<'_>) -> bool {
         !self.is_modified
             && self.chat_token_ids.is_none()
-            && Additions { ignores_stops: false, ..additions } == Additions::default()
+            && Additions { ignores_stops: false, transfer_id: None, ..additions } == Additions::default()
             && !self.fields.iter().any(|field| is_reserved_field(&field.name))
     }
 
@@ -192,6 +197,16 @@ pub(super) fn members_without(object: &[u8], drop: impl Fn(&str) -> bool) -> Opt
     let kept = fields.iter().filter(|(name, _)| !drop(name));
     let kept = kept.filter_map(|(name, value)| Some(format!("{}:{}", serde_json::to_string(name).ok()?, value.get())));
     Some(kept.collect::<Vec<_>>().join(","))
+}
+
+fn with_transfer_id<'a>(parameters: &'a str, id: Option<&str>) -> Cow<'a, str> {
+    let Some(id) = id else { return parameters.into() };
+    match members_without(parameters.as_bytes(), |name| name == "transfer_id") {
+        Some(members) if !members.is_empty() => {
+            format!(r#"{{{members},"transfer_id":{}}}"#, serde_json::Value::from(id)).into()
+        }
+        Some(_) | None => parameters.into(),
+    }
 }
 
 /// Appends the transfer parameters, with the prompt's token ids as their first member.

@@ -255,8 +255,9 @@ impl RequestState {
         decode: &Target,
         failure: &Failure,
     ) -> Option<Step> {
-        let is_concurrent = prefill.engine.pairing.connector.is_concurrent();
-        if failure.cause != Cause::Connect || is_concurrent || self.failures >= self.rules.retries {
+        let connector = prefill.engine.pairing.connector;
+        let is_bound_to_attempt = connector.is_concurrent() || connector.protocol().pushes_by_id;
+        if failure.cause != Cause::Connect || is_bound_to_attempt || self.failures >= self.rules.retries {
             return None;
         }
         self.failed_decode.add_engine(decode.endpoint.engine);

@@ -173,6 +173,20 @@ impl RequestState {
         }
     }
 
+    /// Reports whether a response that has begun was split, unless its prompt was not worth splitting.
+    pub(super) fn record_mode(&self, fleet: &mut Dispatcher<'_>) {
+        match (&self.stage, self.mode()) {
+            (Stage::Decoding { decode, .. }, _) => fleet.record_split(decode),
+            (Stage::Aggregated { target }, (_, Some(reason)))
+                if reason != NotSplit::Short && self.demand.tokens >= self.rules.local_below_tokens =>
+            {
+                let failure = self.attempts.iter().rfind(|it| it.prefill.is_some()).and_then(|it| it.failed.as_deref());
+                fleet.record_unsplit(target, self.attempts.last().map_or("", |it| &it.prefill_why), failure);
+            }
+            _ => {}
+        }
+    }
+
     /// Records that the prefill leg of a concurrent attempt has succeeded.
     pub(crate) fn finish_concurrent_prefill(&mut self, fleet: &mut Dispatcher<'_>) {
         if let Stage::Concurrent { prefill, decode } = &self.stage {

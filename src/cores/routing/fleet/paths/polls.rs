@@ -41,7 +41,9 @@ impl Fleet {
         let (now, polled_at) = (self.now, engine.polled_at);
         let ranks = Vec::from_iter(engine.ranks().map(|(id, _)| id));
         let mut failures = 0;
-        if let Some(totals) = engine.status.transfer_failures {
+        if let Some(totals) = engine.status.transfer_failures
+            && !engine.status.pairing.connector.protocol().pushes_by_id
+        {
             let counters =
                 self.paths.counters.entry(id).or_insert(Counters { totals, failed_at: None, expired_at: None });
             let before = std::mem::replace(&mut counters.totals, totals);

@@ -54,6 +54,7 @@ impl Fleet {
         if is_watching {
             all.extend(self.untimed_pairs());
         }
+        all.extend(self.unsplit_models());
         all.extend(self.unused_connectors());
         all.extend(self.model_doubts());
         all.extend(self.engines.mismatches().into_iter().map(|text| Diagnosis::new(Topic::Other, text)));

@@ -1,0 +1,82 @@
+//! Puts the prefill engine's cache hits into the usage of a decode response. vLLM may count all tokens that it has
+//! fetched as cached, and operators bill by that figure.
+
+use bytes::Bytes;
+use memchr::memchr;
+
+use super::{Count, PromptCounts, Scanner, State};
+
+/// Edits a response frame by frame, and holds nothing back.
+#[derive(Debug)]
+pub(crate) struct CacheHitEditor {
+    scanner: Scanner,
+    prefill: PromptCounts,
+    /// The prompt's count leaves out the cache hits, as in Anthropic's API, so it changes too.
+    excludes_hits: bool,
+}
+
+impl CacheHitEditor {
+    pub(crate) fn new(prefill: PromptCounts, excludes_hits: bool) -> Self {
+        Self { scanner: Scanner::default(), prefill, excludes_hits }
+    }
+
+    pub(crate) fn edit(&mut self, frame: Bytes) -> Bytes {
+        if self.scanner.has_no_counts(&frame) {
+            return frame;
+        }
+        let (mut edited, mut rest) = (Vec::with_capacity(frame.len()), &frame[..]);
+        while let Some(byte) = rest.first() {
+            let (length, replacement) = match self.scanner.state {
+                State::InCount(count, _) if byte.is_ascii_digit() => (1, self.true_value(count)),
+                State::InCount(..) => (1, None),
+                // A count begins only after a colon.
+                _ => (memchr(b':', rest).map_or(rest.len(), |at| at + 1), None),
+            };
+            let (part, later) = rest.split_at(length);
+            match (replacement, self.scanner.state) {
+                (None, _) => edited.extend_from_slice(part),
+                (Some(value), State::InCount(_, None)) => edited.extend_from_slice(value.to_string().as_bytes()),
+                (Some(_), _) => {}
+            }
+            self.scanner.read(part);
+            rest = later;
+        }
+        edited.into()
+    }
+
+    /// Engines leave out a count of cache hits that is 0.
+    fn true_value(&self, count: Count) -> Option<u32> {
+        match count {
+            Count::Cached => Some(self.prefill.cached.unwrap_or(0)),
+            Count::CacheRead => Some(self.prefill.cache_read.unwrap_or(0)),
+            Count::CacheWritten => Some(self.prefill.cache_written),
+            Count::Prompt if self.excludes_hits => Some(self.prefill.tokens),
+            Count::Prompt | Count::Output => None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_usage_changes_wherever_the_frames_are_cut() {
+        let prefill = PromptCounts { tokens: 1_936, cached: Some(64), cache_read: Some(64), cache_written: 0 };
+        for (excludes_hits, template) in [
+            (false, r#"{"usage":{"prompt_tokens":2000,"prompt_tokens_details":{"cached_tokens": HITS}}}"#),
+            (false, r#"{"text":"\"usage\":{\"cached_tokens\":7}","metadata":{"usage":{"cached_tokens":7}}}"#),
+            (false, "data: {\"response\":{\"usage\":{\"details\":{\"cached_tokens\":HITS},\"output_tokens\":9}}}\n\n"),
+            (false, r#"{"usage":{"prompt_tokens_details":{"cached_tokens":null}}}"#),
+            (true, r#"{"usage":{"input_tokens":NEW,"cache_read_input_tokens":HITS}}"#),
+        ] {
+            let response = template.replace("HITS", "2000").replace("NEW", "0");
+            for size in 1..=response.len() {
+                let mut editor = CacheHitEditor::new(prefill, excludes_hits);
+                let frames = response.as_bytes().chunks(size).flat_map(|it| editor.edit(Bytes::copy_from_slice(it)));
+                let edited = String::from_utf8(frames.collect()).unwrap();
+                assert_eq!(edited, template.replace("HITS", "64").replace("NEW", "1936"), "frames of {size}");
+            }
+        }
+    }
+}
