@@ -56,6 +56,9 @@ impl Comparison<'_> {
         }
         if self.incident.pools[self.pool].prefills > 0 {
             compare(Loss::AgentUnsplit, "were not split", is_unsplit);
+        }
+        // An engine that restarts without its agent is out by design, which can leave only a bad pair.
+        if !self.incident.faults.iter().any(|fault| fault.kind.is_of_agent()) {
             compare(Loss::AgentRecomputes, "had their prompts computed twice", is_recomputed);
         }
         let [ours, theirs] = [self.ours, self.theirs].map(|play| play.observer.without_power[self.pool]);
