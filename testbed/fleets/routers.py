@@ -18,26 +18,39 @@ class LeastLoad:
         self.fleet, self.dice = fleet, random.Random(seed)
         self.queued_tokens, self.responses = Counter[Rank](), Counter[Rank]()
         self.findings: list[tuple[float, list[str]]] = []
+        self.known: set[tuple[str, Rank]] | None = None
+        """After a restart, the conversations that it has sent to each rank since."""
 
     def play(self, requests: list[Request]) -> None:
         due, end = deque(requests), requests[-1].at + DRAIN_S
         while due or (self.fleet.now < end and (self.queued_tokens.total() or self.responses.total())):
             self.fleet.tick()
             self.review()
+            if self.known is None and self.fleet.now >= (self.fleet.scenario.restart_at or math.inf):
+                self.restart()
             while due and due[0].at <= self.fleet.now:
                 self._serve(due.popleft())
+
+    def restart(self) -> None:
+        """Forgets where prompts are cached, as a new process would."""
+        self.known = set()
 
     def _serve(self, request: Request) -> None:
         prompt = "".join(request.turns)
         blocks = blocks_of(prompt)
 
+        def cached(rank: Rank) -> int:
+            return rank.cached_tokens(blocks) if self.known is None or (request.turns[0], rank) in self.known else 0
+
         def uncached(ranks: list[Rank]) -> dict[Rank, int]:
-            return {rank: max(1, len(prompt) // LETTERS_PER_TOKEN - rank.cached_tokens(blocks)) for rank in ranks}
+            return {rank: max(1, len(prompt) // LETTERS_PER_TOKEN - cached(rank)) for rank in ranks}
 
         def on_prefilled(source: Leg) -> None:
             self.queued_tokens[prefill] -= to_compute[prefill]
             decode = self.choose(request, prefill, to_fetch := uncached(self.fleet.decodes))
             self.responses[decode] += 1
+            if self.known is not None:
+                self.known.add((request.turns[0], decode))
             self.fleet.submit(leg := Leg(decode, prompt, self.fleet.scenario.output_tokens, on_output, source=source))
             self.begin_handover(leg, prefill, to_fetch[decode])
 
@@ -50,6 +63,8 @@ class LeastLoad:
 
         prefill = self.choose(request, None, to_compute := uncached(self.fleet.prefills))
         self.queued_tokens[prefill] += to_compute[prefill]
+        if self.known is not None:
+            self.known.add((request.turns[0], prefill))
         self.fleet.submit(Leg(prefill, prompt, 1, on_prefilled, keeps_kv=True))
 
     def choose(self, request: Request, prefill: Rank | None, uncached: dict[Rank, int]) -> Rank:
@@ -80,6 +95,11 @@ class RoundRobin(LeastLoad):
     def __init__(self, fleet: Fleet, seed: int) -> None:
         super().__init__(fleet, seed)
         self.homes = [defaultdict[str, Rank](self._rounds(ranks).__next__) for ranks in (fleet.prefills, fleet.decodes)]
+
+    def restart(self) -> None:
+        super().restart()
+        for homes in self.homes:
+            homes.clear()
 
     def _rounds(self, ranks: list[Rank]) -> Iterator[Rank]:
         while True:
