@@ -76,7 +76,7 @@ use axum::extract::Request;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use rustix::process::{Resource, getrlimit};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 
 use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
@@ -160,7 +160,8 @@ fn start_shared(
     let shared = Arc::new(Gateway {
         leases: Arc::new(leases::Leases::start(cores.clone(), node.clone(), generation)),
         overdue: Arc::default(),
-        abandoned: kv_leg::AbandonedLegs::default(),
+        abandoned_permits: Arc::new(Semaphore::new(kv_leg::MAX_ABANDONED)),
+        abandoned_legs: AtomicU64::new(0),
         cores,
         engines,
         log,

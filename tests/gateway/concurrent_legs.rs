@@ -5,7 +5,7 @@ use std::sync::Arc;
 use seam::api::Status;
 use serde_json::{Value, json};
 
-use crate::engines::{Connector, Engine, Kind, Options, Role, expected_text, expected_texts, options};
+use crate::engines::{Connector, Engine, Kind, Leg, Options, Role, expected_text, expected_texts, options};
 use crate::mesh::{Host, Mesh, PLAIN, end, plain, with};
 use crate::support::common::until;
 
@@ -133,7 +133,7 @@ async fn a_leg_that_fails_closes_the_other_and_a_new_pair_has_a_new_room() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disconnect_closes_both_legs_and_their_capacity_stays_reserved() {
+async fn after_a_disconnect_both_legs_keep_their_capacity_until_the_kv_cache_has_arrived() {
     let (mut fleet, gateway) = Fleet::new().await;
     let (prefill, decode) = (fleet.sglang(Role::Prefill).await, fleet.sglang(Role::Decode).await);
     gateway.knows(2).await;
@@ -143,10 +143,11 @@ async fn a_disconnect_closes_both_legs_and_their_capacity_stays_reserved() {
         done = futures_util::future::join_all((0..SLOTS).map(|_| gateway.ask(PLAIN, &body))) => panic!("{done:?}"),
         () = until("the decode engine is at capacity", async || decode.in_flight() == SLOTS) => {}
     }
-    until("both legs are closed", async || prefill.in_flight() + decode.in_flight() == 0).await;
-    prefill.clear_faults();
     assert_eq!(gateway.ask_with(&[("x-seam-deadline-ms", "2000")], &body).await.status, 504);
     assert_eq!(decode.requests(PLAIN), SLOTS as u64);
+    prefill.clear_faults();
+    gateway.shows(&format!(r#"seam_gateway_abandoned_legs_total{{result="finished"}} {SLOTS}"#)).await;
+    assert_eq!(gateway.ask(PLAIN, &body).await.choice(0), expected_text(&body));
     fleet.ends(gateway).await;
 }
 
@@ -183,5 +184,22 @@ async fn mooncake_legs_share_a_transfer_id_and_name_the_prefill_rank() {
         "the decode leg names the right prefill rank"
     );
     assert!(bodies(&prefill).iter().all(|leg| leg["max_tokens"] == 1 && leg["stream"] == false));
+    fleet.ends(gateway).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_gets_the_cache_hits_of_the_prefill_engine() {
+    let (mut fleet, gateway) = Fleet::new().await;
+    let mooncake = |role| Options { role, connector: Connector::Mooncake, prefix_cache: true, ..options() };
+    let _prefill = fleet.add(mooncake(Role::Prefill), "prefill", "connector = 'mooncake'\nbootstrap = 'URL'").await;
+    let decode = fleet.add(mooncake(Role::Decode), "decode", "connector = 'mooncake'").await;
+    gateway.knows(2).await;
+    for (word, more) in
+        [("one ", json!({})), ("two ", json!({"stream": true, "stream_options": {"include_usage": true}}))]
+    {
+        let reply = gateway.ask(PLAIN, &with(json!({"prompt": word.repeat(500)}), &more)).await;
+        assert!(reply.text().contains(r#""cached_tokens":0}"#), "{}", reply.text());
+    }
+    assert_eq!(decode.legs(Leg::Decode), 2);
     fleet.ends(gateway).await;
 }

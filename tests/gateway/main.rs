@@ -8,6 +8,7 @@
     reason = "a test fails by panicking"
 )]
 
+mod abandoned_legs;
 mod aborts;
 mod affinity;
 mod classes;

@@ -1,5 +1,5 @@
-//! Sends the prefill and decode legs concurrently. Neither can finish without the other, so when one fails the other is
-//! cancelled, unless that would leak KV blocks.
+//! Sends the prefill and decode legs concurrently. Neither can finish without the other, so when an engine fails one,
+//! the other is closed, unless that would leak KV blocks.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -177,7 +177,8 @@ impl Drop for PrefillLeg {
     fn drop(&mut self) {
         let (pair, running, cleanup) = (self.pair.clone(), self.running.take(), self.cleanup);
         if cleanup == Cleanup::FinishAndDiscard || cleanup == Cleanup::Finish && running.is_some() {
-            self.pair.prefill.gateway.cores.runtime.spawn(async move {
+            let gateway = &self.pair.prefill.gateway;
+            gateway.cores.runtime.spawn(gateway.handle.kv_legs.track_future(async move {
                 let watcher = pair.prefill.for_cleanup(pair.prefill.target.clone());
                 let has_kv = match running {
                     Some(running) => matches!(watcher.call().unless_lost(running.map(Ok)).await, Ok(Ok(_))),
@@ -186,7 +187,7 @@ impl Drop for PrefillLeg {
                 if has_kv && cleanup == Cleanup::FinishAndDiscard {
                     pair.discard().await;
                 }
-            });
+            }));
         }
     }
 }

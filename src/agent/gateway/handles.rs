@@ -35,7 +35,7 @@ impl ClientAccess {
 pub(crate) struct GatewayHandle {
     access: RwLock<ClientAccess>,
     stopping: CancellationToken,
-    /// The decode legs whose KV caches may be in flight.
+    /// The decode legs whose KV caches may be in flight, and the tasks that may still send one.
     pub(super) kv_legs: TaskTracker,
     /// The requests in each [`Phase`].
     phases: [AtomicUsize; Phase::ALL.len()],

@@ -3,38 +3,25 @@
 //! No engine cancels a transfer when its request is aborted. vLLM with LMCache crashes when that transfer ends, and
 //! SGLang may give its pages to another request while they are still being written.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, FutureExt};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::timeout;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::body;
-use super::call::OwnedCall;
+use super::call::{CallError, Outcome, OwnedCall, Started};
 use super::state::Gateway;
-use crate::cores::routing::{Input, LegEnd};
+use crate::cores::routing::{Input, Leg, LegEnd};
 
 /// The limits on abandoned legs. A transfer that takes longer has most likely stopped for good.
 const MAX_OPEN: Duration = Duration::from_secs(120);
-const MAX_ABANDONED: usize = 4_096;
+pub(super) const MAX_ABANDONED: usize = 4_096;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-
-/// The abandoned legs of one gateway.
-pub(super) struct AbandonedLegs {
-    permits: Arc<Semaphore>,
-    next_id: AtomicU64,
-}
-
-impl Default for AbandonedLegs {
-    fn default() -> Self {
-        Self { permits: Arc::new(Semaphore::new(MAX_ABANDONED)), next_id: AtomicU64::new(0) }
-    }
-}
 
 /// The outcome of a decode leg.
 pub(super) trait Arrival: Send + 'static {
@@ -46,6 +33,19 @@ impl Arrival for bool {
     fn has_arrived(&self) -> bool {
         *self
     }
+}
+
+impl Arrival for Result<Outcome<Started>, CallError> {
+    fn has_arrived(&self) -> bool {
+        matches!(self, Ok(Outcome::Served(started)) if started.parts.status.is_success())
+    }
+}
+
+/// Sends a decode leg that loads its KV cache from a cache which both engines share.
+pub(super) async fn load_from_cache(decode: Arc<OwnedCall>) -> Result<Outcome<Started>, CallError> {
+    let call = decode.clone();
+    let leg = KvLeg::new(decode.clone(), async move { call.unwatched().start(Leg::Aggregated).await });
+    decode.call().unless_lost(leg).await
 }
 
 /// A decode leg until its first token or its error. If it is dropped before that, it goes on in a task of its own.
@@ -79,9 +79,11 @@ impl<T: Arrival> Drop for KvLeg<T> {
         let Some(running) = self.running.take() else { return };
         let OwnedCall { gateway, caller, request, .. } = &*self.call;
         let mut leg = Abandoned::report(self.call.clone(), self.in_flight.clone());
-        let permit = gateway.abandoned.permits.clone().try_acquire_owned().ok();
-        let Some(capacity) = permit.zip(body::reserve(gateway, caller.client, request.len()).ok()) else { return };
-        leg.result = "timeout";
+        let permit = gateway.abandoned_permits.clone().try_acquire_owned().ok();
+        let Some(capacity) = permit.zip(body::reserve(gateway, caller.client, request.len()).ok()) else {
+            leg.end = Some(LegEnd::Cut);
+            return;
+        };
         gateway.cores.runtime.spawn(async move {
             leg.finish(running).await;
             drop(capacity);
@@ -94,9 +96,8 @@ struct Abandoned {
     call: Arc<OwnedCall>,
     /// Its id in the router, which knows only the legs of clients' requests.
     id: Option<u64>,
-    end: LegEnd,
-    /// The label of its counter.
-    result: &'static str,
+    /// `None` until it has ended within its time.
+    end: Option<LegEnd>,
     _in_flight: TaskTrackerToken,
 }
 
@@ -104,53 +105,51 @@ impl Abandoned {
     fn report(call: Arc<OwnedCall>, in_flight: TaskTrackerToken) -> Self {
         let mut id = None;
         if let Some(request) = call.number {
-            let leg = call.gateway.abandoned.next_id.fetch_add(1, Ordering::Relaxed);
+            let leg = call.gateway.abandoned_legs.fetch_add(1, Ordering::Relaxed);
             call.gateway.cores.router.step(Input::LegAbandoned { request, leg });
             id = Some(leg);
         }
-        Self { call, id, end: LegEnd::Cut, result: "overflow", _in_flight: in_flight }
+        Self { call, id, end: None, _in_flight: in_flight }
     }
 
     async fn finish(mut self, running: impl Future<Output: Arrival>) {
         let Gateway { cores, .. } = &*self.call.gateway;
-        let may_close = || self.id.is_some_and(|id| cores.router.read(|fleet, _| fleet.may_close_leg(id)));
-        self.end = keep_open(running, may_close).await;
-        if self.end != LegEnd::Cut {
-            self.result = "finished";
-        }
+        let early_end = || cores.router.read(|fleet, _| fleet.early_end_of_leg(self.id?));
+        self.end = keep_open(running, early_end).await;
     }
 }
 
 impl Drop for Abandoned {
     fn drop(&mut self) {
         let OwnedCall { gateway, target, attempt, .. } = &*self.call;
-        if self.end == LegEnd::Cut {
+        let (end, result) = match self.end {
+            None => (LegEnd::Cut, "timeout"),
+            Some(LegEnd::Cut) => (LegEnd::Cut, "overflow"),
+            Some(end @ (LegEnd::Arrived | LegEnd::Over)) => (end, "finished"),
+        };
+        if end == LegEnd::Cut {
             tracing::warn!(
-                request_id = attempt, engine = %target, reason = self.result,
+                request_id = attempt, engine = %target, reason = result,
                 "closing an abandoned decode leg whose KV cache may still be in flight"
             );
         }
         if let Some(id) = self.id {
-            gateway.cores.router.step(Input::LegEnded(id, self.end));
+            gateway.cores.router.step(Input::LegEnded(id, end));
         }
-        gateway.cores.metrics.gateway_abandoned_leg(self.result);
+        gateway.cores.metrics.gateway_abandoned_leg(result);
     }
 }
 
-async fn keep_open(running: impl Future<Output: Arrival>, may_close: impl Fn() -> bool) -> LegEnd {
-    let needless = async move {
-        while !may_close() {
-            sleep(CHECK_INTERVAL).await;
+/// Returns `None` at the time limit.
+async fn keep_open(running: impl Future<Output: Arrival>, early_end: impl Fn() -> Option<LegEnd>) -> Option<LegEnd> {
+    let mut running = pin!(timeout(MAX_OPEN, running));
+    loop {
+        if let Some(end) = early_end() {
+            return Some(end);
         }
-    };
-    tokio::select! {
-        biased;
-        outcome = timeout_at(Instant::now() + MAX_OPEN, running) => match outcome {
-            Ok(outcome) if outcome.has_arrived() => LegEnd::Arrived,
-            Ok(_) => LegEnd::Over,
-            Err(_) => LegEnd::Cut,
-        },
-        () = needless => LegEnd::Over,
+        if let Ok(outcome) = timeout(CHECK_INTERVAL, &mut running).await {
+            return Some(if outcome.ok()?.has_arrived() { LegEnd::Arrived } else { LegEnd::Over });
+        }
     }
 }
 
@@ -160,14 +159,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_abandoned_leg_stays_open_until_its_outcome_or_the_time_limit() {
-        for (takes_s, succeeds, may_close, expected) in [
-            (119, true, false, LegEnd::Arrived),
-            (119, false, false, LegEnd::Over),
-            (121, true, false, LegEnd::Cut),
-            (121, true, true, LegEnd::Over),
+        for (takes_s, succeeds, early_end, expected) in [
+            (119, true, None, Some(LegEnd::Arrived)),
+            (119, false, None, Some(LegEnd::Over)),
+            (121, true, None, None),
+            (121, true, Some(LegEnd::Over), Some(LegEnd::Over)),
         ] {
-            let leg = sleep(Duration::from_secs(takes_s)).map(|()| succeeds);
-            assert_eq!(keep_open(leg, || may_close).await, expected, "{takes_s} s");
+            let leg = tokio::time::sleep(Duration::from_secs(takes_s)).map(|()| succeeds);
+            assert_eq!(keep_open(leg, || early_end).await, expected, "{takes_s} s");
         }
     }
 }

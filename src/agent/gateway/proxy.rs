@@ -48,7 +48,7 @@ pub(super) struct Proxy {
     stage: Option<(StageKind, Instant)>,
     placement: Option<HeldPlacement>,
     kv: Option<HeldKv>,
-    lease: Option<ActiveLease>,
+    lease: Option<Arc<ActiveLease>>,
     /// The endpoint that generates the response.
     responder: Option<Target>,
     /// The id of the current attempt.
@@ -281,6 +281,7 @@ impl Proxy {
             needs_new_connection: self.needs_new_connection,
             number: Some(self.id),
             stall: attempt.stall.cloned(),
+            _lease: self.lease.clone(),
         })
     }
 
@@ -313,7 +314,7 @@ impl Proxy {
 
     /// Uses the held lease for the decode leg if that goes to its host, and releases it otherwise.
     fn activate_lease(&mut self, is_placed: bool) {
-        self.lease = self.placement.take().filter(|_| is_placed).and_then(HeldPlacement::activate);
+        self.lease = self.placement.take().filter(|_| is_placed).and_then(HeldPlacement::activate).map(Arc::new);
     }
 
     async fn aggregated(&mut self, attempt: Attempt<'_>, target: &Target) -> Next {
@@ -324,7 +325,7 @@ impl Proxy {
                 self.gateway.cores.router.read(|fleet, _| fleet.lease_terms(&attempt.request.demand, target))
         {
             match Box::pin(self.gateway.leases.acquire(terms, attempt.name)).await {
-                Ok(lease) => self.lease = lease,
+                Ok(lease) => self.lease = lease.map(Arc::new),
                 Err(message) => return Next::Report(StepResult::LeaseRefused(message)),
             }
         }

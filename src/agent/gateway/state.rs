@@ -4,12 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
 use super::handles::GatewayHandle;
 use super::known_fields::KnownFields;
-use super::kv_leg::AbandonedLegs;
 use super::leases::Leases;
 use super::log::Log;
 use super::probes::ProbeLog;
@@ -38,7 +37,10 @@ pub(super) struct Gateway {
     pub(super) leases: Arc<Leases>,
     /// Wakes the task of the test transfers when a handover is overdue.
     pub(super) overdue: Arc<Notify>,
-    pub(super) abandoned: AbandonedLegs,
+    /// Limits the abandoned decode legs that are open.
+    pub(super) abandoned_permits: Arc<Semaphore>,
+    /// Numbers those legs.
+    pub(super) abandoned_legs: AtomicU64,
     pub(super) handle: Arc<GatewayHandle>,
     /// The requests in flight. Each takes a connection, so this keeps one client from taking all of those.
     pub(super) in_flight: Arc<Pool>,

@@ -8,6 +8,7 @@
 //! when, but never fails it. The other modules keep the list of engines and their load current.
 
 mod abandoned;
+mod abandoned_leg;
 mod adapters;
 mod agent_pause;
 mod agents;
@@ -49,8 +50,10 @@ mod reservations;
 mod restrictions;
 mod reuse;
 mod scaling;
+mod siblings;
+mod split_watch;
 mod target;
-mod unsplit_runs;
+mod unsplit_run;
 mod view;
 mod young_tokens;
 
@@ -63,8 +66,8 @@ use super::{Demand, Weights};
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::engines::{Load, State};
-pub(super) use abandoned::AbandonedLeg;
-pub use abandoned::LegEnd;
+pub(super) use abandoned_leg::AbandonedLeg;
+pub use abandoned_leg::LegEnd;
 pub use agents::LeaseTerms;
 use catalog::Catalog;
 use checks::{Checks, Culprit, Verdicts};
@@ -83,7 +86,7 @@ pub(super) use moves::{Offer, SuspectedFailure, Trouble};
 pub use orphans::Proof;
 pub(super) use outcomes::BACKOFF_MS;
 use paths::Paths;
-pub(super) use paths::{Owner, Pair, Stall};
+pub(super) use paths::{Owner, Pair, StallCost};
 pub use paths::{PairView, PathFinding, TestEvent, TestReason, TransferTest};
 pub use peers::PeerUpdate;
 pub(super) use placement::{Choice, DecodeSearch, Pick, Scope};
@@ -118,8 +121,9 @@ pub struct Fleet {
     /// By [`Engine::sibling_group`].
     siblings: BTreeMap<EngineId, lockstep::Siblings>,
     /// By base model.
-    unsplit_runs: BTreeMap<String, unsplit_runs::UnsplitRun>,
+    unsplit_runs: BTreeMap<String, unsplit_run::UnsplitRun>,
     last_id: u32,
+    other_gateways: BTreeSet<NodeName>,
     decode_hosts: BTreeSet<NodeName>,
     /// The part of `decode_hosts` that has reported no engine yet.
     unreported_hosts: BTreeSet<NodeName>,

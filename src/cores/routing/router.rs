@@ -10,8 +10,8 @@ use super::copy_on_write::CopyOnWrite;
 use super::fleet::Owner;
 use super::{
     Cause, CheckResult, Class, Contact, Demand, EndpointId, EngineId, Fleet, LegEnd, PeerUpdate, Progress, Proof,
-    Remedy, RequestState, Restrictions, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, Trace,
-    Usage, Verdict,
+    Remedy, RequestState, Restrictions, Rules, StatusUpdate, Step, StepResult, Subject, Target, TestEvent, TestMode,
+    Trace, Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::NodeName;
@@ -244,7 +244,7 @@ impl Router {
     pub(crate) fn configure(&mut self, rules: Rules, thresholds: Thresholds) {
         (self.rules, self.fleet.weights) = (rules, rules.weights);
         (self.fleet.checks.mode, self.fleet.checks.may_aggregate) = (rules.output_check, rules.local);
-        self.fleet.paths.test_mode = rules.transfer_tests;
+        self.fleet.paths.are_tests_off = rules.transfer_tests == TestMode::Off;
         self.fleet.health.thresholds = thresholds;
     }
 

@@ -286,7 +286,10 @@ impl Generation {
                 rank.cache(prompt, options);
             }
             if index % self.request.choices == 0 {
-                self.cached_tokens.push(fetched.cached_tokens.min(prompt.tokens.len()));
+                // vLLM counts all that it has fetched as cached, unless NIXL's parameters have the true count.
+                let is_told = options.vllm_connector() != Some(super::Connector::Mooncake);
+                let cached_tokens = if is_told { fetched.cached_tokens } else { usize::MAX };
+                self.cached_tokens.push(cached_tokens.min(prompt.tokens.len()));
             }
             record_fetch(rank, prompt, local, Duration::from_micros(fetched.time_us));
             self.prefilled_by = Some(fetched.from);

@@ -51,8 +51,8 @@ impl Seam {
     /// With `is_last`, the play is over.
     pub(super) fn review_abandoned(&mut self, world: &mut World<'_>, is_last: bool) {
         for (id, leg) in self.abandoned.clone() {
-            if self.gateways[leg.gateway].router.fleet().may_close_leg(id as u64) {
-                self.end_abandoned(world, id, LegEnd::Over);
+            if let Some(end) = self.gateways[leg.gateway].router.fleet().early_end_of_leg(id as u64) {
+                self.end_abandoned(world, id, end);
             } else if is_last || world.now >= leg.since + MAX_OPEN {
                 self.end_abandoned(world, id, LegEnd::Cut);
             }

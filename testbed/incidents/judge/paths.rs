@@ -51,9 +51,12 @@ impl Comparison<'_> {
             return;
         }
         let has_hung = |outcome: &&Outcome| {
-            let Some(call) = outcome.calls.last().map(|call| &self.ours.world.calls[*call]) else { return false };
-            let until = call.fetch_ended_at.unwrap_or(Time::MAX).min(outcome.ended_at);
-            call.fetch_began_at.is_some_and(|began| until > began + MAX_HANGING)
+            let calls = outcome.calls.iter().map(|call| &self.ours.world.calls[*call]);
+            let relieved_at = calls.clone().skip(1).map(|next| next.sent_at).chain([outcome.ended_at]);
+            calls.zip(relieved_at).any(|(call, relieved_at)| {
+                let until = call.fetch_ended_at.map_or(relieved_at, |at| at.min(relieved_at));
+                call.fetch_began_at.is_some_and(|began| until > began + MAX_HANGING)
+            })
         };
         let count = self.requests().map(|at| &self.ours.outcomes[at]).filter(has_hung).count();
         if count > 0 {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::super::caller::Caller;
+use super::super::leases::ActiveLease;
 use super::super::stall::Stall;
 use super::super::state::Gateway;
 use super::Call;
@@ -19,6 +20,8 @@ pub(in crate::agent::gateway) struct OwnedCall {
     pub(in crate::agent::gateway) needs_new_connection: bool,
     pub(in crate::agent::gateway) number: Option<u64>,
     pub(in crate::agent::gateway) stall: Option<Stall>,
+    /// A leg that outlives its request keeps its session.
+    pub(in crate::agent::gateway) _lease: Option<Arc<ActiveLease>>,
 }
 
 impl OwnedCall {
@@ -40,6 +43,13 @@ impl OwnedCall {
     /// A call that only frees this one's KV cache, and that the router does not know of.
     pub(in crate::agent::gateway) fn for_cleanup(&self, target: Target) -> Self {
         let suffix = if target.engine.pairing.connector.protocol().pushes_by_id { "" } else { ".0" };
-        Self { target, attempt: [&self.attempt, suffix].concat(), number: None, stall: None, ..self.clone() }
+        Self {
+            target,
+            attempt: [&self.attempt, suffix].concat(),
+            number: None,
+            stall: None,
+            _lease: None,
+            ..self.clone()
+        }
     }
 }

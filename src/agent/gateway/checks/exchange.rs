@@ -12,6 +12,7 @@ use super::super::call::{Call, CallError, Outcome, OwnedCall, Started};
 use super::super::caller::Caller;
 use super::super::concurrent_legs::{Pair, Stopped, build_legs};
 use super::super::kv::{HeldKv, KvOffer};
+use super::super::kv_leg::load_from_cache;
 use super::super::probes::Timing;
 use super::super::state::Gateway;
 use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, TestEvent};
@@ -167,6 +168,7 @@ impl<'a> Exchange<'a> {
             needs_new_connection: false,
             number: None,
             stall: None,
+            _lease: None,
         }
     }
 
@@ -197,7 +199,7 @@ impl<'a> Exchange<'a> {
         let sent_at = Instant::now();
         let started = served(match held {
             Some(held) => held.fetch(call.into()).await.outcome,
-            None => call.call().start(Leg::Aggregated).await,
+            None => load_from_cache(call.into()).await,
         })?;
         if !started.parts.status.is_success() {
             return Err(NoOutput::Rejected);

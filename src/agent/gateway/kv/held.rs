@@ -35,7 +35,7 @@ pub(in crate::agent::gateway) struct Fetched {
 
 impl Arrival for Fetched {
     fn has_arrived(&self) -> bool {
-        matches!(&self.outcome, Ok(Outcome::Served(started)) if started.parts.status.is_success())
+        self.outcome.has_arrived()
     }
 }
 
@@ -69,7 +69,7 @@ impl Drop for HeldKv {
         let (cores, source) = (&self.prefill.gateway.cores, self.prefill.target.endpoint.engine);
         let leftover = || Leftover { offer: self.offer.clone(), prefill: self.prefill.clone() };
         match self.sent_to {
-            None => _ = cores.runtime.spawn(leftover().discard()),
+            None => _ = self.prefill.gateway.handle.kv_legs.spawn_on(leftover().discard(), &cores.runtime),
             Some(decode) if cores.router.read(|fleet, _| fleet.has_had_trouble((source, decode))) => {
                 cores.runtime.spawn(leftover().free_after_failure(decode, self.has_response));
             }

@@ -7,6 +7,7 @@ use futures_util::future::OptionFuture;
 use super::super::agent_call::AgentCall;
 use super::super::call::{CallError, Outcome, OwnedCall};
 use super::super::kv::{HeldKv, KvOffer, SIDE_CHANNEL};
+use super::super::kv_leg::load_from_cache;
 use super::super::leases::Placed;
 use super::lingering::Lingering;
 use super::{Attempt, Next, Proxy, await_placement};
@@ -26,7 +27,8 @@ impl Proxy {
         let (asks, mut held) = (query.is_some(), self.placement.take().map(|held| Placed::from(Ok(held))));
         let mut placing = query.and_then(|query| self.place(attempt, &prefill, query));
         let outcome = {
-            let leg = compute(self.owned_call(attempt, &prefill), returns_offer);
+            let leg =
+                self.gateway.handle.kv_legs.track_future(compute(self.owned_call(attempt, &prefill), returns_offer));
             let mut prefilling = Lingering::new(leg, returns_offer, self.gateway.cores.runtime.clone());
             loop {
                 let leased =
@@ -87,11 +89,11 @@ impl Proxy {
         self.activate_lease(is_placed);
         let outcome = match self.kv.take() {
             Some(kv) => {
-                let fetched = kv.fetch(self.owned_call(attempt, decode)).await;
+                let fetched = Box::pin(kv.fetch(self.owned_call(attempt, decode))).await;
                 self.kv = fetched.kv;
                 fetched.outcome
             }
-            None => self.call(attempt, decode).start(Leg::Aggregated).await,
+            None => Box::pin(load_from_cache(self.owned_call(attempt, decode))).await,
         };
         self.on_response(decode, outcome)
     }

@@ -1,34 +1,12 @@
 //! Decode legs that no request waits for any more, and that the gateway keeps open while their KV caches are in flight.
 //! Each still counts as load, and its transfer is still timed.
 
-use serde::{Deserialize, Serialize};
-
-use super::{Dispatcher, Fleet, Owner, Target};
-use crate::base::core::Mono;
+use super::{AbandonedLeg, Dispatcher, Fleet, LegEnd, Owner};
 
 /// An engine's metrics show a leg within this many milliseconds.
 const SHOWS_WITHIN_MS: u64 = 1_000;
-
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct AbandonedLeg {
-    pub(crate) prefill: Target,
-    pub(crate) decode: Target,
-    pub(crate) sent_at: Mono,
-    pub(crate) is_streamed: bool,
-    /// Its prefill leg runs beside it, and had not ended when it was abandoned.
-    pub(crate) is_prefilling: bool,
-}
-
-/// How an abandoned leg has ended.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum LegEnd {
-    /// Its response has begun.
-    Arrived,
-    /// It has failed, or its KV cache is known not to be in flight.
-    Over,
-    /// The gateway has closed it at a limit, so its KV cache may still be in flight.
-    Cut,
-}
+/// The limit on abandoned legs whose prefill legs await their transfers. They delay that rank's other transfers.
+const MAX_ON_PREFILL_RANK: usize = 16;
 
 impl Dispatcher<'_> {
     /// Counts a request's leg by itself from now on. The request still releases its own reservation of the response.
@@ -47,6 +25,7 @@ impl Dispatcher<'_> {
         self.fleet.end_transfer(Owner::Abandoned(id), end == LegEnd::Arrived);
         if let Some(rank) = self.fleet.engines.endpoint_mut(decode.endpoint) {
             rank.responses = rank.responses.saturating_sub(1);
+            rank.record_ended(1);
         }
         self.release_prompt(&prefill);
         if is_prefilling && end == LegEnd::Cut {
@@ -56,17 +35,29 @@ impl Dispatcher<'_> {
 }
 
 impl Fleet {
-    /// Whether an abandoned leg can be closed although its response has not begun. An unstreamed response hides its
-    /// first token, and would otherwise be generated in full.
+    /// Set if an abandoned leg is to be closed although its response has not begun.
     #[must_use]
-    pub fn may_close_leg(&self, id: u64) -> bool {
-        let Some(leg) = self.abandoned.get(&id) else { return true };
-        let Some(engine) = self.engines.by_id(leg.decode.endpoint.engine) else { return true };
-        if leg.is_streamed || engine.polled_at.ms_since(leg.sent_at) < SHOWS_WITHIN_MS {
-            return false;
+    pub fn early_end_of_leg(&self, id: u64) -> Option<LegEnd> {
+        let Some(leg) = self.abandoned.get(&id) else { return Some(LegEnd::Over) };
+        let engine = self.engines.by_id(leg.decode.endpoint.engine);
+        let Some(engine) = engine.filter(|it| it.contact.process == leg.decode.engine.process || it.status.is_balancer)
+        else {
+            return Some(LegEnd::Over);
+        };
+        if leg.prefill.engine.pairing.connector.protocol().prefill_awaits_transfer {
+            if !leg.is_prefilling {
+                return Some(LegEnd::Over);
+            }
+            let mut older = self.abandoned.range(..id).filter(|(_, it)| it.prefill.endpoint == leg.prefill.endpoint);
+            return older.nth(MAX_ON_PREFILL_RANK - 1).map(|_| LegEnd::Cut);
         }
+        // An unstreamed response hides its first token, and would be generated in full. A rank that generates nothing
+        // may be repeating old metrics.
         let mut ranks = engine.ranks().filter(|(id, _)| *id == leg.decode.endpoint || leg.decode.rank.is_none());
-        let has_arrived = !leg.is_prefilling && !self.paths.is_in_flight(Owner::Abandoned(id));
-        has_arrived || ranks.all(|(_, rank)| rank.load.is_read && rank.fetching() == 0)
+        let has_arrived = !leg.is_streamed
+            && engine.polled_at.ms_since(leg.sent_at) >= SHOWS_WITHIN_MS
+            && ranks.clone().any(|(_, rank)| rank.quiet_since.is_none())
+            && ranks.all(|(_, rank)| rank.load.is_read && rank.fetching() == 0);
+        if has_arrived { Some(LegEnd::Over) } else { None }
     }
 }

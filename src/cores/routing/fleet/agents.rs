@@ -50,6 +50,21 @@ impl Fleet {
             && best.is_none_or(|pick| pick.engine.responsive_agent(self.now).is_some() && !pick.verdict.is_failing())
     }
 
+    /// Whether an operator has limited the sessions of all the request's decode engines, and their ledgers may know of
+    /// requests that fill them: there are other gateways, or over half of the sessions are taken.
+    pub(crate) fn may_meet_session_limit(&self, demand: &Demand) -> bool {
+        if self.engines.any_paired_decode(demand, |it| it.status.has_default_limit || it.status.load.max_sessions == 0)
+        {
+            return false;
+        }
+        let (mut taken, mut limit) = (u64::from(self.engines.claimed_sessions(demand)), 0);
+        for rank in self.engines.paired_decodes(demand).flat_map(|engine| &engine.endpoints) {
+            taken += u64::from(rank.batch_size());
+            limit += u64::from(rank.load.max_sessions);
+        }
+        !self.other_gateways.is_empty() || 2 * taken > limit
+    }
+
     /// The lease for an aggregated request; `None` if the request is sent without one.
     pub fn lease_terms(&self, demand: &Demand, target: &Target) -> Option<LeaseTerms> {
         // An agent grants no lease while its engine is down.
@@ -89,9 +104,13 @@ impl Fleet {
         }
     }
 
-    /// Excludes all engines but those that an agent has passed over without evidence.
-    pub(crate) fn exclude_all_but_unconfirmed(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
-        let others = self.engines.iter().filter(|it| it.objection(objections) != Some(Objection::Unconfirmed));
+    /// Excludes all engines but those that an agent has passed over without evidence. Its view of a full host is gossip,
+    /// which is older than the router's own count.
+    pub(crate) fn exclude_all_but_passed_over(&self, objections: &[(NodeName, Objection)], from: &mut Exclusions) {
+        let others = self
+            .engines
+            .iter()
+            .filter(|it| !matches!(it.objection(objections), Some(Objection::Unconfirmed | Objection::Full)));
         others.for_each(|engine| from.add_engine(engine.id));
     }
 }

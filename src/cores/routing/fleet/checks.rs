@@ -51,9 +51,14 @@ impl Fleet {
             return;
         }
         self.update_checks(|checker| checker.record_check(result, is_own));
-        if let Some(subject) = self.checker().resolve(&result.subject)
-            && !matches!(result.grade, Grade::Failed | Grade::Rejected)
+        let Some(subject) = self.checker().resolve(&result.subject) else { return };
+        let polled_at = self.engines.by_id(subject.target.engine).map_or(self.now, |engine| engine.polled_at);
+        if self.now.ms_since(polled_at) < result.took_ms
+            && let Some(rank) = self.engines.endpoint_mut(subject.target)
         {
+            rank.ended_checks += 1;
+        }
+        if !matches!(result.grade, Grade::Failed | Grade::Rejected) {
             subject.endpoints().for_each(|id| self.record_trial(self.now, *id, result.grade != Grade::Timeout));
         }
     }

@@ -81,7 +81,7 @@ pub(crate) struct Endpoint {
     pub(super) speed: Speed,
     /// Set if a NIC that carries the endpoint's KV caches has a fault.
     pub(super) nic_is_down: Option<bool>,
-    /// The late KV transfers in flight that its NIC may be holding up. They are counted only if it has siblings.
+    /// The late KV transfers that its NIC may have caused. They are counted only if it has siblings.
     pub(super) late_transfers: u32,
     /// The time since which the endpoint has reported no new tokens.
     pub(super) quiet_since: Option<Mono>,
@@ -124,6 +124,8 @@ pub(crate) struct Endpoint {
     pub(super) reported_responses: u32,
     /// The responses of all gateways that have ended since the last load report.
     pub(super) ended_responses: u32,
+    /// The output checks that were running at the last load report, and have ended since.
+    pub(super) ended_checks: u32,
     /// The tokens that decode legs have brought since the last load report.
     pub(super) unreported_tokens: u64,
     /// For each cancelled request: the time of cancellation, and the prefill engine that may still write to its slot.
@@ -184,7 +186,7 @@ impl Endpoint {
         self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
         (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.work().responses, 0, 0);
-
+        self.ended_checks = 0;
         (self.state, self.load) = (state, load);
     }
 
@@ -304,7 +306,9 @@ impl Endpoint {
     #[inline]
     pub(super) fn queue_us(&self, now: Mono) -> u64 {
         if let Some(step) = self.shared_step {
-            return step.queue_us(now, self.queued_tokens(), self.pace.own_us).min(MAX_QUEUE_US);
+            return step
+                .queue_us(now, self.queued_tokens(), self.pace.own_us, self.prompts.busy_us(now))
+                .min(MAX_QUEUE_US);
         }
         let of_peers = self.peer_tokens() * self.pace.own_us;
         self.prompts.remaining_us(now, &self.pace).saturating_add(of_peers).min(MAX_QUEUE_US)
@@ -353,7 +357,8 @@ impl Endpoint {
     /// The sessions in use: the engine's count without the requests that have ended since, or the gateways' count if
     /// that is higher.
     pub(super) fn batch_size(&self) -> u32 {
-        let (work, ended) = (self.work(), self.ended_responses.min(self.reported_responses));
+        let (work, ended) =
+            (self.work(), self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks));
         self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
     }
 

@@ -95,7 +95,7 @@ impl Engines {
 
     /// Whether one of the [`paired_decodes`](Self::paired_decodes) passes `test`. A partner of the first prefill engine
     /// usually does, which saves grouping the others.
-    fn any_paired_decode(&self, demand: &Demand, test: impl Fn(&Engine) -> bool) -> bool {
+    pub(super) fn any_paired_decode(&self, demand: &Demand, test: impl Fn(&Engine) -> bool) -> bool {
         let context = self.needed_context(demand);
         let Some(first) = self.iter().find(|engine| engine.can_prefill(demand, context)) else { return false };
         let partner = self.iter().find(|engine| engine.can_decode(demand) && first.pairs_with(engine, demand, context));
@@ -168,20 +168,6 @@ impl Engines {
     /// Whether the agents of all the request's decode endpoints are short of KV memory.
     pub(crate) fn is_short_of_leases(&self, demand: &Demand) -> bool {
         !self.any_paired_decode(demand, |engine| engine.endpoints.iter().any(|rank| !rank.is_short_of_leases(demand)))
-    }
-
-    /// Whether an operator has limited the sessions of all the request's decode engines, and over half are taken. A
-    /// ledger may then know of other gateways' requests that fill the rest.
-    pub(crate) fn is_near_session_limit(&self, demand: &Demand) -> bool {
-        if self.any_paired_decode(demand, |it| it.status.has_default_limit || it.status.load.max_sessions == 0) {
-            return false;
-        }
-        let (mut taken, mut limit) = (u64::from(self.claimed_sessions(demand)), 0);
-        for rank in self.paired_decodes(demand).flat_map(|engine| &engine.endpoints) {
-            taken += u64::from(rank.batch_size());
-            limit += u64::from(rank.load.max_sessions);
-        }
-        2 * taken > limit
     }
 
     /// A hash that is equal for requests which the same engines can serve, and changes when engines or models do.

@@ -31,7 +31,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{EndpointId, Engine, EngineId, Engines};
 use crate::base::core::Mono;
-use crate::cores::routing::TestMode;
 use crate::engines::TransferFailures;
 use baseline::Samples;
 use budget::Budget;
@@ -44,7 +43,7 @@ pub(super) use sharing::SharedPair;
 pub use timing::TestEvent;
 pub(crate) use transfer::Owner;
 use transfer::Transfer;
-pub(crate) use unsplit::Stall;
+pub(crate) use unsplit::StallCost;
 
 /// The prefill and the decode engine. All their ranks share one record.
 pub(crate) type Pair = (EngineId, EngineId);
@@ -81,13 +80,14 @@ pub(crate) struct Paths {
     /// By the hash of the base model.
     budgets: BTreeMap<u64, Budget>,
     repaid_at: Mono,
-    pub(crate) test_mode: TestMode,
+    pub(crate) are_tests_off: bool,
     /// The gray pairs that clients' requests try in place of tests, each with whether strict ones do too.
     half_open: BTreeMap<Pair, bool>,
     /// The ranks that count late transfers.
     late_ranks: Vec<EndpointId>,
     /// The handovers that must begin before the budget for copies is full again.
     copy_debt: u32,
+    gray_copy_debt: u32,
     /// The copies of overdue requests since startup.
     pub(crate) hedges: u64,
     /// The transfers since startup that were not judged for lack of space.
@@ -101,10 +101,6 @@ impl Paths {
 
     fn budget(&self, model: u64) -> Budget {
         self.budgets.get(&model).copied().unwrap_or_default()
-    }
-
-    pub(super) fn is_in_flight(&self, owner: Owner) -> bool {
-        self.in_flight.contains_key(&owner)
     }
 
     pub(super) fn change_owner(&mut self, from: Owner, owner: Owner) {
@@ -189,6 +185,7 @@ impl Paths {
     fn refresh(&mut self, now: Mono, engines: &Engines) {
         let seconds = now.ms_since(std::mem::replace(&mut self.repaid_at, now)) as f64 / 1e3;
         self.budgets.values_mut().for_each(|budget| budget.repay(seconds));
+        self.gray_copy_debt = self.gray_copy_debt.saturating_sub(1);
         let mut troubled = Vec::new();
         for (pair, record) in &mut self.records {
             record.expire(now);

@@ -109,6 +109,11 @@ impl Fleet {
     }
 
     pub(crate) fn apply_peer_update(&mut self, gateway: &NodeName, update: &PeerUpdate) {
+        if *update == PeerUpdate::default() {
+            self.other_gateways.remove(gateway);
+        } else {
+            self.other_gateways.insert(gateway.clone());
+        }
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
         self.adopt_pairs(&update.pairs);

@@ -124,6 +124,11 @@ impl Prompts {
         all.saturating_sub(elapsed) + overdue
     }
 
+    /// The time for which the first prompt has been awaited, in microseconds.
+    pub(super) fn busy_us(&self, now: Mono) -> u64 {
+        if self.queue.is_empty() { 0 } else { now.ms_since(self.since) * 1_000 }
+    }
+
     pub(super) fn tokens(&self) -> u64 {
         self.tokens
     }

@@ -38,7 +38,11 @@ impl Dispatcher<'_> {
             endpoint.remember_prompt(&demand.blocks);
             new_blocks = (endpoint.prefixes.use_count() - index_uses).saturating_sub(known);
         }
-        let tokens_ahead = endpoint.queued_tokens() + demand.tokens;
+        let queued_tokens = endpoint.queued_tokens();
+        if let Some(step) = &mut endpoint.shared_step {
+            step.limit_to(queued_tokens);
+        }
+        let tokens_ahead = queued_tokens + demand.tokens;
         endpoint.silence.expect(now, target.choice, PROMPT_FACTOR * tokens_ahead * endpoint.pace.usual_us / 1_000);
         if matches!(purpose, Purpose::Decode { .. }) {
             endpoint.unreported_tokens += target.uncached_tokens;

@@ -4,7 +4,7 @@
 use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
 use crate::cores::routing::cost::{DOUBT_US, SPLIT_US};
-use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, Stall, Verdict};
+use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, StallCost, Verdict};
 use crate::cores::routing::{
     EndpointId, Exclusions, Fleet, HedgeMode, NotSplit, Policy, RejectReason, Rules, Step, Target,
 };
@@ -17,7 +17,7 @@ struct Detour {
     /// The cost of its own path, and of the streams that it stalls.
     harm_us: u64,
     /// Set if a decode engine computes the prompt.
-    stall: Option<Stall>,
+    stall: Option<StallCost>,
 }
 
 fn is_ready(pick: &Pick<'_>) -> bool {
@@ -56,7 +56,7 @@ impl RequestState {
     }
 
     /// The decode endpoint that would serve the request unsplit, if it may avoid a transfer between `ends` in that way.
-    fn unsplit_candidate<'a>(&self, fleet: &'a Fleet, ends: (EndpointId, EndpointId)) -> Option<(Pick<'a>, Stall)> {
+    fn unsplit_candidate<'a>(&self, fleet: &'a Fleet, ends: (EndpointId, EndpointId)) -> Option<(Pick<'a>, StallCost)> {
         if !self.rules.splits_by_cost || !self.is_routed_by_cost() || !self.rules.allows_aggregated(fleet, &self.demand)
         {
             return None;
@@ -69,7 +69,7 @@ impl RequestState {
 
     /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
     /// gray paths. `prefill` is the best prefill endpoint.
-    pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), Stall)> {
+    pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
         if fleet.paths.is_all_clear() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }

@@ -1,7 +1,7 @@
 //! Retries a request whose KV transfer hangs, if it cannot be copied. The path has failed, so neither engine is blamed.
 
 use super::{NextAttempt, RequestState, Stage};
-use crate::cores::routing::fleet::{Dispatcher, Pick, Scope};
+use crate::cores::routing::fleet::{Dispatcher, Pick, Scope, StallCost};
 use crate::cores::routing::rules::DEFAULT_WAIT_MS;
 use crate::cores::routing::{Fleet, NotSplit, Policy, Step, Target};
 
@@ -18,18 +18,22 @@ impl RequestState {
         }
         let mut retry = self.clone();
         retry.exclude_path(prefill, decode);
-        retry.has_better_path(fleet, prefill, decode) || retry.can_go_unsplit(fleet)
+        retry.has_better_path(fleet, prefill, decode) || retry.unsplit_retry(fleet, prefill, decode).is_some()
     }
 
     pub(super) fn leave_hanging_path(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, decode: &Target) -> Step {
         self.exclude_path(prefill, decode);
-        let is_split = self.has_better_path(fleet, prefill, decode) || !self.can_go_unsplit(fleet);
-        if !is_split {
+        let mut next = NextAttempt::Split;
+        if !self.has_better_path(fleet, prefill, decode)
+            && let Some(stall) = self.unsplit_retry(fleet, prefill, decode)
+        {
+            fleet.charge_stall(stall);
             self.not_split = Some(NotSplit::NoPath);
+            next = NextAttempt::Aggregated;
         }
         self.failures += 1;
         self.waiting_since = None;
-        self.proceed(fleet, NextAttempt::split_if(is_split))
+        self.proceed(fleet, next)
     }
 
     /// Excludes the two ranks if there are others, since each has its own NIC, and otherwise the pair.
@@ -57,9 +61,14 @@ impl RequestState {
         !fleet.paths.is_troubled(pair) || pair == (prefill.endpoint.engine, decode.endpoint.engine)
     }
 
-    fn can_go_unsplit(&self, fleet: &Fleet) -> bool {
-        let best = || fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode);
-        self.rules.allows_aggregated(fleet, &self.demand) && best().is_some_and(|pick| self.can_retry_on(&pick))
+    /// The cost of having a decode engine compute the prompt, if that is allowed.
+    fn unsplit_retry(&self, fleet: &Fleet, prefill: &Target, decode: &Target) -> Option<StallCost> {
+        if !self.rules.allows_aggregated(fleet, &self.demand) {
+            return None;
+        }
+        let pick = fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode)?;
+        let (stall, ends) = (fleet.stall_of(&self.demand, &pick), (prefill.endpoint, decode.endpoint));
+        if self.can_retry_on(&pick) && fleet.may_stall(stall, ends, self.demand.tokens) { Some(stall) } else { None }
     }
 
     /// The request cannot return to its leg, so its retry must not run into a short limit on waiting.

@@ -7,7 +7,7 @@ use super::RequestState;
 use super::split::DecodeChoice;
 use crate::base::model::NodeName;
 use crate::cores::policy::objections::Objection;
-use crate::cores::routing::fleet::{Dispatcher, EngineId, Pick, Scope, Verdict};
+use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, EngineId, Pick, Scope, Verdict};
 use crate::cores::routing::{Exclusions, Fleet, NoPlacement, Placement, Target};
 
 impl RequestState {
@@ -64,6 +64,14 @@ impl RequestState {
             let why = format!("the agent chose {}, {reason}; {}", placement.node, other.explain(&self.demand));
             return Ok(DecodeChoice { choice: other.choice(&self.demand), why, placement: None });
         }
+        // Concurrent legs have computed nothing yet, so the request can wait for a healthy endpoint that is full.
+        let best = || fleet.placer().best_decode(DecodeSearch { scope: Scope::Any, ..search });
+        if pick.verdict.is_failing()
+            && prefill.engine.pairing.connector.is_concurrent()
+            && best().is_some_and(|best| best.is_held && !best.verdict.is_failing())
+        {
+            return Err(format!("the agent chose {}, which has since shown a fault", placement.node));
+        }
         let outcome = std::mem::take(&mut placement.why);
         let why = if pick.has_alternatives() { format!("{outcome}; {}", pick.explain(&self.demand)) } else { outcome };
         Ok(DecodeChoice { choice: pick.choice(&self.demand), why, placement: Some(placement) })
@@ -86,13 +94,16 @@ impl RequestState {
         } else if placed.is_held {
             "which has no capacity"
         } else {
-            fleet.exclude_all_but_unconfirmed(self.objections(), &mut excluded);
+            fleet.exclude_all_but_passed_over(self.objections(), &mut excluded);
             "but had no evidence against a cheaper host"
         };
         let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
-        // The lease has a session, so a wait behind it is short.
-        if !has_failed && (other.is_held || other.cost.fault_us() > placed.cost.fault_us()) {
-            return None;
+        if placed.is_held && !has_failed {
+            // The lease has a session, so a wait behind it beats a worse path, or another host that has none.
+            let is_better = other.has_slot(excluded.admission)
+                && other.verdict <= placed.verdict
+                && other.cost.fault_us() <= placed.cost.fault_us();
+            return if is_better && other.id != placed.id { Some((other, reason)) } else { None };
         }
         let rank = |pick: &Pick<'_>| -> (Verdict, bool, u64) { (pick.verdict, pick.is_held, pick.cost.total_us()) };
         if rank(&other) < rank(placed) { Some((other, reason)) } else { None }

@@ -72,7 +72,7 @@ impl RequestState {
         if is_concurrent
             || self.unplaced > 0
             || fleet.engines.is_short_of_leases(&self.demand)
-            || fleet.engines.is_near_session_limit(&self.demand)
+            || fleet.may_meet_session_limit(&self.demand)
         {
             self.stage = Stage::Placing { prefill: prefill.clone() };
             return Step::Place { prefill, query };

@@ -31,7 +31,7 @@ pub enum Remedy {
 impl RequestState {
     /// The remedy for the leg on `target`, if it needs one. `loss` is the reason to think that its engine has lost it.
     pub(crate) fn remedy(&self, fleet: &Fleet, target: &Target, loss: Option<String>) -> Option<Remedy> {
-        // A prefill leg that runs beside its decode leg may have to finish, so only the latter is closed.
+        // A prefill leg that runs beside its decode leg may have to finish, so only the latter is given up.
         let is_responder = self.legs().is_some_and(|(_, responder)| responder.endpoint == target.endpoint);
         if let Some(why) = self.wrong_output(fleet).filter(|_| is_responder) {
             return Some(Remedy::Discard(why));
@@ -60,7 +60,7 @@ impl RequestState {
                     .offer(&self.demand, may_aggregate, &self.without(fleet, target))
                     .is_some_and(|offer| offer.makes_progress && (may_wait || !offer.is_held))
         };
-        // A leg that is closed is lost, so its retry must not run into a short limit on waiting.
+        // A leg that is given up is lost, so its retry must not run into a short limit on waiting.
         let abandon = |why| can_go_elsewhere(self.rules.wait_ms >= DEFAULT_WAIT_MS).then_some(Remedy::Abandon(why));
         if self.stalled_leg().is_none() {
             if loss.is_none() && is_responder && self.can_leave_hanging_path(fleet) {
@@ -103,7 +103,7 @@ impl RequestState {
     }
 
     /// The leg in flight, if the request can be copied. Legs that run together hold slots for minutes after they are
-    /// cancelled, and an engine may store a response.
+    /// given up, and an engine may store a response.
     fn stalled_leg(&self) -> Option<FailedLeg<'_>> {
         let leg = match &self.stage {
             Stage::Aggregated { target } => FailedLeg::Aggregated(target),

@@ -59,6 +59,17 @@ fn near_a_set_limit_a_request_waits_before_its_prompt_is_computed() {
 }
 
 #[test]
+fn beside_another_gateway_a_set_limit_is_always_asked_first() {
+    for (has_default_limit, expected) in [(false, "place p0"), (true, "prefill p0")] {
+        let mut gateway = one_prefill(EngineStatus { has_default_limit, ..decode() });
+        gateway.send(peer_input(json!({"hash_version": 1})));
+        assert_eq!(gateway.route(&long('a')), expected);
+        gateway.send(peer_input(json!({})));
+        assert_eq!(gateway.route(&long('a')), "prefill p0");
+    }
+}
+
+#[test]
 fn a_host_that_was_full_before_the_prefill_is_used_once_it_has_capacity() {
     let mut gateway = nearly_full();
     let request = gateway.begin(&long('a'), "place p0");

@@ -59,11 +59,12 @@ fn running_prefills_claim_the_free_decode_sessions() {
     let mut gateway = mesh();
     gateway.change("d0", |status| status.load.running = 4);
     gateway.change("d1", |status| status.load.running = 2);
-    let first = gateway.begin(&long('a'), "prefill p0");
-    gateway.begin(&long('b'), "prefill p1");
+    let first = gateway.begin(&long('a'), "place p0");
+    assert_eq!(gateway.next(first, placed("d1")), "prefill p0");
+    gateway.begin(&long('b'), "place p1");
     assert_eq!(gateway.route(&long('a')), "wait");
     gateway.end(first);
-    assert_eq!(gateway.route(&long('a')), "prefill p0");
+    assert_eq!(gateway.route(&long('a')), "place p0");
 }
 
 #[test]

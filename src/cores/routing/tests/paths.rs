@@ -1,5 +1,7 @@
 //! KV paths between engines. This file has the fixture: engines whose transfers take scripted times.
 
+mod abandoned;
+mod budgets;
 mod classes;
 mod copies;
 mod evidence;

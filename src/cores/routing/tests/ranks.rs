@@ -249,3 +249,32 @@ fn text_that_is_hard_to_predict_does_not_make_a_rank_slow() {
         assert_eq!(gateway.after(250).conditions(), [condition, "up", "up"]);
     }
 }
+
+#[test]
+fn only_the_next_step_counts_once_prefill_ranks_are_seen_to_step_together() {
+    for (step_together, expected) in [(true, "prefill p0 rank 0"), (false, "prefill p0 rank 1")] {
+        let mut gateway = Gateway::direct([("p0", ranked(unlimited(prefill()), 0..2)), ("d0", unlimited(decode()))]);
+        let mut letters = 'A'..='z';
+        let mut begin = |gateway: &mut Gateway, tokens| {
+            gateway
+                .after(300)
+                .begin_as(&runs(&[(letters.find(char::is_ascii_alphabetic).unwrap(), tokens)]), Class::FIRST, None)
+                .0
+        };
+        let finish = |gateway: &mut Gateway, request| {
+            gateway.next(request, prefilled());
+            gateway.end(request);
+        };
+        for _ in 0..8 {
+            let [first, second] = [2_000, 500].map(|tokens| begin(&mut gateway, tokens));
+            finish(gateway.after(200), second);
+            finish(gateway.after(if step_together { 0 } else { 200 }), first);
+        }
+        let [_on_rank_0, on_rank_1] = [8_000, 500].map(|tokens| begin(&mut gateway, tokens));
+        finish(gateway.after(100), on_rank_1);
+        gateway.change("p0", |status| status.ranks[0].state = State::Asleep);
+        gateway.begin(&long('1'), "prefill p0 rank 1");
+        gateway.change("p0", |status| status.ranks[0].state = State::Up);
+        assert_eq!(gateway.start(&long('2')), expected);
+    }
+}

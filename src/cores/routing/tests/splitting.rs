@@ -55,3 +55,24 @@ fn an_sglang_pair_gets_every_request_except_those_that_would_crash_it() {
         assert_eq!(gateway.route(&demand), with_single, "{demand:?}");
     }
 }
+
+#[test]
+fn a_fleet_that_splits_no_prompt_is_a_finding_until_it_splits_one() {
+    let mut gateway = Gateway::direct([("p0", prefill()), ("d0", decode())]);
+    let finding = |gateway: &Gateway| {
+        let all = gateway.fleet().diagnoses(&name("g0"), &[], |_| None);
+        all.into_iter().find(|it| it.line == "no prompt of m is split").map(|it| it.evidence)
+    };
+    let request = gateway.begin(&long('a'), "prefill p0");
+    assert_eq!(gateway.next(request, prefill_failed(Cause::NoKv)), "aggregated d0");
+    gateway.send(Input::FirstByte(request));
+    (0..20).for_each(|_| _ = gateway.serve(&short(), 10));
+    assert_eq!(finding(&gateway), None, "short prompts do not count");
+    ('b'..='h').for_each(|letter| _ = gateway.serve(&long(letter), 10));
+    assert_eq!(finding(&gateway).unwrap(), "the last 8 long ones were served without a prefill leg: p0: test failure");
+
+    let request = gateway.after(30_000).begin(&long('z'), "prefill p0");
+    gateway.next(request, prefilled());
+    gateway.send(Input::FirstByte(request));
+    assert_eq!(finding(&gateway), None);
+}

@@ -6,14 +6,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::TEST_TOKENS;
-
 /// Tests may move these shares of the tokens that clients' handovers move.
 const DOUBT_SHARE: f64 = 0.01;
 const FAULT_SHARE: f64 = 0.09;
 /// They may always move this many tokens a second, or a verdict that has stopped all handovers could never end.
 const MIN_DOUBT_RATE: f64 = 32.0;
 const MIN_FAULT_RATE: f64 = 512.0;
+/// The limits on their debts, in tokens: 5, 16 and 2 of the smallest tests.
+const DOUBT_BURST: f64 = 10_240.0;
+const FAULT_BURST: f64 = 32_768.0;
+const ROUTINE_BURST: f64 = 4_096.0;
 /// The time constant of the EWMA of the clients' rate, in seconds.
 const RATE_WINDOW_S: f64 = 10.0;
 /// A test that has to be computed each time counts this many times, since GPU time is scarcer than bandwidth.
@@ -58,12 +60,11 @@ impl Budget {
     }
 
     pub(super) fn allows_test(&self, reason: TestReason) -> bool {
-        let (debt, smallest_tests) = match reason {
-            TestReason::Doubt => (self.doubt_debt, 5),
-            TestReason::Fault => (self.fault_debt, 16),
-            TestReason::Routine => (self.fault_debt, 2),
-        };
-        debt < (smallest_tests * TEST_TOKENS.0) as f64
+        match reason {
+            TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
+            TestReason::Fault => self.fault_debt < FAULT_BURST,
+            TestReason::Routine => self.fault_debt < ROUTINE_BURST,
+        }
     }
 
     pub(super) fn charge_test(&mut self, reason: TestReason, tokens: u64) {
@@ -71,6 +72,10 @@ impl Budget {
             TestReason::Doubt => self.doubt_debt += tokens as f64,
             TestReason::Fault | TestReason::Routine => self.fault_debt += tokens as f64,
         }
+    }
+
+    pub(super) fn refund_test(&mut self, tokens: u64) {
+        self.fault_debt = (self.fault_debt - tokens as f64).max(0.0);
     }
 
     pub(super) fn allows_stall(&self) -> bool {
@@ -84,6 +89,7 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
+    use super::super::record::TEST_TOKENS;
     use super::*;
 
     /// The tokens a second of tests that are always due, over an hour.

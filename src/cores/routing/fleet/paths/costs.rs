@@ -6,7 +6,7 @@ use super::timing::MAX_BESIDE;
 use super::transfer::Owner;
 use super::{Pair, Paths};
 use crate::cores::routing::cost::DOUBT_US;
-use crate::cores::routing::fleet::{Dispatcher, Engine, EngineId, Fleet};
+use crate::cores::routing::fleet::{Dispatcher, EndpointId, Engine, EngineId, Fleet};
 
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
@@ -16,8 +16,9 @@ const CLASS_WEIGHT: u64 = 3;
 /// While no pair is gray, one request in this many is copied or rerouted at most, after a burst of `COPY_BURST`.
 const HANDOVERS_PER_COPY: u32 = 125;
 const COPY_BURST: u32 = 5;
-/// The same for requests on gray paths, which share that budget.
+/// The same for requests on gray paths. Their fault may have stopped all handovers, so each upkeep counts as one too.
 const HANDOVERS_PER_GRAY_COPY: u32 = 10;
+const GRAY_COPY_BURST: u32 = 50;
 
 /// The terms that a path adds to the cost of a decode leg, in microseconds.
 #[derive(Clone, Copy, Debug)]
@@ -69,7 +70,8 @@ impl Paths {
         };
         let sharing = self.in_flight.values().rev().take(MAX_BESIDE).filter(|other| {
             let shares = |engine| self.suspects.contains_key(&engine) && super::has(other.pair(), engine);
-            other.pair() == pair || shares(pair.0) || shares(pair.1)
+            // A transfer that hangs takes no bandwidth from other pairs.
+            other.pair() == pair || !fault.is_total() && (shares(pair.0) || shares(pair.1))
         });
         // On average, half of each transfer in flight is left.
         let backlog_us = sharing.map(|other| other.new_tokens).sum::<u64>().saturating_mul(fault.token_us()) / 2;
@@ -118,24 +120,35 @@ impl Paths {
         self.is_gray(pair) || is_gray(self.suspects.get(&pair.0)) || is_gray(self.suspects.get(&pair.1))
     }
 
-    /// Whether a request on this pair may be computed a second time. Doubts also arise in overload, so they
-    /// leave half of the budget to gray paths.
+    /// Whether a request on this pair may be computed a second time. Doubts also arise in overload, so their
+    /// budget is much smaller.
     pub(crate) fn may_repeat(&self, pair: Pair) -> bool {
-        let limit = (COPY_BURST - 1) * HANDOVERS_PER_COPY;
-        self.copy_debt <= if self.is_avoided_for_gray(pair) { 2 * limit } else { limit }
+        if self.is_avoided_for_gray(pair) {
+            self.gray_copy_debt <= (GRAY_COPY_BURST - 1) * HANDOVERS_PER_GRAY_COPY
+        } else {
+            self.copy_debt <= (COPY_BURST - 1) * HANDOVERS_PER_COPY
+        }
     }
 }
 
 impl Fleet {
-    /// Counts each late transfer as load on its two ranks. A pair's record covers all its ranks, so nothing else would
-    /// prefer the siblings of a rank whose NIC is congested.
+    /// Counts the late transfers in flight, and each troubled pair's last bad one, against their two ranks. A record
+    /// covers all ranks of a pair, so nothing else would prefer the siblings of a rank whose NIC is bad.
     pub(super) fn count_late_transfers(&mut self) {
         for id in std::mem::take(&mut self.paths.late_ranks) {
             if let Some(rank) = self.engines.endpoint_mut(id) {
                 rank.late_transfers = 0;
             }
         }
-        for id in self.paths.in_flight.values().filter(|it| it.is_late).flat_map(|it| [it.prefill, it.decode]) {
+        let late = self.paths.in_flight.values().filter(|it| it.is_late);
+        let mut ranks = Vec::from_iter(late.flat_map(|it| [it.prefill, it.decode]));
+        for &(prefill, decode) in self.paths.troubled.iter().filter(|pair| !self.paths.half_open.contains_key(pair)) {
+            if let Some(trouble) = self.paths.trouble((prefill, decode)).filter(|trouble| !trouble.is_weak()) {
+                let (from, to) = trouble.fault.ranks;
+                ranks.extend([EndpointId { engine: prefill, rank: from }, EndpointId { engine: decode, rank: to }]);
+            }
+        }
+        for id in ranks {
             if self.engines.by_id(id.engine).is_some_and(|engine| engine.endpoints.len() > 1)
                 && let Some(rank) = self.engines.endpoint_mut(id)
             {
@@ -170,7 +183,11 @@ impl Dispatcher<'_> {
     /// Charges the budget for a request on this pair that is computed a second time.
     pub(crate) fn charge_repeat(&mut self, pair: Pair) {
         let paths = &mut self.fleet.paths;
-        paths.copy_debt += if paths.is_avoided_for_gray(pair) { HANDOVERS_PER_GRAY_COPY } else { HANDOVERS_PER_COPY };
+        if paths.is_avoided_for_gray(pair) {
+            paths.gray_copy_debt += HANDOVERS_PER_GRAY_COPY;
+        } else {
+            paths.copy_debt += HANDOVERS_PER_COPY;
+        }
     }
 
     pub(crate) fn count_hedge(&mut self) {

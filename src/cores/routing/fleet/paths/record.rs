@@ -130,6 +130,8 @@ pub(super) struct Record {
     /// The start of the latest transfer, and of the latest good one.
     pub(super) used_at: Mono,
     pub(super) passed_at: Option<Mono>,
+    /// The last time that other ranks than those of its fault have carried a good transfer.
+    pub(super) siblings_passed_at: Option<Mono>,
     /// No test begins before this time, and the interval between tests counts from it.
     pub(super) tested_at: Option<Mono>,
     /// The size of the latest test, whose prompt the prefill engine has cached.
@@ -233,6 +235,9 @@ impl Record {
             return true;
         };
         let has_same_ranks = trouble.fault.ranks == (transfer.prefill.rank, transfer.decode.rank);
+        if !has_same_ranks && trouble.is_refuted_by(transfer) {
+            self.siblings_passed_at = Some(now);
+        }
         if !trouble.is_refuted_by(transfer) || transfer.since < trouble.failed_at {
             return false;
         }

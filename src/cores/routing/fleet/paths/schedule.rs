@@ -11,14 +11,14 @@ use super::record::{DOUBT_HOLDS_MS, STRIKES_TO_GRAY, TEST_TOKENS, Trouble};
 use super::{Pair, has};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId, Fleet, Target};
-use crate::cores::routing::{Demand, Route, Subject, TestMode};
+use crate::cores::routing::{Demand, Route, Subject};
 
 /// The pause between the tests of a pair that is in doubt, and between those of a gray pair that passes, in milliseconds.
 const DOUBT_PAUSE_MS: u64 = 200;
 const PASS_PAUSE_MS: u64 = 500;
 /// The interval between the tests of a gray pair or host is a quarter of its fault's age, within these milliseconds.
 const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 4_000);
-/// Without tests, a gray pair is tried by tolerant and by strict requests after these milliseconds without evidence.
+/// Without tests, a gray pair is tried by tolerant and by strict requests these milliseconds after its last bad transfer.
 const HALF_OPEN_AFTER_MS: (u64, u64) = (10_000, 30_000);
 /// The limit on a gateway's tests in flight.
 const MAX_TESTS: usize = 32;
@@ -100,7 +100,7 @@ impl Fleet {
 
     /// Whether the switch and the guard against crashes allow a test beside this many others.
     fn may_test(&self, pair: Pair, running: usize) -> bool {
-        self.paths.test_mode == TestMode::On
+        !self.paths.are_tests_off
             && self.engines.by_id(pair.0).is_some_and(|engine| self.checker().may_test(engine, running))
     }
 
@@ -110,13 +110,23 @@ impl Fleet {
         }
     }
 
-    /// Lets requests try the gray pairs that may not be tested, as a half-open circuit breaker does.
+    /// A gray pair's passes are free unless it has relapsed, or the pairs of a repaired host would return one by one.
+    pub(super) fn refund_test(&mut self, pair: Pair, tokens: u64) {
+        if self.paths.records.get(&pair).is_some_and(|record| record.relapses == 0)
+            && let Some(engine) = self.engines.by_id(pair.0)
+        {
+            self.paths.budgets.entry(engine.model_key()).or_default().refund_test(engine.cost_of_test(tokens));
+        }
+    }
+
+    /// Lets one request at a time try the gray pairs that may not be tested, as a half-open circuit breaker does.
     pub(super) fn open_untested_pairs(&mut self) {
         let mut half_open = BTreeMap::new();
         for pair in self.paths.pairs_with_gray_transfers().filter(|pair| !self.may_test(*pair, 0)) {
             let Some(trouble) = self.paths.trouble(pair) else { continue };
-            let quiet_ms = if trouble.passes > 0 { u64::MAX } else { self.now.ms_since(trouble.judged_at) };
-            if quiet_ms >= HALF_OPEN_AFTER_MS.0 {
+            let quiet_ms = if trouble.passes > 0 { u64::MAX } else { self.now.ms_since(trouble.failed_at) };
+            let mut undecided = self.paths.in_flight.values().filter(|it| !it.is_late);
+            if quiet_ms >= HALF_OPEN_AFTER_MS.0 && !undecided.any(|it| self.paths.culprit(it.pair()) == Some(pair)) {
                 half_open.insert(pair, quiet_ms >= HALF_OPEN_AFTER_MS.1);
             }
         }

@@ -48,7 +48,8 @@ impl Dispatcher<'_> {
         else {
             return;
         };
-        transfer.choice = decode.choice;
+        transfer.prefill_choice = prefill.choice;
+        transfer.decode_choice = decode.choice;
         if transfer.signal == Signal::PrefillEnd {
             transfer.new_tokens = prefill.uncached_tokens;
             let pace_us = self.engines.endpoint(prefill.endpoint).map_or(0, |rank| rank.pace.usual_us);
@@ -66,6 +67,10 @@ impl Dispatcher<'_> {
             transfer.signal = Signal::EngineTimes;
         }
         self.fleet.paths.copy_debt = self.fleet.paths.copy_debt.saturating_sub(1);
+        self.fleet.paths.gray_copy_debt = self.fleet.paths.gray_copy_debt.saturating_sub(1);
+        if let Some(culprit) = self.paths.culprit(transfer.pair()) {
+            self.fleet.paths.half_open.remove(&culprit);
+        }
         if let Some(model) = self.paths.records.get(&transfer.pair()).and_then(|record| record.model) {
             self.fleet.paths.budgets.entry(model).or_default().record_handover(decode.uncached_tokens);
         }
@@ -140,7 +145,8 @@ impl Fleet {
             owner,
             prefill,
             decode,
-            choice: 0,
+            prefill_choice: 0,
+            decode_choice: 0,
             signal: if rank.may_queue(tokens) { Signal::EngineTimes } else { signal },
             since: now,
             size: Size { tokens, beside_tokens: 0 },
@@ -253,6 +259,12 @@ impl Fleet {
         if self.paths.trouble(transfer.pair()).is_some_and(|trouble| trouble.is_decode_cleared) {
             self.excuse(&transfer);
         }
+        // Neither is a prefill engine whose leg ends only with the transfer.
+        if self.paths.trouble(transfer.pair()).is_some_and(|trouble| trouble.is_prefill_cleared)
+            && let Some(rank) = self.engines.endpoint_mut(transfer.prefill)
+        {
+            rank.silence.excuse(transfer.prefill_choice);
+        }
         self.paths.in_flight.insert(owner, transfer);
     }
 
@@ -297,7 +309,7 @@ impl Fleet {
     /// Keeps a decode leg that waits for its KV cache from making its endpoint silent.
     pub(super) fn excuse(&mut self, transfer: &Transfer) {
         if let Some(rank) = self.engines.endpoint_mut(transfer.decode) {
-            rank.silence.excuse(transfer.choice);
+            rank.silence.excuse(transfer.decode_choice);
         }
     }
 
@@ -318,7 +330,11 @@ impl Fleet {
     /// Takes a good transfer as evidence for its pair, and for both of its engines.
     pub(super) fn record_good(&mut self, transfer: &Transfer, took_ms: u64) {
         let (now, pair, mut counts) = (self.now, transfer.pair(), false);
+        let is_test_of_gray = transfer.is_test() && self.paths.has_gray_transfers(pair);
         self.change_record(pair, |record| counts = record.pass(now, transfer, took_ms));
+        if counts && is_test_of_gray {
+            self.refund_test(pair, transfer.size.tokens);
+        }
         if !counts || self.paths.is_all_clear() {
             return;
         }

@@ -40,8 +40,9 @@ pub(super) struct Transfer {
     pub(super) owner: Owner,
     pub(super) prefill: EndpointId,
     pub(super) decode: EndpointId,
-    /// The sequence number of the choice of `decode`; 0 for a test.
-    pub(super) choice: u64,
+    /// The sequence numbers of the choices of its endpoints; 0 for a test.
+    pub(super) prefill_choice: u64,
+    pub(super) decode_choice: u64,
     pub(super) signal: Signal,
     pub(super) since: Mono,
     /// The whole prompt. The decode engine may have evicted what it is thought to have.

@@ -7,7 +7,7 @@ use crate::base::model::Role;
 use crate::cores::routing::cost::Cost;
 use crate::cores::routing::demand::TOKEN_RATIOS;
 use crate::cores::routing::fleet::target::Purpose;
-use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Target, Verdict};
+use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Target, Verdict};
 use crate::cores::routing::{Demand, Policy};
 use crate::engines::connector::Rank;
 
@@ -71,6 +71,10 @@ impl Pick<'_> {
     /// What the path of this decode leg costs beyond the usual, in microseconds.
     pub(crate) fn path_excess_us(&self, demand: &Demand) -> u64 {
         self.cost.path_us().saturating_sub(self.uncached_tokens(demand) * self.engine.usual_transfer_us())
+    }
+
+    pub(crate) fn has_slot(&self, admission: Admission) -> bool {
+        self.endpoint.has_slot(self.placer.now, admission)
     }
 
     pub(crate) fn is_prefill(&self) -> bool {

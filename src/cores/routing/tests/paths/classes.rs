@@ -36,7 +36,7 @@ fn a_prefill_engine_with_only_gray_paths_gets_batch_when_the_other_is_busy() {
 fn strict_requests_go_unsplit_only_while_a_path_is_gray_and_only_if_they_may() {
     let unsplit = |lab: &Lab| burst(lab, [Class::FIRST; 4]).iter().filter(|it| it.starts_with("aggregated d")).count();
     let (never, with_threshold) = (Rules { local: false, ..by_cost() }, Rules::default());
-    for (rules, expected) in [(by_cost(), 2), (never, 0), (with_threshold, 0)] {
+    for (rules, expected) in [(by_cost(), 3), (never, 0), (with_threshold, 0)] {
         let mut lab = Lab::warm(rules);
         assert_eq!(unsplit(&lab), 0);
         lab.set("p0>", SLOW_MS);
@@ -44,6 +44,9 @@ fn strict_requests_go_unsplit_only_while_a_path_is_gray_and_only_if_they_may() {
         lab.run(400);
         assert_eq!((lab.is_all_clear(), unsplit(&lab)), (false, 0), "it is only in doubt");
         lab.run(4_000);
+        // A test in flight would make one of the three decode engines costlier.
+        lab.runs_tests = false;
+        lab.run(2_000);
         assert_eq!(unsplit(&lab), expected);
     }
 }

@@ -1,24 +1,11 @@
 //! Notices a model that has prefill engines, and whose prompts are nevertheless all computed on decode engines. Clients
 //! get their responses, so nothing else may show that disaggregation is off.
 
-use serde::{Deserialize, Serialize};
-
 use super::{Dispatcher, Engine, EngineRole, Fleet, Target};
-use crate::base::core::Mono;
 use crate::cores::routing::{Coverage, Diagnosis, Topic};
 
 /// A run of this many prompts is a finding.
 const MIN_PROMPTS: u64 = 8;
-
-/// The long prompts of one model since its last split one.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(super) struct UnsplitRun {
-    prompts: u64,
-    last_at: Mono,
-    reason: String,
-    /// The last failure of a split attempt. It keeps later requests from trying, so it explains them too.
-    failure: Option<String>,
-}
 
 impl Dispatcher<'_> {
     pub(crate) fn record_split(&mut self, decode: &Target) {
