@@ -153,9 +153,11 @@ async fn mooncakes_prefill_leg_outlives_its_client_and_unwanted_kv_is_fetched() 
         reply = gateway.ask(PLAIN, &body) => panic!("{reply:?}"),
         () = until("both legs have arrived", async || (prefill.in_flight(), decode.in_flight()) == (1, 1)) => {}
     }
-    until("the decode leg is closed", async || decode.in_flight() == 0).await;
+    until("the client has left", async || gateway.unfinished("left").await == 1).await;
+    assert_eq!((prefill.in_flight(), decode.in_flight()), (1, 1));
     prefill.clear_faults();
     until("the prefill leg has ended by itself", async || prefill.counters()[0].finished == 2).await;
+    until("the decode leg has ended", async || decode.in_flight() == 0).await;
     gateway.ends().await;
 }
 

@@ -191,7 +191,8 @@ async fn a_decode_engine_that_dies_loses_no_request_and_serves_again_after_a_res
 async fn each_request_is_counted_exactly_once() {
     let mut mesh = Mesh::new();
     let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
-    let gateway = mesh.gateway().await;
+    // The stalled engine would count the gateway's own requests as sessions too.
+    let gateway = mesh.gateway_with("g0", "transfer_tests = 'off'\noutput_check = 'off'\n").await;
     gateway.knows(2).await;
     let sessions = async || {
         let members: Vec<MemberLine> = d0.client.get("/v1/members").await.unwrap();
@@ -219,6 +220,8 @@ async fn each_request_is_counted_exactly_once() {
         gateway.unfinished("left").await == 1
     })
     .await;
+    stall(false);
+    until("the abandoned leg has ended", async || sessions().await == 0).await;
     for host in [gateway, p0, d0] {
         host.ends().await;
     }

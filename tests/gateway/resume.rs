@@ -446,6 +446,11 @@ async fn a_client_that_leaves_while_its_stream_is_resumed_leaves_nothing_behind(
         origin.kill().await;
         until("the continuation has reached the stalled engine", async || stalled.in_flight() > 0).await;
         drop(stream);
+        if !is_prefilling {
+            // A decode leg stays open until its KV cache has arrived.
+            until("the client has left", async || fleet.gateway.unfinished("left").await == 1).await;
+            stalled.clear_faults();
+        }
         fleet.assert_idle().await;
         assert_eq!(moves(&fleet.gateway, RESUMED).await, 0);
         fleet.ends().await;

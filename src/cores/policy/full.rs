@@ -6,6 +6,7 @@
 use super::candidate::Candidate;
 use super::decide::{Decision, Terms, decide_for_lease};
 use super::demand::takes_least_bad;
+use super::requests::Entry;
 use crate::base::model::{Profile, Reason};
 
 /// If a class that accepts the least bad candidate finds no host, a host that reported being full is asked anyway once
@@ -14,7 +15,11 @@ pub const FULL_FOR_MS: u64 = 20;
 
 /// Decides for a request that will ask for a lease. In the first round, a host whose report of being full is stale may
 /// be asked anyway. Later rounds are kept for hosts that report capacity.
-pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candidate]) -> Decision {
+///
+/// A gateway asks as soon as one of its requests has ended, which is before gossip can tell. So its request is refused
+/// only by the hosts themselves.
+pub(super) fn decide(terms: &Terms<'_>, request: &Entry, candidates: &mut [Candidate]) -> Decision {
+    let (is_first, is_from_gateway) = (request.rounds == 0, !request.costs.is_empty());
     let mut decide_trusting = |ms: Option<u64>| {
         let ms = ms.filter(|_| terms.profile == Profile::Mesh);
         // Skip paths with a failed transfer: there, `RejectedCapacity` means that a trial transfer is in flight.
@@ -26,10 +31,10 @@ pub(super) fn decide(terms: &Terms<'_>, is_first: bool, candidates: &mut [Candid
         decide_for_lease(terms, ms, candidates)
     };
     let decision = decide_trusting(is_first.then_some(terms.thresholds.stale_after_ms as u64));
-    if decision.choice.chosen.is_none() && takes_least_bad(terms.workload) {
-        decide_trusting(Some(FULL_FOR_MS))
-    } else {
-        decision
+    match decision.choice.chosen {
+        None if is_from_gateway => decide_trusting(Some(0)),
+        None if takes_least_bad(terms.workload) => decide_trusting(Some(FULL_FOR_MS)),
+        _ => decision,
     }
 }
 

@@ -208,7 +208,7 @@ impl Policy {
         };
         let decision = match entry.request.dry_run || entry.workload.mode == Mode::Observe {
             true => decide(&terms, &candidates),
-            false => full::decide(&terms, entry.rounds == 0, &mut candidates),
+            false => full::decide(&terms, entry, &mut candidates),
         };
         let mut asked =
             lease_requests::paths_to_request(self.settings.profile, self.settings.mover, &candidates, &decision);

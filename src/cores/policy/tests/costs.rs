@@ -138,3 +138,14 @@ fn received_costs_are_sorted_and_bounded() {
     let many = Costs::from(Vec::from_iter((0..1_500).map(|number| (name(&format!("d{number}")), 1))));
     assert_eq!(many.as_slice().len(), 1_000);
 }
+
+#[test]
+fn a_gateways_request_is_refused_by_a_full_host_and_not_by_its_gossip() {
+    for workload in ["interactive", "batch"] {
+        let mut harness = harness(&["d0"]);
+        harness.load("d0", 1, 2, 8);
+        let (_, ask) = asks(&serve(&mut harness, "a", workload, &[("d0", 50)])).remove(0);
+        let refused = harness.refuse_ask(&ask, LeaseRefusal::Sessions);
+        assert_eq!(answer(&refused, 1).unwrap().lease, None, "{workload}");
+    }
+}

@@ -33,7 +33,7 @@ impl Engine {
     }
 
     /// Whether an agent has found the engine's host draining, or at the operator's limit on sessions.
-    fn lacks_capacity(&self, objections: &[(NodeName, Objection)]) -> bool {
+    pub(crate) fn lacks_capacity(&self, objections: &[(NodeName, Objection)]) -> bool {
         match self.objection(objections) {
             Some(Objection::Draining) => self.live_agent().is_some(),
             Some(Objection::Full) => self.live_agent().is_some() && !self.status.has_default_limit,

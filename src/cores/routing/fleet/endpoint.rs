@@ -83,6 +83,8 @@ pub(crate) struct Endpoint {
     pub(super) nic_is_down: Option<bool>,
     /// The late KV transfers that its NIC may have caused. They are counted only if it has siblings.
     pub(super) late_transfers: u32,
+    /// When the latest of its transfers that arrived in time began.
+    pub(super) last_timely_transfer: Mono,
     /// The time since which the endpoint has reported no new tokens.
     pub(super) quiet_since: Option<Mono>,
     /// The first and the last of the latest reports in a row in which it generated tokens, and no request waited.
@@ -185,8 +187,14 @@ impl Endpoint {
         self.speed.tokens_per_step = rank.tokens_per_step;
         self.speed.report(now, &load, self.responses, is_generating);
         self.quiet_since = (!is_generating && load.is_read).then(|| self.quiet_since.unwrap_or(now));
-        (self.reported_responses, self.ended_responses, self.unreported_tokens) = (self.work().responses, 0, 0);
-        self.ended_checks = 0;
+        // An agent repeats its last report as a heartbeat, which still counts the requests that have ended since.
+        let counts = |load: &Load| (load.running, load.waiting, load.kv_tokens_free);
+        let is_repeated = self.has_agent && load.requests() > 0 && counts(&load) == counts(&self.load);
+        if !is_repeated {
+            (self.reported_responses, self.ended_responses) = (0, 0);
+        }
+        self.reported_responses = self.reported_responses.max(self.work().responses);
+        (self.unreported_tokens, self.ended_checks) = (0, 0);
         (self.state, self.load) = (state, load);
     }
 

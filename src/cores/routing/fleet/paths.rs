@@ -15,6 +15,7 @@
 mod baseline;
 mod budget;
 mod costs;
+mod late_ranks;
 mod polls;
 mod probes;
 mod record;
@@ -85,6 +86,8 @@ pub(crate) struct Paths {
     half_open: BTreeMap<Pair, bool>,
     /// The ranks that count late transfers.
     late_ranks: Vec<EndpointId>,
+    /// The ranks on which a transfer has recently hung, each once, with the last time that it did.
+    hung_ranks: Vec<(EndpointId, Mono)>,
     /// The handovers that must begin before the budget for copies is full again.
     copy_debt: u32,
     gray_copy_debt: u32,

@@ -30,6 +30,14 @@ impl RequestState {
         excluded
     }
 
+    /// Whether the agent has found hosts at their set limits, and the router knows of no free session on another.
+    pub(super) fn has_met_session_limit(&self, fleet: &Fleet, prefill: EngineId) -> bool {
+        let excluded = self.forbidden_decodes(fleet, prefill);
+        let best = fleet.placer().best_decode(self.decode_search(prefill, &excluded, Scope::Any));
+        fleet.engines.iter().any(|engine| engine.lacks_capacity(self.objections()))
+            && best.is_none_or(|pick| !pick.has_slot(excluded.admission))
+    }
+
     /// The decode engines that the router may choose from after an agent chose none, and the reason.
     pub(super) fn fallback(
         &self,

@@ -141,6 +141,9 @@ impl RequestState {
             Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
             Err(refusal) => {
                 let (scope, message) = self.fallback(fleet, &prefill, refusal);
+                if self.has_met_session_limit(fleet, prefill.endpoint.engine) {
+                    return self.start_concurrent(fleet, prefill, Err(message));
+                }
                 self.split_without_agent(fleet, prefill, (scope, &message))
             }
         }

@@ -87,6 +87,8 @@ fn a_session_of_any_gateway_is_free_as_soon_as_it_has_ended() {
     gateway.change("d0", |status| status.load.running = 4);
     gateway.end(own);
     assert_eq!(gateway.requests(), [3]);
+    gateway.change("d0", |status| status.load.running = 4);
+    assert_eq!(gateway.requests(), [3], "the agent has only repeated its report");
     gateway.send(peer_input(json!({"work": {"d0": {"answering": 1}}})));
     assert_eq!(gateway.requests(), [2]);
 }

@@ -6,7 +6,7 @@ use super::timing::MAX_BESIDE;
 use super::transfer::Owner;
 use super::{Pair, Paths};
 use crate::cores::routing::cost::DOUBT_US;
-use crate::cores::routing::fleet::{Dispatcher, EndpointId, Engine, EngineId, Fleet};
+use crate::cores::routing::fleet::{Dispatcher, Engine, EngineId, Fleet};
 
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
@@ -132,32 +132,6 @@ impl Paths {
 }
 
 impl Fleet {
-    /// Counts the late transfers in flight, and each troubled pair's last bad one, against their two ranks. A record
-    /// covers all ranks of a pair, so nothing else would prefer the siblings of a rank whose NIC is bad.
-    pub(super) fn count_late_transfers(&mut self) {
-        for id in std::mem::take(&mut self.paths.late_ranks) {
-            if let Some(rank) = self.engines.endpoint_mut(id) {
-                rank.late_transfers = 0;
-            }
-        }
-        let late = self.paths.in_flight.values().filter(|it| it.is_late);
-        let mut ranks = Vec::from_iter(late.flat_map(|it| [it.prefill, it.decode]));
-        for &(prefill, decode) in self.paths.troubled.iter().filter(|pair| !self.paths.half_open.contains_key(pair)) {
-            if let Some(trouble) = self.paths.trouble((prefill, decode)).filter(|trouble| !trouble.is_weak()) {
-                let (from, to) = trouble.fault.ranks;
-                ranks.extend([EndpointId { engine: prefill, rank: from }, EndpointId { engine: decode, rank: to }]);
-            }
-        }
-        for id in ranks {
-            if self.engines.by_id(id.engine).is_some_and(|engine| engine.endpoints.len() > 1)
-                && let Some(rank) = self.engines.endpoint_mut(id)
-            {
-                rank.late_transfers += 1;
-                self.paths.late_ranks.push(id);
-            }
-        }
-    }
-
     /// Whether the pair is in doubt or gray, or has just been. A transfer of that time may still hang.
     pub(crate) fn has_had_trouble(&self, pair: Pair) -> bool {
         let has_changed = |record: &Record| record.version > 0 && self.now.ms_since(record.changed_at) < DOUBT_HOLDS_MS;

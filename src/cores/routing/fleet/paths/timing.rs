@@ -233,8 +233,11 @@ impl Fleet {
         if is_complete && transfer.is_timed() && !transfer.has_failed {
             if now > transfer.due() {
                 self.mark_late(&mut transfer);
-            } else if !self.paths.has_recent_failures(now, decode) {
-                self.record_timed(&transfer);
+            } else {
+                self.clear_ranks(&transfer);
+                if !self.paths.has_recent_failures(now, decode) {
+                    self.record_timed(&transfer);
+                }
             }
         }
         if let Some(record) = self.paths.records.get_mut(&transfer.pair()).filter(|_| is_complete) {

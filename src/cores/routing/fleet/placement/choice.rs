@@ -166,11 +166,17 @@ impl<'a> Placer<'a> {
     pub(crate) fn host_costs(self, search: DecodeSearch<'_>, best: Verdict) -> Vec<(NodeName, u32)> {
         let (demand, is_copy) = (search.demand, search.excluded.is_copy);
         let session = self.session_endpoint(demand, Purpose::Decode { prefill: search.prefill });
+        let candidates = self.decode_candidates(search).into_iter().flatten();
+        let has_limit = candidates.clone().any(|it| !it.engine.status.has_default_limit);
+        let own_choice = if has_limit || !self.paths.is_all_clear() { self.best_decode(search) } else { None };
+        // A ledger learns of a request without a lease only from its next poll, and would lease that session again.
+        let needs_session = own_choice.as_ref().is_some_and(|pick| pick.has_slot(search.excluded.admission));
         let host_cost = |candidate: Candidate<'_>| {
             let host = candidate.engine.live_agent().filter(|_| self.judge_engine(search.into(), candidate) <= best)?;
             let ranks = candidate.engine.ranks().filter(|&(id, rank)| {
                 self.judge_rank(search.into(), (id, rank)) <= best
                     && !rank.is_unavailable_to_agents(self.now)
+                    && (!needs_session || rank.has_default_limit || rank.has_session(search.excluded.admission))
                     && (!is_copy || rank.makes_progress())
             });
             let terms = self.terms(search.into(), candidate);
@@ -182,8 +188,7 @@ impl<'a> Placer<'a> {
         };
         // The router decides whether the request takes a bad path, because only the router knows what that spares.
         let is_clear = |decode: &Engine| self.paths.is_clear((search.prefill, decode.id));
-        let wants_clear = self.paths.is_all_clear() || self.best_decode(search).is_none_or(|it| is_clear(it.engine));
-        let candidates = self.decode_candidates(search).into_iter().flatten();
+        let wants_clear = own_choice.is_none_or(|it| is_clear(it.engine));
         let mut costs: Vec<_> =
             candidates.filter(|it| is_clear(it.engine) == wants_clear).filter_map(host_cost).collect();
         costs.sort_unstable();
