@@ -13,12 +13,15 @@ pub(super) struct PolledSessions {
     running: BTreeSet<u64>,
     /// The number of those that have ended since the last poll.
     ended: u32,
+    /// The sessions without a lease in the poll before the last.
+    unleased_before: u32,
 }
 
 impl PolledSessions {
     /// Begins a new poll's count. An end is never reported if its gateway has died, so the oldest sessions beyond the
     /// previous count are dropped. The new count may lack sessions whose reports are still on their way.
     pub(super) fn begin_poll(&mut self, previous_count: u32) {
+        self.unleased_before = previous_count.saturating_sub(self.leased());
         self.ended = 0;
         while self.running.len() > previous_count as usize {
             self.running.pop_first();
@@ -35,9 +38,21 @@ impl PolledSessions {
         }
     }
 
+    /// The sessions with a lease in the last poll.
+    fn leased(&self) -> u32 {
+        self.running.len() as u32 + self.ended
+    }
+
     /// The part of the engine's last count that is still in use.
+    ///
+    /// A gateway's checks and tests have no lease, and end long before the next poll. So beside a gateway's requests, a
+    /// session without a lease counts only from its second poll. The gateway itself counts it from the first.
     pub(super) fn in_use(&self, reported: u32) -> u32 {
-        reported.saturating_sub(self.ended).max(reported.min(self.running.len() as u32))
+        if self.leased() == 0 {
+            return reported;
+        }
+        let unleased = reported.saturating_sub(self.leased()).min(self.unleased_before);
+        reported.min(self.running.len() as u32) + unleased
     }
 }
 
@@ -46,16 +61,27 @@ mod tests {
     use super::*;
 
     fn three() -> PolledSessions {
-        PolledSessions { running: [1, 2, 3].into(), ended: 0 }
+        PolledSessions { running: [1, 2, 3].into(), ..PolledSessions::default() }
     }
 
     #[test]
     fn an_ended_session_is_subtracted_once() {
         let mut sessions = three();
+        sessions.begin_poll(5);
         for lease in [2, 2, 9] {
             sessions.end(lease);
         }
         assert_eq!(sessions.in_use(5), 4, "two sessions have no lease");
+    }
+
+    #[test]
+    fn a_session_without_a_lease_counts_from_its_second_poll() {
+        let mut sessions = three();
+        sessions.begin_poll(3);
+        assert_eq!(sessions.in_use(4), 3);
+        sessions.begin_poll(4);
+        assert_eq!(sessions.in_use(4), 4);
+        assert_eq!(PolledSessions::default().in_use(4), 4, "no gateway uses this engine");
     }
 
     #[test]

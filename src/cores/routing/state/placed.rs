@@ -108,7 +108,8 @@ impl RequestState {
         let other = fleet.placer().choose_decode(self.decode_search(prefill, &excluded, Scope::Any))?;
         if placed.is_held && !has_failed {
             // The lease has a session, so a wait behind it beats a worse path, or another host that has none.
-            let is_better = other.has_slot(excluded.admission)
+            let is_better = !placed.is_only_out_of_leases(excluded.admission)
+                && other.has_slot(excluded.admission)
                 && other.verdict <= placed.verdict
                 && other.cost.fault_us() <= placed.cost.fault_us();
             return if is_better && other.id != placed.id { Some((other, reason)) } else { None };

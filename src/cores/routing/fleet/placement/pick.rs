@@ -77,6 +77,12 @@ impl Pick<'_> {
         self.endpoint.has_slot(self.placer.now, admission)
     }
 
+    /// Whether the endpoint has a free session, but its agent has just refused a further lease.
+    pub(crate) fn is_only_out_of_leases(&self, admission: Admission) -> bool {
+        let (rank, now) = (self.endpoint, self.placer.now);
+        rank.lease_backoff_until > now && rank.backoff_until <= now && rank.has_session(admission)
+    }
+
     pub(crate) fn is_prefill(&self) -> bool {
         self.purpose == Purpose::Prefill
     }
