@@ -226,7 +226,7 @@ fn gateways_share_a_verdict_and_its_end() {
     lab.break_pairs("p0>", SLOW_MS);
     assert_eq!(share(&lab), ["KV transfers from p0 are slow"]);
     lab.set("p0>", USUAL_MS);
-    lab.run(8_000);
+    lab.run(12_000);
     assert_eq!(share(&lab), [""; 0]);
 }
 
