@@ -448,7 +448,7 @@ async fn a_client_that_leaves_while_its_stream_is_resumed_leaves_nothing_behind(
         drop(stream);
         if !is_prefilling {
             // A decode leg stays open until its KV cache has arrived.
-            until("the client has left", async || fleet.gateway.unfinished("left").await == 1).await;
+            until("the client has left", async || fleet.gateway.busy().await.is_empty()).await;
             stalled.clear_faults();
         }
         fleet.assert_idle().await;

@@ -6,20 +6,26 @@
 use super::candidate::Candidate;
 use super::decide::{Decision, Terms, decide_for_lease};
 use super::demand::takes_least_bad;
-use super::requests::Entry;
 use crate::base::model::{Profile, Reason};
 
 /// If a class that accepts the least bad candidate finds no host, a host that reported being full is asked anyway once
 /// that report is this many milliseconds old. In effect, this rate-limits lease requests to a full host.
 pub const FULL_FOR_MS: u64 = 20;
 
+/// A round of lease requests.
+#[derive(Clone, Copy)]
+pub(super) struct Round {
+    pub(super) is_first: bool,
+    pub(super) is_from_gateway: bool,
+}
+
 /// Decides for a request that will ask for a lease. In the first round, a host whose report of being full is stale may
 /// be asked anyway. Later rounds are kept for hosts that report capacity.
 ///
 /// A gateway asks as soon as one of its requests has ended, which is before gossip can tell. So its request is refused
 /// only by the hosts themselves.
-pub(super) fn decide(terms: &Terms<'_>, request: &Entry, candidates: &mut [Candidate]) -> Decision {
-    let (is_first, is_from_gateway) = (request.rounds == 0, !request.costs.is_empty());
+pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidate]) -> Decision {
+    let Round { is_first, is_from_gateway } = round;
     let mut decide_trusting = |ms: Option<u64>| {
         let ms = ms.filter(|_| terms.profile == Profile::Mesh);
         // Skip paths with a failed transfer: there, `RejectedCapacity` means that a trial transfer is in flight.

@@ -206,9 +206,10 @@ impl Policy {
             max_excluded_fraction: self.settings.max_excluded_fraction,
             tie: tie::of_request(self.generation, &self.own.node, id),
         };
+        let round = full::Round { is_first: entry.rounds == 0, is_from_gateway: !entry.costs.is_empty() };
         let decision = match entry.request.dry_run || entry.workload.mode == Mode::Observe {
             true => decide(&terms, &candidates),
-            false => full::decide(&terms, entry, &mut candidates),
+            false => full::decide(&terms, round, &mut candidates),
         };
         let mut asked =
             lease_requests::paths_to_request(self.settings.profile, self.settings.mover, &candidates, &decision);

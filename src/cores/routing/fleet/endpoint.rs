@@ -128,6 +128,8 @@ pub(crate) struct Endpoint {
     pub(super) ended_responses: u32,
     /// The output checks that were running at the last load report, and have ended since.
     pub(super) ended_checks: u32,
+    /// The requests that came from no gateway, in the report before the last.
+    pub(super) others_before: u32,
     /// The tokens that decode legs have brought since the last load report.
     pub(super) unreported_tokens: u64,
     /// For each cancelled request: the time of cancellation, and the prefill engine that may still write to its slot.
@@ -190,7 +192,8 @@ impl Endpoint {
         // An agent repeats its last report as a heartbeat, which still counts the requests that have ended since.
         let counts = |load: &Load| (load.running, load.waiting, load.kv_tokens_free);
         let is_repeated = self.has_agent && load.requests() > 0 && counts(&load) == counts(&self.load);
-        if !is_repeated {
+        if !is_repeated || self.reported_responses == 0 {
+            self.others_before = self.load.requests().saturating_sub(self.reported_responses);
             (self.reported_responses, self.ended_responses) = (0, 0);
         }
         self.reported_responses = self.reported_responses.max(self.work().responses);
@@ -367,7 +370,9 @@ impl Endpoint {
     pub(super) fn batch_size(&self) -> u32 {
         let (work, ended) =
             (self.work(), self.ended_responses.min(self.reported_responses).saturating_add(self.ended_checks));
-        self.load.requests().saturating_sub(ended).max(work.responses).saturating_add(work.cancelled)
+        // The report may not have counted all that has ended, and other clients' requests have not ended.
+        let others = self.others_before.min(self.load.requests());
+        self.load.requests().saturating_sub(ended).max(others).max(work.responses).saturating_add(work.cancelled)
     }
 
     #[inline]

@@ -6,6 +6,8 @@ use crate::cores::routing::{Coverage, Diagnosis, Topic};
 
 /// A run of this many prompts is a finding.
 const MIN_PROMPTS: u64 = 8;
+/// The finding ends this long after the last of them, since an idle fleet cannot show a repair.
+const HOLDS_MS: u64 = 60_000;
 
 impl Dispatcher<'_> {
     pub(crate) fn record_split(&mut self, decode: &Target) {
@@ -40,14 +42,14 @@ impl Fleet {
             let mut prefills = self.engines.iter().filter(|it| it.is_listed() && it.role() == EngineRole::Prefill);
             prefills.any(|it| !it.status.draining && (it.status.models.is_empty() || it.has_model(Some(model))))
         };
-        let runs =
-            self.unsplit_runs.iter().filter(move |(model, run)| run.prompts >= MIN_PROMPTS && should_split(model));
+        let recent = self.unsplit_runs.iter().filter(|(_, run)| self.now.ms_since(run.last_at) < HOLDS_MS);
+        let runs = recent.filter(move |(model, run)| run.prompts >= MIN_PROMPTS && should_split(model));
         runs.map(|(model, run)| {
             let why = run.failure.as_ref().unwrap_or(&run.reason);
             Diagnosis::new(Topic::Capacity, format!("no prompt of {model} is split"))
                 .with_evidence(format!("the last {} long ones were served without a prefill leg: {why}", run.prompts))
                 .with_advice(
-                    "run seamctl explain on a request, and check that --kv-connector names the engines' connector",
+                    "if no other finding explains this, check that --kv-connector names the engines' connector",
                 )
         })
     }

@@ -61,6 +61,9 @@ impl RequestState {
         {
             return None;
         }
+        if fleet.paths.awaits_trial((ends.0.engine, ends.1.engine), self.class.is_strict()) {
+            return None;
+        }
         let pick =
             fleet.placer().choose_aggregated(&self.demand, Policy::Seam, &self.failed_decode).filter(is_ready)?;
         let stall = fleet.stall_of(&self.demand, &pick);

@@ -9,7 +9,7 @@ fn a_prompt_goes_where_it_is_cached_unless_too_much_is_queued_there() {
     assert_eq!(gateway.start(&long('b')), "prefill p1", "1,000 tokens are queued on p0");
     assert_eq!(gateway.start(&long('a')), "prefill p0");
     gateway.send(peer_input(json!({"work": {"p0": {"tokens": 9_000}}})));
-    assert_eq!(gateway.start(&long('a')), "prefill p1");
+    assert_eq!(gateway.start(&long('a')), "place p1");
 }
 
 #[test]

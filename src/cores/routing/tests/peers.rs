@@ -16,7 +16,7 @@ fn a_departed_peers_load_is_dropped_but_its_prefixes_are_kept() {
     let (mut there, mut here) = (mesh(), mesh());
     there.begin(&long('a'), "prefill p0");
     here.send(peer_input(update_of(&there)));
-    assert_eq!(here.clone().route(&long('b')), "prefill p1", "1,000 tokens are queued on p0");
+    assert_eq!(here.clone().route(&long('b')), "place p1", "1,000 tokens are queued on p0");
     here.send(Input::Peer(name("g1"), PeerUpdate::default()));
     assert_eq!(here.start(&long('b')), "prefill p0");
     assert_eq!(here.start(&long('a')), "prefill p0", "it is cached there");

@@ -51,9 +51,7 @@ impl Paths {
         let token_us = decode.usual_transfer_us() + self.records.get(&pair).map_or(0, |record| record.extra_us);
         let cost = match self.culprit(pair) {
             None => PathCost { token_us, penalty_us: 0 },
-            Some(culprit) if self.half_open.get(&culprit).is_some_and(|for_strict| *for_strict || !is_strict) => {
-                PathCost { token_us, penalty_us: 0 }
-            }
+            Some(_) if self.awaits_trial(pair, is_strict) => PathCost { token_us, penalty_us: 0 },
             Some(culprit) => self.cost_of_trouble((pair, culprit), token_us, is_strict),
         };
         let of_probes_us = match self.link_fault(pair) {
@@ -62,6 +60,11 @@ impl Paths {
             Some(_) | None => 0,
         };
         PathCost { penalty_us: cost.penalty_us.max(of_probes_us), ..cost }
+    }
+
+    /// Whether the pair is half open, so that the next request of this kind should try it.
+    pub(crate) fn awaits_trial(&self, pair: Pair, is_strict: bool) -> bool {
+        self.culprit(pair).and_then(|it| self.half_open.get(&it)).is_some_and(|for_strict| *for_strict || !is_strict)
     }
 
     fn cost_of_trouble(&self, (pair, culprit): (Pair, Pair), usual_us: u64, is_strict: bool) -> PathCost {

@@ -18,7 +18,7 @@ const DOUBT_PAUSE_MS: u64 = 200;
 const PASS_PAUSE_MS: u64 = 500;
 /// The interval between the tests of a gray pair or host is a quarter of its fault's age, within these milliseconds.
 const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 4_000);
-/// Without tests, a gray pair is tried by tolerant and by strict requests these milliseconds after its last bad transfer.
+/// Without tests, a gray pair is tried by tolerant and by strict requests these milliseconds after its last transfer.
 const HALF_OPEN_AFTER_MS: (u64, u64) = (10_000, 30_000);
 /// The limit on a gateway's tests in flight.
 const MAX_TESTS: usize = 32;
@@ -124,7 +124,10 @@ impl Fleet {
         let mut half_open = BTreeMap::new();
         for pair in self.paths.pairs_with_gray_transfers().filter(|pair| !self.may_test(*pair, 0)) {
             let Some(trouble) = self.paths.trouble(pair) else { continue };
-            let quiet_ms = if trouble.passes > 0 { u64::MAX } else { self.now.ms_since(trouble.failed_at) };
+            // A trial that has shown nothing counts too, or every request would become one.
+            let tried_at =
+                self.paths.records.get(&pair).map_or(trouble.failed_at, |it| it.used_at.max(trouble.failed_at));
+            let quiet_ms = if trouble.passes > 0 { u64::MAX } else { self.now.ms_since(tried_at) };
             let mut undecided = self.paths.in_flight.values().filter(|it| !it.is_late);
             if quiet_ms >= HALF_OPEN_AFTER_MS.0 && !undecided.any(|it| self.paths.culprit(it.pair()) == Some(pair)) {
                 half_open.insert(pair, quiet_ms >= HALF_OPEN_AFTER_MS.1);

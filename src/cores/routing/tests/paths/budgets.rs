@@ -71,6 +71,18 @@ fn without_tests_a_trickle_of_requests_restores_a_gray_pair() {
 }
 
 #[test]
+fn without_tests_the_only_pair_is_tried_although_an_idle_decode_engine_is_cheaper() {
+    let engines = [("p0", metered(prefill())), ("d0", metered(decode()))];
+    let mut lab = Lab::new(Gateway::direct(engines).with_rules(Rules { transfer_tests: TestMode::Off, ..by_cost() }));
+    lab.warm_up();
+    lab.set("p0>d0", SLOW_MS);
+    (0..3).for_each(|_| lab.transfer_over(("p0", "d0")));
+    assert_eq!(lab.gateway.route(&long('a')), "aggregated d0");
+    lab.run(30_000);
+    assert_eq!(lab.gateway.route(&long('b')), "prefill p0");
+}
+
+#[test]
 fn tests_pause_after_they_have_crashed_an_engine_twice() {
     let mut lab = Lab::warm(by_cost());
     lab.gateway.change("d0", |status| status.incarnation.start = 1);
