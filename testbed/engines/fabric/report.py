@@ -25,6 +25,10 @@ def quantiles(row: Row, workload: str) -> str:
     return f"{number(row.first_token_s(workload, 0.5), 2)} / {number(row.first_token_s(workload, 0.99), 1)}"
 
 
+def means(row: Row) -> str:
+    return " / ".join(number(row.mean_first_token_s(it), 2) for it in ("interactive", "batch"))
+
+
 def release(row: Row) -> str:
     times = row.mean_first_token_s("release"), row.first_token_s("release", 0.99)
     return f"{times[0]:.2f} / {times[1]:.1f}" if row.during("release") else ""
@@ -58,6 +62,7 @@ def clients_columns(rows: list[Row]) -> Columns:
         "interactive p50 / p99, s": lambda row: quantiles(row, "interactive"),
         "p99 over none": p99_ratio,
         "batch p50 / p99, s": lambda row: quantiles(row, "batch"),
+        "interactive / batch mean, s": means,
         "release mean / p99, s": release,
         "between tokens, ms": lambda row: number(row.between_tokens_ms(), 1),
         "failed": lambda row: str(row.failed()),
