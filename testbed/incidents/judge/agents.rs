@@ -75,6 +75,8 @@ impl Comparison<'_> {
 
     /// The mean answer hides a wait that is short beside the output, or that only one class has.
     fn judge_first_tokens(&self, losses: &mut BTreeMap<Loss, String>) {
+        // In overload the classes share one backlog, so batch waits for as long as strict requests are spared.
+        let mut spared: Time = 0;
         for (class, is_batch) in [("strict", false), ("batch", true)] {
             let of_class = self.requests().filter(|at| self.ours.requests[*at].is_batch == is_batch);
             let served = Vec::from_iter(of_class.filter(|at| self.is_served_by_both(*at)));
@@ -85,9 +87,12 @@ impl Comparison<'_> {
                 let outcomes = served.iter().map(|at| &play.outcomes[*at]);
                 outcomes.map(|it| it.first_byte_at.unwrap() - it.sent_at.unwrap()).sum::<Time>() / served.len() as Time
             });
-            if ours > (theirs as f64 * LATER_TIMES) as Time + LATER_BY {
+            if ours > (theirs as f64 * LATER_TIMES) as Time + LATER_BY + spared / served.len() as Time {
                 let detail = format!("{class} requests began after {} ms against {} ms", ours / MS, theirs / MS);
                 losses.insert(Loss::AgentFirstTokens, detail);
+            }
+            if self.incident.pools[self.pool].load > 100 {
+                spared = theirs.saturating_sub(ours) * served.len() as Time;
             }
         }
     }
