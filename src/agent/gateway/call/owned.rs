@@ -34,7 +34,7 @@ impl OwnedCall {
         }
     }
 
-    /// The call for a leg that must not close when the router gives it up. Whoever waits for the leg watches it with
+    /// The call for a leg that stays open after the router has abandoned it. The caller must await the leg through
     /// [`Call::unless_lost`].
     pub(in crate::agent::gateway) fn unwatched(&self) -> Call<'_> {
         Call { is_watched: false, ..self.call() }
