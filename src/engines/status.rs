@@ -121,6 +121,13 @@ pub struct EngineStatus {
     /// `None` if the engine does not count them, or its agent runs Seam 0.5 or older.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub transfer_failures: Option<TransferFailures>,
+    /// The engine's `engines.rack`. Transfers between two racks share a link that can be blamed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
+    /// The NICs that carry each rank's KV caches, by position in `ranks`: `mlx5_3`, or `eth1, eth2`. Only an agent on
+    /// its host knows them. An entry is empty or missing where they are unknown.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub rank_nics: Vec<String>,
     /// The faults of the NICs that carry the engine's KV caches. Only an agent on its host knows them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub nic_faults: Vec<NicFault>,
