@@ -2,43 +2,37 @@
 """Plays scenarios through Seam and two baselines, and fails unless Seam meets its goals in each."""
 
 import argparse
-import itertools
 import json
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TextIO
 
+import goals
 import machine
+from goals import BASELINES, Row
 from lib.arguments import within
-from scenarios import SCENARIOS, Scenario
+from scenarios import SCENARIOS
 from server import Json
 
 SHORT_FORM = ["dp1-none", "dp1-decode", "uplink-four", "limit-none", "restart-decode"]
-BASELINES = ["round-robin", "least-load"]
-TOKEN_TIME_FACTOR = 1.2
-FIRST_TOKEN_FACTOR = 1.1
-TEST_BYTES_PCT_IN_FAULT = 15
-TEST_BYTES_PCT_HEALTHY = 2
 SUMMARY = (
-    "hit {hit:3}/{interactive:<4} p50 {p50_s:.2f} s  p99 {p99_s:5.2f} s  token {token_ms:5.1f} ms  "
-    "tests {test_bytes_pct:4.1f} %"
+    "{scenario:20} {seed}  hit {hit:3}/{interactive:<4} p50 {p50_s:.2f} s  p99 {p99_s:5.2f} s  "
+    "token {token_ms:5.1f} ms  tests {test_bytes_pct:4.1f} %  shunned {shunned_pct[0]}/{shunned_pct[1]} %"
+)
+FAULT_SUMMARY = (
+    "  batch {batch_exposed_second_half[0]}/{batch_exposed_second_half[1]}  "
+    "named {named_s}  gaps {gaps}  cleared {cleared_s}"
 )
 
 
-def missed_goals(scenario: Scenario, seam: Json, baselines: list[Json]) -> Iterator[str]:
-    limits = {
-        "failed": 0,
-        "closed_in_flight": 0,
-        "token_ms": TOKEN_TIME_FACTOR * 1e3 * scenario.step_s,
-        "test_bytes_pct": TEST_BYTES_PCT_IN_FAULT if scenario.fault else TEST_BYTES_PCT_HEALTHY,
-    }
-    if not scenario.fault:
-        limits["p50_s"] = FIRST_TOKEN_FACTOR * min(line["p50_s"] for line in baselines)
-    return (f"{name} {seam[name]} > {limit:g}" for name, limit in limits.items() if seam[name] > limit)
+def summary(line: Json) -> str:
+    row = Row.of(line["scenario"], [line])
+    times = {key: "never" if line.get(key) is None else f"{line[key]:.0f} s" for key in ("named_s", "cleared_s")}
+    figures = (SUMMARY + FAULT_SUMMARY if row.scenario.fault else SUMMARY).format(**line | times)
+    return f"{figures}  findings: {row.findings_text() or 'none'}"
 
 
 def play(name: str, seed: int) -> list[Json]:
@@ -47,26 +41,44 @@ def play(name: str, seed: int) -> list[Json]:
     return [json.loads(subprocess.check_output([*command, router])) for router in ("seam", *BASELINES)]
 
 
-def check(runs: list[tuple[str, int]], pool: ThreadPoolExecutor, out: TextIO) -> int:
-    """Prints a line for each run, and returns how many failed."""
-    failures = 0
-    for (name, seed), future in [(run, pool.submit(play, *run)) for run in runs]:
-        try:
-            seam, *baselines = future.result()
-        except subprocess.CalledProcessError as error:
-            summary, missed = "no figures", f"play.py exited with status {error.returncode}"
-        else:
-            print(*map(json.dumps, [seam, *baselines]), sep="\n", file=out, flush=True)
-            summary, missed = SUMMARY.format(**seam), ", ".join(missed_goals(SCENARIOS[name], seam, baselines))
-        print(f"{name:20} {seed}  {summary} ", f"FAILED: {missed}" if missed else "ok", flush=True)
-        failures += bool(missed)
-    return failures
+def judge(row: Row, lines: list[Json], is_strict: bool) -> bool:
+    """Prints the verdict on a scenario, and returns whether it passed."""
+    missed = goals.missed(row, lines)
+    fatal = [goal for goal in missed if is_strict or goal.is_robust]
+    notes = [f"FAILED: {', '.join(map(str, fatal))}" if fatal else "ok"]
+    if others := [goal for goal in missed if goal not in fatal]:
+        notes.append(f"missed, which fails with --strict: {', '.join(map(str, others))}")
+    if (control := goals.control_of(row)) and not Row.of(control, lines).seam:
+        notes.append(f"shunned is not judged without {control}")
+    print(f"{row.name:20} =  hit {goals.hit_pct(row.seam):.2f} %  {'; '.join(notes)}", flush=True)
+    return not fatal
+
+
+def check(names: list[str], seeds: list[int], is_strict: bool, pool: ThreadPoolExecutor, out: TextIO) -> int:
+    """Prints a line for each run and each scenario, and returns how many scenarios failed."""
+    futures = {(name, seed): pool.submit(play, name, seed) for name in names for seed in seeds}
+    failed, lines = set[str](), list[Json]()
+    for name in names:
+        for seed in seeds:
+            try:
+                played = futures[name, seed].result()
+            except subprocess.CalledProcessError as error:
+                print(f"{name:20} {seed}  FAILED: play.py exited with status {error.returncode}", flush=True)
+                failed.add(name)
+            else:
+                lines += played
+                print(*map(json.dumps, played), sep="\n", file=out, flush=True)
+                print(summary(played[0]), flush=True)
+        if name not in failed and not judge(Row.of(name, lines), lines, is_strict):
+            failed.add(name)
+    return len(failed)
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("scenarios", nargs="*", help=f"default: {' '.join(SHORT_FORM)}")
-    parser.add_argument("--all", action="store_true", help="play every scenario")
+    parser.add_argument("--all", action="store_true", help="play every scenario; implies --strict")
+    parser.add_argument("--strict", action="store_true", help="also fail if a statistical goal is missed")
     parser.add_argument("--seeds", type=int, nargs="+", default=[1], metavar="SEED", help="default: 1")
     parser.add_argument("--jobs", type=within(1, 256), default=2, help="runs at a time (default: 2)")
     parser.add_argument("--out", type=Path, default=os.devnull, metavar="FILE", help="write the JSON lines here")
@@ -81,14 +93,16 @@ def main() -> int:
         out = args.out.open("w")
     except OSError as error:
         parser.error(f"--out: {error}")
-    runs = list(itertools.product(SCENARIOS if args.all else args.scenarios or SHORT_FORM, args.seeds))
+    names = list(dict.fromkeys(SCENARIOS if args.all else args.scenarios or SHORT_FORM))
+    # Healthy fleets come first, because the others are compared with them.
+    names.sort(key=lambda name: SCENARIOS[name].fault is not None)
     pool = ThreadPoolExecutor(args.jobs)
     try:
-        failures = check(runs, pool, out)
+        failures = check(names, args.seeds, args.all or args.strict, pool, out)
     finally:
         pool.shutdown(cancel_futures=True)
         out.close()
-    print(f"{len(runs) - failures} of {len(runs)} runs met every goal")
+    print(f"{len(names) - failures} of {len(names)} scenarios passed")
     return 1 if failures else 0
 
 

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from load import LETTERS_PER_TOKEN, number_in
-from scenarios import Scenario
+from scenarios import RACKS, UPLINK, Scenario
 
 TICK_S = 0.01
 BLOCK_TOKENS = 64
@@ -87,7 +87,7 @@ class Pull:
 class Rank:
     engine: str
     number: int
-    rack: int
+    rack: str
     max_running: int
     has_prefix_cache: bool
     waiting: deque[Leg] = field(default_factory=deque)
@@ -133,6 +133,12 @@ class Engine:
     step_ends_at: float = float("-inf")
 
 
+def crosses(part: str, source: Rank, target: Rank) -> bool:
+    if part == UPLINK:
+        return source.rack != target.rack
+    return part in (source.name, target.name, f"{source.name}>{target.name}")
+
+
 class Network:
     """The pulls on a NIC share it equally, and each moves at the pace of its slower end."""
 
@@ -141,8 +147,7 @@ class Network:
         self.seed, self.attempts = seed, defaultdict[int | None, int](int)
 
     def crosses_fault(self, source: Rank, target: Rank) -> bool:
-        part = self.scenario.fault.part if self.scenario.fault else None
-        return source.rack != target.rack if part == "uplink" else part in (source.name, target.name)
+        return any(crosses(part, source, target) for part in self.scenario.faulty_parts)
 
     def post(self, now: float, source: Rank, leg: Leg) -> Pull:
         it, target, tokens = self.scenario, leg.rank, leg.tokens - leg.cached
@@ -161,14 +166,14 @@ class Network:
 
     def tick(self, now: float) -> None:
         fault = self.scenario.fault if 0 <= now < self.scenario.seconds[1] else None
-        part, speed = (fault.part, fault.speed) if fault else ("", 1.0)
+        parts, speed = (fault.parts, fault.speed) if fault else ((), 1.0)
         moving = [pull for pull in self.pulls if pull.moves_at < now]
         slowed = {pull for pull in moving if speed < 1 and self.crosses_fault(pull.source, pull.target)}
         users: defaultdict[Rank, float] = defaultdict(float)
 
         def weight(pull: Pull, nic: Rank) -> float:
             """A pull that is held up elsewhere takes little of a healthy NIC."""
-            return speed if pull in slowed and nic.name != part else 1.0
+            return speed if pull in slowed and nic.name not in parts else 1.0
 
         def share(pull: Pull, nic: Rank) -> float:
             count = max(1.0, users[nic])
@@ -191,7 +196,7 @@ class Fleet:
         self.scenario, self.now, self.network = scenario, start, Network(scenario, seed)
 
         def engine(role: str, number: int, sessions: int) -> Engine:
-            name, rack = f"{role}{number}", number % 2
+            name, rack = f"{role}{number}", RACKS[number % 2]
             return Engine([Rank(name, it, rack, sessions, scenario.has_prefix_cache) for it in range(scenario.ranks)])
 
         prefills = [engine("p", it, DEFAULT_SESSIONS) for it in range(scenario.prefills)]

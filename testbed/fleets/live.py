@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from clock import Clock, Loop
+from findings import Poll, about_paths
 from fleet import TICK_S, Fleet
 from gateway import Gateway, GatewayError
 from load import DRAIN_S, Request
@@ -21,6 +22,8 @@ from server import CHAT, MODEL, Connection, Json
 
 STARTUP_S = 6
 READY_TIMEOUT_S = 20
+# A run in overtime ends after this many polls without a finding about a path.
+QUIET_POLLS = 5
 
 
 @dataclass
@@ -32,9 +35,12 @@ class Run:
     scratch: Path
     clock: Clock | None
     """Without it, the run takes real time."""
+    overtime_s: int = 0
+    """How much longer the load may go on while a finding about a path remains."""
+    load_ends_at: int = field(init=False)
     names: dict[str, str] = field(default_factory=dict)
     """Our name for each of the gateway's engines."""
-    findings: list[tuple[float, list[str]]] = field(default_factory=list)
+    findings: list[Poll] = field(default_factory=list)
     """The findings of `seamctl status --all`, once a second."""
     gateways: list[Gateway] = field(default_factory=list)
     serving: Gateway = field(init=False)
@@ -83,25 +89,33 @@ class Run:
         old.process.terminate()
 
     async def _listen(self) -> list[str]:
-        flags, is_split = [], self.fleet.scenario.url_per_rank
+        flags, entries, is_split = [], [], self.fleet.scenario.url_per_rank
         for host, engine in enumerate(self.fleet.engines, 1):
             for ranks in [[rank] for rank in engine.ranks] if is_split else [engine.ranks]:
                 first, address, port = ranks[0], f"127.0.1.{host}", 8000 + ranks[0].number
                 await asyncio.get_running_loop().create_server(partial(Connection, self.fleet, ranks), address, port)
                 self.names[f"{address}-{port}"] = first.name if is_split else first.engine
-                flags += ["--prefill" if first in self.fleet.prefills else "--decode", f"http://{address}:{port}"]
-        return flags
+                role, url = "prefill" if first in self.fleet.prefills else "decode", f"http://{address}:{port}"
+                flags += [f"--{role}", url]
+                entries.append(f'{{url="{url}", role="{role}", rack="{first.rack}"}}')
+        return [f"--set=engines=[{', '.join(entries)}]"] if self.fleet.scenario.has_rack_labels else flags
 
     async def _drive(self, due: deque[Request]) -> list[float]:
         """Returns how late the ticks were, in rising order."""
         fleet, clients, lags = self.fleet, set[asyncio.Task[None]](), []
         now = asyncio.get_running_loop().time
-        zero, end = now() - fleet.now, sum(fleet.scenario.seconds[1:]) + 1
-        while fleet.now < end + (DRAIN_S if clients else 0):
+        zero, self.load_ends_at = now() - fleet.now, sum(fleet.scenario.seconds[1:])
+        latest_end = self.load_ends_at + self.overtime_s
+        while fleet.now < self.load_ends_at + 1 + (DRAIN_S if clients else 0):
             await asyncio.sleep(zero + fleet.now + TICK_S - now())
             fleet.tick()
             lags.append(now() - zero - fleet.now)
-            while due and due[0].at <= fleet.now:
+            if self.load_ends_at <= fleet.now < latest_end:
+                if any(about_paths(texts) for _, texts in self.findings[-QUIET_POLLS:]):
+                    self.load_ends_at += 1
+                else:
+                    latest_end = self.load_ends_at
+            while due and due[0].at <= min(fleet.now, self.load_ends_at):
                 clients.add(client := asyncio.create_task(self._send(due.popleft())))
                 client.add_done_callback(clients.discard)
         fleet.is_stopped = True

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from scenarios import Scenario
 
 LETTERS_PER_TOKEN = 4
-BATCH_SHARE = 1 / 3
 TURN_PAUSE_S = (6, 10)
 MAX_PROMPT_TOKENS = 100_000
 # A request fails if it is unfinished this long after the end of the load.
@@ -40,7 +39,7 @@ def draw(scenario: Scenario, seed: int) -> list[Request]:
     ):
         turn = f"{dice.randbytes(tokens * LETTERS_PER_TOKEN // 2).hex()}#{len(requests)}#"
         is_strict, earlier = (
-            (dice.random() >= BATCH_SHARE, ()) if is_new else (requests[-1].is_strict, requests[-1].turns)
+            (dice.random() >= scenario.batch_share, ()) if is_new else (requests[-1].is_strict, requests[-1].turns)
         )
         requests.append(Request(len(requests), at, is_strict, (*earlier, turn)))
     return sorted(requests, key=lambda request: request.at)

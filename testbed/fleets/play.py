@@ -8,6 +8,7 @@ import tempfile
 from dataclasses import replace
 from pathlib import Path
 
+import findings
 import judge
 import live
 import load
@@ -17,7 +18,7 @@ from fleet import Fleet
 from gateway import GatewayError
 from lib.arguments import within
 from routers import ROUTERS
-from scenarios import SCENARIOS
+from scenarios import JITTER_CLEARED_S, SCENARIOS
 
 SHORTEST_FAULT_S = 5
 
@@ -67,22 +68,26 @@ def main() -> None:
     scenario = SCENARIOS[args.scenario]
     before, during, after = args.seconds or scenario.seconds
     scenario = replace(scenario, seconds=(before, during, after))
-    fleet, requests = Fleet(scenario, args.seed, -before - live.STARTUP_S), load.draw(scenario, args.seed)
+    awaits_clearing = args.router == "seam" and not args.seconds and scenario.fault and scenario.fault.stalls
+    overtime_s = JITTER_CLEARED_S - after if awaits_clearing else 0
+    fleet = Fleet(scenario, args.seed, -before - live.STARTUP_S)
+    requests = load.draw(replace(scenario, seconds=(before, during, after + overtime_s)), args.seed)
     with tempfile.TemporaryDirectory() as scratch:
         folder = args.keep or Path(scratch)
         if args.router == "seam":
             clock = None if args.real_time else Clock(Path(scratch))
-            run = live.Run(fleet, machine.PROGRAMS, folder, Path(scratch), clock)
-            costs, findings = run.play(requests, [f"--set={setting}" for setting in args.set]), run.findings
+            run = live.Run(fleet, machine.PROGRAMS, folder, Path(scratch), clock, overtime_s)
+            costs, polls = run.play(requests, [f"--set={setting}" for setting in args.set]), run.findings
+            requests = [it for it in requests if it.at <= run.load_ends_at]
         else:
             router = ROUTERS[args.router](fleet, args.seed)
             router.play(requests)
-            costs, findings = {}, router.findings
+            costs, polls = {}, router.findings
     if args.keep:
         write_log(fleet, requests, folder / "legs.jsonl")
-        (folder / "findings.json").write_text(json.dumps(findings, indent=0))
+        (folder / "findings.json").write_text(json.dumps(polls, indent=0))
     line = {name: value for name, value in vars(args).items() if name != "keep" and value not in (None, [])}
-    line |= judge.of_requests(fleet, requests) | (judge.of_findings(fleet, findings) if findings else {}) | costs
+    line |= judge.of_requests(fleet, requests) | (findings.figures(fleet, polls) if polls else {}) | costs
     print(json.dumps(line))
 
 

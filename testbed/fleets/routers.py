@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from fleet import Fleet, Leg, Rank, blocks_of
 from load import DRAIN_S, LETTERS_PER_TOKEN, Request
+from scenarios import RACKS
 
 
 class LeastLoad:
@@ -205,7 +206,8 @@ class SharedBlameWithRacks(SharedBlame):
     """Also knows each engine's rack."""
 
     def names(self, prefill: Rank, decode: Rank) -> list[str]:
-        return super().names(prefill, decode) + ["from uplink"] * (prefill.rack != decode.rack)
+        uplink = f"between racks {RACKS[0]} and {RACKS[1]}"
+        return super().names(prefill, decode) + [uplink] * (prefill.rack != decode.rack)
 
 
 ROUTERS: dict[str, type[LeastLoad]] = {

@@ -3,11 +3,15 @@
 from dataclasses import dataclass, replace
 from typing import Literal
 
+UPLINK = "uplink"
+RACKS = ("A", "B")
+JITTER_CLEARED_S = 120
+
 
 @dataclass(frozen=True)
 class Fault:
-    part: str
-    """A rank, whose NIC is meant, or `uplink`: all pairs between even and odd engines."""
+    parts: tuple[str, ...]
+    """Each is a rank, whose NIC is meant, a pair such as `p0.0>d1.0`, or `uplink`: all pairs between the racks."""
     speed: float = 1.0
     """The share of its rate that is left. At 0, transfers hang."""
     stalls: float = 0.0
@@ -27,10 +31,13 @@ class Scenario:
     lockstep: bool = True
     """An engine's ranks step together, as with expert parallelism."""
     url_per_rank: bool = False
+    has_rack_labels: bool = False
+    """The gateway is configured with `engines.rack`. Even engines are always in one rack, and odd ones in the other."""
     fault: Fault | None = None
     seconds: tuple[int, int, int] = (30, 60, 20)
     """The time before, during and after the fault. The figures cover the second phase, also without a fault."""
     load: Literal["chats", "bursts", "agents"] = "chats"
+    batch_share: float = 1 / 3
     output_tokens: int = 100
     step_s: float = 0.021
     compute_us: float = 114
@@ -51,6 +58,10 @@ class Scenario:
     restart_at: int | None = None
     """When a new gateway replaces the first, in seconds after the warm-up."""
 
+    @property
+    def faulty_parts(self) -> tuple[str, ...]:
+        return self.fault.parts if self.fault else ()
+
 
 RACE = Scenario(2, 3, 4.5, seconds=(20, 30, 12), output_tokens=24, spread=0.05)
 WIDE = Scenario(16, 32, 36)
@@ -65,11 +76,11 @@ LIMIT = replace(RACE, rate=3.6, output_tokens=256, decode_sessions=8, seconds=(3
 
 
 def slow(base: Scenario, part: str, speed: float = 0.1) -> Scenario:
-    return replace(base, fault=Fault(part, speed))
+    return replace(base, fault=Fault((part,), speed))
 
 
 def jitter(base: Scenario, part: str, share: float) -> Scenario:
-    return replace(base, fault=Fault(part, stalls=share))
+    return replace(base, fault=Fault((part,), stalls=share))
 
 
 def noisy(base: Scenario) -> Scenario:
@@ -88,6 +99,7 @@ SCENARIOS = {
     "dp1-decode": slow(DP1, "d0.3"),
     "dp1-prefill": slow(DP1, "p0.3"),
     "dp1-decode-hang": slow(DP1, "d0.3", 0),
+    "dp1-jitter": jitter(replace(DP1, seconds=LONG.seconds), "d0.3", 0.2),
     "dp1-prefill-urls": slow(replace(DP1, url_per_rank=True), "p0.3"),
     "dp1-decode-hang-urls": slow(replace(DP1, url_per_rank=True), "d0.3", 0),
     "dp1-apart-none": replace(DP1, lockstep=False),
@@ -97,13 +109,18 @@ SCENARIOS = {
     "dp2-prefill": slow(DP2, "p0.3"),
     "dp2-prefill-hang": slow(DP2, "p0.3", 0),
     "dp2-busy-prefill": slow(replace(DP2, rate=40), "p0.3"),
-    "uplink-four": slow(FOUR, "uplink"),
-    "uplink-wide": slow(WIDE, "uplink"),
+    "uplink-four": slow(FOUR, UPLINK),
+    "uplink-wide": slow(WIDE, UPLINK),
+    "uplink-four-racks": slow(replace(FOUR, has_rack_labels=True), UPLINK),
+    "uplink-wide-racks": slow(replace(WIDE, has_rack_labels=True), UPLINK),
     "four-none": FOUR,
     "four-decode": slow(FOUR, "d1.0"),
+    "four-two-decodes": replace(FOUR, fault=Fault(("d1.0", "d2.0"), 0.1)),
+    "four-pair": slow(FOUR, "p1.0>d1.0"),
     "jitter-5": jitter(LONG, "d1.0", 0.05),
     "jitter-10": jitter(LONG, "d1.0", 0.10),
     "jitter-25": jitter(LONG, "d1.0", 0.25),
+    "jitter-25-strict": jitter(replace(LONG, batch_share=0), "d1.0", 0.25),
     "mild-2": slow(FOUR, "d1.0", 1 / 2),
     "mild-3": slow(FOUR, "d1.0", 1 / 3),
     "noise-four": noisy(LONG),
@@ -111,6 +128,7 @@ SCENARIOS = {
     "noise-dp2": noisy(DP2),
     "noise-jitter-25": jitter(noisy(LONG), "d1.0", 0.25),
     "handshakes-dp1": replace(DP1, handshake_s=1, seconds=(0, 60, 0)),
+    "handshakes-dp2": replace(DP2, handshake_s=5, seconds=(0, 120, 0)),
     "fast-decode": slow(FAST, "d1.0"),
     "agents-none": AGENTS,
     "agents-decode": slow(AGENTS, "d1.0"),

@@ -6,48 +6,58 @@ It leaves out runs with --set, --seconds or --real-time. A baseline is shown if 
 
 import argparse
 import json
+import math
 import sys
 from collections.abc import Iterator
 
+import goals
+from goals import Row
 from scenarios import SCENARIOS
 from server import Json
 
-COLUMNS = ["scenario", "seeds", "hit % (round robin)", "p50 s (better baseline)", "p99 s", "token ms", "test bytes %"]
+COLUMNS = [
+    "scenario",
+    "hit % (round robin)",
+    "p50 s (better baseline)",
+    "p99 s (round robin)",
+    "named / cleared, s",
+    "findings",
+    "goals missed",
+]
+# Seam loses to a baseline whose figure is better by more than this factor.
+LOSS_FACTOR = 1.1
 
 
-def span(lines: list[Json], key: str, digits: int) -> str:
-    """The range of a figure over the seeds."""
-    ordered = sorted(line[key] for line in lines)
-    return "–".join(dict.fromkeys(f"{value:.{digits}f}" for value in ordered[:1] + ordered[-1:]))
+def beside(own: list[Json], baseline: list[Json], key: str, digits: int) -> str:
+    """Seam's figure, in bold if it loses, and the baseline's."""
+
+    def figure(lines: list[Json]) -> float:
+        return goals.hit_pct(lines) if key == "hit" else goals.mean(lines, key)
+
+    text = f"{figure(own):.{digits}f}"
+    if not baseline:
+        return text
+    mark = "**" if figure(own) > LOSS_FACTOR * figure(baseline) else ""
+    return f"{mark}{text}{mark} ({figure(baseline):.{digits}f})"
 
 
-def hit_pct(lines: list[Json]) -> str:
-    count, total = (sum(line[key] for line in lines) for key in ("hit", "interactive"))
-    return f"{100 * count / total:.1f}" if total else ""
-
-
-def beside(own: str, baseline: str) -> str:
-    return f"{own} ({baseline})" if baseline else own
+def times(row: Row) -> str:
+    return " / ".join("never" if math.isinf(it) else f"{it:.0f}" for it in map(row.worst, ("named_s", "cleared_s")))
 
 
 def rows(lines: list[Json]) -> Iterator[list[str]]:
     for name, scenario in SCENARIOS.items():
-        runs = {(line["router"], line["seed"]): line for line in lines if line["scenario"] == name}
-        if not (seeds := [seed for router, seed in runs if router == "seam"]):
+        if not (row := Row.of(name, lines)).seam:
             continue
-        seam, robin, least = (
-            [runs[router, seed] for seed in seeds] if all((router, seed) in runs for seed in seeds) else []
-            for router in ("seam", "round-robin", "least-load")
-        )
-        better = [min(pair, key=lambda line: line["p50_s"]) for pair in zip(robin, least)]
+        missed = ", ".join(dict.fromkeys(goal.name for goal in goals.missed(row, lines)))
         yield [
-            f"`{name}`",
-            str(len(seeds)),
-            beside(hit_pct(seam), hit_pct(robin)) if scenario.fault else "",
-            beside(span(seam, "p50_s", 2), span(better, "p50_s", 2)),
-            span(seam, "p99_s", 1),
-            span(seam, "token_ms", 0),
-            span(seam, "test_bytes_pct", 0),
+            f"**`{name}`**" if missed else f"`{name}`",
+            beside(row.seam, row.round_robin, "hit", 1) if scenario.fault else "",
+            beside(row.seam, row.better_baseline(), "p50_s", 2),
+            beside(row.seam, row.round_robin, "p99_s", 1),
+            times(row) if scenario.fault else "",
+            row.findings_text(),
+            missed,
         ]
 
 
