@@ -68,6 +68,7 @@ def _heats_parser() -> argparse.ArgumentParser:
     rate = "multiplies the rate of requests; 1 is 60 %% of the prefill engines' time, and 2 is overload"
     add("--rate", type=within(0.1, 4.0), default=1.0, metavar="FACTOR", help=rate)
     add("--idle", type=within(0, 3600), default=0, metavar="SECONDS", help="the load pauses as the fault begins")
+    add("--busy-loops", type=within(0, 256), default=0, metavar="N", help="processes that compete for the CPUs")
     add("--full-length", action="store_true", help="do not shorten the heats of baselines and of the fault none")
     return parser
 
@@ -80,4 +81,4 @@ def _jobs(args: argparse.Namespace) -> Iterator[Job]:
         if not args.full_length:
             before = before if has_memory else min(before, SHORT_S[0])
             after = after if contender.is_seam and fault != "none" else min(after, SHORT_S[1])
-        yield Job(shape, fault, contender, seed, args.rate, (before, during, after), args.idle)
+        yield Job(shape, fault, contender, seed, args.rate, (before, during, after), args.idle, args.busy_loops)

@@ -5,6 +5,9 @@ import re
 NAME = r"[\w.-]+"
 NAMES = rf"{NAME}(?:(?:, | and ){NAME})*"
 TRANSFERS = re.compile(rf"KV transfers (?:from ({NAMES}) )?(?:to ({NAMES}) )?are\b")
+# The race's engines have one rank each.
+RANK = re.compile(r" rank \d+")
+WIDE = re.compile(rf"KV transfers (?:between|into and out of) (many engines|racks? {NAMES}) are\b")
 NETWORK = re.compile(rf"the (?:KV )?network (?:from ({NAME}) )?(?:to ({NAME}) )?(?:loses|drops|is slow)\b")
 # The findings about the paths between agents.
 PATH = re.compile(rf"({NAME}>{NAME})(?:/\S+)? is (?:gray|unusable)")
@@ -12,9 +15,9 @@ HOST = re.compile(rf"({NAME}) (?:is slow for everybody|is slow sending to all pe
 
 
 def parts(finding: str) -> set[str]:
-    """Pairs as in `p0>d0`, and hosts as in `p0`. Other findings have none."""
-    blamed = {*PATH.findall(finding), *HOST.findall(finding)}
-    for sides in TRANSFERS.findall(finding) + NETWORK.findall(finding):
+    """Pairs as in `p0>d0`, hosts as in `p0`, and wider parts as in `rack A`. Other findings have none."""
+    blamed = {*PATH.findall(finding), *HOST.findall(finding), *WIDE.findall(finding)}
+    for sides in TRANSFERS.findall(RANK.sub("", finding)) + NETWORK.findall(finding):
         sources, peers = (re.split(", | and ", side) for side in sides)
         blamed |= {f"{source}>{peer}".strip(">") for source in sources for peer in peers}
     return blamed - {""}

@@ -1,12 +1,20 @@
-"""The faults that the kernel gives the KV network."""
+"""The faults of the KV network. The kernel causes all but `jitter`."""
 
+import random
+import threading
 from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass
+from pathlib import Path
 
+import stalls
 from network import BUFFER, HOSTS, MBIT, Host, run, set_rate
 
 P0, D0 = HOSTS["p0"], HOSTS["d0"]
+STALLED_SHARE = 0.2
+PAUSE_S = (0.8, 1.6)
+BETWEEN_PAUSES_S = (2, 8)
 
 
 @dataclass(frozen=True)
@@ -16,6 +24,11 @@ class Fault:
     """The pairs that it affects."""
     host: str = ""
     """The host to blame, if the fault is not that of one pair."""
+    intermittent: Callable[[int, Path], AbstractContextManager[None]] | None = None
+    """Replaces `cause` if the fault comes and goes. It gets the heat's seed and the engines' state directory."""
+
+    def injected(self, seed: int, state: Path) -> AbstractContextManager[None]:
+        return self.intermittent(seed, state) if self.intermittent else self.cause()
 
 
 @contextmanager
@@ -58,11 +71,38 @@ def dead_link(host: Host) -> Iterator[None]:
     run(f"ip link set dev kv-{host.name} up")
 
 
+def stalling(seed: int, state: Path) -> AbstractContextManager[None]:
+    """A share of d0's pulls waits, as for a queue pair's timeout. Probes cannot see it."""
+    return stalls.ordered(stalls.file_of(state, D0.name), STALLED_SHARE, seed)
+
+
+@contextmanager
+def pausing(seed: int, _: Path) -> Iterator[None]:
+    """The link of d0 almost stops now and then, as in a storm of pause frames."""
+    ended, dice = threading.Event(), random.Random(f"pauses {seed}")
+
+    def pause() -> None:
+        while not ended.wait(dice.uniform(*BETWEEN_PAUSES_S)):
+            set_rate(D0, MBIT // 100)
+            ended.wait(dice.uniform(*PAUSE_S))
+            set_rate(D0, MBIT)
+
+    with ThreadPoolExecutor(1) as thread:
+        pauses = thread.submit(pause)
+        try:
+            yield
+        finally:
+            ended.set()
+            pauses.result()
+
+
 FAULTS = {
     "none": Fault(nullcontext, ()),
     "decode-nic": Fault(lambda: slow_nic(D0), ("p0>d0", "p1>d0"), "d0"),
     "decode-nic-classes": Fault(slow_nic_with_classes, ("p0>d0", "p1>d0"), "d0"),
     "prefill-nic": Fault(lambda: slow_nic(P0), ("p0>d0", "p0>d1", "p0>d2"), "p0"),
+    "jitter": Fault(nullcontext, ("p0>d0", "p1>d0"), "d0", stalling),
+    "pauses": Fault(nullcontext, ("p0>d0", "p1>d0"), "d0", pausing),
     "pair": Fault(lambda: own_queue(f"src {P0.kv}", MBIT // 10), ("p0>d0",)),
     "loss": Fault(lambda: dropping("numgen random mod 100 < 3"), ("p0>d0",)),
     "loss-1": Fault(lambda: dropping("numgen random mod 100 < 1"), ("p0>d0",)),

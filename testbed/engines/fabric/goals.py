@@ -7,6 +7,9 @@ from rows import Row
 
 HIT_SHARE = 0.03
 P99_FACTOR = 2
+INTERMITTENT_HIT_SHARE = 0.01
+INTERMITTENT_P99_FACTOR = 1.25
+INTERMITTENT_CLEARED_S = 120
 BETWEEN_TOKENS_FACTOR = 1.2
 NAMED_S = 5
 BACK_S = 10
@@ -22,7 +25,10 @@ def verdict(row: Row, rows: list[Row]) -> str:
         return ""
     goals: list[Goal] = [("failed", not row.failed()), ("false alarms", not row.false_alarms())]
     goals.append(("KV held", not row.unfreed_blocks()[0]))
-    goals += _with_fault(row, rows) if row.has_fault else _without_fault(row, rows)
+    if row.is_intermittent:
+        goals += _with_intermittent_fault(row, rows)
+    else:
+        goals += _with_fault(row, rows) if row.has_fault else _without_fault(row, rows)
     missed = ", ".join(name for name, is_met in goals if is_met is False)
     unknown = ", ".join(name for name, is_met in goals if is_met is None)
     return (f"**misses** {missed}" if missed else "meets") + (f"; not compared: {unknown}" if unknown else "")
@@ -32,6 +38,7 @@ def healthy(row: Row, rows: list[Row]) -> Row | None:
     """The same contender, shape and rate without a fault, in the heats of the nearest length."""
     same = [it for it in rows if it.contender == row.contender and not it.has_fault]
     same = [it for it in same if (it.case.shape, it.case.rate) == (row.case.shape, row.case.rate)]
+    same = [it for it in same if it.case.busy_loops == row.case.busy_loops]
     return min(same, key=lambda it: abs(it.case.during_s - row.case.during_s), default=None)
 
 
@@ -53,6 +60,18 @@ def _with_fault(row: Row, rows: list[Row]) -> Iterator[Goal]:
     if row.during("release"):
         yield "batch on the path", row.on_path("batch") > 0
         yield "release", _is_within(row, 1, smg, lambda it: it.mean_first_token_s("release"))
+
+
+def _with_intermittent_fault(row: Row, rows: list[Row]) -> Iterator[Goal]:
+    own = healthy(row, rows)
+    yield "hit", row.hits() <= INTERMITTENT_HIT_SHARE * len(row.during("interactive"))
+    yield "p99", _is_within(row, INTERMITTENT_P99_FACTOR, own, lambda it: it.first_token_s("interactive", 0.99))
+    if not math.isnan(row.between_tokens_ms()):
+        yield "between tokens", _is_within(row, BETWEEN_TOKENS_FACTOR, own, Row.between_tokens_ms)
+    yield "batch on the path", row.on_path("batch") > 0
+    yield "finding stands", all(heat.gaps() == 0 for heat in row.heats)
+    late = [heat for heat in row.heats if heat.cleared_s() > INTERMITTENT_CLEARED_S]
+    yield "cleared", None if late and all(heat.after_s < INTERMITTENT_CLEARED_S for heat in late) else not late
 
 
 def _without_fault(row: Row, rows: list[Row]) -> Iterator[Goal]:

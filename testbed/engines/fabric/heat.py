@@ -6,8 +6,8 @@ import shutil
 import subprocess
 import time
 from collections import Counter
-from collections.abc import Sequence
-from contextlib import ExitStack
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -48,12 +48,14 @@ class Job:
     """Before, during and after the fault. With none before, the fault is there when the router starts."""
     idle_s: int
     """No request arrives for this long after the fault has begun, and none is in flight when it begins."""
+    busy_loops: int
+    """Processes that compete for the CPUs during the load."""
 
     def key(self) -> dict[str, Any]:
         """The fields that identify its result."""
         key = {"shape": self.shape, "fault": self.fault, "contender": self.contender.label, "seed": self.seed}
         idle = {"idle_s": self.idle_s} if self.idle_s else {}
-        return key | idle | {"rate": self.rate, "seconds": list(self.seconds)}
+        return key | idle | {"busy_loops": self.busy_loops, "rate": self.rate, "seconds": list(self.seconds)}
 
 
 def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
@@ -68,7 +70,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
     with ExitStack() as stack:
         repair = stack.enter_context(ExitStack())
         if not before:
-            repair.enter_context(fault.cause())
+            repair.enter_context(fault.injected(job.seed, state))
         if apis:
             agents = [host for host in HOSTS.values() if host.role == "prefill" and job.contender.has_agents]
             stack.enter_context(observer.watching(apis, agents))
@@ -76,8 +78,8 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         time.sleep(SETTLE_S if apis else 0.5)
         zero = time.monotonic() + before
         earlier_cpu_s = [process.cpu_s() for process in processes]
-        with cpu.sampling() as samples:
-            answers = asyncio.run(_play(job, requests, zero, repair))
+        with _busy_loops(job.busy_loops), cpu.sampling() as samples:
+            answers = asyncio.run(_play(job, requests, zero, state, repair))
         percent = 100 / (time.monotonic() - zero + before)
         shares = {it.name: round((it.cpu_s() - earlier) * percent, 1) for it, earlier in zip(processes, earlier_cpu_s)}
         reached(lambda: _has_wound_down(Events(state / "events")), WIND_DOWN_S)
@@ -104,6 +106,7 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         "release": job.contender.release,
         "pairs": fault.pairs,
         "host": fault.host,
+        "is_intermittent": fault.intermittent is not None,
         "output_tokens": shape.output_tokens,
         "cpu": cpu.mean_percent(samples),
         "router_cpu_s": router_cpu_s,
@@ -113,19 +116,31 @@ def run(job: Job, program: Path, state: Path, folder: Path) -> dict[str, Any]:
         "untagged_s": events.untagged_s(zero - before, zero + during + after),
         "unfreed_blocks": [events.blocks(ids) for ids in events.unfreed()],
         "findings": findings if apis else None,
+        "blamed": observer.blamed(zero),
         "gfs": observer.gfs(zero),
         "other_pulls": pulls.get((), []),
         "requests": rows,
     }
 
 
-async def _play(job: Job, requests: list[load.Request], zero: float, repair: ExitStack) -> list[clients.Answer]:
+@contextmanager
+def _busy_loops(count: int) -> Iterator[None]:
+    command = ["setpriv", "--pdeathsig=KILL", "sh", "-c", "while :; do :; done"]
+    with ExitStack() as stack:
+        for _ in range(count):
+            stack.callback(stack.enter_context(subprocess.Popen(command)).kill)
+        yield
+
+
+async def _play(
+    job: Job, requests: list[load.Request], zero: float, state: Path, repair: ExitStack
+) -> list[clients.Answer]:
     shape, (before, during, _) = SHAPES[job.shape], job.seconds
 
     async def inject() -> None:
         if before:
             await asyncio.sleep(zero - time.monotonic())
-            await asyncio.to_thread(lambda: repair.enter_context(FAULTS[job.fault].cause()))
+            await asyncio.to_thread(lambda: repair.enter_context(FAULTS[job.fault].injected(job.seed, state)))
         await asyncio.sleep(zero + during - time.monotonic())
         await asyncio.to_thread(repair.close)
 

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from typing import Any
 
+import blame
 from lib import namespaces
 from lib.loopback import get
 from network import HOSTS, Host
@@ -28,12 +29,17 @@ class Observer:
         self._findings: list[list[Any]] = []
         self._open: dict[str, list[Any]] = {}
         self._gfs: dict[tuple[str, str], list[tuple[float, float]]] = {}
+        self._blamed: list[tuple[float, list[str]]] = []
         self._done = threading.Event()
         self.polls = 0
 
     def findings(self, zero: float) -> list[list[Any]]:
         """`[first seen, last seen, text]` of each finding. One whose figures change keeps its first text."""
         return [[round(first - zero, 1), round(last - zero, 1), text] for first, last, text in self._findings]
+
+    def blamed(self, zero: float) -> list[list[Any]]:
+        """`[time, parts]` for the first poll, and for each at which the blamed parts changed."""
+        return [[round(at - zero, 1), parts] for at, parts in self._blamed]
 
     def gfs(self, zero: float) -> list[list[Any]]:
         """`[pair, [[time, GFS], …]]` for each series that ever left zero."""
@@ -71,6 +77,9 @@ class Observer:
             still_open[gist] = self._open[gist]
             still_open[gist][1] = now
         self._open = still_open
+        parts = sorted({part for _, _, text in still_open.values() for part in blame.parts(text)})
+        if not self._blamed or parts != self._blamed[-1][1]:
+            self._blamed.append((now, parts))
 
     def _watch_gfs(self, api: str, agent: Host | None) -> None:
         if agent:

@@ -12,6 +12,7 @@ import json
 import os
 import queue
 import time
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -24,6 +25,7 @@ import thrift  # noqa: F401
 import timed_gpu
 import timed_links
 import wire
+from stalls import Stalls
 
 # At 500 Mbit/s this takes three times as long as 128 KiB at 100 Gbit/s.
 BYTES_PER_TOKEN = 1966
@@ -48,6 +50,7 @@ class PullingNixl(timed_links.TimedNixl):
         super()._init_executor()
         self.done: queue.SimpleQueue[wire.Pull] = queue.SimpleQueue()
         self.pullers: dict[str, wire.Puller] = {}
+        self.stalls = Stalls(Path(os.environ["FABRIC_STALLS"]))
         # The requests that are not the load's.
         self.untagged: set[str] = set()
         self.events = os.open(os.environ["FABRIC_EVENTS"], os.O_WRONLY | os.O_APPEND | os.O_CREAT)
@@ -93,6 +96,7 @@ class PullingNixl(timed_links.TimedNixl):
         if not size:
             self.done.put(pull)
             return
+        pull.stall_s = self.stalls.draw_s()
         self.log("posted", id=order.remote.request_id)
         if order.remote.host not in self.pullers:
             self.pullers[order.remote.host] = wire.Puller(order.remote.host, self.done)

@@ -51,6 +51,14 @@ def back(heat: Heat) -> str:
     return f">{heat.after_s}" if math.isinf(heat.back_s()) else f"{heat.back_s():.1f}"
 
 
+def gaps(heat: Heat) -> str:
+    return "not named" if heat.gaps() is None else str(heat.gaps())
+
+
+def cleared(heat: Heat) -> str:
+    return f">{heat.after_s}" if math.isinf(heat.cleared_s()) else f"{heat.cleared_s():.0f}"
+
+
 def clients_columns(rows: list[Row]) -> Columns:
     def p99_ratio(row: Row) -> str:
         healthy = goals.healthy(row, rows)
@@ -76,6 +84,8 @@ def clients_columns(rows: list[Row]) -> Columns:
 
 SEAM_COLUMNS: Columns = {
     "named, s": each_heat(named),
+    "gaps": lambda row: each_heat(gaps)(row) if row.is_intermittent else "",
+    "cleared, s": lambda row: each_heat(cleared)(row) if row.is_intermittent else "",
     "last on it, s": each_heat(lambda heat: number(heat.last_use_s())),
     "back, s": each_heat(back),
     "false alarms": lambda row: str(len(row.false_alarms())),

@@ -1,6 +1,7 @@
 """Reads results.jsonl, and defines the figures of one heat. Times count from the start of the fault."""
 
 import gzip
+import itertools
 import json
 import math
 from pathlib import Path
@@ -46,7 +47,8 @@ class Request(NamedTuple):
 
 class Heat:
     def __init__(self, fields: dict[str, Any]) -> None:
-        self.fields = fields
+        self.fields: dict[str, Any] = {"busy_loops": 0} | fields
+        self.busy_loops: int = self.fields["busy_loops"]
         self.shape: str = fields["shape"]
         self.fault: str = fields["fault"]
         self.contender: str = fields["contender"]
@@ -96,6 +98,17 @@ class Heat:
             return None
         right = [first for first, _, text in self.fields["findings"] if blame.parts(text) & self._faulty_parts()]
         return min((max(0.0, at - slow_at) for at in right if at >= self._start_s()), default=math.inf)
+
+    def gaps(self) -> int | None:
+        """How often the host's finding, or else the pair's, vanished before the repair. None if it never appeared."""
+        part = self.fields["host"] or self.pairs[0]
+        stands = [part in parts for at, parts in self.fields["blamed"] if at < self.during_s]
+        return sum(was and not now for was, now in itertools.pairwise(stands)) if any(stands) else None
+
+    def cleared_s(self) -> float:
+        """How long after the repair the last finding about a path ended. Infinite if one remained."""
+        at, parts = self.fields["blamed"][-1]
+        return math.inf if parts else max(0.0, float(at - self.during_s))
 
     def false_alarms(self) -> list[str]:
         """The findings that blame a healthy part, or any part before the fault."""

@@ -19,10 +19,12 @@ class Case(NamedTuple):
     is_from_the_start: bool
     rate: float
     during_s: int
+    busy_loops: int
 
     @property
     def label(self) -> str:
         words = [self.fault, "from the start" * self.is_from_the_start, f"rate × {self.rate:g}" * (self.rate != 1)]
+        words.append(f"busy loops: {self.busy_loops}" * (self.busy_loops > 0))
         return ", ".join(filter(None, [*words, f"{self.during_s} s" * (self.during_s != USUAL_FAULT_S)]))
 
 
@@ -39,6 +41,10 @@ class Row:
     @property
     def has_fault(self) -> bool:
         return self.case.fault != "none"
+
+    @property
+    def is_intermittent(self) -> bool:
+        return bool(self.heats[0].fields.get("is_intermittent"))
 
     def during(self, workload: str = "") -> list[Request]:
         return [request for heat in self.heats for request in heat.during(workload)]
@@ -90,7 +96,7 @@ def pooled(heats: list[Heat]) -> list[Row]:
     """The rows without a fault come first in each shape."""
     groups = defaultdict(list)
     for it in sorted(heats, key=lambda heat: heat.seed):
-        case = Case(it.shape, it.fault, not it.before_s and it.fault != "none", it.rate, it.during_s)
+        case = Case(it.shape, it.fault, not it.before_s and it.fault != "none", it.rate, it.during_s, it.busy_loops)
         groups[case, it.contender].append(it)
     rows = [Row(case, contender, own) for (case, contender), own in groups.items()]
     return sorted(rows, key=lambda row: (row.case.shape, row.has_fault, row.case, row.contender))

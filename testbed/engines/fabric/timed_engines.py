@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 
 import fleet
+import stalls
 from events import BLOCK_TOKENS, Events
 from lib import namespaces
 from lib.loopback import get, open_url
@@ -58,6 +59,7 @@ def _launch(host: Host, state: Path, logs: Path, decode_sessions: int | None) ->
     environment = {
         "FABRIC_EVENTS": str(state / "events"),
         "FABRIC_HOST": host.name,
+        "FABRIC_STALLS": str(stalls.file_of(state, host.name)),
         "TIMED_GPU_FACTOR": str(state / "factor"),
         "VLLM_NIXL_SIDE_CHANNEL_HOST": host.kv,
         "VLLM_NIXL_SIDE_CHANNEL_PORT": str(NOTIFICATION_PORT),

@@ -48,6 +48,7 @@ class Pull:
     posted: float
     ended: float = 0.0
     ok: bool = False
+    stall_s: float = 0.0
 
 
 class Puller:
@@ -64,6 +65,8 @@ class Puller:
         failed_at = 0.0
         while pull := self.posted.get():
             if pull.posted > failed_at:
+                if pull.stall_s:
+                    time.sleep(pull.stall_s)
                 try:
                     self.read(pull.size)
                     pull.ok = True
