@@ -58,9 +58,13 @@ impl Engine {
         self.faults_of(rank).any(|kind| matches!(kind, Hang | Stall | Sleep | Pause | PowerLoss))
     }
 
-    pub(crate) fn nic_slowness(&self) -> f64 {
-        let factor = |fault: &Fault| if let FaultKind::SlowNic(factor) = fault.kind { factor } else { 1 };
-        self.faults.iter().map(factor).max().unwrap_or(1).into()
+    pub(crate) fn nic_slowness(&self, rank: usize) -> f64 {
+        let factor = |kind| if let FaultKind::SlowNic(factor) = kind { factor } else { 1 };
+        self.faults_of(rank).map(factor).max().unwrap_or(1).into()
+    }
+
+    pub(crate) fn stalls_transfer(&self, rank: usize, dice: &mut Dice) -> bool {
+        self.faults_of(rank).any(|kind| matches!(kind, FaultKind::StallingNic(percent) if dice.chance(percent)))
     }
 
     pub(crate) fn slowness(&self, rank: usize) -> f64 {

@@ -34,6 +34,9 @@ use crate::world::{Call, CallId, Event, MS, Reply, SECOND, Time, World};
 
 const TICK: Time = 250 * MS;
 
+/// The prefill and the decode engine of a finding. One about an engine lacks the other, and one about many lacks both.
+pub(crate) type PathEnds = (Option<usize>, Option<usize>);
+
 #[derive(Clone, Copy)]
 enum Timer {
     Tick,
@@ -103,8 +106,8 @@ pub(crate) struct Seam {
     responses: Vec<(usize, Response)>,
     /// The engines that a gateway has called wrong.
     pub(crate) called_wrong: BTreeSet<usize>,
-    /// The prefill and the decode engine of each finding about a KV path. One that names an engine lacks the other.
-    pub(crate) called_gray: BTreeSet<(Option<usize>, Option<usize>)>,
+    /// The last time that a gateway had each finding about a KV path.
+    pub(crate) called_gray: BTreeMap<PathEnds, Time>,
     pub(crate) is_tracing: bool,
 }
 
@@ -194,7 +197,7 @@ impl Seam {
             timers: Vec::new(),
             responses: Vec::new(),
             called_wrong: BTreeSet::new(),
-            called_gray: BTreeSet::new(),
+            called_gray: BTreeMap::new(),
             is_tracing: false,
         };
         for gateway in 0..seam.gateways.len() {

@@ -223,6 +223,8 @@ pub(crate) enum FaultKind {
     SilentPair,
     /// The engine's NICs take this many times as long for each byte.
     SlowNic(u32),
+    /// This share of the transfers over its NICs first stalls for 2 s. No seed draws this.
+    StallingNic(u32),
     /// The metrics time out, and the health check does not.
     LateMetrics,
     /// All status routes time out, and requests are served.
@@ -254,10 +256,15 @@ impl FaultKind {
         matches!(self, BrokenPair | CorruptPair | SlowPair(_) | HangingPair | FailingPair | SilentPair)
     }
 
+    /// Whether it concerns all KV transfers of an engine or a rank.
+    pub(crate) fn is_of_nic(self) -> bool {
+        matches!(self, Self::SlowNic(_) | Self::StallingNic(_))
+    }
+
     /// Whether it delays KV transfers.
     pub(crate) fn is_of_path(self) -> bool {
         use FaultKind::*;
-        matches!(self, SlowNic(_) | SlowPair(_) | HangingPair | FailingPair | SilentPair)
+        self.is_of_nic() || matches!(self, SlowPair(_) | HangingPair | FailingPair | SilentPair)
     }
 
     /// Whether it leaves the engine alone.
@@ -315,7 +322,10 @@ impl Incident {
             }
             let (value, least, most) = match fault.kind {
                 FaultKind::Status(status) => (status.into(), 400, 599),
-                FaultKind::Slow(value) | FaultKind::Flaky(value) | FaultKind::Wrong(value) => (value, 1, 100),
+                FaultKind::Slow(value)
+                | FaultKind::Flaky(value)
+                | FaultKind::Wrong(value)
+                | FaultKind::StallingNic(value) => (value, 1, 100),
                 FaultKind::SlowNic(value) | FaultKind::SlowPair(value) | FaultKind::SlowAgent(value) => {
                     (value, 1, 10_000)
                 }

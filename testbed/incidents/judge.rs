@@ -3,13 +3,14 @@
 
 mod agents;
 mod paths;
+mod repairs;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
 use crate::causes::probable_cause;
 use crate::gateway::{self, Seam};
-use crate::incident::{Fault, FaultKind, Incident, Setting};
+use crate::incident::{Agents, Fault, FaultKind, Incident, Setting};
 use crate::observer::can_move;
 use crate::play::{Ending, Outcome, Play};
 use crate::proxy::Proxy;
@@ -57,6 +58,9 @@ pub(crate) enum Loss {
     GrayPath,
     FalseGray,
     HangingTransfer,
+    /// These are judged after a repair, with and without agents.
+    NoReturn,
+    StaleFinding,
     /// These compare the play with agents to the one without.
     AgentFailures,
     AgentSlower,
@@ -120,20 +124,29 @@ pub(crate) fn judge(incident: &Incident, is_tracing: bool) -> Judgement {
     })
 }
 
+fn play_seam<'a>(
+    incident: &'a Incident,
+    requests: &'a [Request],
+    agents: Option<Agents>,
+    is_tracing: bool,
+) -> (Play<'a>, Seam) {
+    let mut play = Play::new(incident, requests);
+    let mut seam = match agents {
+        Some(agents) => Seam::with_agents(&mut play.world, gateway::rules(incident), agents),
+        None => Seam::new(&mut play.world, gateway::rules(incident)),
+    };
+    seam.is_tracing = is_tracing;
+    if agents.is_some() {
+        seam.trace(0, || "the same incident with agents".to_owned());
+    }
+    play.run(&mut seam);
+    (play, seam)
+}
+
 fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
     let requests = traffic::requests(incident);
-    let mut ours = Play::new(incident, &requests);
-    let mut seam = Seam::new(&mut ours.world, gateway::rules(incident));
-    seam.is_tracing = is_tracing;
-    ours.run(&mut seam);
-    let meshed = incident.agents.map(|agents| {
-        let mut play = Play::new(incident, &requests);
-        let mut seam = Seam::with_agents(&mut play.world, gateway::rules(incident), agents);
-        seam.is_tracing = is_tracing;
-        seam.trace(0, || "the same incident with agents".to_owned());
-        play.run(&mut seam);
-        (play, seam)
-    });
+    let (ours, seam) = play_seam(incident, &requests, None, is_tracing);
+    let meshed = incident.agents.map(|agents| play_seam(incident, &requests, Some(agents), is_tracing));
     let mut theirs = Play::new(incident, &requests);
     let mut proxy = Proxy::new(&mut theirs.world);
     theirs.run(&mut proxy);
@@ -148,9 +161,11 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         comparison.judge_paths(&mut judgement.losses);
         comparison.judge_hanging_transfers(&mut judgement.losses);
         comparison.judge_findings(&seam, &mut judgement.losses);
-        if let Some((play, _)) = &meshed {
+        comparison.judge_repairs(&seam, None, &mut judgement.losses);
+        if let Some((play, seam)) = &meshed {
             let comparison = Comparison { incident, pool, ours: play, theirs: &ours };
             comparison.judge_agents(&mut judgement.losses);
+            comparison.judge_repairs(seam, incident.agents, &mut judgement.losses);
             judgement.with_agents.add(&comparison.tally(play));
         }
         for (loss, detail) in &judgement.losses {

@@ -8,7 +8,7 @@ use crate::traffic::{Request, batch_size};
 use crate::world::{SECOND, Time, World};
 
 /// An engine counts as healthy again this long after its last fault, which leaves time for any backoff.
-const RECOVERY: Time = 70 * SECOND;
+pub(crate) const RECOVERY: Time = 70 * SECOND;
 
 /// The longest time for which a condition has held without a break.
 #[derive(Clone, Copy, Debug, Default)]

@@ -58,6 +58,7 @@ pub(crate) enum Event {
 pub(crate) enum EngineEvent {
     Submit(CallId),
     FetchesEnd,
+    StallEnds,
     PassEnds(usize, usize),
     FaultBegins(usize),
     FaultEnds(usize),
@@ -176,6 +177,7 @@ impl<'a> World<'a> {
             EngineEvent::Submit(call) if !self.calls[call].is_open => {}
             EngineEvent::Submit(call) => self.submit(call),
             EngineEvent::FetchesEnd => self.end_fetches(),
+            EngineEvent::StallEnds => self.share_links(),
             EngineEvent::PassEnds(engine, rank) => self.end_pass(engine, rank),
             EngineEvent::FaultBegins(fault) => self.begin_fault(self.faults[fault]),
             EngineEvent::FaultEnds(fault) => self.end_fault(self.faults[fault]),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Comparison, Loss};
-use crate::gateway::Seam;
+use crate::gateway::{PathEnds, Seam};
 use crate::incident::{Fault, FaultKind, Server, Setting};
 use crate::play::Outcome;
 use crate::world::{Call, SECOND, Time, healthy_fetch_time};
@@ -25,8 +25,9 @@ impl Comparison<'_> {
         let is_hit = |call: &Call| {
             let (Some(began), Some(source)) = (call.fetch_began_at, call.source) else { return false };
             let is_late = |at| at > began + HIT_TIMES * healthy_fetch_time(world, call) + HIT_AFTER;
-            let is_there =
-                |fault: &Fault| fault.covers(began) && self.affects(fault, world.calls[source].engine, call.engine);
+            let is_there = |fault: &Fault| {
+                fault.covers(began) && fault.kind.is_of_path() && self.crosses(fault, &world.calls[source], call)
+            };
             call.fetch_ended_at.is_some_and(|at| call.has_failed_fetch || is_late(at)) && self.faults().any(is_there)
         };
         let strict =
@@ -65,29 +66,58 @@ impl Comparison<'_> {
     }
 
     pub(super) fn judge_findings(&self, seam: &Seam, losses: &mut BTreeMap<Loss, String>) {
-        let (pool, first) = (&self.incident.pools[self.pool], self.ours.world.first_engine(self.pool));
-        let is_healthy = |engine: usize| self.faults().all(|fault| first + fault.engine != engine);
-        for &(from, to) in &seam.called_gray {
-            // A finding about one engine is about its pairs with all others.
-            let senders = from.map_or(first + pool.engines..first + pool.size(), |engine| engine..engine + 1);
-            let receivers = to.map_or(first..first + pool.engines, |engine| engine..engine + 1);
-            let is_here = self.ours.world.engines[from.or(to).unwrap()].pool == self.pool;
-            if is_here && senders.chain(receivers).all(is_healthy) {
-                let name = |engine: Option<usize>| engine.map_or("any".to_owned(), |it| (it - first).to_string());
-                losses.insert(
-                    Loss::FalseGray,
-                    format!("the healthy path from {} to {} was called gray", name(from), name(to)),
-                );
+        for &ends in seam.called_gray.keys() {
+            if self.faults_behind(ends).is_some_and(|faults| faults.is_empty()) {
+                losses.insert(Loss::FalseGray, format!("the healthy {} was called gray", self.path_name(ends)));
             }
         }
     }
 
-    /// Whether a fault is one of the path between two engines.
+    /// The faults of the engines that a finding covers; `None` if it is about another pool.
+    pub(super) fn faults_behind(&self, (from, to): PathEnds) -> Option<Vec<&Fault>> {
+        let world = &self.ours.world;
+        let (pool, first) = (&self.incident.pools[self.pool], world.first_engine(self.pool));
+        let Some(named) = from.or(to) else {
+            // A finding about many pairs does not name their pool.
+            let is_split = |pool: usize| self.incident.pools[pool].prefills > 0;
+            return is_split(self.pool).then(|| world.faults.iter().filter(|fault| is_split(fault.pool)).collect());
+        };
+        // A finding about one engine is about its pairs with all others.
+        let is_covered = |fault: &&Fault| {
+            let end = if fault.engine < pool.engines { to } else { from };
+            end.is_none_or(|engine| engine == first + fault.engine)
+        };
+        (world.engines[named].pool == self.pool).then(|| self.faults().filter(is_covered).collect())
+    }
+
+    pub(super) fn path_name(&self, (from, to): PathEnds) -> String {
+        let first = self.ours.world.first_engine(self.pool);
+        let name = |engine: Option<usize>| engine.map_or("any".to_owned(), |it| (it - first).to_string());
+        format!("path from {} to {}", name(from), name(to))
+    }
+
+    /// Whether a call went to the engine and the rank of a fault.
+    pub(super) fn is_on(&self, fault: &Fault, call: &Call) -> bool {
+        call.engine == self.ours.world.first_engine(self.pool) + fault.engine
+            && fault.rank.is_none_or(|rank| call.rank == Some(rank))
+    }
+
+    /// Whether the transfer between two legs used the NIC or the pair of a fault.
+    pub(super) fn crosses(&self, fault: &Fault, prefill: &Call, decode: &Call) -> bool {
+        if fault.kind.is_of_nic() {
+            return self.is_on(fault, prefill) || self.is_on(fault, decode);
+        }
+        let first = self.ours.world.first_engine(self.pool);
+        (prefill.engine, decode.engine) == (first + self.incident.pools[self.pool].engines, first + fault.engine)
+    }
+
+    /// Whether a fault is one of all paths between two engines.
     fn affects(&self, fault: &Fault, from: usize, to: usize) -> bool {
         let first = self.ours.world.first_engine(self.pool);
         let is_first_prefill = from == first + self.incident.pools[self.pool].engines;
         match fault.kind {
-            FaultKind::SlowNic(_) => [from, to].contains(&(first + fault.engine)),
+            kind if kind.is_of_nic() && fault.rank.is_some() => false,
+            kind if kind.is_of_nic() => [from, to].contains(&(first + fault.engine)),
             kind => kind.is_of_path() && is_first_prefill && to == first + fault.engine,
         }
     }
@@ -99,7 +129,10 @@ impl Comparison<'_> {
         let is_good =
             |from: usize, to: usize| !self.faults().any(|fault| self.affects(fault, first + from, first + to));
         let (decodes, prefills) = ((0..pool.engines).filter(is_up), (pool.engines..pool.size()).filter(is_up));
-        let carries = |healthy: usize, all: usize| pool.load as usize * all <= 80 * healthy;
+        let bad_ranks = self.faults().filter(|fault| fault.kind.is_of_nic() && fault.rank.is_some()).count();
+        let carries = |healthy: usize, all: usize| {
+            pool.load as usize * all * pool.ranks <= 80 * (healthy * pool.ranks).saturating_sub(bad_ranks)
+        };
         let receivers = decodes.clone().filter(|to| prefills.clone().any(|from| is_good(from, *to))).count();
         let senders = prefills.clone().filter(|from| decodes.clone().any(|to| is_good(*from, to))).count();
         let may_aggregate = pool.server == Server::Vllm && !self.incident.has(Setting::AlwaysSplit);

@@ -8,6 +8,7 @@ use crate::scheduler::Job;
 
 /// A fetch that gets no byte fails after this long.
 const FETCH_TIMEOUT: Time = 7 * SECOND;
+const STALL: Time = 2 * SECOND;
 
 /// A decode leg's transfer that is in flight.
 #[derive(Clone, Copy, Debug)]
@@ -17,6 +18,7 @@ pub(super) struct Fetch {
     from: (usize, usize),
     to: (usize, usize),
     began: Time,
+    stalled_until: Time,
     /// The part of the prompt that the decode engine has not cached.
     tokens: u64,
     /// The time that the rest would take alone on a healthy path, in microseconds.
@@ -70,17 +72,24 @@ impl World<'_> {
         {
             tokens = prompt.saturating_sub(cached).max(1);
         }
+        let (from, to) = ((engine, rank), (call.engine, call.rank.unwrap()));
+        let stalls =
+            [from, to].iter().any(|(engine, rank)| self.engines[*engine].stalls_transfer(*rank, &mut self.dice));
         self.fetches.push(Fetch {
             call: sink,
-            from: (engine, rank),
-            to: (call.engine, call.rank.unwrap()),
+            from,
+            to,
             began: self.now,
+            stalled_until: if stalls { self.now + STALL } else { 0 },
             tokens,
             left_us: (healthy_fetch_time(self, call) * tokens / prompt) as f64,
             speed: 0.0,
             updated_at: self.now,
             fails_at: None,
         });
+        if stalls {
+            self.at(self.now + STALL, Event::Engine(EngineEvent::StallEnds));
+        }
         self.calls[sink].fetch_began_at = Some(self.now);
         self.share_links();
     }
@@ -107,7 +116,7 @@ impl World<'_> {
                 _ => None,
             });
             fetch.fails_at = stop.flatten();
-            fetch.speed = if stop.is_some() { 0.0 } else { 1.0 };
+            fetch.speed = if stop.is_some() || self.now < fetch.stalled_until { 0.0 } else { 1.0 };
             for link in [(fetch.from, fetch.from), (fetch.to, fetch.to), (fetch.from, fetch.to)] {
                 *users.entry(link).or_default() += fetch.speed;
             }
@@ -116,8 +125,8 @@ impl World<'_> {
             let Fetch { from, to, .. } = *fetch;
             let of_pair = |kind| if let FaultKind::SlowPair(factor) = kind { factor } else { 1 };
             let slowness = [
-                users[&(from, from)] * self.engines[from.0].nic_slowness(),
-                users[&(to, to)] * self.engines[to.0].nic_slowness(),
+                users[&(from, from)] * self.engines[from.0].nic_slowness(from.1),
+                users[&(to, to)] * self.engines[to.0].nic_slowness(to.1),
                 users[&(from, to)] * f64::from(self.path_faults(from.0, to.0).map(of_pair).max().unwrap_or(1)),
             ];
             fetch.speed = 1.0 / slowness.into_iter().fold(1.0, f64::max);
