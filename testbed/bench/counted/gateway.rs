@@ -38,15 +38,7 @@ pub fn requests(sizes: Sizes) -> Work {
         for (role, name) in [(Role::Prefill, "prefill"), (Role::Decode, "decode")] {
             let name: NodeName = format!("{name}-{number:04}").parse().unwrap();
             let (agent, status) = (sizes.has_agents.then(|| name.clone()), status(role, &sizes));
-            let update = StatusUpdate {
-                name,
-                agent,
-                address: Default::default(),
-                status,
-                poll_began: None,
-                credentials: Default::default(),
-            };
-            step(&mut router, Input::Status(Box::new(update)));
+            step(&mut router, Input::Status(Box::new(update(name, agent, status))));
         }
     }
     let words = SENTENCE.repeat(sizes.prompt_bytes.div_ceil(SENTENCE.len()));
@@ -92,7 +84,11 @@ fn start_response(router: &mut Router, (request, name): (u64, String), body: Str
     black_box(step(router, Input::FirstByte(request)));
 }
 
-fn status(role: Role, sizes: &Sizes) -> EngineStatus {
+pub fn update(name: NodeName, agent: Option<NodeName>, status: EngineStatus) -> StatusUpdate {
+    StatusUpdate { name, agent, address: Default::default(), status, poll_began: None, credentials: Default::default() }
+}
+
+pub fn status(role: Role, sizes: &Sizes) -> EngineStatus {
     let kv_tokens = (sizes.blocks * BLOCK_TOKENS) as u64;
     let load =
         Load { max_sessions: 60_000, kv_tokens, kv_tokens_free: kv_tokens, bytes_per_token: 10, ..Load::default() };

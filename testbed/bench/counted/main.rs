@@ -5,6 +5,7 @@
 #[path = "../fabric.rs"]
 mod fabric;
 mod gateway;
+mod paths;
 mod routes;
 
 use std::hint::black_box;
@@ -41,6 +42,7 @@ fn main() {
         "gateway-requests" => gateway::requests(gateway::Sizes { in_flight: size, ..gateway::USUAL }),
         "gateway-prompt" => gateway::requests(gateway::Sizes { prompt_bytes: size, ..gateway::USUAL }),
         "gateway-prefixes" => gateway::requests(gateway::Sizes { blocks: size, ..gateway::USUAL }),
+        "gateway-wide-fault" => paths::wide_fault(size),
         other => panic!("found the subject {other:?}, allowed those of testbed/bench/instructions"),
     };
     let kib = anonymous_kib().saturating_sub(before_kib);
