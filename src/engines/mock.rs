@@ -48,7 +48,7 @@ use serde_json::Value;
 
 pub use engine::Engine;
 pub use error::StartError;
-pub use faults::Faults;
+pub use faults::{Faults, TransferFaults};
 pub use leg::Leg;
 pub use log::Seen;
 pub use options::{Connector, Kind, Options, Role};

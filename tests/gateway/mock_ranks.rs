@@ -358,3 +358,30 @@ async fn each_engine_reports_its_load_and_empties_its_cache_on_its_own_routes() 
         }
     }
 }
+
+#[tokio::test]
+async fn transfer_faults_hit_one_rank_at_either_end_and_show_in_the_metrics() {
+    for end in 0..2 {
+        let engines = [Role::Prefill, Role::Decode].map(|role| start(Kind::Vllm, role, 2));
+        let [prefill, decode] = &engines;
+        let split = async |rank: &str, body: Value| {
+            let leg = with(body.clone(), &json!({"kv_transfer_params": {"do_remote_decode": true}}));
+            let held = send_to_rank(prefill, rank, PLAIN, &leg).await.json();
+            let params = json!({"kv_transfer_params": held["kv_transfer_params"]});
+            send_to_rank(decode, rank, PLAIN, &with(body, &params)).await.status
+        };
+        engines[end].set_rank_faults(1, |faults| {
+            faults.transfers.stall_share = 1.0;
+            faults.transfers.stall_ms = 200;
+        });
+        assert_eq!([split("0", plain(0)).await, split("1", plain(1)).await], [200, 200]);
+        engines[end].set_rank_faults(1, |faults| faults.transfers.fail_share = 1.0);
+        assert_eq!([split("0", plain(2)).await, split("1", plain(3)).await], [200, 500]);
+        let page = read(decode, "/metrics").await;
+        for name in ["vllm:nixl_xfer_time_seconds_sum", "vllm:nixl_num_failed_transfers_total"] {
+            let values =
+                page.text().lines().filter(|line| line.starts_with(name)).filter_map(|line| line.rsplit(' ').next());
+            assert_eq!(Vec::from_iter(values.map(|it| it.parse::<f64>().unwrap() >= 0.2)), [false, true], "{name}");
+        }
+    }
+}

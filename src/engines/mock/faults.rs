@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::str::FromStr;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use twox_hash::XxHash64;
 
 use super::options::MAX_TIME;
 
@@ -33,6 +36,8 @@ pub struct Faults {
     pub slow_fetch_ms: BTreeMap<String, u64>,
     /// KV fetches from the engines with these names take this many times as long, and queue for the link.
     pub slow_link: BTreeMap<String, f64>,
+    /// Faults of all KV transfers from or to the rank, as from a bad NIC.
+    pub transfers: TransferFaults,
     /// A decode leg does not wait for its KV, and responds with wrong text and status 200.
     pub skip_fetch: bool,
     /// Every output token is `!!!!`, with status 200, as from weights that hold a NaN.
@@ -43,6 +48,56 @@ pub struct Faults {
     pub extra_running: u32,
     /// Reported as waiting in addition to the real requests.
     pub extra_waiting: u32,
+}
+
+/// The faults of one rank's KV transfers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct TransferFaults {
+    /// Milliseconds added to every transfer.
+    pub delay_ms: u64,
+    /// The share of transfers that stall.
+    pub stall_share: f64,
+    /// The length of a stall, in milliseconds.
+    pub stall_ms: u64,
+    /// The share of transfers that fail.
+    pub fail_share: f64,
+    /// Decides which of the rank's transfers stall or fail.
+    pub seed: u64,
+}
+
+impl TransferFaults {
+    fn validate(&self) -> Result<(), String> {
+        for (name, share) in [("stall_share", self.stall_share), ("fail_share", self.fail_share)] {
+            if !(0.0..=1.0).contains(&share) {
+                return Err(format!("transfers.{name}: found {share}, allowed 0 to 1"));
+            }
+        }
+        for (name, ms) in [("delay_ms", self.delay_ms), ("stall_ms", self.stall_ms)] {
+            if Duration::from_millis(ms) > MAX_TIME {
+                return Err(format!("transfers.{name}: found {ms}, allowed 0 to {}", MAX_TIME.as_millis()));
+            }
+        }
+        if (self.stall_share > 0.0) != (self.stall_ms > 0) {
+            return Err("transfers: found only one of stall_share and stall_ms, allowed both or neither".to_owned());
+        }
+        Ok(())
+    }
+
+    /// The delay of a rank's next transfer; `None` if it fails. `draws` counts the rank's transfers under a fault.
+    pub(super) fn draw(&self, rank: usize, draws: &AtomicU64) -> Option<Duration> {
+        if *self == Self::default() {
+            return Some(Duration::ZERO);
+        }
+        let position = [rank as u64, draws.fetch_add(1, Ordering::Relaxed)].map(u64::to_le_bytes);
+        let bits = XxHash64::oneshot(self.seed, position.as_flattened());
+        let [stall, failure] = [bits as u32, (bits >> 32) as u32].map(|it| f64::from(it) / (f64::from(u32::MAX) + 1.0));
+        if failure < self.fail_share {
+            return None;
+        }
+        let stall_ms = if stall < self.stall_share { self.stall_ms } else { 0 };
+        Some(Duration::from_millis(self.delay_ms.saturating_add(stall_ms)))
+    }
 }
 
 impl Default for Faults {
@@ -57,6 +112,7 @@ impl Default for Faults {
             loading: false,
             slow_fetch_ms: BTreeMap::new(),
             slow_link: BTreeMap::new(),
+            transfers: TransferFaults::default(),
             skip_fetch: false,
             garble: false,
             corrupt_fetch: BTreeSet::new(),
@@ -91,7 +147,7 @@ impl Faults {
         if self.slow_link.len() > MAX_SLOW_PEERS || !self.slow_link.values().all(is_valid) {
             return Err(format!("slow_link: allowed at most {MAX_SLOW_PEERS} engines, with 1 to {MAX_SLOW} each"));
         }
-        Ok(())
+        self.transfers.validate()
     }
 
     pub(super) fn is_paused(&self) -> bool {
@@ -104,5 +160,30 @@ impl FromStr for Faults {
 
     fn from_str(text: &str) -> Result<Self, String> {
         Self::from_json(serde_json::from_str(text).map_err(|error| format!("invalid JSON: {error}"))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_seed_decides_which_transfers_stall() {
+        let stalls = |seed| {
+            let faults = TransferFaults { stall_share: 0.2, stall_ms: 9, seed, ..TransferFaults::default() };
+            let draws = AtomicU64::new(0);
+            Vec::from_iter((0..1_000).filter(|_| faults.draw(0, &draws) == Some(Duration::from_millis(9))))
+        };
+        assert!((160..240).contains(&stalls(1).len()));
+        assert_eq!(stalls(1), stalls(1));
+        assert_ne!(stalls(1), stalls(2));
+    }
+
+    #[test]
+    fn invalid_transfer_faults_are_named() {
+        for (name, value) in [("fail_share", "1.5"), ("stall_share", "0.2"), ("delay_ms", "3600001"), ("stal", "1")] {
+            let error = format!(r#"{{"transfers": {{"{name}": {value}}}}}"#).parse::<Faults>().unwrap_err();
+            assert!(error.contains(name), "{error}");
+        }
     }
 }

@@ -276,7 +276,9 @@ impl Generation {
             let local = rank.cached_tokens(prompt, options);
             let missing = prompt.tokens.len() - local;
             let time = options.fetch_latency + scaled(options.fetch_time, missing as f64 / 1_000.0);
-            source.query.time_us = time.as_micros() as u64;
+            let delay = faults.transfers.draw(rank.index, &rank.fault_draws);
+            source.query.time_us = (time + delay.unwrap_or_default()).as_micros() as u64;
+            source.query.fails = delay.is_none();
             let fetched = if faults.skip_fetch { Ok(Default::default()) } else { source.fetch().await };
             let fetched = fetched.inspect_err(|_| lock(&rank.stats).counters.failed_fetches += 1)?;
             self.release.source = None;

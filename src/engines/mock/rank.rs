@@ -1,6 +1,6 @@
 //! One data-parallel rank: its queues, KV blocks, prefix cache and statistics.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
@@ -70,6 +70,8 @@ pub(super) struct Rank {
     pub(super) running: Gauge,
     /// Uncached tokens of the prefill in progress.
     pub(super) prefilling: Gauge,
+    /// The transfers that have met the fault `transfers`.
+    pub(super) fault_draws: AtomicU64,
     pub(super) stats: Mutex<Stats>,
     cache: Mutex<PrefixCache>,
 }
@@ -89,6 +91,7 @@ impl Rank {
             fetching: Gauge::default(),
             running: Gauge::default(),
             prefilling: Gauge::default(),
+            fault_draws: AtomicU64::new(0),
             stats: Mutex::default(),
             cache: Mutex::default(),
         }

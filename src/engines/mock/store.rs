@@ -55,6 +55,8 @@ pub(super) struct Progress {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum TransferError {
+    #[error("the NIC has dropped the transfer")]
+    Dropped,
     #[error("its room or transfer id was used before")]
     Reused,
     #[error("the other leg was aborted, or did not arrive in time")]

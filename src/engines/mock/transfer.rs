@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::error::ApiError;
 use super::options::{MAX_TIME, scaled};
 use super::process::{Connection, Process};
+use super::rank::Rank;
 use super::store::TransferError;
 
 pub(super) const PATH: &str = "/mock/kv";
@@ -48,6 +49,9 @@ pub(super) struct Query {
     /// Frees the KV in place of fetching it.
     pub(super) release: bool,
     pub(super) time_us: u64,
+    /// The decode rank's `transfers` fault makes this fetch fail.
+    #[serde(default)]
+    pub(super) fails: bool,
     /// The decode rank's `slow_fetch_ms` fault; the prefill engine looks up its own name.
     pub(super) slow_fetch_ms: BTreeMap<String, u64>,
     /// The decode rank's `slow_link` fault, looked up in the same way.
@@ -88,8 +92,13 @@ pub(super) async fn serve(connection: &Connection, query: &Query) -> Result<Fetc
         let mut progress = shared.store.join(query.key, |progress| &mut progress.decode_arrived)?;
         shared.store.wait(&mut progress, |progress| progress.computed).await?;
     }
+    let draw = |own: &Arc<Rank>| shared.faults_of(own).transfers.draw(own.index, &own.fault_draws);
+    let delay = ranks.get(rank).map_or(Some(Duration::ZERO), draw).ok_or(TransferError::Dropped)?;
+    if query.fails {
+        return Err(TransferError::Dropped);
+    }
     let extra = Duration::from_millis(query.slow_fetch_ms.get(&shared.name).copied().unwrap_or_default());
-    let mut time = (Duration::from_micros(query.time_us) + extra).min(MAX_TIME);
+    let mut time = (Duration::from_micros(query.time_us) + extra + delay).min(MAX_TIME);
     if let Some(&factor) = query.slow_link.get(&shared.name) {
         let began = Instant::now();
         let _link = shared.slow_link.lock().await;
