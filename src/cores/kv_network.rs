@@ -19,6 +19,7 @@ pub(crate) mod links;
 mod loss;
 pub(crate) mod ports;
 pub(crate) mod report;
+pub(crate) mod restarts;
 pub(crate) mod tcp;
 pub(crate) mod train;
 

@@ -16,6 +16,8 @@ const READINGS_TO_REPORT: u32 = 2;
 const READINGS_TO_CLEAR: u32 = 10;
 /// A link flaps if it has gone down twice within this many milliseconds.
 const FLAP_WINDOW_MS: u64 = 600_000;
+/// A saturated error counter cannot show a repair, so its fault ends after this many milliseconds.
+const SATURATED_HOLD_MS: u64 = 600_000;
 /// Far above the background of a sound link, which is a few errors an hour.
 const MAX_ERRORS_PER_S: f64 = 5.0;
 /// Sequence errors are a fault from this many a second and this share of the sent packets on. Each one resends a whole
@@ -199,6 +201,8 @@ struct Port {
     fault: Option<(Problem, u64)>,
     /// The last bad reading had link errors.
     had_errors: bool,
+    /// The last reading that has counted too many of them.
+    errors_at: Mono,
 }
 
 impl Monitor {
@@ -289,7 +293,12 @@ impl Port {
             ..Nic::default()
         };
         let is_blind = reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
-        self.had_errors = nic.errors_per_s >= Some(MAX_ERRORS_PER_S) || self.had_errors && is_blind;
+        if nic.errors_per_s >= Some(MAX_ERRORS_PER_S) {
+            self.had_errors = true;
+            self.errors_at = now.mono;
+        } else {
+            self.had_errors &= is_blind && now.mono.ms_since(self.errors_at) < SATURATED_HOLD_MS;
+        }
         let problem = self.problem(now.mono, &nic, reading.pcie).or_else(|| loss(&|kind| per_s(kind).unwrap_or(0.0)));
         self.settle(now.wall_ms, problem);
         if let Some((problem, since_ms)) = self.fault.clone() {

@@ -19,6 +19,9 @@ pub(crate) struct PortsRequest {
     pub(super) has_faulty_link: bool,
     /// The caller probes the decode host's rails, and so may ask about that host's stalls.
     pub(super) probes_rails: bool,
+    /// Grows when one of the caller's engines has restarted.
+    #[serde(default)]
+    pub(super) restarts: u64,
 }
 
 /// The decode host has acknowledged all packets that reached these ports before it responded.

@@ -146,6 +146,7 @@ impl Prober {
                 addresses: state.addresses.clone(),
                 faults: self.verdicts.faults_at(&name),
                 has_faulty_link: faulty.contains(&&name),
+                restarts: state.restarts,
                 probes_rails: self.verdicts.probes_rails_of(&name),
             };
             let peer = self.peers.entry(name.clone()).or_default();

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use tokio::sync::{Notify, watch};
 
@@ -21,6 +22,8 @@ use crate::io::transport::fabric::{Entry, FabricError};
 
 /// The most addresses of one caller that are kept.
 pub(super) const MAX_ADDRESSES: usize = 256;
+/// A caller's faults end if it has not repeated them for this long: at least, and for each member of the mesh.
+const FAULT_EXPIRY: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(300));
 
 #[derive(Default)]
 pub(crate) struct KvNetwork {
@@ -43,7 +46,13 @@ pub(super) struct State {
     pub(super) ports: BTreeMap<String, OpenPort>,
     /// The configured names that this host does not have, and those that it has.
     pub(super) unknown_names: Option<(String, String)>,
+    /// The ports that are down, and without which the engines have restarted.
+    pub(super) abandoned: Vec<String>,
+    /// The restarts of this host's engines.
+    pub(super) restarts: u64,
 
+    /// An engine at the other end of a faulty link has restarted since the last survey.
+    pub(super) has_restarted_caller: bool,
     pub(super) callers: BTreeMap<NodeName, Caller>,
     pub(super) carrier: Option<Carrier>,
     pub(super) socket_error: Option<String>,
@@ -61,6 +70,7 @@ pub(super) struct State {
 /// A prefill host that probes this one.
 pub(super) struct Caller {
     pub(super) request: PortsRequest,
+    received_at: Instant,
     /// The receiving queue pairs, each with the caller's port and this host's.
     queue_pairs: Vec<((String, String), Arc<dyn Entry>)>,
 }
@@ -81,12 +91,17 @@ impl KvNetwork {
         let mixed = state.carrier.as_ref().filter(|it| state.basis == Basis::Observed && !it.rdma.is_empty());
         let wants_rdma = mixed.map(|carrier| !carrier.tcp_peers.contains(&request.from));
         let ports = state.chosen.iter().filter_map(|name| state.ports.get(name)).map(OpenPort::describe);
+        let observed = state.carrier.as_ref().filter(|_| state.basis == Basis::Observed);
+        let ports = ports.filter(|port| port.is_rdma || observed.is_none_or(|it| it.serves(&request.from, &port.name)));
         let ports = ports.filter(|port| wants_rdma.is_none_or(|wanted| port.is_rdma == wanted)).collect();
         request.addresses.truncate(MAX_ADDRESSES);
         request.faults.truncate(MAX_PORTS);
         if is_member && state.is_enabled {
-            let queue_pairs = state.callers.remove(&request.from).map(|it| it.queue_pairs).unwrap_or_default();
-            state.callers.insert(request.from.clone(), Caller { request, queue_pairs });
+            let known = state.callers.remove(&request.from);
+            state.has_restarted_caller |=
+                request.has_faulty_link && known.as_ref().is_some_and(|it| it.request.restarts < request.restarts);
+            let queue_pairs = known.map(|it| it.queue_pairs).unwrap_or_default();
+            state.callers.insert(request.from.clone(), Caller { request, received_at: Instant::now(), queue_pairs });
         }
         PortsResponse { ports }
     }
@@ -126,6 +141,9 @@ impl KvNetwork {
             // A port that has been broken all along carries nothing either, so only the operator rules out an RDMA port.
             if is_known && (is_used(nic) || nic.rdma_layer.is_none() || state.basis == Basis::Configured) {
                 nic.carries_kv = Some(is_used(nic));
+            }
+            if state.abandoned.contains(&nic.name) {
+                nic.carries_kv = Some(false);
             }
             if nic.fault.is_none()
                 && let Some(fault) = faults.clone().find(|fault| fault.port == nic.name)
@@ -167,11 +185,46 @@ impl KvNetwork {
 }
 
 impl State {
+    /// A member that has stopped probing would never withdraw its faults.
+    pub(super) fn expire_faults(&mut self, now: Instant, members: usize) {
+        let expiry = FAULT_EXPIRY.0.max(FAULT_EXPIRY.1 * members as u32);
+        for caller in self.callers.values_mut().filter(|it| now.duration_since(it.received_at) >= expiry) {
+            caller.request.faults.clear();
+            caller.request.has_faulty_link = false;
+        }
+    }
+
     fn view<'a>(&'a self, node: &'a NodeName, nics: &'a [Nic]) -> Option<HostView<'a>> {
         if self.callers.is_empty() {
             return None;
         }
         let (carrier, socket_error) = (self.carrier.as_ref(), self.socket_error.as_deref());
         Some(HostView { node, basis: self.basis, ports: &self.chosen, carrier, nics, socket_error })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_ends_when_its_reporter_stops_probing() {
+        let network = KvNetwork::default();
+        network.lock().is_enabled = true;
+        let request = PortsRequest {
+            from: "p0".parse().unwrap(),
+            addresses: Vec::new(),
+            faults: vec![PortFault { port: "eth1".into(), text: "drops all packets".into(), is_severe: true }],
+            has_faulty_link: true,
+            probes_rails: false,
+            restarts: 0,
+        };
+        network.serve_ports(request, &|_| true);
+        for (silence, is_faulty) in [(Duration::ZERO, true), (FAULT_EXPIRY.0, false)] {
+            network.lock().expire_faults(Instant::now() + silence, 3);
+            let mut nics = [Nic { name: "eth1".into(), ..Nic::default() }];
+            network.annotate(&mut nics);
+            assert_eq!(nics[0].fault.is_some(), is_faulty);
+        }
     }
 }

@@ -74,6 +74,7 @@ impl Survey {
         let mut state = parts.kv_network.lock();
         state.is_enabled = true;
         state.callers.retain(|caller, _| members.contains_key(caller));
+        state.expire_faults(Instant::now().into_std(), members.len());
         let routable = self.interfaces.iter().map(|it| it.subnet.address).filter(|it| !it.is_loopback());
         state.addresses = routable.take(MAX_ADDRESSES).collect();
         self.choose_ports(&mut state, config);
@@ -139,7 +140,8 @@ impl Survey {
             rails: &rails,
             interfaces: &interfaces,
         };
-        let (basis, chosen) = choose(&clues);
+        let (basis, mut chosen) = choose(&clues);
+        chosen.retain(|name| !state.abandoned.contains(name));
         let exists = |name: &String| {
             state.ports.contains_key(name)
                 || self.rdma.contains_key(name)
@@ -170,7 +172,7 @@ impl Survey {
             Vec::from_iter(state.peers.values().flatten().filter(|port| !port.is_rdma).filter_map(Port::address));
         let is_proven =
             |to: &IpAddr| state.links.iter().any(|link| link.theirs.address() == Some(*to) && link.is_measured());
-        state.routes.retain(|to, _| wanted.contains(to));
+        state.routes.retain(|to, (name, _)| wanted.contains(to) && !state.abandoned.contains(name));
         for to in wanted {
             if !(state.routes.contains_key(&to) && is_proven(&to))
                 && let Some(interface) = own_address_towards(to).and_then(|own| self.interface_at(own))

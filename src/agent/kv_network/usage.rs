@@ -9,6 +9,7 @@ use crate::agent::parts::Parts;
 use crate::base::model::{NodeName, Role};
 use crate::cores::kv_network::carrier::{Channel, Detector};
 use crate::cores::kv_network::ports::{Port, rdma_ports};
+use crate::cores::kv_network::restarts::Restarts;
 use crate::cores::kv_network::tcp::{Connection, Meter};
 use crate::cores::nics::Nic;
 use crate::io::config::AgentConfig;
@@ -22,6 +23,7 @@ const BULK_SEGMENTS: u64 = 100;
 pub(super) struct Usage {
     meter: Meter,
     detector: Detector,
+    restarts: Restarts,
     /// The totals at the last reading.
     peers: usize,
     fetched_bytes: u64,
@@ -31,6 +33,9 @@ pub(super) struct Usage {
 impl Usage {
     /// Blocks while the kernel lists its connections.
     pub(super) fn read(&mut self, parts: &Parts, config: &AgentConfig, interfaces: &[Interface], nics: &[Nic]) {
+        if let Some(hosted) = parts.hosted.get() {
+            self.follow_restarts(&hosted.report(), config, nics, &mut parts.kv_network.lock());
+        }
         let owners = peers_by_address(&parts.kv_network.lock());
         if owners.is_empty() {
             return;
@@ -49,9 +54,13 @@ impl Usage {
 
         let interface_of =
             |it: &Connection| Some(interfaces.iter().find(|own| own.subnet.address == it.local.ip())?.name.clone());
+        let faulty = Vec::from_iter(state.links.iter().filter(|it| it.fault().is_some()).map(|it| it.theirs.address()));
         for (to, route) in &mut state.routes {
+            // A connection over a dead link stays open long after the engine has given it up.
+            let is_left =
+                |it: &Connection| faulty.contains(&Some(*to)) && it.counts.sent_segments == it.counts.resent_segments;
             let mut own = connections.iter().filter(|it| it.remote.ip() == *to);
-            if own.clone().all(|it| it.local.ip() != route.1)
+            if own.clone().all(|it| it.local.ip() != route.1 || is_left(it))
                 && let Some(bulk) = own.find(|it| it.counts.sent_segments >= BULK_SEGMENTS)
                 && let Some(interface) = interface_of(bulk)
             {
@@ -70,12 +79,26 @@ impl Usage {
             });
             let received = over_tcp.chain(self.read_rdma(nics)).collect();
             self.detector.lacks_rdma_counters = rdma_ports(nics).any(|nic| nic.rdma_received_bytes.is_none());
-            self.detector.has_faulty_link = state.callers.values().any(|caller| caller.request.has_faulty_link);
             // The connections of a new peer bring their whole past, which only the engine's count can match.
             let has_new_peers = std::mem::replace(&mut self.peers, state.callers.len()) < self.peers;
             self.compare(&hosted.report(), received, has_new_peers);
+            if let Some(carrier) = &mut self.detector.verdict {
+                carrier.routes.retain(|peer, _| state.callers.contains_key(peer));
+            }
             state.carrier.clone_from(&self.detector.verdict);
         }
+    }
+
+    fn follow_restarts(&mut self, report: &EngineReport, config: &AgentConfig, nics: &[Nic], state: &mut State) {
+        let engines = Vec::from_iter(report.engines().map(|it| &it.status));
+        let has_restarted = self.restarts.update(&engines, nics);
+        state.restarts += u64::from(has_restarted);
+        state.abandoned = if config.kv_interfaces().is_empty() { self.restarts.abandoned_ports() } else { Vec::new() };
+        self.detector.has_faulty_link = state.callers.values().any(|caller| caller.request.has_faulty_link);
+        if std::mem::take(&mut state.has_restarted_caller) || has_restarted {
+            self.detector.record_restart();
+        }
+        self.detector.record_waiting(engines.iter().any(|it| it.load.is_read && it.load.waiting > 0));
     }
 
     /// The bytes that each RDMA port has received since the last reading.

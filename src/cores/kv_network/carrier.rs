@@ -3,6 +3,7 @@
 //!
 //! An engine's metrics lag behind the kernel's counters, so all are compared as exponentially decaying sums.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use super::tcp::DECAY;
@@ -16,6 +17,8 @@ const MIN_UNCOUNTED_BYTES: (f64, f64) = (256.0 * MIN_BYTES, 16.0 * MIN_BYTES);
 const MIN_SHARE: f64 = 0.02;
 /// A verdict that replaces another must hold for this many readings with traffic.
 const READINGS_TO_CHANGE: u32 = 3;
+/// A suspended verdict returns after this many readings in a row in which requests have waited and nothing has arrived.
+const READINGS_TO_RESTORE: u32 = 3;
 
 /// What has carried the KV caches. If all is empty, they took shared memory, NVLink or something out of sight.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,6 +28,8 @@ pub(crate) struct Carrier {
     pub(crate) tcp: Vec<(String, IpAddr)>,
     /// The prefill hosts whose KV caches came over TCP.
     pub(crate) tcp_peers: Vec<NodeName>,
+    /// The interfaces by which each prefill host's KV caches last came.
+    pub(crate) routes: BTreeMap<NodeName, BTreeSet<String>>,
 }
 
 /// A way by which bytes arrive.
@@ -35,6 +40,34 @@ pub(crate) enum Channel {
 }
 
 impl Carrier {
+    /// Whether a prefill host uses this interface, or may.
+    pub(crate) fn serves(&self, peer: &NodeName, interface: &str) -> bool {
+        self.routes.get(peer).is_none_or(|used| used.contains(interface))
+    }
+
+    /// Takes from `recent` only the peers that use an interface which is new for them. Avoiding a link cannot cause that.
+    fn follow_moves(&mut self, recent: &Self) {
+        for (peer, used) in &recent.routes {
+            if self.routes.get(peer).is_some_and(|known| used.is_subset(known)) {
+                continue;
+            }
+            self.routes.remove(peer);
+            for (interface, address) in recent.tcp.iter().filter(|(name, _)| used.contains(name)).cloned() {
+                self.add(&Channel::Tcp { interface, address, peer: peer.clone() });
+            }
+        }
+        self.tcp.retain(|(name, _)| self.routes.values().any(|used| used.contains(name)));
+    }
+
+    /// Keeps the routes of idle peers, for as long as their interfaces are in use.
+    fn inherit_routes(&mut self, earlier: Self) {
+        for (peer, used) in earlier.routes {
+            if self.tcp.iter().any(|(name, _)| used.contains(name)) {
+                self.routes.entry(peer).or_insert(used);
+            }
+        }
+    }
+
     fn kinds(&self) -> (bool, bool) {
         (self.rdma.is_empty(), self.tcp.is_empty())
     }
@@ -46,6 +79,7 @@ impl Carrier {
             Channel::Tcp { interface, address, peer } => {
                 self.tcp.retain(|(name, _)| name != interface);
                 self.tcp.insert(self.tcp.partition_point(|(it, _)| it < interface), (interface.clone(), *address));
+                self.routes.entry(peer.clone()).or_default().insert(interface.clone());
                 if !self.tcp_peers.contains(peer) {
                     self.tcp_peers.push(peer.clone());
                 }
@@ -66,14 +100,46 @@ pub(crate) struct Detector {
     /// Requests avoid a faulty link, so its lack of traffic does not show that the KV caches take another way.
     pub(crate) has_faulty_link: bool,
     pub(crate) verdict: Option<Carrier>,
+    had_faulty_link: bool,
+    /// An engine has restarted since the verdict, so the next bytes replace all of it.
+    is_outdated: bool,
+    /// The verdict that a restart has suspended, and the readings in a row that speak for its return.
+    suspended: Option<(Carrier, u32)>,
 }
 
 impl Detector {
+    /// A new process may use other ports. A faulty link would keep away the transfers that can show this, so the
+    /// verdict is then suspended.
+    pub(crate) fn record_restart(&mut self) {
+        self.forget_bytes();
+        self.is_outdated = true;
+        if self.has_faulty_link
+            && let Some(verdict) = self.verdict.take()
+        {
+            self.suspended = Some((verdict, 0));
+        }
+    }
+
+    /// Restores a suspended verdict if requests wait in vain, because the restart has then repaired nothing.
+    pub(crate) fn record_waiting(&mut self, is_waiting: bool) {
+        let Some((_, readings)) = &mut self.suspended else { return };
+        *readings = if is_waiting { *readings + 1 } else { 0 };
+        if *readings >= READINGS_TO_RESTORE {
+            self.verdict = self.suspended.take().map(|(verdict, _)| verdict);
+        }
+    }
+
+    fn forget_bytes(&mut self) {
+        self.fetched = 0.0;
+        self.received.clear();
+    }
+
     /// Takes the bytes since the last reading. `fetched` is `None` if the engines do not count theirs.
     pub(crate) fn update(&mut self, fetched: Option<u64>, received: Vec<(Channel, u64)>) {
-        if self.has_faulty_link && self.verdict.is_some() {
-            return;
+        if self.has_faulty_link && !self.had_faulty_link {
+            self.forget_bytes();
         }
+        self.had_faulty_link = self.has_faulty_link;
         let is_first = self.fetched == 0.0;
         self.fetched = self.fetched * DECAY + fetched.unwrap_or(0) as f64;
         self.received.retain_mut(|(_, bytes)| {
@@ -97,9 +163,7 @@ impl Detector {
         if (1..READINGS_TO_CHANGE).contains(&self.contradictions) {
             return;
         }
-        // An RDMA port that carries nothing any more may be the one that is broken, so it stays.
-        let rdma = if over_rdma { self.verdict.take().unwrap_or_default().rdma } else { Vec::new() };
-        let mut carrier = Carrier { rdma, ..Carrier::default() };
+        let mut carrier = Carrier::default();
         for (is_tcp, carries) in [(false, over_rdma), (true, over_tcp)] {
             let most = self.channels(is_tcp).map(|(_, bytes)| *bytes).fold(0.0, f64::max);
             if carries {
@@ -108,7 +172,24 @@ impl Detector {
                     .for_each(|(it, _)| carrier.add(it));
             }
         }
+        match self.verdict.take() {
+            None => {}
+            Some(known) if self.is_outdated => carrier.inherit_routes(known),
+            Some(mut known) if self.has_faulty_link => {
+                known.follow_moves(&carrier);
+                carrier = known;
+            }
+            Some(known) => {
+                // An RDMA port that carries nothing any more may be the one that is broken, so it stays.
+                if over_rdma {
+                    known.rdma.iter().for_each(|port| carrier.add(&Channel::Rdma(port.clone())));
+                }
+                carrier.inherit_routes(known);
+            }
+        }
         self.verdict = Some(carrier);
+        self.is_outdated = false;
+        self.suspended = None;
         self.contradictions = 0;
     }
 

@@ -130,6 +130,15 @@ fn a_saturated_error_counter_does_not_clear_the_fault() {
 }
 
 #[test]
+fn the_fault_of_a_counter_that_nobody_resets_ends_and_the_counter_is_still_shown() {
+    let mut host = Host::new(&[400.0]);
+    host.read(3, &[(LinkErrors, 30)]);
+    host.counter(LinkErrors).is_saturated = true;
+    let nic = host.read(610, &[]);
+    assert_eq!((nic.fault, nic.saturated.len()), (None, 1));
+}
+
+#[test]
 fn retransmissions_are_a_fault_unless_they_are_rare_or_due_to_congestion() {
     for (packets, resent, notices, fault) in [
         (1_000, 50, 0, "retransmits 50 times a second"),

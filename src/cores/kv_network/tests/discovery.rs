@@ -108,3 +108,36 @@ fn ports_pair_by_subnet_then_by_name_and_none_is_left_out() {
         );
     }
 }
+
+/// Takes a reading in which each peer has sent KV caches by an interface, and returns the verdict's interfaces.
+fn receive(detector: &mut Detector, routes: &[(&str, &str)]) -> String {
+    let channel = |&(peer, interface): &(&str, &str)| {
+        (Channel::Tcp { interface: interface.to_owned(), address: [10, 0, 0, 1].into(), peer: name(peer) }, 8 << 20)
+    };
+    detector.update(Some(routes.len() as u64 * (8 << 20)), routes.iter().map(channel).collect());
+    Vec::from_iter(detector.verdict.iter().flat_map(|it| &it.tcp).map(|(name, _)| name.as_str())).join(" ")
+}
+
+#[test]
+fn each_peer_leaves_a_faulty_link_when_its_bytes_take_a_spare() {
+    let mut detector = Detector::default();
+    receive(&mut detector, &[("p0", "eth1"), ("p1", "eth1")]);
+    detector.has_faulty_link = true;
+    assert_eq!(receive(&mut detector, &[("p0", "eth2")]), "eth1 eth2");
+    assert_eq!(["p0", "p1"].map(|peer| detector.verdict.as_ref().unwrap().serves(&name(peer), "eth1")), [false, true]);
+    assert_eq!(receive(&mut detector, &[("p1", "eth2")]), "eth2");
+}
+
+#[test]
+fn a_restart_suspends_a_faulty_link_until_bytes_arrive_or_requests_wait_in_vain() {
+    let mut detector = Detector::default();
+    receive(&mut detector, &[("p0", "eth1"), ("p0", "eth2")]);
+    detector.has_faulty_link = true;
+    assert_eq!(receive(&mut detector, &[("p0", "eth2")]), "eth1 eth2", "one of two rails is dead");
+    detector.record_restart();
+    (0..100).for_each(|_| detector.record_waiting(false));
+    assert_eq!(receive(&mut detector, &[]), "");
+    (0..3).for_each(|_| detector.record_waiting(true));
+    assert_eq!(receive(&mut detector, &[]), "eth1 eth2");
+    assert_eq!(receive(&mut detector, &[("p0", "eth2")]), "eth2");
+}
