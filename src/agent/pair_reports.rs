@@ -3,6 +3,7 @@
 
 mod report;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,12 +22,7 @@ const EXPIRY: Duration = Duration::from_secs(10);
 const MAX_GATEWAYS: usize = 256;
 
 pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>) {
-    let is_share = |value: f64| (0.0..=1.0).contains(&value);
-    pairs.retain(|pair| {
-        is_share(pair.health.gfs)
-            && is_share(pair.health.mean_drop_rate)
-            && pair.health.bandwidth_ratio.is_none_or(is_share)
-    });
+    pairs.retain(GrayPair::is_valid);
     parts.pair_reports.send_modify(|reports| {
         if pairs.is_empty() {
             reports.remove(&gateway);
@@ -36,6 +32,18 @@ pub(super) fn receive(parts: &Parts, gateway: NodeName, mut pairs: Vec<GrayPair>
             parts.cores.metrics.dropped("pair_reports");
         }
     });
+}
+
+/// The worst that gateways report about the transfers to each decode host.
+pub(super) fn by_destination(parts: &Parts, config: &AgentConfig) -> BTreeMap<NodeName, PathHealth> {
+    let mut all = BTreeMap::new();
+    if config.policy.profile == Profile::Mesh {
+        for pair in parts.pair_reports.borrow().values().flat_map(|(_, pairs)| pairs) {
+            let worst = all.entry(pair.to.clone()).or_insert(pair.health);
+            *worst = worst.shown_with(&pair.health);
+        }
+    }
+    all
 }
 
 /// Runs until it is dropped.
@@ -73,7 +81,7 @@ fn limited_paths(parts: &Parts, verdicts: &[GrayPair]) -> Vec<ObservedPath> {
     parts.cores.read_directory(|directory| {
         let limited = directory.paths().filter_map(|path| {
             let limits = verdicts.iter().filter(|it| it.to == path.id.destination).map(|it| it.health);
-            let worst = limits.reduce(|worst, limit| worst.limited_by(&limit))?;
+            let worst = limits.reduce(|worst, limit| worst.shown_with(&limit))?;
             // A report without samples would be about a NIC.
             Some(ObservedPath { path: path.id.clone(), health: PathHealth { sample_count: 1, ..worst } })
         });

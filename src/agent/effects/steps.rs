@@ -117,11 +117,16 @@ impl Executor {
     }
 
     /// Reports the paths of this host, `node`, whose engines' transfers are gray: to its policy, its metrics and the mesh.
-    pub(crate) fn report_gray_pairs(&self, node: NodeName, paths: Vec<ObservedPath>) {
+    pub(crate) fn report_gray_pairs(&self, node: NodeName, mut paths: Vec<ObservedPath>) {
+        self.cores.metrics.limit_paths(paths.iter().map(|it| (it.path.clone(), it.health)).collect());
+        // Policies, also those of other members, would compare these delays with limits that are meant for probes.
+        for ObservedPath { health, .. } in &mut paths {
+            health.p99_latency_ms = 0.0;
+            health.jitter_ms = 0.0;
+        }
         // Chunk 0 has the faulty NICs.
         let record = PathsRecord { chunk: 1, paths: paths.clone() };
         self.cores.send_to_policy(policy::Input::Paths { observer: node, record });
-        self.cores.metrics.limit_paths(paths.iter().map(|it| (it.path.clone(), it.health)).collect());
         self.publish_paths(|all| all.of_gray_pairs = paths);
     }
 

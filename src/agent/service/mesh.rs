@@ -86,7 +86,7 @@ impl Service {
             let outcome = match results.remove(&member.node) {
                 Some(RpcResult::Response(host)) => {
                     evidence.wrong.extend(host.wrong_output);
-                    evidence.diagnoses.extend(host.diagnoses);
+                    evidence.add_diagnoses(host.diagnoses);
                     evidence.coverage.extend(host.coverage);
                     evidence.failures.extend(host.failures.map(|failures| (member.node.clone(), failures)));
                     kv_network.extend(host.kv_network.map(|line| (member.node.clone(), line)));

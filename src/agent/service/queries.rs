@@ -84,10 +84,11 @@ impl Service {
     /// The agent is overloaded or shutting down.
     pub async fn paths(&self) -> Result<Vec<PathLine>, ServiceError> {
         let policy = self.inner()?.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
-        let line = |path: crate::cores::policy::view::ViewedPath| PathLine {
+        let reported = self.inner()?.reported_transfers();
+        let line = move |path: crate::cores::policy::view::ViewedPath| PathLine {
+            health: reported.get(&path.spec.id.destination).map_or(path.health, |it| path.health.shown_with(it)),
             path: path.spec.id,
             pool: Some(path.target.pool.clone()),
-            health: path.health,
             evidence: path.evidence,
             age_ms: path.age_ms,
         };

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::{DecisionFilter, Service, ServiceError, ServiceInner, overloaded};
+use crate::agent::pair_reports;
 use crate::base::api::{EngineLine, OverrideLine};
-use crate::base::model::{NodeName, RailName, Reason};
+use crate::base::model::{NodeName, PathHealth, RailName, Reason};
 use crate::cores::console::failures::{Failures, WrongOutput};
 use crate::cores::console::{Cell, CellReading, Doubt, PathDetail, Refusal, Report, reading};
 use crate::cores::nics::Nic;
@@ -114,7 +115,7 @@ impl Service {
             assumed_gbps: unset.map(|rail| (rail.name.clone(), rail.bandwidth_gbps)).collect(),
             diagnoses,
             coverage: inner.parts.gateway.get().map(|_| cores.router.read(|fleet, _| fleet.coverage())),
-            readings: CellReading::all(&paths, &config.policy.thresholds),
+            readings: CellReading::all(&paths, &inner.reported_transfers(), &config.policy.thresholds),
             kv_network: inner.parts.kv_network.summary(&inner.node, &nics),
             nics,
         })
@@ -129,10 +130,16 @@ impl Service {
         let newest =
             |class| inner.parts.store.find(&DecisionFilter { class: Some(class), limit: 1, ..Default::default() });
         let decisions: Vec<_> = config.workloads().into_iter().flat_map(|class| newest(class.name)).collect();
+        let reported = inner.reported_transfers();
         for detail in &mut paths {
             let path = detail.path.clone();
             detail.samples = health.read(move |core, _| core.samples(&path)).await.ok().flatten().unwrap_or_default();
             detail.rules = reading(detail, &config.policy.thresholds);
+            if reported.contains_key(&detail.path.destination) {
+                detail.rules.push(
+                    "these figures include the KV transfers that a gateway has timed, on their own scale".to_owned(),
+                );
+            }
             detail.rules.extend(decisions.iter().filter_map(|record| {
                 let verdict = explain_candidate(record, &detail.path)?;
                 Some(format!("{}, last decided in {}: {verdict}", record.workload.name, record.id))
@@ -143,13 +150,18 @@ impl Service {
 }
 
 impl ServiceInner {
+    pub(super) fn reported_transfers(&self) -> BTreeMap<NodeName, PathHealth> {
+        pair_reports::by_destination(&self.parts, &self.config.borrow())
+    }
+
     async fn path_details(&self, to: Option<NodeName>) -> Result<Vec<PathDetail>, ServiceError> {
         let policy = self.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
+        let reported = self.reported_transfers();
         let read = policy.read(move |core, now| {
             let meant =
                 core.view().paths(now).filter(|path| to.as_ref().is_none_or(|to| *to == path.spec.id.destination));
             let details = meant.map(|path| PathDetail {
-                health: path.health,
+                health: reported.get(&path.spec.id.destination).map_or(path.health, |it| path.health.shown_with(it)),
                 doubt: core
                     .doubt(&path)
                     .map(|why| if why == Reason::RejectedStale { Doubt::Stale } else { Doubt::Unproven }),

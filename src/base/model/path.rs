@@ -111,6 +111,17 @@ impl PathHealth {
         failed_bytes: 0,
     };
 
+    /// As [`limited_by`](Self::limited_by), and with the delays of `limit` too. This is for display: a class's limits on
+    /// latency and jitter are meant for probes, and the delays of transfers would exceed them all.
+    #[cfg(feature = "agent")]
+    pub(crate) fn shown_with(self, limit: &Self) -> Self {
+        Self {
+            p99_latency_ms: self.p99_latency_ms.max(limit.p99_latency_ms),
+            jitter_ms: self.jitter_ms.max(limit.jitter_ms),
+            ..self.limited_by(limit)
+        }
+    }
+
     /// This health, with a state, a GFS, a drop rate and a bandwidth that are no better than those of `limit`.
     pub(crate) fn limited_by(self, limit: &Self) -> Self {
         Self {

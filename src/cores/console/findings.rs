@@ -160,6 +160,11 @@ impl<'a> Findings<'a> {
                 self.add(Level::Critical, found, next);
             }
         } else if let Some((node, its, refusal)) = worst {
+            // Such refusals are the remedy for a fault that has its own finding.
+            if is_absorbed && is_refused_only_for_path_health(refusal, hosts) && self.transfer_faults().next().is_some()
+            {
+                return;
+            }
             let share = format!("{} of {} in the last minute", its.refused, counted(its.decisions, "request"));
             let found = Diagnosis::new(Topic::Admission, format!("{node} found no decode host for {share}"))
                 .with_evidence(format!("class {}: {}", refusal.class, causes(refusal, hosts)))
@@ -196,7 +201,8 @@ impl<'a> Findings<'a> {
             };
             match self.all.iter_mut().take(known).find(|(it, _)| is_same(it)) {
                 Some((same, finding)) if same.topic == Topic::Paths && same.parts == diagnosis.parts => {
-                    same.evidence = format!("{}: {}; {}", diagnosis.line, diagnosis.evidence, same.evidence);
+                    let separator = if same.evidence.is_empty() { "" } else { "; " };
+                    same.evidence = format!("{}: {}{separator}{}", diagnosis.line, diagnosis.evidence, same.evidence);
                     finding.text = same.to_string();
                 }
                 Some(_) => {}
@@ -281,9 +287,9 @@ impl<'a> Findings<'a> {
                 Diagnosis::new(Topic::Agent, format!("{dropping}: a full queue dropped work in the last minute"));
             self.warn(found.with_advice("see seam_queue_dropped_total").with_alert("SeamQueueDropped"));
         }
-        let Evidence { wrong, diagnoses, .. } = self.evidence;
+        let Evidence { wrong, diagnoses, repeated, .. } = self.evidence;
         let known = BTreeSet::from_iter(
-            wrong.iter().map(|it| it.text.clone()).chain(diagnoses.iter().map(ToString::to_string)),
+            wrong.iter().map(|it| it.text.clone()).chain(diagnoses.iter().chain(repeated).map(ToString::to_string)),
         );
         let mut notes: BTreeMap<&str, Vec<&NodeName>> = BTreeMap::new();
         for (node, report) in reports {

@@ -188,15 +188,27 @@ pub(crate) struct CellReading {
     /// The path is still degraded, but its measurements are good again.
     #[serde(skip_serializing_if = "Not::not")]
     pub(crate) is_recovering: bool,
+    /// A gateway's report on the engines' transfers explains the state.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub(crate) is_reported: bool,
 }
 
 impl CellReading {
-    pub(crate) fn all(paths: &[PathDetail], thresholds: &Thresholds) -> BTreeMap<NodeName, Self> {
+    /// `reported` has what gateways report about the transfers to each host.
+    pub(crate) fn all(
+        paths: &[PathDetail],
+        reported: &BTreeMap<NodeName, PathHealth>,
+        thresholds: &Thresholds,
+    ) -> BTreeMap<NodeName, Self> {
         let worst = by_destination(paths).into_values().filter_map(|paths| worst(&paths));
-        worst.map(|path| (path.path.destination.clone(), Self::of(path, thresholds))).collect()
+        worst
+            .map(|path| {
+                (path.path.destination.clone(), Self::of(path, reported.get(&path.path.destination), thresholds))
+            })
+            .collect()
     }
 
-    fn of(path: &PathDetail, thresholds: &Thresholds) -> Self {
+    fn of(path: &PathDetail, report: Option<&PathHealth>, thresholds: &Thresholds) -> Self {
         let health = &path.health;
         let gfs = libm::round(health.gfs * 100.0) / 100.0;
         if !health.state.is_degraded() {
@@ -212,10 +224,12 @@ impl CellReading {
         if health.mean_drop_rate > 0.0 {
             causes.push(format!("{:.1} % loss", 100.0 * health.mean_drop_rate));
         }
-        let is_recovering = causes.is_empty() && health.gfs < RELEASE_BELOW && path.doubt.is_none();
+        // Transfers that are only late do not explain a path that probes have found unusable.
+        let is_reported = report.is_some_and(|it| health.state.carries() || !it.state.carries());
+        let is_recovering = report.is_none() && causes.is_empty() && health.gfs < RELEASE_BELOW && path.doubt.is_none();
         if health.mean_drop_rate < 1.0 && health.p99_latency_ms > 0.0 {
             causes.push(format!("p99 {:.1} ms, jitter {:.1} ms", health.p99_latency_ms, health.jitter_ms));
         }
-        Self { gfs, cause: causes.join(", "), is_recovering }
+        Self { gfs, cause: causes.join(", "), is_recovering, is_reported }
     }
 }

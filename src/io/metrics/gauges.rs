@@ -136,7 +136,7 @@ impl Gauges {
                 Label::new("rail", path.rail.to_string()),
                 Label::new("backend", path.backend.as_str()),
             ];
-            let health = values.limits.get(path).map_or(series.health, |limit| series.health.limited_by(limit));
+            let health = values.limits.get(path).map_or(series.health, |limit| series.health.shown_with(limit));
             let always = [
                 ("seam_path_gfs", health.gfs),
                 ("seam_path_severity", health.state.severity()),

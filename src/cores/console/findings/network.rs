@@ -20,6 +20,9 @@ impl Findings<'_> {
         let cells =
             cells.filter(|(source, cell)| cell.lossy || reports.get(source).is_none_or(|report| !report.frozen));
         let bad = cells.filter(|(_, cell)| cell.is_bad() && self.is_reachable(&cell.to));
+        let is_diagnosed = self.transfer_faults().next().is_some();
+        let bad =
+            bad.filter(|(source, cell)| !(is_diagnosed && self.reading(source, cell).is_some_and(|it| it.is_reported)));
         let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, &cell.to)).collect();
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();
         for &(source, cell) in &bad {
@@ -46,6 +49,11 @@ impl Findings<'_> {
         self.mesh.host(node).is_some_and(|host| !matches!(host.condition, Condition::Down | Condition::Unanswered))
     }
 
+    /// What gateways have found in the engines' transfers. They see ranks and racks, so their blame is the better one.
+    pub(super) fn transfer_faults(&self) -> impl Iterator<Item = &Diagnosis> {
+        self.evidence.diagnoses.iter().filter(|it| it.topic == Topic::Paths)
+    }
+
     /// Whether an agent has named a fault of this pair, or of one of its hosts, which explains the path's state.
     fn has_kv_network_fault(&self, source: &NodeName, to: &NodeName) -> bool {
         let mut faults = self.evidence.diagnoses.iter().filter(|it| it.topic == Topic::KvNetwork);
@@ -58,14 +66,20 @@ impl Findings<'_> {
         for (node, nics) in nics {
             let named = likely_cause(nics).filter(|_| is_blamed(node));
             let others = nics.iter().filter(|nic| Some(*nic) != named);
-            faults.extend(
-                others.filter_map(|nic| Some((nic.bandwidth_ratio.unwrap_or(1.0), self.nic_fault(node, nic)?))),
-            );
+            for nic in others {
+                let Some(fault) = self.nic_fault(node, nic) else { continue };
+                let mut found = Diagnosis::new(Topic::Paths, fault);
+                // A gateway's finding about the same host then becomes the evidence of this one.
+                if likely_cause(nics) == Some(nic) && self.transfer_faults().any(|it| it.parts.iter().eq([node])) {
+                    found = found.blaming([node]);
+                }
+                faults.push((nic.bandwidth_ratio.unwrap_or(1.0), found));
+            }
         }
         faults.sort_by(|one, other| one.0.total_cmp(&other.0));
-        for (_, fault) in faults {
+        for (_, found) in faults {
             let advice = format!("{CHECK_NIC}; seamctl engines shows the ranks that are avoided for it");
-            self.warn(Diagnosis::new(Topic::Paths, fault).with_advice(advice).with_alert("SeamNicFault"));
+            self.warn(found.with_advice(advice).with_alert("SeamNicFault"));
         }
     }
 

@@ -47,7 +47,7 @@ fn missing_evidence_is_not_all_well() {
 #[test]
 fn a_bad_path_shows_its_figures_and_then_its_recovery() {
     for (is_recovering, state) in [(false, "slow since 18:09"), (true, "recovering")] {
-        let reading = CellReading { gfs: 0.1, cause: "p99 9.0 ms".to_owned(), is_recovering };
+        let reading = CellReading { gfs: 0.1, cause: "p99 9.0 ms".to_owned(), is_recovering, is_reported: false };
         let readings = [(node("p0"), [(node("d1"), reading)].into())].into();
         let headline = fleet(gray("d1", "destination"), &Evidence { readings, ..Evidence::default() }).headline;
         assert!(headline.starts_with(&format!("the network to d1 is {state} (p99 9.0 ms, GFS 0.10)")), "{headline}");
@@ -61,5 +61,22 @@ fn a_fault_of_the_kv_network_replaces_the_finding_of_its_path_unless_the_peer_is
             Diagnosis::new(Topic::KvNetwork, "the KV network drops packets").blaming([&node("p0"), &node(peer)]);
         let mesh = fleet(gray("d1", "destination"), &Evidence { diagnoses: vec![found], ..Evidence::default() });
         assert!(mesh.findings.len() == 1 && mesh.headline.starts_with(expected), "{:?}", mesh.findings);
+    }
+}
+
+#[test]
+fn a_path_that_gateways_have_reported_adds_no_finding_to_theirs() {
+    for parts in [vec![], vec![node("d1")], vec![node("d1-8001")]] {
+        for (blame, is_reported, count) in [("source", true, 1), ("destination", true, 1), ("source", false, 2)] {
+            let reading = CellReading { is_reported, ..CellReading::default() };
+            let readings = [(node("p0"), [(node("d1"), reading)].into())].into();
+            let mut evidence = Evidence { readings, ..Evidence::default() };
+            for line in ["one in five transfers stalls", "one in six transfers stalls"] {
+                evidence.add_diagnoses(vec![Diagnosis::new(Topic::Paths, line).blaming(&parts)]);
+            }
+            let findings = fleet(gray("d1", blame), &evidence).findings;
+            assert_eq!(findings.len(), count, "{findings:?}");
+            assert!(findings.last().unwrap().text.starts_with("one in five"), "{findings:?}");
+        }
     }
 }
