@@ -36,7 +36,7 @@ pub(crate) use agent::AgentConfig;
 pub use engine::{LocalEngineConfig, LocalEngineKind};
 pub(crate) use engine_defaults::{MAX_SESSIONS as DEFAULT_SESSIONS_PER_RANK, probe_port};
 pub use engine_url::EngineUrl;
-pub(crate) use engines::{EngineEntry, EngineSpec, EngineTls};
+pub(crate) use engines::{EngineEntry, EngineSpec, EngineTls, Rack};
 pub use error::{ConfigError, Problem};
 pub(crate) use gateway::GatewayOptions;
 pub use gateway::{ClassRule, GatewayConfig};

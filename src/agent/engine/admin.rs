@@ -11,7 +11,7 @@ use crate::agent::errors::ServiceError;
 use crate::base::model::{NodeName, Role};
 use crate::cores::console::Kind;
 use crate::cores::routing::{EngineRole, EngineView};
-use crate::io::config::{AgentConfig, EngineUrl, MAX_ENGINES};
+use crate::io::config::{AgentConfig, EngineUrl, MAX_ENGINES, Rack};
 
 /// The body of `POST /v1/engines`.
 #[derive(Clone, Serialize, Deserialize)]
@@ -27,6 +27,9 @@ pub struct NewEngine {
     /// Its API key. An added engine is never sent another engine's key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub api_key: Option<String>,
+    /// Its rack.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rack: Option<String>,
 }
 
 /// An operator's access to the list of engines.
@@ -87,7 +90,10 @@ impl EngineAdmin {
         let key = new.api_key.as_deref().filter(|key| !key.is_empty()).map(credentials::parse_key);
         let key = key.transpose().map_err(invalid("api_key"))?;
         let config = self.config.borrow().clone();
-        let entry = config.source.added_engine(&url, new.role, new.bootstrap_port).map_err(invalid("url"))?;
+        let mut entry = config.source.added_engine(&url, new.role, new.bootstrap_port).map_err(invalid("url"))?;
+        if let Some(rack) = &new.rack {
+            entry.rack = Some(Rack::new(rack).map_err(invalid("rack"))?);
+        }
         let spec = config.direct_engine(entry);
         let loaded = credentials::load(&spec.entry).map_err(|error| ServiceError::Conflict(error.to_string()))?;
         let name = spec.name.clone();

@@ -142,6 +142,7 @@ impl Watcher<'_> {
         let engines = ready.into_values().filter_map(|engine| {
             let mut spec = template.for_pod(engine.name.clone(), engine.role, engine.socket, engine.bootstrap_port)?;
             spec.entry.facts.extend(engine.facts.clone());
+            spec.entry.rack = pods.rack_of(engine).or(spec.entry.rack);
             Some((engine.clone(), spec, credentials.clone()))
         });
         self.direct.discover(engines.collect(), &gone);

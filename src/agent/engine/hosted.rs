@@ -307,8 +307,9 @@ pub(crate) async fn watch(
             // The NICs of an engine that transfers no KV caches do not matter.
             if !status.aggregated_only {
                 let (listed, ranks) = (&spec.entry.nics, status.ranks.len().max(1));
-                status.nic_faults =
-                    ranks::faults(&nics.borrow(), EngineLayout { listed, ranks, is_only_engine: specs.len() == 1 });
+                let layout = EngineLayout { listed, ranks, is_only_engine: specs.len() == 1 };
+                status.nic_faults = ranks::faults(&nics.borrow(), layout);
+                status.rank_nics = ranks::names(&nics.borrow(), layout);
             }
             announce(&history, &config.node.name, &spec.name, &old.status, status);
         }

@@ -25,7 +25,7 @@ use crate::engines::{
     Condition, Credentials, EngineKind, EngineStatus, Health, Incarnation, Limits, Pairing, Poll, Priority, Processes,
     State, StatusTracker,
 };
-use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec};
+use crate::io::config::{DEFAULT_SESSIONS_PER_RANK, EngineSpec, Rack};
 
 /// The timeout of each status request of a poll, and its limit for an engine that is known to be slow.
 const TIMEOUT: Duration = Duration::from_millis(1_400);
@@ -313,6 +313,7 @@ impl Poller {
             ranks: listed_ranks.clone(),
             max_prompt_tokens: settings.max_prompt_tokens,
         };
+        status.rack = entry.rack.as_ref().map(Rack::name);
         status.lacks_prefix_cache = settings.lacks_prefix_cache;
         status.streams_usage = settings.streams_usage;
         status.weights.clone_from(&settings.weights);
@@ -394,6 +395,7 @@ pub(super) fn initial_status(spec: &EngineSpec) -> EngineStatus {
         roles: spec.roles.clone(),
         aggregated_only: spec.entry.role == EngineRole::Both,
         is_pooled: spec.entry.role == EngineRole::Both,
+        rack: spec.entry.rack.as_ref().map(Rack::name),
         since_ms: wall_ms(),
         detail: "it has not been polled yet".to_owned(),
         ..EngineStatus::default()

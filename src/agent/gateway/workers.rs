@@ -172,7 +172,7 @@ async fn register(gateway: &Gateway, new: NewWorker) -> Result<EngineView, Gatew
             return Err(invalid(format!("worker_type: found {found:.40}, allowed regular, prefill, decode")));
         }
     };
-    gateway.engines.add(NewEngine { url, role, bootstrap_port, api_key }).await.map_err(error)
+    gateway.engines.add(NewEngine { url, role, bootstrap_port, api_key, rack: None }).await.map_err(error)
 }
 
 pub(super) fn remove(

@@ -68,6 +68,9 @@ struct Add {
     /// A file with the engine's API key. An added engine never inherits another engine's key.
     #[arg(long, value_name = "FILE")]
     key_file: Option<PathBuf>,
+    /// The engine's rack.
+    #[arg(long, value_name = "NAME")]
+    rack: Option<String>,
 }
 
 impl Engines {
@@ -101,7 +104,8 @@ impl Add {
     /// Adds the engine and returns its state after the first poll, so that a mistyped URL is noticed at once.
     async fn send(self, client: &Client) -> Result<EngineView, Failure> {
         let api_key = self.key_file.as_deref().map(read_key).transpose()?;
-        let new = NewEngine { url: self.url, role: self.role, bootstrap_port: self.bootstrap_port, api_key };
+        let new =
+            NewEngine { url: self.url, role: self.role, bootstrap_port: self.bootstrap_port, api_key, rack: self.rack };
         let added: EngineView = client.post(PATH, &new).await.map_err(failure)?;
         let polled = async {
             loop {

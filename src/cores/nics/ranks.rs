@@ -5,6 +5,8 @@ use crate::engines::NicFault;
 
 /// The most faults in one status.
 const MAX_FAULTS: usize = 32;
+/// A longer list of ports would not tell an operator where to look.
+const MAX_NAMES: usize = 4;
 
 /// What is known about the ports that an engine uses.
 #[derive(Clone, Copy)]
@@ -25,6 +27,18 @@ pub fn faults(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<NicFault> {
         (!ranks.is_empty()).then(|| NicFault { text, is_down: nic.bandwidth_ratio == Some(0.0), ranks })
     };
     nics.iter().filter_map(fault).take(MAX_FAULTS).collect()
+}
+
+/// The names of each rank's ports, without those that are only guessed. Empty if no rank has any.
+pub fn names(nics: &[Nic], engine: EngineLayout<'_>) -> Vec<String> {
+    let is_known = |nic: &&Nic| !engine.listed.is_empty() || nic.carries_kv == Some(true) || !nic.gpus.is_empty();
+    let ports = Vec::from_iter(nics.iter().filter(is_known).map(|nic| (nic.name.as_str(), of_port(nic, nics, engine))));
+    let of_rank = |rank: u16| {
+        let own = Vec::from_iter(ports.iter().filter(|(_, ranks)| ranks.contains(&rank)).map(|(name, _)| *name));
+        if own.len() <= MAX_NAMES { own.join(", ") } else { String::new() }
+    };
+    let names = Vec::from_iter((0..).take(engine.ranks).map(of_rank));
+    if names.iter().all(String::is_empty) { Vec::new() } else { names }
 }
 
 /// The ranks of an engine that use a port, or may use it.
@@ -70,6 +84,17 @@ mod tests {
         let listed: Vec<String> = listed.split_whitespace().map(str::to_owned).collect();
         let found = faults(nics, EngineLayout { listed: &listed, ranks, is_only_engine });
         found.into_iter().flat_map(|fault| fault.ranks).collect()
+    }
+
+    #[test]
+    fn a_rank_names_only_the_ports_that_it_is_known_to_use() {
+        let layout = EngineLayout { listed: &[], ranks: 2, is_only_engine: true };
+        assert_eq!(names(&host("", [&[0], &[1], &[1], &[], &[]]), layout), ["a", "b, c"]);
+        let mut nics = host("", [&[]; 5]);
+        assert_eq!(names(&nics, layout), [""; 0]);
+        assert_eq!(names(&nics, EngineLayout { listed: &["d".into(), "a".into()], ..layout }), ["d", "a"]);
+        nics[4].carries_kv = Some(true);
+        assert_eq!(names(&nics, layout), ["eth", "eth"]);
     }
 
     #[test]

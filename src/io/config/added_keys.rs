@@ -1,7 +1,8 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 32] = [
+pub(super) const ADDED_KEYS: [&str; 33] = [
+    "engine.rack",
     "engines",
     "engine_tls",
     "gateway.policy",

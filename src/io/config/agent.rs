@@ -13,7 +13,7 @@ use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
 use super::units::Span;
 use super::{
-    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, check, reader,
+    Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, Rack, check, reader,
 };
 use crate::base::model::{RailName, Role};
 use crate::cores::routing::{QueueMode, Rules};
@@ -24,12 +24,19 @@ use crate::io::net::{Secrets, TlsError};
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Added {
+    engine: AddedToEngine,
     engines: Vec<EngineEntry>,
     engine_tls: EngineTls,
     gateway: GatewayOptions,
     decode: SessionLimit,
     tls: TlsOptions,
     nics: NicsConfig,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct AddedToEngine {
+    rack: Option<Rack>,
 }
 
 #[derive(Default, Deserialize)]
@@ -46,6 +53,8 @@ pub struct AgentConfig {
     pub(crate) engine_tls: EngineTls,
     /// The kind of `[engine]`, if the released type of that section cannot hold it.
     pub(super) added_kind: Option<EngineKind>,
+    /// `rack` of `[engine]`.
+    pub(super) rack: Option<Rack>,
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
     pub(crate) nics: NicsConfig,
@@ -100,6 +109,7 @@ impl From<Config> for AgentConfig {
             engines: Vec::new(),
             engine_tls: EngineTls::default(),
             added_kind: None,
+            rack: None,
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
             nics: NicsConfig::default(),
@@ -150,7 +160,7 @@ impl AgentConfig {
         let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
         let added_kind = added_kind(text);
         let skipped = skipped.chain(added_kind.map(|_| "engine.kind"));
-        let (Added { engines, engine_tls, gateway, decode, tls, nics }, mut document) =
+        let (Added { engine, engines, engine_tls, gateway, decode, tls, nics }, mut document) =
             match (added, reader::read_without(text, origin, skipped)) {
                 (Ok(added), Ok(base)) => (added.value, base),
                 (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
@@ -169,6 +179,7 @@ impl AgentConfig {
             engines,
             engine_tls,
             added_kind,
+            rack: engine.rack,
             gateway_options: gateway,
             tls_options: tls,
             nics,
@@ -237,6 +248,7 @@ impl AgentConfig {
             || self.engine_tls != EngineTls::default()
             || self.nics != NicsConfig::default()
             || self.added_kind.is_some()
+            || self.rack.is_some()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost
             || (self.base.decode.is_some() && !self.has_pool)
@@ -254,6 +266,9 @@ impl AgentConfig {
             }
             if let (Some(toml::Value::Table(engine)), Some(kind)) = (table.get_mut("engine"), self.added_kind) {
                 engine.insert("kind".to_owned(), kind.as_str().into());
+            }
+            if let (Some(toml::Value::Table(engine)), Some(rack)) = (table.get_mut("engine"), &self.rack) {
+                engine.insert("rack".to_owned(), rack.name().into());
             }
             if !self.engines.is_empty() {
                 table.insert("engines".to_owned(), toml::Value::try_from(&self.engines).ok()?);
@@ -374,7 +389,12 @@ impl AgentConfig {
 
     fn section_entry(&self, section: &LocalEngineConfig) -> EngineEntry {
         let entry = EngineEntry::from_section(section);
-        EngineEntry { kind: self.added_kind.or(entry.kind), key: self.source.engine_key().cloned(), ..entry }
+        EngineEntry {
+            kind: self.added_kind.or(entry.kind),
+            key: self.source.engine_key().cloned(),
+            rack: self.rack.clone(),
+            ..entry
+        }
     }
 
     /// The engines that this agent's gateway watches itself.
@@ -419,6 +439,9 @@ impl AgentConfig {
             self.max_sessions = new.max_sessions;
         }
         self.has_stuck_after = new.has_stuck_after;
+        if new.base.engine.is_some() && !new.has_implied_engine {
+            self.rack.clone_from(&new.rack);
+        }
         self.engine_tls.clone_from(&new.engine_tls);
         self.nics.clone_from(&new.nics);
         (self.warnings, self.source) = (new.warnings.clone(), new.source.clone());

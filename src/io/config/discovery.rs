@@ -36,6 +36,8 @@ pub(crate) struct DiscoveryConfig {
     pub(crate) decode_port: Option<Ports>,
     /// The labels in which a prefill and a decode pod must not differ.
     pub(super) pair_labels: Option<Vec<String>>,
+    /// The label whose value is a pod's rack.
+    pub(crate) rack_label: Option<String>,
     /// Selects aggregated engines, which do both prefill and decode.
     pub(crate) selector: Option<Selector>,
     pub(crate) prefill_selector: Option<Selector>,
@@ -150,6 +152,7 @@ mod tests {
             ("prefill_selector = 'a in (1,2)'\ndecode_selector = 'a=1'", "prefill_selector matches all"),
             ("selector = 'a=1'\ndecode_port = '9-8'", "gateway.discovery.decode_port"),
             ("selector = 'a=1'\npair_labels = ['a=1']", "gateway.discovery.pair_labels"),
+            ("selector = 'a=1'\nrack_label = 'a=1'", "gateway.discovery.rack_label"),
             ("selector = '=a'", "allowed a key"),
             ("selector = 'Ome.io/a=b'", "allowed a key"),
             ("selector = 'app=\"vllm\"'", "allowed a value"),

@@ -53,6 +53,41 @@ pub(crate) struct EngineEntry {
     /// The ports that carry the engine's KV caches, in the order of its ranks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) nics: Vec<String>,
+    /// Transfers between two racks share a link that can be blamed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rack: Option<Rack>,
+}
+
+/// The name of a rack. Every Kubernetes label value that is not empty is valid.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "toml::Value")]
+pub(crate) struct Rack(String);
+
+impl Rack {
+    pub(crate) fn new(name: &str) -> Result<Self, String> {
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.:/".contains(c);
+        if (1..=63).contains(&name.len()) && name.chars().all(is_allowed) {
+            return Ok(Self(name.to_owned()));
+        }
+        Err(format!("found {:?}, allowed 1 to 63 letters, digits and any of -_.:/", format!("{name:.80}")))
+    }
+
+    pub(crate) fn name(&self) -> String {
+        self.0.clone()
+    }
+}
+
+impl TryFrom<toml::Value> for Rack {
+    type Error = String;
+
+    fn try_from(value: toml::Value) -> Result<Self, String> {
+        match value {
+            toml::Value::String(name) => Self::new(&name),
+            // Racks are often numbered, and `--set engine.rack=7` gives an integer.
+            toml::Value::Integer(number) => Self::new(&number.to_string()),
+            other => Err(format!("found a value of type {}, allowed a name or a whole number", other.type_str())),
+        }
+    }
 }
 
 /// `[engine_tls]`: how this process connects to every `https://` engine.
@@ -111,6 +146,7 @@ impl EngineEntry {
             connector: section.connector.map(Into::into),
             bootstrap: section.bootstrap,
             facts: section.facts,
+            rack: None,
             nics: Vec::new(),
         }
     }
@@ -170,6 +206,7 @@ impl EngineSpec {
             bootstrap: None,
             facts: Facts::new(),
             nics: Vec::new(),
+            rack: None,
         };
         Self { name, roles: vec![entry.mesh_role()], entry, address: url, max_sessions: None, is_section: false }
     }

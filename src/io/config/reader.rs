@@ -232,7 +232,7 @@ fn explain(message: &str, key: &str, found: &str) -> String {
         let unknown = quoted.next().unwrap_or(leaf);
         let section = key.strip_suffix(leaf).unwrap_or_default();
         let added = ADDED_KEYS.into_iter().filter_map(|added| added.strip_prefix(section));
-        let is_agents = matches!(section, "gateway." | "tls.") || message.contains("`gateway`");
+        let is_agents = matches!(section, "engine." | "gateway." | "tls.") || message.contains("`gateway`");
         let known: Vec<&str> =
             quoted.chain(added.filter(|name| is_agents && !name.contains('.') && *name != unknown)).collect();
         return unknown_key(unknown, &known);

@@ -7,8 +7,8 @@ use super::objects::{self, Event, PodList};
 use crate::base::model::NodeName;
 use crate::cores::routing::EngineRole;
 use crate::engines::Facts;
-use crate::io::config::MAX_ENGINES;
 use crate::io::config::discovery::{DEFAULT_PORT, DiscoveryConfig, Ports};
+use crate::io::config::{MAX_ENGINES, Rack};
 
 const WORKER_PORTS: &str = "smg.ai/worker-ports";
 const BOOTSTRAP_PORTS: [&str; 2] = ["sglang.ai/bootstrap-port", "vllm.ai/bootstrap-port"];
@@ -60,6 +60,8 @@ pub(super) struct Pod {
     role: EngineRole,
     state: PodState,
     created: Option<String>,
+    /// A label may be added to a running pod, so this is no part of its engines' identity.
+    rack: Option<Rack>,
     /// The pod's engines; empty until it has an IP address.
     engines: Vec<PodEngine>,
     /// What is wrong with its ports.
@@ -100,7 +102,15 @@ impl Pod {
                 bootstrap_port: bootstrap_ports.get(index).or(bootstrap_ports.first()).copied(),
             })
         });
-        Some(Self { role, state, created: metadata.creation_timestamp.clone(), engines: engines.collect(), problem })
+        let rack = config.rack_label.as_ref().and_then(|key| Rack::new(labels.get(key)?).ok());
+        Some(Self {
+            role,
+            state,
+            rack,
+            created: metadata.creation_timestamp.clone(),
+            engines: engines.collect(),
+            problem,
+        })
     }
 
     /// Whether it is ready, and still the incarnation that `engine` belongs to.
@@ -218,6 +228,10 @@ impl Pods {
     pub(super) fn unready(&self, ready: &Ready<'_>) -> BTreeSet<SocketAddr> {
         let sockets = self.by_name.values().flat_map(|pod| &pod.engines).map(|engine| engine.socket);
         sockets.filter(|socket| !ready.contains_key(socket)).collect()
+    }
+
+    pub(super) fn rack_of(&self, engine: &PodEngine) -> Option<Rack> {
+        self.by_name.get(&engine.pod)?.rack.clone()
     }
 
     pub(super) fn count(&self, role: EngineRole, state: PodState) -> usize {

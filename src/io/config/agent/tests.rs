@@ -191,3 +191,22 @@ fn an_explicit_pool_is_distinguished_from_the_default() {
         assert_eq!(again.base, config.base);
     }
 }
+
+#[test]
+fn a_rack_is_validated_written_and_reloaded() {
+    for header in ["[engine]", "[[engines]]"] {
+        let load = |rack: &str| {
+            let node = "[node]\nname = 'd0'\nroles = ['decode']\n[tls]\ndev = true";
+            AgentConfig::from_toml(&format!("{node}\n{header}\nurl = 'http://127.0.0.1:1'\nrack = {rack}"), "d0")
+        };
+        let rack = |config: &AgentConfig| config.hosted_engines()[0].entry.rack.as_ref().unwrap().name();
+        let mut config = load("'row-1/a'").unwrap();
+        assert_eq!(rack(&AgentConfig::from_toml(&config.to_toml(), "again").unwrap()), "row-1/a");
+        config.reload_added(&load("7").unwrap());
+        assert_eq!(rack(&config), "7");
+        for bad in ["''", "'a b'", "true", &format!("'{}'", "r".repeat(64))] {
+            let error = load(bad).unwrap_err().to_string();
+            assert!(error.contains(".rack") && error.contains("allowed"), "{error}");
+        }
+    }
+}

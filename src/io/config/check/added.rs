@@ -140,6 +140,9 @@ fn discovery(checks: &mut Checks, config: &DiscoveryConfig) {
     for label in config.pair_labels().into_iter().filter(|label| !is_label_key(label)) {
         checks.refuse(key("pair_labels"), format!("found {:?}, allowed the key of a label", format!("{label:.80}")));
     }
+    if let Some(label) = config.rack_label.as_ref().filter(|label| !is_label_key(label)) {
+        checks.refuse(key("rack_label"), format!("found {:?}, allowed the key of a label", format!("{label:.80}")));
+    }
     checks.duration_between(&key("watch_timeout"), config.watch_timeout(), SECOND, HOUR);
     if let Some(url) = config.api_server.as_ref().filter(|url| !url.is_tls()) {
         checks

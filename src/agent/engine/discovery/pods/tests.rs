@@ -3,7 +3,8 @@ use serde_json::{Value, json};
 use super::*;
 
 fn config() -> DiscoveryConfig {
-    toml::from_str("port = 8000\nselector = 'app=llm'\nprefill_selector = 'app=llm,role=prefill'").unwrap()
+    toml::from_str("port = 8000\nrack_label = 'rack'\nselector = 'app=llm'\nprefill_selector = 'app=llm,role=prefill'")
+        .unwrap()
 }
 
 fn pod(name: &str, ip: &str) -> Value {
@@ -174,5 +175,17 @@ fn only_a_restart_of_the_engines_container_makes_a_new_engine() {
         let object =
             with(with(pod("a", "10.0.0.1"), "spec.containers", containers), "status.containerStatuses", statuses);
         assert_eq!(pods(&[object]).ready().into_values().next().unwrap().restarts, restarts);
+    }
+}
+
+#[test]
+fn a_new_rack_label_does_not_make_a_new_engine() {
+    let (mut pods, mut served) = (Pods::default(), Served::default());
+    for label in ["", "r1", "r2"] {
+        let labelled = with(pod("p", "10.0.0.1"), "metadata.labels", json!({"app": "llm", "rack": label}));
+        assert!(apply(&mut pods, "MODIFIED", &labelled));
+        let ready = pods.ready();
+        assert_eq!(pods.rack_of(ready.values().next().unwrap()), Rack::new(label).ok());
+        assert!(served.update(&pods, &ready).is_empty());
     }
 }
