@@ -43,7 +43,7 @@ pub use feature::{Feature, Features};
 pub use health::Health;
 pub use histogram::{Histogram, add_to_bucket, observe};
 pub use incarnation::Incarnation;
-pub use metrics::{EngineMetrics, Prefills, TransferFailures};
+pub use metrics::{EngineMetrics, Fetches, Prefills, TransferFailures};
 pub(crate) use models::parse_models;
 pub use models::{AdapterSlots, Model};
 pub use pairing::{Facts, Pairing};

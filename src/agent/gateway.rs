@@ -48,6 +48,7 @@ mod models;
 mod orphans;
 mod output_tokens;
 mod pass_through;
+mod pauses;
 mod peers;
 mod prober;
 mod probes;
@@ -183,9 +184,10 @@ fn start_shared(
         spans,
         probes,
     });
-    let [for_tests, for_reports, for_checks] = [(); 3].map(|()| Arc::downgrade(&shared));
+    let [for_tests, for_reports, for_checks, for_pauses] = [(); 4].map(|()| Arc::downgrade(&shared));
     tokio::spawn(restarting("test transfers", move || transfers::test(for_tests.clone())));
     tokio::spawn(restarting("reports of gray pairs", move || transfers::report(for_reports.clone())));
+    tokio::spawn(restarting("measurement of pauses", move || pauses::measure(for_pauses.clone())));
     tokio::spawn(restarting("output checks", move || checks::run(for_checks.clone())));
     tokio::spawn(vital("trace export", traces::export(Arc::downgrade(&shared), unsent)));
     shared

@@ -1,5 +1,7 @@
 //! The `Core` trait, which every deterministic state machine implements, and its time types.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 /// A point on a monotonic clock, in nanoseconds since an arbitrary origin of this process.
@@ -18,6 +20,15 @@ impl Mono {
     #[must_use]
     pub fn ms_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0) / 1_000_000
+    }
+
+    pub(crate) fn plus(self, duration: Duration) -> Self {
+        Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
+    }
+
+    /// The time from `earlier` to this point; zero if `earlier` is later.
+    pub(crate) fn since(self, earlier: Self) -> Duration {
+        Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 

@@ -39,6 +39,12 @@ impl Histogram {
         other.buckets.iter().flatten().for_each(|(bound, count)| self.add(*bound, *count));
     }
 
+    /// The observations that were certainly above `value`.
+    pub(super) fn count_above(&self, value: f64) -> f64 {
+        let higher = self.buckets.iter().flatten().filter(|(bound, _)| *bound >= value);
+        higher.map(|(_, count)| self.count - count).fold(0.0, f64::max)
+    }
+
     /// The lowest bucket bound below which there are at least `count` observations since `earlier`.
     pub(super) fn bound_of(&self, earlier: &Self, count: f64) -> Option<f64> {
         let buckets = self.buckets.iter().flatten().zip(earlier.buckets.iter().flatten());

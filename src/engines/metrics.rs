@@ -26,6 +26,27 @@ pub struct TransferFailures {
     pub expired: u64,
 }
 
+/// Totals over the KV caches that a rank has fetched since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Fetches {
+    /// The successful reads. Each tensor-parallel worker counts its own.
+    pub reads: u64,
+    /// Those that took longer than each of [`Self::SLOW_MS`].
+    pub slow_reads: [u64; 5],
+    /// The tokens that its own cache lacked.
+    pub tokens: u64,
+    /// See [`TransferFailures::failed`].
+    pub failed: u64,
+    /// The fetches that it has declined because their KV caches had expired.
+    pub declined: u64,
+}
+
+impl Fetches {
+    /// Bounds of vLLM's histogram, in milliseconds.
+    pub const SLOW_MS: [u64; 5] = [200, 300, 500, 1_000, 5_000];
+}
+
 /// One sample of the metrics of a data-parallel rank, or of a whole engine.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct EngineMetrics {
@@ -67,7 +88,11 @@ pub struct EngineMetrics {
     pub fetched_tokens: f64,
     /// The duration of each KV transfer, in seconds.
     pub fetch_seconds: Histogram,
-    /// `None` unless the engine both times its transfers and counts their failures.
+    /// See [`RankStatus::fetching`](super::RankStatus::fetching).
+    pub fetching: Option<u32>,
+    /// See [`Fetches::declined`].
+    pub declined_fetches: u64,
+    /// `None` unless the engine counts the failures of its transfers.
     pub transfer_failures: Option<TransferFailures>,
     /// The engine has no KV connector, so it can neither send nor receive a KV cache.
     pub keeps_kv: bool,
@@ -77,6 +102,18 @@ impl EngineMetrics {
     /// The number of latencies in `token_seconds`.
     pub(super) fn latencies(&self) -> f64 {
         self.token_count - self.accepted_tokens
+    }
+
+    /// `None` while the rank has counted no fetch.
+    pub(super) fn fetches(&self) -> Option<Fetches> {
+        let fetches = Fetches {
+            reads: self.fetch_seconds.count as u64,
+            slow_reads: Fetches::SLOW_MS.map(|ms| self.fetch_seconds.count_above(ms as f64 / 1e3) as u64),
+            tokens: self.fetched_tokens as u64,
+            failed: self.transfer_failures.map_or(0, |it| it.failed),
+            declined: self.declined_fetches,
+        };
+        Some(fetches).filter(|it| *it != Fetches::default())
     }
 
     /// The metrics of an engine with these ranks.

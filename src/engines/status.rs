@@ -8,7 +8,8 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AdapterSlots, EngineKind, Features, Incarnation, Model, Pairing, Prefills, Priority, TransferFailures, Version,
+    AdapterSlots, EngineKind, Features, Fetches, Incarnation, Model, Pairing, Prefills, Priority, TransferFailures,
+    Version,
 };
 use crate::base::api::EngineLine;
 use crate::base::model::{NodeName, Role};
@@ -260,6 +261,12 @@ pub struct RankStatus {
     /// The tokens that the rank has generated since it started, without the first of each response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub decoded_tokens: Option<u64>,
+    /// The requests whose KV caches are in flight; `None` if the engine does not tell them from others that wait.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fetching: Option<u32>,
+    /// `None` while the rank has counted no fetch, or if its agent runs Seam 0.6 or older.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fetches: Option<Fetches>,
 }
 
 /// The API key and CAs for connecting to an engine. Never logged or recorded.

@@ -188,7 +188,7 @@ impl StatusTracker {
         };
         clear(&mut self.status.load);
         for rank in &mut self.status.ranks {
-            (rank.is_generating, rank.queued) = (false, None);
+            (rank.is_generating, rank.queued, rank.fetching) = (false, None, None);
             clear(&mut rank.load);
         }
     }
@@ -227,6 +227,8 @@ impl StatusTracker {
                 offload_tokens,
                 hit_alignment: metrics.hit_alignment,
                 prefills,
+                fetching: metrics.fetching,
+                fetches: metrics.fetches(),
                 decoded_tokens: Some(metrics.token_count as u64).filter(|tokens| *tokens > 0),
             });
             first_problem = first_problem.or(problem.map(|problem| (id, problem)));

@@ -71,6 +71,7 @@ struct Gateway {
     router: Router,
     is_running: bool,
     cursor: Option<usize>,
+    last_sample: u64,
     last_update: PeerUpdate,
     /// The next time at which it looks for due test transfers.
     tests_at: Time,
@@ -173,6 +174,7 @@ impl Seam {
             router: Router::new(world.dice.within(0..u64::MAX)),
             is_running: false,
             cursor: None,
+            last_sample: 0,
             last_update: PeerUpdate::default(),
             tests_at: 0,
             warned_hosts: BTreeSet::new(),
@@ -319,7 +321,11 @@ impl Seam {
         let fleet = gateway.router.fleet();
         gateway.is_running = gateway.period.to_s.is_none_or(|to_s| now < to_s * SECOND)
             || self.flows.values().any(|flow| flow.gateway == number);
-        let update = if gateway.is_running { fleet.peer_update(&mut gateway.cursor).0 } else { PeerUpdate::default() };
+        let mut update = PeerUpdate::default();
+        if gateway.is_running {
+            update = fleet.peer_update(&mut gateway.cursor).0;
+            fleet.share_samples(&mut gateway.last_sample, &mut update);
+        }
         if update != gateway.last_update || now.is_multiple_of(2 * SECOND) {
             gateway.last_update = update.clone();
             let name = gateway.name.clone();

@@ -37,10 +37,11 @@ pub(super) fn is_joining(gateway: &Gateway) -> bool {
 /// Sends updates to another gateway for as long as it listens.
 pub(crate) async fn stream_updates(cores: &Cores, hash_version: u32, stream: mpsc::Sender<Vec<u8>>) {
     let (mut cursor, mut last) = (None, None::<(PeerUpdate, Instant)>);
-    let mut checks = cores.router.checks.subscribe();
+    let (mut checks, mut last_sample) = (cores.router.checks.subscribe(), 0);
     loop {
         let (mut update, mut missed) = cores.router.peer_update(&mut cursor);
         update.keep_hashes_of(hash_version);
+        missed += cores.router.read(|fleet, _| fleet.share_samples(&mut last_sample, &mut update));
         missed += take_all(&mut checks, &mut update.checks);
         if missed > 0 {
             cores.metrics.dropped_many("gateway_news", missed as u64);

@@ -93,9 +93,8 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
     loop {
         sleep(REPORT_INTERVAL).await;
         let Some(gateway) = gateway.upgrade() else { return };
-        let views = gateway.cores.router.read(|fleet, _| match fleet.paths.is_all_clear() {
-            true => Vec::new(),
-            false => fleet.pair_views(),
+        let views = gateway.cores.router.read(|fleet, _| {
+            if fleet.paths.has_gray() && fleet.agent_hosts().next().is_some() { fleet.pair_views() } else { Vec::new() }
         });
         let mut gray = BTreeMap::<NodeName, Vec<GrayPair>>::new();
         for view in views.into_iter().filter(|view| view.health.state.is_degraded()) {
@@ -108,7 +107,10 @@ pub(super) async fn report(gateway: Weak<Gateway>) {
             repeated_at = Instant::now();
         }
         let recovered = reported.keys().filter(|host| !gray.contains_key(*host)).map(|host| (host, &[][..]));
-        let news = gray.iter().filter(|(host, pairs)| is_repeated || reported.get(*host) != Some(pairs));
+        // The figures change with each transfer, so only a new state is sent at once.
+        let states = |pairs: &Vec<GrayPair>| Vec::from_iter(pairs.iter().map(|it| (it.to.clone(), it.health.state)));
+        let news =
+            gray.iter().filter(|(host, pairs)| is_repeated || reported.get(*host).map(states) != Some(states(pairs)));
         for (host, pairs) in news.map(|(host, pairs)| (host, &pairs[..])).chain(recovered) {
             let (gateway, host) = (gateway.clone(), host.clone());
             let rpc = Rpc::GrayPairs { gateway: gateway.node.clone(), pairs: pairs.to_vec() };

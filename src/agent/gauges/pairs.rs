@@ -20,14 +20,16 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     let without_agents = views.into_iter().filter(|view| view.hosts.is_none());
     cores.metrics.pairs(without_agents.map(|view| (view.prefill, view.decode, view.health)).collect());
 
-    let is_same =
-        |one: &PathFinding, other: &PathFinding| (&one.prefill, &one.decode) == (&other.prefill, &other.decode);
+    let scores = cores.router.read(|fleet, _| fleet.engine_scores()).into_iter();
+    let series = scores.map(|(engine, host, gfs)| (vec![engine.to_string(), host.to_string()], gfs));
+    cores.metrics.replace("seam_gateway_engine_gfs", series);
+
     let record = |finding: &PathFinding, text: String| {
         if let Some(engine) = finding.prefill.as_ref().or(finding.decode.as_ref()) {
             history.record_shared(engine, Kind::Other, text);
         }
     };
-    for new in findings.iter().filter(|new| !previous.findings.iter().any(|old| is_same(old, new))) {
+    for new in findings.iter().filter(|new| !previous.findings.iter().any(|old| old.scope == new.scope)) {
         tracing::warn!("{new}");
         record(new, new.headline());
     }

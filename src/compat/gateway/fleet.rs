@@ -193,7 +193,7 @@ impl Fleet {
 
     #[must_use]
     pub fn fetcher(&self, _now: Mono, ask: &Ask, prefill: &NodeName) -> Option<(NodeName, String)> {
-        let engine = self.real.discarder(&ask.demand(), self.real.engines.id_of(prefill)?)?.engine;
+        let engine = self.real.discarder(&ask.demand(), self.real.engines.id_of(prefill)?.first_rank())?.engine;
         Some((engine.name.clone(), engine.url.clone()))
     }
 

@@ -212,7 +212,8 @@ impl Life {
 
     #[must_use]
     pub fn demand(&self, _now: Mono, fleet: &Fleet, prefill: &NodeName) -> (u64, Vec<NodeName>) {
-        let query = self.real.placement_query(&fleet.real, fleet.real.engines.id_of(prefill).unwrap_or_default());
+        let query =
+            self.real.placement_query(&fleet.real, fleet.real.engines.id_of(prefill).unwrap_or_default().first_rank());
         (query.kv_bytes, query.exclude)
     }
 

@@ -18,6 +18,11 @@ pub fn gfs(thresholds: &Thresholds, stats: &WindowStats) -> f64 {
     let latency = (stats.p99_latency_ms / thresholds.latency_quarantine_ms).min(1.0);
     let jitter = (stats.jitter_ms / (2.0 * thresholds.jitter_restricted_ms)).min(1.0);
     let drop = (stats.mean_drop_rate / thresholds.drop_quarantine).min(1.0);
+    weigh_signals(thresholds, latency, jitter, drop)
+}
+
+/// The GFS of three signals, each in [0, 1].
+pub(crate) fn weigh_signals(thresholds: &Thresholds, latency: f64, jitter: f64, drop: f64) -> f64 {
     let weighted = thresholds.w_latency * latency + thresholds.w_jitter * jitter + thresholds.w_drop * drop;
     (weighted + LATENCY_DROP_INTERACTION * latency * drop).min(1.0)
 }

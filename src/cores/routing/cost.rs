@@ -64,6 +64,8 @@ pub(super) struct Terms {
     pub(super) work: Work,
     pub(super) doubts: u64,
     pub(super) path_us: u64,
+    /// The KV path may cost more for some of the ranks.
+    pub(super) differs_by_rank: bool,
     pub(super) lockstep: Lockstep,
 }
 

@@ -54,6 +54,7 @@ impl Input {
             | Self::Unreachable(_)
             | Self::Transfer { .. }
             | Self::Test(..)
+            | Self::Paused(_)
             | Self::PrefillDone(_)
             | Self::Invalid(_)
             | Self::FirstByte(_)
@@ -124,6 +125,7 @@ impl Input {
             | Self::PeerPrefixes(..)
             | Self::Transfer { .. }
             | Self::Test(..)
+            | Self::Paused(_)
             | Self::LegEnded(..)
             | Self::Evacuate(_) => None,
         }

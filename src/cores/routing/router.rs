@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -111,6 +112,8 @@ pub enum Input {
         /// A number that is unique among such legs.
         leg: u64,
     },
+    /// The gateway's process has just been unable to run for this long.
+    Paused(Duration),
     /// An abandoned leg has ended.
     LegEnded(u64, LegEnd),
     /// A request has arrived.
@@ -385,6 +388,7 @@ impl Core for Router {
             Input::Peer(gateway, update) => fleet.apply_peer_update(&gateway, &update),
             Input::PeerPrefixes(engine, rank, blocks) => fleet.inherit_prefixes(&engine, rank, &blocks),
             Input::Transfer { .. } => {}
+            Input::Paused(pause) => fleet.record_pause(pause),
             Input::Test(test, event) => fleet.record_test(test, event),
             Input::Overdue(request) => fleet.review_transfer(Owner::Request(request)),
             Input::LegAbandoned { request, leg } => {

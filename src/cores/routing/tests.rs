@@ -81,7 +81,7 @@ impl Gateway {
     }
 
     /// The gateway watches each engine itself.
-    fn direct<const N: usize>(engines: [(&str, EngineStatus); N]) -> Self {
+    fn direct<'a>(engines: impl IntoIterator<Item = (&'a str, EngineStatus)>) -> Self {
         let mut gateway = Self::empty();
         engines.into_iter().for_each(|(engine, status)| gateway.poll(engine, status));
         gateway

@@ -230,10 +230,17 @@ fn reader(name: &str) -> Option<fn(&mut Rank, &Series<'_>)> {
         "nixl_xfer_time_seconds_bucket" => |rank, series| {
             series.bound().into_iter().for_each(|bound| rank.metrics.fetch_seconds.add(bound, series.value));
         },
-        "nixl_num_failed_transfers_total" => {
+        "num_requests_kv_fetch_by_stage" => |rank, series| {
+            if series.label("stage") == Some("in_progress") {
+                rank.metrics.fetching = Some(series.value as u32);
+            }
+        },
+        "nixl_num_declined_expired_reads_total" => |rank, series| rank.metrics.declined_fetches = series.value as u64,
+        // Mooncake's times are those of the sender's calls, of which a request may have many, so they are not read.
+        "nixl_num_failed_transfers_total" | "mooncake_num_failed_recvs_total" => {
             |rank, series| rank.metrics.transfer_failures.get_or_insert_default().failed = series.value as u64
         }
-        "nixl_num_kv_expired_reqs_total" => {
+        "nixl_num_kv_expired_reqs_total" | "mooncake_num_kv_expired_reqs_total" => {
             |rank, series| rank.metrics.transfer_failures.get_or_insert_default().expired = series.value as u64
         }
         _ if name.starts_with("nixl_") && !name.ends_with("_bucket") => |_, _| {},

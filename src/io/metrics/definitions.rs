@@ -83,7 +83,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_path_gfs",
         None,
         PATH,
-        "Gray Failure Score of a path, 0 to 1. For two engines without agents, a gateway exports this, the severity and the bandwidth ratio with the labels source and peer.",
+        "Gray Failure Score of a path, 0 to 1. For two engines without agents, or with a gray rank, a gateway exports the path's gauges with the labels source and peer.",
     ),
     gauge("seam_path_severity", None, PATH, "Severity of a path's state, 0 (healthy) to 1 (quarantined)."),
     gauge(
@@ -283,6 +283,12 @@ pub const DEFINITIONS: &[Definition] = &[
         None,
         &["result"],
         "Test transfers over KV paths that are in doubt or gray, by result: done (however slowly), failed or timeout.",
+    ),
+    gauge(
+        "seam_gateway_engine_gfs",
+        None,
+        &["engine", "host"],
+        "Gray Failure Score of an engine's own end of its KV transfers, 0 to 1: that of its worst rank. The faults of its partners do not raise it. Without an agent, host is the engine's name.",
     ),
     gauge(
         "seam_gateway_wrong_output",

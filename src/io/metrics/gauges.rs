@@ -172,7 +172,13 @@ fn render_pairs(registry: &Registry, pairs: &[(NodeName, NodeName, PathHealth)])
     for (source, peer, health) in pairs {
         let labels = vec![Label::new("source", source.to_string()), Label::new("peer", peer.to_string())];
         let known = health.bandwidth_ratio.map(|ratio| ("seam_path_bandwidth_ratio", ratio));
-        let always = [("seam_path_gfs", health.gfs), ("seam_path_severity", health.state.severity())];
+        let always = [
+            ("seam_path_gfs", health.gfs),
+            ("seam_path_severity", health.state.severity()),
+            ("seam_path_latency_p99_seconds", health.p99_latency_ms / 1000.0),
+            ("seam_path_jitter_seconds", health.jitter_ms / 1000.0),
+            ("seam_path_drop_ratio", health.mean_drop_rate),
+        ];
         for (name, value) in always.into_iter().chain(known) {
             registry.gauge(name, labels.clone()).set(value);
         }

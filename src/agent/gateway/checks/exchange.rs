@@ -19,6 +19,7 @@ use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, T
 use crate::engines::EngineKind;
 use crate::engines::connector::LegFields;
 use crate::engines::copy_prompt::{OUTPUT_TOKENS, REQUEST_ID_PREFIX, output_text};
+use crate::engines::signals::PromptCounts;
 
 /// The text of a response, and its times.
 pub(super) type Output = Result<(String, Timing), NoOutput>;
@@ -225,8 +226,12 @@ impl<'a> Exchange<'a> {
         if let Some(timed) = timed.as_mut().filter(|_| prefill_awaits_transfer) {
             timed.begin();
         }
-        let on_prefilled = |_: &_| match &mut timed {
-            Some(timed) if prefill_awaits_transfer => timed.end(TestEvent::Arrived),
+        let on_prefilled = |response: &bytes::Bytes| match &mut timed {
+            Some(timed) if prefill_awaits_transfer => {
+                let was_computed =
+                    PromptCounts::find(response).is_some_and(|it| it.cached.is_some_and(|n| n < it.tokens / 2));
+                timed.end(if was_computed { TestEvent::ArrivedUncached } else { TestEvent::Arrived });
+            }
             Some(timed) => timed.begin(),
             None => {}
         };

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::super::call::{CallError, Outcome, OwnedCall, Started};
 use super::super::kv_leg::{Arrival, KvLeg};
 use super::{KV_EXPIRY, KvOffer};
-use crate::cores::routing::{EngineId, Leg, Request};
+use crate::cores::routing::{EndpointId, Leg, Request};
 use crate::engines::Features;
 
 /// By this time a poll has shown whether a fetch has failed.
@@ -21,8 +21,8 @@ const UNKNOWN_MODEL: &str = r#""seam-frees-this-kv-cache""#;
 pub(in crate::agent::gateway) struct HeldKv {
     pub(in crate::agent::gateway) offer: Arc<KvOffer>,
     prefill: Arc<OwnedCall>,
-    /// The decode engine that may have fetched the KV cache. A second fetch could return another prompt's.
-    sent_to: Option<EngineId>,
+    /// The decode rank that may have fetched the KV cache. A second fetch could return another prompt's.
+    sent_to: Option<EndpointId>,
     has_response: bool,
 }
 
@@ -52,7 +52,7 @@ impl HeldKv {
     }
 
     async fn send(mut self, decode: Arc<OwnedCall>) -> Fetched {
-        self.sent_to = Some(decode.target.endpoint.engine);
+        self.sent_to = Some(decode.target.endpoint);
         let outcome = decode.unwatched().start(self.offer.leg()).await;
         match &outcome {
             Ok(Outcome::Served(started)) if started.is_schema_error() => self.sent_to = None,
@@ -66,11 +66,11 @@ impl HeldKv {
 
 impl Drop for HeldKv {
     fn drop(&mut self) {
-        let (cores, source) = (&self.prefill.gateway.cores, self.prefill.target.endpoint.engine);
+        let (cores, source) = (&self.prefill.gateway.cores, self.prefill.target.endpoint);
         let leftover = || Leftover { offer: self.offer.clone(), prefill: self.prefill.clone() };
         match self.sent_to {
             None => _ = self.prefill.gateway.handle.kv_legs.spawn_on(leftover().discard(), &cores.runtime),
-            Some(decode) if cores.router.read(|fleet, _| fleet.has_had_trouble((source, decode))) => {
+            Some(decode) if cores.router.read(|fleet, _| fleet.has_had_trouble(source, decode)) => {
                 cores.runtime.spawn(leftover().free_after_failure(decode, self.has_response));
             }
             Some(_) => {}
@@ -89,7 +89,7 @@ impl Leftover {
     fn discarder(&self) -> Option<(OwnedCall, bool)> {
         let OwnedCall { gateway, target: prefill, request, .. } = &*self.prefill;
         let (target, can_reject) = gateway.cores.router.read(|fleet, _| {
-            let target = fleet.discarder(&request.demand, prefill.endpoint.engine)?;
+            let target = fleet.discarder(&request.demand, prefill.endpoint)?;
             let can_reject = fleet.frees_by_rejection(&request.demand, target.endpoint.engine);
             Some((target, can_reject))
         })?;
@@ -102,8 +102,8 @@ impl Leftover {
     /// Frees a KV cache that no decode engine has been offered.
     async fn discard(self) {
         let Some((mut call, can_reject)) = self.discarder() else { return };
-        let pair = (self.prefill.target.endpoint.engine, call.target.endpoint.engine);
-        if can_reject && !call.gateway.cores.router.read(|fleet, _| fleet.paths.is_clear(pair)) {
+        let (from, to) = (self.prefill.target.endpoint, call.target.endpoint);
+        if can_reject && !call.gateway.cores.router.read(|fleet, _| fleet.is_path_clear(from, to)) {
             return self.free_by_rejection(call).await;
         }
         // The engine would reject such a request with a limit of one output token. Instead, open a stream and close it
@@ -124,10 +124,10 @@ impl Leftover {
     }
 
     /// Frees a KV cache whose fetch over a bad path was cut or has failed, which the prefill engine is not told.
-    async fn free_after_failure(self, decode: EngineId, has_response: bool) {
+    async fn free_after_failure(self, decode: EndpointId, has_response: bool) {
         sleep(FAILURE_SHOWS_AFTER).await;
-        let pair = (self.prefill.target.endpoint.engine, decode);
-        if (!has_response || self.prefill.gateway.cores.router.read(|fleet, _| fleet.paths.is_failing(pair)))
+        let source = self.prefill.target.endpoint;
+        if (!has_response || self.prefill.gateway.cores.router.read(|fleet, _| fleet.is_path_failing(source, decode)))
             && let Some((call, true)) = self.discarder()
         {
             self.free_by_rejection(call).await;

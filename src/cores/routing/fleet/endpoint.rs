@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::adapters::Adapters;
 use super::cache_misses::Misses;
 use super::engine_queue::EngineQueue;
+use super::fetch_counts::FetchCounts;
 use super::health::{ErrorRate, Silence, Speed};
 use super::lockstep::SharedStep;
 use super::offload::Offload;
@@ -81,8 +82,13 @@ pub(crate) struct Endpoint {
     pub(super) speed: Speed,
     /// Set if a NIC that carries the endpoint's KV caches has a fault.
     pub(super) nic_is_down: Option<bool>,
-    /// The late KV transfers that its NIC may have caused. They are counted only if it has siblings.
-    pub(super) late_transfers: u32,
+    pub(super) fetches: FetchCounts,
+    /// See [`RankStatus::fetching`].
+    fetching: Option<u32>,
+    /// It has sent a KV cache since its start, so some decode rank is connected to it.
+    pub(super) has_sent_kv: bool,
+    /// The end and the size of its last test transfer, whose prompt it has cached.
+    pub(super) last_test: Option<(Mono, u64)>,
     /// When the latest of its transfers that arrived in time began.
     pub(super) last_timely_transfer: Mono,
     /// The time since which the endpoint has reported no new tokens.
@@ -154,7 +160,10 @@ impl Endpoint {
     pub(super) fn report(&mut self, now: Mono, rank: RankStatus, waits_for_kv: bool) {
         let RankStatus { state, mut load, queued, is_generating, offload_tokens, prefills, .. } = rank;
         self.offload.report(offload_tokens);
-        self.queued = queued;
+        (self.queued, self.fetching) = (queued, rank.fetching);
+        if load.is_read {
+            self.fetches.report(rank.fetches.unwrap_or_default());
+        }
         if queued > Some(0) && load.running > 0 {
             self.full_at = Some(load.running);
         } else if Some(load.running) > self.full_at {
@@ -209,7 +218,7 @@ impl Endpoint {
 
     /// The requests that may have been waiting for their KV caches at the last report.
     pub(super) fn fetching(&self) -> u32 {
-        self.load.waiting.saturating_sub(self.queued.unwrap_or(0))
+        self.fetching.unwrap_or(self.load.waiting.saturating_sub(self.queued.unwrap_or(0)))
     }
 
     /// Whether less than a quarter of its batch or of its KV memory is free.
@@ -329,7 +338,7 @@ impl Endpoint {
     pub(super) fn quote<'a>(
         &self,
         (now, weights): (Mono, &'a Weights),
-        Terms { work, doubts, path_us, lockstep }: Terms,
+        Terms { work, doubts, path_us, lockstep, .. }: Terms,
         demand: &Demand,
         leaves_session: bool,
     ) -> Quote<'a> {
@@ -351,7 +360,7 @@ impl Endpoint {
             leaves_session,
             has_faulty_nic: self.nic_is_down.is_some(),
             doubts,
-            path_us: path_us + u64::from(self.late_transfers) * cost::DOUBT_US,
+            path_us,
             lockstep,
             is_wrong: false,
         }
@@ -397,6 +406,7 @@ impl Endpoint {
     pub(super) fn reset(&mut self) {
         self.forget_prefixes();
         (self.pace, self.offload, self.hit_alignment, self.error_rate) = Default::default();
+        (self.fetches, self.has_sent_kv, self.last_test) = Default::default();
         self.silence.clear();
     }
 

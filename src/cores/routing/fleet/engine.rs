@@ -71,6 +71,8 @@ pub(crate) struct Engine {
     /// The engine's name in the gateway's configuration, if it has one. The gateway polls such an engine whenever no
     /// agent does.
     pub(super) direct_name: Option<NodeName>,
+    /// Its rack in that configuration, which applies unless its agent names one.
+    pub(super) direct_rack: Option<String>,
     /// The engine was removed because its pod is not ready. It keeps its prefix indexes for as long as that pod exists.
     pub(super) may_return: bool,
     pub(super) address: Address,
@@ -87,6 +89,8 @@ pub(crate) struct Engine {
     pub(super) is_blamed: bool,
     /// The time in which its model's pairs usually transfer the KV cache of a token, in microseconds; 0 if unknown.
     pub(super) transfer_us: u64,
+    /// What a strict request pays for two ranks of its model that are not connected, in microseconds.
+    pub(super) handshake_us: u64,
     /// The engine gets no prefill legs until this time, because one returned no usable KV cache.
     pub(super) no_kv_until: Option<Mono>,
     /// The features that the engine's kind and version cannot split. Until `learned_until`, also the routes on which it

@@ -110,7 +110,7 @@ impl Health {
                 _ if is_wrong(Culprit::Endpoint(id)) => true,
                 Purpose::Prefill => is_wrong(Culprit::Sender(id)),
                 Purpose::Decode { prefill } => {
-                    is_wrong(Culprit::Receiver(id)) || is_wrong(Culprit::Pair(prefill, id.engine))
+                    is_wrong(Culprit::Receiver(id)) || is_wrong(Culprit::Pair(prefill.engine, id.engine))
                 }
                 Purpose::Aggregated => false,
             }

@@ -1,6 +1,6 @@
 //! What the gateway needs to know in order to send the legs of a split request.
 
-use super::{DecodeSearch, EngineId, Exclusions, Fleet, Scope, Target, Verdict};
+use super::{DecodeSearch, EndpointId, EngineId, Exclusions, Fleet, Scope, Target, Verdict};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::{Demand, PlacementQuery, Policy};
 
@@ -24,7 +24,7 @@ impl Fleet {
     }
 
     /// A decode endpoint that can fetch, and so free, an abandoned KV cache.
-    pub(crate) fn discarder(&self, demand: &Demand, prefill: EngineId) -> Option<Target> {
+    pub(crate) fn discarder(&self, demand: &Demand, prefill: EndpointId) -> Option<Target> {
         let (policy, excluded) = (Policy::Seam, &Exclusions::default());
         let pick =
             self.placer().choose_decode(DecodeSearch { demand, prefill, policy, excluded, scope: Scope::Any })?;

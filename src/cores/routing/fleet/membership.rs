@@ -188,6 +188,7 @@ impl Fleet {
         self.engines.by_direct_name.insert(update.name.clone(), id);
         let engine = self.engines.by_id_mut(id)?;
         (engine.direct_name, engine.may_return) = (Some(update.name.clone()), false);
+        engine.direct_rack.clone_from(&update.status.rack);
         if engine.live_agent().is_some() {
             return None;
         }
@@ -208,6 +209,7 @@ impl Fleet {
             agent: None,
             last_host: None,
             direct_name: None,
+            direct_rack: None,
             may_return: false,
             address: Address::default(),
             contact: contact(name.clone(), None, &status, Credentials::default()),
@@ -217,6 +219,7 @@ impl Fleet {
             sibling_group: None,
             is_blamed: false,
             transfer_us: 0,
+            handshake_us: 0,
             no_kv_until: None,
             unsplittable: Features::default(),
             learned_until: None,
@@ -239,7 +242,7 @@ impl Fleet {
             self.engines.by_agent_name.retain(|_, known| *known != id);
             self.engines.by_direct_name.retain(|_, known| *known != id);
             self.health.close_breakers(id);
-            self.paths.forget(id, &self.engines);
+            self.paths.forget(self.now, id, &self.engines);
             self.find_unreported_hosts();
         }
     }
@@ -248,7 +251,7 @@ impl Fleet {
     /// requests, and is dropped when those in flight have finished.
     pub(crate) fn remove_direct(&mut self, name: &NodeName) {
         if let Some(engine) = self.engines.by_direct_name.remove(name).and_then(|id| self.engines.by_id_mut(id)) {
-            engine.direct_name = None;
+            (engine.direct_name, engine.direct_rack) = (None, None);
             engine.may_return = engine.address.sockets().any(|socket| self.unready_pods.contains(&socket));
         }
         self.drop_engines(Engine::is_finished);
@@ -382,7 +385,7 @@ impl Engine {
         self.max_model_len = status.models.iter().find_map(|model| model.max_model_len).unwrap_or(u64::MAX);
         let is_same_version = (&self.status.kind, &self.status.version) == (&status.kind, &status.version);
         self.learned_until = self.learned_until.filter(|_| is_same_version);
-        self.status = status;
+        self.status = EngineStatus { rack: status.rack.or_else(|| self.direct_rack.clone()), ..status };
         self.refresh_limits(now);
     }
 

@@ -62,8 +62,10 @@ impl Fleet {
         self.calibrate(demand);
         let Some(model) = demand.model.as_deref() else { return false };
         let is_served = |base: &u64| self.engines.iter().any(|engine| engine.has_base(*base));
+        let is_base_model = || self.listed_models().any(|listed| listed.id == model && listed.parent.is_none());
         demand.lookup = match self.catalog.lookup(model) {
-            Some(Lookup::OnDemand(base)) if is_served(&base) => Lookup::OnDemand(base),
+            // An engine may have answered under this name while the engines of that base model were down.
+            Some(Lookup::OnDemand(base)) if is_served(&base) && !is_base_model() => Lookup::OnDemand(base),
             _ if self.has_model(model) => Lookup::Listed,
             _ if self.may_be_unlisted(model) => Lookup::Unknown,
             _ if self.catalog.expects(model) => Lookup::Listed,

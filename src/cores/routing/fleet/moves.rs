@@ -216,7 +216,7 @@ impl Fleet {
         let (placer, policy) = (self.placer(), Policy::Seam);
         let is_good = |pick: &Pick<'_>| !pick.verdict.is_failing();
         let split = placer.choose_prefill(demand, policy, excluded).filter(is_good).and_then(|prefill| {
-            let search = DecodeSearch { demand, prefill: prefill.engine.id, policy, excluded, scope: Scope::Any };
+            let search = DecodeSearch { demand, prefill: prefill.id, policy, excluded, scope: Scope::Any };
             Some((SPLIT_US + prefill.cost.delay_us(), placer.best_decode(search)?))
         });
         let aggregated = || may_aggregate.then(|| placer.choose_aggregated(demand, policy, excluded))?;

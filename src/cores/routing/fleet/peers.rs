@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::checks::SharedVerdict;
 use super::demand_meter::Backlogs;
 use super::endpoint::Work;
-use super::paths::SharedPair;
+use super::paths::{SharedPair, SharedSample};
 use super::placement::RecentPrompts;
 use super::{Endpoint, EndpointId, Fleet};
 use crate::base::model::{NodeName, Role};
@@ -38,9 +38,12 @@ pub struct PeerUpdate {
     /// The times of KV transfers, which only gateways up to Seam 0.5 send. They are kept for their routing logs.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     transfers: Vec<(NodeName, NodeName, Handover)>,
-    /// The pairs that are in doubt, gray or just restored.
+    /// Likewise the verdicts of Seam 0.6.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) pairs: Vec<SharedPair>,
+    /// The samples of KV transfers since the last update.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) samples: Vec<SharedSample>,
     /// Set if the gateway checks output. The one with the lowest ticket goes first.
     #[serde(skip_serializing_if = "Option::is_none")]
     check_ticket: Option<u64>,
@@ -91,7 +94,6 @@ impl Fleet {
             sent_ranks,
             check_ticket,
             verdicts: self.checker().shared_verdicts(),
-            pairs: self.shared_pairs(),
             backlogs: self.demand.backlogs.clone(),
             ..PeerUpdate::default()
         };
@@ -116,7 +118,7 @@ impl Fleet {
         }
         self.demand.set_peer_backlogs(gateway, &update.backlogs);
         self.update_checks(|checker| checker.set_peer(gateway, update.check_ticket, &update.verdicts));
-        self.adopt_pairs(&update.pairs);
+        self.adopt_samples(&update.samples);
         for (at, (name, blocks)) in update.sent.iter().enumerate() {
             let Some(engine) = self.engines.id_of(name).and_then(|id| self.engines.by_id_mut(id)) else { continue };
             // A peer that names no rank has left the choice to the engine.

@@ -13,6 +13,12 @@ use crate::engines::{Credentials, EngineKind, Pairing, Priority};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct EngineId(pub(super) u32);
 
+impl EngineId {
+    pub(crate) const fn first_rank(self) -> EndpointId {
+        EndpointId { engine: self, rank: 0 }
+    }
+}
+
 /// One rank of one engine: the unit of routing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EndpointId {
@@ -54,16 +60,16 @@ pub struct Contact {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Prefill,
-    Decode { prefill: EngineId },
+    Decode { prefill: EndpointId },
     Aggregated,
 }
 
 impl Purpose {
     /// A decode leg, where its prefill engine does not matter.
-    pub(super) const ANY_DECODE: Self = Self::Decode { prefill: EngineId(0) };
+    pub(super) const ANY_DECODE: Self = Self::Decode { prefill: EngineId(0).first_rank() };
 
     pub(super) fn source(self) -> Option<EngineId> {
-        if let Self::Decode { prefill } = self { Some(prefill) } else { None }
+        if let Self::Decode { prefill } = self { Some(prefill.engine) } else { None }
     }
 }
 

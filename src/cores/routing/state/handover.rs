@@ -4,7 +4,7 @@
 use super::split::DecodeChoice;
 use super::{NextAttempt, RequestState, Stage};
 use crate::cores::routing::cost::{DOUBT_US, SPLIT_US};
-use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Pair, Pick, Scope, StallCost, Verdict};
+use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, Path, PathCondition, Pick, Scope, StallCost, Verdict};
 use crate::cores::routing::{
     EndpointId, Exclusions, Fleet, HedgeMode, NotSplit, Policy, RejectReason, Rules, Step, Target,
 };
@@ -61,7 +61,7 @@ impl RequestState {
         {
             return None;
         }
-        if fleet.paths.awaits_trial((ends.0.engine, ends.1.engine), self.class.is_strict()) {
+        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.class.is_strict()) {
             return None;
         }
         let pick =
@@ -73,7 +73,7 @@ impl RequestState {
     /// The costs without and with splitting, in milliseconds, if the first is lower while a prefill engine has only
     /// gray paths. `prefill` is the best prefill endpoint.
     pub(super) fn avoids_gray_unsplit(&self, fleet: &Fleet, prefill: &Pick<'_>) -> Option<((u64, u64), StallCost)> {
-        if fleet.paths.is_all_clear() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
+        if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
         // A tolerant request would rather take a usable slow path than stall the streams of strict ones.
@@ -90,21 +90,15 @@ impl RequestState {
     }
 
     fn search_by_cost<'a>(&'a self, prefill: &Pick<'_>, excluded: &'a Exclusions) -> DecodeSearch<'a> {
-        DecodeSearch {
-            demand: &self.demand,
-            prefill: prefill.id.engine,
-            policy: Policy::Seam,
-            excluded,
-            scope: Scope::Any,
-        }
+        DecodeSearch { demand: &self.demand, prefill: prefill.id, policy: Policy::Seam, excluded, scope: Scope::Any }
     }
 
-    /// The best way that avoids the pair of `ends` and has capacity now. `excluded` applies to its prefill leg.
+    /// The best way that avoids the path between `ends` and has capacity now. `excluded` applies to its prefill leg.
     ///
     /// While others queue, the request takes no second prefill slot. Unsplit, it needs only the slot that it would take.
     fn detour(&self, fleet: &Fleet, ends: (EndpointId, EndpointId), excluded: &Exclusions) -> Option<Detour> {
-        let pair = (ends.0.engine, ends.1.engine);
-        if !self.is_routed_by_cost() || !fleet.paths.may_repeat(pair) {
+        let path = fleet.engines.path(ends.0, ends.1)?;
+        if !self.is_routed_by_cost() || !fleet.paths.may_repeat(path) {
             return None;
         }
         let placer = fleet.placer();
@@ -112,7 +106,7 @@ impl RequestState {
         let split = prefill.filter(|_| fleet.queue.is_empty()).and_then(|prefill| {
             let excluded = self.excluded_decodes(prefill.id.engine);
             let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
-            if fleet.paths.is_troubled((prefill.id.engine, decode.id.engine)) {
+            if (prefill.id, decode.id) == ends || fleet.is_path_late(prefill.id, decode.id) {
                 return None;
             }
             let harm_us = decode.path_excess_us(&self.demand);
@@ -120,7 +114,7 @@ impl RequestState {
             Some(Detour { delay_us, harm_us, stall: None })
         });
         let mut unsplit = None;
-        if fleet.paths.is_avoided_for_gray(pair) {
+        if fleet.paths.state(path) == PathCondition::Gray {
             unsplit = self.unsplit_candidate(fleet, ends).map(|(pick, stall)| Detour {
                 delay_us: pick.cost.delay_us(),
                 harm_us: stall.total_us,
@@ -132,32 +126,32 @@ impl RequestState {
 
     /// Sends the decode leg, unless its path has turned bad while the prompt was computed and there is a better way.
     pub(super) fn hand_over(&mut self, fleet: &mut Dispatcher<'_>, prefill: Target, mut choice: DecodeChoice) -> Step {
-        let pair_of = |it: &DecodeChoice| (prefill.endpoint.engine, it.choice.target.endpoint.engine);
-        if fleet.paths.is_clear(pair_of(&choice)) {
+        if fleet.is_path_clear(prefill.endpoint, choice.choice.target.endpoint) {
             return self.decode(fleet, prefill, choice);
         }
         if let Some(host) = choice.placement.as_ref().map(|placement| &placement.node)
             && let Ok(own) = self.choose_decode(fleet, &prefill, (Scope::Any, &format!("the agent chose {host}")))
-            && pair_of(&own) != pair_of(&choice)
+            && own.choice.target.endpoint.engine != choice.choice.target.endpoint.engine
         {
             choice = own;
         }
-        let (pair, mut others) = (pair_of(&choice), self.failed_prefill.clone());
-        if self.is_hedged && self.is_copy() && fleet.paths.is_troubled(pair) {
+        let ends = (prefill.endpoint, choice.choice.target.endpoint);
+        let Some(path) = fleet.engines.path(ends.0, ends.1) else { return self.decode(fleet, prefill, choice) };
+        if self.is_hedged && self.is_copy() && fleet.paths.is_late(path) {
             // It would only slow the transfers that are on that path already, among them perhaps its original's.
             return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
         }
         let may_leave = self.class.is_strict() && self.attempt_count == 1 && !self.is_copy();
-        let Some(why) = fleet.paths.describe(pair).filter(|_| may_leave) else {
+        let Some(why) = fleet.paths.describe(path).filter(|_| may_leave) else {
             return self.decode(fleet, prefill, choice);
         };
-        others.add_engine(pair.0);
-        let stay_us = fleet.placer().path_delay_us(pair, choice.choice.target.uncached_tokens);
-        let ends = (prefill.endpoint, choice.choice.target.endpoint);
+        let mut others = self.failed_prefill.clone();
+        others.add(&prefill, true);
+        let stay_us = fleet.placer().path_delay_us(path, choice.choice.target.uncached_tokens);
         let Some(detour) = self.detour(fleet, ends, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
             return self.decode(fleet, prefill, choice);
         };
-        fleet.charge_repeat(pair);
+        fleet.charge_repeat(path);
         let target = &choice.choice.target;
         self.update_attempt(|attempt| attempt.failed = Some(format!("not sent to {target}: {why}")));
         if let Some(stall) = detour.stall {
@@ -176,7 +170,7 @@ impl RequestState {
     ///
     /// The request first waits as long as the copy would take. Then the copy at most doubles the work of a transfer
     /// that is only slow (the ski rental problem).
-    fn hedge_detour(&self, fleet: &Fleet) -> Option<(Pair, Detour, String)> {
+    fn hedge_detour(&self, fleet: &Fleet) -> Option<(Path, Detour, String)> {
         let overdue = fleet.overdue_handover(self.number)?;
         let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.class.is_strict();
         let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
@@ -184,8 +178,7 @@ impl RequestState {
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
             return None;
         }
-        // A new pair may still be connecting, or may only be farther away than its peers.
-        if !fleet.paths.has_past(overdue.pair) && !fleet.paths.is_avoided_for_gray(overdue.pair) {
+        if overdue.is_first && fleet.paths.state(overdue.path) != PathCondition::Gray {
             return None;
         }
         let detour = self.detour(fleet, (prefill.endpoint, decode.endpoint), &self.failed_prefill)?;
@@ -195,13 +188,15 @@ impl RequestState {
         let (elapsed_ms, expected_ms) = (overdue.elapsed_ms, overdue.expected_ms);
         let why =
             format!("the KV transfer from {prefill} to {decode} took over {elapsed_ms} ms, against {expected_ms} ms");
-        Some((overdue.pair, detour, why))
+        Some((overdue.path, detour, why))
     }
 
-    /// Whether the request's handover is overdue on a gray pair, and a copy of it would get no better one.
+    /// Whether the request's handover is overdue on a gray path, and a copy of it would get no better one.
     pub(super) fn has_only_gray_paths(&self, fleet: &Fleet) -> bool {
         let best = || fleet.placer().choose_prefill(&self.demand, Policy::Seam, &self.failed_prefill);
-        fleet.overdue_handover(self.number).is_some_and(|overdue| fleet.paths.is_gray(overdue.pair))
+        fleet
+            .overdue_handover(self.number)
+            .is_some_and(|overdue| fleet.paths.state(overdue.path) == PathCondition::Gray)
             && !self.rules.allows_aggregated(fleet, &self.demand)
             && best().is_none_or(|pick| pick.cost.fault_us() >= DOUBT_US)
     }
@@ -210,14 +205,17 @@ impl RequestState {
         self.hedge_detour(fleet).map(|(.., why)| why)
     }
 
-    /// The state of a copy that avoids the request's pair. It never waits, has no retries, and uses none of the request's.
+    /// The state of a copy that avoids the request's path. It never waits, has no retries, and uses none of the request's.
     pub(crate) fn hedge(&mut self, fleet: &mut Dispatcher<'_>, name: String) -> Option<Self> {
-        let (pair, detour, _) = self.hedge_detour(fleet)?;
+        let (path, detour, _) = self.hedge_detour(fleet)?;
         self.is_hedged = true;
-        fleet.charge_repeat(pair);
+        fleet.charge_repeat(path);
         fleet.count_hedge();
         let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
-        let copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        if let Some((Some(prefill), decode)) = self.legs() {
+            copy.exclude_path(prefill, decode);
+        }
         let mut not_split = None;
         if let Some(stall) = detour.stall {
             fleet.charge_stall(stall);
@@ -228,7 +226,6 @@ impl RequestState {
             is_hedged: true,
             was_admitted: true,
             suspended_limits: Some((self.rules.retries, self.rules.wait_ms)),
-            failed_pairs: vec![pair],
             not_split,
             ..copy
         })

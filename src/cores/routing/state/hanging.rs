@@ -11,20 +11,20 @@ impl RequestState {
         // An unstreamed response may be half generated already.
         let is_surely_waiting = self.demand.is_streamed || matches!(self.stage, Stage::Concurrent { .. });
         let hangs = fleet.overdue_handover(self.number).is_some_and(|it| it.hangs)
-            || is_surely_waiting && fleet.waits_on_failing_pair(self.number);
+            || is_surely_waiting && fleet.waits_on_failing_path(self.number);
         let Some((Some(prefill), decode)) = self.legs() else { return false };
         if !hangs || self.failures >= self.rules.retries {
             return false;
         }
         let mut retry = self.clone();
         retry.exclude_path(prefill, decode);
-        retry.has_better_path(fleet, prefill, decode) || retry.unsplit_retry(fleet, prefill, decode).is_some()
+        retry.has_better_path(fleet) || retry.unsplit_retry(fleet, prefill, decode).is_some()
     }
 
     pub(super) fn leave_hanging_path(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, decode: &Target) -> Step {
         self.exclude_path(prefill, decode);
         let mut next = NextAttempt::Split;
-        if !self.has_better_path(fleet, prefill, decode)
+        if !self.has_better_path(fleet)
             && let Some(stall) = self.unsplit_retry(fleet, prefill, decode)
         {
             fleet.charge_stall(stall);
@@ -37,7 +37,7 @@ impl RequestState {
     }
 
     /// Excludes the two ranks if there are others, since each has its own NIC, and otherwise the pair.
-    fn exclude_path(&mut self, prefill: &Target, decode: &Target) {
+    pub(super) fn exclude_path(&mut self, prefill: &Target, decode: &Target) {
         if prefill.has_siblings() {
             self.failed_prefill.add(prefill, true);
         }
@@ -49,16 +49,15 @@ impl RequestState {
         }
     }
 
-    /// Whether the next split attempt would take a pair that is not in trouble, or other ranks of these engines.
-    fn has_better_path(&self, fleet: &Fleet, prefill: &Target, decode: &Target) -> bool {
+    /// Whether the next split attempt would take a path that is not known to be late.
+    fn has_better_path(&self, fleet: &Fleet) -> bool {
         let from =
             fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &self.excluded_prefills(fleet));
         let Some(from) = from.filter(|pick| self.can_retry_on(pick)) else { return false };
         let excluded = self.excluded_decodes(from.id.engine);
-        let to = fleet.placer().best_decode(self.decode_search(from.id.engine, &excluded, Scope::Any));
+        let to = fleet.placer().best_decode(self.decode_search(from.id, &excluded, Scope::Any));
         let Some(to) = to.filter(|pick| self.can_retry_on(pick)) else { return false };
-        let pair = (from.id.engine, to.id.engine);
-        !fleet.paths.is_troubled(pair) || pair == (prefill.endpoint.engine, decode.endpoint.engine)
+        !fleet.is_path_late(from.id, to.id)
     }
 
     /// The cost of having a decode engine compute the prompt, if that is allowed.

@@ -7,7 +7,7 @@ use super::RequestState;
 use super::split::DecodeChoice;
 use crate::base::model::NodeName;
 use crate::cores::policy::objections::Objection;
-use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, EngineId, Pick, Scope, Verdict};
+use crate::cores::routing::fleet::{DecodeSearch, Dispatcher, EndpointId, EngineId, Pick, Scope, Verdict};
 use crate::cores::routing::{Exclusions, Fleet, NoPlacement, Placement, Target};
 
 impl RequestState {
@@ -31,8 +31,8 @@ impl RequestState {
     }
 
     /// Whether the agent has found hosts at their set limits, and the router knows of no free session on another.
-    pub(super) fn has_met_session_limit(&self, fleet: &Fleet, prefill: EngineId) -> bool {
-        let excluded = self.forbidden_decodes(fleet, prefill);
+    pub(super) fn has_met_session_limit(&self, fleet: &Fleet, prefill: EndpointId) -> bool {
+        let excluded = self.forbidden_decodes(fleet, prefill.engine);
         let best = fleet.placer().best_decode(self.decode_search(prefill, &excluded, Scope::Any));
         fleet.engines.iter().any(|engine| engine.lacks_capacity(self.objections()))
             && best.is_none_or(|pick| !pick.has_slot(excluded.admission))
@@ -63,12 +63,12 @@ impl RequestState {
         mut placement: Placement,
     ) -> Result<DecodeChoice, String> {
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Host(&placement.node));
+        let search = self.decode_search(prefill.endpoint, &excluded, Scope::Host(&placement.node));
         let Some(pick) = fleet.placer().choose_decode(search) else {
             let context = format!("the agent chose {}, where no engine is up any more", placement.node);
             return self.choose_decode(fleet, prefill, (Scope::Any, &context));
         };
-        if let Some((other, reason)) = self.better_decode(fleet, prefill.endpoint.engine, &pick) {
+        if let Some((other, reason)) = self.better_decode(fleet, prefill.endpoint, &pick) {
             let why = format!("the agent chose {}, {reason}; {}", placement.node, other.explain(&self.demand));
             return Ok(DecodeChoice { choice: other.choice(&self.demand), why, placement: None });
         }
@@ -89,14 +89,14 @@ impl RequestState {
     fn better_decode<'a>(
         &self,
         fleet: &'a Fleet,
-        prefill: EngineId,
+        prefill: EndpointId,
         placed: &Pick<'_>,
     ) -> Option<(Pick<'a>, &'static str)> {
         let has_failed = placed.verdict.fault().is_some();
         if !has_failed && !placed.is_held && self.objections().is_empty() {
             return None;
         }
-        let mut excluded = self.forbidden_decodes(fleet, prefill);
+        let mut excluded = self.forbidden_decodes(fleet, prefill.engine);
         let reason = if has_failed {
             "which has since shown a fault"
         } else if placed.is_held {

@@ -3,7 +3,7 @@
 use super::{DecodePlan, NextAttempt, RequestState, Stage};
 
 use crate::cores::routing::fleet::{
-    AbandonedLeg, BACKOFF_MS, Choice, DecodeSearch, Dispatcher, EngineId, Scope, Verdict, WaitReason,
+    AbandonedLeg, BACKOFF_MS, Choice, DecodeSearch, Dispatcher, EndpointId, Scope, Verdict, WaitReason,
 };
 use crate::cores::routing::{
     Cause, Exclusions, Failure, Fleet, NoPlacement, NotSplit, Placement, PlacementQuery, Policy, Rules, Step, Target,
@@ -97,11 +97,12 @@ impl RequestState {
     fn ask_agent(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target) -> Option<PlacementQuery> {
         prefill.engine.agent.as_ref().filter(|_| self.rules.decode_policy == Policy::Seam)?;
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let search = self.decode_search(prefill.endpoint.engine, &excluded, Scope::Any);
+        let search = self.decode_search(prefill.endpoint, &excluded, Scope::Any);
         let best = fleet.placer().choose_decode(search);
         let (id, verdict) = best.as_ref().map_or((None, Verdict::Usable), |pick| (Some(pick.id), pick.verdict));
-        let query =
-            fleet.defers_to_agent(search.prefill, best.as_ref()).then(|| fleet.placement_query(search, verdict))?;
+        let query = fleet
+            .defers_to_agent(search.prefill.engine, best.as_ref())
+            .then(|| fleet.placement_query(search, verdict))?;
         self.expected_on = id.inspect(|id| fleet.expect_decode(*id, 1));
         Some(query)
     }
@@ -122,8 +123,11 @@ impl RequestState {
     }
 
     /// The placement query for the agent of `prefill`, among the healthy hosts.
-    pub(crate) fn placement_query(&self, fleet: &Fleet, prefill: EngineId) -> PlacementQuery {
-        fleet.placement_query(self.decode_search(prefill, &self.excluded_decodes(prefill), Scope::Any), Verdict::Usable)
+    pub(crate) fn placement_query(&self, fleet: &Fleet, prefill: EndpointId) -> PlacementQuery {
+        fleet.placement_query(
+            self.decode_search(prefill, &self.excluded_decodes(prefill.engine), Scope::Any),
+            Verdict::Usable,
+        )
     }
 
     pub(super) fn on_placed(
@@ -141,7 +145,7 @@ impl RequestState {
             Ok(placement) => self.prefill(prefill, DecodePlan::Placed(placement), None),
             Err(refusal) => {
                 let (scope, message) = self.fallback(fleet, &prefill, refusal);
-                if self.has_met_session_limit(fleet, prefill.endpoint.engine) {
+                if self.has_met_session_limit(fleet, prefill.endpoint) {
                     return self.start_concurrent(fleet, prefill, Err(message));
                 }
                 self.split_without_agent(fleet, prefill, (scope, &message))
@@ -256,10 +260,8 @@ impl RequestState {
         if !prefill.engine.pairing.connector.is_concurrent() {
             let excluded = self.forbidden_decodes(fleet, prefill.endpoint.engine);
             // Only existence matters here, and round robin computes no costs.
-            let any = DecodeSearch {
-                policy: Policy::RoundRobin,
-                ..self.decode_search(prefill.endpoint.engine, &excluded, scope)
-            };
+            let any =
+                DecodeSearch { policy: Policy::RoundRobin, ..self.decode_search(prefill.endpoint, &excluded, scope) };
             if fleet
                 .placer()
                 .choose_decode(any)
@@ -326,7 +328,7 @@ impl RequestState {
         (scope, context): (Scope<'_>, &str),
     ) -> Result<DecodeChoice, String> {
         let excluded = self.forbidden_decodes(fleet, prefill.endpoint.engine);
-        let pick = fleet.placer().choose_decode(self.decode_search(prefill.endpoint.engine, &excluded, scope));
+        let pick = fleet.placer().choose_decode(self.decode_search(prefill.endpoint, &excluded, scope));
         let pick = pick.filter(|pick| !self.prefers_aggregated(fleet, pick.verdict, false));
         let pick = pick.ok_or_else(|| if context.is_empty() { NO_DECODE } else { context }.to_owned())?;
         let why = if context.is_empty() {
@@ -339,7 +341,7 @@ impl RequestState {
 
     pub(super) fn decode_search<'a>(
         &'a self,
-        prefill: EngineId,
+        prefill: EndpointId,
         excluded: &'a Exclusions,
         scope: Scope<'a>,
     ) -> DecodeSearch<'a> {
@@ -359,7 +361,7 @@ impl RequestState {
             fleet.back_off_for_leases(prefill.endpoint.engine);
         }
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
-        let best = fleet.placer().best_decode(self.decode_search(prefill.endpoint.engine, &excluded, Scope::Any));
+        let best = fleet.placer().best_decode(self.decode_search(prefill.endpoint, &excluded, Scope::Any));
         let may_fall_back = !excluded.is_retry && self.rules.allows_aggregated(fleet, &self.demand);
         let is_best_full = !may_fall_back && best.is_some_and(|best| best.is_held && !best.verdict.is_failing());
         if is_short_of_leases || is_best_full || fleet.placer().is_decode_full(&self.demand, excluded.admission) {

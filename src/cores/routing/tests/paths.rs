@@ -6,6 +6,7 @@ mod classes;
 mod copies;
 mod evidence;
 mod probes;
+mod ranks;
 mod tests_of_pairs;
 
 use super::*;
@@ -200,15 +201,22 @@ impl Lab {
                 self.poll();
             }
             let running = Vec::from_iter(self.fetches.iter().filter_map(|fetch| Some(fetch.owner.err()?.1)));
-            let due = if self.runs_tests { self.gateway.fleet().due_tests(now, &running) } else { Vec::new() };
-            for TransferTest { legs, tokens, reason, .. } in due {
-                self.gateway.send(Input::Test(0, TestEvent::Sent(legs.ids(), tokens, reason)));
-                let (number, prefill) = (self.tests.len() as u64, legs.prefill.clone().unwrap());
-                self.tests.push((format!("{prefill}>{}", legs.target), tokens));
-                self.gateway.send(Input::Test(number, TestEvent::Began(legs.ids(), tokens)));
-                self.fetch(&prefill, &legs.target, Err((number, legs.ids())), tokens);
+            for (number, TransferTest { legs, tokens, .. }) in self.begin_tests(&running) {
+                self.fetch(legs.prefill.as_ref().unwrap(), &legs.target, Err((number, legs.ids())), tokens);
             }
         }
+    }
+
+    /// Reports the start of the tests that are due, and returns them with their numbers.
+    fn begin_tests(&mut self, running: &[Subject]) -> Vec<(u64, TransferTest)> {
+        let due = if self.runs_tests { self.gateway.fleet().due_tests(self.gateway.now, running) } else { Vec::new() };
+        let due = Vec::from_iter((self.tests.len() as u64..).zip(due));
+        for &(number, TransferTest { ref legs, tokens, reason, .. }) in &due {
+            self.gateway.send(Input::Test(0, TestEvent::Sent(legs.ids(), tokens, reason)));
+            self.tests.push((format!("{}>{}", legs.prefill.as_ref().unwrap(), legs.target), tokens));
+            self.gateway.send(Input::Test(number, TestEvent::Began(legs.ids(), tokens)));
+        }
+        due
     }
 
     fn finish(&mut self, Fetch { pair, owner, ms, .. }: Fetch) {

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::Pair;
+use super::part::Pair;
 
 /// The samples that a pair keeps. A model keeps three times as many.
 pub(super) const OWN_SAMPLES: usize = 16;
@@ -15,6 +15,8 @@ pub(super) const OWN_SAMPLES: usize = 16;
 pub(super) const MIN_SAMPLES: usize = 3;
 /// The time of a transfer with fewer tokens is mostly latency.
 pub(super) const LARGE_TOKENS: u64 = 1_024;
+/// The least and the largest size of a test, in tokens.
+pub(super) const TEST_TOKENS: (u64, u64) = (2 * LARGE_TOKENS, 8 * LARGE_TOKENS);
 /// A transfer is late at this multiple of the pair's usual time, or of the time to compute its prompt.
 pub(super) const LATE_FACTOR: u64 = 2;
 /// The same for the time of its peers, which may be nearer to each other.
@@ -75,6 +77,10 @@ impl Samples {
             self.0.remove(oldest.unwrap_or(0));
         }
         self.0.push_back(sample);
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(Pair) -> bool) {
+        self.0.retain(|sample| keeps(sample.pair));
     }
 
     pub(super) fn len(&self) -> usize {
@@ -153,6 +159,8 @@ impl Limit {
         let limit = |reference, usual_ms, ms| Self { ms, reference, usual_ms };
         // A pair that is farther away than its peers is not gray while it clearly beats computing the prompt.
         let far_ms = compute_ms.unwrap_or(0) / 2;
+        // A past that is faster than the healthy peers are now is wrong, or was lucky.
+        let own_ms = own_ms.map(|ms| ms.max(peers_ms.unwrap_or(0)));
         let limits = [
             own_ms.map(|ms| limit(Reference::Past, ms, ms.saturating_mul(LATE_FACTOR))),
             peers_ms.map(|ms| limit(Reference::Peers, ms, ms.saturating_mul(PEER_FACTOR).max(far_ms))),
@@ -200,6 +208,7 @@ mod tests {
             (Some(900), Some(100), Some(400), (300, Reference::Peers), "it has been slow from the start"),
             (Some(900), Some(100), Some(10_000), (1_800, Reference::Past), "it is only farther away"),
             (Some(900), Some(900), Some(50), (500, Reference::Compute), "all pairs are slow"),
+            (Some(10), Some(100), Some(1_000), (200, Reference::Past), "its peers contradict its past"),
             (None, None, None, (4_000, Reference::None), "nothing is known"),
         ] {
             let Limit { ms, reference, .. } = Limit::of(own, peers, compute);

@@ -74,10 +74,6 @@ impl Budget {
         }
     }
 
-    pub(super) fn refund_test(&mut self, tokens: u64) {
-        self.fault_debt = (self.fault_debt - tokens as f64).max(0.0);
-    }
-
     pub(super) fn allows_stall(&self) -> bool {
         self.stall_debt_s < STALL_BURST_S
     }
@@ -89,7 +85,7 @@ impl Budget {
 
 #[cfg(test)]
 mod tests {
-    use super::super::record::TEST_TOKENS;
+    use super::super::baseline::TEST_TOKENS;
     use super::*;
 
     /// The tokens a second of tests that are always due, over an hour.

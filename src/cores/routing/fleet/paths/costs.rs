@@ -1,39 +1,42 @@
-//! What a path costs a request of each class, and when an overdue request may be copied.
+//! The state of a path, and what it costs a request of each class.
 
-use super::baseline::{HANGS_AFTER_MS, MIN_SAMPLES};
-use super::record::{DOUBT_HOLDS_MS, Record, Trouble};
-use super::timing::MAX_BESIDE;
-use super::transfer::Owner;
-use super::{Pair, Paths};
+use std::time::Duration;
+
+use super::baseline::HANGS_AFTER_MS;
+use super::evidence::{State, Suspect};
+use super::part::{End, Pair, Part, Path, Side, pairs_from};
+use super::{Paths, Trial};
 use crate::cores::routing::cost::DOUBT_US;
-use crate::cores::routing::fleet::{Dispatcher, Engine, EngineId, Fleet};
+use crate::cores::routing::fleet::{Engine, EngineId};
 
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
-/// The time of a bad transfer counts this many times for a strict request. For a tolerant request it is divided by this,
-/// because that leaves the healthy paths to others.
-const CLASS_WEIGHT: u64 = 3;
-/// While no pair is gray, one request in this many is copied or rerouted at most, after a burst of `COPY_BURST`.
-const HANDOVERS_PER_COPY: u32 = 125;
-const COPY_BURST: u32 = 5;
-/// The same for requests on gray paths. Their fault may have stopped all handovers, so each upkeep counts as one too.
-const HANDOVERS_PER_GRAY_COPY: u32 = 10;
-const GRAY_COPY_BURST: u32 = 50;
+/// A delay counts this many times for a strict request. For a tolerant request it is divided by this, because that
+/// leaves the healthy paths to others.
+const CLASS_WEIGHT: f64 = 3.0;
+/// A suspect whose last transfer was late may have a steady fault, and is treated so for this long.
+const ACUTE_FOR: Duration = Duration::from_secs(10);
+/// The cost of a transfer between two suspects, which cannot tell them apart, in microseconds.
+const AMBIGUITY_US: u64 = DOUBT_US / 10;
+/// A fault of the fabric has spared no pair if this many transfers in a row were late.
+const LATE_EVERYWHERE: u32 = 12;
 
-/// The terms that a path adds to the cost of a decode leg, in microseconds.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct PathCost {
+/// What a path costs beyond the usual, in microseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Penalty {
     pub(crate) token_us: u64,
-    pub(crate) penalty_us: u64,
+    pub(crate) fixed_us: u64,
 }
 
-/// A request's handover that is late.
-pub(crate) struct Overdue {
-    pub(crate) pair: Pair,
-    pub(crate) elapsed_ms: u64,
-    pub(crate) expected_ms: u64,
-    /// It is far later than the pair's slowness explains.
-    pub(crate) hangs: bool,
+impl Penalty {
+    pub(crate) fn total_us(self, tokens: u64) -> u64 {
+        self.token_us.saturating_mul(tokens).saturating_add(self.fixed_us).min(1 << 50)
+    }
+
+    /// Suspects on one path usually explain the same transfers, so their costs do not add up.
+    fn max(self, other: Self) -> Self {
+        Self { token_us: self.token_us.max(other.token_us), fixed_us: self.fixed_us.max(other.fixed_us) }
+    }
 }
 
 impl Engine {
@@ -44,130 +47,160 @@ impl Engine {
     }
 }
 
+/// A suspect on a path.
+#[derive(Clone, Copy)]
+pub(super) struct Exposure<'a> {
+    pub(super) part: Part,
+    pub(super) suspect: &'a Suspect,
+    pub(super) state: State,
+    /// The probability that its fault affects the path.
+    weight: f64,
+}
+
 impl Paths {
+    fn exposure(&self, part: Part) -> Option<Exposure<'_>> {
+        let suspect = self.evidence.suspects.get(&part)?;
+        let weight = if suspect.state == State::Gray { 1.0 } else { suspect.probability };
+        Some(Exposure { part, suspect, state: suspect.state, weight })
+    }
+
+    pub(super) fn exposures(&self, path: Path) -> impl Iterator<Item = Exposure<'_>> {
+        path.parts().take_while(|_| !self.evidence.suspects.is_empty()).filter_map(move |part| {
+            let whole = self.exposure(part)?;
+            if !part.is_fabric() || self.is_late_everywhere(path.model) {
+                return Some(whole);
+            }
+            // Only a pair's own transfers show whether a fault of the fabric reaches it.
+            match self.records.get(&path.pair()).and_then(|record| record.is_late_since(whole.suspect.since)) {
+                Some(true) => Some(whole),
+                Some(false) => None,
+                None => Some(Exposure { state: State::Suspect, weight: whole.weight / 2.0, ..whole }),
+            }
+        })
+    }
+
+    fn is_late_everywhere(&self, model: u64) -> bool {
+        self.models.get(&model).is_some_and(|it| it.late_in_a_row >= LATE_EVERYWHERE)
+    }
+
+    pub(super) fn worst(&self, path: Path) -> Option<Exposure<'_>> {
+        self.exposures(path).max_by(|a, b| a.state.cmp(&b.state).then(a.weight.total_cmp(&b.weight)))
+    }
+
+    pub(crate) fn state(&self, path: Path) -> State {
+        if self.link_faults.contains_key(&path.pair()) {
+            return State::Gray;
+        }
+        self.worst(path).map_or(State::Clear, |it| it.state)
+    }
+
+    /// Whether the path is gray, or the last transfer of a suspect on it was late on this very path.
+    pub(crate) fn is_late(&self, path: Path) -> bool {
+        self.state(path) == State::Gray
+            || self.exposures(path).any(|it| self.is_acute(it.suspect) && it.suspect.paths.last() == Some(&path))
+    }
+
+    /// Whether the path's transfers hang or fail.
+    pub(crate) fn is_failing(&self, path: Path) -> bool {
+        self.exposures(path)
+            .any(|it| it.suspect.example.is_lost() && (it.state == State::Gray || it.suspect.paths.contains(&path)))
+    }
+
+    pub(super) fn is_acute(&self, suspect: &Suspect) -> bool {
+        suspect.timely_since == 0 && self.judged_at.since(suspect.late_at) < ACUTE_FOR
+    }
+
+    /// Whether the next request of this kind should try the path, because no test can.
+    pub(crate) fn awaits_trial(&self, path: Path, is_strict: bool) -> bool {
+        self.exposures(path).any(|Exposure { part, .. }| self.is_on_trial(part, is_strict))
+    }
+
+    fn is_on_trial(&self, part: Part, is_strict: bool) -> bool {
+        self.traffic.get(&part).is_some_and(|it| it.trial == Trial::Any || it.trial == Trial::Tolerant && !is_strict)
+    }
+
+    fn penalty_of(&self, Exposure { part, suspect, state, weight }: Exposure<'_>, is_strict: bool) -> Penalty {
+        let (delay_us, token_us) = (suspect.harm.delay.as_micros() as f64, suspect.harm.token_delay.as_micros() as f64);
+        let (is_gray, is_acute) = (state == State::Gray, self.is_acute(suspect));
+        let is_slow = suspect.is_steady() && (is_gray || is_acute);
+        let (token_us, mut fixed_us) = match is_strict || suspect.example.is_lost() {
+            true if is_slow => (CLASS_WEIGHT * token_us, 2.0 * DOUBT_US as f64),
+            true if is_gray || is_acute => (0.0, CLASS_WEIGHT * delay_us + 2.0 * DOUBT_US as f64),
+            // At worst it stalls now and then, which is not worth a long queue elsewhere.
+            true => (0.0, delay_us.min(2.0 * DOUBT_US as f64) / CLASS_WEIGHT),
+            false if is_slow && is_gray => (token_us / CLASS_WEIGHT, 0.0),
+            // Most transfers are timely, or may be. Tolerant requests find out.
+            false => (0.0, 0.0),
+        };
+        if let Some(traffic) = self.traffic.get(&part).filter(|_| (is_slow || is_acute) && !part.is_fabric()) {
+            // On average, half of each transfer in flight is left.
+            fixed_us += traffic.tokens_in_flight as f64 * suspect.harm.token_delay.as_micros() as f64 / 2.0;
+        }
+        Penalty { token_us: (weight * token_us) as u64, fixed_us: (weight * fixed_us).min(1e15) as u64 }
+    }
+
+    pub(crate) fn penalty_of_part(&self, part: Part, is_strict: bool) -> Penalty {
+        let exposure = self.exposure(part).filter(|_| !self.is_on_trial(part, is_strict));
+        exposure.map(|it| self.penalty_of(it, is_strict)).unwrap_or_default()
+    }
+
+    pub(crate) fn penalty_of_end(&self, side: Side, end: End, is_strict: bool) -> Penalty {
+        let parts = end.parts(side).into_iter().flatten();
+        parts.map(|part| self.penalty_of_part(part, is_strict)).fold(Penalty::default(), Penalty::max)
+    }
+
+    pub(crate) fn penalty(&self, path: Path, is_strict: bool) -> Penalty {
+        self.assess(path, is_strict, true).0
+    }
+
+    /// The penalty and the state of a path, as an example of all that its prefill engine has. A fault of the fabric
+    /// that spares some pairs probably spares one of those, so it does not count.
+    pub(crate) fn outlook(&self, path: Path, is_strict: bool) -> (Penalty, State) {
+        self.assess(path, is_strict, self.is_late_everywhere(path.model))
+    }
+
+    fn assess(&self, path: Path, is_strict: bool, counts_fabric: bool) -> (Penalty, State) {
+        let (of_probes_us, mut state) = match self.link_faults.get(&path.pair()) {
+            Some(fault) if fault.is_severe => (2 * DOUBT_US + HANGS_AFTER_MS * 1_000, State::Gray),
+            Some(_) => (if is_strict { 2 * DOUBT_US } else { 0 }, State::Gray),
+            None => (0, State::Clear),
+        };
+        let base = Penalty { token_us: self.extra_us(path.pair()), fixed_us: of_probes_us };
+        let (mut of_sender, mut of_rest, mut is_on_trial) = (Penalty::default(), base, false);
+        for exposure in self.exposures(path).filter(|it| counts_fabric || !it.part.is_fabric()) {
+            let sum = if exposure.part.side() == Some(Side::Prefill) { &mut of_sender } else { &mut of_rest };
+            *sum = sum.max(self.penalty_of(exposure, is_strict));
+            state = state.max(exposure.state);
+            is_on_trial |= self.is_on_trial(exposure.part, is_strict);
+        }
+        // The sender's cost is the same for all decode engines, and must not hide their differences.
+        let mut fixed_us = of_sender.fixed_us + of_rest.fixed_us;
+        if state == State::Suspect
+            && [Side::Prefill, Side::Decode]
+                .into_iter()
+                .all(|side| self.exposures(path).any(|it| it.part.side() == Some(side)))
+        {
+            fixed_us += AMBIGUITY_US;
+        }
+        (if is_on_trial { base } else { Penalty { fixed_us, ..of_sender.max(of_rest) } }, state)
+    }
+
+    /// How much longer than its peers a pair that is farther away takes for a token, in microseconds.
     #[inline]
-    pub(crate) fn cost(&self, prefill: EngineId, decode: &Engine, is_strict: bool) -> PathCost {
-        let pair = (prefill, decode.id);
-        let token_us = decode.usual_transfer_us() + self.records.get(&pair).map_or(0, |record| record.extra_us);
-        let cost = match self.culprit(pair) {
-            None => PathCost { token_us, penalty_us: 0 },
-            Some(_) if self.awaits_trial(pair, is_strict) => PathCost { token_us, penalty_us: 0 },
-            Some(culprit) => self.cost_of_trouble((pair, culprit), token_us, is_strict),
-        };
-        let of_probes_us = match self.link_fault(pair) {
-            Some(fault) if fault.is_severe => 2 * DOUBT_US + HANGS_AFTER_MS * 1_000,
-            Some(_) if is_strict => 2 * DOUBT_US,
-            Some(_) | None => 0,
-        };
-        PathCost { penalty_us: cost.penalty_us.max(of_probes_us), ..cost }
-    }
-
-    /// Whether the pair is half open, so that the next request of this kind should try it.
-    pub(crate) fn awaits_trial(&self, pair: Pair, is_strict: bool) -> bool {
-        self.culprit(pair).and_then(|it| self.half_open.get(&it)).is_some_and(|for_strict| *for_strict || !is_strict)
-    }
-
-    fn cost_of_trouble(&self, (pair, culprit): (Pair, Pair), usual_us: u64, is_strict: bool) -> PathCost {
-        let Some(trouble @ Trouble { fault, .. }) = self.trouble(culprit) else {
-            return PathCost { token_us: usual_us, penalty_us: 0 };
-        };
-        let sharing = self.in_flight.values().rev().take(MAX_BESIDE).filter(|other| {
-            let shares = |engine| self.suspects.contains_key(&engine) && super::has(other.pair(), engine);
-            // A transfer that hangs takes no bandwidth from other pairs.
-            other.pair() == pair || !fault.is_total() && (shares(pair.0) || shares(pair.1))
-        });
-        // On average, half of each transfer in flight is left.
-        let backlog_us = sharing.map(|other| other.new_tokens).sum::<u64>().saturating_mul(fault.token_us()) / 2;
-        let (token_us, doubts) = if is_strict && trouble.is_weak() {
-            (fault.token_us(), 0)
-        } else if is_strict || fault.is_total() {
-            let is_own = pair == culprit || self.is_blamed(pair.0) || self.is_blamed(pair.1);
-            (fault.token_us() * CLASS_WEIGHT, if is_own { 2 } else { 1 })
-        } else {
-            (fault.token_us() / CLASS_WEIGHT, 0)
-        };
-        PathCost { token_us: token_us.max(usual_us), penalty_us: doubts * DOUBT_US + backlog_us.min(1 << 50) }
-    }
-
-    /// Whether the pair costs no more than its peers.
-    #[inline]
-    pub(crate) fn is_free(&self, pair: Pair) -> bool {
-        self.is_clear(pair) && self.records.get(&pair).is_none_or(|record| record.extra_us == 0)
+    pub(crate) fn extra_us(&self, pair: Pair) -> u64 {
+        self.records.get(&pair).map_or(0, |record| record.extra_us)
     }
 
     /// Whether all pairs of this prefill engine may cost more than their peers. One that does not is enough to say no.
     #[inline]
     pub(crate) fn may_cost_more(&self, prefill: EngineId) -> bool {
-        let mut own = self.records.range((prefill, EngineId(0))..).take_while(|(pair, _)| pair.0 == prefill);
+        let mut own = self.records.range(pairs_from(prefill));
         !self.is_all_clear() || own.next().is_some_and(|(_, record)| record.extra_us > 0)
     }
 
-    /// The microseconds that each token queued on a prefill engine will hold its link for, if that is suspected.
-    pub(crate) fn suspected_token_us(&self, prefill: EngineId) -> u64 {
-        self.suspects.get(&prefill).and_then(|pair| self.trouble(*pair)).map_or(0, |it| it.fault.token_us())
-    }
-
-    /// Whether the pair's transfers hang or fail.
-    pub(crate) fn is_failing(&self, pair: Pair) -> bool {
-        self.trouble(pair).is_some_and(|trouble| trouble.fault.is_total())
-    }
-
-    /// Whether the pair has carried enough good transfers to know its own usual time.
-    pub(crate) fn has_past(&self, pair: Pair) -> bool {
-        self.records.get(&pair).is_some_and(|record| record.samples.len() >= MIN_SAMPLES)
-    }
-
-    /// Whether a gray pair is the reason to avoid this one.
-    pub(crate) fn is_avoided_for_gray(&self, pair: Pair) -> bool {
-        let is_gray = |culprit: Option<&Pair>| culprit.is_some_and(|it| self.is_gray(*it));
-        self.is_gray(pair) || is_gray(self.suspects.get(&pair.0)) || is_gray(self.suspects.get(&pair.1))
-    }
-
-    /// Whether a request on this pair may be computed a second time. Doubts also arise in overload, so their
-    /// budget is much smaller.
-    pub(crate) fn may_repeat(&self, pair: Pair) -> bool {
-        if self.is_avoided_for_gray(pair) {
-            self.gray_copy_debt <= (GRAY_COPY_BURST - 1) * HANDOVERS_PER_GRAY_COPY
-        } else {
-            self.copy_debt <= (COPY_BURST - 1) * HANDOVERS_PER_COPY
-        }
-    }
-}
-
-impl Fleet {
-    /// Whether the pair is in doubt or gray, or has just been. A transfer of that time may still hang.
-    pub(crate) fn has_had_trouble(&self, pair: Pair) -> bool {
-        let has_changed = |record: &Record| record.version > 0 && self.now.ms_since(record.changed_at) < DOUBT_HOLDS_MS;
-        self.paths.is_troubled(pair) || self.paths.records.get(&pair).is_some_and(has_changed)
-    }
-
-    pub(crate) fn overdue_handover(&self, request: u64) -> Option<Overdue> {
-        let transfer = self.paths.in_flight.get(&Owner::Request(request)).filter(|it| it.is_late && !it.has_failed)?;
-        let (pair, elapsed_ms) = (transfer.pair(), transfer.elapsed_ms(self.now));
-        Some(Overdue { pair, elapsed_ms, expected_ms: transfer.expected_ms(), hangs: transfer.hangs(self.now) })
-    }
-
-    /// Whether a request has waited long on a pair whose transfers hang. Its own handover is never overdue if it may be
-    /// waiting in a full engine.
-    pub(crate) fn waits_on_failing_pair(&self, request: u64) -> bool {
-        self.paths.in_flight.get(&Owner::Request(request)).is_some_and(|it| {
-            !it.has_failed && it.hangs(self.now) && self.paths.is_gray(it.pair()) && self.paths.is_failing(it.pair())
-        })
-    }
-}
-
-impl Dispatcher<'_> {
-    /// Charges the budget for a request on this pair that is computed a second time.
-    pub(crate) fn charge_repeat(&mut self, pair: Pair) {
-        let paths = &mut self.fleet.paths;
-        if paths.is_avoided_for_gray(pair) {
-            paths.gray_copy_debt += HANDOVERS_PER_GRAY_COPY;
-        } else {
-            paths.copy_debt += HANDOVERS_PER_COPY;
-        }
-    }
-
-    pub(crate) fn count_hedge(&mut self) {
-        self.fleet.paths.hedges += 1;
+    /// The microseconds for which each token that is queued on a prefill rank will hold its NIC, if that is slow.
+    pub(crate) fn queued_token_us(&self, nic: Part) -> u64 {
+        let slow = self.exposure(nic).filter(|it| it.suspect.is_steady() && it.suspect.timely_since == 0);
+        slow.map_or(0, |it| (it.weight * it.suspect.harm.token_delay.as_micros() as f64) as u64)
     }
 }

@@ -1,30 +1,29 @@
 //! What an engine's own metrics add to the gateway's times: whether a delay was the path's or the engine's, and whether
 //! a transfer has failed and was computed again.
 //!
-//! No metric names the peer. So a metric casts doubt on all transfers that it may be about, and counts against a pair
-//! only if no other pair can be meant.
+//! No metric names the peer. So a metric casts doubt on all transfers that it may be about, and confirms a sample only
+//! if no other path can be meant.
 
-use std::collections::BTreeSet;
-
-use super::baseline::HANGS_AFTER_MS;
-use super::record::{Fault, MEMORY_MS, Symptom};
-use super::transfer::{Signal, Transfer};
+use super::baseline::{HANGS_AFTER_MS, Size};
+use super::evidence::{MEMORY, State};
+use super::sample::{Late, Symptom};
+use super::transfer::{EngineView, Signal, Transfer};
 use super::{Counters, Paths};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{EndpointId, EngineId, Fleet};
+use crate::engines::Fetches;
 
-/// A poll shows what has happened at least this many milliseconds before it.
-const POLL_LAG_MS: u64 = 150;
+/// A poll usually shows what has happened the first of these milliseconds before it, and certainly the second.
+const POLL_LAG_MS: (u64, u64) = (150, 750);
 
 impl Paths {
-    /// Whether the engine's metrics time its transfers, and count those that fail.
-    pub(super) fn counts_transfers(&self, engine: EngineId) -> bool {
-        self.counters.contains_key(&engine)
+    pub(super) fn times_transfers(&self, engine: EngineId) -> bool {
+        self.counters.get(&engine).is_some_and(|it| it.has_times)
     }
 
     /// Whether a transfer to this engine that seems good may have failed quickly, which only the next poll shows.
     pub(super) fn has_recent_failures(&self, now: Mono, engine: EngineId) -> bool {
-        self.counters.get(&engine).and_then(|it| it.failed_at).is_some_and(|at| now.ms_since(at) < MEMORY_MS)
+        self.counters.get(&engine).and_then(|it| it.failed_at).is_some_and(|at| now.since(at) < MEMORY)
     }
 
     /// Whether a transfer to this engine waits for its next poll.
@@ -44,8 +43,13 @@ impl Fleet {
         if let Some(totals) = engine.status.transfer_failures
             && !engine.status.pairing.connector.protocol().pushes_by_id
         {
-            let counters =
-                self.paths.counters.entry(id).or_insert(Counters { totals, failed_at: None, expired_at: None });
+            let has_times = !engine.status.pairing.connector.is_concurrent();
+            let counters = self.paths.counters.entry(id).or_insert(Counters {
+                totals,
+                has_times,
+                failed_at: None,
+                expired_at: None,
+            });
             let before = std::mem::replace(&mut counters.totals, totals);
             failures = totals.failed.saturating_sub(before.failed);
             if totals.expired > before.expired {
@@ -53,58 +57,69 @@ impl Fleet {
             }
         } else if engine.status.load.is_read {
             self.paths.counters.remove(&id);
-            self.paths.unsettled.remove(&id);
         }
         if self.paths.in_flight.values().any(|transfer| transfer.decode.engine == id) {
-            ranks.into_iter().for_each(|rank| self.read_queue(rank, polled_at));
+            ranks.iter().for_each(|rank| self.read_queue(*rank, polled_at));
         }
         if failures > 0 {
-            self.match_failures(id);
+            self.match_failures(id, failures);
         }
-        self.settle(id, polled_at);
+        let mut pending = self.paths.unsettled.remove(&id).unwrap_or_default();
+        ranks.into_iter().for_each(|rank| self.settle(rank, polled_at, &mut pending));
+        if !pending.is_empty() {
+            self.paths.unsettled.insert(id, pending);
+        }
     }
 
     /// Compares the transfers in flight to a rank with the requests that wait there.
     fn read_queue(&mut self, id: EndpointId, polled_at: Mono) {
         let Some(rank) = self.engines.endpoint(id).filter(|rank| rank.load.is_read) else { return };
-        let (now, is_full) = (self.now, rank.queued > Some(0));
+        let is_full = rank.queued > Some(0);
         let tells_fetching = rank.queued.is_some();
         let (fetching, of_peers) = (rank.fetching(), rank.work().responses - rank.responses);
         let transfers = Vec::from_iter(self.paths.in_flight.values().filter(|it| it.decode == id).cloned());
         let may_be_hidden = |it: &Transfer| it.signal == Signal::Polls && polled_at >= it.due();
         let hidden = transfers.iter().filter(|it| may_be_hidden(it)).count() as u32;
+        let newest_hidden =
+            transfers.iter().filter(|it| may_be_hidden(it)).max_by_key(|it| it.since).map(|it| it.owner);
         // The requests that wait for KV although their responses might have begun.
         let unexplained = fetching.saturating_sub(transfers.len() as u32 - hidden).saturating_sub(of_peers);
         // An engine that has stalled repeats its last metrics, which lack the transfers that have begun since.
-        let late = transfers.iter().filter(|it| it.is_late && !it.has_failed && polled_at >= it.due()).count() as u32;
+        let late =
+            transfers.iter().filter(|it| it.late.is_some() && !it.has_failed && polled_at >= it.due()).count() as u32;
         let are_all_fetching = fetching >= late.max(1);
-        for mut transfer in transfers {
+        for mut transfer in transfers.into_iter().filter(|it| !it.has_failed) {
             let (owner, age_ms) = (transfer.owner, polled_at.ms_since(transfer.since));
-            if is_full && transfer.strikes == 0 {
-                self.change_record(transfer.pair(), |record| record.withdraw(&transfer));
-                (transfer.signal, transfer.is_late) = (Signal::EngineTimes, false);
+            if is_full && transfer.late.is_none_or(|it| !it.is_confirmed) {
+                self.withdraw(&mut transfer);
+                transfer.signal = Signal::EngineTimes;
             }
             let is_unstreamed = transfer.signal == Signal::Polls && tells_fetching;
+            let mut is_overdue = transfer.late.is_some() && polled_at >= transfer.due();
             if is_unstreamed && fetching > 0 && may_be_hidden(&transfer) {
-                let is_known = unexplained >= hidden || unexplained > 0 && self.paths.is_gray(transfer.pair());
-                if is_known || transfer.response_ms.is_some_and(|ms| polled_at >= transfer.due().plus_ms(ms)) {
-                    self.mark_late(&mut transfer);
-                } else if unexplained > 0 {
-                    let fault = transfer.fault(transfer.limit_ms());
-                    self.change_record(transfer.pair(), |record| record.doubt(now, &transfer, fault, true));
-                }
+                // Of several, the newest is the likeliest to be still waiting. A test then decides.
+                let is_likeliest = Some(owner) == newest_hidden || self.paths.state(transfer.path) == State::Gray;
+                is_overdue |= unexplained >= hidden
+                    || unexplained > 0 && is_likeliest
+                    || transfer.response_ms.is_some_and(|ms| polled_at >= transfer.due().plus_ms(ms));
             }
-            let is_overdue = transfer.is_late && polled_at >= transfer.due();
             // An engine may not say why its requests wait. A test is sent only if there is room for it.
             let is_fetching = are_all_fetching && (tells_fetching || transfer.is_test());
-            if is_overdue && is_fetching && self.paths.counts_transfers(id.engine) {
-                self.strike(&mut transfer, age_ms);
-                self.excuse(&transfer);
+            if is_overdue && is_fetching {
+                let late = transfer.late_at(self.now, true);
+                self.report_late(&mut transfer, late);
+            }
+            // A leg that waits for its KV cache does not make its rank silent.
+            let is_waiting =
+                is_fetching && (is_overdue || transfer.handshake.is_some()) && self.paths.times_transfers(id.engine);
+            if let Some(rank) = self.engines.endpoint_mut(id).filter(|_| is_waiting) {
+                rank.silence.excuse(transfer.decode_choice);
             }
             // Each fetch of others could hide this one, but hardly at every poll.
-            let is_unseen = unexplained == 0 && of_peers == 0 && age_ms >= 2 * transfer.limit_ms();
+            let is_unseen =
+                unexplained == 0 && of_peers == 0 && polled_at >= transfer.due().plus_ms(transfer.limit_ms());
             let has_arrived =
-                is_unstreamed && (fetching == 0 && age_ms >= transfer.expected_ms() + POLL_LAG_MS || is_unseen);
+                is_unstreamed && (fetching == 0 && age_ms >= transfer.expected_ms() + POLL_LAG_MS.0 || is_unseen);
             self.paths.in_flight.insert(owner, transfer);
             if has_arrived {
                 self.end_transfer(owner, true);
@@ -113,78 +128,128 @@ impl Fleet {
     }
 
     /// Finds the transfers that an engine may have counted as failed since its last poll.
-    fn match_failures(&mut self, id: EngineId) {
+    fn match_failures(&mut self, id: EngineId, failures: u64) {
         let now = self.now;
         if let Some(counters) = self.paths.counters.get_mut(&id) {
             counters.failed_at = Some(now);
         }
-        let ended = self.paths.unsettled.remove(&id).unwrap_or_default();
-        let running = self.paths.in_flight.values().filter(|it| it.decode.engine == id).cloned();
-        let mut candidates = Vec::from_iter(running.chain(ended));
-        let is_suspected = |it: &Transfer| it.is_late || it.is_test() && self.paths.is_troubled(it.pair());
-        let has_late = candidates.iter().any(|it| it.is_late);
-        // A test of a doubted pair matches if the other transfers have not ended, and so have probably not failed.
-        let has_test = candidates.iter().all(|it| is_suspected(it) == it.ended_at.is_some());
-        if has_late {
-            candidates.retain(|it| it.is_late);
-        } else if has_test && candidates.iter().any(is_suspected) {
-            candidates.retain(is_suspected);
+        let Some(engine) = self.engines.by_id(id) else { return };
+        let is_rank_known = engine.endpoints.iter().any(|rank| rank.fetches.unclaimed.failed > 0);
+        let may_have_failed = |it: &&Transfer| {
+            let Some(rank) = self.engines.endpoint(it.decode).filter(|_| it.decode.engine == id) else { return false };
+            // A failed notification counts as a failed transfer too. The count of reads shows whether one is missing.
+            let is_left_to_count =
+                rank.fetches.counts_reads() && it.late.is_none() && it.is_complete == it.ended_at.is_some();
+            !it.has_failed
+                && (it.path.to.rank.is_none()
+                    || !is_left_to_count && (!is_rank_known || rank.fetches.unclaimed.failed > 0))
+        };
+        let all = self.paths.in_flight.values().chain(self.paths.unsettled.get(&id).into_iter().flatten());
+        let mut candidates = Vec::from_iter(all.filter(may_have_failed).cloned());
+        let likelihood =
+            |it: &Transfer| (it.late.is_some(), it.ended_at.is_some() && self.paths.state(it.path) != State::Clear);
+        let likeliest = candidates.iter().map(likelihood).max();
+        candidates.retain(|it| Some(likelihood(it)) == likeliest);
+        let is_certain = candidates.iter().zip(candidates.iter().skip(1)).all(|(one, next)| one.path == next.path);
+        // Transfers time out in the order in which they began, so the younger ones are still hanging.
+        if candidates.iter().all(|it| it.late.is_some()) {
+            candidates.sort_by_key(|it| it.since);
+            candidates.truncate(usize::try_from(failures).unwrap_or(usize::MAX));
         }
-        let is_certain = BTreeSet::from_iter(candidates.iter().map(Transfer::pair)).len() == 1;
         for mut transfer in candidates {
-            // A KV cache may expire while its leg waits in a full engine, which is no fault of the path.
-            let is_blamed = is_certain && transfer.signal != Signal::EngineTimes;
-            let symptom = if is_blamed { Symptom::Failed } else { Symptom::Overdue };
-            let fault = Fault { symptom, ..transfer.fault(transfer.elapsed_ms(now)) };
-            self.change_record(transfer.pair(), |record| {
-                // The transfer may have seemed good, because the engine has computed its prompt quickly.
-                record.passed_at = record.passed_at.filter(|at| *at < transfer.since);
-                record.doubt(now, &transfer, fault, true);
-                if is_blamed {
-                    record.connected_at = record.connected_at.min(Some(transfer.since));
-                    record.strike(now, &mut transfer, 2);
-                }
-            });
-            if let Some(running) = self.paths.in_flight.get_mut(&transfer.owner).filter(|it| it.since == transfer.since)
-            {
-                // Its time will include computing the prompt, so it is judged no further.
-                (running.strikes, running.has_failed) = (transfer.strikes, true);
+            let is_certain = is_certain || transfer.late.is_some_and(|it| it.is_lost());
+            self.report_failure(&mut transfer, is_certain);
+            if transfer.ended_at.is_none() {
+                self.paths.in_flight.insert(transfer.owner, transfer);
+            } else if let Some(ended) = self.paths.unsettled.get_mut(&id) {
+                ended.retain(|it| it.id != transfer.id);
             }
         }
     }
 
-    /// Judges the transfers to an engine that ended before its poll at `polled_at`.
-    fn settle(&mut self, id: EngineId, polled_at: Mono) {
-        let Some(transfers) = self.paths.unsettled.remove(&id) else { return };
-        let is_included = |it: &Transfer| it.ended_at.is_some_and(|at| at.plus_ms(POLL_LAG_MS) <= polled_at);
-        let (included, later): (Vec<_>, Vec<_>) = transfers.into_iter().partition(is_included);
-        if !later.is_empty() {
-            self.paths.unsettled.insert(id, later);
+    fn report_failure(&mut self, transfer: &mut Transfer, is_certain: bool) {
+        // A KV cache may expire while its leg waits in a full engine, which is no fault of the path.
+        let is_confirmed = is_certain && transfer.signal != Signal::EngineTimes;
+        let symptom = if is_confirmed { Symptom::Failed } else { Symptom::Overdue };
+        let late = transfer.late_at(self.now, true);
+        self.report_late(transfer, Late { symptom, is_confirmed, took: late.took.max(late.limit), ..late });
+        // Its time will include computing the prompt, so it is judged no further.
+        transfer.has_failed = true;
+        self.paths.update_traffic(transfer.path, |traffic| traffic.refused_tests = 0);
+        if transfer.is_test() {
+            self.paths.counters.entry(transfer.decode.engine).and_modify(|it| it.failed_at = Some(self.now));
+            self.paths.records.entry(transfer.path.pair()).and_modify(|it| it.tested_at = Some(transfer.since));
         }
-        for mut transfer in included.into_iter().filter(|it| it.is_complete && !it.has_failed) {
-            let (now, took_ms) = (self.now, transfer.elapsed_ms(self.now));
-            let times = self.engines.endpoint(transfer.decode).and_then(|rank| rank.load.fetch_ms);
-            let (shortest_ms, longest_ms) = times.map_or((0, 0), |(least, most)| (least as u64, most as u64));
-            if transfer.is_timed() && !transfer.is_late {
-                if self.paths.has_recent_failures(now, id) {
-                    self.record_timed(&transfer);
+    }
+
+    /// Judges and removes the transfers to a rank that ended before its poll at `polled_at`.
+    fn settle(&mut self, id: EndpointId, polled_at: Mono, pending: &mut Vec<Transfer>) {
+        let Some(rank) = self.engines.endpoint(id) else { return };
+        let (mut counts, times) = (rank.fetches, rank.load.fetch_ms);
+        let lag_ms = if counts.lacks_read() { POLL_LAG_MS.1 } else { POLL_LAG_MS.0 };
+        let is_included =
+            |it: &mut Transfer| it.decode == id && it.ended_at.is_some_and(|at| at.plus_ms(lag_ms) <= polled_at);
+        let mut included = Vec::from_iter(pending.extract_if(.., is_included).filter(|it| it.is_complete));
+        if included.is_empty() && counts.unclaimed == Fetches::default() {
+            return;
+        }
+        let others = self.paths.in_flight.values().chain(&*pending).filter(|it| it.decode == id);
+        let (mut ages_ms, sizes): (Vec<u64>, Vec<u64>) =
+            others.map(|it| (it.elapsed_ms(polled_at), it.size.tokens)).unzip();
+        ages_ms.extend(included.iter().map(|it| it.elapsed_ms(polled_at)));
+        // A request waits for its slowest worker. So all were this slow if there is a slow read for each that may be.
+        let is_common =
+            |(ms, reads): &(u64, u64)| *reads >= ages_ms.iter().filter(|age_ms| *age_ms > ms).count().max(1) as u64;
+        let slow_ms =
+            Fetches::SLOW_MS.into_iter().zip(counts.unclaimed.slow_reads).rfind(is_common).map_or(0, |(ms, _)| ms);
+        let (moved, claimed) = (counts.unclaimed.tokens, included.iter().map(|it| it.new_tokens).sum::<u64>());
+        let is_unambiguous = counts.lacks_read();
+        // If reads are missing, they are probably those of the suspects.
+        included.sort_by_key(|it| self.paths.penalty(it.path, true).total_us(it.size.tokens));
+        for mut transfer in included {
+            let is_rank_known = transfer.path.to.rank.is_some();
+            let times = if is_rank_known {
+                times
+            } else {
+                self.engines.by_id(id.engine).and_then(|it| it.status.load.fetch_ms)
+            };
+            let slow_ms = if is_rank_known && transfer.elapsed_ms(polled_at) > slow_ms { slow_ms } else { 0 };
+            let is_missing =
+                is_rank_known && counts.lacks_read() && self.paths.has_recent_failures(self.now, id.engine);
+            let view = match times {
+                _ if !self.paths.times_transfers(id.engine) => EngineView::Untimed,
+                Some((least, most)) if !is_missing => {
+                    EngineView::Timed { least_ms: slow_ms.max(least as u64), most_ms: most as u64 }
                 }
-            } else if transfer.is_timed() {
-                if longest_ms >= took_ms.saturating_sub(transfer.expected_ms()) / 2 {
-                    self.change_record(transfer.pair(), |record| record.record_slow(transfer.fault(took_ms)));
-                    self.strike(&mut transfer, took_ms);
-                } else {
-                    self.change_record(transfer.pair(), |record| record.withdraw(&transfer));
-                }
-            } else if shortest_ms.min(took_ms) > transfer.path_limit_ms() {
-                let fault = transfer.fault(shortest_ms.min(took_ms));
-                self.change_record(transfer.pair(), |record| record.doubt(now, &transfer, fault, true));
-                self.strike(&mut transfer, fault.took_ms);
-            } else if times.is_some() && longest_ms <= transfer.path_limit_ms() {
-                self.change_record(transfer.pair(), |record| record.withdraw(&transfer));
-                self.record_good(&transfer, longest_ms);
-                self.add_sample(&transfer, longest_ms.min(took_ms));
+                None if !is_missing && transfer.is_timed() && transfer.late.is_none() => EngineView::Untimed,
+                Some(_) | None => EngineView::NoRead,
+            };
+            // After repeated disconnects, vLLM fails reads without counting that. A client's prompt may have been cached.
+            let failed_at = self.paths.counters.get(&id.engine).and_then(|it| it.failed_at);
+            if is_missing && counts.unclaimed.declined == 0 && (transfer.is_test() || failed_at >= Some(transfer.since))
+            {
+                let is_certain = is_unambiguous || self.paths.is_late(transfer.path);
+                self.report_failure(&mut transfer, is_certain);
+                continue;
             }
+            if is_rank_known && counts.counts_tokens() && !transfer.is_test() {
+                self.resize(&mut transfer, moved, claimed);
+            }
+            counts.claim(transfer.new_tokens, slow_ms);
+            self.conclude(transfer, view);
+        }
+        counts.limit_to(sizes.len() as u64, sizes.iter().sum());
+        self.engines.endpoint_mut(id).into_iter().for_each(|rank| rank.fetches = counts);
+    }
+
+    /// Corrects a transfer's size. Its rank has fetched `moved` tokens for transfers that were thought to have `claimed`.
+    /// The gateway does not know all that an engine has cached, least of all after its own restart.
+    fn resize(&self, transfer: &mut Transfer, moved: u64, claimed: u64) {
+        let most_tokens = moved.saturating_add(moved / 4);
+        if most_tokens < claimed {
+            transfer.new_tokens = (transfer.new_tokens as f64 * moved as f64 / claimed as f64) as u64;
+        } else if most_tokens < transfer.size.tokens / 2 {
+            transfer.limit = self.limit_of(transfer, Size { tokens: most_tokens, ..transfer.size });
         }
     }
 

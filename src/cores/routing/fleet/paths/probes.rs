@@ -1,19 +1,12 @@
-//! Puts what the agents' probes have found into the pairs' records.
+//! Takes what the agents' probes have found on the network between each pair.
 //!
 //! Probes are estimates, so they only rank. A fault that all pairs with agents share, as when a firewall begins to drop
 //! the probes, ranks nothing and is left to the handovers.
 
-use super::{MAX_PAIRS, Pair, Paths};
+use super::MAX_PAIRS;
 use crate::base::model::Role;
 use crate::cores::routing::fleet::{Engine, Fleet};
 use crate::engines::LinkFault;
-
-impl Paths {
-    #[inline]
-    pub(super) fn link_fault(&self, pair: Pair) -> Option<&LinkFault> {
-        if self.lossy.is_empty() { None } else { self.records.get(&pair)?.link_fault.as_ref() }
-    }
-}
 
 /// A fault ends with the agent that measures it, because nothing else could clear it.
 fn fault_between<'a>(prefill: &'a Engine, decode: &Engine) -> Option<&'a LinkFault> {
@@ -24,9 +17,7 @@ fn fault_between<'a>(prefill: &'a Engine, decode: &Engine) -> Option<&'a LinkFau
 impl Fleet {
     pub(super) fn read_link_faults(&mut self) {
         let Self { engines, paths, .. } = self;
-        for pair in std::mem::take(&mut paths.lossy) {
-            paths.records.entry(pair).and_modify(|record| record.link_fault = None);
-        }
+        paths.link_faults.clear();
         let mut models =
             Vec::from_iter(engines.iter().filter(|it| !it.status.link_faults.is_empty()).map(Engine::model_key));
         models.sort_unstable();
@@ -43,9 +34,8 @@ impl Fleet {
             let severity = |fault: Option<&LinkFault>| fault.map(|it| it.is_severe);
             let least = pairs.clone().map(|(_, fault)| severity(fault)).min().flatten();
             for (pair, fault) in pairs.filter(|(_, fault)| severity(*fault) > least) {
-                if paths.records.len() < MAX_PAIRS || paths.records.contains_key(&pair) {
-                    paths.records.entry(pair).or_default().link_fault = fault.cloned();
-                    paths.lossy.insert(pair);
+                if paths.link_faults.len() < MAX_PAIRS {
+                    paths.link_faults.extend(fault.map(|fault| (pair, fault.clone())));
                 } else {
                     paths.dropped += 1;
                 }

@@ -1,186 +1,103 @@
-//! The pairs as operators, metrics and agents see them.
+//! The Gray Failure Scores of pairs and engines, for metrics and for agents.
 
-use std::fmt;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::baseline::Reference;
-use super::record::{Fault, MEMORY_MS, Symptom};
-use super::{Pair, Paths, has};
-use crate::base::model::{NodeName, PathHealth, PathState};
-use crate::cores::health::gfs_of_state;
-use crate::cores::routing::fleet::{Engine, EngineId, Fleet};
-use crate::cores::routing::{Diagnosis, Topic};
+use super::Record;
+use super::evidence::{MEMORY, State, Suspect};
+use super::part::{Pair, Part, Side};
+use crate::base::model::{NodeName, PathHealth};
+use crate::cores::health::state::BAD_ABOVE;
+use crate::cores::routing::fleet::{EngineId, Fleet};
 
-/// A pair that is gray, or has lately carried a good transfer.
+/// A pair that is gray, or has lately carried a timely transfer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PairView {
     /// The name of the sending engine.
     pub prefill: NodeName,
     /// The name of the receiving engine.
     pub decode: NodeName,
-    /// The hosts of the two engines, if both have agents.
+    /// The hosts of the two engines, if both have agents. `None` if only single ranks are gray: an agent's path stands
+    /// for a whole host, so it would shun the healthy ones too.
     pub hosts: Option<(NodeName, NodeName)>,
-    /// The state, the Gray Failure Score and the share of the usual speed. Handovers measure no latency and no loss.
+    /// The figures of its worst part. Its latency is the delay that it adds to a transfer.
     pub health: PathHealth,
 }
 
-/// A gray pair, or an engine whose own end makes its pairs gray.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PathFinding {
-    /// The sending engine, unless the fault is the receiver's.
-    pub prefill: Option<NodeName>,
-    /// The receiving engine, unless the fault is the sender's.
-    pub decode: Option<NodeName>,
-    fault: Fault,
-}
-
-impl PathFinding {
-    /// The part and its symptom, without figures.
-    #[must_use]
-    pub fn headline(&self) -> String {
-        let from = self.prefill.as_ref().map(|name| format!(" from {name}")).unwrap_or_default();
-        let to = self.decode.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
-        let symptom = match self.fault.symptom {
-            Symptom::Slow | Symptom::Overdue => "slow",
-            Symptom::Hanging => "hanging",
-            Symptom::Failed => "failing",
-        };
-        format!("KV transfers{from}{to} are {symptom}")
-    }
-
-    pub(crate) fn diagnosis(&self) -> Diagnosis {
-        Diagnosis::new(Topic::Paths, self.headline())
-            .with_evidence(self.fault.to_string())
-            .with_advice(self.advice())
-            .with_alert("SeamPathGray")
-            .blaming(self.prefill.iter().chain(&self.decode))
-    }
-
-    fn advice(&self) -> &'static str {
-        match (&self.prefill, &self.decode) {
-            _ if self.fault.reference == Reference::Compute && !self.fault.is_total() => {
-                "check that the engines' connector uses RDMA, and has not fallen back to TCP"
-            }
-            (Some(_), Some(_)) if self.fault.is_total() => "check the network between them, and its MTU",
-            (Some(_), Some(_)) => "check the network between them",
-            _ => "check that host's NIC and the transport that its connector uses",
-        }
+impl Suspect {
+    /// A part is degraded exactly if it is gray. Weaker evidence still shows, as a score within the healthy range.
+    fn health(&self, state: State) -> PathHealth {
+        let gfs = self.harm.gfs();
+        let gfs = if state == State::Gray { gfs.max(BAD_ABOVE + 0.01) } else { BAD_ABOVE * self.probability * gfs };
+        let ratio = if self.example.is_lost() { 0.0 } else { self.example.usual.div_duration_f64(self.example.took) };
+        let round = |value: f64| (value.min(1.0) * 100.0).round() / 100.0;
+        let bandwidth_ratio = if state == State::Gray && self.is_steady() { Some(round(ratio)) } else { None };
+        PathHealth { bandwidth_ratio, ..self.harm.health(round(gfs)) }
     }
 }
 
-impl fmt::Display for PathFinding {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}), so strict requests avoid them: {}", self.headline(), self.fault, self.advice())
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { tokens, took_ms, usual_ms, .. } = *self;
-        match self.symptom {
-            Symptom::Failed => return write!(f, "the decode engine counted a fetch of {tokens} tokens as failed"),
-            Symptom::Slow => write!(f, "{tokens} tokens took {took_ms} ms")?,
-            Symptom::Overdue | Symptom::Hanging => write!(f, "{tokens} tokens took over {took_ms} ms")?,
-        }
-        match self.reference {
-            Reference::Past => write!(f, ", against {usual_ms} ms before"),
-            Reference::Peers => write!(f, ", against {usual_ms} ms on other pairs"),
-            Reference::Compute => write!(f, ", against {usual_ms} ms to compute them"),
-            Reference::None => Ok(()),
-        }
-    }
-}
-
-impl Fault {
-    fn health(&self) -> PathHealth {
-        let (state, ratio) = match self.is_total() {
-            true => (PathState::QuarantineCandidate, 0.0),
-            false => (PathState::DegradedRestricted, (self.usual_ms as f64 / self.took_ms.max(1) as f64).min(1.0)),
-        };
-        // Two decimals keep each new measurement from being news for the mesh.
-        let bandwidth_ratio = Some((ratio * 100.0).round() / 100.0);
-        PathHealth { state, gfs: gfs_of_state(state), sample_count: 1, bandwidth_ratio, ..PathHealth::UNKNOWN }
-    }
-}
-
-impl Paths {
-    /// Why the pair is avoided, for `explain`.
-    pub(crate) fn describe(&self, pair: Pair) -> Option<String> {
-        if let Some(fault) = self.link_fault(pair) {
-            return Some(format!("its KV path is gray: the network {}", fault.text));
-        }
-        let culprit = self.culprit(pair)?;
-        let trouble = self.trouble(culprit)?;
-        let state = if trouble.is_gray { "gray" } else { "in doubt" };
-        Some(match culprit {
-            _ if culprit == pair => format!("its KV path is {state}: {}", trouble.fault),
-            (prefill, _) if prefill == pair.0 => format!("another KV path of the prefill engine is {state}"),
-            _ => format!("another KV path of the decode engine is {state}"),
-        })
-    }
-
-    /// The fault of a pair that is gray, or of an engine of it that is blamed.
-    fn gray_fault(&self, pair: Pair) -> Option<Fault> {
-        let of_blamed = || {
-            let engine = [pair.0, pair.1].into_iter().find(|engine| self.is_blamed(*engine))?;
-            self.pairs_with_gray_transfers().find(|gray| has(*gray, engine))
-        };
-        let gray = if self.has_gray_transfers(pair) { pair } else { of_blamed()? };
-        self.trouble(gray).map(|trouble| trouble.fault)
-    }
+fn worse(one: PathHealth, other: PathHealth) -> PathHealth {
+    if other.gfs > one.gfs { other } else { one }
 }
 
 impl Fleet {
-    /// Whether some pair is in doubt or gray.
+    /// Whether some part of a KV path is suspect or gray.
     #[must_use]
     pub fn has_troubled_pairs(&self) -> bool {
         !self.paths.is_all_clear()
     }
 
-    /// The pairs about which something is known. One that is in doubt still has its last verdict.
+    fn is_measured(&self, record: &Record) -> bool {
+        record.timely_at.is_some_and(|at| self.now.since(at) < MEMORY)
+    }
+
+    /// The health of the worst part at each end that has a suspect.
+    fn health_of_ends(&self) -> BTreeMap<(Side, EngineId), PathHealth> {
+        let mut ends = BTreeMap::new();
+        for (part, suspect) in &self.paths.evidence.suspects {
+            if let Some((side, path)) = part.side().zip(suspect.paths.last()) {
+                let known = ends.entry((side, path.end(side).engine)).or_insert(PathHealth::UNKNOWN);
+                *known = worse(*known, suspect.health(suspect.state));
+            }
+        }
+        ends
+    }
+
+    /// The pairs about which something is known.
     #[must_use]
     pub fn pair_views(&self) -> Vec<PairView> {
-        let view = |(pair, record): (&Pair, &super::Record)| {
-            let (prefill, decode) = self.engines.by_id(pair.0).zip(self.engines.by_id(pair.1))?;
-            let health = match self.paths.gray_fault(*pair) {
-                Some(fault) => fault.health(),
-                None if record.trouble.is_some_and(|trouble| trouble.is_gray) => return None,
-                None if record.passed_at.is_none_or(|at| self.now.ms_since(at) >= MEMORY_MS) => return None,
-                None => PathHealth { sample_count: 1, ..PathHealth::UNKNOWN },
-            };
-            Some(PairView {
-                prefill: prefill.contact.name.clone(),
-                decode: decode.contact.name.clone(),
-                hosts: prefill.live_agent().cloned().zip(decode.live_agent().cloned()),
-                health,
-            })
+        let (ends, mut of_parts) = (self.health_of_ends(), BTreeMap::<(Part, State), PathHealth>::new());
+        let view = |(&(from, to), record): (&Pair, &Record)| {
+            let (prefill, decode) = self.engines.by_id(from).zip(self.engines.by_id(to))?;
+            let exposures = self.paths.exposures(decode.path_from(prefill.end(None), None));
+            let shared = exposures
+                .map(|it| *of_parts.entry((it.part, it.state)).or_insert_with(|| it.suspect.health(it.state)))
+                .fold(PathHealth { sample_count: 1, ..PathHealth::UNKNOWN }, worse);
+            let of_ranks = [(Side::Prefill, from), (Side::Decode, to)].map(|end| ends.get(&end).copied());
+            let health = of_ranks.into_iter().flatten().fold(shared, worse);
+            let is_known =
+                if health.state.is_degraded() { prefill.is_up() && decode.is_up() } else { self.is_measured(record) };
+            let hosts = prefill.live_agent().cloned().zip(decode.live_agent().cloned());
+            let hosts = hosts.filter(|_| shared.state.is_degraded() == health.state.is_degraded());
+            let (prefill, decode) = (prefill.contact.name.clone(), decode.contact.name.clone());
+            if is_known { Some(PairView { prefill, decode, hosts, health }) } else { None }
         };
         self.paths.records.iter().filter_map(view).collect()
     }
 
-    /// The blamed engines, and then the gray pairs that those do not explain.
-    #[must_use]
-    pub fn path_findings(&self) -> Vec<PathFinding> {
-        let name = |id: EngineId| self.engines.by_id(id).map(|engine| engine.contact.name.clone());
-        // An engine that answers nothing delays its transfers too, and has a finding of its own.
-        let answers = |id| {
-            self.engines.by_id(id).is_some_and(|it: &Engine| it.endpoints.iter().any(|rank| !rank.silence.is_silent()))
+    /// Each measured engine with its host and its own GFS, which the faults of its partners do not raise. An engine
+    /// without an agent stands for its host.
+    pub(crate) fn engine_scores(&self) -> Vec<(NodeName, NodeName, f64)> {
+        let ends = self.health_of_ends();
+        let measured = self.paths.records.iter().filter(|(_, record)| self.is_measured(record));
+        let known =
+            BTreeSet::from_iter(measured.flat_map(|(&(from, to), _)| [from, to]).chain(ends.keys().map(|(_, id)| *id)));
+        let score = |id| {
+            let engine = self.engines.by_id(id).filter(|engine| engine.is_up())?;
+            let [sending, receiving] =
+                [Side::Prefill, Side::Decode].map(|side| ends.get(&(side, id)).map_or(0.0, |it| it.gfs));
+            let name = &engine.contact.name;
+            Some((name.clone(), engine.last_host.as_ref().unwrap_or(name).clone(), sending.max(receiving)))
         };
-        let (mut of_engines, mut of_pairs) = (Vec::<PathFinding>::new(), Vec::new());
-        for pair in self.paths.pairs_with_gray_transfers().filter(|pair| answers(pair.0) && answers(pair.1)) {
-            let Some(fault) = self.paths.trouble(pair).map(|trouble| trouble.fault) else { continue };
-            let finding = match (self.paths.is_blamed(pair.0), self.paths.is_blamed(pair.1)) {
-                (true, _) => PathFinding { prefill: name(pair.0), decode: None, fault },
-                (false, true) => PathFinding { prefill: None, decode: name(pair.1), fault },
-                (false, false) => {
-                    of_pairs.push(PathFinding { prefill: name(pair.0), decode: name(pair.1), fault });
-                    continue;
-                }
-            };
-            if !of_engines.iter().any(|it| (&it.prefill, &it.decode) == (&finding.prefill, &finding.decode)) {
-                of_engines.push(finding);
-            }
-        }
-        of_engines.extend(of_pairs);
-        of_engines
+        known.into_iter().filter_map(score).collect()
     }
 }

@@ -1,29 +1,33 @@
-//! Decides which test transfers are due.
+//! Decides which test transfers are due: those over a suspect or gray part that clients' transfers do not sample.
 //!
 //! The prefill engine usually has a test's prompt cached, and a new `cache_salt` makes the decode engine fetch all of
 //! it. A test evicts its size from the decode engine's cache, and takes the link from clients, so it has a budget.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
-use super::baseline::HANGS_AFTER_MS;
+use super::baseline::{HANGS_AFTER_MS, TEST_TOKENS};
 use super::budget::{FULL_PREFILL_WEIGHT, TestReason};
-use super::record::{DOUBT_HOLDS_MS, STRIKES_TO_GRAY, TEST_TOKENS, Trouble};
-use super::{Pair, has};
+use super::evidence::{State, Suspect};
+use super::part::{End, Pair, Part, Path, Side, pairs_from};
+use super::transfer::Transfer;
+use super::{RECENT_MS, Trial};
 use crate::base::core::Mono;
-use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, EngineId, Fleet, Target};
+use crate::base::model::Role;
+use crate::cores::routing::fleet::{EndpointId, Engine, Fleet, Target};
 use crate::cores::routing::{Demand, Route, Subject};
 
-/// The pause between the tests of a pair that is in doubt, and between those of a gray pair that passes, in milliseconds.
-const DOUBT_PAUSE_MS: u64 = 200;
-const PASS_PAUSE_MS: u64 = 500;
-/// The interval between the tests of a gray pair or host is a quarter of its fault's age, within these milliseconds.
-const GRAY_INTERVAL_MS: (u64, u64) = (2_000, 4_000);
-/// Without tests, a gray pair is tried by tolerant and by strict requests these milliseconds after its last transfer.
-const HALF_OPEN_AFTER_MS: (u64, u64) = (10_000, 30_000);
-/// The limit on a gateway's tests in flight.
+/// A part is tested this long after its last sample: while its state is in question, and while it is steadily gray.
+const UNSURE_INTERVAL: Duration = Duration::from_millis(500);
+const GRAY_INTERVAL: Duration = Duration::from_secs(2);
+/// Without tests, a gray part is tried by tolerant and by strict requests this long after its last transfer.
+const TRIAL_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(30));
+/// The limit on a gateway's tests in flight, and on the parts that are considered for one at a time.
 const MAX_TESTS: usize = 32;
 /// A test leaves this many tokens of the context to special tokens and to its output.
 const SPARE_TOKENS: u64 = 32;
+/// The size of a test that only connects two ranks.
+const HANDSHAKE_TOKENS: u64 = 64;
 
 /// A test transfer that is due.
 #[derive(Clone, Debug)]
@@ -38,15 +42,19 @@ pub struct TransferTest {
     pub reason: TestReason,
 }
 
-/// A pair that needs a test.
+/// What a test is for.
 #[derive(Clone, Copy)]
-struct Wanted {
-    pair: Pair,
-    ranks: (u16, u16),
+enum Aim<'a> {
+    Part(Part, &'a Suspect),
+    Path(Path),
+}
+
+#[derive(Clone, Copy)]
+struct Wanted<'a> {
+    aim: Aim<'a>,
+    model: u64,
     tokens: u64,
     reason: TestReason,
-    /// It is one of the tests that share the interval of this suspect.
-    paced_by: Option<EngineId>,
 }
 
 impl Engine {
@@ -56,10 +64,23 @@ impl Engine {
     }
 }
 
-impl Trouble {
-    fn test_reason(&self) -> TestReason {
-        let is_evident = self.is_gray || self.strikes >= STRIKES_TO_GRAY || self.fault.is_total();
-        if is_evident { TestReason::Fault } else { TestReason::Doubt }
+impl Suspect {
+    fn test_tokens(&self) -> u64 {
+        (self.revealing_tokens.min(TEST_TOKENS.1) * 3 / 2).clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+    }
+
+    /// The budget and the interval of its tests.
+    fn test_plan(&self) -> (TestReason, Duration) {
+        let is_last_late = self.timely_since == 0;
+        match self.state {
+            State::Gray if !self.is_steady() => (TestReason::Routine, UNSURE_INTERVAL),
+            State::Gray if is_last_late => (TestReason::Routine, GRAY_INTERVAL),
+            State::Gray => (TestReason::Fault, UNSURE_INTERVAL),
+            _ if is_last_late && self.probability > 0.9 => (TestReason::Fault, UNSURE_INTERVAL),
+            _ if is_last_late => (TestReason::Doubt, UNSURE_INTERVAL),
+            _ if self.probability > 0.99 => (TestReason::Routine, UNSURE_INTERVAL),
+            _ => (TestReason::Doubt, GRAY_INTERVAL),
+        }
     }
 }
 
@@ -67,184 +88,202 @@ impl Fleet {
     /// The tests to begin now, besides those that are `running`. Report each by [`TestEvent`](super::TestEvent)s.
     #[must_use]
     pub fn due_tests(&self, now: Mono, running: &[Subject]) -> Vec<TransferTest> {
-        let pair_of = |subject: &Subject| Some((subject.prefill?.engine, subject.target.engine));
-        let mut taken = Vec::from_iter(running.iter().filter_map(pair_of));
-        // A test waits for its result in a poll, or the next one would confuse the engine's counters.
-        let unsettled = self.paths.unsettled.values().flatten().filter(|it| it.is_test());
-        taken.extend(unsettled.filter(|it| self.paths.has_recent_failures(now, it.decode.engine)).map(|it| it.pair()));
-        // Tests of one engine would slow each other. One that is already late does not hold up the others, though.
-        let is_late =
-            |pair: Pair| self.paths.in_flight.values().any(|it| it.is_test() && it.is_late && it.pair() == pair);
-        let mut busy = Vec::from_iter(taken.iter().filter(|pair| !is_late(**pair)).flat_map(|pair| [pair.0, pair.1]));
+        if self.paths.are_tests_off || !self.paths.is_timing() || self.paths.is_starved() {
+            return Vec::new();
+        }
+        let mut busy = self.busy_paths(now, running);
         let (mut due, mut budgets) = (Vec::new(), BTreeMap::new());
-        for wanted @ Wanted { pair, paced_by, reason, .. } in self.wanted_tests(now) {
-            let Some(engine) = self.engines.by_id(pair.0) else { continue };
-            let budget = budgets.entry(engine.model_key()).or_insert_with_key(|model| self.paths.budget(*model));
-            if !budget.allows_test(reason) || !self.may_test(pair, busy.len() / 2) {
+        let wanted = self.wanted_for_suspects(now).into_iter().take(MAX_TESTS);
+        for Wanted { aim, model, tokens, reason } in
+            wanted.chain(self.wanted_for_pairs(now)).chain(self.wanted_handshakes(now))
+        {
+            let budget = budgets.entry(model).or_insert_with(|| self.paths.budget(model));
+            if running.len() + due.len() >= MAX_TESTS || !budget.allows_test(reason) || !self.is_serving(now, model) {
                 continue;
             }
-            let is_paced =
-                paced_by.is_some_and(|engine| taken.iter().any(|it| has(*it, engine) && !self.has_hung(*it)));
-            if taken.len() >= MAX_TESTS || is_paced || taken.contains(&pair) || busy.iter().any(|it| has(pair, *it)) {
-                continue;
-            }
-            if let Some(test) = self.test_of(now, wanted) {
+            let paths = match aim {
+                Aim::Part(part, _) if busy.iter().any(|path| path.crosses(part)) => continue,
+                Aim::Part(part, suspect) => self.paths_over(now, part, suspect),
+                Aim::Path(path) => vec![path],
+            };
+            let is_free = |path: &Path| {
+                self.paths.records.get(&path.pair()).is_none_or(|record| record.tested_at <= Some(now))
+                    && !busy.iter().any(|other| other.shares_nic_with(*path))
+            };
+            let test_of = |path| Some((path, self.test_of(path, tokens, reason, busy.len())?));
+            if let Some((path, test)) = paths.into_iter().filter(is_free).find_map(test_of)
+                && let Some(engine) = self.engines.by_id(path.from.engine)
+            {
                 budget.charge_test(reason, engine.cost_of_test(test.tokens));
                 due.push(test);
-                taken.push(pair);
-                busy.extend([pair.0, pair.1]);
+                busy.push(path);
             }
         }
         due
     }
 
+    /// The paths of the tests that another would slow or confuse. One that is long overdue holds up no other.
+    fn busy_paths(&self, now: Mono, running: &[Subject]) -> Vec<Path> {
+        let mut busy = Vec::from_iter(running.iter().filter_map(|it| self.engines.path(it.prefill?, it.target)));
+        let is_overdue = |it: &&Transfer| {
+            let is_gray = self.paths.state(it.path) == State::Gray;
+            now.since(it.due()) >= if is_gray { Duration::from_millis(HANGS_AFTER_MS) } else { UNSURE_INTERVAL }
+        };
+        for test in self.paths.in_flight.values().rev().take_while(|it| it.is_test()).filter(is_overdue) {
+            if let Some(at) = busy.iter().position(|path| *path == test.path) {
+                busy.swap_remove(at);
+            }
+        }
+        let unsettled = self.paths.unsettled.values().flatten().filter(|it| it.is_test());
+        busy.extend(unsettled.filter(|it| self.paths.has_recent_failures(now, it.decode.engine)).map(|it| it.path));
+        busy
+    }
+
     /// Whether the switch and the guard against crashes allow a test beside this many others.
-    fn may_test(&self, pair: Pair, running: usize) -> bool {
-        !self.paths.are_tests_off
-            && self.engines.by_id(pair.0).is_some_and(|engine| self.checker().may_test(engine, running))
+    pub(super) fn may_test(&self, engine: &Engine, running: usize) -> bool {
+        !self.paths.are_tests_off && self.checker().may_test(engine, running)
+    }
+
+    fn is_serving(&self, now: Mono, model: u64) -> bool {
+        let since = Mono(now.0.saturating_sub(RECENT_MS * 1_000_000));
+        self.engines
+            .iter()
+            .any(|it| it.endpoints.iter().any(|rank| rank.has_served_since(since)) && it.model_key() == model)
     }
 
     pub(super) fn charge_test(&mut self, subject: Subject, tokens: u64, reason: TestReason) {
         if let Some(engine) = subject.prefill.and_then(|rank| self.engines.by_id(rank.engine)) {
-            self.paths.budgets.entry(engine.model_key()).or_default().charge_test(reason, engine.cost_of_test(tokens));
+            self.paths.budget_mut(engine.model_key()).charge_test(reason, engine.cost_of_test(tokens));
         }
     }
 
-    /// A gray pair's passes are free unless it has relapsed, or the pairs of a repaired host would return one by one.
-    pub(super) fn refund_test(&mut self, pair: Pair, tokens: u64) {
-        if self.paths.records.get(&pair).is_some_and(|record| record.relapses == 0)
-            && let Some(engine) = self.engines.by_id(pair.0)
-        {
-            self.paths.budgets.entry(engine.model_key()).or_default().refund_test(engine.cost_of_test(tokens));
+    /// Lets one request at a time try the gray parts that cannot be tested.
+    pub(super) fn open_untested_parts(&mut self) {
+        let now = self.now;
+        for (part, suspect) in &self.paths.evidence.suspects {
+            let Some(traffic) = self.paths.traffic.get(part) else { continue };
+            // Each timely transfer makes a repair likelier, and so brings the next trial closer.
+            let timely = u32::try_from(suspect.timely_since).unwrap_or(u32::MAX);
+            let haste = timely.saturating_mul(if suspect.is_steady() { 30 } else { 1 }).saturating_add(1);
+            let quiet = now.since(traffic.used_at).saturating_mul(haste);
+            let can_test = || {
+                let is_possible = |path| self.test_of(path, suspect.test_tokens(), TestReason::Routine, 0).is_some();
+                // An engine may also refuse the tests that it gets.
+                traffic.refused_tests < 2 && self.paths_over(now, *part, suspect).into_iter().any(is_possible)
+            };
+            let trial = match quiet {
+                _ if suspect.state != State::Gray || quiet < TRIAL_AFTER.0 || can_test() => Trial::None,
+                _ if quiet < TRIAL_AFTER.1 => Trial::Tolerant,
+                _ => Trial::Any,
+            };
+            self.paths.traffic.entry(*part).and_modify(|traffic| traffic.trial = trial);
         }
-    }
-
-    /// Lets one request at a time try the gray pairs that may not be tested, as a half-open circuit breaker does.
-    pub(super) fn open_untested_pairs(&mut self) {
-        let mut half_open = BTreeMap::new();
-        for pair in self.paths.pairs_with_gray_transfers().filter(|pair| !self.may_test(*pair, 0)) {
-            let Some(trouble) = self.paths.trouble(pair) else { continue };
-            // A trial that has shown nothing counts too, or every request would become one.
-            let tried_at =
-                self.paths.records.get(&pair).map_or(trouble.failed_at, |it| it.used_at.max(trouble.failed_at));
-            let quiet_ms = if trouble.passes > 0 { u64::MAX } else { self.now.ms_since(tried_at) };
-            let mut undecided = self.paths.in_flight.values().filter(|it| !it.is_late);
-            if quiet_ms >= HALF_OPEN_AFTER_MS.0 && !undecided.any(|it| self.paths.culprit(it.pair()) == Some(pair)) {
-                half_open.insert(pair, quiet_ms >= HALF_OPEN_AFTER_MS.1);
-            }
-        }
-        self.paths.half_open = half_open;
-    }
-
-    fn has_hung(&self, pair: Pair) -> bool {
-        let mut tests = self.paths.in_flight.values().filter(|it| it.is_test() && it.pair() == pair);
-        tests.any(|it| it.elapsed_ms(self.now) >= HANGS_AFTER_MS)
     }
 
     /// Most urgent first.
-    fn wanted_tests(&self, now: Mono) -> Vec<Wanted> {
-        let paths = &self.paths;
-        let tested_at = |pair: Pair| paths.records.get(&pair).and_then(|record| record.tested_at);
-        let has_paused = |pair: Pair, ms: u64| tested_at(pair).is_none_or(|at| at.plus_ms(ms) <= now);
-        let interval_ms = |it: &Trouble| (now.ms_since(it.since) / 4).clamp(GRAY_INTERVAL_MS.0, GRAY_INTERVAL_MS.1);
-        let troubled_of = |engine: EngineId| paths.troubled.iter().copied().filter(move |pair| has(*pair, engine));
+    fn wanted_for_suspects(&self, now: Mono) -> Vec<Wanted<'_>> {
         let mut wanted = Vec::new();
-        let mut want = |urgency: u8, it: Wanted| wanted.push((urgency, tested_at(it.pair), it));
-
-        for (pair, trouble) in paths.troubled.iter().filter_map(|pair| Some((*pair, paths.trouble(*pair)?))) {
-            let test = Wanted {
-                pair,
-                ranks: trouble.fault.ranks,
-                tokens: trouble.test_tokens,
-                reason: trouble.test_reason(),
-                paced_by: None,
-            };
-            let routine = Wanted { reason: TestReason::Routine, ..test };
-            let blamed = [pair.0, pair.1].into_iter().find(|engine| paths.is_blamed(*engine));
-            match blamed {
-                _ if trouble.passes > 0 && has_paused(pair, PASS_PAUSE_MS) => want(1, test),
-                None if !trouble.is_gray && has_paused(pair, DOUBT_PAUSE_MS) => want(0, test),
-                None if has_paused(pair, interval_ms(trouble)) => want(3, routine),
-                Some(engine) if troubled_of(engine).all(|it| has_paused(it, interval_ms(trouble))) => {
-                    want(3, Wanted { paced_by: blamed, ..routine });
-                }
-                Some(_) | None => {}
+        for ((part, suspect), traffic) in self.paths.evidence.suspects.iter().zip(self.paths.traffic.values()) {
+            let (reason, interval) = suspect.test_plan();
+            if let Some(last) = suspect.paths.last().filter(|_| now.since(traffic.sampled_at) >= interval) {
+                let test =
+                    Wanted { aim: Aim::Part(*part, suspect), model: last.model, tokens: suspect.test_tokens(), reason };
+                wanted.push(((reason != TestReason::Fault, traffic.sampled_at), test));
             }
         }
-        for (&suspect, &culprit) in &paths.suspects {
-            let Some((engine, trouble)) = self.engines.by_id(suspect).zip(paths.trouble(culprit)) else { continue };
-            // A second bad pair is enough to blame the engine, so its other pairs then share one interval.
-            let is_alone = troubled_of(suspect).nth(1).is_none();
-            if !troubled_of(suspect).all(|it| has_paused(it, if is_alone { 0 } else { interval_ms(trouble) })) {
-                continue;
-            }
-            let (is_prefill, (from, to)) = (suspect == culprit.0, trouble.fault.ranks);
-            for partner in self.checker().check_partners(engine, is_prefill) {
-                let (pair, ranks) =
-                    if is_prefill { ((suspect, partner.id), (from, 0)) } else { ((partner.id, suspect), (0, to)) };
-                let is_independent = !paths.is_troubled(pair) && !paths.suspects.contains_key(&partner.id);
-                if is_independent
-                    && has_paused(pair, if trouble.is_gray { interval_ms(trouble) } else { 2 * PASS_PAUSE_MS })
-                {
-                    let test = Wanted {
-                        pair,
-                        ranks,
-                        tokens: trouble.test_tokens,
-                        reason: trouble.test_reason(),
-                        paced_by: None,
-                    };
-                    if is_alone {
-                        want(2, test);
-                    } else {
-                        let reason = if trouble.is_gray { TestReason::Routine } else { test.reason };
-                        want(3, Wanted { reason, paced_by: Some(suspect), ..test });
-                    }
-                }
-            }
-        }
-        // KV has expired on these prefill engines, so a decode engine may have been unable to fetch it.
-        let expired = paths.counters.iter().filter_map(|(engine, counters)| Some((*engine, counters.expired_at?)));
-        for (engine, at) in expired.filter(|(_, at)| now.ms_since(*at) < DOUBT_HOLDS_MS) {
-            let own = paths.records.range((engine, EngineId(0))..).take_while(|(pair, _)| pair.0 == engine);
-            for (&pair, record) in own {
-                let is_unproven =
-                    record.passed_at < Some(record.used_at) && at.ms_since(record.used_at) < 6 * DOUBT_HOLDS_MS;
-                if is_unproven && record.trouble.is_none() && has_paused(pair, 6 * DOUBT_HOLDS_MS) {
-                    want(
-                        4,
-                        Wanted {
-                            pair,
-                            ranks: (0, 0),
-                            tokens: TEST_TOKENS.0,
-                            reason: TestReason::Doubt,
-                            paced_by: None,
-                        },
-                    );
-                }
-            }
-        }
-        wanted.sort_unstable_by_key(|(urgency, tested_at, it)| (*urgency, *tested_at, it.pair));
-        wanted.into_iter().map(|(.., it)| it).collect()
+        wanted.sort_by_key(|(order, _)| *order);
+        wanted.into_iter().map(|(_, test)| test).collect()
     }
 
-    /// The test of a pair; `None` if it would harm clients, if it would show nothing, or if the fleet is idle.
-    fn test_of(&self, now: Mono, wanted: Wanted) -> Option<TransferTest> {
-        let Wanted { pair, ranks: (from, to), tokens, reason, .. } = wanted;
-        let (prefill, decode) = self.engines.by_id(pair.0).zip(self.engines.by_id(pair.1))?;
-        let since = Mono(now.0.saturating_sub(3 * DOUBT_HOLDS_MS * 1_000_000));
-        let is_serving = |engine: &Engine| engine.endpoints.iter().any(|rank| rank.has_served_since(since));
-        if !self.engines.iter().any(|it| it.base_model() == decode.base_model() && is_serving(it)) {
+    /// The paths on which a part can be tested. The best crosses no other suspect, needs no handshake, and has not been
+    /// tested for longest.
+    fn paths_over(&self, now: Mono, part: Part, suspect: &Suspect) -> Vec<Path> {
+        let mut paths = suspect.paths.clone();
+        if let Some((side, last)) = part.side().zip(suspect.paths.last())
+            && let Some(engine) = self.engines.by_id(last.end(side).engine)
+        {
+            let own = last.end(side);
+            for partner in self.checker().check_partners(engine, side == Side::Prefill) {
+                paths.extend(partner.ranks_up().map(|(id, _)| match side {
+                    Side::Prefill => partner.path_from(own, Some(id.rank)),
+                    Side::Decode => engine.path_from(partner.end(Some(id.rank)), own.rank),
+                }));
+            }
+        }
+        paths.sort_by_cached_key(|path| {
+            let others = self.paths.exposures(*path).filter(|it| it.part != part);
+            let doubt: f64 = others.map(|it| it.suspect.probability).sum();
+            let is_spared = self.paths.exposures(*path).all(|it| it.part != part);
+            let tested_at = self.paths.records.get(&path.pair()).and_then(|record| record.tested_at);
+            (is_spared, (20.0 * doubt) as u32, !self.paths.is_connected(now, *path), tested_at)
+        });
+        paths
+    }
+
+    /// If KV has expired on a prefill engine, a decode engine may have been unable to fetch it. And if probes keep
+    /// requests off a pair, only a test can show its agents that the KV now takes another port.
+    fn wanted_for_pairs(&self, now: Mono) -> impl Iterator<Item = Wanted<'_>> {
+        let is_recent = move |at: Mono, ms| now.ms_since(at) < ms;
+        let expired = self
+            .paths
+            .counters
+            .iter()
+            .filter(move |(_, it)| it.expired_at.is_some_and(|at| is_recent(at, RECENT_MS / 3)));
+        let pairs = expired.flat_map(|(id, _)| self.paths.records.range(pairs_from(*id)));
+        let unproven = pairs.filter(move |(_, record)| {
+            record.timely_at.max(record.late_at) < Some(record.used_at)
+                && is_recent(record.used_at, 2 * RECENT_MS)
+                && record.tested_at.is_none_or(|at| !is_recent(at, 2 * RECENT_MS))
+        });
+        let is_unused =
+            move |pair: &&Pair| self.paths.records.get(pair).is_some_and(|it| !is_recent(it.used_at, RECENT_MS));
+        let avoided = self.paths.link_faults.keys().filter(is_unused).map(|pair| (pair, TestReason::Routine));
+        let pairs = unproven.map(|(pair, _)| (pair, TestReason::Doubt)).chain(avoided).take(MAX_TESTS);
+        pairs.filter_map(|(&(from, to), reason)| {
+            let path = self.engines.by_id(to)?.path_from(self.engines.by_id(from)?.end(None), None);
+            Some(Wanted { aim: Aim::Path(path), model: path.model, tokens: TEST_TOKENS.0, reason })
+        })
+    }
+
+    /// Where handshakes are slow, one for each rank of a decode engine that has none pending. The engines take turns.
+    fn wanted_handshakes(&self, now: Mono) -> Vec<Wanted<'_>> {
+        let mut decodes = self.engines.iter().filter(|it| it.handshake_us > 0 && it.has_role(Role::Decode));
+        let turn = (now.ms_since(Mono(0)) / 250) as usize % decodes.clone().count().max(1);
+        let Some(decode) = decodes.nth(turn) else { return Vec::new() };
+        let checker = self.checker();
+        let prefills = checker.check_partners(decode, false);
+        let senders = Vec::from_iter(prefills.flat_map(|it| it.ranks_up().map(|(id, _)| it.end(Some(id.rank)))));
+        let pending =
+            Vec::from_iter(self.paths.in_flight.values().filter(|it| it.handshake.is_some()).map(|it| it.decode));
+        let wanted = |id: EndpointId| {
+            let rotated = senders.iter().cycle().skip(turn + usize::from(id.rank)).take(senders.len());
+            let mut paths = rotated.map(|from| decode.path_from(*from, Some(id.rank)));
+            let path = paths.find(|path| self.paths.needs_handshake(now, *path))?;
+            Some(Wanted {
+                aim: Aim::Path(path),
+                model: path.model,
+                tokens: HANDSHAKE_TOKENS,
+                reason: TestReason::Doubt,
+            })
+        };
+        decode.ranks_up().map(|(id, _)| id).filter(|id| !pending.contains(id)).filter_map(wanted).collect()
+    }
+
+    /// The test of a path; `None` if it would harm clients, or would show nothing.
+    fn test_of(&self, path: Path, tokens: u64, reason: TestReason, running: usize) -> Option<TransferTest> {
+        let (prefill, decode) = self.engines.by_id(path.from.engine).zip(self.engines.by_id(path.to.engine))?;
+        if !prefill.is_up() || !decode.is_up() || !self.may_test(prefill, running) {
             return None;
         }
         let context = [prefill, decode].map(|it| it.max_model_len.min(it.max_prompt_tokens())).into_iter().min()?;
         let tokens = tokens.min(context.saturating_sub(SPARE_TOKENS));
         let demand = Demand { tokens, ..Demand::empty(Route::Completions) };
-        let pick = |engine: &Engine, position: u16| {
-            let (id, rank): (EndpointId, &Endpoint) = engine.ranks_up().min_by_key(|(id, _)| id.rank != position)?;
-            let is_full = engine.id == pair.1 && (rank.may_queue(2 * tokens) || rank.free_sessions() == 0);
+        let pick = |engine: &Engine, end: End| {
+            let (id, rank) = engine.ranks_up().find(|(id, _)| end.rank.is_none_or(|rank| rank == id.rank))?;
+            let is_full = end == path.to && (rank.may_queue(2 * tokens) || rank.free_sessions() == 0);
             if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }
         };
-        let legs = self.checker().legs(Subject::split(pick(prefill, from)?, pick(decode, to)?))?;
+        let legs = self.checker().legs(Subject::split(pick(prefill, path.from)?, pick(decode, path.to)?))?;
         Some(TransferTest { legs, model: decode.base_model()?.to_owned(), tokens, reason })
     }
 }

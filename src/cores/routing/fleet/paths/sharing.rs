@@ -1,105 +1,102 @@
-//! Gateways send each other the pairs that are in doubt, gray or just restored. The latest evidence wins, so one
-//! gateway's overdue handover warns all, and one gateway's tests serve all.
+//! Gateways send each other their samples, and each judges for itself. A gateway sends only its own samples and numbers
+//! them, so none counts twice.
 
-use serde::{Deserialize, Serialize};
-
-use super::MAX_PAIRS;
-use super::baseline::{MIN_SAMPLES, OWN_SAMPLES, Reference, Sample, Size};
-use super::record::{DOUBT_HOLDS_MS, TEST_TOKENS, Trouble};
+use super::baseline::{self, MIN_SAMPLES, OWN_SAMPLES, Reference, Size};
+use super::evidence::MEMORY;
+use super::part::End;
+use super::record::Connection;
+use super::shared::{Outcome, Sample, SharedEnd, SharedSample};
 use crate::base::core::Mono;
-use crate::base::model::NodeName;
-use crate::cores::routing::fleet::{Engine, Fleet};
+use crate::cores::routing::fleet::{Fleet, PeerUpdate};
 
-/// A gateway leaves the next test to the one whose evidence it has taken, by this many milliseconds. That
-/// is longer than a late test takes to show, because the tests of several gateways would choke a slow link.
-const FOLLOWER_DELAY_MS: u64 = 3_000;
-/// The most pairs in one update.
-const MAX_SHARED: usize = 256;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SharedPair {
-    /// The name and the [process](crate::cores::routing::Contact::process) of each engine.
-    prefill: (NodeName, u64),
-    decode: (NodeName, u64),
-    version: u64,
-    /// Its times are zero, because each gateway has its own clock.
-    trouble: Option<Trouble>,
-    /// The latest evidence is a test's.
-    is_tested: bool,
-}
-
-impl Trouble {
-    fn with_times(self, since: Mono, now: Mono) -> Self {
-        Self { since, failed_at: since, strikes_from: now, judged_at: now, ..self }
-    }
-
-    /// Another gateway's state of a pair, with the strikes and times that this one has.
-    fn merged_with(self, known: Option<Self>, now: Mono) -> Self {
-        let new =
-            Self { test_tokens: self.test_tokens.clamp(TEST_TOKENS.0, TEST_TOKENS.1), ..self.with_times(now, now) };
-        let Some(Self { strikes, since, failed_at, strikes_from, .. }) = known else { return new };
-        Self { strikes: strikes.max(new.strikes), since, failed_at, strikes_from, ..new }
-    }
-}
+/// The most samples that wait to be sent, and the most gateways whose samples are taken.
+const MAX_SHARED: usize = 1_024;
 
 impl Fleet {
-    pub(crate) fn shared_pairs(&self) -> Vec<SharedPair> {
-        let identify = |engine: &Engine| (engine.contact.name.clone(), engine.contact.process);
-        let mut news = Vec::from_iter(self.paths.records.iter().filter(|(_, record)| {
-            record.trouble.is_some() || record.version > 0 && self.now.ms_since(record.changed_at) < DOUBT_HOLDS_MS
-        }));
-        news.sort_unstable_by_key(|(pair, record)| (std::cmp::Reverse(record.version), **pair));
-        let shared = news.into_iter().take(MAX_SHARED).filter_map(|(pair, record)| {
-            Some(SharedPair {
-                prefill: identify(self.engines.by_id(pair.0)?),
-                decode: identify(self.engines.by_id(pair.1)?),
-                version: record.version,
-                trouble: record.trouble.map(|trouble| trouble.with_times(Mono(0), Mono(0))),
-                is_tested: record.test_judged_at == Some(record.changed_at),
-            })
-        });
-        shared.collect()
+    /// Takes a sample of this gateway's own.
+    pub(super) fn publish(&mut self, sample: Sample) {
+        let paths = &mut self.paths;
+        // A timely transfer says nothing until a late one has raised a question.
+        if paths.evidence.len() > 0 || !matches!(sample.outcome, Outcome::Timely { .. }) {
+            let outbox = &mut paths.exchange.outbox;
+            outbox.push_back((outbox.back().map_or(1, |(last, _)| last + 1), sample));
+            if outbox.len() > MAX_SHARED {
+                outbox.pop_front();
+            }
+        }
+        if paths.add_sample(sample) {
+            paths.judge_soon(self.now);
+        }
     }
 
-    pub(crate) fn adopt_pairs(&mut self, shared: &[SharedPair]) {
-        let now = self.now;
-        for SharedPair { prefill, decode, version, trouble, is_tested } in shared.iter().take(MAX_SHARED) {
-            let find = |(name, process): &(NodeName, u64)| {
-                self.engines.named(name).filter(|engine| engine.contact.process == *process).map(|engine| engine.id)
-            };
-            let Some(pair) = find(prefill).zip(find(decode)) else { continue };
-            if self.paths.records.len() >= MAX_PAIRS && !self.paths.records.contains_key(&pair) {
-                self.paths.dropped += 1;
-                continue;
+    /// Adds the samples of KV transfers that follow `cursor` to an update, and returns the number that the peer has
+    /// missed. `cursor` starts as 0, so a gateway that joins gets the recent past.
+    pub fn share_samples(&self, cursor: &mut u64, update: &mut PeerUpdate) -> usize {
+        let outbox = &self.paths.exchange.outbox;
+        let Some(((first, _), (last, _))) = outbox.front().zip(outbox.back()) else { return 0 };
+        let known = std::mem::replace(cursor, *last);
+        let name = |end: End| {
+            let contact = &self.engines.by_id(end.engine)?.contact;
+            Some(SharedEnd { engine: contact.name.clone(), process: contact.process, rank: end.rank })
+        };
+        let new = outbox.iter().skip((known + 1).saturating_sub(*first) as usize);
+        for &(sequence, Sample { transfer, path, began, outcome }) in new {
+            if let Some((from, to)) = name(path.from).zip(name(path.to)).filter(|_| self.now.since(began) < MEMORY) {
+                update.samples.push(SharedSample {
+                    sequence,
+                    transfer,
+                    from,
+                    to,
+                    age_ms: self.now.ms_since(began),
+                    outcome,
+                });
             }
-            let record = self.paths.records.entry(pair).or_default();
-            if *version <= record.version {
-                continue;
-            }
-            let known = record.trouble;
-            if known.is_some_and(|it| it.is_gray) && trouble.is_some_and(|it| !it.is_gray) {
-                // The other gateway has not heard the verdict yet.
-                (record.version, record.changed_at) = (version.saturating_add(1), now);
-                continue;
-            }
-            record.trouble = trouble.map(|trouble| trouble.merged_with(known, now));
-            (record.version, record.changed_at) = (*version, now);
-            record.connected_at = Some(Mono(0));
-            if *is_tested || known.is_none() {
-                record.tested_at = record.tested_at.max(Some(now.plus_ms(FOLLOWER_DELAY_MS)));
-                record.test_judged_at = Some(now);
-            }
-            match trouble {
-                // Without a baseline, this gateway would let any test pass.
-                Some(Trouble { fault, .. }) if record.samples.len() == 0 && fault.reference != Reference::None => {
-                    let sample =
-                        Sample { pair, size: Size { tokens: fault.tokens, beside_tokens: 0 }, ms: fault.usual_ms };
-                    (0..MIN_SAMPLES).for_each(|_| record.samples.add(sample, OWN_SAMPLES));
-                }
-                None if known.is_some_and(|known| known.is_gray) => record.restored_at = Some(now),
-                Some(_) | None => {}
-            }
-            self.paths.reindex(&self.engines, [pair]);
         }
+        if known == 0 { 0 } else { first.saturating_sub(known + 1) as usize }
+    }
+
+    pub(crate) fn adopt_samples(&mut self, shared: &[SharedSample]) {
+        let mut is_urgent = false;
+        for shared in shared.iter().take(MAX_SHARED) {
+            let (taken, gateway) = (&mut self.paths.exchange.taken, shared.transfer.gateway);
+            match taken.get(&gateway) {
+                Some((last, _)) if shared.sequence <= *last => {}
+                None if taken.len() >= MAX_SHARED => self.paths.dropped += 1,
+                Some(_) | None => {
+                    taken.insert(gateway, (shared.sequence, self.now));
+                    is_urgent |= self.adopt(shared).unwrap_or(false);
+                }
+            }
+        }
+        if is_urgent {
+            self.paths.judge_soon(self.now);
+        }
+    }
+
+    /// Returns whether the sample may change a state at once; `None` if its engines are not known here.
+    fn adopt(&mut self, shared: &SharedSample) -> Option<bool> {
+        let &SharedSample { transfer, ref from, ref to, age_ms, outcome, .. } = shared;
+        let find = |end: &SharedEnd| {
+            let engine = self.engines.named(&end.engine).filter(|engine| engine.contact.process == end.process)?;
+            engine.endpoints.get(usize::from(end.rank.unwrap_or(0))).map(|_| engine)
+        };
+        let path = find(to)?.path_from(find(from)?.end(from.rank), to.rank);
+        let has_baseline = self.paths.models.get(&path.model).is_some_and(|it| it.samples.len() >= MIN_SAMPLES);
+        let record = self.paths.record_mut(path)?;
+        match outcome {
+            Outcome::Timely { .. } => self.paths.set_connection(path, Connection::Made { used_at: self.now }),
+            // Without a baseline, this gateway would take any test for timely.
+            Outcome::Late(late) if !has_baseline && record.samples.len() == 0 && late.reference != Reference::None => {
+                let (size, ms) = (Size { tokens: late.tokens, beside_tokens: 0 }, late.usual.as_millis() as u64);
+                let usual = baseline::Sample { pair: path.pair(), size, ms };
+                (0..MIN_SAMPLES).for_each(|_| record.samples.add(usual, OWN_SAMPLES));
+            }
+            Outcome::Late(_) | Outcome::Revised(_) | Outcome::Withdrawn => {}
+        }
+        let began = Mono(self.now.0.saturating_sub(age_ms.saturating_mul(1_000_000)));
+        let is_urgent = self.paths.add_sample(Sample { transfer, path, began, outcome });
+        // The other gateway's next test is then due first, so that one gateway's tests serve all.
+        self.paths.update_traffic(path, |traffic| traffic.sampled_at = self.now);
+        Some(is_urgent)
     }
 }

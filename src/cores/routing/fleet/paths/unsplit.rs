@@ -1,8 +1,8 @@
 //! What it costs to avoid a gray path by computing a prompt on a decode engine, and whether the budget allows that.
 
-use super::Pair;
 use super::baseline::HANGS_AFTER_MS;
-use super::record::DOUBT_HOLDS_MS;
+use super::evidence::{State, Suspect};
+use super::part::{Part, Path};
 use crate::cores::routing::Demand;
 use crate::cores::routing::cost::UNNOTICED_TOKENS;
 use crate::cores::routing::fleet::{Dispatcher, EndpointId, Engine, EngineRole, Fleet, Pick};
@@ -39,37 +39,27 @@ impl Fleet {
     /// Whether a prompt may cause this stall instead of being transferred between these ranks. Beyond the budget it may
     /// only if the transfer would cost more than the stall.
     pub(crate) fn may_stall(&self, stall: StallCost, ends: (EndpointId, EndpointId), tokens: u64) -> bool {
-        let pair = (ends.0.engine, ends.1.engine);
         let is_affordable = stall.mean_s == 0.0 || self.paths.budget(stall.model).allows_stall();
-        let passed_at = self.paths.records.get(&pair).and_then(|record| record.siblings_passed_at);
-        if self.paths.is_troubled(pair) && passed_at.is_some_and(|at| self.now.ms_since(at) < DOUBT_HOLDS_MS) {
-            // Only some ranks have the fault, so a transfer between others needs no remedy.
-            let is_suspect = |id| self.engines.endpoint(id).is_some_and(|rank| rank.late_transfers > 0);
-            return is_affordable && (is_suspect(ends.0) || is_suspect(ends.1));
-        }
-        is_affordable || self.is_worse_than(stall, pair, tokens)
+        is_affordable || self.engines.path(ends.0, ends.1).is_some_and(|path| self.is_worse_than(stall, path, tokens))
     }
 
-    fn is_worse_than(&self, stall: StallCost, pair: Pair, tokens: u64) -> bool {
-        let Some(trouble) = self.paths.culprit(pair).and_then(|culprit| self.paths.trouble(culprit)) else {
-            return self.paths.link_fault(pair).is_some_and(|fault| fault.is_severe);
+    /// The fault of one rank among several does not count, because a transfer between others needs no remedy.
+    fn is_worse_than(&self, stall: StallCost, path: Path, tokens: u64) -> bool {
+        let is_of_one_rank = |part| matches!(part, Part::Nic(side, _) if path.end(side).has_siblings);
+        let gray = self.paths.exposures(path).filter(|it| it.state == State::Gray && !is_of_one_rank(it.part));
+        let is_worse = |it: &Suspect| {
+            let delay_us = tokens.saturating_mul(it.harm.token_delay.as_micros() as u64);
+            // After a failed transfer, the decode engine would compute the prompt anyway.
+            it.is_steady() && (it.example.is_lost() || delay_us > stall.total_us.min(HANGS_AFTER_MS * 1_000))
         };
-        let has_fault_on_most_ranks = |id| {
-            let ranks = self.engines.by_id(id).map_or(&[][..], |engine| &engine.endpoints);
-            ranks.len() == 1 || 2 * ranks.iter().filter(|rank| rank.late_transfers > 0).count() > ranks.len()
-        };
-        if !self.paths.is_avoided_for_gray(pair) || ![pair.0, pair.1].into_iter().all(has_fault_on_most_ranks) {
-            return false;
-        }
-        // After a failed transfer, the decode engine would compute the prompt anyway.
-        let delay_us = tokens.saturating_mul(trouble.fault.token_us());
-        trouble.fault.is_total() || delay_us > stall.total_us.min(HANGS_AFTER_MS * 1_000)
+        gray.map(|it| it.suspect).any(is_worse)
+            || self.paths.link_faults.get(&path.pair()).is_some_and(|it| it.is_severe)
     }
 }
 
 impl Dispatcher<'_> {
     pub(crate) fn charge_stall(&mut self, stall: StallCost) {
-        let budget = self.fleet.paths.budgets.entry(stall.model).or_default();
+        let budget = self.fleet.paths.budget_mut(stall.model);
         // What exceeds the budget is the fault's own cost, and must not outlast it as a debt.
         if budget.allows_stall() {
             budget.charge_stall(stall.mean_s);

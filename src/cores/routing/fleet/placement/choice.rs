@@ -1,11 +1,15 @@
 //! Selects the candidates for a prefill leg, a decode leg or an aggregated request, and decides whether to split.
 
+use std::cell::OnceCell;
+
 use super::search::{Candidate, Search};
 use super::{Pick, Placer, PrefixUse};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::cost::SPLIT_US;
 use crate::cores::routing::fleet::target::Purpose;
-use crate::cores::routing::fleet::{Admission, Endpoint, Engine, EngineId, Exclusions, Problem, Verdict};
+use crate::cores::routing::fleet::{
+    Admission, Endpoint, EndpointId, Engine, Exclusions, PathCondition, Problem, Verdict,
+};
 use crate::cores::routing::{Demand, Policy};
 
 /// A request with at least this many uncached tokens is served locally (aggregated on a decode engine) only if that is
@@ -17,7 +21,7 @@ const LOCAL_MARGIN_US: u64 = 50_000;
 #[derive(Clone, Copy)]
 pub(crate) struct DecodeSearch<'a> {
     pub(crate) demand: &'a Demand,
-    pub(crate) prefill: EngineId,
+    pub(crate) prefill: EndpointId,
     pub(crate) policy: Policy,
     pub(crate) excluded: &'a Exclusions,
     pub(crate) scope: Scope<'a>,
@@ -41,6 +45,7 @@ impl<'a> Placer<'a> {
             |group| (group, self.outlook(engines.partners(group, demand, context), demand, excluded.admission));
         let groups: Vec<_> = engines.prefill_groups(demand, context).into_iter().map(outlook).collect();
         let has_bad_pairs = self.health.has_bad_pairs();
+        let receivers = OnceCell::new();
         let candidates = engines.iter().filter_map(|engine| {
             if !engine.can_prefill(demand, context) || engine.no_kv_until.is_some_and(|until| until > self.now) {
                 return None;
@@ -60,9 +65,13 @@ impl<'a> Placer<'a> {
                     self.health.of_pair(self.now, engine.id, partner.id)
                 }
             };
-            let path_us = if policy == Policy::Seam { self.best_path_us(engine, demand, excluded) } else { 0 };
+            let mut path_us = 0;
+            if policy == Policy::Seam && self.paths.may_cost_more(engine.id) {
+                path_us = self.best_path_us(engine, receivers.get_or_init(|| self.receivers(demand, excluded)));
+            }
             // The agents also blame a host for what its own records have told them, which must not count twice.
-            let has_slow_path = engine.is_blamed && path_us == 0 || all_partners(&|it| of_pair(it).is_failing());
+            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.has_gray()
+                || all_partners(&|it| of_pair(it).is_failing());
             let verdict = match has_slow_path && has_bad_pairs {
                 true => {
                     engines.partners(engine, demand, context).map(of_pair).min().map_or(verdict, |it| it.max(verdict))
@@ -140,7 +149,7 @@ impl<'a> Placer<'a> {
     }
 
     fn decode_candidates(self, search: DecodeSearch<'_>) -> Option<impl Iterator<Item = Candidate<'a>> + Clone> {
-        let DecodeSearch { demand, prefill, scope, .. } = search;
+        let (DecodeSearch { demand, scope, .. }, prefill) = (search, search.prefill.engine);
         let (source, context) = (self.engines.by_id(prefill)?, self.engines.needed_context(demand));
         let fits = move |engine: &&Engine| {
             let is_in_scope = match scope {
@@ -187,7 +196,7 @@ impl<'a> Placer<'a> {
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
         };
         // The router decides whether the request takes a bad path, because only the router knows what that spares.
-        let is_clear = |decode: &Engine| self.paths.is_clear((search.prefill, decode.id));
+        let is_clear = |decode: &Engine| self.state_between(search.prefill, decode) == PathCondition::Clear;
         let wants_clear = own_choice.is_none_or(|it| is_clear(it.engine));
         let mut costs: Vec<_> =
             candidates.filter(|it| is_clear(it.engine) == wants_clear).filter_map(host_cost).collect();
@@ -227,7 +236,7 @@ impl<'a> Placer<'a> {
             return None;
         }
         let prefill = self.choose_prefill(demand, policy, excluded)?;
-        let search = DecodeSearch { demand, prefill: prefill.engine.id, policy, excluded, scope: Scope::Any };
+        let search = DecodeSearch { demand, prefill: prefill.id, policy, excluded, scope: Scope::Any };
         let split_us = SPLIT_US + prefill.cost.total_us() + self.choose_decode(search)?.cost.total_us();
         let local_us = local.cost.total_us();
         let margin_us = if demand.tokens - local.cached_tokens < SMALL_TURN_TOKENS { 0 } else { LOCAL_MARGIN_US };

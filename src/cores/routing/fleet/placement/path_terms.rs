@@ -1,64 +1,146 @@
 //! Chooses both legs together: a prefill engine is only as good as its best KV path for the request.
 
-use super::{DecodeSearch, Placer, Scope};
-use crate::cores::routing::fleet::paths::PathCost;
-use crate::cores::routing::fleet::{Endpoint, Engine, EngineId, Exclusions, Pair, Verdict};
-use crate::cores::routing::{Demand, Policy};
+use super::Placer;
+use crate::cores::routing::Demand;
+use crate::cores::routing::fleet::paths::{Part, Penalty, Side};
+use crate::cores::routing::fleet::target::Purpose;
+use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Exclusions, Path, PathCondition, Verdict};
 
-impl Placer<'_> {
-    /// What the best path from a prefill engine costs the request beyond the usual, in microseconds.
-    #[inline]
-    pub(super) fn best_path_us(self, prefill: &Engine, demand: &Demand, excluded: &Exclusions) -> u64 {
-        if !self.paths.may_cost_more(prefill.id) || self.has_free_path(prefill, demand, excluded) {
-            return 0;
-        }
-        let search = DecodeSearch { demand, prefill: prefill.id, policy: Policy::Seam, excluded, scope: Scope::Any };
-        let queued_tokens: u64 = prefill.endpoints.iter().map(Endpoint::queued_tokens).sum();
-        let backlog_us = queued_tokens.saturating_mul(self.paths.suspected_token_us(prefill.id)).min(1 << 50);
-        self.best_decode(search).map_or(0, |pick| pick.path_excess_us(demand) + backlog_us)
-    }
+/// A prefill engine is judged by its paths to this many decode engines, and to as many in its own rack. So the work for
+/// a request grows with the engines, and not with their pairs.
+const EXAMPLES: usize = 4;
 
-    /// Whether a decode engine could take the request now, over a path that costs no more than usual.
-    fn has_free_path(self, prefill: &Engine, demand: &Demand, excluded: &Exclusions) -> bool {
-        let is_open =
+/// The decode engines that could take a request now, ordered by the cost of their own end, and then by their rack.
+pub(super) struct Receivers<'a> {
+    engines: Vec<(u64, &'a Engine)>,
+    demand: &'a Demand,
+    is_strict: bool,
+}
+
+impl<'a> Placer<'a> {
+    pub(super) fn receivers(self, demand: &'a Demand, excluded: &Exclusions) -> Receivers<'a> {
+        let is_strict = !excluded.is_tolerant;
+        let has_opening =
             |rank: &Endpoint| rank.has_slot(self.now, excluded.admission) && rank.openings(excluded.admission) > 0;
-        self.engines.partners(prefill, demand, 0).any(|decode| {
-            self.paths.is_free((prefill.id, decode.id))
-                && self.health.of_engine(self.now, decode) == Verdict::Usable
-                && decode.endpoints.iter().any(is_open)
-        })
+        let is_open = |it: &Engine| {
+            self.health.of_engine(self.now, it) == Verdict::Usable && it.endpoints.iter().any(has_opening)
+        };
+        let own_us =
+            |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), is_strict).total_us(demand.tokens);
+        let mut engines =
+            Vec::from_iter(self.engines.iter().filter(|it| it.can_decode(demand)).map(|it| (own_us(it), it)));
+        if engines.iter().any(|(_, it)| is_open(it)) {
+            engines.retain(|(_, it)| is_open(it));
+        }
+        engines.sort_by_key(|&(us, it)| (us, &it.status.rack));
+        Receivers { engines, demand, is_strict }
     }
 
-    /// Whether a gray pair has left one of the request's prefill engines without a good path that is open.
-    pub(crate) fn has_cut_off_prefill(self, demand: &Demand, excluded: &Exclusions) -> bool {
-        let mut senders = Vec::from_iter(self.paths.gray_pairs().map(|(prefill, _)| prefill));
-        senders.dedup();
-        let mut senders = senders.into_iter().filter_map(|id| self.engines.by_id(id));
-        senders.any(|it| it.can_prefill(demand, 0) && !self.has_free_path(it, demand, excluded))
+    fn best_path(self, prefill: &Engine, receivers: &Receivers<'_>) -> (Penalty, PathCondition) {
+        let &Receivers { ref engines, demand, is_strict } = receivers;
+        let partners =
+            |first| engines.iter().skip(first).filter(|(_, it)| prefill.pairs_with(it, demand, 0)).take(EXAMPLES);
+        let in_rack = engines.partition_point(|&(us, it)| (us, &it.status.rack) < (0, &prefill.status.rack));
+        let (from, mut best) = (prefill.end(None), None::<(Penalty, PathCondition)>);
+        for (_, decode) in partners(in_rack).chain(partners(0).take_while(|_| in_rack > 0)) {
+            let new = self.paths.outlook(decode.path_from(from, None), is_strict);
+            if new.0 == Penalty::default() {
+                return new;
+            }
+            best = best.into_iter().chain([new]).min_by_key(|(penalty, _)| penalty.total_us(demand.tokens));
+        }
+        best.unwrap_or((Penalty::default(), PathCondition::Clear))
     }
 
-    /// A pair of a prefill engine that has no clear one for the request, preferably the cause of that.
-    pub(super) fn least_bad_pair(self, prefill: &Engine, demand: &Demand) -> Option<Pair> {
-        let pairs = || self.engines.partners(prefill, demand, 0).map(|decode| (prefill.id, decode.id));
-        if pairs().any(|pair| self.paths.is_clear(pair)) {
+    /// What the best path from a prefill engine costs the request beyond the usual, in microseconds.
+    pub(super) fn best_path_us(self, prefill: &Engine, receivers: &Receivers<'_>) -> u64 {
+        let (penalty, _) = self.best_path(prefill, receivers);
+        prefill.endpoints.iter().map(|rank| rank.path_us(penalty, receivers.demand)).min().unwrap_or(0)
+    }
+
+    /// Whether one of the request's prefill engines has only gray paths that are open.
+    pub(crate) fn has_cut_off_prefill(self, demand: &'a Demand, excluded: &Exclusions) -> bool {
+        let receivers = Receivers { is_strict: true, ..self.receivers(demand, excluded) };
+        let mut senders = self.engines.iter().filter(|it| it.can_prefill(demand, 0));
+        senders.any(|it| matches!(self.best_path(it, &receivers), (_, PathCondition::Gray)))
+    }
+
+    /// The path from a prefill rank to any rank of a decode engine; `None` while all paths are clear.
+    #[inline]
+    pub(super) fn path_between(self, prefill: EndpointId, decode: &Engine) -> Option<Path> {
+        if self.paths.is_all_clear() {
             return None;
         }
-        pairs().max_by_key(|pair| (self.paths.is_gray(*pair), self.paths.is_troubled(*pair)))
+        Some(decode.path_from(self.engines.by_id(prefill.engine)?.end(Some(prefill.rank)), None))
     }
 
-    /// What a strict request pays for transferring this many tokens over the pair, in microseconds.
-    pub(crate) fn path_delay_us(self, (prefill, decode): Pair, tokens: u64) -> u64 {
-        let Some(decode) = self.engines.by_id(decode) else { return 0 };
-        let PathCost { token_us, penalty_us } = self.paths.cost(prefill, decode, true);
-        tokens * token_us + penalty_us
+    pub(super) fn state_between(self, prefill: EndpointId, decode: &Engine) -> PathCondition {
+        self.path_between(prefill, decode).map_or(PathCondition::Clear, |path| self.paths.state(path))
+    }
+
+    #[inline]
+    pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, is_strict: bool) -> Penalty {
+        match self.path_between(prefill, decode) {
+            Some(path) => self.paths.penalty(path, is_strict),
+            None => Penalty { token_us: self.paths.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
+        }
+    }
+
+    /// What a rank's own NIC and its handshake add to the cost of its engine's path, in microseconds.
+    pub(super) fn rank_path_us(
+        self,
+        purpose: Purpose,
+        demand: &Demand,
+        is_strict: bool,
+        (id, rank): (EndpointId, &Endpoint),
+    ) -> u64 {
+        let Some(engine) = self.engines.by_id(id.engine) else { return 0 };
+        let handshake_us = if is_strict { engine.handshake_us } else { 0 };
+        let (nic, wait_us) = match purpose {
+            Purpose::Aggregated => return 0,
+            Purpose::Prefill => {
+                let nic = Part::Nic(Side::Prefill, id);
+                let queued_us = rank.queued_tokens().saturating_mul(self.paths.queued_token_us(nic)).min(1 << 50);
+                (nic, queued_us + if rank.has_sent_kv { 0 } else { handshake_us })
+            }
+            Purpose::Decode { prefill } => {
+                let is_connected =
+                    || self.engines.path(prefill, id).is_some_and(|it| self.paths.is_connected(self.now, it));
+                (Part::Nic(Side::Decode, id), if handshake_us == 0 || is_connected() { 0 } else { handshake_us })
+            }
+        };
+        // The path of an engine with one rank already has that rank's NIC.
+        wait_us
+            + if engine.endpoints.len() > 1 {
+                rank.path_us(self.paths.penalty_of_part(nic, is_strict), demand)
+            } else {
+                0
+            }
+    }
+
+    /// What a strict request pays for transferring this many tokens over the path, in microseconds.
+    pub(crate) fn path_delay_us(self, path: Path, tokens: u64) -> u64 {
+        let usual_us = self.engines.by_id(path.to.engine).map_or(0, Engine::usual_transfer_us);
+        tokens * usual_us + self.paths.penalty(path, true).total_us(tokens)
     }
 
     /// Whether a tolerant request would take some of the last capacity behind a good path, while another path is gray.
     #[inline]
-    pub(super) fn takes_headroom(self, prefill: EngineId, decode: &Engine) -> bool {
+    pub(super) fn takes_headroom(self, prefill: EndpointId, decode: &Engine) -> bool {
         !self.paths.is_all_clear()
-            && self.paths.is_clear((prefill, decode.id))
             && decode.endpoints.iter().all(Endpoint::is_nearly_full)
-            && self.paths.gray_pairs().any(|(from, _)| from == prefill)
+            && self.state_between(prefill, decode) != PathCondition::Gray
+            && self.paths.has_gray()
+    }
+}
+
+impl Endpoint {
+    /// What a prefill rank has cached, a decode rank probably has too. So on either side, only the rest counts.
+    fn path_us(&self, penalty: Penalty, demand: &Demand) -> u64 {
+        if penalty.token_us == 0 {
+            penalty.fixed_us
+        } else {
+            penalty.total_us(demand.tokens - self.hits(demand).tokens)
+        }
     }
 }

@@ -6,6 +6,7 @@ use super::{Placer, PrefixUse};
 use crate::base::model::Role;
 use crate::cores::routing::cost::Cost;
 use crate::cores::routing::demand::TOKEN_RATIOS;
+use crate::cores::routing::fleet::paths::{Part, Side};
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Target, Verdict};
 use crate::cores::routing::{Demand, Policy};
@@ -138,7 +139,7 @@ impl Pick<'_> {
             {
                 let _ = write!(text, "; its NIC {}", fault.text);
             }
-            if let Some(path) = self.path_problem(demand, self.engine) {
+            if let Some(path) = self.rank_problem(self.id).or_else(|| self.path_problem(self.engine)) {
                 let _ = write!(text, "; {path}");
             }
             self.write_avoided(demand, &mut text);
@@ -146,12 +147,22 @@ impl Pick<'_> {
         text
     }
 
-    /// What is wrong with the KV path that this leg would take on `engine`.
-    fn path_problem(&self, demand: &Demand, engine: &Engine) -> Option<String> {
+    /// What is wrong with the KV path that this leg would take on any rank of `engine`.
+    fn path_problem(&self, engine: &Engine) -> Option<String> {
         match self.purpose {
             _ if self.placer.paths.is_all_clear() => None,
-            Purpose::Prefill => self.placer.paths.describe(self.placer.least_bad_pair(engine, demand)?),
-            Purpose::Decode { prefill } => self.placer.paths.describe((prefill, engine.id)),
+            Purpose::Prefill => self.placer.paths.describe_sender(engine.end(None)),
+            Purpose::Decode { prefill } => self.placer.paths.describe(self.placer.path_between(prefill, engine)?),
+            Purpose::Aggregated => None,
+        }
+    }
+
+    /// What is wrong with the transfers of one rank.
+    fn rank_problem(&self, id: EndpointId) -> Option<String> {
+        match self.purpose {
+            _ if self.placer.paths.is_all_clear() => None,
+            Purpose::Prefill => self.placer.paths.describe_part(Part::Nic(Side::Prefill, id)),
+            Purpose::Decode { .. } => self.placer.paths.describe_part(Part::Nic(Side::Decode, id)),
             Purpose::Aggregated => None,
         }
     }
@@ -172,7 +183,7 @@ impl Pick<'_> {
             let of_pair =
                 self.purpose.source().map(|from| health.of_pair(now, from, engine.id)).filter(|it| it.is_out());
             let of_engine = of_pair.unwrap_or_else(|| health.of_engine(now, engine));
-            let path = self.path_problem(demand, engine);
+            let path = self.path_problem(engine);
             if let Some(fault) = of_engine.fault().or(path.as_deref()).filter(|_| engine.id != self.id.engine) {
                 add(&engine.contact.name, None, fault);
                 continue;
@@ -181,7 +192,10 @@ impl Pick<'_> {
                 let slow = rank.speed.if_slow().filter(|_| role == Role::Decode).map(|_| "slow");
                 let nic = rank.nic_is_down.filter(|_| self.purpose != Purpose::Aggregated);
                 let nic = nic.and_then(|_| Some(engine.status.nic_fault(id.rank)?.text.as_str()));
-                if let Some(problem) = health.of_leg(now, (id, rank), self.purpose).fault().or(slow).or(nic) {
+                let path = self.rank_problem(id);
+                if let Some(problem) =
+                    health.of_leg(now, (id, rank), self.purpose).fault().or(slow).or(nic).or(path.as_deref())
+                {
                     add(&engine.contact.name, rank.global_rank.filter(|_| engine.endpoints.len() > 1), problem);
                 }
             }

@@ -10,7 +10,6 @@ use foldhash::quality::FixedState;
 use super::{History, Pick, Placer, PrefixUse};
 use crate::base::model::Role;
 use crate::cores::routing::cost::{Cost, Hits, Lockstep, Quote, Terms, Work};
-use crate::cores::routing::fleet::paths::PathCost;
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 
@@ -128,7 +127,7 @@ impl<'a> Placer<'a> {
             engine.ranks().any(|(id, rank)| rank.state.is_down() || is_wrong((id, rank)))
         };
         let own = match search.purpose {
-            Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill, engine.id),
+            Purpose::Decode { prefill } => self.health.of_pair(self.now, prefill.engine, engine.id),
             Purpose::Aggregated => Problem::PrefillOnly.last_resort_if(!engine.has_role(Role::Decode)),
             Purpose::Prefill => Verdict::Usable,
         };
@@ -265,7 +264,10 @@ impl<'a> Placer<'a> {
         (id, rank): (EndpointId, &Endpoint),
         session: Option<EndpointId>,
     ) -> Quote<'a> {
-        let quote = rank.quote((self.now, self.weights), terms, search.demand, session.is_some_and(|it| it != id));
+        let mut quote = rank.quote((self.now, self.weights), terms, search.demand, session.is_some_and(|it| it != id));
+        if terms.differs_by_rank {
+            quote.path_us += self.rank_path_us(search.purpose, search.demand, !search.excluded.is_tolerant, (id, rank));
+        }
         Quote { is_wrong: self.health.is_wrong_in_service(id, search.purpose), ..quote }
     }
 
@@ -280,10 +282,10 @@ impl<'a> Placer<'a> {
         let work = match search.purpose {
             Purpose::Prefill => Work::Prefill,
             Purpose::Decode { prefill } => {
-                let PathCost { token_us, penalty_us } = self.paths.cost(prefill, engine, !search.excluded.is_tolerant);
-                path_us = penalty_us;
+                let penalty = self.penalty_between(prefill, engine, !search.excluded.is_tolerant);
+                path_us = penalty.fixed_us;
                 let takes_headroom = search.excluded.is_tolerant && self.takes_headroom(prefill, engine);
-                Work::Decode { transfer_us: token_us, takes_headroom }
+                Work::Decode { transfer_us: engine.usual_transfer_us() + penalty.token_us, takes_headroom }
             }
             Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,
             Purpose::Aggregated => Work::Local,
@@ -295,7 +297,8 @@ impl<'a> Placer<'a> {
             responses: 1 + ranks.clone().map(|rank| u64::from(rank.batch_size())).sum::<u64>(),
             queue_us: ranks.map(|rank| rank.queue_us(self.now)).max().unwrap_or(0),
         });
-        Terms { work, doubts, path_us, lockstep: lockstep.unwrap_or_default() }
+        let differs_by_rank = engine.handshake_us > 0 || !self.paths.is_all_clear();
+        Terms { work, doubts, path_us, differs_by_rank, lockstep: lockstep.unwrap_or_default() }
     }
 }
 

@@ -51,6 +51,7 @@ impl Fleet {
         let gray = Vec::from_iter(self.path_findings().iter().map(PathFinding::diagnosis).filter(is_unexplained));
         all.extend(self.failing_pairs(&faulty, &gray));
         all.extend(gray);
+        all.extend(self.paths.starvation(gateway));
         if is_watching {
             all.extend(self.untimed_pairs());
         }

@@ -1,5 +1,7 @@
 //! Which pairs and hosts turn gray, and which do not.
 
+use serde_json::json;
+
 use super::*;
 use crate::base::model::PathState;
 
@@ -168,7 +170,7 @@ fn an_sglang_pair_that_hangs_turns_gray_although_no_test_has_left_its_prompt_cac
     lab.set("p0>d0", HANGS);
     lab.begin_over(("p0", "d0"), Class::FIRST, true);
     lab.run(8_000);
-    assert_eq!(lab.gateway.fleet().paths.gray_pairs().count(), 1);
+    assert!(lab.gateway.fleet().paths.has_gray());
 }
 
 #[test]
@@ -215,32 +217,64 @@ fn a_removed_engine_is_forgotten_and_a_restarted_one_stays_gray() {
     assert_eq!((lab.findings().len(), lab.gateway.fleet().pair_views().len()), (0, 4));
 }
 
-#[test]
-fn gateways_share_a_verdict_and_its_end() {
-    let (mut lab, mut other) = (Lab::warm(by_cost()), Lab::new(Gateway::direct(five_engines())));
-    let mut share = |lab: &Lab| {
-        let update = serde_json::to_value(lab.gateway.fleet().peer_update(&mut None).0).unwrap();
-        other.gateway.send(peer_input(update));
-        other.findings()
-    };
-    lab.break_pairs("p0>", SLOW_MS);
-    assert_eq!(share(&lab), ["KV transfers from p0 are slow"]);
-    lab.set("p0>", USUAL_MS);
-    lab.run(12_000);
-    assert_eq!(share(&lab), [""; 0]);
+/// Gives `other` the samples that follow `cursor`, as they travel between gateways.
+fn share(lab: &Lab, cursor: &mut u64, other: &mut Lab) {
+    let mut update = PeerUpdate::default();
+    lab.gateway.fleet().share_samples(cursor, &mut update);
+    other.gateway.now = lab.gateway.now;
+    other.gateway.send(peer_input(serde_json::to_value(update).unwrap()));
 }
 
 #[test]
-fn the_later_doubt_of_another_gateway_does_not_replace_a_verdict() {
+fn gateways_share_a_fault_and_its_end() {
+    let (mut lab, mut other, mut cursor) = (Lab::warm(by_cost()), Lab::new(Gateway::direct(five_engines())), 0);
+    lab.break_pairs("p0>", SLOW_MS);
+    share(&lab, &mut cursor, &mut other);
+    assert_eq!(other.findings(), ["KV transfers from p0 are slow"]);
+    lab.set("p0>", USUAL_MS);
+    lab.run(12_000);
+    share(&lab, &mut cursor, &mut other);
+    assert_eq!(other.findings(), [""; 0]);
+}
+
+#[test]
+fn a_sample_counts_once_however_often_gateways_reconnect() {
     let (mut lab, mut other) = (Lab::warm(by_cost()), Lab::warm(by_cost()));
     lab.break_pairs("p0>d0", SLOW_MS);
-    other.set("p0>d0", SLOW_MS);
-    other.begin_over(("p0", "d0"), BATCH, true);
-    other.run(400);
-    let mut update = serde_json::to_value(other.gateway.fleet().peer_update(&mut None).0).unwrap();
-    update["pairs"][0]["version"] = (u64::MAX / 2).into();
-    lab.gateway.send(peer_input(update));
-    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+    let samples = |lab: &Lab| lab.gateway.fleet().pair_views()[0].health.sample_count;
+    let expected = samples(&lab);
+    for _ in 0..3 {
+        share(&lab, &mut 0, &mut other);
+        share(&other, &mut 0, &mut lab);
+        assert_eq!([samples(&lab), samples(&other)], [expected; 2]);
+    }
+}
+
+#[test]
+fn a_verdict_of_release_0_6_is_read_whole() {
+    let fault =
+        json!({"symptom": "slow", "ranks": [0, 3], "tokens": 9, "took_ms": 8, "usual_ms": 1, "reference": "past"});
+    let trouble = json!({
+        "fault": fault, "is_gray": true, "strikes": 3, "passes": 0, "test_tokens": 2048, "is_prefill_cleared": true,
+        "is_decode_cleared": false, "since": 0, "failed_at": 0, "strikes_from": 0, "judged_at": 0,
+    });
+    let pairs =
+        json!([{"prefill": ["p0", 1], "decode": ["d0", 2], "version": 7, "trouble": trouble, "is_tested": true}]);
+    let update: PeerUpdate = serde_json::from_value(json!({"pairs": pairs})).unwrap();
+    assert_eq!(serde_json::to_value(update).unwrap()["pairs"], pairs);
+}
+
+#[test]
+fn a_slow_gpu_without_a_prefix_cache_is_no_fault_of_the_network() {
+    let engines =
+        two_pairs().map(|(engine, it)| (engine, EngineStatus { lacks_prefix_cache: true, ..sglang(unlimited(it)) }));
+    let mut lab = Lab::new(Gateway::direct(engines));
+    lab.warm_up();
+    lab.set("p0>", 2_000);
+    for decode in ["d0", "d1"].repeat(10) {
+        lab.transfer_over(("p0", decode));
+        assert_eq!(lab.findings(), [""; 0]);
+    }
 }
 
 #[test]

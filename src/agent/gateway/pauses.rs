@@ -1,0 +1,26 @@
+//! Measures the times in which the gateway itself cannot run, so that the router blames no KV path for them.
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::state::Gateway;
+use crate::cores::routing::Input;
+
+/// The period of the timer. A timer that is late by less than this is within each transfer's limit.
+const PERIOD: Duration = Duration::from_millis(60);
+/// The period while the gateway times no transfers.
+const IDLE_PERIOD: Duration = Duration::from_secs(1);
+
+/// Runs until the gateway is dropped.
+pub(super) async fn measure(gateway: Weak<Gateway>) {
+    while let Some(is_timing) = gateway.upgrade().map(|it| it.cores.router.read(|fleet, _| fleet.paths.is_timing())) {
+        let began = Instant::now();
+        sleep(if is_timing { PERIOD } else { IDLE_PERIOD }).await;
+        let pause = began.elapsed().saturating_sub(PERIOD);
+        if let Some(gateway) = gateway.upgrade().filter(|_| is_timing && pause >= PERIOD) {
+            gateway.cores.router.step(Input::Paused(pause));
+        }
+    }
+}

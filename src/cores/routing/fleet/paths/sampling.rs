@@ -1,0 +1,161 @@
+//! Turns transfers into samples. One that is overdue counts while it is still in flight, and is revised at its end.
+
+use super::baseline::{self, LARGE_TOKENS, LATE_FACTOR, OWN_SAMPLES};
+use super::evidence::State;
+use super::part::Side;
+use super::record::Connection;
+use super::sample::{Late, Symptom};
+use super::shared::{Outcome, Sample};
+use super::transfer::{EngineView, Owner, Reading, Transfer};
+use super::{MAX_PAIRS, RECENT_MS};
+use crate::cores::routing::fleet::Fleet;
+
+impl Fleet {
+    fn report(&mut self, transfer: &Transfer, outcome: Outcome) {
+        self.publish(Sample { transfer: transfer.id, path: transfer.path, began: transfer.since, outcome });
+    }
+
+    pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
+        late.is_confirmed &= !self.paths.is_starved() || late.is_lost();
+        let gist = |it: Late| (it.symptom, it.severity(), it.is_confirmed);
+        match transfer.late.replace(late) {
+            None => self.report(transfer, Outcome::Late(late)),
+            Some(known) if gist(known) != gist(late) => self.report(transfer, Outcome::Revised(late)),
+            Some(_) => {
+                self.paths.evidence.revise(transfer.id, late);
+                self.paths.is_stale = true;
+            }
+        }
+    }
+
+    pub(super) fn withdraw(&mut self, transfer: &mut Transfer) {
+        if transfer.late.take().is_some() {
+            self.report(transfer, Outcome::Withdrawn);
+        }
+    }
+
+    fn report_timely(&mut self, transfer: &mut Transfer) {
+        self.withdraw(transfer);
+        if !std::mem::replace(&mut transfer.is_counted_timely, true) {
+            self.report(transfer, Outcome::Timely { tokens: transfer.new_tokens });
+        }
+        for id in [transfer.prefill, transfer.decode] {
+            if let Some(rank) = self.engines.endpoint_mut(id) {
+                rank.last_timely_transfer = rank.last_timely_transfer.max(transfer.since);
+            }
+        }
+    }
+
+    /// Reports a transfer that the gateway's clock finds late. If the engine times it, only its metrics confirm that.
+    fn report_overdue(&mut self, transfer: &mut Transfer) {
+        let is_fetching =
+            transfer.late.is_some_and(|it| it.is_confirmed) || !self.paths.times_transfers(transfer.decode.engine);
+        self.report_late(transfer, transfer.late_at(self.now, is_fetching));
+    }
+
+    /// Looks at a transfer in flight, which may have become late or later.
+    pub(crate) fn review_transfer(&mut self, owner: Owner) {
+        let is_overdue =
+            |it: &&Transfer| !it.has_failed && (it.late.is_some() || it.is_timed() && self.now >= it.due());
+        let Some(mut transfer) = self.paths.in_flight.get(&owner).filter(is_overdue).cloned() else { return };
+        self.report_overdue(&mut transfer);
+        let gray = self.paths.worst(transfer.path).filter(|it| it.state == State::Gray).map(|it| it.part);
+        let legs = [
+            (Side::Prefill, transfer.prefill, transfer.prefill_choice),
+            (Side::Decode, transfer.decode, transfer.decode_choice),
+        ];
+        for (side, id, choice) in legs {
+            // A rank is not silent while it serves other transfers, or if the fault is known to lie elsewhere.
+            if let Some(rank) = self.engines.endpoint_mut(id)
+                && (rank.last_timely_transfer > transfer.since || gray.is_some_and(|part| part.side() != Some(side)))
+            {
+                rank.silence.excuse(choice);
+            }
+        }
+        self.paths.in_flight.insert(owner, transfer);
+    }
+
+    pub(crate) fn end_transfer(&mut self, owner: Owner, is_complete: bool) {
+        let Some(mut transfer) = self.paths.in_flight.remove(&owner) else { return };
+        let (now, &Transfer { path, decode, new_tokens, .. }) = (self.now, &transfer);
+        (transfer.ended_at, transfer.is_complete) = (Some(now), is_complete);
+        self.paths.update_traffic(path, |it| it.tokens_in_flight = it.tokens_in_flight.saturating_sub(new_tokens));
+        if transfer.has_failed {
+            return;
+        }
+        if is_complete {
+            self.paths.set_connection(path, Connection::Made { used_at: now });
+            self.engines.endpoint_mut(transfer.prefill).into_iter().for_each(|rank| rank.has_sent_kv = true);
+        }
+        let counts_tokens = self.engines.endpoint(decode).is_some_and(|rank| rank.fetches.counts_tokens());
+        if !counts_tokens && !self.paths.counters.contains_key(&decode.engine) {
+            return self.conclude(transfer, EngineView::Untimed);
+        }
+        // Placement cannot wait for the poll, which is needed only to tell a failure from a success.
+        let has_hung = transfer.late.is_some_and(|it| it.symptom == Symptom::Hanging);
+        match transfer.reading(now, EngineView::Untimed) {
+            _ if !is_complete || has_hung => {}
+            Reading::Timely { .. } if !self.paths.has_recent_failures(now, decode.engine) => {
+                self.report_timely(&mut transfer)
+            }
+            Reading::Late(_) => self.report_overdue(&mut transfer),
+            Reading::Timely { .. } | Reading::Excused | Reading::Unknown => {}
+        }
+        let unsettled = self.paths.unsettled.entry(decode.engine).or_default();
+        if unsettled.len() < MAX_PAIRS {
+            unsettled.push(transfer);
+        } else {
+            self.paths.dropped += 1;
+        }
+    }
+
+    /// Takes the last word on a transfer.
+    pub(super) fn conclude(&mut self, mut transfer: Transfer, view: EngineView) {
+        if !transfer.is_complete {
+            return;
+        }
+        let (now, reading) = (self.now, transfer.reading(self.now, view));
+        let mut handshake_ms = 0;
+        if transfer.handshake.is_some() && transfer.is_timed() && !matches!(view, EngineView::NoRead) {
+            handshake_ms = transfer.unexplained_ms(now, view);
+            self.paths.record_handshake(now, &transfer, handshake_ms);
+        }
+        match reading {
+            Reading::Timely { ms } => {
+                self.report_timely(&mut transfer);
+                // The estimate of the engine's work must be a small part of a time.
+                let engine_ms = if transfer.is_timed() { transfer.engine_ms } else { 0 };
+                if handshake_ms + transfer.paused_ms == 0 && !transfer.lacks_prefill() && engine_ms <= ms {
+                    self.add_to_baselines(&transfer, (ms - engine_ms).max(ms / 2));
+                }
+            }
+            Reading::Late(late) => self.report_late(&mut transfer, late),
+            Reading::Excused => self.withdraw(&mut transfer),
+            Reading::Unknown => {}
+        }
+    }
+
+    fn add_to_baselines(&mut self, transfer: &Transfer, ms: u64) {
+        let (now, path, pair) = (self.now, transfer.path, transfer.path.pair());
+        // A slow path's luckiest transfers would raise its limit until all pass.
+        let is_likely_faulty = self.paths.exposures(path).any(|it| it.suspect.probability > 0.5);
+        let Some(record) = self.paths.records.get_mut(&pair).filter(|_| !is_likely_faulty) else { return };
+        // An engine's own times lack its server's, so they serve only where the gateway has none.
+        if transfer.is_timed() {
+            record.timed_at = Some(now);
+        } else if record.timed_at.is_some_and(|at| now.ms_since(at) < RECENT_MS) {
+            return;
+        }
+        let sample = baseline::Sample { pair, size: transfer.moved(), ms };
+        record.samples.add(sample, OWN_SAMPLES);
+        self.paths.models.entry(path.model).or_default().samples.add(sample, 3 * OWN_SAMPLES);
+        if sample.size.tokens >= LARGE_TOKENS
+            && let (Some(own_ms), Some(peers_ms)) = self.usual_times(path, sample.size)
+            && let Some(record) = self.paths.records.get_mut(&pair)
+        {
+            // A smaller difference is noise, which would keep a healthy pair idle.
+            let extra_ms = if own_ms / LATE_FACTOR >= peers_ms { own_ms - peers_ms } else { 0 };
+            record.extra_us = (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(1_000_000);
+        }
+    }
+}
