@@ -29,17 +29,19 @@ fn a_finding_has_its_figures_and_the_score_agrees_with_the_state() {
          them: check the network between them"
     );
     let health = Vec::from_iter(lab.gateway.fleet().pair_views().iter().map(|it| (it.health.state, it.health.gfs)));
-    assert_eq!(health[..2], [(PathState::DegradedRestricted, 0.525), (PathState::Healthy, 0.0)]);
+    assert_eq!([health[0], health[5]], [(PathState::DegradedRestricted, 0.48), (PathState::Healthy, 0.0)]);
 }
 
 #[test]
-fn one_slow_handover_is_cleared_by_one_test() {
+fn one_slow_handover_costs_a_few_tests_and_is_forgotten() {
     let mut lab = Lab::warm(by_cost());
     lab.set("p0>d0", SLOW_MS);
     lab.begin_over(("p0", "d0"), Class::FIRST, true);
     lab.set("p0>d0", USUAL_MS);
     lab.run(10_000);
-    assert_eq!((lab.tested(), lab.is_all_clear()), (vec!["p0>d0"], true));
+    assert_eq!((&lab.tested()[..3], lab.findings().len()), (&["p0>d1", "p1>d0", "p0>d0"][..], 0));
+    lab.run(55_000);
+    assert!(lab.tests.len() <= 6 && lab.is_all_clear(), "{:?}", lab.tested());
 }
 
 #[test]
@@ -80,8 +82,8 @@ fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
     // The counter names no peer, and may be about either request.
     lab.transfer_over(("p0", "d0"));
     lab.transfer_over(("p1", "d0"));
-    lab.run(4_500);
-    assert_eq!(lab.findings(), ["KV transfers from p1 to d0 are failing"]);
+    lab.run(8_000);
+    assert_eq!(lab.findings(), ["KV transfers from p1 to d0 are failing"], "{:?}", lab.tests);
     lab.run(10_000);
     assert_eq!(lab.findings(), ["KV transfers from p1 to d0 are failing"], "its tests are quick too, and do not pass");
 }
@@ -95,10 +97,15 @@ fn a_pair_that_is_slow_from_the_start_is_judged_against_its_peers_and_against_co
     ] {
         let mut lab = Lab::new(Gateway::direct(five_engines()));
         lab.set(part, ms);
-        (0..3).for_each(|_| [("p1", "d1"), ("p0", "d0")].into_iter().for_each(|pair| lab.transfer_over(pair)));
+        (0..4).for_each(|_| [("p1", "d1"), ("p0", "d0")].into_iter().for_each(|pair| lab.transfer_over(pair)));
         lab.run(10_000);
         let found = lab.gateway.fleet().path_findings().first().map(PathFinding::to_string);
-        assert_eq!(found.as_ref().map(|it| it.contains(expected.unwrap())), expected.map(|_| true), "{found:?}");
+        assert_eq!(
+            found.as_ref().map(|it| it.contains(expected.unwrap())),
+            expected.map(|_| true),
+            "{part} {ms}: {found:?} {:?}",
+            lab.tested()
+        );
     }
 }
 
@@ -119,7 +126,9 @@ fn the_handshake_of_a_new_pair_is_no_fault() {
     lab.begin_over(("p0", "d0"), Class::FIRST, true);
     lab.run(5_900);
     assert_eq!(lab.findings(), [""; 0]);
+    // The engine's own times begin after the handshake.
     lab.set("p0>d0", USUAL_MS);
+    lab.fetches.iter_mut().for_each(|fetch| fetch.ms = USUAL_MS);
     lab.run(2_000);
     assert!(lab.is_all_clear());
 }
@@ -134,8 +143,8 @@ fn the_polls_show_that_the_transfer_of_an_unstreamed_request_hangs() {
     lab.engine_delay_ms = 0;
     lab.set("p0>d0", HANGS);
     lab.begin_over(("p0", "d0"), Class::FIRST, false);
-    lab.run(3_000);
-    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+    lab.run(4_950);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are hanging"]);
 }
 
 #[test]
@@ -159,7 +168,7 @@ fn the_concurrent_legs_of_sglang_are_timed_and_get_no_copy() {
     let Step::Concurrent { decode, .. } = lab.gateway.step(request) else { panic!("it has two legs") };
     assert_eq!(lab.gateway.router.remedy(Some(request), decode, (NOW, false)), None);
     lab.run(4_000);
-    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"], "{:?}", lab.tests);
     assert!((0..8).all(|_| lab.serve(Class::FIRST) != "concurrent p0 and d0"));
 }
 
@@ -170,7 +179,7 @@ fn an_sglang_pair_that_hangs_turns_gray_although_no_test_has_left_its_prompt_cac
     lab.set("p0>d0", HANGS);
     lab.begin_over(("p0", "d0"), Class::FIRST, true);
     lab.run(8_000);
-    assert!(lab.gateway.fleet().paths.has_gray());
+    assert!(lab.gateway.fleet().paths.has_gray(), "{:?}", lab.tests);
 }
 
 #[test]

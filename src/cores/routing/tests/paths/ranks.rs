@@ -210,6 +210,7 @@ fn a_slow_link_between_racks_is_one_finding() {
         }
         cluster.run(40, |from, to, _| slow_if(rack(from) != rack(to)));
         assert_eq!(cluster.lab.findings(), [format!("KV transfers {expected} are slow")]);
+        assert_eq!(cluster.run(30, HEALTHY).last().unwrap(), "");
     }
 }
 

@@ -26,17 +26,16 @@ fn a_gray_pair_returns_by_its_tests_and_not_by_time() {
 }
 
 #[test]
-fn a_pair_that_relapses_needs_more_passes() {
+fn a_pair_that_keeps_relapsing_is_treated_as_jittery() {
     let mut lab = Lab::warm(Rules::default());
-    let passes = [(); 3].map(|()| {
-        lab.break_pairs("p0>d0", SLOW_MS);
-        lab.set("p0>d0", USUAL_MS);
-        let before = lab.tests.len();
-        lab.run(20_000);
-        assert!(lab.is_all_clear());
-        lab.tests.len() - before
-    });
-    assert_eq!(passes, [2, 4, 8]);
+    lab.runs_tests = false;
+    let mut gray = Vec::new();
+    for ms in [SLOW_MS, SLOW_MS, SLOW_MS, USUAL_MS, USUAL_MS, USUAL_MS].repeat(6) {
+        lab.set("p0>d0", ms);
+        lab.transfer_over(("p0", "d0"));
+        gray.push(lab.findings().len());
+    }
+    assert_eq!(gray[12..], [1; 24]);
 }
 
 #[test]
@@ -60,7 +59,7 @@ fn a_test_has_a_cap_and_shrinks_while_it_still_shows_the_fault() {
         lab.run(30_000);
     });
     let sizes = Vec::from_iter(lab.tests.iter().map(|(_, tokens)| *tokens));
-    assert_eq!(sizes[..4], [8_192, 4_096, 2_048, 2_048]);
+    assert_eq!(sizes[..4], [8_192, 3_072, 2_048, 2_048]);
 }
 
 #[test]
@@ -78,11 +77,12 @@ fn batch_handovers_judge_and_restore_a_pair_where_tests_cannot_run() {
     let mut lab = Lab::warm(Rules::default());
     lab.runs_tests = false;
     lab.set("p0>d0", SLOW_MS);
-    (0..3).for_each(|_| lab.transfer_over(("p0", "d0")));
+    (0..12).for_each(|_| lab.transfer_over(("p0", "d0")));
     lab.set("p0>d0", USUAL_MS);
     lab.run(600_000);
     assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are slow"]);
-    (0..2).for_each(|_| lab.transfer_over(("p0", "d0")));
+    (0..3).for_each(|_| lab.transfer_over(("p0", "d0")));
+    lab.run(500);
     assert!(lab.is_all_clear());
 }
 
@@ -95,4 +95,24 @@ fn expired_kv_has_the_pairs_tested_whose_last_transfer_did_not_arrive() {
     lab.gateway.change("p0", |status| status.transfer_failures.as_mut().unwrap().expired = 1);
     lab.run(15_000);
     assert_eq!((lab.tested(), lab.is_all_clear()), (vec!["p0>d1"], true));
+}
+
+#[test]
+fn short_prompts_restore_a_pair_if_no_other_evidence_comes() {
+    let mut lab = Lab::warm(Rules::default());
+    lab.break_pairs("p0>d0", SLOW_MS);
+    lab.runs_tests = false;
+    let findings = [5_000, 60_000].map(|ms| {
+        lab.run(ms);
+        for letter in 'a'..='z' {
+            lab.only(("p0", "d0"), |lab| {
+                let (request, _) = lab.gateway.begin_as(&runs(&[(letter, 200)]), BATCH, None);
+                lab.gateway.next(request, prefilled());
+                [Input::FirstByte, Input::End].map(|it| lab.gateway.send(it(request)))
+            });
+        }
+        lab.run(500);
+        lab.findings().len()
+    });
+    assert_eq!(findings, [1, 0]);
 }
