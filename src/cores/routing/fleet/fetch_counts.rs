@@ -25,7 +25,8 @@ impl FetchCounts {
         for ((sum, new), old) in slow_reads.iter_mut().zip(new.slow_reads).zip(old.slow_reads) {
             add(sum, new, old);
         }
-        let mut rest = new.reads.saturating_sub(old.reads);
+        // If only some workers fail, the others' reads are no whole request.
+        let mut rest = if new.failed > old.failed { 0 } else { new.reads.saturating_sub(old.reads) };
         while rest > 0 {
             (self.workers, rest) = (rest, self.workers % rest);
         }
@@ -39,14 +40,14 @@ impl FetchCounts {
         self.totals.is_some_and(|it| it.tokens > 0)
     }
 
-    /// Whether the rank counts its reads, and has none left for a further transfer.
+    /// Whether the rank counts its reads, and has too few left for a further transfer.
     pub(super) fn lacks_read(&self) -> bool {
-        self.counts_reads() && self.unclaimed.reads == 0
+        self.counts_reads() && self.unclaimed.reads < self.workers.max(1)
     }
 
     /// Takes the reads of one transfer, of which the slowest took at least this many milliseconds.
     pub(super) fn claim(&mut self, tokens: u64, slowest_ms: u64) {
-        self.unclaimed.reads = self.unclaimed.reads.saturating_sub(self.workers);
+        self.unclaimed.reads = self.unclaimed.reads.saturating_sub(self.workers.max(1));
         self.unclaimed.tokens = self.unclaimed.tokens.saturating_sub(tokens);
         for (count, ms) in self.unclaimed.slow_reads.iter_mut().zip(Fetches::SLOW_MS) {
             *count = count.saturating_sub(u64::from(ms <= slowest_ms));
@@ -57,7 +58,7 @@ impl FetchCounts {
     pub(super) fn limit_to(&mut self, transfers: u64, tokens: u64) {
         let old = self.unclaimed;
         self.unclaimed = Fetches {
-            reads: old.reads.min(transfers.saturating_mul(self.workers)),
+            reads: old.reads.min(transfers.saturating_mul(self.workers.max(1))),
             slow_reads: old.slow_reads.map(|count| count.min(transfers)),
             tokens: old.tokens.min(tokens),
             failed: 0,

@@ -75,7 +75,11 @@ impl Fleet {
                 status.models.first().map(|it| &it.id) != engine.status.models.first().map(|it| &it.id);
             let is_back = has_recovered && !engine.status.is_late;
             let has_woken = |(old, new): (&Endpoint, &RankStatus)| old.state == State::Asleep && new.state == State::Up;
-            let is_back = is_back || engine.endpoints.iter().zip(&status.ranks).any(has_woken);
+            let has_woken = engine.endpoints.iter().zip(&status.ranks).any(has_woken);
+            if has_woken {
+                self.paths.forget_connections(id);
+            }
+            let is_back = is_back || has_woken;
             if status.state == State::Up && (is_back || is_replaced || has_other_model) {
                 is_renewed = true;
                 engine.up_since = now;

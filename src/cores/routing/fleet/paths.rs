@@ -16,6 +16,7 @@ mod estimate;
 mod evidence;
 mod findings;
 mod handshakes;
+mod late;
 mod part;
 mod pauses;
 mod polls;
@@ -26,7 +27,6 @@ mod report;
 mod sample;
 mod sampling;
 mod schedule;
-mod shared;
 mod sharing;
 mod timing;
 mod transfer;
@@ -53,8 +53,8 @@ pub(crate) use part::{Pair, Part, Path, Side};
 use record::{ModelRecord, Record};
 pub(super) use released::SharedPair;
 pub use report::PairView;
+pub(super) use sample::SharedSample;
 pub use schedule::TransferTest;
-pub(super) use shared::SharedSample;
 pub use timing::TestEvent;
 pub(crate) use transfer::Owner;
 use transfer::Transfer;
@@ -116,7 +116,7 @@ pub(crate) struct Paths {
     /// The transfers that have ended, until a poll of their decode engine has shown what happened there.
     unsettled: BTreeMap<EngineId, Vec<Transfer>>,
     counters: BTreeMap<EngineId, Counters>,
-    exchange: shared::Exchange,
+    exchange: sample::Exchange,
     refreshed_at: Mono,
     /// The recent pauses of the gateway itself in seconds, each faded by its age.
     paused_s: f64,
@@ -188,16 +188,27 @@ impl Paths {
         !self.link_faults.is_empty() || self.evidence.suspects.values().any(|it| it.state == PathCondition::Gray)
     }
 
-    /// Notes that an engine has restarted or woken up. Its ranks connect again, and its gray parts stay so. Its timely
+    /// Whether a gray part has made transfers of this prefill engine late.
+    pub(crate) fn has_gray_from(&self, prefill: EngineId) -> bool {
+        let gray = self.evidence.suspects.values().filter(|it| it.state == PathCondition::Gray);
+        gray.flat_map(|it| &it.paths).any(|path| path.from.engine == prefill)
+    }
+
+    /// A rank that wakes up shakes hands again.
+    pub(super) fn forget_connections(&mut self, id: EngineId) {
+        self.records.iter_mut().filter(|(pair, _)| has(**pair, id)).for_each(|(_, record)| record.connections.clear());
+        self.models.values_mut().for_each(ModelRecord::expect_handshakes);
+    }
+
+    /// Notes that an engine has restarted. Its ranks connect again, and its gray parts stay so. Its timely
     /// pairs lose their past, because the engine's settings may have changed.
     pub(super) fn record_restart(&mut self, id: EngineId) {
         for (_, record) in self.records.iter_mut().filter(|(pair, _)| has(**pair, id)) {
-            record.connections.clear();
             if record.timely_at > record.late_at {
                 record.samples = Samples::default();
             }
         }
-        self.models.values_mut().for_each(ModelRecord::expect_handshakes);
+        self.forget_connections(id);
     }
 
     pub(super) fn forget(&mut self, now: Mono, id: EngineId, engines: &Engines) {

@@ -29,7 +29,7 @@ pub(super) struct Claim {
     fit: f64,
 }
 
-pub(super) struct Verdict {
+pub(super) struct Attribution {
     /// The probability that the part has a fault now.
     pub(super) probability: f64,
     pub(super) claim: Claim,
@@ -38,11 +38,11 @@ pub(super) struct Verdict {
 }
 
 /// The part that explains a transfer, with its estimate.
-type Owner = Option<(Part, Estimate)>;
+type Explanation = Option<(Part, Estimate)>;
 
 impl Candidate {
     /// The claim on the transfers that no other part explains.
-    fn claim(&self, owners: &[Owner]) -> Option<Claim> {
+    fn claim(&self, owners: &[Explanation]) -> Option<Claim> {
         let mut events = self.events.clone();
         events.retain(|(at, _)| owner(owners, *at).is_none_or(|(part, _)| part == self.part));
         let estimate =
@@ -55,7 +55,7 @@ impl Candidate {
 
 impl Claim {
     /// The log odds that the present owners of its transfers would lose with them.
-    fn explained(&self, owners: &[Owner]) -> f64 {
+    fn explained(&self, owners: &[Explanation]) -> f64 {
         let mut losses = BTreeMap::<Part, f64>::new();
         for (at, event) in &self.events {
             if let Some((part, estimate)) = owner(owners, *at) {
@@ -66,7 +66,7 @@ impl Claim {
         losses.values().sum()
     }
 
-    fn grant(&self, part: Part, owners: &mut [Owner]) {
+    fn grant(&self, part: Part, owners: &mut [Explanation]) {
         for (at, _) in &self.events {
             if let Some(owner) = owners.get_mut(*at) {
                 *owner = Some((part, self.estimate));
@@ -80,12 +80,12 @@ impl Claim {
     }
 }
 
-fn owner(owners: &[Owner], at: usize) -> Owner {
+fn owner(owners: &[Explanation], at: usize) -> Explanation {
     *owners.get(at)?
 }
 
-/// The verdict on each candidate. There are `transfers` late transfers in all.
-pub(super) fn apportion(candidates: &[Candidate], transfers: usize) -> Vec<(Part, Verdict)> {
+/// The result for each candidate. There are `transfers` late transfers in all.
+pub(super) fn apportion(candidates: &[Candidate], transfers: usize) -> Vec<(Part, Attribution)> {
     let mut owners = vec![None; transfers];
     let whole = Vec::from_iter(candidates.iter().filter_map(|it| Some((it, it.claim(&owners)?))));
     let mut queue: BinaryHeap<_> = (0..).zip(&whole).filter_map(|(at, (_, it))| Some((it.priority()?, at))).collect();
@@ -106,13 +106,13 @@ pub(super) fn apportion(candidates: &[Candidate], transfers: usize) -> Vec<(Part
     }
     let judge = |(candidate, claim): (&Candidate, Claim)| {
         let probability = claim.estimate.probability(claim.explained(&owners));
-        let verdict = match candidate.claim(&owners) {
+        let attribution = match candidate.claim(&owners) {
             Some(own) if own.fit > 0.0 || own.estimate.probability(0.0) >= probability => {
-                Verdict { probability: own.estimate.probability(0.0), claim: own, is_runner_up: false }
+                Attribution { probability: own.estimate.probability(0.0), claim: own, is_runner_up: false }
             }
-            Some(_) | None => Verdict { probability, claim, is_runner_up: true },
+            Some(_) | None => Attribution { probability, claim, is_runner_up: true },
         };
-        (candidate.part, verdict)
+        (candidate.part, attribution)
     };
     whole.into_iter().map(judge).collect()
 }

@@ -74,6 +74,10 @@ impl Budget {
         }
     }
 
+    pub(super) fn refund_test(&mut self, tokens: u64) {
+        self.fault_debt = (self.fault_debt - tokens as f64).max(0.0);
+    }
+
     pub(super) fn allows_stall(&self) -> bool {
         self.stall_debt_s < STALL_BURST_S
     }

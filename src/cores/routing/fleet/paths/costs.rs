@@ -16,7 +16,7 @@ const MIN_TRANSFER_US: u64 = 4;
 const CLASS_WEIGHT: f64 = 3.0;
 /// A suspect whose last transfer was late may have a steady fault, and is treated so for this long.
 const ACUTE_FOR: Duration = Duration::from_secs(10);
-/// The cost of a transfer between two suspects, which cannot tell them apart, in microseconds.
+/// The cost of repeating a late transfer between two suspects, which cannot tell them apart, in microseconds.
 const AMBIGUITY_US: u64 = DOUBT_US / 10;
 /// A fault of the fabric has spared no pair if this many transfers in a row were late.
 const LATE_EVERYWHERE: u32 = 12;
@@ -60,7 +60,12 @@ pub(super) struct Exposure<'a> {
 impl Paths {
     fn exposure(&self, part: Part) -> Option<Exposure<'_>> {
         let suspect = self.evidence.suspects.get(&part)?;
-        let weight = if suspect.state == State::Gray { 1.0 } else { suspect.probability };
+        let weight = match suspect.state {
+            State::Gray => 1.0,
+            // The evidence lags behind a fault that has just begun.
+            _ if self.is_acute(suspect) => (2.0 * suspect.probability).min(1.0),
+            _ => suspect.probability,
+        };
         Some(Exposure { part, suspect, state: suspect.state, weight })
     }
 
@@ -103,7 +108,7 @@ impl Paths {
     /// Whether the path's transfers hang or fail.
     pub(crate) fn is_failing(&self, path: Path) -> bool {
         self.exposures(path)
-            .any(|it| it.suspect.example.is_lost() && (it.state == State::Gray || it.suspect.paths.contains(&path)))
+            .any(|it| it.suspect.example.is_lost() && (it.state == State::Gray || it.suspect.was_late_on(path)))
     }
 
     pub(super) fn is_acute(&self, suspect: &Suspect) -> bool {
@@ -155,7 +160,7 @@ impl Paths {
 
     /// The penalty and the state of a path, as an example of all that its prefill engine has. A fault of the fabric
     /// that spares some pairs probably spares one of those, so it does not count.
-    pub(crate) fn outlook(&self, path: Path, is_strict: bool) -> (Penalty, State) {
+    pub(crate) fn assess_as_example(&self, path: Path, is_strict: bool) -> (Penalty, State) {
         self.assess(path, is_strict, self.is_late_everywhere(path.model))
     }
 
@@ -178,7 +183,7 @@ impl Paths {
         if state == State::Suspect
             && [Side::Prefill, Side::Decode]
                 .into_iter()
-                .all(|side| self.exposures(path).any(|it| it.part.side() == Some(side)))
+                .all(|side| self.exposures(path).any(|it| it.part.side() == Some(side) && it.suspect.was_late_on(path)))
         {
             fixed_us += AMBIGUITY_US;
         }

@@ -1,7 +1,7 @@
 //! Keeps the recent late transfers, and derives the state of each part from them.
 //!
 //! ```text
-//!          a fault has a probability of 5 %            its odds are 1,000 to 1, and engines confirm it
+//!          a fault has a probability of 5 %            its odds reach 1,000 to 1 or more, and engines confirm it
 //! CLEAR ─────────────────────────────────▶ SUSPECT ───────────────────────────────────────────────▶ GRAY
 //!   ▲ ◀── below 5 %, or none late for 60 s ───┘                                                       │
 //!   └──────────────────────── timely transfers bring the probability below 5 % ───────────────────────┘
@@ -19,10 +19,10 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::baseline::TEST_TOKENS;
-use super::blame::{self, Candidate, Verdict};
+use super::blame::{self, Attribution, Candidate};
 use super::estimate::Event;
+use super::late::{Harm, Late, Severity, Symptom};
 use super::part::{Part, Path};
-use super::sample::{Harm, Late, Severity, Symptom};
 use crate::base::core::Mono;
 
 const SUSPECT_PROBABILITY: f64 = 0.05;
@@ -105,6 +105,10 @@ pub(super) struct Suspect {
 }
 
 impl Suspect {
+    pub(super) fn was_late_on(&self, path: Path) -> bool {
+        self.paths.contains(&path)
+    }
+
     /// Whether most of its transfers were late, up to the last late one.
     pub(super) fn is_steady(&self) -> bool {
         3 * self.paths.len() as u64 >= 2 * self.harm.transfers.saturating_sub(self.timely_since)
@@ -146,7 +150,9 @@ impl Evidence {
         for part in parts {
             if let Some(tally) = self.tallies.get_mut(&part) {
                 let is_large = tokens >= tally.revealing_tokens.min(TEST_TOKENS.1) * 3 / 4;
-                tally.timely += u64::from(is_large && began >= tally.last_late);
+                // If no large transfer comes for long, small ones are all the evidence that there is.
+                let counts_from = if is_large { tally.last_late } else { tally.last_late.plus(SUSPECT_FOR) };
+                tally.timely += u64::from(began >= counts_from);
             }
         }
     }
@@ -216,20 +222,22 @@ impl Evidence {
     /// Judges all parts again.
     pub(super) fn update(&mut self, now: Mono) {
         self.entries.retain(|it| matches!(it.cause, Cause::Fault(_)) || now.since(it.seen_at()) < MEMORY);
-        let verdicts = blame::apportion(&self.candidates(), self.entries.len());
+        let attributions = blame::apportion(&self.candidates(), self.entries.len());
         for entry in self.entries.iter_mut().filter(|it| matches!(it.cause, Cause::Fault(_))) {
             entry.cause = Cause::Unknown;
         }
         let (mut suspects, mut obsolete) = (BTreeMap::new(), BTreeSet::new());
-        for (part, verdict) in verdicts {
-            let suspect = self.suspect(now, part, &verdict);
-            let ruling = match suspect.as_ref().map(|it| it.state) {
+        for (part, attribution) in attributions {
+            let suspect = self.suspect(now, part, &attribution);
+            let outcome = match suspect.as_ref().map(|it| it.state) {
                 Some(State::Gray) => Some((Cause::Fault(part), MAX_OF_PART)),
-                None if self.state(part) == State::Gray && !verdict.is_runner_up => Some((Cause::Repaired(part), 2)),
+                None if self.state(part) == State::Gray && !attribution.is_runner_up => {
+                    Some((Cause::Repaired(part), 2))
+                }
                 Some(_) | None => None,
             };
-            if let Some((cause, kept)) = ruling {
-                let newest_first = verdict.claim.events.iter().rev().map(|(at, _)| *at);
+            if let Some((cause, kept)) = outcome {
+                let newest_first = attribution.claim.events.iter().rev().map(|(at, _)| *at);
                 obsolete.extend(newest_first.clone().skip(kept));
                 for at in newest_first {
                     self.entries.get_mut(at).into_iter().for_each(|entry| entry.cause = cause);
@@ -288,15 +296,15 @@ impl Evidence {
             };
             let is_repaired = matches!(entry.cause, Cause::Repaired(_));
             for (part, &timely) in entry.path.parts().zip(&entry.timely) {
-                let (events, is_open) = of_parts.entry(part).or_default();
+                let (events, is_unresolved) = of_parts.entry(part).or_default();
                 if !is_repaired || entry.cause == Cause::Repaired(part) {
                     events.push((at, Event { timely, chance }));
-                    *is_open = !is_repaired;
+                    *is_unresolved = !is_repaired;
                 }
             }
         }
         self.tallies.retain(|part, _| of_parts.contains_key(part));
-        let open = of_parts.into_iter().filter(|(_, (_, is_open))| *is_open);
+        let open = of_parts.into_iter().filter(|(_, (_, is_unresolved))| *is_unresolved);
         let candidate = |(part, (events, _))| {
             let (timely, is_gray) = (self.tallies.get(&part)?.timely, self.state(part) == State::Gray);
             Some(Candidate { part, events, timely, noise: (slight + clear + extreme) / 2.0, is_gray })
@@ -304,9 +312,14 @@ impl Evidence {
         open.filter_map(candidate).collect()
     }
 
-    fn suspect(&self, now: Mono, part: Part, verdict: &Verdict) -> Option<Suspect> {
-        let Verdict { probability, ref claim, is_runner_up } = *verdict;
-        if probability < SUSPECT_PROBABILITY {
+    fn suspect(&self, now: Mono, part: Part, attribution: &Attribution) -> Option<Suspect> {
+        let Attribution { probability, ref claim, is_runner_up } = *attribution;
+        let timely = self.tallies.get(&part)?.timely;
+        let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
+        let timely_since = timely_after(claim.events.last()?);
+        // Tests of its two ends say nothing about a pair, so it gets one of its own on less evidence.
+        let is_untested_pair = matches!(part, Part::Pair(_)) && timely_since == 0 && !is_runner_up;
+        if probability < SUSPECT_PROBABILITY / if is_untested_pair { 4.0 } else { 1.0 } {
             return None;
         }
         let entries = Vec::from_iter(claim.events.iter().filter_map(|(at, _)| self.entries.get(*at)));
@@ -319,8 +332,6 @@ impl Evidence {
             _ if now.since(late_at) < SUSPECT_FOR => State::Suspect,
             _ => return None,
         };
-        let timely = self.tallies.get(&part)?.timely;
-        let timely_after = |(_, event): &(usize, Event)| timely - event.timely;
         let late = entries.iter().map(|it| &it.late);
         let mut sizes = Vec::from_iter(late.clone().map(Late::revealing_tokens));
         let first = entries.first()?.began;
@@ -330,7 +341,7 @@ impl Evidence {
             harm: Harm::of(late.clone(), timely_after(claim.events.first()?)),
             since: self.suspects.get(&part).filter(|it| it.state == State::Gray).map_or(first, |it| it.since),
             late_at,
-            timely_since: timely_after(claim.events.last()?),
+            timely_since,
             paths: entries.iter().map(|it| it.path).collect(),
             example: *late.max_by_key(|it| (it.is_confirmed, it.symptom != Symptom::Overdue))?,
             revealing_tokens: *sizes.select_nth_unstable((entries.len() - 1) / 2).1,

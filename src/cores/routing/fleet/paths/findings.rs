@@ -5,8 +5,8 @@ use std::fmt;
 use super::Paths;
 use super::baseline::Reference;
 use super::evidence::{State, Suspect};
+use super::late::{Late, Symptom};
 use super::part::{End, Part, Path, Side, pairs_from};
-use super::sample::{Late, Symptom};
 use crate::base::model::NodeName;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::{Diagnosis, Topic};
@@ -55,6 +55,7 @@ impl fmt::Display for Late {
         let (tokens, took_ms, usual_ms) = (self.tokens, self.took.as_millis(), self.usual.as_millis());
         match self.symptom {
             Symptom::Failed => return write!(f, "the decode engine failed to fetch {tokens} tokens"),
+            Symptom::PossiblyFailed => return write!(f, "a fetch of {tokens} tokens may have failed"),
             Symptom::Slow => write!(f, "{tokens} tokens took {took_ms} ms")?,
             Symptom::Overdue | Symptom::Hanging => write!(f, "{tokens} tokens took over {took_ms} ms")?,
         }
@@ -74,7 +75,7 @@ impl fmt::Display for Suspect {
         }
         write!(f, "one in {:.0} ", (1.0 / self.harm.late_share).max(2.0))?;
         match self.example.symptom {
-            Symptom::Failed => f.write_str("fails")?,
+            Symptom::Failed | Symptom::PossiblyFailed => f.write_str("fails")?,
             Symptom::Hanging => f.write_str("hangs")?,
             Symptom::Slow | Symptom::Overdue => write!(f, "stalls for about {:.1} s", self.harm.delay.as_secs_f64())?,
         }
@@ -180,7 +181,7 @@ impl Fleet {
             Symptom::Slow | Symptom::Overdue if suspect.is_steady() || part.is_fabric() => "slow",
             Symptom::Slow | Symptom::Overdue => "stalling",
             Symptom::Hanging => "hanging",
-            Symptom::Failed => "failing",
+            Symptom::Failed | Symptom::PossiblyFailed => "failing",
         };
         let name = |end: Option<End>| Some(self.engines.by_id(end?.engine)?.contact.name.clone());
         Some(PathFinding {

@@ -8,6 +8,7 @@ use super::record::{Connection, ModelRecord};
 use super::transfer::{Handshake, Transfer};
 use super::{MAX_BESIDE, MAX_PAIRS, Paths};
 use crate::base::core::Mono;
+use crate::cores::routing::fleet::{EndpointId, Fleet};
 
 /// The longest time of one handshake, in milliseconds. llm-d puts NIXL's at about half of this.
 const MAX_HANDSHAKE_MS: u64 = 10_000;
@@ -56,7 +57,7 @@ impl Paths {
         }
     }
 
-    pub(super) fn set_connection(&mut self, path: Path, connection: Connection) {
+    fn set_connection(&mut self, path: Path, connection: Connection) {
         let Some(record) = self.records.get_mut(&path.pair()) else { return };
         record.connections.insert((path.from.rank, path.to.rank), connection);
         if record.connections.len() > MAX_PAIRS {
@@ -69,6 +70,12 @@ impl Paths {
     pub(super) fn begin_handshake(&mut self, now: Mono, path: Path) -> Option<Handshake> {
         let until = match self.connection(now, path) {
             Some(Connection::Pending { until }) if until > now => Some(until),
+            // If an engine picks the rank, any transfer may be the first of two ranks.
+            Some(Connection::Made { .. }) if path.from.rank.and(path.to.rank).is_none() => {
+                let each_ms = self.models.get(&path.model)?.allowed_handshake_ms();
+                return Some(Handshake { count: 1, each_ms, until: now.plus_ms(MAX_HANDSHAKE_MS) })
+                    .filter(|_| self.times_transfers(path.to.engine));
+            }
             Some(_) => return None,
             None => None,
         };
@@ -92,5 +99,15 @@ impl Paths {
         let each_ms = model.allowed_handshake_ms();
         let others = self.in_flight.values_mut().take(MAX_BESIDE).filter(|it| it.path.model == transfer.path.model);
         others.filter_map(|it| it.handshake.as_mut()).for_each(|it| it.each_ms = each_ms);
+    }
+}
+
+impl Fleet {
+    pub(super) fn mark_connected(&mut self, path: Path) {
+        self.paths.set_connection(path, Connection::Made { used_at: self.now });
+        let sender = path.from.rank.map(|rank| EndpointId { engine: path.from.engine, rank });
+        if let Some(rank) = sender.and_then(|id| self.engines.endpoint_mut(id)) {
+            rank.has_sent_kv = true;
+        }
     }
 }

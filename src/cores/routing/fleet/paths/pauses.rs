@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::Paths;
-use super::shared::{Outcome, Sample};
+use super::late::Symptom;
+use super::sample::{Outcome, Sample};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::{Diagnosis, Topic};
@@ -48,7 +49,9 @@ impl Fleet {
         let began = Mono(now.0 - pause_ms * 1_000_000);
         // The work that has piled up may take as long again.
         let explained = paths.evidence.late_after(began).filter(|(id, _, late)| {
-            id.gateway == self.checks.ticket && late.took.saturating_sub(late.limit) / 2 <= pause
+            id.gateway == self.checks.ticket
+                && late.symptom != Symptom::Failed
+                && late.took.saturating_sub(late.limit) / 2 <= pause
         });
         let explained = Vec::from_iter(explained.map(|(id, path, _)| (id, path)));
         for transfer in paths.in_flight.values_mut().chain(paths.unsettled.values_mut().flatten()) {

@@ -6,15 +6,17 @@
 
 use super::baseline::{HANGS_AFTER_MS, Size};
 use super::evidence::{MEMORY, State};
-use super::sample::{Late, Symptom};
+use super::late::{Late, Symptom};
 use super::transfer::{EngineView, Signal, Transfer};
 use super::{Counters, Paths};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{EndpointId, EngineId, Fleet};
 use crate::engines::Fetches;
 
-/// A poll usually shows what has happened the first of these milliseconds before it, and certainly the second.
-const POLL_LAG_MS: (u64, u64) = (150, 750);
+/// A poll usually shows what happened this many milliseconds before it.
+const POLL_LAG_MS: u64 = 150;
+/// A read that a poll does not show after this many milliseconds is missing.
+const MAX_POLL_LAG_MS: u64 = 750;
 
 impl Paths {
     pub(super) fn times_transfers(&self, engine: EngineId) -> bool {
@@ -103,7 +105,7 @@ impl Fleet {
                     || unexplained > 0 && is_likeliest
                     || transfer.response_ms.is_some_and(|ms| polled_at >= transfer.due().plus_ms(ms));
             }
-            // An engine may not say why its requests wait. A test is sent only if there is room for it.
+            // An engine may not say why its requests wait. A test is sent only if there is capacity for it.
             let is_fetching = are_all_fetching && (tells_fetching || transfer.is_test());
             if is_overdue && is_fetching {
                 let late = transfer.late_at(self.now, true);
@@ -119,7 +121,7 @@ impl Fleet {
             let is_unseen =
                 unexplained == 0 && of_peers == 0 && polled_at >= transfer.due().plus_ms(transfer.limit_ms());
             let has_arrived =
-                is_unstreamed && (fetching == 0 && age_ms >= transfer.expected_ms() + POLL_LAG_MS.0 || is_unseen);
+                is_unstreamed && (fetching == 0 && age_ms >= transfer.expected_ms() + POLL_LAG_MS || is_unseen);
             self.paths.in_flight.insert(owner, transfer);
             if has_arrived {
                 self.end_transfer(owner, true);
@@ -138,11 +140,13 @@ impl Fleet {
         let may_have_failed = |it: &&Transfer| {
             let Some(rank) = self.engines.endpoint(it.decode).filter(|_| it.decode.engine == id) else { return false };
             // A failed notification counts as a failed transfer too. The count of reads shows whether one is missing.
-            let is_left_to_count =
-                rank.fetches.counts_reads() && it.late.is_none() && it.is_complete == it.ended_at.is_some();
+            let is_decided_by_reads = self.other_gateways.is_empty()
+                && rank.fetches.counts_reads()
+                && it.late.is_none()
+                && it.is_complete == it.ended_at.is_some();
             !it.has_failed
                 && (it.path.to.rank.is_none()
-                    || !is_left_to_count && (!is_rank_known || rank.fetches.unclaimed.failed > 0))
+                    || !is_decided_by_reads && (!is_rank_known || rank.fetches.unclaimed.failed > 0))
         };
         let all = self.paths.in_flight.values().chain(self.paths.unsettled.get(&id).into_iter().flatten());
         let mut candidates = Vec::from_iter(all.filter(may_have_failed).cloned());
@@ -170,7 +174,7 @@ impl Fleet {
     fn report_failure(&mut self, transfer: &mut Transfer, is_certain: bool) {
         // A KV cache may expire while its leg waits in a full engine, which is no fault of the path.
         let is_confirmed = is_certain && transfer.signal != Signal::EngineTimes;
-        let symptom = if is_confirmed { Symptom::Failed } else { Symptom::Overdue };
+        let symptom = if is_confirmed { Symptom::Failed } else { Symptom::PossiblyFailed };
         let late = transfer.late_at(self.now, true);
         self.report_late(transfer, Late { symptom, is_confirmed, took: late.took.max(late.limit), ..late });
         // Its time will include computing the prompt, so it is judged no further.
@@ -186,7 +190,9 @@ impl Fleet {
     fn settle(&mut self, id: EndpointId, polled_at: Mono, pending: &mut Vec<Transfer>) {
         let Some(rank) = self.engines.endpoint(id) else { return };
         let (mut counts, times) = (rank.fetches, rank.load.fetch_ms);
-        let lag_ms = if counts.lacks_read() { POLL_LAG_MS.1 } else { POLL_LAG_MS.0 };
+        let lacks_all_reads =
+            counts.lacks_read() || times.is_none() && self.paths.has_recent_failures(self.now, id.engine);
+        let lag_ms = if lacks_all_reads && counts.unclaimed.failed == 0 { MAX_POLL_LAG_MS } else { POLL_LAG_MS };
         let is_included =
             |it: &mut Transfer| it.decode == id && it.ended_at.is_some_and(|at| at.plus_ms(lag_ms) <= polled_at);
         let mut included = Vec::from_iter(pending.extract_if(.., is_included).filter(|it| it.is_complete));
@@ -197,13 +203,15 @@ impl Fleet {
         let (mut ages_ms, sizes): (Vec<u64>, Vec<u64>) =
             others.map(|it| (it.elapsed_ms(polled_at), it.size.tokens)).unzip();
         ages_ms.extend(included.iter().map(|it| it.elapsed_ms(polled_at)));
-        // A request waits for its slowest worker. So all were this slow if there is a slow read for each that may be.
+        // A request waits for its slowest worker. The legs that took this long all count as slow if each has a slow read.
+        for (ms, reads) in Fetches::SLOW_MS.into_iter().zip(&mut counts.unclaimed.slow_reads) {
+            *reads = if times.is_some_and(|(_, most)| most > ms as f64) { *reads } else { 0 };
+        }
         let is_common =
             |(ms, reads): &(u64, u64)| *reads >= ages_ms.iter().filter(|age_ms| *age_ms > ms).count().max(1) as u64;
         let slow_ms =
             Fetches::SLOW_MS.into_iter().zip(counts.unclaimed.slow_reads).rfind(is_common).map_or(0, |(ms, _)| ms);
         let (moved, claimed) = (counts.unclaimed.tokens, included.iter().map(|it| it.new_tokens).sum::<u64>());
-        let is_unambiguous = counts.lacks_read();
         // If reads are missing, they are probably those of the suspects.
         included.sort_by_key(|it| self.paths.penalty(it.path, true).total_us(it.size.tokens));
         for mut transfer in included {
@@ -214,8 +222,8 @@ impl Fleet {
                 self.engines.by_id(id.engine).and_then(|it| it.status.load.fetch_ms)
             };
             let slow_ms = if is_rank_known && transfer.elapsed_ms(polled_at) > slow_ms { slow_ms } else { 0 };
-            let is_missing =
-                is_rank_known && counts.lacks_read() && self.paths.has_recent_failures(self.now, id.engine);
+            let lacks_read = counts.lacks_read() || times.is_none() && self.paths.times_transfers(id.engine);
+            let is_missing = is_rank_known && lacks_read && self.paths.has_recent_failures(self.now, id.engine);
             let view = match times {
                 _ if !self.paths.times_transfers(id.engine) => EngineView::Untimed,
                 Some((least, most)) if !is_missing => {
@@ -228,7 +236,7 @@ impl Fleet {
             let failed_at = self.paths.counters.get(&id.engine).and_then(|it| it.failed_at);
             if is_missing && counts.unclaimed.declined == 0 && (transfer.is_test() || failed_at >= Some(transfer.since))
             {
-                let is_certain = is_unambiguous || self.paths.is_late(transfer.path);
+                let is_certain = lacks_all_reads || self.paths.is_late(transfer.path);
                 self.report_failure(&mut transfer, is_certain);
                 continue;
             }

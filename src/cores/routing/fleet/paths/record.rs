@@ -40,7 +40,7 @@ pub(super) struct Record {
     pub(super) used_at: Mono,
     pub(super) timely_at: Option<Mono>,
     pub(super) late_at: Option<Mono>,
-    /// No test begins before this time.
+    /// The start of its latest test. After an error it is set ahead, which delays the next one.
     pub(super) tested_at: Option<Mono>,
 }
 
@@ -62,9 +62,11 @@ pub(super) struct ModelRecord {
     /// The latest timely transfers of all pairs.
     pub(super) samples: Samples,
     pub(super) budget: Budget,
-    /// The start of the latest timely transfer, and the late transfers since then.
-    pub(super) timely_at: Mono,
+    /// The late transfers since the last timely one, and the start of the first of them.
     pub(super) late_in_a_row: u32,
+    pub(super) late_since: Mono,
+    /// The last test has ended with an error.
+    pub(super) is_test_refused: bool,
     /// The times of the latest handshakes in milliseconds, and the end of the last.
     pub(super) handshakes_ms: VecDeque<u64>,
     pub(super) handshake_at: Mono,

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::baseline::Reference;
-use super::sample::Symptom;
+use super::late::Symptom;
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
 

@@ -1,11 +1,11 @@
 //! Turns transfers into samples. One that is overdue counts while it is still in flight, and is revised at its end.
 
 use super::baseline::{self, LARGE_TOKENS, LATE_FACTOR, OWN_SAMPLES};
+use super::costs::Exposure;
 use super::evidence::State;
+use super::late::{Late, Symptom};
 use super::part::Side;
-use super::record::Connection;
-use super::sample::{Late, Symptom};
-use super::shared::{Outcome, Sample};
+use super::sample::{Outcome, Sample};
 use super::transfer::{EngineView, Owner, Reading, Transfer};
 use super::{MAX_PAIRS, RECENT_MS};
 use crate::cores::routing::fleet::Fleet;
@@ -17,10 +17,10 @@ impl Fleet {
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
         late.is_confirmed &= !self.paths.is_starved() || late.is_lost();
-        let gist = |it: Late| (it.symptom, it.severity(), it.is_confirmed);
+        let kind = |it: Late| (it.symptom, it.severity(), it.is_confirmed);
         match transfer.late.replace(late) {
             None => self.report(transfer, Outcome::Late(late)),
-            Some(known) if gist(known) != gist(late) => self.report(transfer, Outcome::Revised(late)),
+            Some(known) if kind(known) != kind(late) => self.report(transfer, Outcome::Revised(late)),
             Some(_) => {
                 self.paths.evidence.revise(transfer.id, late);
                 self.paths.is_stale = true;
@@ -37,6 +37,11 @@ impl Fleet {
     fn report_timely(&mut self, transfer: &mut Transfer) {
         self.withdraw(transfer);
         if !std::mem::replace(&mut transfer.is_counted_timely, true) {
+            // The few tests that end a steady fault are free, or many gray pairs would return one by one.
+            let is_ending = |it: Exposure<'_>| it.state == State::Gray && it.suspect.is_steady();
+            if transfer.is_test() && self.paths.exposures(transfer.path).any(is_ending) {
+                self.paths.budget_mut(transfer.path.model).refund_test(transfer.size.tokens);
+            }
             self.report(transfer, Outcome::Timely { tokens: transfer.new_tokens });
         }
         for id in [transfer.prefill, transfer.decode] {
@@ -84,20 +89,25 @@ impl Fleet {
             return;
         }
         if is_complete {
-            self.paths.set_connection(path, Connection::Made { used_at: now });
-            self.engines.endpoint_mut(transfer.prefill).into_iter().for_each(|rank| rank.has_sent_kv = true);
+            self.mark_connected(path);
+        } else if transfer.handshake.is_some() && now < transfer.since.plus_ms(transfer.limit_ms()) {
+            // The leg may have been refused before any handshake.
+            self.paths
+                .records
+                .entry(path.pair())
+                .and_modify(|it| _ = it.connections.remove(&(path.from.rank, path.to.rank)));
         }
         let counts_tokens = self.engines.endpoint(decode).is_some_and(|rank| rank.fetches.counts_tokens());
         if !counts_tokens && !self.paths.counters.contains_key(&decode.engine) {
             return self.conclude(transfer, EngineView::Untimed);
         }
-        // Placement cannot wait for the poll, which is needed only to tell a failure from a success.
+        // Placement does not wait for the poll, unless a failure or a cached prompt could clear a gray part.
+        let needs_poll = self.paths.has_recent_failures(now, decode.engine)
+            || counts_tokens && !transfer.is_test() && self.paths.state(path) == State::Gray;
         let has_hung = transfer.late.is_some_and(|it| it.symptom == Symptom::Hanging);
         match transfer.reading(now, EngineView::Untimed) {
             _ if !is_complete || has_hung => {}
-            Reading::Timely { .. } if !self.paths.has_recent_failures(now, decode.engine) => {
-                self.report_timely(&mut transfer)
-            }
+            Reading::Timely { .. } if !needs_poll => self.report_timely(&mut transfer),
             Reading::Late(_) => self.report_overdue(&mut transfer),
             Reading::Timely { .. } | Reading::Excused | Reading::Unknown => {}
         }
@@ -109,7 +119,7 @@ impl Fleet {
         }
     }
 
-    /// Takes the last word on a transfer.
+    /// Judges a transfer for the last time.
     pub(super) fn conclude(&mut self, mut transfer: Transfer, view: EngineView) {
         if !transfer.is_complete {
             return;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::baseline::{HANGS_AFTER_MS, TEST_TOKENS};
+use super::baseline::{HANGS_AFTER_MS, LARGE_TOKENS, TEST_TOKENS};
 use super::budget::{FULL_PREFILL_WEIGHT, TestReason};
 use super::evidence::{State, Suspect};
 use super::part::{End, Pair, Part, Path, Side, pairs_from};
@@ -21,7 +21,8 @@ use crate::cores::routing::{Demand, Route, Subject};
 const UNSURE_INTERVAL: Duration = Duration::from_millis(500);
 const GRAY_INTERVAL: Duration = Duration::from_secs(2);
 /// Without tests, a gray part is tried by tolerant and by strict requests this long after its last transfer.
-const TRIAL_AFTER: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(30));
+const TOLERANT_TRIAL_AFTER: Duration = Duration::from_secs(10);
+const STRICT_TRIAL_AFTER: Duration = Duration::from_secs(30);
 /// The limit on a gateway's tests in flight, and on the parts that are considered for one at a time.
 const MAX_TESTS: usize = 32;
 /// A test leaves this many tokens of the context to special tokens and to its output.
@@ -66,7 +67,8 @@ impl Engine {
 
 impl Suspect {
     fn test_tokens(&self) -> u64 {
-        (self.revealing_tokens.min(TEST_TOKENS.1) * 3 / 2).clamp(TEST_TOKENS.0, TEST_TOKENS.1)
+        (self.revealing_tokens.min(TEST_TOKENS.1) * 3 / 2 / LARGE_TOKENS * LARGE_TOKENS)
+            .clamp(TEST_TOKENS.0, TEST_TOKENS.1)
     }
 
     /// The budget and the interval of its tests.
@@ -76,7 +78,9 @@ impl Suspect {
             State::Gray if !self.is_steady() => (TestReason::Routine, UNSURE_INTERVAL),
             State::Gray if is_last_late => (TestReason::Routine, GRAY_INTERVAL),
             State::Gray => (TestReason::Fault, UNSURE_INTERVAL),
-            _ if is_last_late && self.probability > 0.9 => (TestReason::Fault, UNSURE_INTERVAL),
+            _ if is_last_late && (self.probability > 0.9 || self.paths.len() > 2 && self.is_steady()) => {
+                (TestReason::Fault, UNSURE_INTERVAL)
+            }
             _ if is_last_late => (TestReason::Doubt, UNSURE_INTERVAL),
             _ if self.probability > 0.99 => (TestReason::Routine, UNSURE_INTERVAL),
             _ => (TestReason::Doubt, GRAY_INTERVAL),
@@ -88,7 +92,7 @@ impl Fleet {
     /// The tests to begin now, besides those that are `running`. Report each by [`TestEvent`](super::TestEvent)s.
     #[must_use]
     pub fn due_tests(&self, now: Mono, running: &[Subject]) -> Vec<TransferTest> {
-        if self.paths.are_tests_off || !self.paths.is_timing() || self.paths.is_starved() {
+        if self.paths.are_tests_off || !self.paths.is_timing() {
             return Vec::new();
         }
         let mut busy = self.busy_paths(now, running);
@@ -141,7 +145,7 @@ impl Fleet {
 
     /// Whether the switch and the guard against crashes allow a test beside this many others.
     pub(super) fn may_test(&self, engine: &Engine, running: usize) -> bool {
-        !self.paths.are_tests_off && self.checker().may_test(engine, running)
+        !self.paths.are_tests_off && !self.paths.is_starved() && self.checker().may_test(engine, running)
     }
 
     fn is_serving(&self, now: Mono, model: u64) -> bool {
@@ -164,16 +168,16 @@ impl Fleet {
             let Some(traffic) = self.paths.traffic.get(part) else { continue };
             // Each timely transfer makes a repair likelier, and so brings the next trial closer.
             let timely = u32::try_from(suspect.timely_since).unwrap_or(u32::MAX);
-            let haste = timely.saturating_mul(if suspect.is_steady() { 30 } else { 1 }).saturating_add(1);
-            let quiet = now.since(traffic.used_at).saturating_mul(haste);
+            let speedup = timely.saturating_mul(if suspect.is_steady() { 30 } else { 1 }).saturating_add(1);
+            let quiet = now.since(traffic.used_at).saturating_mul(speedup);
             let can_test = || {
                 let is_possible = |path| self.test_of(path, suspect.test_tokens(), TestReason::Routine, 0).is_some();
                 // An engine may also refuse the tests that it gets.
                 traffic.refused_tests < 2 && self.paths_over(now, *part, suspect).into_iter().any(is_possible)
             };
             let trial = match quiet {
-                _ if suspect.state != State::Gray || quiet < TRIAL_AFTER.0 || can_test() => Trial::None,
-                _ if quiet < TRIAL_AFTER.1 => Trial::Tolerant,
+                _ if suspect.state != State::Gray || quiet < TOLERANT_TRIAL_AFTER || can_test() => Trial::None,
+                _ if quiet < STRICT_TRIAL_AFTER => Trial::Tolerant,
                 _ => Trial::Any,
             };
             self.paths.traffic.entry(*part).and_modify(|traffic| traffic.trial = trial);
@@ -188,7 +192,14 @@ impl Fleet {
             if let Some(last) = suspect.paths.last().filter(|_| now.since(traffic.sampled_at) >= interval) {
                 let test =
                     Wanted { aim: Aim::Part(*part, suspect), model: last.model, tokens: suspect.test_tokens(), reason };
-                wanted.push(((reason != TestReason::Fault, traffic.sampled_at), test));
+                wanted.push((
+                    (
+                        reason != TestReason::Fault,
+                        suspect.state != State::Gray && suspect.timely_since > 0,
+                        traffic.sampled_at,
+                    ),
+                    test,
+                ));
             }
         }
         wanted.sort_by_key(|(order, _)| *order);
@@ -212,6 +223,8 @@ impl Fleet {
         }
         paths.sort_by_cached_key(|path| {
             let others = self.paths.exposures(*path).filter(|it| it.part != part);
+            // Two suspects that have not met yet are tested together, since a link between racks may explain both.
+            let others = others.filter(|it| it.state > suspect.state || it.suspect.was_late_on(*path));
             let doubt: f64 = others.map(|it| it.suspect.probability).sum();
             let is_spared = self.paths.exposures(*path).all(|it| it.part != part);
             let tested_at = self.paths.records.get(&path.pair()).and_then(|record| record.tested_at);

@@ -4,8 +4,7 @@
 use super::baseline::{self, MIN_SAMPLES, OWN_SAMPLES, Reference, Size};
 use super::evidence::MEMORY;
 use super::part::End;
-use super::record::Connection;
-use super::shared::{Outcome, Sample, SharedEnd, SharedSample};
+use super::sample::{Outcome, Sample, SharedEnd, SharedSample};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::{Fleet, PeerUpdate};
 
@@ -16,7 +15,7 @@ impl Fleet {
     /// Takes a sample of this gateway's own.
     pub(super) fn publish(&mut self, sample: Sample) {
         let paths = &mut self.paths;
-        // A timely transfer says nothing until a late one has raised a question.
+        // A timely transfer matters only after a late one.
         if paths.evidence.len() > 0 || !matches!(sample.outcome, Outcome::Timely { .. }) {
             let outbox = &mut paths.exchange.outbox;
             outbox.push_back((outbox.back().map_or(1, |(last, _)| last + 1), sample));
@@ -24,7 +23,7 @@ impl Fleet {
                 outbox.pop_front();
             }
         }
-        if paths.add_sample(sample) {
+        if paths.add_sample(sample, sample.began) {
             paths.judge_soon(self.now);
         }
     }
@@ -35,6 +34,10 @@ impl Fleet {
         let outbox = &self.paths.exchange.outbox;
         let Some(((first, _), (last, _))) = outbox.front().zip(outbox.back()) else { return 0 };
         let known = std::mem::replace(cursor, *last);
+        if known == 0 && self.paths.evidence.suspects.is_empty() {
+            // The samples that ended a fault may be those of a third gateway.
+            return 0;
+        }
         let name = |end: End| {
             let contact = &self.engines.by_id(end.engine)?.contact;
             Some(SharedEnd { engine: contact.name.clone(), process: contact.process, rank: end.rank })
@@ -75,7 +78,10 @@ impl Fleet {
 
     /// Returns whether the sample may change a state at once; `None` if its engines are not known here.
     fn adopt(&mut self, shared: &SharedSample) -> Option<bool> {
-        let &SharedSample { transfer, ref from, ref to, age_ms, outcome, .. } = shared;
+        let &SharedSample { transfer, ref from, ref to, age_ms, mut outcome, .. } = shared;
+        if let Outcome::Late(late) | Outcome::Revised(late) = &mut outcome {
+            late.took = late.took.min(MEMORY);
+        }
         let find = |end: &SharedEnd| {
             let engine = self.engines.named(&end.engine).filter(|engine| engine.contact.process == end.process)?;
             engine.endpoints.get(usize::from(end.rank.unwrap_or(0))).map(|_| engine)
@@ -84,7 +90,7 @@ impl Fleet {
         let has_baseline = self.paths.models.get(&path.model).is_some_and(|it| it.samples.len() >= MIN_SAMPLES);
         let record = self.paths.record_mut(path)?;
         match outcome {
-            Outcome::Timely { .. } => self.paths.set_connection(path, Connection::Made { used_at: self.now }),
+            Outcome::Timely { .. } => self.mark_connected(path),
             // Without a baseline, this gateway would take any test for timely.
             Outcome::Late(late) if !has_baseline && record.samples.len() == 0 && late.reference != Reference::None => {
                 let (size, ms) = (Size { tokens: late.tokens, beside_tokens: 0 }, late.usual.as_millis() as u64);
@@ -94,9 +100,7 @@ impl Fleet {
             Outcome::Late(_) | Outcome::Revised(_) | Outcome::Withdrawn => {}
         }
         let began = Mono(self.now.0.saturating_sub(age_ms.saturating_mul(1_000_000)));
-        let is_urgent = self.paths.add_sample(Sample { transfer, path, began, outcome });
         // The other gateway's next test is then due first, so that one gateway's tests serve all.
-        self.paths.update_traffic(path, |traffic| traffic.sampled_at = self.now);
-        Some(is_urgent)
+        Some(self.paths.add_sample(Sample { transfer, path, began, outcome }, self.now))
     }
 }

@@ -91,7 +91,7 @@ impl Fleet {
                 let has_cache = self.engines.by_id(prefill.engine).is_some_and(|it| !it.status.lacks_prefix_cache);
                 let last_test = self.engines.endpoint(prefill).and_then(|rank| rank.last_test).filter(|_| has_cache);
                 transfer.is_prompt_cached =
-                    last_test.is_some_and(|(at, size)| now.ms_since(at) < RECENT_MS && size >= tokens);
+                    last_test.is_some_and(|(at, size)| now.ms_since(at) < RECENT_MS && size >= tokens * 2 / 3);
                 self.paths.records.entry(transfer.path.pair()).and_modify(|record| record.tested_at = Some(now));
                 self.paths.update_traffic(transfer.path, |traffic| traffic.sampled_at = now);
                 self.start_transfer(transfer);
@@ -108,11 +108,13 @@ impl Fleet {
                 }
                 let path = test.path;
                 self.paths.update_traffic(path, |traffic| traffic.refused_tests = 0);
+                self.paths.models.entry(path.model).or_default().is_test_refused = false;
                 self.end_transfer(owner, true);
             }
             TestEvent::Failed => {
                 let Some(&Transfer { path, late, .. }) = self.paths.in_flight.get(&owner) else { return };
                 if late.is_none() {
+                    self.paths.models.entry(path.model).or_default().is_test_refused = true;
                     self.paths
                         .records
                         .entry(path.pair())

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use super::baseline::{HANGS_AFTER_MS, LARGE_TOKENS, LATE_FACTOR, Limit, Size};
 use super::evidence::TransferId;
+use super::late::{Late, Symptom};
 use super::part::Path;
-use super::sample::{Late, Symptom};
 use crate::base::core::Mono;
 use crate::cores::routing::EndpointId;
 
@@ -150,7 +150,8 @@ impl Transfer {
 
     /// The most that the engine's other work and the gateway's pauses explain, in milliseconds.
     fn allowance_ms(&self) -> u64 {
-        self.engine_ms.saturating_add(self.paused_ms).saturating_mul(LATE_FACTOR)
+        let catching_up_ms = self.paused_ms.min(HANGS_AFTER_MS);
+        self.engine_ms.saturating_mul(LATE_FACTOR).saturating_add(self.paused_ms).saturating_add(catching_up_ms)
     }
 
     /// The time after which it is late unless its ranks shake hands, in milliseconds.
@@ -212,7 +213,7 @@ impl Transfer {
         }
     }
 
-    /// The evidence that it is if it is late at this time. `is_fetching` is set unless the engine may be the cause.
+    /// Its figures as a late transfer at this time. `is_fetching` is set unless the engine may be the cause.
     pub(super) fn late_at(&self, at: Mono, is_fetching: bool) -> Late {
         let at = self.ended_at.map_or(at, |end| end.min(at));
         let symptom = match self.is_complete {

@@ -3,7 +3,7 @@
 use super::baseline::Samples;
 use super::evidence::{MEMORY, State};
 use super::part::{End, Part, Path};
-use super::shared::{Outcome, Sample};
+use super::sample::{Outcome, Sample};
 use super::{MAX_BESIDE, Paths, RECENT_MS, Traffic};
 use crate::base::core::Mono;
 use crate::cores::routing::fleet::Fleet;
@@ -12,33 +12,45 @@ use crate::cores::routing::fleet::Fleet;
 const CONTRADICTIONS: u32 = 16;
 
 impl Paths {
-    /// Returns whether the sample may change a state at once.
-    pub(super) fn add_sample(&mut self, Sample { transfer, path, began, outcome }: Sample) -> bool {
+    /// Traffic moves to the pairs that a gray fabric spares, so they do not show its repair while the others are late.
+    fn is_spared(&self, path: Path) -> bool {
+        let fabric = self.evidence.suspects.get(&Part::Fabric { model: path.model });
+        fabric.filter(|it| it.state == State::Gray).is_some_and(|fabric| {
+            let is_late = |path: &&Path| {
+                self.records.get(&path.pair()).and_then(|it| it.is_late_since(fabric.since)) == Some(true)
+            };
+            !is_late(&&path) && 2 * fabric.paths.iter().filter(is_late).count() > fabric.paths.len()
+        })
+    }
+
+    /// Returns whether the sample may change a state at once. The interval until its parts' next tests counts from `at`.
+    pub(super) fn add_sample(&mut self, Sample { transfer, path, began, outcome }: Sample, at: Mono) -> bool {
+        let is_spared = self.is_spared(path);
         let Some(record) = self.records.get_mut(&path.pair()) else { return false };
         let model = self.models.entry(path.model).or_default();
         match outcome {
             Outcome::Timely { tokens } => {
-                // Traffic has moved to the pairs that a fault of the fabric spares, so only the others show its repair.
-                let fabric = self.evidence.suspects.get(&Part::Fabric { model: path.model });
-                let is_spared =
-                    fabric.is_some_and(|it| it.state == State::Gray && record.is_late_since(it.since) != Some(true));
                 self.evidence.add_timely(path.parts().filter(|part| !(is_spared && part.is_fabric())), began, tokens);
                 record.timely_at = record.timely_at.max(Some(began));
-                (model.timely_at, model.late_in_a_row) = (model.timely_at.max(began), 0);
+                model.late_in_a_row = 0;
             }
             Outcome::Late(late) => {
                 self.evidence.add_late(transfer, path, began, late);
                 record.late_at = record.late_at.max(Some(began));
                 if model.late_in_a_row == 0 {
-                    model.timely_at = began;
+                    model.late_since = began;
                 }
                 model.late_in_a_row = model.late_in_a_row.saturating_add(1);
             }
             Outcome::Revised(late) => self.evidence.revise(transfer, late),
-            Outcome::Withdrawn => self.evidence.withdraw(transfer),
+            Outcome::Withdrawn => {
+                self.evidence.withdraw(transfer);
+                record.late_at.take_if(|at| *at == began);
+                model.late_in_a_row = model.late_in_a_row.saturating_sub(1);
+            }
         }
         let Outcome::Timely { tokens } = outcome else {
-            self.update_traffic(path, |traffic| traffic.sampled_at = traffic.sampled_at.max(began));
+            self.update_traffic(path, |traffic| traffic.sampled_at = traffic.sampled_at.max(at));
             return true;
         };
         let mut is_urgent = false;
@@ -46,7 +58,7 @@ impl Paths {
             if let Some((suspect, traffic)) = self.evidence.suspects.get(&part).zip(self.traffic.get_mut(&part)) {
                 self.is_stale = true;
                 if !part.is_fabric() && tokens >= suspect.revealing_tokens {
-                    traffic.sampled_at = traffic.sampled_at.max(began);
+                    traffic.sampled_at = traffic.sampled_at.max(at);
                     is_urgent |= suspect.timely_since == 0;
                 }
             }
@@ -90,8 +102,9 @@ impl Paths {
         for (key, model) in &mut self.models {
             model.budget.repay(seconds);
             // A baseline that all paths contradict is itself wrong. The time to compute a prompt remains as a limit.
-            if model.late_in_a_row >= CONTRADICTIONS && now.since(model.timely_at) >= MEMORY {
-                (model.samples, model.timely_at) = (Samples::default(), now);
+            let has_losses = || self.evidence.suspects.values().any(|it| it.example.is_lost());
+            if model.late_in_a_row >= CONTRADICTIONS && !has_losses() && now.since(model.late_since) >= MEMORY {
+                (model.samples, model.late_since) = (Samples::default(), now);
                 self.records.values_mut().filter(|it| it.model == *key).for_each(|it| it.samples = Samples::default());
             }
         }
@@ -130,7 +143,8 @@ impl Fleet {
         }
         self.open_untested_parts();
         for (key, model) in &self.paths.models {
-            let can_test = self.engines.iter().find(|it| it.model_key() == *key).is_some_and(|it| self.may_test(it, 0));
+            let mut engines = self.engines.iter().filter(|it| it.model_key() == *key);
+            let can_test = !model.is_test_refused && engines.next().is_some_and(|it| self.may_test(it, 0));
             let (token_us, handshake_us) = (model.samples.token_us(), model.handshake_cost_us(now, can_test));
             for engine in self.engines.iter_mut().filter(|it| !it.status.aggregated_only && it.model_key() == *key) {
                 let includes_prefill = engine.status.pairing.connector.protocol().prefill_awaits_transfer;

@@ -70,7 +70,7 @@ impl<'a> Placer<'a> {
                 path_us = self.best_path_us(engine, receivers.get_or_init(|| self.receivers(demand, excluded)));
             }
             // The agents also blame a host for what its own records have told them, which must not count twice.
-            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.has_gray()
+            let has_slow_path = engine.is_blamed && path_us == 0 && !self.paths.has_gray_from(engine.id)
                 || all_partners(&|it| of_pair(it).is_failing());
             let verdict = match has_slow_path && has_bad_pairs {
                 true => {
@@ -196,10 +196,9 @@ impl<'a> Placer<'a> {
             Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
         };
         // The router decides whether the request takes a bad path, because only the router knows what that spares.
-        let is_clear = |decode: &Engine| self.state_between(search.prefill, decode) == PathCondition::Clear;
-        let wants_clear = own_choice.is_none_or(|it| is_clear(it.engine));
-        let mut costs: Vec<_> =
-            candidates.filter(|it| is_clear(it.engine) == wants_clear).filter_map(host_cost).collect();
+        let state = |decode: &Engine| self.state_between(search.prefill, decode);
+        let wanted = own_choice.map_or(PathCondition::Clear, |it| state(it.engine));
+        let mut costs: Vec<_> = candidates.filter(|it| state(it.engine) == wanted).filter_map(host_cost).collect();
         costs.sort_unstable();
         costs.dedup_by(|later, first| later.0 == first.0);
         costs

@@ -6,7 +6,7 @@ use crate::cores::routing::fleet::paths::{Part, Penalty, Side};
 use crate::cores::routing::fleet::target::Purpose;
 use crate::cores::routing::fleet::{Endpoint, EndpointId, Engine, Exclusions, Path, PathCondition, Verdict};
 
-/// A prefill engine is judged by its paths to this many decode engines, and to as many in its own rack. So the work for
+/// A prefill engine is judged by its paths to this many decode engines in its rack, and to as many all over. So the work for
 /// a request grows with the engines, and not with their pairs.
 const EXAMPLES: usize = 4;
 
@@ -38,12 +38,18 @@ impl<'a> Placer<'a> {
 
     fn best_path(self, prefill: &Engine, receivers: &Receivers<'_>) -> (Penalty, PathCondition) {
         let &Receivers { ref engines, demand, is_strict } = receivers;
-        let partners =
-            |first| engines.iter().skip(first).filter(|(_, it)| prefill.pairs_with(it, demand, 0)).take(EXAMPLES);
+        let partners = |first, stride| {
+            engines
+                .iter()
+                .skip(first)
+                .step_by(stride)
+                .filter(|(_, it)| prefill.pairs_with(it, demand, 0))
+                .take(EXAMPLES)
+        };
         let in_rack = engines.partition_point(|&(us, it)| (us, &it.status.rack) < (0, &prefill.status.rack));
         let (from, mut best) = (prefill.end(None), None::<(Penalty, PathCondition)>);
-        for (_, decode) in partners(in_rack).chain(partners(0).take_while(|_| in_rack > 0)) {
-            let new = self.paths.outlook(decode.path_from(from, None), is_strict);
+        for (_, decode) in partners(in_rack, 1).chain(partners(0, engines.len().div_ceil(EXAMPLES).max(1))) {
+            let new = self.paths.assess_as_example(decode.path_from(from, None), is_strict);
             if new.0 == Penalty::default() {
                 return new;
             }
