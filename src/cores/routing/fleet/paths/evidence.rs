@@ -262,11 +262,15 @@ impl Evidence {
         if 3 * carried <= 2 * (self.transfers - first.transfers) { Some(*part) } else { None }
     }
 
+    /// The recent stalls that no gray part explains.
+    fn recent_noise(&self) -> impl Iterator<Item = &Entry> + Clone {
+        let recent = self.entries.iter().rev().take_while(|it| self.transfers - it.transfers < NOISE_WINDOW);
+        recent.filter(|it| it.cause == Cause::Unknown && it.stalled_with == 0)
+    }
+
     /// The probability that noise makes a transfer this late, relative to the chance that a fault does.
     fn noise(&self, severity: Severity, main_suspect: Option<Part>) -> f64 {
-        let is_noise = |it: &&Entry| it.cause == Cause::Unknown && it.stalled_with == 0;
-        let recent = self.entries.iter().rev().take_while(|it| self.transfers - it.transfers < NOISE_WINDOW);
-        let recent = recent.filter(is_noise).filter(|it| it.late.severity() == severity);
+        let recent = self.recent_noise().filter(|it| it.late.severity() == severity);
         // A new fault must not hide behind its own transfers. They may be any three, or those of the main suspect.
         let elsewhere = recent.clone().filter(|it| main_suspect.is_none_or(|part| !it.path.crosses(part)));
         let count = recent.count().saturating_sub(3).min(3 * elsewhere.count());
@@ -324,8 +328,9 @@ impl Evidence {
         }
         let entries = Vec::from_iter(claim.events.iter().filter_map(|(at, _)| self.entries.get(*at)));
         let late_at = entries.iter().map(|it| it.seen_at()).max()?;
-        // A rare fault is close to noise, whose rate is only an estimate too.
-        let needed_odds = FINDING_ODDS / claim.estimate.share.powi(3);
+        // A rare fault may be a cluster of noise, so it needs higher odds if other transfers are late too.
+        let others = self.recent_noise().filter(|it| entries.iter().all(|own| own.id != it.id)).take(6).count();
+        let needed_odds = FINDING_ODDS / claim.estimate.share.powf(others as f64 / 2.0);
         let is_found = claim.estimate.log_odds >= needed_odds.ln() && probability > 0.5 && is_confirmed(&entries);
         let state = match self.state(part) {
             before if !is_runner_up && (is_found || before == State::Gray) => State::Gray,

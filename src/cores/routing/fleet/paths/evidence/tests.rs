@@ -103,7 +103,7 @@ fn noise_raises_no_false_alarm_in_200_000_transfers() {
 
 #[test]
 fn a_rarer_fault_needs_more_samples_both_ways() {
-    for (share, most_to_find, most_to_clear) in [(1.0, 8, 3), (0.25, 35, 40), (0.1, 90, 110), (0.05, 200, 160)] {
+    for (share, most_to_find, most_to_clear) in [(1.0, 8, 3), (0.25, 25, 40), (0.1, 65, 110), (0.05, 150, 160)] {
         let (mut to_find, mut to_clear, nic) = (Vec::new(), Vec::new(), decode_nic(1, 0));
         for seed in 0..SEEDS {
             let mut fleet = Fleet { faults: vec![(nic, share)], ..Fleet::warm(seed, (4, 1, 1), 0.0) };
