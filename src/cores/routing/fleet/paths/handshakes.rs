@@ -73,27 +73,41 @@ impl Paths {
             // If an engine picks the rank, any transfer may be the first of two ranks.
             Some(Connection::Made { .. }) if path.from.rank.and(path.to.rank).is_none() => {
                 let each_ms = self.models.get(&path.model)?.allowed_handshake_ms();
-                return Some(Handshake { count: 1, each_ms, until: now.plus_ms(MAX_HANDSHAKE_MS) })
-                    .filter(|_| self.times_transfers(path.to.engine));
+                return Some(Handshake {
+                    count: 1,
+                    each_ms,
+                    until: now.plus_ms(MAX_HANDSHAKE_MS),
+                    is_initiator: false,
+                })
+                .filter(|_| self.times_transfers(path.to.engine));
             }
             Some(_) => return None,
             None => None,
         };
         // A decode rank shakes hands with one peer at a time.
-        let newest = self.in_flight.values().rev().take(4 * MAX_BESIDE);
-        let ahead = newest.filter(|it| it.handshake.is_some() && it.path.to == path.to && it.path != path);
+        let ahead =
+            self.in_flight.values().filter(|it| it.handshake.is_some() && it.path.to == path.to && it.path != path);
         let count = 1 + BTreeSet::from_iter(ahead.map(|it| it.prefill)).len() as u64;
+        let is_initiator = until.is_none();
         let until = until.unwrap_or(now.plus_ms(count * MAX_HANDSHAKE_MS));
         self.set_connection(path, Connection::Pending { until });
-        Some(Handshake { count, each_ms: self.models.entry(path.model).or_default().allowed_handshake_ms(), until })
+        Some(Handshake {
+            count,
+            each_ms: self.models.entry(path.model).or_default().allowed_handshake_ms(),
+            until,
+            is_initiator,
+        })
     }
 
     /// Takes the time that a first transfer has spent on neither its path nor its engine's work.
     pub(super) fn record_handshake(&mut self, now: Mono, transfer: &Transfer, waited_ms: u64) {
-        let Some((handshake, model)) = transfer.handshake.zip(self.models.get_mut(&transfer.path.model)) else {
+        let Some((handshake, model)) =
+            transfer.handshake.filter(|it| it.is_initiator).zip(self.models.get_mut(&transfer.path.model))
+        else {
             return;
         };
-        model.handshakes_ms.push_front((waited_ms / handshake.count).min(MAX_HANDSHAKE_MS));
+        // The first handshake ahead of it may have been nearly done.
+        model.handshakes_ms.push_front((waited_ms / (handshake.count - 1).max(1)).min(MAX_HANDSHAKE_MS));
         model.handshakes_ms.truncate(HANDSHAKES);
         model.handshake_at = now;
         let each_ms = model.allowed_handshake_ms();

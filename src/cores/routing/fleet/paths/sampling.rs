@@ -47,6 +47,9 @@ impl Fleet {
         for id in [transfer.prefill, transfer.decode] {
             if let Some(rank) = self.engines.endpoint_mut(id) {
                 rank.last_timely_transfer = rank.last_timely_transfer.max(transfer.since);
+                if transfer.is_test() {
+                    rank.silence.record_check(self.now, true);
+                }
             }
         }
     }
@@ -64,20 +67,25 @@ impl Fleet {
             |it: &&Transfer| !it.has_failed && (it.late.is_some() || it.is_timed() && self.now >= it.due());
         let Some(mut transfer) = self.paths.in_flight.get(&owner).filter(is_overdue).cloned() else { return };
         self.report_overdue(&mut transfer);
-        let gray = self.paths.worst(transfer.path).filter(|it| it.state == State::Gray).map(|it| it.part);
-        let legs = [
-            (Side::Prefill, transfer.prefill, transfer.prefill_choice),
-            (Side::Decode, transfer.decode, transfer.decode_choice),
-        ];
-        for (side, id, choice) in legs {
-            // A rank is not silent while it serves other transfers, or if the fault is known to lie elsewhere.
-            if let Some(rank) = self.engines.endpoint_mut(id)
-                && (rank.last_timely_transfer > transfer.since || gray.is_some_and(|part| part.side() != Some(side)))
+        self.paths.in_flight.insert(owner, transfer);
+    }
+
+    /// Keeps the legs on bad paths from making their ranks silent, if those serve other transfers or the fault is known
+    /// to lie elsewhere. A leg may be overdue for its rank before its transfer is.
+    pub(super) fn excuse_waiting_legs(&mut self) {
+        let paths = &self.paths;
+        for it in paths.in_flight.values().filter(|it| it.late.is_some() || paths.is_late(it.path)) {
+            let gray = paths.worst(it.path).filter(|it| it.state == State::Gray).map(|it| it.part);
+            for (side, id, choice) in
+                [(Side::Prefill, it.prefill, it.prefill_choice), (Side::Decode, it.decode, it.decode_choice)]
             {
-                rank.silence.excuse(choice);
+                if let Some(rank) = self.engines.endpoint_mut(id)
+                    && (rank.last_timely_transfer > it.since || gray.is_some_and(|part| part.side() != Some(side)))
+                {
+                    rank.silence.excuse(choice);
+                }
             }
         }
-        self.paths.in_flight.insert(owner, transfer);
     }
 
     pub(crate) fn end_transfer(&mut self, owner: Owner, is_complete: bool) {

@@ -72,11 +72,12 @@ impl Suspect {
     }
 
     /// The budget and the interval of its tests.
-    fn test_plan(&self) -> (TestReason, Duration) {
+    fn test_plan(&self, unsampled: Duration) -> (TestReason, Duration) {
         let is_last_late = self.timely_since == 0;
         match self.state {
             State::Gray if !self.is_steady() => (TestReason::Routine, UNSURE_INTERVAL),
-            State::Gray if is_last_late => (TestReason::Routine, GRAY_INTERVAL),
+            // The tests that found a fault must not delay the news of its repair for long.
+            State::Gray if is_last_late && unsampled < 3 * GRAY_INTERVAL => (TestReason::Routine, GRAY_INTERVAL),
             State::Gray => (TestReason::Fault, UNSURE_INTERVAL),
             _ if is_last_late && (self.probability > 0.9 || self.paths.len() > 2 && self.is_steady()) => {
                 (TestReason::Fault, UNSURE_INTERVAL)
@@ -188,7 +189,7 @@ impl Fleet {
     fn wanted_for_suspects(&self, now: Mono) -> Vec<Wanted<'_>> {
         let mut wanted = Vec::new();
         for ((part, suspect), traffic) in self.paths.evidence.suspects.iter().zip(self.paths.traffic.values()) {
-            let (reason, interval) = suspect.test_plan();
+            let (reason, interval) = suspect.test_plan(now.since(traffic.sampled_at));
             if let Some(last) = suspect.paths.last().filter(|_| now.since(traffic.sampled_at) >= interval) {
                 let test =
                     Wanted { aim: Aim::Part(*part, suspect), model: last.model, tokens: suspect.test_tokens(), reason };
@@ -293,7 +294,10 @@ impl Fleet {
         let demand = Demand { tokens, ..Demand::empty(Route::Completions) };
         let pick = |engine: &Engine, end: End| {
             let (id, rank) = engine.ranks_up().find(|(id, _)| end.rank.is_none_or(|rank| rank == id.rank))?;
-            let is_full = end == path.to && (rank.may_queue(2 * tokens) || rank.free_sessions() == 0);
+            // A queue without any request of a gateway does not shrink by being avoided.
+            let delays_clients = rank.may_queue(0) && rank.work().responses > 0;
+            let is_full =
+                end == path.to && (delays_clients || rank.lacks_memory(2 * tokens) || rank.free_sessions() == 0);
             if is_full || !rank.has_room(&demand, 0) { None } else { Some(id) }
         };
         let legs = self.checker().legs(Subject::split(pick(prefill, path.from)?, pick(decode, path.to)?))?;

@@ -32,10 +32,15 @@ pub enum TestEvent {
 }
 
 impl Endpoint {
+    pub(super) fn lacks_memory(&self, tokens: u64) -> bool {
+        self.load.kv_tokens > 0 && self.load.kv_tokens_free < self.unreported_tokens.max(tokens)
+    }
+
     /// Whether a decode leg of this size may have to wait for a place in the batch, or for KV memory.
     pub(super) fn may_queue(&self, tokens: u64) -> bool {
-        let lacks_memory = self.load.kv_tokens > 0 && self.load.kv_tokens_free < self.unreported_tokens.max(tokens);
-        self.queued > Some(0) || lacks_memory || self.batch_limit().is_some_and(|limit| self.batch_size() > limit)
+        self.queued > Some(0)
+            || self.lacks_memory(tokens)
+            || self.batch_limit().is_some_and(|limit| self.batch_size() > limit)
     }
 }
 

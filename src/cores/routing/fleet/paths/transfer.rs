@@ -46,6 +46,8 @@ pub(super) struct Handshake {
     pub(super) each_ms: u64,
     /// No handshake explains a delay after this time.
     pub(super) until: Mono,
+    /// The transfer has begun the handshake. A later one waits for only a part of it.
+    pub(super) is_initiator: bool,
 }
 
 /// What the decode engine's metrics say about a transfer that has ended.
@@ -160,7 +162,11 @@ impl Transfer {
     }
 
     pub(super) fn due(&self) -> Mono {
-        self.since.plus_ms(self.limit_ms()).plus_ms(self.handshake.map_or(0, |it| it.count * it.each_ms))
+        self.since.plus_ms(self.limit_ms()).plus_ms(self.handshake_ms())
+    }
+
+    fn handshake_ms(&self) -> u64 {
+        self.handshake.map_or(0, |it| it.count * it.each_ms)
     }
 
     /// Whether it is far later than a slow path explains.
@@ -170,7 +176,7 @@ impl Transfer {
 
     /// Whether it would still be running if its path were healthy. Only then can other transfers delay it.
     pub(super) fn is_young(&self, now: Mono) -> bool {
-        self.late.is_none() && self.elapsed_ms(now) <= self.expected_ms()
+        self.late.is_none() && self.elapsed_ms(now) <= self.expected_ms().saturating_add(self.handshake_ms())
     }
 
     /// The time that only a handshake explains, in milliseconds.
@@ -199,13 +205,18 @@ impl Transfer {
             EngineView::Untimed if !self.is_timed() => Reading::Unknown,
             EngineView::Untimed if self.since.plus_ms(took_ms) <= self.due() => Reading::Excused,
             EngineView::Untimed => Reading::Late(self.late_at(now, true)),
-            EngineView::Timed { most_ms, .. } if self.is_timed() => match self.handshake {
-                _ if most_ms < took_ms.saturating_sub(self.expected_ms()) / 2 && most_ms <= limit_ms => {
+            EngineView::Timed { most_ms, .. } if self.is_timed() => {
+                let (is_long, is_main_cause) =
+                    (most_ms > limit_ms, most_ms >= took_ms.saturating_sub(self.expected_ms()) / 2);
+                // All the legs that have waited for one handshake then read at once, and slow each other.
+                let is_of_path =
+                    if self.handshake.is_some() { is_long && is_main_cause } else { is_long || is_main_cause };
+                if is_of_path {
+                    confirmed(took_ms.min(most_ms.saturating_mul(2).max(limit_ms)))
+                } else {
                     Reading::Excused
                 }
-                Some(_) if most_ms <= limit_ms => Reading::Excused,
-                Some(_) | None => confirmed(took_ms.min(most_ms.saturating_mul(2).max(limit_ms))),
-            },
+            }
             // The engine stops its clock only in its next step, so the allowance for its work applies here too.
             EngineView::Timed { least_ms, .. } if least_ms.min(took_ms) > limit_ms => confirmed(least_ms.min(took_ms)),
             EngineView::Timed { most_ms, .. } if most_ms <= timely_ms => Reading::Timely { ms: most_ms.min(took_ms) },

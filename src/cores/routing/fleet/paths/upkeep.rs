@@ -141,6 +141,7 @@ impl Fleet {
             });
             self.paths.judge(now);
         }
+        self.excuse_waiting_legs();
         self.open_untested_parts();
         for (key, model) in &self.paths.models {
             let mut engines = self.engines.iter().filter(|it| it.model_key() == *key);

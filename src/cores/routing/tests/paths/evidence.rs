@@ -183,6 +183,17 @@ fn an_sglang_pair_that_hangs_turns_gray_although_no_test_has_left_its_prompt_cac
 }
 
 #[test]
+fn a_burst_on_a_hanging_sglang_pair_leaves_both_engines_up() {
+    let mut lab = Lab::new(Gateway::direct(two_pairs().map(|(engine, status)| (engine, sglang(unlimited(status))))));
+    lab.warm_up();
+    lab.set("p0>d0", HANGS);
+    (0..12).for_each(|_| _ = lab.begin_over(("p0", "d0"), BATCH, true));
+    (0..40).for_each(|_| lab.transfer_over(("p1", "d1")));
+    assert_eq!(lab.gateway.conditions(), ["up"; 4]);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are hanging"]);
+}
+
+#[test]
 fn a_later_good_transfer_does_not_hide_a_late_one() {
     let mut lab = Lab::warm(by_cost());
     let small = prompt("a short prompt");

@@ -106,7 +106,7 @@ fn short_prompts_restore_a_pair_if_no_other_evidence_comes() {
         lab.run(ms);
         for letter in 'a'..='z' {
             lab.only(("p0", "d0"), |lab| {
-                let (request, _) = lab.gateway.begin_as(&runs(&[(letter, 200)]), BATCH, None);
+                let (request, _) = lab.gateway.begin_as(&runs(&[(letter, 400)]), BATCH, None);
                 lab.gateway.next(request, prefilled());
                 [Input::FirstByte, Input::End].map(|it| lab.gateway.send(it(request)))
             });
