@@ -72,12 +72,11 @@ impl Suspect {
     }
 
     /// The budget and the interval of its tests.
-    fn test_plan(&self, unsampled: Duration) -> (TestReason, Duration) {
+    fn test_plan(&self) -> (TestReason, Duration) {
         let is_last_late = self.timely_since == 0;
         match self.state {
             State::Gray if !self.is_steady() => (TestReason::Routine, UNSURE_INTERVAL),
-            // The tests that found a fault must not delay the news of its repair for long.
-            State::Gray if is_last_late && unsampled < 3 * GRAY_INTERVAL => (TestReason::Routine, GRAY_INTERVAL),
+            State::Gray if is_last_late => (TestReason::Routine, GRAY_INTERVAL),
             State::Gray => (TestReason::Fault, UNSURE_INTERVAL),
             _ if is_last_late && (self.probability > 0.9 || self.paths.len() > 2 && self.is_steady()) => {
                 (TestReason::Fault, UNSURE_INTERVAL)
@@ -189,7 +188,7 @@ impl Fleet {
     fn wanted_for_suspects(&self, now: Mono) -> Vec<Wanted<'_>> {
         let mut wanted = Vec::new();
         for ((part, suspect), traffic) in self.paths.evidence.suspects.iter().zip(self.paths.traffic.values()) {
-            let (reason, interval) = suspect.test_plan(now.since(traffic.sampled_at));
+            let (reason, interval) = suspect.test_plan();
             if let Some(last) = suspect.paths.last().filter(|_| now.since(traffic.sampled_at) >= interval) {
                 let test =
                     Wanted { aim: Aim::Part(*part, suspect), model: last.model, tokens: suspect.test_tokens(), reason };
