@@ -90,14 +90,35 @@ share_release_build() {
     if ensure_verbs; then export SEAM_FEATURES=nixl,ucx,verbs; else export SEAM_FEATURES=default; fi
 }
 
-# Runs today's programs with those of earlier releases. The argument is a pattern for the releases' short commits.
+# Prints the directories with the stored programs of releases. The argument is a pattern for their short commits.
+stored_releases() {
+    { compgen -G "shared/released/$1/" || compgen -G "../shared/released/$1/" || true; } | sort
+}
+
+# Builds the programs of a commit, unless an earlier run has. Arguments: the commit, then the programs' directory.
+build_release() {
+    local sources=$2.build
+    [ ! -d "$2" ] || return 0
+    if ! git cat-file -e "$1^{commit}" 2>/dev/null; then
+        echo "the release's commit $1 is not in this clone; run: git fetch --unshallow"
+        return 1
+    fi
+    echo "-- building the programs of $1"
+    mkdir -p "$sources/programs"
+    git archive "$1" | tar -x -C "$sources"
+    # In the project's target directory, this build would replace today's programs.
+    (cd "$sources" && SEAM_COMMIT=$1 CARGO_INCREMENTAL=0 cargo build --locked --quiet --bins --target-dir target)
+    mv "$sources"/target/debug/{seam-agent,seamctl} "$sources/programs"
+    mv "$sources/programs" "$2"
+    rm -rf "$sources"
+}
+
+# Runs today's programs with those of earlier releases. Each argument is the directory of one release's programs.
 check_releases() {
-    local folders folder
-    mapfile -t folders < <(compgen -G "shared/released/$1/" || compgen -G "../shared/released/$1/" | sort)
-    [ ${#folders[@]} -gt 0 ] || skip_stage "there are no programs in ../shared/released/$1"
+    local folder
     ensure python3 python3 || skip_stage "python3 is not installed"
     build_programs
-    for folder in "${folders[@]}"; do
+    for folder; do
         step "one mesh with $(basename "$folder")" testbed/releases/run "$folder"
         step "gateways and ranked engines with $(basename "$folder")" testbed/releases/ranks "$folder"
         step "upgrade from $(basename "$folder"), and rollback" testbed/releases/upgrade "$folder"

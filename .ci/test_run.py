@@ -88,6 +88,7 @@ class DriverTest(unittest.TestCase):
         self.stage("lint", "exec sleep 600")
         self.assertEqual(self.run_ci(env={"SEAM_CI_MINUTES": "0"}, status=1), ["lint"])
         self.assertRegex(self.output, r"\nlint +FAILED: stopped at the time limit.*\ndocs +not run")
+        self.assertRegex(self.output, rf"\nFAILED after \d+ s; NOT RUN: {' '.join(GATE[1:])}\n")
 
     def test_a_signal_fails_the_run_after_the_stage_has_cleaned_up(self) -> None:
         self.stage("a", "trap 'touch cleaned; exit 1' TERM; sleep 600 & echo started; wait")
@@ -127,6 +128,30 @@ class DriverTest(unittest.TestCase):
         self.stage("b", "echo 'skipped: no trace'")
         self.assertEqual(self.run_ci("a", "b"), ["a", "b"])
         self.assertRegex(self.output, r"\na +not run.*\n +skipped: no Docker\nb +passed.*\n +skipped: no trace\n")
+
+    def test_the_last_line_names_the_stages_that_did_not_run(self) -> None:
+        self.run_ci("a")
+        self.assertRegex(self.output, r"\npassed in \d+ s\n\Z")
+        self.stage("emulated", "exit 77")
+        self.stage("containers", "exit 77")
+        self.run_ci()
+        self.assertRegex(self.output, r"\npassed in \d+ s; NOT RUN: emulated containers\n\Z")
+
+    def test_a_release_is_built_once_from_its_commit(self) -> None:
+        def build(cargo: str, commit: str, status: int) -> None:
+            self.stage("a", f". .ci/common.sh; cargo() {{ {cargo}; }}; build_release {commit} target/old")
+            self.run_ci("a", status=status)
+
+        (self.root / "source").write_text("released")
+        self.commit()
+        self.touch("source")
+        build("true", "0123abc", status=1)
+        self.assertIn("git fetch --unshallow", self.output)
+        build("false", "HEAD", status=1)
+        build("mkdir -p target/debug; tee target/debug/{seam-agent,seamctl} <source", "HEAD", status=0)
+        build("false", "HEAD", status=0)
+        self.assertEqual((self.root / "target/old/seamctl").read_text(), "released")
+        self.assertEqual(os.listdir(self.root / "target"), ["old"])
 
     def test_all_and_list_have_every_stage(self) -> None:
         self.assertEqual(self.run_ci("all"), [*GATE, "a", "b", "c"])

@@ -5,12 +5,14 @@ on:
     branches: [main]
     tags: ["v*"]
   pull_request:
+  # A manual run is a dry run of a release, also on a tag. It builds and tests everything, and publishes nothing.
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  group: ci-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: true
 
 env:
@@ -42,7 +44,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The API check compiles the programs of the last release.
+          # The stages api and last-release compile the programs of earlier releases.
           fetch-depth: 0
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
       - uses: Swatinem/rust-cache@v2
@@ -73,9 +75,10 @@ jobs:
       - run: cargo check --locked
 
   release-packages:
-    if: github.ref_type == 'tag'
+    if: github.ref_type == 'tag' || github.event_name == 'workflow_dispatch'
     needs: [stage, oldest-rust]
     strategy:
+      fail-fast: false
       matrix:
         include:
           - {arch: x86_64, runner: ubuntu-24.04}
@@ -86,6 +89,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - name: The tag names the version in Cargo.toml
+        if: github.ref_type == 'tag'
         run: test "$GITHUB_REF_NAME" = "v$(cargo pkgid | sed 's/.*[#@]//')"
       - run: sudo apt-get update && sudo apt-get install --yes dpkg-dev python3-venv libibverbs-dev librdmacm-dev libclang-14-dev ibverbs-providers
       - run: testbed/packages/portable
@@ -99,9 +103,11 @@ jobs:
           quay.io/pypa/manylinux_2_28_${{ matrix.arch }}
           sh -ec 'python3.12 -m venv /venv; /venv/bin/pip install --no-index /packages/*.whl;
           /venv/bin/python -m seam_orchestrator.launch_router --check; /venv/bin/seamctl demo --requests 20'
+      - name: The image runs
+        run: docker run --rm --network none --tmpfs /tmp:mode=1777 seam:latest seamctl demo --requests 20
       - uses: actions/upload-artifact@v4
         with:
-          name: seam-${{ github.ref_name }}-${{ matrix.arch }}
+          name: packages-${{ matrix.arch }}
           path: target/packages/
           if-no-files-found: error
 
@@ -116,28 +122,37 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/download-artifact@v4
         with:
-          pattern: seam-${{ github.ref_name }}-*
+          pattern: packages-*
           merge-multiple: true
       - uses: azure/setup-helm@v4
+      - name: Load the images, and pack the chart
+        run: |
+          VERSION=$(sed -n '0,/^version = /s/^version = "\(.*\)"/\1/p' Cargo.toml)
+          IMAGE=ghcr.io/${GITHUB_REPOSITORY,,}
+          printf 'VERSION=%s\nIMAGE=%s\n' "$VERSION" "$IMAGE" >>"$GITHUB_ENV"
+          for arch in x86_64 aarch64; do
+            docker load --input "seam-image-$VERSION-$arch.tar.gz"
+            docker tag "seam:$VERSION" "$IMAGE:$VERSION-$arch"
+          done
+          sed -i "s|^  repository: seam$|  repository: $IMAGE|" configs/helm/seam/values.yaml
+          grep -qxF "  repository: $IMAGE" configs/helm/seam/values.yaml
+          helm package configs/helm/seam
+          test -f "seam-$VERSION.tgz"
       - name: Publish the image and the chart
+        if: github.event_name == 'push'
         env:
           TOKEN: ${{ github.token }}
         run: |
-          version=${GITHUB_REF_NAME#v} image=ghcr.io/${GITHUB_REPOSITORY,,}
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<<"$TOKEN"
           for arch in x86_64 aarch64; do
-            docker load --input "seam-image-$version-$arch.tar.gz"
-            docker tag "seam:$version" "$image:$version-$arch"
-            docker push "$image:$version-$arch"
+            docker push "$IMAGE:$VERSION-$arch"
           done
-          docker buildx imagetools create --tag "$image:$version" "$image:$version"-{x86_64,aarch64}
-          sed -i "s|^  repository: seam$|  repository: $image|" configs/helm/seam/values.yaml
-          grep -qxF "  repository: $image" configs/helm/seam/values.yaml
-          helm package configs/helm/seam
-          helm push "seam-$version.tgz" "oci://$image/charts"
+          docker buildx imagetools create --tag "$IMAGE:$VERSION" "$IMAGE:$VERSION"-{x86_64,aarch64}
+          helm push "seam-$VERSION.tgz" "oci://$IMAGE/charts"
 
   github-release:
+    if: github.event_name == 'push'
     needs: image-and-chart
     runs-on: ubuntu-24.04
     timeout-minutes: 10
@@ -146,7 +161,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          pattern: seam-${{ github.ref_name }}-*
+          pattern: packages-*
           merge-multiple: true
       - run: sha256sum seam* >SHA256SUMS
       - env:
@@ -157,7 +172,7 @@ jobs:
 
   pypi:
     # PyPI must know this workflow and environment as a trusted publisher.
-    if: vars.PUBLISH_TO_PYPI == 'true'
+    if: github.event_name == 'push' && vars.PUBLISH_TO_PYPI == 'true'
     needs: image-and-chart
     runs-on: ubuntu-24.04
     timeout-minutes: 10
@@ -167,7 +182,7 @@ jobs:
     steps:
       - uses: actions/download-artifact@v4
         with:
-          pattern: seam-${{ github.ref_name }}-*
+          pattern: packages-*
           merge-multiple: true
       - run: mkdir dist && mv ./*.whl dist
       - uses: pypa/gh-action-pypi-publish@release/v1
