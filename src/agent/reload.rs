@@ -65,7 +65,7 @@ impl Agent {
                     "reloaded the configuration and the files that it names"
                 );
                 self.parts.cores.metrics.reloaded("ok");
-                let changed = if reloaded.changed.is_empty() { "no key".to_owned() } else { names(&reloaded.changed) };
+                let changed = summary(&reloaded.changed);
                 self.parts.console.history.record(
                     &self.node,
                     Kind::Reload,
@@ -223,6 +223,14 @@ fn leaves(config: &AgentConfig) -> BTreeMap<String, toml::Value> {
     found
 }
 
+/// Names the changed keys in a few words. The name of a list stands for the keys of all its entries.
+fn summary(changed: &[String]) -> String {
+    let mut keys = Vec::from_iter(changed.iter().map(|key| key.split_once('[').map_or(key.as_str(), |(list, _)| list)));
+    keys.sort_unstable();
+    keys.dedup();
+    if keys.is_empty() { "no key".to_owned() } else { names(keys) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -249,6 +257,12 @@ mod tests {
         let (old, new) = (OLD.to_owned(), OLD.replace(from, to));
         assert_ne!(old, new);
         (AgentConfig::from_toml(&old, "old").unwrap(), AgentConfig::from_toml(&new, "new").unwrap())
+    }
+
+    #[test]
+    fn the_summary_names_a_list_once() {
+        let changed = ["engines[10].name", "engines[10].url", "engines[3].url", "gateway.wait"].map(str::to_owned);
+        assert_eq!([summary(&changed), summary(&[])], ["engines, gateway.wait", "no key"]);
     }
 
     #[test]

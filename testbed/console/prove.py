@@ -12,6 +12,7 @@ from pathlib import Path
 from playwright.sync_api import Browser, Locator, Page, expect, sync_playwright
 
 from incident import DEAD, DRAINED, PREFILL, RECOVERING, SLOW, SLOW_NIC, TOKEN, Incident
+from jitter import Jitter, shows_a_jittery_rank
 from lib.agents import programs_dir
 from lib.processes import until
 from watching import Watching, shows_only_engines
@@ -48,7 +49,7 @@ def finds_what_is_wrong(page: Page) -> None:
     expect(row(page, SLOW).locator(".nics .critical")).to_have_text(f"{SLOW_NIC} runs at 100 of 400 Gb/s")
     expect(page.locator("#hosts")).not_to_contain_text("full")
     expect(page.locator("#history")).to_contain_text(f"{RECOVERING} started")
-    cell = page.locator(f'[data-key="{PREFILL[0]}>{SLOW}"]')
+    cell = page.locator(f'[data-key="hosts {PREFILL[0]}>{SLOW}"]')
     expect(cell).to_contain_text(re.compile(rf"gray.*since .*{SLOW}'s fault.*p99.*GFS"))
     cell.press("Enter")
     expect(page.get_by_role("dialog")).to_contain_text("gray failure score")
@@ -144,7 +145,6 @@ def fits_three_screens(page: Page) -> None:
             page.emulate_media(color_scheme="dark" if scheme == "dark" else "light")
             page.screenshot(path=SHOTS / f"{name}-{scheme}.png", full_page=True)
     page.set_viewport_size({"width": 1280, "height": 880})
-    page.screenshot(path=SHOTS / "console.png")
 
 
 def stays_readable_when_large(incident: Incident, page: Page) -> None:
@@ -272,6 +272,10 @@ def main() -> None:
             until("the gateway responds", lambda: watching.call("gateway", "GET", "status"))
             with opened(browser, watching.api["gateway"]) as page:
                 shows_only_engines(watching, page, SHOTS)
+        with Jitter(prefill=1, decode=2) as jitter:
+            jitter.begin()
+            with opened(browser, jitter.api["gateway"]) as page:
+                shows_a_jittery_rank(jitter, page, SHOTS)
         incident.begin()
         page = opened(browser, incident.api["gateway"])
         expect(page.get_by_role("heading", level=1)).to_contain_text("all well")

@@ -1,6 +1,8 @@
 //! A KV path that hangs between two healthy engines, seen by a gateway without agents.
 
-use seam::api::Status;
+use seam::api::{PathLine, Status};
+use seam::console::Paths;
+use seam::unstable::pairs::Pairs;
 use seam::unstable::routing::EngineRole::{Decode, Prefill};
 use serde_json::json;
 
@@ -25,6 +27,10 @@ async fn a_hanging_pair_is_copied_around_named_and_restored_and_holds_no_kv() {
     let engines = Engines::default();
     let [p0, d0, d1] = [(); 3].map(|()| engines.start(options()));
     let gateway = Host::direct(&[(&p0, Prefill), (&d0, Decode), (&d1, Decode)], &["gateway.local=false"]).await;
+    let Pairs { pairs, .. } = gateway.documented("/v1/mesh/pairs", "MeshPairs").await;
+    assert_eq!(Vec::from_iter(pairs.iter().map(|pair| pair.health())), [None, None]);
+    assert_eq!(gateway.client.get::<Vec<PathLine>>("/v1/paths").await.unwrap(), []);
+    assert_eq!(gateway.client.get::<Pairs>("/v1/mesh/pairs?from=p0").await.unwrap_err().status(), Some(400));
     let mut number = 0;
     let mut serve = async || {
         number += 1;
@@ -50,6 +56,13 @@ async fn a_hanging_pair_is_copied_around_named_and_restored_and_holds_no_kv() {
     })
     .await;
     gateway.shows("seam_gateway_engines{state=\"up\"} 3").await;
+    let Pairs { pairs, .. } = gateway.documented("/v1/mesh/pairs", "MeshPairs").await;
+    assert!(pairs[0].fault.as_ref().unwrap().inadmissible_for.contains(&"interactive".parse().unwrap()), "{pairs:?}");
+    let Paths { paths, .. } = gateway.documented("/v1/mesh/paths", "MeshPaths").await;
+    assert!(
+        paths.iter().any(|it| it.path == pairs[0].path() && it.health.state.is_degraded() && it.since_ms.is_some())
+    );
+    assert!(gateway.client.get::<Vec<PathLine>>("/v1/paths").await.unwrap()[0].health.state.is_degraded());
 
     d0.clear_faults();
     until("the pair is restored", async || {

@@ -47,6 +47,8 @@ async fn any_member_shows_the_requests_of_all_gateways_with_their_stages() {
     assert_eq!((all.gateways.len(), all.engines.len(), all.step_ms), (2, 2, 5_000));
     assert!(all.models["tiny"].requests_per_s > 0.0 && all.models["tiny"].first_token_p99_ms.is_some());
     assert!(traffic(&p0, "model=other", 0).await.points.iter().all(|(_, figures)| figures.requests_per_s == 0.0));
+    assert_eq!(Vec::from_iter(all.models["tiny"].first_token_by_class.keys()), [&streamed.workload]);
+    tokio::join!(traffic(&p0, "class=interactive", 2), traffic(&p0, "class=batch", 0));
     let choices = with(plain(3), &json!({"stream": true, "n": 3, "temperature": 1}));
     assert_eq!(g0.ask(PLAIN, &choices).await.status, 200);
     let newest = traffic(&d0, "sort=newest", 3).await.requests.remove(0);

@@ -119,6 +119,7 @@ fn guarded() -> Vec<Route> {
         ("get", "/v1/mesh", get(console::overview)),
         ("get", "/v1/mesh/stream", get(stream::overviews)),
         ("get", "/v1/mesh/paths", get(console::paths)),
+        ("get", "/v1/mesh/pairs", get(console::pairs)),
         ("get", "/v1/mesh/decisions", get(console::decisions)),
         ("get", "/v1/mesh/traffic", get(console::traffic)),
         ("get", "/v1/mesh/why", get(console::why)),

@@ -254,7 +254,7 @@ impl Accounting {
         }
     }
 
-    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts }: Trace) {
+    pub(super) fn add_trace(&self, Trace { mode, not_split, attempts, .. }: Trace) {
         let mut record = self.record();
         if record.way != Some(ServingMode::Split) && !self.is_continuation {
             (record.way, record.why) = ((!attempts.is_empty()).then_some(mode).or(record.way), not_split);
@@ -285,7 +285,7 @@ impl Accounting {
         metrics.gateway_answered(&record.workload, record.status, record.way, record.why);
         if status.is_success() {
             metrics.gateway_first_token(&record.workload, elapsed);
-            self.count_traffic(|counts| counts.first_token.record(millis(elapsed)));
+            self.count_traffic(|counts| counts.record_first_token(&record.workload, millis(elapsed)));
         }
         if let Some(model) = &self.model {
             metrics.count_model_response(model, record.status, status.is_success().then_some(elapsed));
@@ -334,6 +334,7 @@ impl Accounting {
             prompt_tokens = usage.map(|[prompt, ..]| prompt),
             cached_tokens = usage.map(|[_, cached, _]| cached),
             output_tokens = usage.map(|[.., output]| output),
+            class = record.workload.as_str(),
             "request"
         );
     }

@@ -57,8 +57,8 @@ impl Service {
         inner.parts.console.history.record(&inner.node, Kind::Order, text);
         tracing::warn!(%target, state = %request.state, ttl_ms, %reason, "override set");
         let matches_a_path = match &target {
-            OverrideTarget::Path(path) => self.paths().await?.iter().any(|line| line.path == *path),
-            OverrideTarget::Node(node) => self.paths().await?.iter().any(|line| line.path.destination == *node),
+            OverrideTarget::Path(path) => self.rail_paths().await?.iter().any(|line| line.path == *path),
+            OverrideTarget::Node(node) => self.rail_paths().await?.iter().any(|line| line.path.destination == *node),
         };
         let unmet = if matches_a_path { "" } else { "; it matches no known path of this node" };
         Ok(Done { changed: true, detail: format!("{target} counts as {} for {ttl_ms} ms{unmet}", request.state) })

@@ -8,6 +8,7 @@ use crate::agent::engine::drain::{EngineWork, Pending};
 use crate::base::api::{EngineLine, LeaseLine, MemberLine, PathLine, Status};
 use crate::base::model::{DecisionId, NodeName, PathState};
 use crate::cores::console::failures::Failures;
+use crate::cores::console::pairs::EnginePair;
 use crate::cores::console::unknown::known_kv_bytes;
 use crate::engines::State;
 
@@ -23,7 +24,7 @@ impl Service {
         let inner = self.inner()?;
         let mesh = inner.cores.mesh.get().ok_or(ServiceError::ShuttingDown)?;
         let config = inner.config.borrow().clone();
-        let paths = self.paths().await?;
+        let paths = self.rail_paths().await?;
         let in_state = |state: PathState| paths.iter().filter(|path| path.health.state == state).count();
         let states = PathState::ALL.iter().map(|&state| (state.as_str().to_owned(), count(in_state(state))));
         let leases = self.leases().await?;
@@ -78,11 +79,17 @@ impl Service {
         Ok(members)
     }
 
-    /// The paths from this node.
+    /// The paths from this node, and then those between the engines of its gateway.
     ///
     /// # Errors
     /// The agent is overloaded or shutting down.
     pub async fn paths(&self) -> Result<Vec<PathLine>, ServiceError> {
+        let mut paths = self.rail_paths().await?;
+        paths.extend(self.inner()?.own_pairs(None).pairs.iter().filter_map(EnginePair::line));
+        Ok(paths)
+    }
+
+    pub(super) async fn rail_paths(&self) -> Result<Vec<PathLine>, ServiceError> {
         let policy = self.inner()?.cores.policy.get().ok_or(ServiceError::ShuttingDown)?;
         let reported = self.inner()?.reported_transfers();
         let line = move |path: crate::cores::policy::view::ViewedPath| PathLine {

@@ -10,6 +10,7 @@ use seam::client::{Client, ClientError, segment};
 use seam::console::{Condition, Decisions, Host, Paths, Why, clock, names};
 use seam::model::{Blame, NodeName, Role};
 use seam::unstable::AssumedGbps;
+use seam::unstable::pairs::Pairs;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -22,6 +23,8 @@ use crate::{paint, signals, traffic};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum hosts to list, those that are not ready first. `--json` has all of them.
 const MAX_HOSTS: usize = 40;
+/// Maximum faults to describe below a table of paths.
+const MAX_FAULTS: usize = 10;
 
 /// The flags of a query about one agent or the whole mesh.
 #[derive(Args)]
@@ -171,7 +174,8 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     let rows = paths.iter().map(|detail| {
         let (path, state) = (&detail.path, detail.health.state);
         let doubt = detail.doubt.map(|doubt| format!(", {doubt}")).unwrap_or_default();
-        let is_assumed = assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
+        let is_assumed = detail.gbps == 0.0
+            || assumed.get(&path.source).and_then(|rails| rails.get(&path.rail)) == Some(&detail.gbps);
         let bandwidth = match (detail.health.bandwidth_ratio.map(|ratio| ratio * 100.0), is_assumed) {
             // A good bandwidth on a bad path may predate the fault.
             (Some(80.0..), _) if state.is_degraded() => "-".to_owned(),
@@ -207,10 +211,37 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     });
     let text = unwrapped(["path", "state", "since", "fault at", "gfs", "p99", "loss", "bandwidth", "override"], rows);
     let found = count(paths.len(), "path");
+    let notes = pair_notes(&client).await;
     print(&format!(
-        "{text}\n{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",
+        "{text}\n{notes}{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",
         unresponsive_note(&not_asked)
     ))
+}
+
+/// What a table of paths lacks: the evidence for gray KV transfers, and the pairs of engines that are not measured.
+pub(crate) async fn pair_notes(client: &Client) -> String {
+    // Agents up to Seam 0.6 have no such route.
+    let Pairs { pairs, omitted, .. } = with_timeout(client.get("/v1/mesh/pairs")).await.unwrap_or_default();
+    let mut faults = BTreeMap::<_, Vec<_>>::new();
+    for pair in &pairs {
+        if let Some(fault) = pair.fault.as_ref().filter(|fault| fault.health.state.is_degraded()) {
+            faults.entry((&fault.evidence, &fault.inadmissible_for)).or_default().push(pair.path());
+        }
+    }
+    let mut text = String::new();
+    for ((evidence, classes), paths) in faults.into_iter().take(MAX_FAULTS) {
+        let classes = if classes.is_empty() { "no class".to_owned() } else { names(classes) };
+        text += &format!("Gray: {} ({evidence}), over the limits of {classes}.\n", names(paths));
+    }
+    let unmeasured = pairs.iter().filter(|pair| pair.health().is_none());
+    let unmeasured = names(unmeasured.map(|pair| format!("{}>{}", pair.prefill, pair.decode)));
+    if !unmeasured.is_empty() {
+        text += &format!("KV transfers not measured: {unmeasured}.\n");
+    }
+    if omitted > 0 {
+        text += &format!("Not listed: {} of engines.\n", count(omitted, "more pair"));
+    }
+    printable(&text)
 }
 
 /// Lists the decisions of all hosts. `query` is a query string for `/v1/decisions`.

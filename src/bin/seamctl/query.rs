@@ -179,7 +179,8 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
         return print_json(&client.get::<Value>("/v1/paths").await?);
     }
     let paths: Vec<PathLine> = client.get("/v1/paths").await?;
-    if paths.is_empty() && crate::mesh::is_gateway_of_mesh(&client).await {
+    // Only a path between agents has a pool.
+    if paths.iter().all(|line| line.pool.is_none()) && crate::mesh::is_gateway_of_mesh(&client).await {
         return crate::mesh::paths(flags).await;
     }
     let rows = paths.iter().map(|line| {
@@ -197,7 +198,10 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     });
     let text = table(["path", "state", "gfs", "p99", "jitter", "drop %", "samples", "age"], rows);
     let found = count(paths.len(), "path");
-    print(&format!("{text}\n{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"))
+    let notes = crate::mesh::pair_notes(&client).await;
+    print(&format!(
+        "{text}\n{notes}{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"
+    ))
 }
 
 /// The subcommands of `seamctl lease`.

@@ -6,7 +6,7 @@ use super::{Happening, Heard, Kind, Overview, Report, Traffic};
 use crate::base::api::{EngineLine, MemberLine};
 use crate::base::core::Now;
 use crate::base::model::{NodeName, Role};
-use crate::cores::routing::{EngineRole, EngineView, Fleet, RankView};
+use crate::cores::routing::{EngineRole, EngineView, Fleet, PathFinding, RankView};
 
 impl From<&EngineView> for EngineLine {
     fn from(engine: &EngineView) -> Self {
@@ -94,7 +94,7 @@ pub fn gateway_overview(
     };
     let evidence = Evidence {
         failures: [(gateway.clone(), Failures { requests, failed, last: None })].into(),
-        diagnoses: fleet.diagnoses(gateway, fleet.checker().findings(), |_| None),
+        diagnoses: fleet.diagnoses(gateway, fleet.checker().findings(), |_| None, PathFinding::diagnosis),
         coverage: vec![fleet.coverage()],
         ..Evidence::default()
     };

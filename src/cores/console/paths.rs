@@ -38,7 +38,7 @@ pub struct PathDetail {
     pub since_ms: Option<u64>,
     /// The location of the fault, if the path is degraded and it can be determined.
     pub blame: Option<Blame>,
-    /// The bandwidth of its rails, in Gb/s. `health.bandwidth_ratio` is the fraction achieved.
+    /// The bandwidth of its rails, in Gb/s, or 0 between engines. `health.bandwidth_ratio` is the fraction achieved.
     pub gbps: f64,
     /// An operator's override, which decisions use instead of the measured state.
     pub overridden: Option<OverrideLine>,

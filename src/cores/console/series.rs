@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::HISTORY_MS;
+use crate::base::model::WorkloadName;
 
 /// The length of one interval, in milliseconds.
 pub(super) const INTERVAL_MS: u64 = 5_000;
@@ -23,8 +24,12 @@ pub struct Histogram(Vec<(u8, u32)>);
 impl Histogram {
     /// Counts one duration.
     pub fn record(&mut self, ms: f64) {
+        self.add(Self::bucket(ms), 1);
+    }
+
+    fn bucket(ms: f64) -> u8 {
         // The cast saturates at both ends.
-        self.add((libm::log2(ms / SMALLEST_MS) * BUCKETS_PER_DOUBLING).round() as u8, 1);
+        (libm::log2(ms / SMALLEST_MS) * BUCKETS_PER_DOUBLING).round() as u8
     }
 
     fn add(&mut self, bucket: u8, count: u32) {
@@ -33,6 +38,10 @@ impl Histogram {
             Some((_, sum)) => *sum = sum.saturating_add(count),
             None => self.0.insert(at, (bucket, count)),
         }
+    }
+
+    fn add_all(&mut self, other: &Self) {
+        other.0.iter().for_each(|(bucket, count)| self.add(*bucket, *count));
     }
 
     /// The duration that this share of all does not exceed, in milliseconds; `None` if there are none.
@@ -64,11 +73,23 @@ pub struct Counts {
     pub queued: u64,
     /// The times from arrival to the first byte of a successful response.
     pub first_token: Histogram,
+    /// The same times by class. Only configured classes are served, which limits their number.
+    pub first_token_by_class: BTreeMap<WorkloadName, Histogram>,
     /// Each stream's mean time between tokens.
     pub per_token: Histogram,
 }
 
 impl Counts {
+    /// Counts the time to the first byte of a successful response.
+    pub fn record_first_token(&mut self, class: &WorkloadName, ms: f64) {
+        let bucket = Histogram::bucket(ms);
+        self.first_token.add(bucket, 1);
+        match self.first_token_by_class.get_mut(class) {
+            Some(times) => times.add(bucket, 1),
+            None => self.first_token_by_class.entry(class.clone()).or_default().add(bucket, 1),
+        }
+    }
+
     /// Adds the counts of another model or gateway in the same interval.
     pub(super) fn add_concurrent(&mut self, other: &Self) {
         let queued = self.queued.saturating_add(other.queued);
@@ -88,8 +109,10 @@ impl Counts {
             *sum = sum.saturating_add(more);
         }
         self.queued = self.queued.max(other.queued);
-        for (sum, more) in [(&mut self.first_token, &other.first_token), (&mut self.per_token, &other.per_token)] {
-            more.0.iter().for_each(|(bucket, count)| sum.add(*bucket, *count));
+        self.first_token.add_all(&other.first_token);
+        self.per_token.add_all(&other.per_token);
+        for (class, times) in &other.first_token_by_class {
+            self.first_token_by_class.entry(class.clone()).or_default().add_all(times);
         }
     }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::series::INTERVAL_MS;
 pub use super::series::{Counts, Histogram, Series};
-use crate::base::model::NodeName;
+use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::routing::{EngineView, TimedRequest};
 
 const MINUTE_MS: u64 = 60_000;
@@ -38,6 +38,8 @@ pub enum Sort {
 pub struct TrafficQuery {
     /// Only this model's points and requests.
     pub model: Option<String>,
+    /// Only this class's requests.
+    pub class: Option<WorkloadName>,
     /// The range, up to now.
     pub minutes: u64,
     /// The order of the requests.
@@ -67,6 +69,9 @@ pub struct Figures {
     pub first_token_p50_ms: Option<f64>,
     /// Its 99th percentile.
     pub first_token_p99_ms: Option<f64>,
+    /// The same for each class that had a response. Gateways up to Seam 0.6 do not count here.
+    #[serde(default)]
+    pub first_token_by_class: BTreeMap<WorkloadName, Percentiles>,
     /// The median of streams' mean times between tokens.
     pub per_token_p50_ms: Option<f64>,
     /// Its 99th percentile.
@@ -77,6 +82,15 @@ pub struct Figures {
     pub queued: u64,
     /// The streams that moved.
     pub moves: u64,
+}
+
+/// Two percentiles of a time.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Percentiles {
+    /// The median.
+    pub p50_ms: f64,
+    /// The 99th percentile.
+    pub p99_ms: f64,
 }
 
 /// `GET /v1/mesh/traffic`.
@@ -117,9 +131,10 @@ impl TrafficQuery {
     #[must_use]
     pub fn rank(&self, request: &TimedRequest, now_ms: u64) -> Option<(bool, f64)> {
         let ended_ms = request.ts.saturating_add(request.total_ms.unwrap_or(0.0) as u64);
-        let is_of_model = self.model.is_none() || self.model == request.model;
+        let is_wanted = (self.model.is_none() || self.model == request.model)
+            && self.class.as_ref().is_none_or(|class| *class == request.workload);
         let key = match self.sort {
-            _ if request.ended.is_none() || ended_ms < self.since_ms(now_ms) || !is_of_model => return None,
+            _ if request.ended.is_none() || ended_ms < self.since_ms(now_ms) || !is_wanted => return None,
             _ if request.is_failed => ended_ms as f64,
             Sort::FirstToken => request.first_byte_ms.or(request.total_ms)?,
             Sort::PerToken => request.per_token_ms?,
@@ -155,11 +170,15 @@ impl Figures {
     fn of(counts: &Counts, interval_ms: u64) -> Self {
         let per_s = |count: u64| (count as f64 * 1e6 / interval_ms.max(1) as f64).round() / 1e3;
         let Counts { prompt_tokens, cached_tokens, first_token, per_token, .. } = counts;
+        let by_class = counts.first_token_by_class.iter().filter_map(|(class, times)| {
+            Some((class.clone(), Percentiles { p50_ms: times.quantile(0.5)?, p99_ms: times.quantile(0.99)? }))
+        });
         Self {
             requests_per_s: per_s(counts.requests),
             errors_per_s: per_s(counts.errors),
             first_token_p50_ms: first_token.quantile(0.5),
             first_token_p99_ms: first_token.quantile(0.99),
+            first_token_by_class: by_class.collect(),
             per_token_p50_ms: per_token.quantile(0.5),
             per_token_p99_ms: per_token.quantile(0.99),
             cache_hit_ratio: (*prompt_tokens > 0).then(|| *cached_tokens as f64 / *prompt_tokens as f64),
@@ -220,24 +239,30 @@ mod tests {
     const NOW_MS: u64 = 1_800_000_000_000;
 
     fn query(minutes: u64) -> TrafficQuery {
-        TrafficQuery { model: None, minutes, sort: Sort::FirstToken }
+        TrafficQuery { model: None, class: None, minutes, sort: Sort::FirstToken }
     }
 
     #[test]
     fn percentiles_are_those_of_all_gateways_requests_together() {
-        let gateway = |name: &str, requests, ms| {
+        let gateway = |name: &str, class: &str, requests, ms| {
             let mut series = Series::default();
             series.count(NOW_MS - 1, "m", |counts| {
                 (counts.requests, counts.prompt_tokens, counts.cached_tokens) = (requests, 100, requests);
-                (0..requests).for_each(|_| counts.first_token.record(ms));
+                (0..requests).for_each(|_| counts.record_first_token(&class.parse().unwrap(), ms));
             });
             (name.parse().unwrap(), GatewayTraffic::of(&series, &query(60), NOW_MS))
         };
-        let mesh =
-            MeshTraffic::of(&query(60), NOW_MS, vec![gateway("g0", 57, 12.8), gateway("g1", 3, 819.2)], Vec::new());
+        let mesh = MeshTraffic::of(
+            &query(60),
+            NOW_MS,
+            vec![gateway("g0", "interactive", 57, 12.8), gateway("g1", "batch", 3, 819.2)],
+            Vec::new(),
+        );
         let (start, last) = mesh.points.last().unwrap();
         assert_eq!((mesh.points.len(), *start, last.requests_per_s), (120, NOW_MS - 30_000, 2.0));
         assert_eq!((last.first_token_p50_ms, last.first_token_p99_ms), (Some(12.8), Some(819.2)));
+        let by_class = last.first_token_by_class.iter().map(|(class, times)| (class.as_str(), times.p99_ms));
+        assert_eq!(Vec::from_iter(by_class), [("batch", 819.2), ("interactive", 12.8)]);
         assert_eq!((mesh.models["m"].requests_per_s, mesh.models["m"].cache_hit_ratio), (1.0, Some(0.3)));
         assert_eq!((mesh.points[0].1.requests_per_s, mesh.points[0].1.first_token_p50_ms), (0.0, None));
     }

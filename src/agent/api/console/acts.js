@@ -22,9 +22,10 @@ function orderButton(order, className, text = title(order)) {
 }
 
 async function give(body) {
-  const { order, unconfirmed } = await ask("orders", { body });
+  const { order, unconfirmed, replaced = [], warnings = [] } = await ask("orders", { body });
   const silent = unconfirmed.length ? ` Not confirmed by ${unconfirmed.join(", ")}.` : "";
-  $("outcome").textContent = `Ordered: ${order.text}.${silent}`;
+  const notes = [...replaced.map((line) => ` It replaces: ${line.text}.`), ...warnings.map((text) => ` Warning: ${text}.`)];
+  $("outcome").textContent = `Ordered: ${order.text}.${silent}${notes.join("")}`;
   $("detail").close();
 }
 

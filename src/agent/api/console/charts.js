@@ -9,6 +9,7 @@ const CHARTS = [
   { title: "Queued requests", lines: { queued: "" }, format: amount },
 ];
 const MAX_MARK_TEXTS = 3;
+const MAX_CLASS_CHARTS = 12;
 
 /** The time of the point under the pointer; null for the newest. */
 let pointedMs = null;
@@ -59,11 +60,23 @@ function chart({ title, lines, format, top, className = "" }, points, marks) {
   return { figure, picture, point };
 }
 
+const classesOf = (points) => [...new Set(points.flatMap(([, figures]) => Object.keys(figures.first_token_by_class)))].sort(byName);
+
+/** One chart of first tokens for each class, if there are several. They share a scale, so that they can be compared. */
+function classCharts(points, marks) {
+  const names = classesOf(points).slice(0, MAX_CLASS_CHARTS);
+  if (names.length < 2) return [];
+  const series = names.map((name) => points.map(([ts, figures]) => [ts, figures.first_token_by_class[name] ?? {}]));
+  const shared = { lines: { p50_ms: "p50", p99_ms: "p99" }, format: duration, top: roundUp(Math.max(...series.flat().map(([, times]) => times.p99_ms ?? 0))) };
+  return names.map((name, at) => chart({ title: `First token of ${name}`, ...shared }, series[at], marks));
+}
+
 function showCharts(traffic, history) {
   const { points } = traffic;
   const marks = marksOf(traffic, history);
   show($("charts"), [points, marks], () => {
-    const charts = CHARTS.map((one) => chart(one, points, marks));
+    const groups = [CHARTS.map((one) => chart(one, points, marks)), classCharts(points, marks)];
+    const charts = groups.flat();
     const point = (ms) => {
       pointedMs = ms;
       const x = points.findIndex(([ts]) => ts === ms);
@@ -82,6 +95,6 @@ function showCharts(traffic, history) {
       picture.onpointerleave = () => point(null);
     }
     point(pointedMs);
-    return charts.map((one) => one.figure);
+    return groups.map((group) => make("div", null, group.map((one) => one.figure)));
   });
 }

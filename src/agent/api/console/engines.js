@@ -2,6 +2,7 @@
 
 /** A rank is marked from this multiple of its peers' median time per token, before routing counts it as slow. */
 const BEHIND = 1.5;
+const ROLES = { prefill: "Prefill", decode: "Decode", both: "Aggregated" };
 
 const peersKey = (engine) => JSON.stringify([engine.role, engine.models[0]]);
 
@@ -23,7 +24,7 @@ function paceOf(engine, rank, { median }) {
   if (rank.failing) return ["critical", "failing"];
   if (engine.draining) return ["draining", "draining"];
   if (rank.slow) return ["degraded_restricted", "slow"];
-  if (rank.nic_fault) return ["degraded_restricted", `avoided: ${rank.nic_fault}`];
+  if (rank.nic_fault) return ["degraded_restricted", rank.nic_fault];
   return rank.token_time_ms >= BEHIND * median ? ["warning", "behind"] : ["well", "up"];
 }
 
@@ -45,11 +46,14 @@ function showEngines(engines) {
       const troubles = paces.flatMap(([look, condition], at) => (look === "well" ? [] : [[engine.ranks[at].rank, condition]]));
       const isWhole = troubles.length === paces.length && troubles.every(([, condition]) => condition === troubles[0][1]);
       const note = isWhole ? troubles[0][1] : troubles.map(([rank, condition]) => `rank ${rank} ${condition}`).join(", ");
-      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", make("small", null, `(${engine.role.replace("both", "aggregated")})`), " ", note);
+      const head = make("p", { title: engine.url }, make("b", null, engine.name), " ", note);
       return { engine, isWell: !troubles.length, element: make("div", null, head, make("div", { className: "ranks" }, engine.ranks.map(cell))) };
     };
-    const order = new Intl.Collator("en", { numeric: true }).compare;
-    return engines.map(card).sort((one, other) => one.isWell - other.isWell || order(one.engine.name, other.engine.name)).map((one) => one.element);
+    const cards = engines.map(card).sort((one, other) => one.isWell - other.isWell || byName(one.engine.name, other.engine.name));
+    return Object.entries(ROLES).flatMap(([role, title]) => {
+      const own = cards.filter((one) => one.engine.role === role).map((one) => one.element);
+      return own.length ? [make("h3", { className: "across" }, title), ...own] : [];
+    });
   });
 }
 

@@ -32,11 +32,12 @@ function draw(mesh) {
     make("li", null, make("span", { className: `tag ${finding.level}` }, finding.level), " ", parts(finding).line, " ", steps(finding), basis(parts(finding)))));
   const isRepeated = (answer) => mesh.findings.some((finding) => answer.includes(finding.text));
   const notable = mesh.answers.filter(({ question, answer }) => !mesh.all_clear.includes(question) && !isRepeated(answer));
-  // The questions, modes and decisions are about hosts and their paths, which only agents report.
+  // The questions and modes are about hosts and their paths, which only agents report.
   const hasAgents = mesh.rows.length > 0 || mesh.hosts.some((host) => host.pool);
   $("answers").parentElement.hidden = !hasAgents || !notable.length;
   $("orders").parentElement.hidden = !hasAgents && !mesh.orders.length;
-  $("advise").hidden = $("recent").hidden = !hasAgents;
+  $("advise").hidden = !hasAgents;
+  $("recent").hidden = !hasAgents && $("pairs").hidden;
   $("h-hosts").textContent = hasAgents ? "Hosts" : "Engines and gateways";
   show($("answers"), notable, (answers) => answers.map(({ question, answer }) => [make("dt", null, question), make("dd", null, answer)]));
   show($("orders"), mesh.orders.map(({ text, by, end }) => ({ text, by, end })), (orders) => {
@@ -69,7 +70,7 @@ function showHosts(hosts, nics, isWatching) {
     ];
   };
   const heads = ["host", "state", "role", "engine", "sessions", "waiting", "KV memory", "token time", "order"];
-  show($("hosts"), [hosts, [...nics], isWatching], () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other)).map(row)));
+  show($("hosts"), [hosts, [...nics], isWatching], () => table(heads, hosts.toSorted((one, other) => rank(one) - rank(other) || byName(one.node, other.node)).map(row)));
 }
 
 function runbook(alert) {

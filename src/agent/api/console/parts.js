@@ -50,6 +50,9 @@ function table(heads, rows) {
   return [make("thead", null, head), make("tbody", null, rows.map(row))];
 }
 
+/** Sorts d2 before d10. */
+const byName = new Intl.Collator("en", { numeric: true }).compare;
+
 /** In UTC, like the agent's messages and logs. */
 const clock = (ms, seconds = false) => new Date(ms).toISOString().slice(11, seconds ? 19 : 16);
 const percent = (share) => `${Math.round(share * 100)} %`;

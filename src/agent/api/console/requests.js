@@ -63,6 +63,7 @@ function showRequests(requests) {
     const row = (request) => [
       button(shortId(request.request_id), `${request.request_id} at ${request.ts}`, () => detail(`Request ${request.request_id}`, async () => waterfall(request))),
       clock(request.ts, true),
+      request.workload,
       enginesOf(request.tries.at(-1)),
       make("span", { className: request.is_failed ? "tag critical" : "", title: request.ended }, request.is_failed && request.status < 400 ? "broken" : String(request.status || "left")),
       time(request.first_byte_ms),
@@ -71,7 +72,7 @@ function showRequests(requests) {
       bars(request, request.stages),
       [mostly(request), request.tries.length > 1 && `${request.tries.length} attempts`].filter(Boolean).join(", "),
     ];
-    const heads = ["request", "arrived", "engine", "status", "first token", "per token", "total", "stages", "mostly"];
+    const heads = ["request", "arrived", "class", "engine", "status", "first token", "per token", "total", "stages", "mostly"];
     return requests.length ? table(heads, requests.map(row)) : make("caption", null, "No request has ended in this range.");
   });
 }

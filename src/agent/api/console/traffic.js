@@ -14,11 +14,16 @@ function since({ history, now_ms }) {
   return starts.length ? Math.min(...starts, now_ms - 60_000) : 0;
 }
 
+/** Fills a filter. The chosen value stays, also if it has no traffic any more. */
+function showOptions(select, values) {
+  const chosen = select.value;
+  const names = [...new Set([...values, chosen])].filter(Boolean).sort(byName);
+  show(select, names, () => [make("option", { value: "" }, "all"), names.map((name) => make("option", { value: name }, name))]);
+  select.value = chosen;
+}
+
 function showModels(models) {
-  const names = [...new Set([...Object.keys(models), $("model").value])].filter(Boolean).sort();
-  const chosen = $("model").value;
-  show($("model"), names, () => [make("option", { value: "" }, "all"), names.map((name) => make("option", { value: name }, name))]);
-  $("model").value = chosen;
+  showOptions($("model"), Object.keys(models));
   $("models").parentElement.hidden = Object.keys(models).length < 2;
   show($("models"), models, () => {
     const cells = (figures) => CHARTS.map(({ lines, format }) => Object.keys(lines).map((name) => (figures[name] == null ? "–" : format(figures[name]))).join(", "));
@@ -32,7 +37,7 @@ async function loadTraffic() {
   const number = ++trafficQueries;
   const from = since(newest);
   const minutes = Math.min(MAX_MINUTES, Math.ceil((newest.now_ms - from) / 60_000));
-  const parameters = query({ model: $("model").value, minutes, sort: $("sort").value });
+  const parameters = query({ model: $("model").value, class: $("request-class").value, minutes, sort: $("sort").value });
   const traffic = await ask(`mesh/traffic?${parameters}`).catch((error) => error);
   if (number !== trafficQueries || !newest) return;
   const silent = traffic.not_asked?.length && `no answer from ${traffic.not_asked.slice(0, 3).join(", ")}`;
@@ -48,7 +53,10 @@ async function loadTraffic() {
   showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest.history);
   showModels(traffic.models);
   showEngines(traffic.engines);
+  showOptions($("request-class"), [...classesOf(traffic.points), ...traffic.requests.map((request) => request.workload)]);
   showRequests(traffic.requests);
+  if (gateways.length) await loadPairs();
+  else $("pairs").hidden = true;
 }
 
 /** Called with each overview, so it stops with them and slows down with them in a large mesh. */
@@ -59,4 +67,4 @@ function refreshTraffic() {
   loadTraffic().finally(() => (trafficDue = performance.now() + TRAFFIC_MS));
 }
 
-for (const id of ["model", "range", "sort"]) $(id).onchange = loadTraffic;
+for (const id of ["model", "range", "request-class", "sort"]) $(id).onchange = loadTraffic;

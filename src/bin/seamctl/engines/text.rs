@@ -107,7 +107,7 @@ fn problems(engine: &EngineView) -> Vec<String> {
     }
     let mut by_problem: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for rank in &engine.ranks {
-        let nic = rank.nic_fault.as_ref().map(|fault| format!("avoided for KV transfers: {}", one_line(fault)));
+        let nic = rank.nic_fault.as_ref().map(|fault| format!("NIC fault: {}", one_line(fault)));
         for problem in rank_problem(rank).into_iter().chain(nic) {
             by_problem.entry(problem).or_default().push(rank.rank.to_string());
         }

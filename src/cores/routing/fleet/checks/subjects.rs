@@ -16,7 +16,7 @@ const ORDER_HOLDS_MS: u64 = 120_000;
 
 impl Engine {
     /// Whether `decode` can continue from this engine's KV cache of its base model.
-    pub(super) fn sends_to(&self, decode: &Self) -> bool {
+    pub(in crate::cores::routing::fleet) fn sends_to(&self, decode: &Self) -> bool {
         self.id != decode.id
             && self.has_role(Role::Prefill)
             && decode.has_role(Role::Decode)

@@ -7,6 +7,7 @@ use super::baseline::Reference;
 use super::evidence::{State, Suspect};
 use super::late::{Late, Symptom};
 use super::part::{End, Part, Path, Side, pairs_from};
+use crate::base::core::Mono;
 use crate::base::model::NodeName;
 use crate::cores::routing::fleet::Fleet;
 use crate::cores::routing::{Diagnosis, Topic};
@@ -23,6 +24,12 @@ pub struct PathFinding {
     pub decode: Option<NodeName>,
     /// The transfers that it is about: `to d0 rank 3`.
     pub(crate) scope: String,
+    /// The start of its first late transfer.
+    pub(crate) since: Mono,
+    /// Its transfers hang or fail, which no class tolerates.
+    pub(crate) is_lost: bool,
+    /// The path of its last late transfer.
+    pub(crate) example: Path,
     symptom: &'static str,
     evidence: String,
     advice: String,
@@ -46,7 +53,7 @@ impl PathFinding {
 
 impl fmt::Display for PathFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({}), so strict requests avoid them: {}", self.headline(), self.evidence, self.advice)
+        self.diagnosis().fmt(f)
     }
 }
 
@@ -112,7 +119,7 @@ impl Paths {
 }
 
 fn describe(state: State, suspect: &Suspect) -> String {
-    format!("its KV path is {}: {suspect}", if state == State::Gray { "gray" } else { "in doubt" })
+    format!("its KV path is {}: {suspect}", if state == State::Gray { "gray" } else { "suspect" })
 }
 
 impl Fleet {
@@ -188,6 +195,9 @@ impl Fleet {
             prefill: name(from),
             decode: name(to),
             scope,
+            since: suspect.since,
+            is_lost,
+            example: last,
             symptom,
             evidence: suspect.to_string(),
             advice,

@@ -3,7 +3,12 @@
 use super::*;
 
 fn lines(lab: &mut Lab) -> Vec<String> {
-    lab.gateway().fleet().diagnoses(&name("g0"), &[], |_| None).into_iter().map(|it| it.line).collect()
+    lab.gateway()
+        .fleet()
+        .diagnoses(&name("g0"), &[], |_| None, PathFinding::diagnosis)
+        .into_iter()
+        .map(|it| it.line)
+        .collect()
 }
 
 #[test]

@@ -82,7 +82,7 @@ fn a_strict_request_leaves_a_prefill_engine_that_comes_into_doubt_while_it_compu
         lab.run(PREFILL_MS);
         assert!(lab.gateway.next(request, prefilled()).starts_with(expected));
         let why = lab.gateway.end(request).attempts[0].failed.clone();
-        let expected = "not sent to d1: its KV path is in doubt: 2048 tokens took over";
+        let expected = "not sent to d1: its KV path is suspect: 2048 tokens took over";
         assert_eq!(why.as_deref().is_some_and(|it| it.starts_with(expected)), class == Class::FIRST, "{why:?}");
     }
 }

@@ -25,8 +25,8 @@ fn a_finding_has_its_figures_and_the_score_agrees_with_the_state() {
     lab.break_pairs("p0>d0", SLOW_MS);
     assert_eq!(
         lab.gateway.fleet().path_findings()[0].to_string(),
-        "KV transfers from p0 to d0 are slow (2048 tokens took 1000 ms, against 100 ms before), so strict requests avoid \
-         them: check the network between them"
+        "KV transfers from p0 to d0 are slow (2048 tokens took 1000 ms, against 100 ms before): check the network \
+         between them"
     );
     let health = Vec::from_iter(lab.gateway.fleet().pair_views().iter().map(|it| (it.health.state, it.health.gfs)));
     assert_eq!([health[0], health[5]], [(PathState::DegradedRestricted, 0.48), (PathState::Healthy, 0.0)]);
@@ -190,6 +190,7 @@ fn a_burst_on_a_hanging_sglang_pair_leaves_both_engines_up() {
     (0..12).for_each(|_| _ = lab.begin_over(("p0", "d0"), BATCH, true));
     (0..40).for_each(|_| lab.transfer_over(("p1", "d1")));
     assert_eq!(lab.gateway.conditions(), ["up"; 4]);
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are hanging"]);
 }
 
 #[test]

@@ -1,0 +1,94 @@
+//! Collects what the gateways know about the KV paths between their engines.
+
+use super::{Service, ServiceError, ServiceInner};
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::{RpcResult, call_all};
+use crate::base::api::OverrideLine;
+use crate::base::model::{Action, NodeName, PathState};
+use crate::cores::console::PathDetail;
+use crate::cores::console::pairs::{EnginePair, MAX_PAIRS, Pairs, PathReporter};
+use crate::cores::routing::{Diagnosis, Finding, PathFinding};
+
+impl Service {
+    /// The pairs of all gateways. With `from` and `to`, the pairs of those two engines' ranks.
+    pub(crate) async fn pairs(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Pairs, ServiceError> {
+        if from.is_some() != to.is_some() {
+            let detail = "found only one of from and to, allowed both or neither".to_owned();
+            return Err(ServiceError::BadInput { field: if from.is_some() { "to" } else { "from" }, detail });
+        }
+        Ok(self.inner()?.all_pairs(from.zip(to)).await)
+    }
+}
+
+impl ServiceInner {
+    /// Queries every member, because any may have a gateway.
+    async fn all_pairs(&self, ranks_of: Option<(NodeName, NodeName)>) -> Pairs {
+        let (mut responses, mut not_asked) = (vec![self.own_pairs(ranks_of.as_ref())], Vec::new());
+        let hosts = Vec::from_iter(self.cores.hosts(|_| true).into_keys());
+        for (host, result) in call_all(&self.cores, &self.node, hosts, &Rpc::Pairs { ranks_of }).await {
+            match result {
+                RpcResult::Response(pairs) => responses.push(pairs),
+                RpcResult::Declined | RpcResult::Unreachable => not_asked.push(host),
+            }
+        }
+        Pairs::merge(responses, not_asked)
+    }
+
+    /// The paths between engines that are listed beside those between agents.
+    pub(super) async fn engine_paths(&self, from: Option<&NodeName>, to: Option<&NodeName>) -> Vec<PathDetail> {
+        let Pairs { mut pairs, .. } = self.all_pairs(None).await;
+        pairs.retain(|it| from.is_none_or(|from| *from == it.prefill) && to.is_none_or(|to| *to == it.decode));
+        pairs.iter().filter_map(EnginePair::detail).collect()
+    }
+
+    /// The pairs of this agent's gateway.
+    pub(super) fn own_pairs(&self, ranks_of: Option<&(NodeName, NodeName)>) -> Pairs {
+        if self.parts.gateway.get().is_none() {
+            return Pairs::default();
+        }
+        let reporter = self.path_reporter();
+        let (mut pairs, omitted) = self.cores.router.read(|fleet, _| {
+            let (cells, omitted) = match ranks_of {
+                Some((from, to)) => fleet.rank_matrix(from, to, MAX_PAIRS),
+                None => fleet.engine_matrix(MAX_PAIRS),
+            };
+            (Vec::from_iter(cells.into_iter().map(|cell| reporter.pair(fleet, cell))), omitted)
+        });
+        let book = self.parts.console.orders.book();
+        for (order, until) in book.holding(reporter.now.mono).filter(|(order, _)| order.action == Action::TakeOut) {
+            let ends = order.host.clone().zip(order.to.clone());
+            let is_named = |it: &&mut EnginePair| match it.hosts {
+                // Agents can choose another rail.
+                Some(_) => it.hosts == ends && order.rail.is_none(),
+                None => ends.as_ref().is_some_and(|(from, to)| (from, to) == (&it.prefill, &it.decode)),
+            };
+            for pair in pairs.iter_mut().filter(is_named) {
+                pair.taken_out = Some(OverrideLine {
+                    target: pair.path().to_string(),
+                    state: PathState::Quarantined,
+                    reason: order.reason.clone(),
+                    expires_in_ms: until.ms_since(reporter.now.mono),
+                });
+            }
+        }
+        Pairs { pairs, omitted, not_asked: Vec::new() }
+    }
+
+    /// The problems that the router knows of. `wrong` are the output check's findings.
+    pub(super) fn router_diagnoses(&self, wrong: &[Finding]) -> Vec<Diagnosis> {
+        let (reporter, last_errors) = (self.path_reporter(), &self.cores.router.last_errors);
+        self.cores.router.read_router(|router| {
+            let (fleet, rules) = (router.fleet(), router.rules());
+            let of_path = |finding: &PathFinding| reporter.diagnose(fleet, rules, finding);
+            let mut all = fleet.diagnoses(&self.node, wrong, |engine| last_errors.get(engine), of_path);
+            all.extend(fleet.ignored_faults(&self.node, rules));
+            all
+        })
+    }
+
+    fn path_reporter(&self) -> PathReporter {
+        let config = self.config.borrow().clone();
+        let classes = config.workloads().iter().map(|class| (class.name.clone(), config.limits(class))).collect();
+        PathReporter { classes, now: self.cores.clock.now() }
+    }
+}

@@ -1,0 +1,224 @@
+//! The KV paths between engines as gateways have timed them, and what their faults mean for each class.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::PathDetail;
+use super::text::since;
+use crate::base::api::{OverrideLine, PathLine};
+use crate::base::core::{Mono, Now};
+use crate::base::model::{Evidence, NodeName, PathHealth, PathId, WorkloadName};
+use crate::cores::policy::limits::Limits;
+use crate::cores::routing::{Avoidance, Diagnosis, EndpointName, Fleet, MatrixCell, PathFinding, Rules, engine_path};
+
+/// The most entries in one response.
+pub(crate) const MAX_PAIRS: usize = 4_096;
+
+/// `GET /v1/mesh/pairs`. Later versions may add fields.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Pairs {
+    /// The entries, the worst first.
+    pub pairs: Vec<EnginePair>,
+    /// The number of entries that did not fit.
+    pub omitted: usize,
+    /// Members that did not respond, or whose version does not list pairs.
+    pub not_asked: Vec<NodeName>,
+}
+
+/// The KV transfers between two engines, or between some of their ranks.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct EnginePair {
+    /// The sending engine.
+    pub prefill: NodeName,
+    /// The receiving engine.
+    pub decode: NodeName,
+    /// The sending rank; `None` stands for what all ranks share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub prefill_rank: Option<u32>,
+    /// The receiving rank, likewise.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub decode_rank: Option<u32>,
+    /// The hosts of the two engines, if both have agents.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hosts: Option<(NodeName, NodeName)>,
+    /// The age of the latest timely transfer; `None` if there is no recent one.
+    pub age_ms: Option<u64>,
+    /// Set if the path is suspect or gray.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fault: Option<PairFault>,
+    /// The order that has taken the pair out.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub taken_out: Option<OverrideLine>,
+}
+
+/// The worst part of a path that is suspect or gray.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct PairFault {
+    /// Its figures. The latency is the delay that it adds to a transfer, and the state is degraded if it is gray.
+    pub health: PathHealth,
+    /// The start of its first late transfer, in milliseconds since the Unix epoch.
+    pub since_ms: Option<u64>,
+    /// What was measured, as text.
+    pub evidence: String,
+    /// The classes whose limits it exceeds.
+    pub inadmissible_for: Vec<WorkloadName>,
+}
+
+impl Pairs {
+    /// Merges the gateways' responses. Where they differ, the worse figure wins, and then the newer one.
+    pub(crate) fn merge(responses: Vec<Self>, not_asked: Vec<NodeName>) -> Self {
+        let omitted = responses.iter().map(|it| it.omitted).max().unwrap_or(0);
+        let mut by_path = BTreeMap::new();
+        for pair in responses.into_iter().flat_map(|it| it.pairs) {
+            let key = (pair.prefill.clone(), pair.decode.clone(), pair.prefill_rank, pair.decode_rank);
+            let weight = |it: &EnginePair| (it.fault_gfs(), it.age_ms.map(std::cmp::Reverse));
+            if by_path.get(&key).is_none_or(|known| weight(known) < weight(&pair)) {
+                by_path.insert(key, pair);
+            }
+        }
+        let mut pairs = Vec::from_iter(by_path.into_values());
+        pairs.sort_by(|one, other| other.fault_gfs().unwrap_or(0.0).total_cmp(&one.fault_gfs().unwrap_or(0.0)));
+        let omitted = omitted.max(pairs.len().saturating_sub(MAX_PAIRS));
+        pairs.truncate(MAX_PAIRS);
+        Self { pairs, omitted, not_asked }
+    }
+}
+
+impl EnginePair {
+    /// The path's id, as in decision records. The rail `to-rank2` stands for all paths to that rank.
+    #[must_use]
+    pub fn path(&self) -> PathId {
+        let end = |engine: &NodeName, rank| EndpointName { engine: engine.clone(), rank };
+        let path = engine_path(&end(&self.prefill, self.prefill_rank), &end(&self.decode, self.decode_rank));
+        let rail = match (self.prefill_rank, self.decode_rank) {
+            (Some(rank), None) => format!("from-rank{rank}"),
+            (None, Some(rank)) => format!("to-rank{rank}"),
+            _ => return path,
+        };
+        PathId { rail: rail.parse().unwrap_or(path.rail), ..path }
+    }
+
+    /// The path's figures; `None` if it is not measured.
+    #[must_use]
+    pub fn health(&self) -> Option<PathHealth> {
+        match &self.fault {
+            Some(fault) => Some(fault.health),
+            None => self.age_ms.map(|_| PathHealth { sample_count: 1, ..PathHealth::UNKNOWN }),
+        }
+    }
+
+    fn fault_gfs(&self) -> Option<f64> {
+        self.fault.as_ref().map(|fault| fault.health.gfs)
+    }
+
+    /// Its figures for a list of paths. The path between two agents stands for their healthy pairs there. A pair that
+    /// is not measured is left out, because every entry has to have a state.
+    fn listed_health(&self) -> Option<PathHealth> {
+        self.health().filter(|health| self.hosts.is_none() || health.state.is_degraded())
+    }
+
+    pub(crate) fn line(&self) -> Option<PathLine> {
+        let health = self.listed_health()?;
+        let age_ms = if self.fault.is_some() { None } else { self.age_ms };
+        Some(PathLine { path: self.path(), pool: None, health, evidence: Evidence::Own, age_ms })
+    }
+
+    pub(crate) fn detail(&self) -> Option<PathDetail> {
+        Some(PathDetail {
+            health: self.listed_health()?,
+            path: self.path(),
+            doubt: None,
+            since_ms: self.fault.as_ref().and_then(|fault| fault.since_ms),
+            blame: None,
+            gbps: 0.0,
+            overridden: self.taken_out.clone(),
+            samples: Vec::new(),
+            rules: Vec::new(),
+        })
+    }
+}
+
+/// Adds what the router does not know to its view of the paths: the names of the classes, and the time of day.
+pub(crate) struct PathReporter {
+    pub(crate) classes: Vec<(WorkloadName, Limits)>,
+    pub(crate) now: Now,
+}
+
+impl PathReporter {
+    pub(crate) fn pair(&self, fleet: &Fleet, cell: MatrixCell) -> EnginePair {
+        let MatrixCell { path, from, to, hosts, measured_at, fault } = cell;
+        EnginePair {
+            prefill: from.engine,
+            decode: to.engine,
+            prefill_rank: from.rank,
+            decode_rank: to.rank,
+            hosts,
+            age_ms: measured_at.map(|at| self.now.mono.ms_since(at)),
+            fault: fault.map(|fault| PairFault {
+                health: fault.health,
+                since_ms: fault.since.map(|at| self.wall_ms(at)),
+                evidence: fault.evidence,
+                inadmissible_for: self.classes_where(|limits| !fleet.paths.admits(path, limits)).cloned().collect(),
+            }),
+            taken_out: None,
+        }
+    }
+
+    /// The finding with its start, and with the classes that avoid its paths.
+    pub(crate) fn diagnose(&self, fleet: &Fleet, rules: &Rules, finding: &PathFinding) -> Diagnosis {
+        let [refused, admitted] = [false, true].map(|is_admitted| {
+            let classes = self.classes_where(|limits| fleet.paths.admits(finding.example, limits) == is_admitted);
+            Vec::from_iter(classes.map(WorkloadName::as_str)).join(", ")
+        });
+        let effect = match fleet.avoidance(finding, rules) {
+            Avoidance::OtherRouter => "your router may still use these paths".to_owned(),
+            Avoidance::FixedPolicy => "every class still uses these paths, because of the gateway's policy".to_owned(),
+            Avoidance::ByClass if finding.is_lost || admitted.is_empty() => "avoided by every class".to_owned(),
+            _ if refused.is_empty() => "within the limits of every class".to_owned(),
+            Avoidance::NoHealthyPath => format!("over the limits of {refused}, but no healthy path is left"),
+            Avoidance::ByClass => format!("avoided by {refused}; within the limits of {admitted}"),
+        };
+        let mut found = finding.diagnosis();
+        found.line += &since(Some(self.wall_ms(finding.since)), self.now.wall_ms);
+        found.evidence = format!("{}; {effect}", found.evidence);
+        found
+    }
+
+    fn classes_where(&self, test: impl Fn(Limits) -> bool) -> impl Iterator<Item = &WorkloadName> {
+        self.classes.iter().filter(move |(_, limits)| test(*limits)).map(|(name, _)| name)
+    }
+
+    fn wall_ms(&self, at: Mono) -> u64 {
+        self.now.wall_ms.saturating_sub(self.now.mono.ms_since(at))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::base::model::PathState;
+
+    #[test]
+    fn the_worst_view_wins_and_lists_have_no_unmeasured_pairs() {
+        let health = PathHealth { state: PathState::DegradedUsable, gfs: 0.3, ..PathHealth::UNKNOWN };
+        let fault = json!({"health": health, "evidence": "", "inadmissible_for": []});
+        let gateway = |pairs: Value| serde_json::from_value(json!({"pairs": pairs})).unwrap();
+        let one = gateway(json!([
+            {"prefill": "p0", "decode": "d0"},
+            {"prefill": "p0", "decode": "d1"},
+            {"prefill": "p0", "decode": "d2", "age_ms": 1, "hosts": ["a", "b"]},
+            {"prefill": "p0", "decode": "d3", "age_ms": 1, "hosts": ["a", "c"]},
+        ]));
+        let other = gateway(json!([
+            {"prefill": "p0", "decode": "d1", "age_ms": 9},
+            {"prefill": "p0", "decode": "d2", "fault": fault, "hosts": ["a", "b"]},
+        ]));
+        let Pairs { pairs, .. } = Pairs::merge(vec![one, other], Vec::new());
+        let listed = pairs.iter().map(|it| (it.decode.as_str(), it.line().map(|line| line.health.gfs)));
+        assert_eq!(Vec::from_iter(listed), [("d2", Some(0.3)), ("d0", None), ("d1", Some(0.0)), ("d3", None)]);
+    }
+}
