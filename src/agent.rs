@@ -84,7 +84,7 @@ use actors::mesh::MeshHandle;
 use actors::owner::Owner;
 pub use actors::{journal, mesh};
 use addresses::Addresses;
-use console::OrderApplier;
+use console::{OrderApplier, OrderFile, OrderSync};
 use effects::lease_calls;
 use effects::steps::{self, Executor, MAX_EVENTS};
 use engine::admin::EngineAdmin;
@@ -229,6 +229,17 @@ impl Agent {
             }
         }
         let _ = cores.own_record.set(own_record.clone().into());
+        let order_file = data_dir.as_ref().map(|dir| OrderFile::load(dir.path(), &parts.console.orders));
+        let order_applier = Arc::new(OrderApplier {
+            cores: cores.clone(),
+            console: parts.console.clone(),
+            config: current.clone(),
+            node: node.clone(),
+            generation,
+        });
+        // The stored orders apply before peers learn that this host takes work.
+        order_applier.apply().await;
+        let order_sync = Arc::new(OrderSync::new(order_applier.clone(), order_file));
         let address_publisher = address_publisher(parts.clone(), config.clone());
         let follow = addresses::follow(running.clone(), advertised, addresses::System, address_publisher);
         tasks.spawn(supervisor::vital("addresses", follow));
@@ -243,18 +254,12 @@ impl Agent {
 
         let reloads = Arc::new(AtomicU64::new(0));
         let engine_admin = EngineAdmin { direct: parts.direct.clone(), config: current.clone() };
-        let order_applier = Arc::new(OrderApplier {
-            cores: cores.clone(),
-            console: parts.console.clone(),
-            config: current.clone(),
-            node: node.clone(),
-            generation,
-        });
         let inner = Arc::new(ServiceInner {
             parts: parts.clone(),
             cores: cores.clone(),
             engine_admin: engine_admin.clone(),
             order_applier: order_applier.clone(),
+            order_sync: order_sync.clone(),
             arena_bytes: config.arena.as_ref().map(|_| arena.size()),
             node: node.clone(),
             record: own_record,
@@ -271,6 +276,7 @@ impl Agent {
         let _ = cores.rpc_handler.set(rpc_handler);
         parts.console.history.record(&node, Kind::Start, format!("{node} started"));
         tasks.spawn(supervisor::vital("console", order_applier.run()));
+        tasks.spawn(supervisor::vital("orders", order_sync.clone().run()));
         let service = Service::new(inner);
         cores.router.configure(&config);
         if let Some(hosted) = hosted.clone() {
@@ -303,7 +309,10 @@ impl Agent {
             tasks.spawn(supervisor::vital("hosts", follow));
         }
         let gateway = match &config.gateway {
-            Some(gateway) => Some(start_gateway(gateway, current, &parts, engine_admin, generation).await?),
+            Some(gateway) => {
+                order_sync.await_drains(&config).await;
+                Some(start_gateway(gateway, current, &parts, engine_admin, generation).await?)
+            }
             None => None,
         };
         let metrics = match config.metrics.bind {

@@ -56,6 +56,8 @@ pub mod unstable {
     pub use crate::agent::service::engines::NewEngine;
     #[cfg(feature = "agent")]
     pub use crate::agent::service::evacuation::Evacuation;
+    #[cfg(feature = "agent")]
+    pub use crate::agent::service::orders::OrderOutcome;
     pub use crate::base::stats::quantile;
     #[cfg(feature = "agent")]
     pub use crate::compat::log_filter::with_moved_modules;
@@ -91,6 +93,7 @@ pub mod unstable {
     #[cfg(feature = "agent")]
     pub mod routing_log {
         pub use crate::lab::replay::routing::*;
+        pub use crate::lab::timeline::gather::gateway::feed_timeline;
     }
 
     #[cfg(feature = "agent")]
@@ -103,8 +106,14 @@ pub mod unstable {
     }
 
     pub mod policy {
-        pub use crate::cores::policy::costs::step_with_costs;
+        pub use crate::cores::policy::costs::step_with_forecast;
+        pub use crate::cores::policy::forecast::{Forecast, PathEstimate, Unavailable};
+        pub use crate::cores::policy::limits::Limits;
         pub use crate::cores::policy::objections::{Objection, blamed_senders, has_objections, objections};
+    }
+
+    pub mod pairs {
+        pub use crate::cores::console::pairs::{EnginePair, PairFault, Pairs};
     }
 
     pub mod traffic {

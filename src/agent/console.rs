@@ -2,8 +2,11 @@
 //! orders, and caches the overview. None of this is on the request path.
 
 mod apply;
+mod drained;
 mod history;
+mod order_file;
 mod orders;
+mod sync;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,8 +16,11 @@ use tokio::time::Instant;
 
 use crate::agent::actors::handles::Cores;
 pub(crate) use apply::OrderApplier;
+pub(crate) use drained::Drained;
 pub(crate) use history::History;
+pub(crate) use order_file::OrderFile;
 use orders::Orders;
+pub(crate) use sync::OrderSync;
 
 /// An agent's console state.
 pub(crate) struct Console {

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::actors::handles::Cores;
+use crate::agent::console::Drained;
 use crate::agent::parts::Parts;
 use crate::base::model::{NodeName, PathId, PathState};
 use crate::base::stats::median;
@@ -35,10 +36,13 @@ pub(crate) async fn run(parts: Arc<Parts>, node: NodeName) {
     let mut over_limit = BTreeSet::new();
     for round in 0u32.. {
         interval.tick().await;
-        paths_and_pools(cores, &node, &mut refused_paths, &mut over_limit).await;
+        let drained = Drained::read(cores, &parts.console.orders);
+        cores.metrics.set_drained(drained.names());
+        paths_and_pools(cores, &node, &drained, &mut refused_paths, &mut over_limit).await;
         leases(cores).await;
         mesh::update(cores, &mut totals).await;
-        engines::update(&parts, INTERVAL, &mut previous);
+        mesh::update_members(cores, &node, &drained).await;
+        engines::update(&parts, &drained, INTERVAL, &mut previous);
         if let Some(gateway) = parts.gateway.get() {
             for (phase, requests) in gateway.requests_by_phase() {
                 cores.metrics.set("seam_gateway_requests", &[phase.as_str()], requests as f64);
@@ -64,9 +68,15 @@ struct PathGauges {
     on_trial: bool,
 }
 
-async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64, over_limit: &mut BTreeSet<String>) {
+async fn paths_and_pools(
+    cores: &Cores,
+    node: &NodeName,
+    drained: &Drained,
+    refused_paths: &mut u64,
+    over_limit: &mut BTreeSet<String>,
+) {
     let Some(policy) = cores.policy.get() else { return };
-    let own = node.clone();
+    let (own, excused) = (node.clone(), drained.clone());
     let read = policy.read(move |core, now| {
         let lines: Vec<PathGauges> = core
             .view()
@@ -94,9 +104,9 @@ async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64
             *held.entry(path.destination.clone()).or_default() += leases;
         }
         let limits = (core.view().refused_paths(), core.max_excluded_fraction());
-        (lines, loads, held, core.view().observers_of(&own), limits)
+        (lines, loads, held, core.view().scores_from(&own, |sender| !excused.contains(sender)), limits)
     });
-    let Ok(Some((lines, loads, held, observers, (refused, share)))) = read.await else { return };
+    let Ok(Some((mut lines, loads, held, observers, (refused, share)))) = read.await else { return };
     if refused > *refused_paths {
         cores.metrics.dropped_many("paths", refused - std::mem::replace(refused_paths, refused));
     }
@@ -104,10 +114,12 @@ async fn paths_and_pools(cores: &Cores, node: &NodeName, refused_paths: &mut u64
         let paths = lines.iter().filter(|line| line.state == state).count();
         cores.metrics.set("seam_paths", &[state.as_str()], paths as f64);
     }
+    excluded(cores, &lines, share, over_limit);
+    // Work on a drained host does not count against its partners, and the host itself has no score.
+    lines.retain(|line| !drained.contains(&line.path.destination));
     let scores = [("source", weighted_mean(&lines, &held)), ("destination", median(observers))];
     let scores = scores.into_iter().filter_map(|(perspective, gfs)| Some((vec![perspective.to_owned()], gfs?)));
-    cores.metrics.replace("seam_node_gfs", scores);
-    excluded(cores, &lines, share, over_limit);
+    cores.metrics.replace("seam_node_gfs", if drained.contains(node) { Vec::new() } else { scores.collect() });
     headroom(cores, &loads);
 }
 

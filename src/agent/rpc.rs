@@ -14,10 +14,13 @@ use super::kv_network::messages::{ConnectRequest, PortsRequest};
 use super::pair_reports::GrayPair;
 use crate::agent::store::DecisionFilter;
 use crate::base::api::SampleReport;
-use crate::base::model::{DecisionId, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName};
+use crate::base::model::{
+    DecisionId, Generation, LeaseId, ModelName, NodeName, Order, Outcome, RequestId, WorkloadName,
+};
 use crate::cores::console::traffic::TrafficQuery;
 use crate::cores::health::Handover;
 use crate::cores::policy::Costs;
+use crate::cores::policy::forecast::Forecast;
 use crate::cores::policy::objections::Objection;
 use crate::cores::policy::record::DecisionRecord;
 
@@ -81,12 +84,18 @@ pub(crate) enum Rpc {
     Order { order: Order, left_ms: u64 },
     /// The orders to share with peers, each with its remaining milliseconds.
     Orders,
+    /// Whether the calling host is drained without a name: [`Ack`], with 1 if this ends such a drain. Agents of 0.6 do
+    /// not know this RPC.
+    LocalDrain { host: NodeName, generation: Generation, is_on: bool },
     /// Moves the streams of a drained host or engine to other engines: [`Ack`], with 1 if the agent has a gateway and 0
     /// if not. Agents of 0.2 do not know this RPC.
     Evacuate { host: NodeName },
     /// This gateway's traffic: a [`GatewayTraffic`](crate::cores::console::traffic::GatewayTraffic), or null if the agent
     /// has no gateway. Agents of 0.2 do not know this RPC.
     Traffic(TrafficQuery),
+    /// This gateway's pairs of engines, or the ranks of one pair: [`Pairs`](crate::cores::console::pairs::Pairs). Agents
+    /// of 0.6 do not know this RPC.
+    Pairs { ranks_of: Option<(NodeName, NodeName)> },
 }
 
 impl Rpc {
@@ -111,9 +120,11 @@ impl Rpc {
             | Self::Requests { .. }
             | Self::Report
             | Self::Paths { .. }
+            | Self::Pairs { .. }
             | Self::Decisions(_)
             | Self::Order { .. }
             | Self::Orders
+            | Self::LocalDrain { .. }
             | Self::Evacuate { .. }
             | Self::Traffic(_) => false,
         }
@@ -145,6 +156,9 @@ pub(crate) struct RouteRpc {
     /// The gateway's cost of the request on each decode host. Agents of 0.2 ignore it.
     #[serde(default, skip_serializing_if = "Costs::is_empty")]
     pub(crate) costs: Costs,
+    /// Since 0.7. It replaces `exclude` and `costs`, which earlier agents read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) forecast: Option<Forecast>,
 }
 
 /// The response to [`Rpc::Route`].

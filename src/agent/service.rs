@@ -3,13 +3,15 @@
 
 mod capacity;
 pub(crate) mod checks;
+mod drain;
 pub(crate) mod engines;
 pub(crate) mod evacuation;
 mod forward;
 mod holders;
 mod mesh;
-mod orders;
+pub(crate) mod orders;
 mod overrides;
+mod pairs;
 mod queries;
 mod report;
 mod requests;
@@ -28,16 +30,13 @@ use tokio::time::Instant;
 use crate::agent::actors::handles::Cores;
 use crate::agent::actors::owner::Full;
 use crate::agent::actors::responses::{LedgerResponse, PolicyResponse};
-use crate::agent::console::OrderApplier;
+use crate::agent::console::{OrderApplier, OrderSync};
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::parts::Parts;
 use crate::agent::rpc::Rpc;
 use crate::base::api::{Done, RouteRequest};
 use crate::base::codec::normalize_integers;
-use crate::base::model::{
-    Action, Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId,
-};
-use crate::cores::console::{Kind, OrderRequest};
+use crate::base::model::{Generation, LeaseCall, LeaseCallReply, LeaseId, NodeName, NodeRecord, RailName, RequestId};
 use crate::cores::ledger;
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::policy::{self, CostedInput, Costs, RouteProblem};
@@ -63,6 +62,7 @@ pub(crate) struct ServiceInner {
     pub(crate) cores: Arc<Cores>,
     pub(crate) engine_admin: EngineAdmin,
     pub(crate) order_applier: Arc<OrderApplier>,
+    pub(crate) order_sync: Arc<OrderSync>,
     /// The current configuration.
     pub(crate) config: watch::Receiver<Arc<AgentConfig>>,
     /// The number of config reloads in this incarnation.
@@ -248,45 +248,6 @@ impl Service {
             Ok(inner) => inner.parts.store.subscribe(),
             Err(_) => broadcast::channel(1).1,
         }
-    }
-
-    /// Starts or ends a drain of a decode host, a host with an engine, or a gateway.
-    ///
-    /// # Errors
-    /// This node is none of these.
-    pub async fn drain(&self, on: bool) -> Result<Done, ServiceError> {
-        let inner = self.inner()?;
-        let ServiceInner { cores, node, generation, .. } = inner;
-        let is_decode = cores.ledger.get().is_some();
-        if !is_decode && inner.parts.hosted.get().is_none() && inner.parts.gateway.get().is_none() {
-            return Err(not_decode());
-        }
-        let mut changed = cores.drain.set_operator(on, |input| cores.send_to_own_ledger(input));
-        if changed {
-            let text = if on { format!("{node} is drained") } else { format!("{node} is not drained") };
-            inner.parts.console.history.record(node, Kind::Order, text);
-        }
-        if !on && inner.parts.console.orders.book().drains(cores.clock.now().mono, node, *generation) {
-            self.order(OrderRequest { host: Some(node.clone()), ..OrderRequest::of(Action::Undrain) }).await?;
-            changed = true;
-        }
-        let detail = match (is_decode, on) {
-            (true, true) => "no new leases are granted",
-            (true, false) => "leases are granted again",
-            (false, true) => {
-                "gateways send it no new requests; a gateway's own /health returns 503, so load balancers avoid it"
-            }
-            (false, false) => "requests are accepted again",
-        };
-        let engines = inner.engine_views();
-        let drained = engines.iter().find(|it| !on && it.draining && it.agent.is_none());
-        let detail = match drained.map(|engine| &engine.name) {
-            Some(first) => {
-                format!("{detail}, except on drained engines: undrain each by name, as in `seamctl undrain {first}`")
-            }
-            None => detail.to_owned(),
-        };
-        Ok(Done { changed, detail })
     }
 
     /// Rejects new routes from here on.

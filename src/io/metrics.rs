@@ -16,7 +16,7 @@ mod text;
 mod totals;
 mod usage;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
@@ -27,6 +27,7 @@ use crate::base::model::{
     WorkloadName,
 };
 use crate::cores::health::Discard;
+use crate::cores::routing::PairView;
 use family::{Durations, Family, Grid};
 use gauges::Gauges;
 use models::Models;
@@ -272,8 +273,13 @@ impl Metrics {
         self.gauges.limit_paths(limits);
     }
 
+    /// Sets the drained hosts and engines. Their paths keep their measurements, but have no severity.
+    pub(crate) fn set_drained(&self, names: BTreeSet<NodeName>) {
+        self.gauges.set_drained(names);
+    }
+
     /// Replaces the series of all pairs of engines that have no agents: the prefill and the decode engine of each.
-    pub(crate) fn pairs(&self, pairs: Vec<(NodeName, NodeName, PathHealth)>) {
+    pub(crate) fn pairs(&self, pairs: Vec<PairView>) {
         self.omitted.increment(self.gauges.pairs(pairs) as u64);
     }
 

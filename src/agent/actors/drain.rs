@@ -40,6 +40,11 @@ impl DrainState {
         self.change(notify, |causes| !std::mem::replace(&mut causes.leaving, true));
     }
 
+    /// Whether this host was drained without a name.
+    pub(crate) fn is_local(&self) -> bool {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).operator
+    }
+
     /// Whether an operator has drained this host, locally or by an order.
     pub(crate) fn is_operator_drained(&self) -> bool {
         let causes = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -15,9 +15,11 @@ use super::problem::Refusal;
 use super::state::ApiState;
 use crate::agent::service::ServiceError;
 use crate::agent::service::evacuation::Evacuation;
-use crate::base::model::NodeName;
+use crate::agent::service::orders::OrderOutcome;
+use crate::base::model::{NodeName, WorkloadName};
+use crate::cores::console::pairs::Pairs;
 use crate::cores::console::traffic::{MAX_MINUTES, MeshTraffic, Sort, TrafficQuery};
-use crate::cores::console::{Decisions, Ordered, Paths, Why};
+use crate::cores::console::{Decisions, Paths, Why};
 
 type Api = State<Arc<ApiState>>;
 
@@ -25,7 +27,9 @@ const PAGE: &str = include_str!("console/page.html");
 const STYLE: &str = include_str!("console/page.css");
 const SCRIPT: &str = concat!(
     include_str!("console/parts.js"),
+    include_str!("console/grid.js"),
     include_str!("console/matrix.js"),
+    include_str!("console/pairs.js"),
     include_str!("console/hour.js"),
     include_str!("console/acts.js"),
     include_str!("console/charts.js"),
@@ -59,7 +63,7 @@ pub(super) async fn overview(State(api): Api) -> Result<impl IntoResponse, Refus
     Ok(([(CONTENT_TYPE, "application/json")], api.service.overview().await?.json.to_string()))
 }
 
-/// The query of `GET /v1/mesh/paths`.
+/// The query of `GET /v1/mesh/paths` and `GET /v1/mesh/pairs`.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PathsQuery {
@@ -72,6 +76,11 @@ pub(super) async fn paths(State(api): Api, uri: Uri) -> Result<Json<Paths>, Refu
     Ok(Json(api.service.all_paths(from, to).await?))
 }
 
+pub(super) async fn pairs(State(api): Api, uri: Uri) -> Result<Json<Pairs>, Refusal> {
+    let PathsQuery { from, to } = query(&uri)?;
+    Ok(Json(api.service.pairs(from, to).await?))
+}
+
 pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Json<Decisions>, Refusal> {
     Ok(Json(api.service.all_decisions(decision_filter(&uri)?).await?))
 }
@@ -81,14 +90,15 @@ pub(super) async fn decisions(State(api): Api, uri: Uri) -> Result<Json<Decision
 #[serde(deny_unknown_fields)]
 struct TrafficParameters {
     model: Option<String>,
+    class: Option<WorkloadName>,
     minutes: Option<u64>,
     #[serde(default)]
     sort: Sort,
 }
 
 pub(super) async fn traffic(State(api): Api, uri: Uri) -> Result<Json<MeshTraffic>, Refusal> {
-    let TrafficParameters { model, minutes, sort } = query(&uri)?;
-    Ok(Json(api.service.traffic(TrafficQuery { model, minutes: minutes.unwrap_or(MAX_MINUTES), sort }).await?))
+    let TrafficParameters { model, class, minutes, sort } = query(&uri)?;
+    Ok(Json(api.service.traffic(TrafficQuery { model, class, minutes: minutes.unwrap_or(MAX_MINUTES), sort }).await?))
 }
 
 /// The query of `GET /v1/mesh/why`. The id is a query parameter because browsers would rewrite some ids in a URL path.
@@ -104,8 +114,8 @@ pub(super) async fn why(State(api): Api, uri: Uri) -> Result<Json<Why>, Refusal>
     Why::of(id.trim(), &found).map(Json).map_err(Refusal::not_found)
 }
 
-pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<Ordered>, Refusal> {
-    Ok(Json(api.service.order(json(&api, request).await?).await?))
+pub(super) async fn order(State(api): Api, request: Request) -> Result<Json<OrderOutcome>, Refusal> {
+    Ok(Json(api.service.give_order(json(&api, request).await?).await?))
 }
 
 /// The body of `POST /v1/evacuations`.

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::body::{at_most, json, large_json, optional_json, query, segment};
 use super::problem::Refusal;
 use super::state::ApiState;
+use crate::agent::server::trace_context::traceparent;
 use crate::agent::service::DecisionFilter;
 use crate::base::api::{
     CapacityReport, Done, OverrideRequest, RouteBody, SampleReport, TransferAnswer, TransferRequest,
@@ -72,15 +73,6 @@ fn with_candidates(uri: &Uri) -> Result<bool, Refusal> {
             Err(Refusal::bad_input(Some("candidates".to_owned()), detail))
         }
     }
-}
-
-/// The caller's W3C trace context. A malformed one is ignored, as the specification requires.
-fn traceparent(headers: &HeaderMap) -> Option<Arc<str>> {
-    let text = headers.get("traceparent")?.to_str().ok()?;
-    let parts: Vec<&str> = text.split('-').collect();
-    let hex = |part: &&str| part.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    let lengths: Vec<usize> = parts.iter().map(|part| part.len()).collect();
-    (lengths == [2, 32, 16, 2] && parts.iter().all(hex)).then(|| text.into())
 }
 
 pub(super) async fn release_lease(State(api): Api, Path(id): Path<String>) -> JsonResult<impl Serialize> {

@@ -11,18 +11,12 @@ use super::Console;
 use super::orders::Applied;
 use crate::agent::actors::handles::Cores;
 use crate::agent::actors::responses::PolicyResponse;
-use crate::agent::rpc::Rpc;
-use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::base::core::Mono;
 use crate::base::model::{Action, Generation, NodeName, Order, PathState};
 use crate::cores::console::Kind;
 use crate::cores::policy::overrides::{Override, OverrideTarget};
 use crate::cores::policy::{CostedPolicy, Input};
 use crate::io::config::AgentConfig;
-
-/// How often this agent polls another member for its orders: how many polls it sends at startup, one per second, and
-/// the seconds between later polls. Polling finds orders whose issuer is gone, or was this host before a restart.
-const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
 
 /// Applies orders to this host's drain state and policy.
 pub(crate) struct OrderApplier {
@@ -39,36 +33,12 @@ impl OrderApplier {
         let cores = &self.cores;
         let mut seconds = tokio::time::interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let follow = async {
-            loop {
-                tokio::select! {
-                    _ = seconds.tick() => self.console.history.sample_traffic(cores.metrics.traffic()),
-                    () = self.console.orders.arrived.notified() => {}
-                }
-                self.apply().await;
-            }
-        };
-        tokio::select! {
-            () = follow => {}
-            () = self.catch_up() => {}
-        }
-    }
-
-    async fn catch_up(&self) {
-        let (cores, mut calls) = (&self.cores, 0);
         loop {
-            let pause_s = if calls < ANTI_ENTROPY_PACE.0 { 1 } else { ANTI_ENTROPY_PACE.1 };
-            tokio::time::sleep(Duration::from_secs(pause_s)).await;
-            // Each agent starts with a different peer.
-            let index = usize::try_from(self.generation).unwrap_or_default().wrapping_add(calls);
-            let host = cores
-                .read_directory(|known| known.peers().keys().nth(index.checked_rem(known.peers().len())?).cloned());
-            for (_, result) in call_all::<Vec<(Order, u64)>>(cores, &self.node, host, &Rpc::Orders).await {
-                calls += 1;
-                if let RpcResult::Response(orders) = result {
-                    orders.iter().for_each(|(order, left_ms)| _ = self.console.orders.insert(order, *left_ms));
-                }
+            tokio::select! {
+                _ = seconds.tick() => self.console.history.sample_traffic(cores.metrics.traffic()),
+                () = self.console.orders.arrived.notified() => {}
             }
+            self.apply().await;
         }
     }
 
@@ -76,19 +46,28 @@ impl OrderApplier {
     pub(crate) async fn accept(&self, order: &Order, left_ms: u64) -> bool {
         let cores = &self.cores;
         self.console.orders.insert(order, left_ms);
-        let is_in_effect = self.console.orders.book().holding(cores.clock.now().mono).any(|(known, _)| known == order);
+        let now = cores.clock.now().mono;
+        let is_same = |known: &Order| *known == Order { life: known.life, ..order.clone() };
+        let is_in_effect = self.console.orders.book().holding(now).any(|(known, _)| is_same(known));
         // End a local drain only here, for an undrain order that was just given. An order that is learned later from a
         // peer may be older than the drain.
-        if is_in_effect && order.action == Action::Undrain && order.host.as_ref() == Some(&self.node) {
-            cores.drain.set_operator(false, |input| cores.send_to_own_ledger(input));
+        if is_in_effect
+            && order.action == Action::Undrain
+            && let Some(host) = &order.host
+        {
+            self.console.orders.local_drains().end(now, host);
+            if *host == self.node {
+                cores.drain.set_operator(false, |input| cores.send_to_own_ledger(input));
+            }
         }
         self.apply().await && is_in_effect
     }
 
     /// Applies the orders, and returns whether that succeeded. A failure is retried within a second.
-    async fn apply(&self) -> bool {
+    pub(crate) async fn apply(&self) -> bool {
         let cores = &self.cores;
         let mut applied = self.console.orders.applied.lock().await;
+        self.console.orders.extend_old_drains();
         if let Some(mesh) = cores.mesh.get() {
             mesh.publish_orders(
                 self.console.orders.shared().into_iter().map(|(it, _)| it).filter(|it| it.by == self.node).collect(),
@@ -114,6 +93,7 @@ impl OrderApplier {
             );
         }
         cores.drain.set_ordered(drains, |input| cores.send_to_own_ledger(input));
+        self.console.orders.restrict_router();
         // Boxed because the future is large and rarely needed.
         let is_reconciled = Box::pin(self.reconcile_policy(&mut applied)).await.is_some();
         applied.has_changes = !is_reconciled || !applied.holding.is_empty();

@@ -1,19 +1,23 @@
-//! The orders that this agent knows. They arrive in three ways: by RPC from the issuing agent, in that agent's signed
-//! record, and from members that this agent polls.
+//! The orders that this agent knows. They arrive in four ways: by RPC from the issuing agent, in that agent's signed
+//! record, from members that this agent polls, and from its own disk.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::Notify;
 
 use super::history::History;
 use crate::agent::actors::handles::Cores;
+use crate::agent::rpc::Rpc;
+use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::agent::settings;
 use crate::base::core::Mono;
-use crate::base::model::{NodeName, Order, PathId};
+use crate::base::model::{Action, Generation, NodeName, NodeRecord, Order, PathId};
+use crate::cores::console::local_drains::LocalDrains;
 use crate::cores::console::{Book, Kind, OrderLine, Taken};
 use crate::cores::policy;
 use crate::cores::policy::overrides::Override;
+use crate::cores::routing::{Input, Restrictions};
 use crate::io::config::AgentConfig;
 
 /// The changes that orders have made on this host.
@@ -30,15 +34,29 @@ pub(crate) struct Orders {
     cores: Arc<Cores>,
     history: Arc<History>,
     book: Mutex<Book>,
+    local_drains: Mutex<LocalDrains>,
     /// Notified when a new order arrives.
     pub(super) arrived: Notify,
+    /// Notified when the orders differ from those on disk.
+    pub(super) unsaved: Notify,
+    /// Notified when a member's record arrives.
+    pub(super) peer_seen: Notify,
     /// The changes applied so far. Locked while orders are being applied.
     pub(super) applied: tokio::sync::Mutex<Applied>,
 }
 
 impl Orders {
     pub(super) fn new(cores: Arc<Cores>, history: Arc<History>) -> Self {
-        Self { cores, history, book: Mutex::default(), arrived: Notify::new(), applied: tokio::sync::Mutex::default() }
+        Self {
+            cores,
+            history,
+            book: Mutex::default(),
+            local_drains: Mutex::default(),
+            arrived: Notify::new(),
+            unsaved: Notify::new(),
+            peer_seen: Notify::new(),
+            applied: tokio::sync::Mutex::default(),
+        }
     }
 
     /// Suspends applying orders until the returned guard is dropped.
@@ -50,10 +68,78 @@ impl Orders {
         self.book.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub(crate) fn local_drains(&self) -> MutexGuard<'_, LocalDrains> {
+        self.local_drains.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The hosts and engines that operators have drained, by an order or locally. They may include this host.
+    pub(crate) fn drained_hosts(&self) -> BTreeSet<NodeName> {
+        let now = self.cores.clock.now().mono;
+        let mut hosts = self.book().drained(now, |host| self.generation_of(host));
+        hosts.extend(self.local_drains().in_effect(now, |host| self.generation_of(host)));
+        if self.cores.drain.is_local() {
+            hosts.extend(self.cores.own_record().map(|record| record.node));
+        }
+        hosts
+    }
+
+    /// The incarnation of a live member, which may be this one.
+    fn generation_of(&self, host: &NodeName) -> Option<Generation> {
+        let peer = self.cores.read_directory(|known| Some(known.peers().get(host)?.generation));
+        if peer.is_none() && self.cores.own_record()?.node == *host {
+            return Some(self.cores.mesh.get()?.generation());
+        }
+        peer
+    }
+
+    pub(super) fn extend_old_drains(&self) {
+        if self.book().extend_old_drains(|host| self.generation_of(host)) {
+            self.unsaved.notify_one();
+        }
+    }
+
+    /// Passes the orders to the router, which then obeys them whether or not their hosts do.
+    pub(crate) fn restrict_router(&self) {
+        // The lock keeps a concurrent call from overwriting newer restrictions.
+        let (cores, book) = (&self.cores, self.book());
+        let tag = |record: &NodeRecord| Some((record.node.clone(), record.compat.as_ref()?.to_string()));
+        let mut tags: BTreeMap<_, _> =
+            cores.read_directory(|directory| directory.peers().values().filter_map(|peer| tag(&peer.record)).collect());
+        tags.extend(cores.own_record().as_ref().and_then(tag));
+        let now = cores.clock.now().mono;
+        let pairs = |is_meant: fn(&Order) -> bool| {
+            let orders = book.holding(now).filter(|(order, _)| is_meant(order));
+            BTreeSet::from_iter(orders.filter_map(|(order, _)| order.host.clone().zip(order.to.clone())))
+        };
+        let taken_out = pairs(|it| it.action == Action::TakeOut);
+        let on_all_rails = pairs(|it| it.action == Action::TakeOut && it.rail.is_none());
+        let closed = &on_all_rails - &pairs(|it| it.action == Action::PutBack);
+        let drained = book.drained(now, |host| self.generation_of(host));
+        let current = Restrictions { with_open_rails: &taken_out - &closed, taken_out, tags, drained };
+        if cores.router.read(|fleet, _| *fleet.restrictions() != current) {
+            cores.router.report(Input::Restrictions(current));
+        }
+    }
+
+    /// Asks these members for their orders. Returns whether any of them responded.
+    pub(crate) async fn fetch(&self, own: &NodeName, hosts: Vec<NodeName>) -> bool {
+        let mut is_reached = false;
+        for (_, result) in call_all::<Vec<(Order, u64)>>(&self.cores, own, hosts, &Rpc::Orders).await {
+            if let RpcResult::Response(orders) = result {
+                is_reached = true;
+                orders.iter().for_each(|(order, left_ms)| _ = self.insert(order, *left_ms));
+            }
+        }
+        is_reached
+    }
+
     /// Stores an order that expires in `left_ms` milliseconds. Returns false if the registry is full.
     pub(crate) fn insert(&self, order: &Order, left_ms: u64) -> bool {
         let now = self.cores.clock.now();
         let taken = self.book().take(now.mono, order, left_ms);
+        if taken == Taken::New {
+            self.unsaved.notify_one();
+        }
         match taken {
             Taken::New if left_ms == 0 => self.arrived.notify_one(),
             Taken::New => {
@@ -70,6 +156,7 @@ impl Orders {
 
     /// Stores the orders in a member's record. This is the only place where expiry depends on synchronised clocks.
     pub(crate) fn insert_published(&self, origin: &NodeName, orders: &[Order]) {
+        self.peer_seen.notify_one();
         let now_ms = self.cores.clock.now().wall_ms;
         for order in orders.iter().filter(|order| order.by == *origin) {
             let left_ms = order.given_ms.saturating_add(order.for_ms).saturating_sub(now_ms);
@@ -83,10 +170,8 @@ impl Orders {
     pub(crate) fn shared(&self) -> Vec<(Order, u64)> {
         let now = self.cores.clock.now();
         let mut all: Vec<_> = self.book().current(now).map(|(order, ms)| (order.clone(), ms)).collect();
-        all.retain(|(order, _)| {
-            let generation =
-                || self.cores.read_directory(|known| Some(known.peers().get(order.host.as_ref()?)?.generation));
-            order.life.is_none() || order.life >= generation()
+        all.retain(|(it, _)| {
+            it.life.is_none() || it.life >= it.host.as_ref().and_then(|host| self.generation_of(host))
         });
         all
     }

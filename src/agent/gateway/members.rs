@@ -18,10 +18,9 @@ use crate::agent::engine::credentials::with_common;
 use crate::agent::engine::{EngineReport, HostedEngines, RESOLVE_INTERVAL, resolve};
 use crate::agent::rpc::Rpc;
 use crate::agent::supervisor::{restarting, vital};
-use crate::base::model::{Action, Generation, NodeName, NodeRecord, Order, Role};
-use crate::cores::console::EVERY_INCARNATION;
+use crate::base::model::{Generation, NodeName, Role};
 use crate::cores::policy::objections::blamed_senders;
-use crate::cores::routing::{Address, Input, Restrictions, StatusUpdate};
+use crate::cores::routing::{Address, Input, StatusUpdate};
 use crate::engines::Credentials;
 
 /// How often the members are compared with the subscriptions.
@@ -53,7 +52,7 @@ pub(crate) async fn follow(
         tasks.spawn(vital("engine reports", async move {
             loop {
                 let report = reports.borrow_and_update().clone();
-                forwarder.forward(&report, false).await;
+                forwarder.forward(&report).await;
                 if reports.changed().await.is_err() {
                     return;
                 }
@@ -65,7 +64,6 @@ pub(crate) async fn follow(
     }
     let (mut decode_hosts, mut blamed) = (BTreeSet::new(), Vec::new());
     let (mut checks, mut last_records) = (orphans::Checks::default(), LastRecords::default());
-    let mut restrictions = Restrictions::default();
     let mut rounds = interval(RECONCILE_INTERVAL);
     rounds.set_missed_tick_behavior(MissedTickBehavior::Delay);
     for round in (1..=ROUNDS_PER_BLAME).cycle() {
@@ -87,11 +85,7 @@ pub(crate) async fn follow(
         }
         last_records.abandon_untrusted_orphans(&cores);
         checks.start_missing(&cores, &node);
-        let current = read_restrictions(&cores, &console);
-        if current != restrictions {
-            cores.router.step(Input::Restrictions(current.clone()));
-            restrictions = current;
-        }
+        console.orders.restrict_router();
         let decoding = BTreeSet::from_iter(cores.hosts(|record| record.has_role(Role::Decode)).into_keys());
         if decoding != decode_hosts {
             cores.router.step(Input::DecodeHosts(decoding.clone()));
@@ -102,9 +96,9 @@ pub(crate) async fn follow(
         }
         cores.router.step(Input::Tick);
         engine_hosts.add_missing(hosts, |host| {
-            let (cores, common, console) = (cores.clone(), common.clone(), console.clone());
+            let (cores, common, console, node) = (cores.clone(), common.clone(), console.clone(), node.clone());
             tasks.spawn(restarting("engine subscription", move || {
-                subscribe(Forwarder::new(cores.clone(), host.clone(), common.clone()), console.clone())
+                subscribe(Forwarder::new(cores.clone(), host.clone(), common.clone()), console.clone(), node.clone())
             }))
         });
         if has_gateway {
@@ -126,20 +120,6 @@ pub(crate) async fn follow(
             cores.router.step(Input::Blamed(hosts));
         }
     }
-}
-
-fn read_restrictions(cores: &Cores, console: &Console) -> Restrictions {
-    let tag = |record: &NodeRecord| Some((record.node.clone(), record.compat.as_ref()?.to_string()));
-    let mut tags: BTreeMap<_, _> =
-        cores.read_directory(|directory| directory.peers().values().filter_map(|peer| tag(&peer.record)).collect());
-    tags.extend(cores.own_record().as_ref().and_then(tag));
-    let book = console.orders.book();
-    let orders = book.holding(cores.clock.now().mono);
-    let is_undone = |order: &Order| {
-        orders.clone().any(|(later, _)| later.action.is_end() && later.covers(order) && later.given_ms > order.given_ms)
-    };
-    let in_effect = orders.clone().map(|(order, _)| order).filter(|it| it.action == Action::TakeOut && !is_undone(it));
-    Restrictions { taken_out: in_effect.filter_map(|order| order.host.clone().zip(order.to.clone())).collect(), tags }
 }
 
 /// The `node.model` of each member whose engine is not up.
@@ -189,8 +169,7 @@ impl Forwarder {
         Self { cores, host, common, addresses: Vec::new(), resolved_at: Instant::now() }
     }
 
-    /// With `is_drained`, the engines count as draining whatever the report says.
-    async fn forward(&mut self, report: &EngineReport, is_drained: bool) {
+    async fn forward(&mut self, report: &EngineReport) {
         if self.resolved_at.elapsed() >= RESOLVE_INTERVAL {
             (self.addresses, self.resolved_at) = (Vec::new(), Instant::now());
         }
@@ -203,8 +182,7 @@ impl Forwarder {
             };
             self.addresses.push((status.url.clone(), address.clone()));
             let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
-            let (mut status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
-            status.draining |= is_drained;
+            let (status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
             let update = StatusUpdate { name, agent, address, status, poll_began: None, credentials };
             self.cores.router.report(Input::Status(Box::new(update)));
         }
@@ -212,32 +190,25 @@ impl Forwarder {
 }
 
 /// Subscribes again whenever the stream ends, with exponential backoff.
-async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>) {
+async fn subscribe(mut forwarder: Forwarder, console: Arc<Console>, own: NodeName) {
     let (cores, host) = (forwarder.cores.clone(), forwarder.host.clone());
     let (Ok(rpc), Some(mesh)) = (serde_json::to_vec(&Rpc::Engine), cores.mesh.get()) else { return };
     let (mut backoff, mut failures, mut has_engine) = (FIRST_BACKOFF, 0_u32, false);
-    // A host that has just restarted may report its engine before it has learned of its drain.
-    let is_drained = || console.orders.book().drains(cores.clock.now().mono, &host, EVERY_INCARNATION);
+    // This gateway may have just started, so it learns what the host knows before it routes there.
+    console.orders.fetch(&own, vec![host.clone()]).await;
+    console.orders.restrict_router();
     loop {
         if let Some(mut messages) = mesh.request_stream(&host, &rpc).await {
             forwarder.common.mark_unchanged();
-            let mut is_overruled = false;
             loop {
-                let undrained = async {
-                    while is_drained() {
-                        sleep(RECONCILE_INTERVAL).await;
-                    }
-                };
                 let message = tokio::select! {
                     message = messages.next() => message,
                     // An idle engine is not reported again, so a new subscription gives it the renewed certificate.
                     Ok(()) = forwarder.common.changed() => None,
-                    () = undrained, if is_overruled => None,
                 };
                 let Some(message) = message else { break };
                 if let Ok(report) = serde_json::from_slice::<EngineReport>(&message) {
-                    is_overruled = !report.status.draining && is_drained();
-                    forwarder.forward(&report, is_overruled).await;
+                    forwarder.forward(&report).await;
                     (backoff, failures, has_engine) = (FIRST_BACKOFF, 0, true);
                 }
             }

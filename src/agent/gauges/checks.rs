@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::agent::console::Drained;
 use crate::agent::parts::Parts;
 use crate::cores::console::Kind;
 use crate::cores::routing::Finding;
@@ -15,13 +16,19 @@ pub(super) struct Logged {
 }
 
 /// Logs and events leave out the received text, because they are stored.
-pub(super) fn update(parts: &Parts, logged: &mut Logged) {
+pub(super) fn update(parts: &Parts, drained: &Drained, logged: &mut Logged) {
     let (cores, history) = (&parts.cores, &parts.console.history);
     let (findings, models) =
         cores.router.read(|fleet, _| (fleet.checker().findings().to_vec(), fleet.checker().model_results()));
-    let excluded = findings.iter().filter(|finding| finding.not_excluded.is_none()).count();
-    cores.metrics.set("seam_gateway_wrong_output", &["excluded"], excluded as f64);
-    cores.metrics.set("seam_gateway_wrong_output", &["reported"], (findings.len() - excluded) as f64);
+    let action_of = |finding: &Finding| match finding.not_excluded {
+        _ if drained.covers(finding) => "drained",
+        None => "excluded",
+        Some(_) => "reported",
+    };
+    for action in ["excluded", "reported", "drained"] {
+        let count = findings.iter().filter(|finding| action_of(finding) == action).count();
+        cores.metrics.set("seam_gateway_wrong_output", &[action], count as f64);
+    }
     let is_same = |one: &Finding, other: &Finding| {
         one.is_like(other) && (&one.ranks, one.not_excluded) == (&other.ranks, other.not_excluded)
     };

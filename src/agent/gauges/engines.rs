@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::agent::actors::handles::Cores;
-use crate::agent::console::History;
+use crate::agent::console::{Drained, History};
 use crate::agent::engine::HostedEngines;
 use crate::agent::parts::Parts;
 use crate::base::model::NodeName;
@@ -27,10 +27,10 @@ pub(super) struct Previous {
 }
 
 /// Updates the engine gauges and the drain timers. `interval` is the time between two calls.
-pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous) {
+pub(super) fn update(parts: &Parts, drained: &Drained, interval: Duration, previous: &mut Previous) {
     let (cores, hosted) = (&parts.cores, parts.hosted.get().map(Arc::as_ref));
     let (engines, unreported) = cores.router.read(|fleet, now| (fleet.views(now), fleet.unreported_hosts()));
-    set_engine_up(cores, hosted, &engines);
+    set_engine_up(cores, hosted, &engines, drained);
     parts.drain_timers.update(cores, hosted, &engines);
     if parts.gateway.get().is_none() {
         return;
@@ -40,12 +40,17 @@ pub(super) fn update(parts: &Parts, interval: Duration, previous: &mut Previous)
         let count = count + if state == State::Unknown { unreported } else { 0 };
         cores.metrics.set("seam_gateway_engines", &[state.as_str()], count as f64);
     }
-    for condition in RankView::CONDITIONS {
-        let ranks = engines.iter().flat_map(|engine| &engine.ranks).filter(|rank| rank.condition() == condition);
+    let condition_of = |engine: &EngineView, rank: &RankView| match rank.condition() {
+        fault if fault != "up" && drained.contains(&engine.name) => "drained",
+        condition => condition,
+    };
+    for condition in RankView::CONDITIONS.into_iter().chain(["drained"]) {
+        let ranks = engines.iter().flat_map(|engine| engine.ranks.iter().map(move |rank| (engine, rank)));
+        let ranks = ranks.filter(|(engine, rank)| condition_of(engine, rank) == condition);
         cores.metrics.set("seam_gateway_endpoints", &[condition], ranks.count() as f64);
     }
     update_models(parts, interval);
-    super::checks::update(parts, &mut previous.checks);
+    super::checks::update(parts, drained, &mut previous.checks);
     super::pairs::update(parts, &mut previous.pairs);
     let (forgotten, waits) = cores.router.read(|fleet, _| {
         let (sessions, blocks) = (fleet.forgotten_sessions(), fleet.forgotten_blocks());
@@ -104,11 +109,11 @@ fn update_models(parts: &Parts, interval: Duration) {
     cores.metrics.expire_models(interval, |model| served.contains(model));
 }
 
-/// Sets `seam_engine_up` for the hosted and direct engines that this agent polls.
-fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[EngineView]) {
+/// Sets `seam_engine_up` for the hosted engines, and for the direct engines that are not drained.
+fn set_engine_up(cores: &Cores, hosted: Option<&HostedEngines>, engines: &[EngineView], drained: &Drained) {
     let report = hosted.map(HostedEngines::report);
     let hosted = report.iter().flat_map(|report| report.engines()).map(|it| (&it.status.kind, it.status.state));
-    let direct = engines.iter().filter(|engine| engine.agent.is_none()).map(|engine| {
+    let direct = engines.iter().filter(|it| it.agent.is_none() && !drained.contains(&it.name)).map(|engine| {
         // An engine that passes its health check and answers no prompt is stuck, even if it counts no request.
         let is_stuck = engine.ranks.iter().all(|rank| rank.failing);
         (&engine.kind, if is_stuck { State::Stuck } else { engine.state })
@@ -136,7 +141,7 @@ fn report_changes(history: &History, engines: &[EngineView], avoided: &mut Avoid
             if previous != Some(&condition) {
                 tracing::warn!(
                     %engine, rank, token_time_ms = view.token_time_ms,
-                    "endpoint is {condition}; requests through Seam avoid it"
+                    "endpoint is {condition}"
                 );
                 history.record_shared(engine, Kind::Other, format!("{engine}: rank {rank} is {condition}"));
             }

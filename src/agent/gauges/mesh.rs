@@ -3,6 +3,8 @@
 use super::counters::Totals;
 use crate::agent::actors::handles::Cores;
 use crate::agent::actors::mesh::{Drops, TrafficKind};
+use crate::agent::console::Drained;
+use crate::base::model::NodeName;
 use crate::cores::mesh::{MemberState, RecordKind, Refusal};
 use crate::io::metrics::Direction;
 
@@ -34,13 +36,34 @@ pub(super) async fn update(cores: &Cores, totals: &mut Totals<(&'static str, &'s
             cores.metrics.disbelieved(label, count);
         }
     }
-    for state in MemberState::ALL {
-        cores.metrics.set("seam_members", &[state.as_str()], stats.members(state) as f64);
-    }
     let ages = mesh.record_ages_ms().await;
     for kind in [RecordKind::Node, RecordKind::Load, RecordKind::Paths(0), RecordKind::Host].map(RecordKind::as_str) {
         let of_kind = || ages.iter().filter(|(found, _)| *found == kind).map(|(_, age_ms)| *age_ms);
         cores.metrics.set("seam_records", &[kind], of_kind().count() as f64);
         cores.metrics.set("seam_record_age_seconds", &[kind], of_kind().max().unwrap_or(0) as f64 / 1000.0);
     }
+}
+
+/// Counts the members, and lists those that are drained. A drained member that stops responding counts as down at once.
+pub(super) async fn update_members(cores: &Cores, own: &NodeName, drained: &Drained) {
+    let Some(mesh) = cores.mesh.get() else { return };
+    let names = drained.names();
+    let mut members = if names.is_empty() { Vec::new() } else { mesh.members().await };
+    for member in &mut members {
+        if member.state == MemberState::Suspect.as_str() && drained.contains(&member.node) {
+            member.state = MemberState::Down.as_str().to_owned();
+        }
+    }
+    for state in MemberState::ALL {
+        let listed = members.iter().filter(|member| member.state == state.as_str()).count() as u64;
+        let count = if members.is_empty() { mesh.stats().members(state) } else { listed };
+        cores.metrics.set("seam_members", &[state.as_str()], count as f64);
+    }
+    let state_of = |host: &NodeName| match members.iter().find(|member| member.node == *host) {
+        _ if host == own => "self",
+        Some(member) if member.state == MemberState::Alive.as_str() => "alive",
+        _ => "absent",
+    };
+    let series = names.iter().map(|host| (vec![host.to_string(), state_of(host).to_owned()], 1.0));
+    cores.metrics.replace("seam_drained", series);
 }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{Service, ServiceError, ServiceInner};
+use crate::agent::console::Drained;
 pub use crate::agent::engine::admin::NewEngine;
 use crate::agent::engine::drain::EngineWork;
 use crate::base::api::MemberLine;
@@ -109,9 +110,9 @@ impl ServiceInner {
         let nics = self.parts.nics.borrow().clone();
         all.extend(self.parts.kv_network.diagnoses(&self.node, &nics));
         let wrong = router.findings();
-        all.extend(
-            router.read(|fleet, _| fleet.diagnoses(&self.node, &wrong, |engine| router.last_errors.get(engine))),
-        );
+        all.extend(self.router_diagnoses(&wrong));
+        let drained = Drained::read(&self.cores, &self.parts.console.orders);
+        all.iter_mut().for_each(|diagnosis| drained.mark(diagnosis, &wrong));
         all
     }
 }

@@ -81,6 +81,7 @@ impl Service {
         let mut results =
             BTreeMap::from_iter(call_all::<Box<HostReport>>(cores, &inner.node, alive, &Rpc::Report).await);
         let (mut evidence, mut assumed_gbps) = (Evidence::default(), AssumedGbps::new());
+        evidence.drained = inner.parts.console.orders.drained_hosts();
         let mut kv_network = BTreeMap::new();
         let members = members.into_iter().map(|member| {
             let outcome = match results.remove(&member.node) {
@@ -127,13 +128,16 @@ impl Service {
         Ok(newest.insert(Seen { json: json.into(), begun, at: Instant::now(), pace }).clone())
     }
 
-    /// The paths of every sending host, optionally filtered by `from` and `to`. With `to`, includes samples and rules.
+    /// The paths of all sending hosts and gateways, filtered by `from` and `to`. With `to`, includes samples and rules.
     ///
     /// # Errors
     /// The agent is shutting down.
     pub async fn all_paths(&self, from: Option<NodeName>, to: Option<NodeName>) -> Result<Paths, ServiceError> {
         let is_match = |node: &NodeRecord| node.sends() && from.as_ref().is_none_or(|from| *from == node.node);
-        let (mut paths, not_asked) = self.inner()?.collect::<PathDetail>(is_match, &Rpc::Paths { to }).await;
+        let (inner, rpc) = (self.inner()?, Rpc::Paths { to: to.clone() });
+        let ((mut paths, not_asked), of_engines) =
+            tokio::join!(inner.collect::<PathDetail>(is_match, &rpc), inner.engine_paths(from.as_ref(), to.as_ref()));
+        paths.extend(of_engines);
         paths.sort_by(|one, other| one.path.cmp(&other.path));
         Ok(Paths { paths, not_asked })
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::{Service, ServiceError, ServiceInner, millis};
@@ -9,7 +10,9 @@ use crate::agent::rpc::client::{RpcResult, call_all};
 use crate::agent::rpc::{Ack, Rpc};
 use crate::base::api::MemberLine;
 use crate::base::model::{Action, NodeName, Order, Role, WorkloadName};
+use crate::cores::console::engines::as_member;
 use crate::cores::console::{EVERY_INCARNATION, Kind, MAX_ORDERS, OrderLine, OrderRequest, Ordered, names};
+use crate::cores::routing::{EngineRole, EngineView};
 use crate::io::config::parse_duration;
 
 /// Maximum total size of one agent's orders, in bytes of JSON: they must fit in one mesh record.
@@ -17,23 +20,46 @@ const MAX_GIVEN_BYTES: usize = 12 * 1024;
 /// Extra bytes reserved for cancellations, so that an order can always be cancelled.
 const ENDS_BYTES: usize = 1_024;
 
+/// The response to `POST /v1/orders`: an [`Ordered`], and the fields that were added since 0.6.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct OrderOutcome {
+    /// The order, and the hosts that have not confirmed it.
+    #[serde(flatten)]
+    pub ordered: Ordered,
+    /// The orders that it ends or replaces, in whole or in part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub replaced: Vec<OrderLine>,
+    /// What else the operator should know.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<String>,
+}
+
 impl Service {
     /// Gives an order, and waits briefly for its target hosts to confirm it.
     ///
     /// # Errors
     /// Bad input, an unknown host or class, or too many orders in effect.
     pub async fn order(&self, request: OrderRequest) -> Result<Ordered, ServiceError> {
+        Ok(self.give_order(request).await?.ordered)
+    }
+
+    pub(crate) async fn give_order(&self, request: OrderRequest) -> Result<OrderOutcome, ServiceError> {
         let (inner, cores) = self.inner().map(|inner| (inner, &inner.cores))?;
         let ttl = request.ttl.as_deref().map(parse_duration).transpose();
         let ttl = ttl.map_err(|detail| ServiceError::BadInput { field: "ttl", detail: detail.to_string() })?;
         let now = cores.clock.now();
-        let order = request.order(&inner.node, now, ttl.map(millis), &inner.parts.console.orders.book());
-        let mut order = order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })?;
-        // A direct engine can be drained by name, as if it were a host.
-        let is_drain = matches!(order.action, Action::Drain | Action::Undrain);
-        let direct = inner.direct_members().into_iter().map(|(member, _)| member).filter(|_| is_drain);
-        let mut members: Vec<_> = direct.collect();
-        let is_direct = members.iter().any(|member| order.host.as_ref() == Some(&member.node));
+        let build = |request: &OrderRequest| {
+            let order = request.order(&inner.node, now, ttl.map(millis), &inner.parts.console.orders.book());
+            order.map_err(|bad| ServiceError::BadInput { field: bad.field, detail: bad.detail })
+        };
+        let mut order = build(&request)?;
+        // A direct engine can be named as if it were a host, except that it has no mode.
+        let mut members = if order.action.end() == Action::Normal { Vec::new() } else { inner.nameable_engines() };
+        let is_direct = members.iter().any(|it| order.host.iter().chain(&order.to).any(|name| *name == it.node));
+        if is_direct && order.rail.take().is_some() {
+            // The gateway cannot choose a rail, so the order applies to the whole pair.
+            order = build(&OrderRequest { path: order.path(), ..request })?;
+        }
         members.extend(self.members().await?);
         if !order.action.is_end() || !inner.parts.console.orders.shared().iter().any(|(known, _)| order.covers(known)) {
             inner.check_names(&mut order, &members)?;
@@ -50,6 +76,7 @@ impl Service {
             );
             return Err(ServiceError::Conflict(why));
         }
+        let replaced = OrderLine::replaced_by(&order, &inner.parts.console.orders.shared(), now.wall_ms);
         if !inner.parts.console.orders.insert(&order, order.for_ms) {
             return Err(ServiceError::Overloaded { what: "the table of orders", limit: MAX_ORDERS });
         }
@@ -62,19 +89,54 @@ impl Service {
         let mut confirmed: BTreeMap<_, _> = responses.chain([(inner.node.clone(), is_applied)]).collect();
         if let Some(host) = &order.host {
             let is_applied = match is_direct {
+                true if order.to.is_some() => is_applied,
                 true => inner.await_draining(host, order.action == Action::Drain).await,
+                false if cores.router.read(|fleet, _| fleet.agent_of_direct(host).is_some_and(|it| it != host)) => {
+                    is_applied
+                }
                 false => confirmed.get(host) == Some(&true),
             };
-            confirmed = [(host.clone(), is_applied)].into();
+            // Each gateway applies an order about direct engines itself.
+            let gateways = cores.hosts(|record| is_direct && record.has_role(Role::Router));
+            confirmed.retain(|member, _| gateways.contains_key(member));
+            confirmed.insert(host.clone(), is_applied);
         }
         let unconfirmed =
             confirmed.into_iter().filter(|(_, is_confirmed)| !is_confirmed).map(|(host, _)| host).collect();
         inner.parts.console.given.send_replace(Some(Instant::now()));
-        Ok(Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed })
+        let ordered = Ordered { order: OrderLine::of(&order, now.wall_ms, order.for_ms), unconfirmed };
+        Ok(OrderOutcome { ordered, replaced, warnings: Vec::from_iter(inner.store_order(&order).await) })
     }
 }
 
 impl ServiceInner {
+    /// The direct engines, as members.
+    fn nameable_engines(&self) -> Vec<MemberLine> {
+        let member = |engine: &EngineView| {
+            let (mut member, _) = as_member(engine, 0);
+            if engine.role == EngineRole::Both {
+                member.roles = vec![Role::Prefill, Role::Decode];
+            }
+            member
+        };
+        self.engine_views().iter().filter(|engine| engine.agent.is_none()).map(member).collect()
+    }
+
+    /// Writes the orders to disk. Returns a warning if a restart could lose this one.
+    async fn store_order(&self, order: &Order) -> Option<String> {
+        let node = &self.node;
+        match &self.order_sync.file {
+            Some(file) => {
+                let error = file.save(&self.parts.console.orders).await.err()?;
+                Some(format!("{node} failed to store this order in node.data_dir: {error}"))
+            }
+            None if !order.action.is_end() && self.cores.hosts(|_| true).is_empty() => {
+                Some(format!("a restart of {node} ends this order; set node.data_dir to keep orders"))
+            }
+            None => None,
+        }
+    }
+
     /// Rejects unknown names, since such an order would appear to be in effect but do nothing. Makes a drain
     /// outlive its host's restarts.
     fn check_names(&self, order: &mut Order, members: &[MemberLine]) -> Result<(), ServiceError> {
@@ -84,7 +146,7 @@ impl ServiceInner {
             members.iter().find(|member| member.node == *node && (is(member) || member.state == "down")).ok_or_else(
                 || {
                     let allowed = names(alive().filter(|member| is(member)).map(|member| &member.node));
-                    let allowed = if allowed.is_empty() { "none has an agent".to_owned() } else { allowed };
+                    let allowed = if allowed.is_empty() { "there is none".to_owned() } else { allowed };
                     ServiceError::BadInput { field, detail: format!("found {node}, allowed {what}: {allowed}") }
                 },
             )
@@ -106,7 +168,7 @@ impl ServiceInner {
                 // A host that was shut down cleanly is no member, but it may be back after its repair.
                 let has_left = members.iter().all(|member| member.node != *host)
                     && self.parts.console.history.shared().iter().any(|it| it.kind == Kind::Gone && it.node == *host);
-                if !has_left {
+                if !has_left && !self.parts.console.orders.drained_hosts().contains(host) {
                     find("host", host, "a decode host, a gateway or a host with an engine", &takes_work)?;
                 }
                 order.life = Some(EVERY_INCARNATION);

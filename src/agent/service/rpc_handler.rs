@@ -18,6 +18,7 @@ use crate::cores::console::Decided;
 use crate::cores::health::{self, Handover};
 use crate::cores::ledger;
 use crate::cores::policy::Costs;
+use crate::cores::policy::forecast::Forecast;
 use crate::cores::policy::objections::{Objection, has_objections, objections};
 use crate::cores::policy::record::DecisionRecord;
 use crate::cores::routing::{self, PREFIX_HASH_VERSION};
@@ -40,8 +41,12 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
     let has_gateway = inner.config.borrow().gateway.is_some();
     let (parts, cores, service) = (&inner.parts, &inner.cores, Service::new(inner.clone()));
     match rpc {
-        Rpc::Engine => stream_engine_reports(parts, responses).await,
-        Rpc::Route(rpc) => _ = respond(&responses, &route(&service, cores, rpc).await).await,
+        Rpc::Engine => {
+            // The first report brings requests, to which the orders must already apply.
+            Box::pin(inner.order_sync.await_orders()).await;
+            stream_engine_reports(parts, responses).await;
+        }
+        Rpc::Route(rpc) => _ = respond(&responses, &route(&service, cores, with_forecast(&inner, rpc)).await).await,
         Rpc::Renew { leases, ttl_ms } => {
             let mut changed = 0;
             for lease in leases {
@@ -111,8 +116,19 @@ async fn serve(inner: Arc<ServiceInner>, rpc: &[u8], responses: mpsc::Sender<Vec
             let changed = usize::from(inner.order_applier.accept(&order, left_ms).await);
             let _ = respond(&responses, &Ack { changed }).await;
         }
+        Rpc::Pairs { ranks_of } => _ = respond(&responses, &inner.own_pairs(ranks_of.as_ref())).await,
         Rpc::Traffic(query) => _ = respond(&responses, &has_gateway.then(|| Box::new(inner.traffic(&query)))).await,
         Rpc::Orders => _ = respond(&responses, &parts.console.orders.shared()).await,
+        Rpc::LocalDrain { host, generation, is_on: true } => {
+            if !parts.console.orders.local_drains().record(cores.clock.now().mono, host, generation) {
+                cores.metrics.dropped("orders");
+            }
+            let _ = respond(&responses, &Ack { changed: 0 }).await;
+        }
+        Rpc::LocalDrain { host, is_on: false, .. } => {
+            let has_ended = parts.console.orders.local_drains().end(cores.clock.now().mono, &host);
+            let _ = respond(&responses, &Ack { changed: usize::from(has_ended) }).await;
+        }
         Rpc::Evacuate { host } => {
             if has_gateway {
                 cores.router.report(routing::Input::Evacuate(host));
@@ -152,6 +168,18 @@ async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) 
             () = sleep(ENGINE_HEARTBEAT - SPACING) => {}
         }
     }
+}
+
+/// Moves the gateway's forecast into the costs. An order on the mode of a class also holds for one that has travelled.
+fn with_forecast(inner: &ServiceInner, mut rpc: RouteRpc) -> RouteRpc {
+    if let Some(mut forecast) = rpc.forecast.take().filter(Forecast::is_valid) {
+        let now = inner.cores.clock.now().mono;
+        if let Some(mode) = inner.parts.console.orders.book().mode(now, &inner.node, &rpc.workload) {
+            Arc::make_mut(&mut forecast.workload).mode = mode;
+        }
+        rpc.costs = forecast.into();
+    }
+    rpc
 }
 
 async fn route(service: &Service, cores: &Cores, rpc: RouteRpc) -> RouteResponse {

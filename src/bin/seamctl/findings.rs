@@ -45,6 +45,11 @@ impl Diagnosed {
         (first, others)
     }
 
+    /// The faults that raise no alert because `host` is drained.
+    pub(crate) fn faults_of_drained(&self, host: &NodeName) -> impl Iterator<Item = String> {
+        self.diagnoses.iter().filter(|it| it.drained.contains(host)).map(|it| one_line(&it.line))
+    }
+
     /// Whether a note or an answer only repeats a finding.
     pub(crate) fn is_repeated_by(&self, text: &str) -> bool {
         self.mesh.findings.iter().any(|it| text.contains(&it.text) || it.text.ends_with(text))

@@ -10,12 +10,13 @@ use seam::config::parse_duration;
 use seam::console::{Condition, OrderRequest, Ordered, Overview, names};
 use seam::model::{Action, NodeName, WorkloadName};
 use seam::policy::overrides::MAX_OVERRIDE_TTL_MS;
-use seam::unstable::Evacuation;
+use seam::unstable::{Evacuation, OrderOutcome};
 use serde::Serialize;
 use serde_json::json;
 
 use crate::engines::NameOrUrl;
 use crate::exit::{Failure, print, print_json};
+use crate::findings::Diagnosed;
 use crate::mesh::{is_unknown_route, with_timeout};
 use crate::query::QueryFlags;
 
@@ -53,19 +54,41 @@ impl OrderFlags {
 
 /// Sends the order and prints its effect. Fails if an affected host did not confirm it.
 async fn send_order(flags: &QueryFlags, request: &OrderRequest) -> Result<(), Failure> {
-    let ordered: Ordered = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
+    let outcome: OrderOutcome = with_timeout(flags.agent.client()?.post("/v1/orders", request)).await?;
     match flags.json {
-        true => print_json(&ordered)?,
-        false => print_order(&ordered)?,
+        true => print_json(&outcome)?,
+        false => print_order(&outcome)?,
     }
-    check_confirmed(&ordered)
+    check_confirmed(&outcome.ordered)
 }
 
-fn print_order(Ordered { order, .. }: &Ordered) -> Result<(), Failure> {
+fn print_order(outcome: &OrderOutcome) -> Result<(), Failure> {
+    let order = &outcome.ordered.order;
+    print(&format!("{}\n", order.text))?;
+    print_side_effects(outcome)?;
     match &order.end {
-        Some(end) => print(&format!("{}\nTimes are UTC. To end it sooner: {}\n", order.text, end.command())),
-        None => print(&format!("{}\n", order.text)),
+        Some(end) => print(&format!("Times are UTC. To end it sooner: {}\n", end.command())),
+        None => Ok(()),
     }
+}
+
+/// Names the other orders that an order has changed, and prints the agent's warnings.
+fn print_side_effects(OrderOutcome { ordered, replaced, warnings }: &OrderOutcome) -> Result<(), Failure> {
+    let new = &ordered.order;
+    for old in replaced {
+        let effect = if !new.order.covers(&old.order) {
+            "overrides a part of"
+        } else if new.order.action.is_end() {
+            "ends"
+        } else if new.order.action == old.order.action && new.until_ms < old.until_ms {
+            "shortens"
+        } else {
+            "replaces"
+        };
+        print(&format!("This {effect} an earlier order ({}).\n", old.text))?;
+    }
+    warnings.iter().for_each(|warning| eprintln!("seamctl: warning: {warning}"));
+    Ok(())
 }
 
 fn check_confirmed(Ordered { unconfirmed, .. }: &Ordered) -> Result<(), Failure> {
@@ -216,15 +239,15 @@ impl Drain {
         };
         let host = host.resolve(&client).await?;
         let request = OrderRequest { host: Some(host.clone()), ..self.common.request(Action::Drain) };
-        let ordered: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
+        let outcome: OrderOutcome = with_timeout(client.post("/v1/orders", &request)).await?;
         if !json {
-            print_order(&ordered)?;
+            print_order(&outcome)?;
         }
         let evacuation = if self.now { Some(evacuate(&client, Some(&host), json).await?) } else { None };
         if json {
-            print_json(&Drained { drain: &ordered, evacuation: evacuation.as_ref() })?;
+            print_json(&Drained { drain: &outcome, evacuation: evacuation.as_ref() })?;
         }
-        check_confirmed(&ordered)?;
+        check_confirmed(&outcome.ordered)?;
         check_evacuation(evacuation.as_ref(), self.wait)?;
         if self.wait {
             wait_until_drained(self.within, async || remaining_work(&client, &host).await).await?;
@@ -332,20 +355,38 @@ pub(crate) struct Undrain {
 impl Undrain {
     pub(crate) async fn run(self) -> Result<(), Failure> {
         let client = self.flags.agent.client()?;
-        if let Some(host) = self.host {
-            let host = host.resolve(&client).await?;
-            let before: Overview = with_timeout(client.get("/v1/mesh")).await?;
-            let request = OrderRequest { host: Some(host.clone()), ..OrderRequest::of(Action::Undrain) };
-            let ordered: Ordered = with_timeout(client.post("/v1/orders", &request)).await?;
-            match (self.flags.json, is_drained(&before, &host)) {
-                (true, _) => print_json(&ordered)?,
-                (false, true) => print(&format!("{host} is no longer drained\n"))?,
-                (false, false) => print(&format!("{host} was not drained, so nothing has changed\n"))?,
+        let Some(host) = self.host else {
+            // An agent of 0.1 has no overview, and can be undrained all the same.
+            let before = with_timeout(client.get::<Diagnosed>("/v1/mesh")).await;
+            let done: Done = client.delete("/v1/drain").await?;
+            if let Ok(before) = before {
+                warn_of_faults(&before, &before.mesh.by);
             }
-            return check_confirmed(&ordered);
+            return match self.flags.json {
+                true => print_json(&done),
+                false => print(&format!("{}\nNext: seamctl status\n", done.detail)),
+            };
+        };
+        let host = host.resolve(&client).await?;
+        let before: Diagnosed = with_timeout(client.get("/v1/mesh")).await?;
+        let request = OrderRequest { host: Some(host.clone()), ..OrderRequest::of(Action::Undrain) };
+        let outcome: OrderOutcome = with_timeout(client.post("/v1/orders", &request)).await?;
+        match (self.flags.json, is_drained(&before.mesh, &host)) {
+            (true, _) => print_json(&outcome)?,
+            (false, true) => {
+                print(&format!("{host} is no longer drained\n"))?;
+                print_side_effects(&outcome)?;
+            }
+            (false, false) => print(&format!("{host} was not drained, so nothing has changed\n"))?,
         }
-        let done: Done = client.delete("/v1/drain").await?;
-        if self.flags.json { print_json(&done) } else { print(&format!("{}\nNext: seamctl status\n", done.detail)) }
+        warn_of_faults(&before, &host);
+        check_confirmed(&outcome.ordered)
+    }
+}
+
+fn warn_of_faults(mesh: &Diagnosed, host: &NodeName) {
+    for fault in mesh.faults_of_drained(host) {
+        eprintln!("seamctl: warning: {host} still has a fault: {fault}");
     }
 }
 

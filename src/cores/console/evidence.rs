@@ -1,6 +1,6 @@
 //! What members report beside their [`Report`](super::Report), whose fields are fixed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::Readings;
 use super::failures::{Failures, WrongOutput};
@@ -19,6 +19,8 @@ pub(crate) struct Evidence {
     /// One for each gateway.
     pub(crate) coverage: Vec<Coverage>,
     pub(crate) readings: Readings,
+    /// The hosts that are known to be drained, even if they send no report.
+    pub(crate) drained: BTreeSet<NodeName>,
 }
 
 impl Evidence {

@@ -44,6 +44,14 @@ pub struct Finding {
     pub alert: Option<String>,
 }
 
+/// Orders the findings of one level. The fault of a single pair costs less than an engine that is down.
+fn harm_rank(diagnosis: &Diagnosis) -> (Topic, Option<Topic>) {
+    match diagnosis.topic {
+        topic @ (Topic::KvNetwork | Topic::Paths) if diagnosis.parts.len() == 2 => (Topic::Host, Some(topic)),
+        topic => (topic, None),
+    }
+}
+
 /// Collects the findings of one overview.
 pub(super) struct Findings<'a> {
     mesh: &'a Overview,
@@ -70,7 +78,7 @@ impl<'a> Findings<'a> {
             found.raise_likely_cause();
         }
         failures.into_iter().for_each(|it| found.warn(it));
-        found.all.sort_by_key(|(diagnosis, finding)| (finding.level, diagnosis.topic));
+        found.all.sort_by_key(|(diagnosis, finding)| (finding.level, harm_rank(diagnosis)));
         found.all.truncate(MAX_FINDINGS);
         found.all
     }
@@ -80,10 +88,30 @@ impl<'a> Findings<'a> {
         self.all.push((diagnosis, finding));
     }
 
+    fn is_drained(&self, node: &NodeName) -> bool {
+        let mut orders = self.mesh.orders.iter().map(|line| &line.order);
+        self.evidence.drained.contains(node)
+            || self.mesh.host(node).is_some_and(|host| matches!(host.condition, Condition::Draining | Condition::Empty))
+            || orders.any(|order| order.action == Action::Drain && order.host.as_ref() == Some(node))
+    }
+
+    fn drained_among<'n>(&self, nodes: impl IntoIterator<Item = &'n NodeName>) -> BTreeSet<NodeName> {
+        nodes.into_iter().filter(|node| self.is_drained(node)).cloned().collect()
+    }
+
     /// Adds a warning, or what else the diagnosis calls for. If a drain would help, the advice begins with what can be
     /// done about that here.
     fn warn(&mut self, mut diagnosis: Diagnosis) {
-        let mut level = match diagnosis.topic {
+        // Only its gateway knows whether wrong output still reaches clients.
+        if diagnosis.topic != Topic::Output {
+            diagnosis.drained.extend(self.drained_among(&diagnosis.parts));
+        }
+        if !diagnosis.drained.is_empty() {
+            let separator = if diagnosis.advice.is_empty() { "" } else { "; " };
+            let advice = format!("{}{separator}already drained: {}", diagnosis.advice, names(&diagnosis.drained));
+            return self.add(Level::Notice, Diagnosis { advice, alert: None, is_critical: false, ..diagnosis }, None);
+        }
+        let level = match diagnosis.topic {
             _ if diagnosis.is_critical => Level::Critical,
             Topic::Unmeasured | Topic::Hint => Level::Notice,
             _ => Level::Warning,
@@ -96,10 +124,7 @@ impl<'a> Findings<'a> {
             diagnosis.advice = match self.mesh.host(node) {
                 _ if self.evidence.is_watching() => format!("take it out of your router; then {advice}"),
                 None => advice.clone(),
-                Some(host) if matches!(host.condition, Condition::Draining | Condition::Empty) => {
-                    level = Level::Notice;
-                    format!("{advice}; it is already drained")
-                }
+
                 Some(host) if !self.has_replacement(host) => format!("{advice}; no other host can take its traffic"),
                 Some(host) if !host.is(Role::Decode) && host.engine.is_none() => {
                     format!("point its clients at another host; then {advice}")
@@ -230,8 +255,7 @@ impl<'a> Findings<'a> {
         let about = |topic, line: String| Diagnosis::new(topic, line).blaming([node]);
         let (of_engine, of_host) =
             (about(Topic::Host, format!("{node}: {words}")), about(Topic::Host, format!("{node} is {words}")));
-        let is_drained =
-            self.mesh.orders.iter().any(|it| it.order.action == Action::Drain && it.order.host.as_ref() == Some(node));
+
         match host.condition {
             Condition::Ready | Condition::Full => {}
             Condition::EngineSlow => {
@@ -262,7 +286,8 @@ impl<'a> Findings<'a> {
                     .with_evidence("its engine still gets requests");
                 self.warn(found.with_advice("restart seam-agent there").with_alert("SeamMembersLost"));
             }
-            Condition::Down if !is_drained => {
+            Condition::Down if self.is_drained(node) => self.warn(of_host),
+            Condition::Down => {
                 let found = of_host.with_advice("check the host's power, its network and its agent");
                 self.warn(found.with_alert("SeamMembersLost"));
             }
@@ -270,22 +295,37 @@ impl<'a> Findings<'a> {
                 let found = of_host.with_advice("wait until its engine reports or its earlier leases expire");
                 self.add(Level::Notice, found.with_alert("SeamRecovering"), None);
             }
-            Condition::Down | Condition::Draining | Condition::Empty => self.add(Level::Notice, of_host, None),
+            Condition::Draining | Condition::Empty => {
+                self.add(Level::Notice, of_host, None);
+                if let Some(engine) = host.engine.as_ref().filter(|engine| engine.state != "up") {
+                    let found = about(Topic::Host, format!("{node}: engine {}", engine.state));
+                    self.warn(found.with_evidence(&engine.detail));
+                }
+            }
         }
     }
 
+    /// Adds one warning for a problem that each of these hosts has. It is a notice if all of them are drained.
+    fn warn_of(&mut self, nodes: &[&NodeName], mut diagnosis: Diagnosis) {
+        if nodes.iter().all(|node| self.is_drained(node)) {
+            diagnosis.drained.extend(nodes.iter().copied().cloned());
+        }
+        self.warn(diagnosis);
+    }
+
     fn agents(&mut self, reports: &BTreeMap<&NodeName, &Report>) {
-        let which = |is: fn(&Report) -> bool| names(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| node));
+        let which =
+            |is: fn(&Report) -> bool| Vec::from_iter(reports.iter().filter(|(_, it)| is(it)).map(|(node, _)| *node));
         let (frozen, dropping) = (which(|it| it.frozen), which(|it| it.traffic.dropped > 0));
         if !frozen.is_empty() {
-            let found =
-                Diagnosis::new(Topic::Agent, format!("{frozen}: the agent stalls too often to measure path latency"));
-            self.warn(found.with_advice("give it more CPU").with_alert("SeamNodeFrozen"));
+            let line = format!("{}: the agent stalls too often to measure path latency", names(&frozen));
+            let found = Diagnosis::new(Topic::Agent, line).with_advice("give it more CPU");
+            self.warn_of(&frozen, found.with_alert("SeamNodeFrozen"));
         }
         if !dropping.is_empty() {
-            let found =
-                Diagnosis::new(Topic::Agent, format!("{dropping}: a full queue dropped work in the last minute"));
-            self.warn(found.with_advice("see seam_queue_dropped_total").with_alert("SeamQueueDropped"));
+            let line = format!("{}: a full queue dropped work in the last minute", names(&dropping));
+            let found = Diagnosis::new(Topic::Agent, line).with_advice("see seam_queue_dropped_total");
+            self.warn_of(&dropping, found.with_alert("SeamQueueDropped"));
         }
         let Evidence { wrong, diagnoses, repeated, .. } = self.evidence;
         let known = BTreeSet::from_iter(
@@ -297,7 +337,7 @@ impl<'a> Findings<'a> {
             others.for_each(|note| notes.entry(note).or_default().push(node));
         }
         for (note, nodes) in notes.into_iter().take(MAX_FINDINGS) {
-            self.warn(Diagnosis::new(Topic::Other, format!("{}: {note}", names(nodes))));
+            self.warn_of(&nodes, Diagnosis::new(Topic::Other, format!("{}: {note}", names(&nodes))));
         }
         if !self.mesh.older.is_empty() {
             let text = format!(

@@ -185,6 +185,13 @@ impl OrderLine {
         holding().filter(|(order, _)| counts(order)).map(|(order, left_ms)| Self::of(order, now_ms, *left_ms)).collect()
     }
 
+    /// The orders in effect that `new` ends or replaces, in whole or in part.
+    pub(crate) fn replaced_by(new: &Order, orders: &[(Order, u64)], now_ms: u64) -> Vec<Self> {
+        let mut lines = Self::all(orders, now_ms);
+        lines.retain(|line| !line.order.action.is_end() && line.order.overlaps(new));
+        lines
+    }
+
     /// The line for an order that expires in `left_ms` milliseconds.
     #[must_use]
     pub fn of(order: &Order, now_ms: u64, left_ms: u64) -> Self {

@@ -1,6 +1,8 @@
 //! The registry of orders that an agent has received. For each target the latest order wins, regardless of the sequence
 //! in which they arrive.
 
+use std::collections::BTreeSet;
+
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Action, Generation, Mode, NodeName, Order, PathId, WorkloadName};
 
@@ -75,6 +77,29 @@ impl Book {
             .is_some_and(|(order, _)| order.action == Action::Drain && order.life >= Some(life))
     }
 
+    /// The hosts and engines that an order drains. `alive` gives the incarnation of a live member.
+    pub(crate) fn drained(&self, now: Mono, alive: impl Fn(&NodeName) -> Option<Generation>) -> BTreeSet<NodeName> {
+        // A host has at most one order to drain or undrain it, because each replaces the last.
+        let drains = self.holding(now).filter(|(order, _)| order.action == Action::Drain);
+        drains.filter_map(|(order, _)| order.host.clone().filter(|host| order.life >= alive(host))).collect()
+    }
+
+    /// Makes the drains of Seam 0.5 outlive restarts too. Each names one incarnation, and is extended only while that
+    /// one runs. If a later one runs, the drain has already ended. Returns whether an order was extended.
+    pub(crate) fn extend_old_drains(&mut self, alive: impl Fn(&NodeName) -> Option<Generation>) -> bool {
+        let mut has_changed = false;
+        for (order, ends) in self.0.iter_mut().filter(|(it, _)| it.life.is_some_and(|life| life < EVERY_INCARNATION)) {
+            let Some(generation) = order.host.as_ref().and_then(&alive) else { continue };
+            if order.life >= Some(generation) {
+                order.life = Some(EVERY_INCARNATION);
+                has_changed = true;
+            } else {
+                *ends = Mono(0);
+            }
+        }
+        has_changed
+    }
+
     /// The order that takes a path out of service, and its expiry.
     #[must_use]
     pub fn takes_out(&self, now: Mono, path: &PathId) -> Option<(&Order, Mono)> {
@@ -87,7 +112,7 @@ impl Book {
     }
 }
 
-/// Sort key: later orders compare greater.
-fn recency(order: &Order) -> (u64, &NodeName) {
-    (order.given_ms, &order.by)
+/// Sort key: later orders compare greater, and so does the extended copy of a drain.
+fn recency(order: &Order) -> (u64, &NodeName, Option<Generation>) {
+    (order.given_ms, &order.by, order.life)
 }

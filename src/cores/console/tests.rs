@@ -1,6 +1,7 @@
 //! Tests of findings, overviews and operator orders.
 
 mod diagnoses;
+mod drains;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -90,8 +91,8 @@ fn a_faulty_nic_is_named_as_the_cause_of_bad_paths_unless_it_is_for_management()
     );
     let apart = [
         "the network to d1 is slow since 18:09: drain it; then check its NIC and its link",
-        "eno1 on d1 flaps since 18:09: check its cable, switch port and slot; seamctl engines shows the ranks that are \
-         avoided for it",
+        "eno1 on d1 flaps since 18:09: check its cable, switch port and slot; seamctl engines shows the ranks that use \
+         it",
     ];
     assert_eq!(findings("eno1"), apart);
 }

@@ -354,13 +354,19 @@ impl View {
     /// Returns each live sender's worst GFS for its paths to `node`, or 0 if it reports none as unhealthy.
     #[must_use]
     pub fn observers_of(&self, node: &NodeName) -> Vec<f64> {
+        self.scores_from(node, |_| true)
+    }
+
+    /// As [`observers_of`](Self::observers_of), for the senders that `counts` accepts.
+    pub(crate) fn scores_from(&self, node: &NodeName, counts: impl Fn(&NodeName) -> bool) -> Vec<f64> {
         let summarize = |observer: &NodeName| {
             let chunks = self.observed.range((observer.clone(), 0)..=(observer.clone(), u16::MAX));
             let reports = chunks.flat_map(|(_, paths)| paths);
             let worst = reports.filter(|seen| seen.path.destination == *node).map(|seen| seen.health.gfs);
             worst.fold(0.0, f64::max)
         };
-        self.peers.values().filter(|peer| peer.record.sends()).map(|peer| summarize(&peer.record.node)).collect()
+        let senders = self.peers.values().filter(|peer| peer.record.sends() && counts(&peer.record.node));
+        senders.map(|peer| summarize(&peer.record.node)).collect()
     }
 
     /// Returns the senders that are blamed for a degraded path.

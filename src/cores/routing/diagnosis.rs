@@ -49,6 +49,9 @@ pub struct Diagnosis {
     pub evidence: String,
     /// What to do; may be empty.
     pub advice: String,
+    /// The drained hosts or engines that have this fault. With any, the fault raises no alert.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<NodeName>,
     /// The engines or hosts at fault.
     pub(crate) parts: Vec<NodeName>,
     pub(crate) topic: Topic,

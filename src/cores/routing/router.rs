@@ -15,8 +15,9 @@ use super::{
     Trace, Usage, Verdict,
 };
 use crate::base::core::{Core, Mono, Now};
-use crate::base::model::NodeName;
+use crate::base::model::{NodeName, WorkloadName};
 use crate::cores::health::{Handover, Thresholds};
+use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 use crate::engines::{EngineStatus, Incarnation};
 
@@ -126,6 +127,12 @@ pub enum Input {
         demand: Demand,
         /// The request's priority.
         class: Class,
+        /// The name of its class, for a replay. Logs before Seam 0.7 lack it, and the limits too.
+        #[serde(default)]
+        workload: Option<WorkloadName>,
+        /// The class's limits on its KV path.
+        #[serde(default)]
+        limits: Option<Limits>,
         /// The time by which the response must begin.
         deadline: Option<Mono>,
     },
@@ -357,7 +364,7 @@ impl Core for Router {
             Input::AgentGone(host) => fleet.mark_agent_gone(now, &host),
             Input::AgentLeft(host) => fleet.mark_agent_left(now, &host),
             Input::SlowAgent(host) => fleet.pause_agent(&host),
-            Input::Restrictions(restrictions) => fleet.restrictions = restrictions,
+            Input::Restrictions(restrictions) => fleet.set_restrictions(restrictions),
             Input::Objections(request, objections) => {
                 if let Some(state) = self.requests.get_mut(&request) {
                     state.objections = Some(objections);
@@ -397,8 +404,10 @@ impl Core for Router {
                 }
             }
             Input::LegEnded(leg, end) => fleet.dispatcher(None).end_abandoned_leg(leg, end),
-            Input::Begin { request, name, demand, class, deadline } => {
-                out.extend(self.begin(request, Some(RequestState::new(demand, self.rules, name, class, deadline))));
+            Input::Begin { request, name, demand, class, limits, deadline, workload: _ } => {
+                let mut state = RequestState::new(demand, self.rules, name, class, deadline);
+                limits.into_iter().for_each(|limits| state.set_limits(limits));
+                out.extend(self.begin(request, Some(state)));
             }
             Input::Result(request, result) => {
                 if let Some(state) = self.requests.get_mut(&request) {

@@ -85,7 +85,12 @@ pub const DEFINITIONS: &[Definition] = &[
         PATH,
         "Gray Failure Score of a path, 0 to 1. For two engines without agents, or with a gray rank, a gateway exports the path's gauges with the labels source and peer.",
     ),
-    gauge("seam_path_severity", None, PATH, "Severity of a path's state, 0 (healthy) to 1 (quarantined)."),
+    gauge(
+        "seam_path_severity",
+        None,
+        PATH,
+        "Severity of a path's state, 0 (healthy) to 1 (quarantined). Absent while either end is drained.",
+    ),
     gauge(
         "seam_path_latency_p99_seconds",
         Some(Unit::Seconds),
@@ -128,6 +133,12 @@ pub const DEFINITIONS: &[Definition] = &[
         None,
         &["state"],
         "Leases by state: granted, delivered or fenced on the decode host that granted them; held on the host that requested them.",
+    ),
+    gauge(
+        "seam_drained",
+        None,
+        &["host", "state"],
+        "1 for each host or engine that an operator has drained, by state: self (this node), alive (another member), or absent (down, or no member).",
     ),
     gauge(
         "seam_recovering",
@@ -221,7 +232,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_endpoints",
         None,
         &["state"],
-        "Data-parallel ranks of all engines, by how routing treats them: up, slow, failing (its checks get no output), ejected (after failed requests), wrong (by the output check), or down.",
+        "Data-parallel ranks of all engines, by how routing treats them: up, slow, failing (its checks get no output), ejected (after failed requests), wrong (by the output check), down, or drained (any of these faults on a drained engine).",
     ),
     counter(
         "seam_gateway_requests_total",
@@ -294,7 +305,7 @@ pub const DEFINITIONS: &[Definition] = &[
         "seam_gateway_wrong_output",
         None,
         &["action"],
-        "Engines, pairs and models with wrong output, by action: excluded (it gets no requests) or reported (it still does).",
+        "Engines, pairs and models with wrong output, by action: excluded (it gets no requests), reported (it still does) or drained.",
     ),
     counter(
         "seam_gateway_moves_total",

@@ -1,6 +1,6 @@
 //! Gauges with transient series: stored as values, and rendered at scrape time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use metrics::Label;
@@ -9,6 +9,7 @@ use super::registry::Registry;
 use super::{DEFINITIONS, Kind};
 use crate::base::model::{NodeName, PathHealth, PathId, PoolName};
 use crate::base::stats::median;
+use crate::cores::routing::PairView;
 
 /// The `version` label of `seam_build_info`.
 pub(super) const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -33,7 +34,8 @@ struct Values {
     paths: BTreeMap<PathId, (Option<PoolName>, PathSeries)>,
     /// At most one for each of `paths`.
     limits: BTreeMap<PathId, PathHealth>,
-    pairs: Vec<(NodeName, NodeName, PathHealth)>,
+    pairs: Vec<PairView>,
+    drained: BTreeSet<NodeName>,
     others: BTreeMap<&'static str, BTreeMap<Vec<String>, f64>>,
     series: usize,
 }
@@ -69,14 +71,18 @@ impl Gauges {
     }
 
     /// Returns the number of pairs that were omitted because of the path limit. Those are the healthiest.
-    pub(super) fn pairs(&self, mut pairs: Vec<(NodeName, NodeName, PathHealth)>) -> usize {
+    pub(super) fn pairs(&self, mut pairs: Vec<PairView>) -> usize {
         let omitted = pairs.len().saturating_sub(self.max_paths);
         if omitted > 0 {
-            let (gray, healthy) = pairs.into_iter().partition::<Vec<_>, _>(|(.., health)| health.state.is_degraded());
+            let (gray, healthy) = pairs.into_iter().partition::<Vec<_>, _>(|it| it.health.state.is_degraded());
             pairs = gray.into_iter().chain(healthy).take(self.max_paths).collect();
         }
         self.values().pairs = pairs;
         omitted
+    }
+
+    pub(super) fn set_drained(&self, names: BTreeSet<NodeName>) {
+        self.values().drained = names;
     }
 
     pub(super) fn path_gone(&self, path: &PathId) {
@@ -137,9 +143,11 @@ impl Gauges {
                 Label::new("backend", path.backend.as_str()),
             ];
             let health = values.limits.get(path).map_or(series.health, |limit| series.health.shown_with(limit));
+            if !values.drained.contains(&path.source) && !values.drained.contains(&path.destination) {
+                registry.gauge("seam_path_severity", labels.clone()).set(health.state.severity());
+            }
             let always = [
                 ("seam_path_gfs", health.gfs),
-                ("seam_path_severity", health.state.severity()),
                 ("seam_path_latency_p99_seconds", health.p99_latency_ms / 1000.0),
                 ("seam_path_jitter_seconds", health.jitter_ms / 1000.0),
                 ("seam_path_drop_ratio", health.mean_drop_rate),
@@ -149,7 +157,7 @@ impl Gauges {
                 registry.gauge(name, labels.clone()).set(value);
             }
         }
-        render_pairs(&registry, &values.pairs);
+        render_pairs(&registry, &values.pairs, &values.drained);
         for (name, family) in &values.others {
             let names = DEFINITIONS.iter().find(|definition| definition.name == *name).map_or(&[][..], |d| d.labels);
             for (labels, value) in family {
@@ -167,14 +175,13 @@ impl Gauges {
 }
 
 /// Renders each pair as a path, and each of their engines as a node. Transfers measure neither latency nor loss.
-fn render_pairs(registry: &Registry, pairs: &[(NodeName, NodeName, PathHealth)]) {
+fn render_pairs(registry: &Registry, pairs: &[PairView], drained: &BTreeSet<NodeName>) {
     let mut scores = BTreeMap::<(&NodeName, &'static str), Vec<f64>>::new();
-    for (source, peer, health) in pairs {
+    for PairView { prefill: source, decode: peer, health, has_agents, .. } in pairs {
         let labels = vec![Label::new("source", source.to_string()), Label::new("peer", peer.to_string())];
         let known = health.bandwidth_ratio.map(|ratio| ("seam_path_bandwidth_ratio", ratio));
         let always = [
             ("seam_path_gfs", health.gfs),
-            ("seam_path_severity", health.state.severity()),
             ("seam_path_latency_p99_seconds", health.p99_latency_ms / 1000.0),
             ("seam_path_jitter_seconds", health.jitter_ms / 1000.0),
             ("seam_path_drop_ratio", health.mean_drop_rate),
@@ -182,7 +189,12 @@ fn render_pairs(registry: &Registry, pairs: &[(NodeName, NodeName, PathHealth)])
         for (name, value) in always.into_iter().chain(known) {
             registry.gauge(name, labels.clone()).set(value);
         }
-        for end in [(source, "source"), (peer, "destination")] {
+        if drained.contains(source) || drained.contains(peer) {
+            continue;
+        }
+        registry.gauge("seam_path_severity", labels).set(health.state.severity());
+        // Agents score their own hosts. Of their pairs, only those with a gray rank are here.
+        for end in [(source, "source"), (peer, "destination")].into_iter().filter(|_| !has_agents) {
             scores.entry(end).or_default().push(health.gfs);
         }
     }

@@ -9,6 +9,13 @@ spec:
   groups:
     - name: seam-rules
       rules:
+        # The scrape targets that are drained. Every member reports a drain, so this holds while its host is off. If a
+        # target's `node` is not its name in Seam, its own earlier series links the two. A drain lasts at most 7 days.
+        - record: seam:drained:group
+          expr: >-
+            group by (cluster, namespace, node) (
+            label_replace(group by (cluster, namespace, host) (seam_drained), "node", "$1", "host", "(.+)")
+            or last_over_time(seam_drained{state="self"}[7d]) and on (cluster, namespace, host) seam_drained)
         # Path severity: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
         # Only the series of engines without agents have a source. Their node is the gateway.
         - record: seam:path_severity:max
@@ -102,7 +109,9 @@ spec:
     - name: seam-alerts
       rules:
         - alert: SeamAgentDown
-          expr: up{job="seam"} == 0
+          expr: >-
+            up{job="seam"} == 0
+            unless on (cluster, namespace, node) seam:drained:group
           for: 30s
           labels: {severity: critical}
           annotations:
@@ -130,28 +139,38 @@ spec:
             summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions find no admissible decode pool"
             runbook: docs/operations.md#seamnopool
         - alert: SeamPathGray
-          expr: seam:path_severity:max >= 0.2 < 0.8
+          expr: >-
+            seam:path_severity:max >= 0.2 < 0.8
+            unless on (cluster, namespace, node) seam:drained:group
+            unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)")
           for: 30s
           labels: {severity: warning}
           annotations:
             summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
             runbook: docs/operations.md#seampathgray
         - alert: SeamPathQuarantined
-          expr: seam:path_severity:max >= 0.8
+          expr: >-
+            seam:path_severity:max >= 0.8
+            unless on (cluster, namespace, node) seam:drained:group
+            unless on (cluster, namespace, peer) label_replace(seam_drained, "peer", "$1", "host", "(.+)")
           for: 15s
           labels: {severity: critical}
           annotations:
             summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is quarantined or about to be"
             runbook: docs/operations.md#seampathquarantined
         - alert: SeamNodeGfsHigh
-          expr: max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
+          expr: >-
+            max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
+            unless on (cluster, namespace, node) seam:drained:group
           for: 30s
           labels: {severity: warning}
           annotations:
             summary: "{{ or $labels.engine $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
             runbook: docs/operations.md#seamnodegfshigh
         - alert: SeamNicFault
-          expr: max by (cluster, namespace, node, nic) (seam_nic_fault) > 0
+          expr: >-
+            max by (cluster, namespace, node, nic) (seam_nic_fault) > 0
+            unless on (cluster, namespace, node) seam:drained:group
           for: 1m
           labels: {severity: warning}
           annotations:
@@ -186,23 +205,31 @@ spec:
         # so it is stale for only 15 s and may show in a single scrape: hence `max_over_time` and no `for`.
         - alert: SeamRecordsStale
           expr: >-
-            max by (cluster, namespace, node, kind) (max_over_time(seam_record_age_seconds{kind="load"}[1m])) > 45
-            or max by (cluster, namespace, node, kind) (max_over_time(seam_record_age_seconds{kind="node"}[1m])) > 200
+            (max by (cluster, namespace, node, kind) (max_over_time(seam_record_age_seconds{kind="load"}[1m])) > 45
+            or max by (cluster, namespace, node, kind) (max_over_time(seam_record_age_seconds{kind="node"}[1m])) > 200)
+            unless on (cluster, namespace, node) seam:drained:group
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }}: oldest {{ $labels.kind }} gossip record is stale ({{ $value }} s old)"
             runbook: docs/operations.md#seamrecordsstale
         # A suspicion is refuted or confirmed within seconds, so it shows in one scrape at most.
         - alert: SeamMembersSuspected
-          expr: max by (cluster, namespace, node) (max_over_time(seam_members{state="suspect"}[1m])) > 0
+          expr: >-
+            max by (cluster, namespace, node) (max_over_time(seam_members{state="suspect"}[1m])) > 0
+            unless on (cluster, namespace, node) seam:drained:group
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }}: mesh members failed a membership probe in the last minute (suspected: {{ $value }})"
             runbook: docs/operations.md#seammemberssuspected
         - alert: SeamMembersLost
+          # Drained hosts count on neither side, so they neither raise this alert nor hide the loss of another host.
           expr: >-
-            max by (cluster, namespace, node) (seam_members{state="alive"})
-            < on (cluster, namespace) group_left () sum by (cluster, namespace) (up{job="seam"})
+            (max by (cluster, namespace, node) (seam_members{state="alive"})
+            - count by (cluster, namespace, node) (seam_drained{state="alive"})
+            or max by (cluster, namespace, node) (seam_members{state="alive"}))
+            < on (cluster, namespace) group_left ()
+            sum by (cluster, namespace) (up{job="seam"} unless on (cluster, namespace, node) seam:drained:group)
+            unless on (cluster, namespace, node) seam:drained:group
           for: 30s
           labels: {severity: critical}
           annotations:
@@ -212,13 +239,16 @@ spec:
           expr: >-
             sum by (cluster, namespace, node) (rate(seam_samples_discarded_total[1m]))
             / (sum by (cluster, namespace, node) (rate(seam_probes_total[1m])) > 0) > 0.25
+            unless on (cluster, namespace, node) seam:drained:group
           for: 30s
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }} discards {{ $value | humanizePercentage }} of its path samples"
             runbook: docs/operations.md#seamsamplesdiscarded
         - alert: SeamNodeFrozen
-          expr: max by (cluster, namespace, node) (seam_node_frozen) == 1
+          expr: >-
+            max by (cluster, namespace, node) (seam_node_frozen) == 1
+            unless on (cluster, namespace, node) seam:drained:group
           for: 15s
           labels: {severity: critical}
           annotations:
@@ -227,27 +257,34 @@ spec:
         - alert: SeamJournalGaps
           # A gap is counted only when journal writes resume; until then the lost steps show as queue drops.
           expr: >-
-            sum by (cluster, namespace, node) (increase(seam_journal_gaps_total[5m])) > 0
-            or sum by (cluster, namespace, node) (seam:queue_dropped:increase5m{queue="journal"}) > 0
+            (sum by (cluster, namespace, node) (increase(seam_journal_gaps_total[5m])) > 0
+            or sum by (cluster, namespace, node) (seam:queue_dropped:increase5m{queue="journal"}) > 0)
+            unless on (cluster, namespace, node) seam:drained:group
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }}: journal entries were dropped"
             runbook: docs/operations.md#seamjournalgaps
         - alert: SeamQueueDropped
-          expr: seam:queue_dropped:increase5m{queue!="journal"} > 0
+          expr: >-
+            seam:queue_dropped:increase5m{queue!="journal"} > 0
+            unless on (cluster, namespace, node) seam:drained:group
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }}: queue {{ $labels.queue }} dropped or rejected work"
             runbook: docs/operations.md#seamqueuedropped
         - alert: SeamRecovering
-          expr: max by (cluster, namespace, node) (seam_recovering) == 1
+          expr: >-
+            max by (cluster, namespace, node) (seam_recovering) == 1
+            unless on (cluster, namespace, node) seam:drained:group
           for: 2m
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }} is recovering from a crash and grants no leases"
             runbook: docs/operations.md#seamrecovering
         - alert: SeamEngineDown
-          expr: min by (cluster, namespace, node, kind) (seam_engine_up) == 0
+          expr: >-
+            min by (cluster, namespace, node, kind) (seam_engine_up) == 0
+            unless on (cluster, namespace, node) seam:drained:group
           for: 2m
           labels: {severity: warning}
           annotations:
@@ -261,21 +298,25 @@ spec:
             summary: "{{ $labels.node }}: engines or ranks are far slower than their peers (slow: {{ $value }})"
             runbook: docs/operations.md#seamengineslow
         - alert: SeamEngineSilent
-          expr: max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
+          expr: >-
+            max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
+            unless on (cluster, namespace, node) seam:drained:group
           for: 1m
           labels: {severity: warning}
           annotations:
             summary: "{{ $labels.node }}: engine has stopped reporting its load"
             runbook: docs/operations.md#seamenginesilent
         - alert: SeamGatewayNoEngine
-          expr: max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0
+          expr: >-
+            max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0
+            unless on (cluster, namespace, node) seam:drained:group
           for: 30s
           labels: {severity: critical}
           annotations:
             summary: "{{ $labels.node }}: gateway has no available engine"
             runbook: docs/operations.md#seamgatewaynoengine
         - alert: SeamWrongOutput
-          expr: max by (cluster, namespace, node, action) (seam_gateway_wrong_output) > 0
+          expr: max by (cluster, namespace, node, action) (seam_gateway_wrong_output{action!="drained"}) > 0
           labels: {severity: critical}
           annotations:
             summary: "{{ $labels.node }}: an engine or pair gives wrong output ({{ $labels.action }})"

@@ -3,6 +3,13 @@
 groups:
   - name: seam-rules
     rules:
+      # The scrape targets that are drained. Every member reports a drain, so this holds while its host is off. If a
+      # target's `node` is not its name in Seam, its own earlier series links the two. A drain lasts at most 7 days.
+      - record: seam:drained:group
+        expr: >-
+          group by (cluster, namespace, node) (
+          label_replace(group by (cluster, namespace, host) (seam_drained), "node", "$1", "host", "(.+)")
+          or last_over_time(seam_drained{state="self"}[7d]) and on (cluster, namespace, host) seam_drained)
       # Path severity: 0 healthy, 0.2 usable, 0.55 restricted, 0.8 about to be quarantined, 1 quarantined.
       # Only the series of engines without agents have a source. Their node is the gateway.
       - record: seam:path_severity:max

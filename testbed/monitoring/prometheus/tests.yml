@@ -602,3 +602,84 @@ tests:
             exp_annotations:
               summary: "g1: more clients disconnect before a response starts than receive one"
               runbook: docs/operations.md#seamgatewaysilent
+
+  # The host is drained from minute 3 to 14, and off from 5 to 8. Its partner still exports a severity, as 0.6 does.
+  - name: a fault alerts before and after its drain, and never during it
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", node="p0"}', values: "1x17"}
+      - {series: 'up{job="seam", node="d1"}', values: "1x4 0x2 1x9"}
+      - {series: 'seam_drained{node="p0", host="d1", state="alive"}', values: "_x3 1 1 stale _x2 1x5 stale"}
+      - {series: 'seam_drained{node="p0", host="d1", state="absent"}', values: "_x5 1x2 stale"}
+      - {series: 'seam_members{node="p0", state="alive"}', values: "2x4 1x2 2x9"}
+      - {series: 'seam_nic_fault{node="d1", nic="mlx5_0"}', values: "1x4 stale _x2 1x9"}
+      - {series: 'seam_path_severity{node="p0", peer="d1", pool="a", rail="r0"}', values: "1x17"}
+      - {series: 'seam_engine_up{node="d1", kind="vllm"}', values: "1x4 stale _x2 0x4 1x4"}
+      - {series: 'seam_recovering{node="d1"}', values: "0x4 stale _x2 1x4 0x4"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster, node) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="SeamNicFault", node="d1"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined", node="p0"}', value: 1}
+      - {expr: 'max_over_time(ALERTS[10m])', eval_time: 13m30s, exp_samples: []}
+      - expr: count by (alertname, cluster, node) (ALERTS{alertstate="firing"})
+        eval_time: 17m
+        exp_samples:
+          - {labels: '{alertname="SeamNicFault", node="d1"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined", node="p0"}', value: 1}
+
+  - name: no fault of a drained host alerts, even if it is cut off from its mesh
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", node="p0"}', values: "1x5"}
+      - {series: 'up{job="seam", node="g0"}', values: "1x5"}
+      - {series: 'seam_drained{node="p0", host="p0", state="self"}', values: "1x5"}
+      - {series: 'seam_members{node="p0", state="alive"}', values: "1x5"}
+      - {series: 'seam_members{node="g0", state="alive"}', values: "1x5"}
+      - {series: 'seam_members{node="p0", state="suspect"}', values: "1x5"}
+      - {series: 'seam_path_severity{node="p0", peer="d0"}', values: "0.55x5"}
+      - {series: 'seam_node_gfs{node="p0", perspective="source"}', values: "1x5"}
+      - {series: 'seam_node_frozen{node="p0"}', values: "1x5"}
+      - {series: 'seam_engine_silent_seconds{node="p0"}', values: "60x5"}
+      - {series: 'seam_record_age_seconds{node="p0", kind="load"}', values: "50x5"}
+      - {series: 'seam_probes_total{node="p0"}', values: "0+60x5"}
+      - {series: 'seam_samples_discarded_total{node="p0"}', values: "0+60x5"}
+      - {series: 'seam_journal_gaps_total{node="p0"}', values: "0+1x5"}
+      - {series: 'seam_queue_dropped_total{node="p0", queue="mesh_dial"}', values: "0+1x5"}
+      - {series: 'seam_gateway_engines{node="p0", state="up"}', values: "0x5"}
+      - {series: 'seam_gateway_wrong_output{node="g0", action="drained"}', values: "1x5"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 5m, exp_samples: []}
+
+  - name: a drained target is recognized under another name while it is off
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", node="10.0.0.1"}', values: "1x10"}
+      - {series: 'up{job="seam", node="10.0.0.2"}', values: "1 0x9"}
+      - {series: 'seam_drained{node="10.0.0.2", host="d1", state="self"}', values: "1 stale"}
+      - {series: 'seam_drained{node="10.0.0.1", host="d1", state="absent"}', values: "1x7 stale"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 7m, exp_samples: []}
+      - expr: count by (alertname, cluster, node) (ALERTS{alertstate="firing"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="SeamAgentDown", node="10.0.0.2"}', value: 1}
+
+  - name: a drain hides nothing about other hosts or clusters
+    interval: 1m
+    input_series:
+      - {series: 'up{job="seam", cluster="east", node="p0"}', values: "1x3"}
+      - {series: 'up{job="seam", cluster="east", node="d0"}', values: "1x3"}
+      - {series: 'up{job="seam", cluster="east", node="d1"}', values: "1x3"}
+      - {series: 'up{job="seam", cluster="west", node="d1"}', values: "0x3"}
+      - {series: 'seam_drained{cluster="east", node="p0", host="d1", state="alive"}', values: "1x3"}
+      - {series: 'seam_members{cluster="east", node="p0", state="alive"}', values: "2x3"}
+      - {series: 'seam_path_severity{cluster="east", node="p0", peer="d0"}', values: "1x3"}
+    promql_expr_test:
+      - expr: count by (alertname, cluster, node) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples:
+          - {labels: '{alertname="SeamAgentDown", cluster="west", node="d1"}', value: 1}
+          - {labels: '{alertname="SeamMembersLost", cluster="east", node="p0"}', value: 1}
+          - {labels: '{alertname="SeamPathQuarantined", cluster="east", node="p0"}', value: 1}

@@ -26,12 +26,14 @@ impl Findings<'_> {
         let bad: Vec<_> = bad.filter(|(source, cell)| !self.has_kv_network_fault(source, &cell.to)).collect();
         let mut blamed: BTreeMap<(&NodeName, Blame), Vec<(&NodeName, &Cell)>> = BTreeMap::new();
         for &(source, cell) in &bad {
-            match cell.blame {
-                Some(Blame::Destination) => {
-                    blamed.entry((&cell.to, Blame::Destination)).or_default().push((source, cell))
-                }
-                Some(Blame::Source) => blamed.entry((source, Blame::Source)).or_default().push((source, cell)),
-                Some(Blame::Between) | None => {}
+            let (blame, node, partner) = match cell.blame {
+                Some(Blame::Destination) => (Blame::Destination, &cell.to, source),
+                Some(Blame::Source) => (Blame::Source, source, &cell.to),
+                Some(Blame::Between) | None => continue,
+            };
+            // Work on a drained host is no evidence against its partners.
+            if self.is_drained(node) || !self.is_drained(partner) {
+                blamed.entry((node, blame)).or_default().push((source, cell));
             }
         }
         for (&(node, blame), cells) in &blamed {
@@ -68,7 +70,8 @@ impl Findings<'_> {
             let others = nics.iter().filter(|nic| Some(*nic) != named);
             for nic in others {
                 let Some(fault) = self.nic_fault(node, nic) else { continue };
-                let mut found = Diagnosis::new(Topic::Paths, fault);
+                let mut found =
+                    Diagnosis { drained: self.drained_among([node]), ..Diagnosis::new(Topic::Paths, fault) };
                 // A gateway's finding about the same host then becomes the evidence of this one.
                 if likely_cause(nics) == Some(nic) && self.transfer_faults().any(|it| it.parts.iter().eq([node])) {
                     found = found.blaming([node]);
@@ -78,7 +81,7 @@ impl Findings<'_> {
         }
         faults.sort_by(|one, other| one.0.total_cmp(&other.0));
         for (_, found) in faults {
-            let advice = format!("{CHECK_NIC}; seamctl engines shows the ranks that are avoided for it");
+            let advice = format!("{CHECK_NIC}; seamctl engines shows the ranks that use it");
             self.warn(found.with_advice(advice).with_alert("SeamNicFault"));
         }
     }
@@ -156,7 +159,7 @@ impl Findings<'_> {
             .blaming([source, &cell.to]);
         if !cell.state.carries() {
             self.warn(found.with_alert("SeamPathQuarantined"));
-        } else if self.evidence.is_watching() {
+        } else if self.evidence.is_watching() || self.is_drained(source) || self.is_drained(&cell.to) {
             self.warn(found.with_alert("SeamPathGray"));
         } else {
             let next = OrderRequest {
@@ -164,7 +167,7 @@ impl Findings<'_> {
                 ttl: Some(OTHERS_FOR.to_owned()),
                 ..OrderRequest::of(Action::TakeOut)
             };
-            let advice = format!("{check}; strict classes avoid it, and taking it out stops all traffic");
+            let advice = format!("{check}; taking it out stops all traffic");
             self.add(Level::Warning, found.with_advice(advice).with_alert("SeamPathGray"), Some(next));
         }
     }

@@ -88,14 +88,15 @@ impl Fleet {
         objections: &[(NodeName, Objection)],
         from: &mut Exclusions,
     ) {
-        let Some(source) = self.engines.by_id(prefill).and_then(|engine| engine.last_host.as_ref()) else { return };
-        let Restrictions { taken_out, tags } = &self.restrictions;
-        let has_live_source = self.engines.by_id(prefill).is_some_and(|engine| engine.live_agent().is_some());
+        let Some(source) = self.engines.by_id(prefill) else { return };
+        let Restrictions { taken_out, tags, .. } = &self.restrictions;
+        if source.last_host.is_none() && taken_out.is_empty() {
+            return;
+        }
         for engine in self.engines.iter() {
-            let is_taken_out =
-                taken_out.iter().any(|(from, to)| from == source && Some(to) == engine.last_host.as_ref());
+            let is_taken_out = self.restrictions.takes_out(source, engine);
             let is_unlike =
-                has_live_source && engine.live_agent().is_some_and(|host| tags.get(host) != tags.get(source));
+                source.live_agent().zip(engine.live_agent()).is_some_and(|(from, to)| tags.get(from) != tags.get(to));
             let is_refused =
                 engine.objection(objections) == Some(Objection::Forbidden) || engine.lacks_capacity(objections);
             if is_taken_out || is_unlike || is_refused {

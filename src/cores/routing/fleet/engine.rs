@@ -107,6 +107,9 @@ pub(crate) struct Engine {
     pub(super) polled_at: Mono,
     /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
     pub(super) evacuated_at: Option<Mono>,
+    /// Its watcher or its pod says that it is draining. `status.draining` also includes the orders that the gateway knows.
+    #[serde(default)]
+    pub(super) reports_draining: bool,
     /// The sequence number of the fleet's latest routing choice when the engine's last status arrived.
     pub(super) choices_at_status: u64,
 }

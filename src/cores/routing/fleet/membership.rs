@@ -50,8 +50,12 @@ impl Fleet {
             None => self.admit_direct(&update),
         };
         let Some(engine) = id.and_then(|id| self.engines.by_id_mut(id)) else { return };
-        let (id, StatusUpdate { address, status, poll_began, credentials, .. }) = (engine.id, update);
+        let (id, StatusUpdate { address, mut status, poll_began, credentials, .. }) = (engine.id, update);
         (engine.address, engine.poll_began) = (address, poll_began);
+        if status.state != State::Unknown {
+            engine.reports_draining = status.draining;
+        }
+        status.draining |= self.restrictions.drains(engine);
         self.accept_status(now, id, status, credentials);
     }
 
@@ -194,6 +198,7 @@ impl Fleet {
         (engine.direct_name, engine.may_return) = (Some(update.name.clone()), false);
         engine.direct_rack.clone_from(&update.status.rack);
         if engine.live_agent().is_some() {
+            engine.status.draining |= self.restrictions.drains(engine);
             return None;
         }
         if let Some(gone) = engine.agent.take() {
@@ -231,6 +236,7 @@ impl Fleet {
             up_since: Mono(0),
             poll_began: None,
             evacuated_at: None,
+            reports_draining: false,
             choices_at_status: 0,
             polled_at: Mono(0),
         });

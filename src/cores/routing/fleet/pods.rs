@@ -12,7 +12,8 @@ impl Fleet {
     /// Drains the engines at these addresses. An engine that leaves the set gets requests again after its next status.
     pub(crate) fn set_unready_pods(&mut self, sockets: BTreeSet<SocketAddr>) {
         for engine in self.engines.all.iter_mut() {
-            engine.status.draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
+            engine.reports_draining |= engine.address.sockets().any(|socket| sockets.contains(&socket));
+            engine.status.draining |= engine.reports_draining;
         }
         self.unready_pods = sockets;
     }

@@ -61,7 +61,7 @@ impl RequestState {
         {
             return None;
         }
-        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.class.is_strict()) {
+        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.limits().is_strict()) {
             return None;
         }
         let pick =
@@ -76,8 +76,9 @@ impl RequestState {
         if !fleet.paths.has_gray() || !fleet.placer().has_cut_off_prefill(&self.demand, &self.failed_decode) {
             return None;
         }
-        // A tolerant request would rather take a usable slow path than stall the streams of strict ones.
-        if !self.class.is_strict() && prefill.cost.fault_us() < DOUBT_US {
+        // Other requests would rather take a usable slow path than stall the streams of strict ones.
+        let is_urgent = self.limits().is_strict() && fleet.paths.refuses_any(self.limits());
+        if !is_urgent && prefill.cost.fault_us() < DOUBT_US {
             return None;
         }
         let decode = fleet.placer().best_decode(self.search_by_cost(prefill, &self.failed_decode))?;
@@ -104,7 +105,7 @@ impl RequestState {
         let placer = fleet.placer();
         let prefill = placer.choose_prefill(&self.demand, Policy::Seam, excluded).filter(is_ready);
         let split = prefill.filter(|_| fleet.queue.is_empty()).and_then(|prefill| {
-            let excluded = self.excluded_decodes(prefill.id.engine);
+            let excluded = self.unusable_decodes(fleet, prefill.id.engine);
             let decode = placer.best_decode(self.search_by_cost(&prefill, &excluded)).filter(is_ready)?;
             if (prefill.id, decode.id) == ends || fleet.is_path_late(prefill.id, decode.id) {
                 return None;
@@ -141,13 +142,13 @@ impl RequestState {
             // It would only slow the transfers that are on that path already, among them perhaps its original's.
             return self.reject(RejectReason::NoPair, "the copy's own KV path has turned bad".to_owned());
         }
-        let may_leave = self.class.is_strict() && self.attempt_count == 1 && !self.is_copy();
+        let may_leave = self.limits().is_strict() && self.attempt_count == 1 && !self.is_copy();
         let Some(why) = fleet.paths.describe(path).filter(|_| may_leave) else {
             return self.decode(fleet, prefill, choice);
         };
         let mut others = self.failed_prefill.clone();
         others.add(&prefill, true);
-        let stay_us = fleet.placer().path_delay_us(path, choice.choice.target.uncached_tokens);
+        let stay_us = fleet.placer().path_delay_us(path, self.limits(), choice.choice.target.uncached_tokens);
         let Some(detour) = self.detour(fleet, ends, &others).filter(|it| it.delay_us + it.harm_us < stay_us) else {
             return self.decode(fleet, prefill, choice);
         };
@@ -172,7 +173,7 @@ impl RequestState {
     /// that is only slow (the ski rental problem).
     fn hedge_detour(&self, fleet: &Fleet) -> Option<(Path, Detour, String)> {
         let overdue = fleet.overdue_handover(self.number)?;
-        let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.class.is_strict();
+        let is_wanted = self.rules.hedge == HedgeMode::Strict && self.rules.retries > 0 && self.limits().is_strict();
         let is_first = self.failures == 0 && !self.is_hedged && self.demand.previous_response.is_none();
         let Stage::Decoding { prefill, decode } = &self.stage else { return None };
         if !is_wanted || !is_first || !self.can_be_copied() || !fleet.queue.is_empty() {
@@ -213,6 +214,7 @@ impl RequestState {
         fleet.count_hedge();
         let rules = Rules { retries: 0, wait_ms: 0, ..self.rules };
         let mut copy = Self::new(self.demand.clone(), rules, name, self.class, self.deadline);
+        copy.set_limits(self.limits());
         if let Some((Some(prefill), decode)) = self.legs() {
             copy.exclude_path(prefill, decode);
         }

@@ -54,7 +54,7 @@ impl RequestState {
         let from =
             fleet.placer().choose_prefill(&self.demand, self.rules.prefill_policy, &self.excluded_prefills(fleet));
         let Some(from) = from.filter(|pick| self.can_retry_on(pick)) else { return false };
-        let excluded = self.excluded_decodes(from.id.engine);
+        let excluded = self.unusable_decodes(fleet, from.id.engine);
         let to = fleet.placer().best_decode(self.decode_search(from.id, &excluded, Scope::Any));
         let Some(to) = to.filter(|pick| self.can_retry_on(pick)) else { return false };
         !fleet.is_path_late(from.id, to.id)

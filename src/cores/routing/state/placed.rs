@@ -62,7 +62,7 @@ impl RequestState {
         prefill: &Target,
         mut placement: Placement,
     ) -> Result<DecodeChoice, String> {
-        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let excluded = self.unusable_decodes(fleet, prefill.endpoint.engine);
         let search = self.decode_search(prefill.endpoint, &excluded, Scope::Host(&placement.node));
         let Some(pick) = fleet.placer().choose_decode(search) else {
             let context = format!("the agent chose {}, where no engine is up any more", placement.node);

@@ -233,8 +233,9 @@ impl RequestState {
     /// The prefill endpoints that are not tried again.
     pub(super) fn excluded_prefills(&self, fleet: &Fleet) -> Exclusions {
         let mut excluded = self.failed_prefill.clone();
+        fleet.exclude_isolated(&self.demand, &mut excluded);
         if self.failures > 0 || !self.failed_pairs.is_empty() {
-            let has_failed = |prefill, decode| self.excluded_decodes(prefill).covers_engine(decode);
+            let has_failed = |prefill, decode| self.unusable_decodes(fleet, prefill).covers_engine(decode);
             fleet.engines.exclude_cut_off(&self.demand, has_failed, &mut excluded);
         }
         excluded
@@ -244,6 +245,13 @@ impl RequestState {
     pub(super) fn excluded_decodes(&self, prefill: EngineId) -> Exclusions {
         let mut excluded = self.failed_decode.clone();
         self.failed_pairs.iter().filter(|(from, _)| *from == prefill).for_each(|(_, to)| excluded.add_engine(*to));
+        excluded
+    }
+
+    /// As [`excluded_decodes`](Self::excluded_decodes), with the engines to which all paths are taken out.
+    pub(super) fn unusable_decodes(&self, fleet: &Fleet, prefill: EngineId) -> Exclusions {
+        let mut excluded = self.excluded_decodes(prefill);
+        fleet.exclude_taken_out(prefill, &mut excluded);
         excluded
     }
 

@@ -310,6 +310,7 @@ impl RequestState {
 
     fn reserve_decode(&mut self, fleet: &mut Dispatcher<'_>, prefill: &Target, choice: DecodeChoice) -> (Target, bool) {
         let DecodeChoice { choice, why, placement } = choice;
+        self.record_split(fleet, (prefill.endpoint, choice.target.endpoint), placement.is_some());
         fleet.reserve(&self.demand, &choice, Some(prefill));
         let (target, is_placed) = (choice.target, placement.is_some());
         self.update_attempt(|attempt| {
@@ -360,7 +361,7 @@ impl RequestState {
         if is_short_of_leases {
             fleet.back_off_for_leases(prefill.endpoint.engine);
         }
-        let excluded = self.excluded_decodes(prefill.endpoint.engine);
+        let excluded = self.unusable_decodes(fleet, prefill.endpoint.engine);
         let best = fleet.placer().best_decode(self.decode_search(prefill.endpoint, &excluded, Scope::Any));
         let may_fall_back = !excluded.is_retry && self.rules.allows_aggregated(fleet, &self.demand);
         let is_best_full = !may_fall_back && best.is_some_and(|best| best.is_held && !best.verdict.is_failing());

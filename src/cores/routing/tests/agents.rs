@@ -148,3 +148,14 @@ fn orders_and_tags_hold_while_the_agent_is_silent() {
         assert_eq!(gateway.next(request, StepResult::Prefilled(Some(Err(NoPlacement::Silent)))), "decode d1 from p0");
     }
 }
+
+#[test]
+fn a_drain_begins_and_ends_without_a_report_from_its_host() {
+    let mut gateway = one_prefill(decode());
+    for (drained, expected) in [("d0", "decode d1 from p0"), ("d1", "decode d0 from p0")] {
+        gateway.send(Input::Restrictions(Restrictions { drained: [name(drained)].into(), ..Restrictions::default() }));
+        let mut copy = gateway.clone();
+        let request = copy.begin(&long('a'), "prefill p0");
+        assert_eq!(copy.next(request, StepResult::Prefilled(Some(Err(NoPlacement::Silent)))), expected);
+    }
+}

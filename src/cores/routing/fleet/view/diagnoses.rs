@@ -20,11 +20,13 @@ const RESTART: &str = "read its log, and restart it";
 impl Fleet {
     /// All problems that the router knows of, the most harmful first. The caller has the texts, which stay out of the
     /// router: `wrong` are the output check's findings, and `last_error` gives an engine's last error response.
+    /// `of_path` puts a gray part into words.
     pub(crate) fn diagnoses(
         &self,
         gateway: &NodeName,
         wrong: &[Finding],
         last_error: impl Fn(EngineId) -> Option<String>,
+        of_path: impl Fn(&PathFinding) -> Diagnosis,
     ) -> Vec<Diagnosis> {
         let is_watching = self.is_watching();
         let mut all = Vec::from_iter(wrong.iter().map(|finding| wrong_output(finding, is_watching)));
@@ -37,18 +39,20 @@ impl Fleet {
                         .with_evidence(&view.detail),
                 );
             }
+            // An operator who repairs a drained engine needs to see its faults. A pod that stops has none to repair.
+            let is_leaving = view.draining && !self.restrictions.drains(engine);
             let found = match view.state {
-                State::Up if view.draining && !is_watching || view.ranks.iter().all(|rank| rank.wrong) => None,
+                State::Up if is_leaving && !is_watching || view.ranks.iter().all(|rank| rank.wrong) => None,
                 State::Up => self.symptom(engine, &view, last_error(engine.id)),
                 _ => self.outage(gateway, engine, &view),
             };
-            if !engine.is_serving() || found.as_ref().is_some_and(|it| it.topic != Topic::Speed) {
+            if !engine.is_up() || is_leaving || found.as_ref().is_some_and(|it| it.topic != Topic::Speed) {
                 faulty.insert(&engine.contact.name);
             }
             all.extend(found.map(|it| it.blaming([&view.name])));
         }
         let is_unexplained = |it: &Diagnosis| it.parts.iter().all(|name| !faulty.contains(name));
-        let gray = Vec::from_iter(self.path_findings().iter().map(PathFinding::diagnosis).filter(is_unexplained));
+        let gray = Vec::from_iter(self.path_findings().iter().map(of_path).filter(is_unexplained));
         all.extend(self.failing_pairs(&faulty, &gray));
         all.extend(gray);
         all.extend(self.paths.starvation(gateway));

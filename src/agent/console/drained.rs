@@ -1,0 +1,54 @@
+//! Decides which faults belong to planned work, for both the metrics and the findings.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::orders::Orders;
+use crate::agent::actors::handles::Cores;
+use crate::base::model::NodeName;
+use crate::cores::routing::{Diagnosis, Finding, Part, Topic};
+
+/// The hosts and engines that operators have drained, at one moment.
+#[derive(Clone, Default)]
+pub(crate) struct Drained {
+    /// Each of them, with the name that the operator has used: its own, or that of its host.
+    names: BTreeMap<NodeName, NodeName>,
+    /// Clients use another router, which ignores drains.
+    is_watching: bool,
+}
+
+impl Drained {
+    pub(crate) fn read(cores: &Cores, orders: &Orders) -> Self {
+        let hosts = orders.drained_hosts();
+        if hosts.is_empty() {
+            return Self::default();
+        }
+        cores.router.read(|fleet, _| {
+            let mut names = BTreeMap::from_iter(hosts.iter().map(|host| (host.clone(), host.clone())));
+            names.extend(fleet.engines_named_by(&hosts));
+            Self { names, is_watching: fleet.coverage().is_watching }
+        })
+    }
+
+    pub(crate) fn contains(&self, name: &NodeName) -> bool {
+        self.names.contains_key(name)
+    }
+
+    pub(crate) fn names(&self) -> BTreeSet<NodeName> {
+        self.names.keys().cloned().collect()
+    }
+
+    /// Whether a drain keeps this wrong output from all clients.
+    pub(crate) fn covers(&self, wrong: &Finding) -> bool {
+        !self.is_watching && wrong.part != Part::Model && self.names.keys().any(|name| wrong.concerns(name))
+    }
+
+    /// Sets [`Diagnosis::drained`]. `wrong` has the findings of the output check.
+    pub(crate) fn mark(&self, diagnosis: &mut Diagnosis, wrong: &[Finding]) {
+        let mut uncovered = wrong.iter().filter(|it| !self.covers(it));
+        let reaches_clients = diagnosis.topic == Topic::Output
+            && (self.is_watching || uncovered.any(|it| it.headline() == diagnosis.line));
+        if !reaches_clients {
+            diagnosis.drained = diagnosis.parts.iter().filter_map(|part| self.names.get(part)).cloned().collect();
+        }
+    }
+}

@@ -1,0 +1,122 @@
+//! Keeps this agent's orders in step with its peers and its disk, and tells the peers of its local drain.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, watch};
+use tokio::time::{sleep, timeout};
+
+use super::apply::OrderApplier;
+use super::order_file::OrderFile;
+use crate::agent::rpc::client::{RpcResult, call_all};
+use crate::agent::rpc::{Ack, Rpc};
+use crate::base::model::Role;
+use crate::cores::console::local_drains::ANNOUNCE_INTERVAL_MS;
+use crate::io::config::AgentConfig;
+
+/// The number of peers that a new agent asks at once. Some of them may have just restarted too.
+const FIRST_PEERS: usize = 4;
+/// How often this agent then polls another member for its orders: how many polls it sends at first, one per second,
+/// and the seconds between later polls. Polling finds orders whose issuer is gone, or was this host before a restart.
+const ANTI_ENTROPY_PACE: (usize, u64) = (5, 30);
+/// A new agent waits this long for its peers, which may not exist. They reconnect to a seed within 1.5 s.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(crate) struct OrderSync {
+    applier: Arc<OrderApplier>,
+    /// `None` without a data directory.
+    pub(crate) file: Option<OrderFile>,
+    /// Whether a peer's orders have been applied since this agent started.
+    is_caught_up: watch::Sender<bool>,
+    /// Held during an announcement, so that peers get the changes of the local drain in order.
+    announcing: Mutex<()>,
+}
+
+impl OrderSync {
+    pub(crate) fn new(applier: Arc<OrderApplier>, file: Option<OrderFile>) -> Self {
+        Self { applier, file, is_caught_up: watch::Sender::new(false), announcing: Mutex::default() }
+    }
+
+    /// Runs until dropped.
+    pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(self.poll_peers(), self.store_changes(), self.repeat_local_drain());
+    }
+
+    /// Waits briefly until this agent has applied a peer's orders.
+    pub(crate) async fn await_orders(&self) {
+        let _ = timeout(START_TIMEOUT, self.is_caught_up.subscribe().wait_for(|is_so| *is_so)).await;
+    }
+
+    /// Delays the start of a gateway that could otherwise route to an engine before it knows of the engine's drain.
+    pub(crate) async fn await_drains(&self, config: &AgentConfig) {
+        let polls_engines =
+            !config.engines.is_empty() || config.engine.is_some() || config.gateway_options.discovery.is_some();
+        if !polls_engines || !may_have_peers(config) {
+            return;
+        }
+        self.await_orders().await;
+        // Only a host's report shows which of the gateway's own engines run there.
+        let OrderApplier { cores, console, .. } = &*self.applier;
+        let mut hosts = cores.hosts(|record| record.has_role(Role::Prefill) || record.has_role(Role::Decode));
+        let drained = console.orders.drained_hosts();
+        hosts.retain(|host, _| drained.contains(host));
+        let have_reported =
+            || cores.router.read(|fleet, _| hosts.keys().all(|host| fleet.agent_hosts().any(|it| it == host)));
+        let mut changes = cores.router.subscribe();
+        let _ = timeout(START_TIMEOUT, async { while !have_reported() && changes.changed().await.is_ok() {} }).await;
+    }
+
+    /// Tells every member whether this host has a local drain. Returns whether that ended one that a member remembered.
+    pub(crate) async fn announce_local_drain(&self) -> bool {
+        let OrderApplier { cores, node, generation, .. } = &*self.applier;
+        let _in_order = self.announcing.lock().await;
+        let rpc = Rpc::LocalDrain { host: node.clone(), generation: *generation, is_on: cores.drain.is_local() };
+        let results = call_all::<Ack>(cores, node, cores.hosts(|_| true).into_keys(), &rpc).await;
+        results.iter().any(|(_, result)| matches!(result, RpcResult::Response(Ack { changed: 1.. })))
+    }
+
+    async fn repeat_local_drain(&self) {
+        loop {
+            sleep(Duration::from_millis(ANNOUNCE_INTERVAL_MS)).await;
+            if self.applier.cores.drain.is_local() {
+                self.announce_local_drain().await;
+            }
+        }
+    }
+
+    async fn store_changes(&self) {
+        let (Some(file), orders) = (&self.file, &self.applier.console.orders) else { return };
+        loop {
+            orders.unsaved.notified().await;
+            if let Err(error) = file.save(orders).await {
+                tracing::error!(%error, "storing the orders in node.data_dir failed");
+            }
+        }
+    }
+
+    async fn poll_peers(&self) {
+        let OrderApplier { cores, console, node, generation, .. } = &*self.applier;
+        // Each agent starts with a different peer.
+        let mut next = usize::try_from(*generation).unwrap_or_default();
+        let mut next_peers = |count: usize| {
+            let peers = cores.hosts(|_| true);
+            let first = next.checked_rem(peers.len()).unwrap_or_default();
+            next = next.wrapping_add(count);
+            Vec::from_iter(peers.keys().cycle().skip(first).take(count.min(peers.len())).cloned())
+        };
+        while !console.orders.fetch(node, next_peers(FIRST_PEERS)).await {
+            let _ = timeout(Duration::from_secs(1), console.orders.peer_seen.notified()).await;
+        }
+        self.applier.apply().await;
+        self.is_caught_up.send_replace(true);
+        for polls in 0.. {
+            sleep(Duration::from_secs(if polls < ANTI_ENTROPY_PACE.0 { 1 } else { ANTI_ENTROPY_PACE.1 })).await;
+            console.orders.fetch(node, next_peers(1)).await;
+        }
+    }
+}
+
+/// A member without seeds can be the seed of others, if they can know its port and its credentials.
+fn may_have_peers(config: &AgentConfig) -> bool {
+    !config.mesh.seeds.is_empty() || config.mesh.bind.port() != 0 && !config.fallbacks.private_ca
+}

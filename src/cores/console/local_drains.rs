@@ -1,0 +1,54 @@
+//! What a member remembers of the drains that other hosts were given without a name.
+//!
+//! Such a drain ends when its host restarts. The other members remember it for longer, for two reasons. The reboot is
+//! planned work, and the `undrain` that follows it must not end somebody else's order.
+
+use std::collections::BTreeMap;
+
+use super::MAX_ORDERS;
+use crate::base::core::Mono;
+use crate::base::model::{Generation, NodeName};
+
+/// A drained host repeats its announcement at this interval, in milliseconds.
+pub(crate) const ANNOUNCE_INTERVAL_MS: u64 = 10_000;
+/// An announcement of a live host is valid for this many milliseconds.
+const VALID_MS: u64 = 4 * ANNOUNCE_INTERVAL_MS;
+/// A host that stopped while it was drained is expected back within this many milliseconds.
+const ABSENCE_MS: u64 = 3_600_000;
+/// An `undrain` belongs to a drain that was last announced at most this many milliseconds ago.
+const REMEMBERED_MS: u64 = 24 * ABSENCE_MS;
+
+/// The incarnation and the time of each host's last announcement. The incarnation is `None` once a later one has run.
+#[derive(Default)]
+pub(crate) struct LocalDrains(BTreeMap<NodeName, (Option<Generation>, Mono)>);
+
+impl LocalDrains {
+    /// Records an announcement. Returns false if the oldest one had to be evicted while it still applied.
+    pub(crate) fn record(&mut self, now: Mono, host: NodeName, generation: Generation) -> bool {
+        self.0.insert(host, (Some(generation), now));
+        if self.0.len() <= MAX_ORDERS {
+            return true;
+        }
+        let oldest = self.0.iter().min_by_key(|(_, (_, at))| *at).map(|(host, _)| host.clone());
+        oldest.and_then(|host| self.0.remove(&host)).is_none_or(|(_, at)| now.ms_since(at) >= ABSENCE_MS)
+    }
+
+    /// Forgets a host's drain. Returns whether it had one that no `undrain` had followed.
+    pub(crate) fn end(&mut self, now: Mono, host: &NodeName) -> bool {
+        self.0.remove(host).is_some_and(|(_, at)| now.ms_since(at) < REMEMBERED_MS)
+    }
+
+    /// The hosts that are still drained, or have not returned yet. `alive` gives the incarnation of a live member.
+    pub(crate) fn in_effect(&mut self, now: Mono, alive: impl Fn(&NodeName) -> Option<Generation>) -> Vec<NodeName> {
+        let mut hosts = Vec::new();
+        for (host, (generation, at)) in &mut self.0 {
+            let current = alive(host);
+            // Once the host is back, its next absence is not planned.
+            generation.take_if(|drained| current > Some(*drained));
+            if generation.is_some() && now.ms_since(*at) < if current.is_some() { VALID_MS } else { ABSENCE_MS } {
+                hosts.push(host.clone());
+            }
+        }
+        hosts
+    }
+}
