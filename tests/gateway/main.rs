@@ -49,6 +49,7 @@ mod plain_servers;
 mod polling;
 mod production;
 mod ranks;
+mod repair;
 mod reserved;
 mod resume;
 mod router_routes;
