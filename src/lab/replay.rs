@@ -21,12 +21,14 @@
 //! ```
 
 mod choices;
+mod class_changes;
 mod columns;
 pub(crate) mod costs;
 pub mod journal;
 mod judge;
 mod known;
 mod outcomes;
+mod request_names;
 mod requests;
 pub mod retrial;
 pub(crate) mod routing;
@@ -264,8 +266,7 @@ impl Replay {
             pools: self.pools.len() as u64,
             strict_requests: totals.strict,
             tolerant_requests: totals.tolerant,
-            // No request is both strict and tolerant, so this cannot underflow.
-            neither_requests: totals.requests - totals.strict - totals.tolerant,
+            neither_requests: 0,
             strict_workloads_protected_by_seam: totals.protected_by_seam,
             headroom_preserved_by_seam: totals.preserved_by_seam,
             strict_protected_extra_ms: totals.protected_extra_ms(),

@@ -22,7 +22,7 @@ mod draw;
 mod error;
 mod facts;
 mod fold;
-mod gather;
+pub(crate) mod gather;
 mod lack;
 mod options;
 mod page;

@@ -1,5 +1,7 @@
 //! A gateway's journal, read with `seamctl`: replay, other rules, the exported trace, and what it must not hold.
 
+mod incident;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -238,9 +240,11 @@ fn assert_opens_whole(log: &Path, requests: usize) {
 #[test]
 fn a_command_that_reads_nothing_of_a_routing_log_says_why() {
     let log = Path::new("tests/data/routing-log-1");
-    for flags in ["--policy prequal", "--explain r1"] {
-        let (_, _, error) = seamctl(log, &format!("replay {flags}"));
-        assert!(error.contains("routing log was not replayed"), "{flags}: {error}");
+    for (flags, start) in
+        [("--policy prequal", "nothing was replayed: "), ("--explain nobody", "--explain: no request")]
+    {
+        let (status, out, error) = seamctl(log, &format!("replay {flags}"));
+        assert!(status == 1 && out.is_empty() && error.starts_with(&format!("seamctl: {start}")), "{flags}: {error}");
     }
     assert_eq!(seamctl(log, "replay --policy seam").2, "");
 

@@ -70,7 +70,7 @@ enum Command {
     Experiments(experiments::Experiments),
     /// Regenerate the evaluation results under outputs/, byte for byte.
     Evaluate(experiments::Evaluate),
-    /// Replay a request trace through Seam and baseline policies, or replay agents' journals.
+    /// Replay a trace, or the journals of gateways and agents, against other policies.
     Replay(replay::Replay),
     /// Print or verify agents' journals without replaying them.
     #[command(subcommand)]

@@ -5,6 +5,7 @@ mod config;
 mod files;
 mod import;
 mod journal;
+mod paths;
 mod price;
 mod progress;
 pub(crate) mod routing;
@@ -25,7 +26,7 @@ use crate::paint::colour;
 use crate::table::{count, numbers, paragraph};
 use config::With;
 use files::Files;
-pub(crate) use journal::{OTHER_FORMATS, find_segments, open as journals, open_beside};
+pub(crate) use journal::{OTHER_FORMATS, find_segments, open_beside};
 use progress::{Counted, Progress};
 
 /// The default for `--seed`.
@@ -34,28 +35,28 @@ const DEFAULT_SEED: u64 = 1;
 /// The flags of `seamctl replay`.
 #[derive(Args)]
 pub(crate) struct Replay {
-    /// CSV request traces, plain or gzip, read as one sequence; `-` is standard input. Or agents' journals, as files or
-    /// directories. The kind is detected from the content.
+    /// CSV request traces, plain or gzip, read as one sequence; `-` is standard input. Or the journals of agents
+    /// and gateways, as files or directories. The kind is detected from the content.
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
-    /// A policy to compare; repeatable. The default is all of them: seam, lowest_latency, binary_health_only,
+    /// A policy to compare; repeatable. For a trace, the default is all: seam, lowest_latency, binary_health_only,
     /// capacity_only, round_robin, p2c_ewma, p2c_slowdown_lease, prequal, rail_monitor, and kv_load if the trace has
-    /// prefix_blocks.
+    /// prefix_blocks. A gateway's journal takes the first five.
     #[arg(long = "policy", value_name = "NAME")]
     policies: Vec<Policy>,
     /// Seam's policy profile [default: the one in --config, else mesh]. It overrides the profile in --config, but not
     /// the thresholds there.
     #[arg(long)]
     profile: Option<Profile>,
-    /// Use the profile and thresholds from this file's policy table. The file is an agent's configuration, or only that
-    /// table. Omitted keys have their defaults.
+    /// Use the profile, thresholds and class limits of this file's policy table. The file is a whole configuration, or
+    /// only that table. Omitted keys have their defaults.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Route a gateway's recorded requests with this key changed, such as gateway.policy=random; repeatable.
     #[arg(long, value_name = "KEY=VALUE", conflicts_with_all = ["explain", "at", "trace"])]
     set: Vec<String>,
     /// The pools that baseline policies choose from: those that Seam admits, or all that are up (neither quarantined
-    /// nor full) [default: admissible].
+    /// nor full) [default: admissible; up for a gateway's journal].
     #[arg(long, value_name = "WHICH", value_enum)]
     rivals_see: Option<RivalsSee>,
     /// The random seed [default: 1].
@@ -70,7 +71,7 @@ pub(crate) struct Replay {
     /// Replay the journals' inputs, and fail unless every output matches the recorded one.
     #[arg(long, conflicts_with_all = ["policies", "profile", "config", "set", "explain", "at", "trace", "rivals_see", "seed"])]
     verify: bool,
-    /// Show this request's recorded decisions, and what would be decided instead.
+    /// Show this request's recorded decisions, and what would be decided instead. A client's x-request-id works.
     #[arg(long, value_name = "REQUEST")]
     explain: Option<RequestId>,
     /// If that request has several decisions, show the one nearest to this time: a date such as 2026-05-02T09:00:03Z,
@@ -205,15 +206,15 @@ impl Replay {
         text.push_str(&format!(
             "\n{} ({}), {} in {}; profile {}.\n{}{}{others}{}",
             count(summary.replay_requests as usize, "request"),
-            classes::counts(summary.strict_requests, summary.tolerant_requests, summary.neither_requests),
+            classes::counts(summary.strict_requests, summary.tolerant_requests),
             count(summary.replay_rows as usize, "row"),
             count(summary.pools as usize, "pool"),
             summary.profile,
             report.config.map(|config| config.text(summary.profile)).unwrap_or_default(),
-            classes::note(),
+            classes::note_for_traces(),
             price::text(summary),
         ));
-        if summary.strict_requests == 0 && summary.neither_requests > 0 {
+        if summary.strict_requests == 0 && summary.tolerant_requests > 0 {
             text.push_str("Warning: no workload_type is a strict class, so there are no strict figures.\n");
         }
         if summary.unlisted_alternates > 0 {

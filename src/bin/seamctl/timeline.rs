@@ -6,18 +6,25 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use seam::model::RequestId;
+use seam::replay::journal::utc;
 use seam::timeline::{Example, Options, Picture, WIDTH, WIDTHS, parse_time};
+use seam::unstable::routing_log::{feed_timeline, request_time};
 
 use crate::exit::{Failure, print};
 use crate::number::integer;
 use crate::output::{self, Output};
+use crate::replay::{open_beside, routing};
 use crate::shell;
 use crate::table::count;
+
+/// What `--request` shows before and after its request, in milliseconds.
+const AROUND_REQUEST_MS: u64 = 30_000;
 
 /// The flags of `seamctl timeline`.
 #[derive(Args)]
 pub(crate) struct Timeline {
-    /// Journal files or directories, from one or more nodes.
+    /// Journal files or directories, of agents or gateways.
     #[arg(value_name = "JOURNAL", required = true)]
     journals: Vec<PathBuf>,
     /// The output: an .svg file, or an .html file that adds a magnifier and details on hover.
@@ -29,6 +36,9 @@ pub(crate) struct Timeline {
     /// End time [default: the last entry].
     #[arg(long, value_name = "TIME", allow_negative_numbers = true, value_parser = parse_time)]
     to: Option<u64>,
+    /// Draw the minute around the request with this id, such as a client's x-request-id.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["from", "to"])]
+    request: Option<RequestId>,
     /// Only paths whose name contains this text: a host, a rail, or p0>d1/r0/quic.
     #[arg(long, value_name = "PART")]
     paths: Option<String>,
@@ -45,14 +55,27 @@ pub(crate) struct Timeline {
 
 impl Timeline {
     pub(crate) fn run(self) -> Result<(), Failure> {
-        let options = Options { from_ms: self.from, to_ms: self.to, paths: self.paths, width: self.width };
+        let logs = routing::find(&self.journals)?;
+        let history = open_beside(&self.journals, &logs)?;
+        let mut options = Options { from_ms: self.from, to_ms: self.to, paths: self.paths, width: self.width };
+        let mut example = None;
+        if let Some(request) = &self.request {
+            let Some(at) = request_time(&history, &logs, request.as_str()) else {
+                return Err(Failure::failed(anyhow::anyhow!("--request: these journals have no request {request}")));
+            };
+            options.from_ms = Some(at.saturating_sub(AROUND_REQUEST_MS));
+            options.to_ms = Some(at.saturating_add(AROUND_REQUEST_MS));
+            example = Some(Example { request: request.to_string(), at: utc(at) });
+        }
         let mut timeline = seam::timeline::Timeline::new(options).map_err(Failure::usage)?;
-        let history = crate::replay::journals(&self.journals)?;
         let segments = history.lives().iter().flat_map(|incarnation| &incarnation.segments);
-        let inputs: Vec<PathBuf> = segments.map(|segment| segment.path.to_path_buf()).collect();
+        let inputs: Vec<PathBuf> =
+            segments.map(|segment| segment.path.to_path_buf()).chain(logs.paths().cloned()).collect();
         let output = Output::file(&self.out, &inputs)?;
         let damaged = journals::feed(&history, &mut timeline);
-        let picture = timeline.draw().map_err(Failure::usage)?;
+        let (files, not_reproduced) = feed_timeline(&mut timeline, &logs);
+        let mut picture = timeline.draw().map_err(Failure::usage)?;
+        picture.example = example.or(picture.example);
         let html = has_extension(&self.out, "html");
         let mut file = output.begin()?;
         let text = if html { picture.html() } else { picture.svg.clone() };
@@ -60,6 +83,10 @@ impl Timeline {
         output.finish(vec![file])?;
         for damage in damaged {
             eprintln!("seamctl: {damage}");
+        }
+        eprint!("{}", routing::problems("seamctl: ", &files));
+        if not_reproduced > 0 {
+            eprintln!("seamctl: {}", routing::not_reproduced(not_reproduced));
         }
         print(&closing(&picture, &self.out, &shell::journals(&self.journals, &inputs)))
     }

@@ -6,15 +6,17 @@ use std::path::Path;
 use serde::Deserialize;
 
 use super::policy::PRS_LIMIT;
-use super::{ConfigError, PolicyConfig, ProbeConfig, Problem, check, reader};
-use crate::base::model::Profile;
+use super::transfer_sla::AddedToPolicy;
+use super::{AgentConfig, ConfigError, PolicyConfig, ProbeConfig, Problem, WorkloadConfig, check, reader};
+use crate::base::model::{Profile, Workload};
 use crate::cores::health::score::ThresholdField;
+use crate::cores::policy::limits::Limits;
 
 /// A file that contains only the policy table.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct PolicyFile {
-    policy: PolicyConfig,
+struct PolicyFile<T = PolicyConfig> {
+    policy: T,
 }
 
 /// A policy table, and which of its keys the file set explicitly.
@@ -27,6 +29,8 @@ pub struct PolicyText {
     pub said: Option<Said>,
     /// Whether the file sets the threshold whose default depends on the profile.
     has_prs_limit: bool,
+    /// The classes that the file defines. A full configuration also defines the built-in ones.
+    pub(crate) classes: Vec<(Workload, Limits)>,
 }
 
 /// The keys that a policy-only file sets explicitly.
@@ -41,6 +45,12 @@ pub struct Said {
 }
 
 impl PolicyText {
+    fn of_full(config: AgentConfig, text: &str, origin: &str) -> Result<Self, ConfigError> {
+        let has_prs_limit = reader::read::<toml::Table>(text, origin)?.has_key(PRS_LIMIT);
+        let classes = config.workloads().iter().map(|class| (class.clone(), config.limits(class))).collect();
+        Ok(Self { policy: config.base.policy, said: None, has_prs_limit, classes })
+    }
+
     /// Switches to another profile, and updates the threshold whose default depends on it.
     #[must_use]
     pub fn under(mut self, profile: Profile) -> Self {
@@ -59,10 +69,13 @@ impl PolicyConfig {
     pub fn from_toml(text: &str, origin: &str) -> Result<PolicyText, ConfigError> {
         match reader::tables(text).as_deref() {
             Some([table]) if table == "policy" => {
-                let mut document = reader::read::<PolicyFile>(text, origin)?;
+                let mut document = reader::read_without::<PolicyFile>(text, origin, ["policy.workloads.transfer_sla"])?;
+                let added = reader::read::<PolicyFile<AddedToPolicy>>(text, origin)?.value.policy;
+                let transfer_slas = added.by_class(&document.value.policy);
                 let has_prs_limit = document.has_key(PRS_LIMIT);
                 document.value.policy.apply_defaults(has_prs_limit);
-                let problems = check::check_policy(&document.value.policy, ProbeConfig::default().interval);
+                let mut problems = check::check_policy(&document.value.policy, ProbeConfig::default().interval);
+                problems.extend(check::added::transfer_slas(&document.value.policy, &transfer_slas));
                 if !problems.is_empty() {
                     return Err(document.refuse(problems));
                 }
@@ -72,18 +85,19 @@ impl PolicyConfig {
                     max_excluded_fraction: document.has_key("policy.max_excluded_fraction"),
                     thresholds: fields.filter(|name| document.has_key(&format!("policy.thresholds.{name}"))).collect(),
                 };
-                Ok(PolicyText { policy: document.value.policy, said: Some(said), has_prs_limit })
+                let with_limits = |class: &WorkloadConfig| {
+                    let transfer_sla = transfer_slas.get(&class.name).unwrap_or(&class.latency_sla);
+                    (class.workload(), Limits::of(&class.workload(), transfer_sla.as_secs_f64() * 1e3))
+                };
+                let classes = document.value.policy.workloads.iter().map(with_limits).collect();
+                Ok(PolicyText { policy: document.value.policy, said: Some(said), has_prs_limit, classes })
             }
             Some([]) => {
                 let detail = "no settings found; expected a [policy] table or an agent's configuration".to_owned();
                 let problems = vec![Problem { line: None, key: String::new(), detail }];
                 Err(ConfigError { origin: origin.to_owned(), problems })
             }
-            _ => {
-                let policy = super::AgentConfig::from_toml(text, origin)?.base.policy;
-                let has_prs_limit = reader::read::<toml::Table>(text, origin)?.has_key(PRS_LIMIT);
-                Ok(PolicyText { policy, said: None, has_prs_limit })
-            }
+            _ => PolicyText::of_full(AgentConfig::from_toml(text, origin)?, text, origin),
         }
     }
 
@@ -97,8 +111,24 @@ impl PolicyConfig {
             return Self::from_toml(&text, &origin);
         }
         // A gateway's file may leave out the keys that its flags do not need either.
-        let policy = super::ConfigSource::file(path).load()?.base.policy;
-        let has_prs_limit = reader::read::<toml::Table>(&text, &origin)?.has_key(PRS_LIMIT);
-        Ok(PolicyText { policy, said: None, has_prs_limit })
+        PolicyText::of_full(super::ConfigSource::file(path).load()?, &text, &origin)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_policy_table_takes_and_checks_a_transfer_sla() {
+        let class =
+            "[[policy.workloads]]\nname = 'own'\ncriticality = 0.3\nlatency_sla = '10ms'\njitter_tolerance = 1.0";
+        let sla_ms = |line| {
+            PolicyConfig::from_toml(&format!("{class}\n{line}"), "test").map(|it| it.classes[0].1.transfer_sla_ms)
+        };
+        assert_eq!(["", "transfer_sla = '2s'"].map(|line| sla_ms(line).unwrap()), [10.0, 2_000.0]);
+        for line in ["transfer_sla = '0s'", "transfer_sla = 5"] {
+            assert!(sla_ms(line).unwrap_err().to_string().contains("policy.workloads[0].transfer_sla"));
+        }
     }
 }

@@ -6,7 +6,7 @@ use super::measure::Measure;
 use super::requests::Request;
 use super::run::{Outcome, Run};
 use super::stats::percent;
-use crate::base::model::STRICT_FROM;
+use crate::base::model::Workload;
 use crate::base::stats::quantile;
 use crate::io::config::plan::{GROUPS, Plan};
 
@@ -16,7 +16,7 @@ pub(super) type Tally = Vec<BTreeMap<Measure, f64>>;
 /// The groups reported: each class, all strict classes, and all classes. Each has a name and its classes' indexes.
 pub(super) fn groups(plan: &Plan) -> Vec<(&str, Vec<usize>)> {
     let mut strict = plan.policy.classes();
-    strict.retain(|class| class.effective_criticality() >= STRICT_FROM);
+    strict.retain(Workload::is_strict);
     let classes = || plan.classes.iter().enumerate();
     let strict = classes().filter(|(_, class)| strict.iter().any(|one| one.name == class.name)).map(|(at, _)| at);
     let together = GROUPS.into_iter().zip([strict.collect(), (0..plan.classes.len()).collect()]);

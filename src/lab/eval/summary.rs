@@ -40,7 +40,7 @@ are those of the published prototype: drawn numbers, no network. They show that 
 ## In one minute
 
 90 requests, each with one degraded path and one or two healthy ones. *Strict*: requests from criticality 0.7 on that a
-HEALTHY path got. *Tolerant*: requests up to 0.35 that were put on a degraded but usable path. *Headroom*: of the
+HEALTHY path got. *Tolerant*: the other requests that were put on a degraded but usable path. *Headroom*: of the
 tolerant requests beside a crowded healthy pool, those that left it alone. *Mean p99*: of the paths that they were given.
 Policies that draw (p2c, prequal) are shown over 20 seeds.
 

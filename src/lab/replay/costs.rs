@@ -1,5 +1,6 @@
 //! Access to the gateway's per-host cost estimates in journal items. The released entry types have no field for them.
 
+use super::class_changes::ClassChanges;
 use super::journal::{Item, What};
 use super::retrial::Retrial;
 use crate::base::model::NodeName;
@@ -18,4 +19,9 @@ pub fn feed_retrial(retrial: &mut Retrial, item: Item) {
         What::Entry(entry) => retrial.entry_with_costs(entry, &item.costs),
         What::Missing(_) | What::Broken(_) => retrial.interrupted(),
     }
+}
+
+/// Makes a retrial's changed rules replace the classes that a gateway sent with its requests.
+pub fn change_classes(retrial: &mut Retrial, classes: ClassChanges) {
+    retrial.classes = classes;
 }

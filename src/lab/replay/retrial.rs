@@ -21,7 +21,7 @@ mod rules;
 mod tally;
 mod world;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
@@ -30,6 +30,8 @@ pub use pending::{Change, Choice, Explained, Rule};
 pub use rules::{Rules, ThresholdChange};
 pub use tally::{ClassRow, Row};
 
+use super::class_changes::ClassChanges;
+use super::request_names::is_attempt;
 use crate::base::core::Now;
 use crate::base::model::{PathId, RequestId};
 use crate::cores::health;
@@ -63,7 +65,7 @@ pub struct Settings {
     pub rivals_see: Choosable,
     /// Seeds the random policies.
     pub seed: u64,
-    /// The request whose full decisions are kept, for `--explain`.
+    /// The request whose full decisions are kept, for `--explain`. The id that a gateway's client sent finds it too.
     pub explain: Option<RequestId>,
     /// A trace to take the requests from; `None` uses the recorded requests.
     pub import: Option<Import>,
@@ -146,6 +148,7 @@ pub struct Retrial {
     baselines: Vec<(Policy, Box<dyn Rival + Send>)>,
     recorded: World,
     changed: Option<World>,
+    pub(super) classes: ClassChanges,
     pending: PendingRequests,
     /// The lowest p99 latency seen on each path, in milliseconds.
     ideals: BTreeMap<String, f64>,
@@ -180,6 +183,7 @@ impl Retrial {
             baselines: Vec::new(),
             recorded: World::new(Rules::default()),
             changed: None,
+            classes: ClassChanges::default(),
             pending: PendingRequests::default(),
             ideals: BTreeMap::new(),
             began: None,
@@ -363,7 +367,7 @@ impl Retrial {
             }
         };
         let changed = match &mut self.changed {
-            Some(world) => match world.decide(now, route, costs) {
+            Some(world) => match world.decide(now, route, &self.classes.apply(costs)) {
                 Some(result) => Some(result.map_err(|problem| describe(&problem))),
                 None => {
                     self.not_tried += 1;
@@ -377,7 +381,7 @@ impl Retrial {
         if let Some(changed) = &changed {
             choices.push((Chooser::Changed, changed.as_deref().ok().and_then(chosen_path)));
         }
-        choices.extend(self.baseline_choices(now, &seam));
+        choices.extend(self.baseline_choices(now, &seam, costs));
         self.pending.add(Decided { at: now, request_id: request_id.clone(), seam, changed, choices });
     }
 
@@ -393,8 +397,14 @@ impl Retrial {
     }
 
     /// Each baseline's choice among the candidates of `seam`.
-    fn baseline_choices(&mut self, now: Now, seam: &DecisionRecord) -> Vec<(Chooser, Option<PathId>)> {
-        let up = |candidate: &CandidateRecord| candidate.path_state.carries() && !candidate.capacity.hard_saturated;
+    fn baseline_choices(&mut self, now: Now, seam: &DecisionRecord, costs: &Costs) -> Vec<(Chooser, Option<PathId>)> {
+        let hosts = costs.forecast.iter().flat_map(|forecast| &forecast.hosts);
+        let unavailable = BTreeSet::from_iter(hosts.filter(|(_, it)| it.unavailable.is_some()).map(|(host, _)| host));
+        let up = |candidate: &CandidateRecord| {
+            candidate.path_state.carries()
+                && !candidate.capacity.hard_saturated
+                && candidate.target.node.as_ref().is_none_or(|host| !unavailable.contains(host))
+        };
         let seen: Vec<(&PathId, String, &CandidateRecord)> = seam
             .candidates
             .iter()
@@ -459,7 +469,8 @@ impl Retrial {
     /// Counts the requests whose wait is over at `now`; all of them if `now` is `None`.
     fn close_until(&mut self, now: Option<Now>) {
         while let Some(closed) = self.pending.close(now) {
-            if self.settings.explain.as_ref() == Some(&closed.decided.request_id) {
+            let name = closed.decided.request_id.as_str();
+            if self.settings.explain.as_ref().is_some_and(|id| is_attempt(name, id.as_str())) {
                 self.explained.push(closed.explained());
                 // Keep the newest, which are the likeliest to be wanted.
                 if self.explained.len() > MAX_EXPLAINED {

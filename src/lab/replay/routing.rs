@@ -1,18 +1,27 @@
 //! Reads gateways' routing logs: verifies them, decides their requests under other rules, or exports their traffic.
 
 mod alternative;
+mod baseline;
+mod comparison;
 mod export;
 mod logs;
+pub(crate) mod playback;
 mod rule_changes;
 mod shadow;
 mod snapshot;
+mod tally;
 mod verify;
 
 pub use alternative::{Alternatives, ChangedRequest, Outcomes, Route, alternatives};
+pub use comparison::{BASELINES, ComparedRequest, Comparison, ComparisonSettings, compare};
 pub use export::{TraceRow, export};
 pub use logs::{FileReport, FileState, LogFile, RoutingLogs};
 pub use rule_changes::RuleChanges;
 pub use snapshot::Snapshot;
+pub use tally::{ChosenPath, PathCounts, PathRow};
 pub use verify::{Difference, GatewayReport, Verification, verify};
 
+pub use super::class_changes::ClassChanges;
+pub use super::costs::change_classes;
+pub use super::request_names::request_time;
 pub use crate::io::journal::routing::{ROUTING_EXTENSION, RoutingEntry};

@@ -7,23 +7,17 @@ use crate::base::model::{PathState, Profile, Workload};
 use crate::cores::policy::decide::{Candidate, Decision};
 use crate::lab::baselines::{Choosable, Policy};
 
-/// The classes that are strict.
+/// The strict classes of the published trace.
 pub const STRICT_CLASSES: [&str; 3] = ["interactive", "release", "strict-online"];
-/// The class that is tolerant whatever its criticality.
+/// The tolerant class of the published trace.
 pub const TOLERANT_CLASS: &str = "batch";
-/// A class that is not strict counts as tolerant if its effective criticality is at most this.
+/// No tolerant request of the published experiments has an effective criticality above this.
 pub const TOLERANT_UP_TO: f64 = 0.35;
 
-/// Whether a class is one of [`STRICT_CLASSES`].
-pub(super) fn is_strict(workload: &Workload) -> bool {
-    STRICT_CLASSES.iter().any(|class| class.eq_ignore_ascii_case(workload.name.as_str()))
-}
-
-/// Whether a class is not strict and tolerates a degraded path.
-pub(super) fn is_tolerant(workload: &Workload) -> bool {
-    let tolerant = workload.name.as_str().eq_ignore_ascii_case(TOLERANT_CLASS)
-        || workload.effective_criticality() <= TOLERANT_UP_TO;
-    tolerant && !is_strict(workload)
+/// A trace may give each request its own criticality. Those of the published classes count as their class does.
+fn is_strict(workload: &Workload) -> bool {
+    let is_named = |class: &str| class.eq_ignore_ascii_case(workload.name.as_str());
+    STRICT_CLASSES.into_iter().any(is_named) || workload.is_strict() && !is_named(TOLERANT_CLASS)
 }
 
 /// One policy's results.
@@ -68,7 +62,7 @@ pub struct Summary {
     pub strict_requests: u64,
     /// Tolerant requests.
     pub tolerant_requests: u64,
-    /// Requests that are neither strict nor tolerant. They count in `replay_requests`, but in no percentage.
+    /// Always 0: a request that is not strict is tolerant.
     pub neither_requests: u64,
     /// Strict requests that Seam placed on a HEALTHY pool while another candidate was not HEALTHY.
     pub strict_workloads_protected_by_seam: u64,
@@ -144,7 +138,7 @@ pub(super) struct Facts {
 
 impl Facts {
     pub(super) fn of(workload: &Workload, candidates: &[Candidate], decision: &Decision) -> Self {
-        let (strict, tolerant) = (is_strict(workload), is_tolerant(workload));
+        let (strict, tolerant) = (is_strict(workload), !is_strict(workload));
         let none = f64::INFINITY;
         let mut facts = Self { strict, tolerant, fastest_ms: none, fastest_healthy_ms: none, ..Self::default() };
         for (candidate, assessment) in candidates.iter().zip(&decision.assessments) {

@@ -1,6 +1,7 @@
 //! Converts journal entries to the timeline's facts.
 
 mod events;
+pub(crate) mod gateway;
 
 use std::collections::BTreeSet;
 
@@ -90,6 +91,17 @@ impl Facts {
             incarnation.last = incarnation.last.max(incarnation.axis.at_ms(now.mono));
         }
         let at = incarnation.last;
+        self.cover(at);
+        let incarnation = self.incarnations.get_mut(index)?;
+        let unread = now.and(incarnation.interrupted.take());
+        if let Some((since, causes)) = unread {
+            self.gap(index, since, at, causes.describe());
+        }
+        Some(at)
+    }
+
+    /// Extends the recorded ranges to an entry's time.
+    fn cover(&mut self, at: u64) {
         let widen = |range: &mut Option<(u64, u64)>| {
             *range = Some(range.map_or((at, at), |(first, last)| (first.min(at), last.max(at))));
         };
@@ -97,12 +109,6 @@ impl Facts {
         if (self.requested.from..=self.requested.to).contains(&at) {
             widen(&mut self.within);
         }
-        let incarnation = self.incarnations.get_mut(index)?;
-        let unread = now.and(incarnation.interrupted.take());
-        if let Some((since, causes)) = unread {
-            self.gap(index, since, at, causes.describe());
-        }
-        Some(at)
     }
 
     fn gap(&mut self, index: usize, since: u64, until: u64, description: String) {

@@ -336,9 +336,9 @@ fn replay_applies_other_rules_and_policies_and_explains_a_request() {
     assert_eq!(output.status.code(), Some(0), "{}", err(&output));
     assert!(out(&output).contains("first choices match the recorded decision"), "{}", out(&output));
     let row = &tried["choosers"][1];
-    let counts = ["strict", "tolerant", "neither"].map(|kind| row[kind].as_u64().unwrap());
+    let counts = ["strict", "tolerant"].map(|kind| row[kind].as_u64().unwrap());
     assert_eq!(counts.iter().sum::<u64>(), requests);
-    let message = format!("{} strict, {} tolerant, {} neither.\nStrict classes:", counts[0], counts[1], counts[2]);
+    let message = format!("{} strict, {} tolerant.\nStrict classes", counts[0], counts[1]);
     assert!(out(&output).contains(&message), "{}", out(&output));
 
     let decided = played_today().into_iter().find_map(|entry| match entry {

@@ -55,7 +55,7 @@ fn baselines_may_choose_a_pool_that_seam_refuses_if_they_see_it() {
 }
 
 #[test]
-fn a_request_is_strict_by_class_and_tolerant_by_class_or_criticality() {
+fn published_classes_keep_their_kind_and_others_count_by_their_criticality() {
     let request = |id: &str, class: &str, criticality: &str, strict: &str| {
         row(&[
             ("request_id", id),
@@ -70,13 +70,13 @@ fn a_request_is_strict_by_class_and_tolerant_by_class_or_criticality() {
         request("r3", "release", "0.9", "true"),
         request("r4", "batch", "0.9", "false"),
         request("r5", "nightly", "0.35", "false"),
-        // Neither strict nor tolerant: the strict flag raises r6's criticality to 0.60, and r7 is of another class.
+        // The flag raises r6's criticality only to 0.60.
         request("r6", "nightly", "0.35", "true"),
         request("r7", "interactive-sync", "0.72", "true"),
     ];
     let (summary, _) = run(trace(&rows), &reference()).unwrap();
-    assert_eq!((summary.strict_requests, summary.tolerant_requests, summary.replay_requests), (3, 2, 7));
-    assert_eq!(summary.neither_requests, 2);
+    assert_eq!((summary.strict_requests, summary.tolerant_requests, summary.replay_requests), (4, 3, 7));
+    assert_eq!(summary.neither_requests, 0);
 }
 
 #[test]
@@ -116,9 +116,9 @@ fn latency_cost_is_measured_against_the_fastest_admissible_pool() {
 fn shares_of_no_requests_are_none() {
     let (summary, _) = run(trace(&[row(&[("workload_type", "other")])]), &reference()).unwrap();
     let metrics = summary.policy_metrics[0].1;
-    assert_eq!((metrics.strict_healthy_pct, metrics.tolerant_degraded_pct), (None, None));
+    assert_eq!((metrics.strict_healthy_pct, metrics.tolerant_degraded_pct), (Some(100.0), None));
     let mut table = Vec::new();
     summary.write_csv(&mut table).unwrap();
     let table = String::from_utf8(table).unwrap();
-    assert!(table.lines().nth(1).unwrap().starts_with("seam,1,0,,,0,0,0"), "{table}");
+    assert!(table.lines().nth(1).unwrap().starts_with("seam,1,1,100.0,,0,0,0"), "{table}");
 }

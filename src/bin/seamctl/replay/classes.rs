@@ -1,18 +1,23 @@
-//! Text that explains which requests count as strict, tolerant or neither.
+//! Text that explains which requests count as strict or tolerant.
 
-use seam::replay::{STRICT_CLASSES, TOLERANT_CLASS, TOLERANT_UP_TO};
+use seam::model::STRICT_FROM;
+use seam::replay::{STRICT_CLASSES, TOLERANT_CLASS};
 
-/// Formats the counts: `6 strict, 4 tolerant, 0 neither`.
-pub(super) fn counts(strict: u64, tolerant: u64, neither: u64) -> String {
-    format!("{strict} strict, {tolerant} tolerant, {neither} neither")
+/// Formats the counts: `6 strict, 4 tolerant`.
+pub(super) fn counts(strict: u64, tolerant: u64) -> String {
+    format!("{strict} strict, {tolerant} tolerant")
 }
 
 /// The note that defines strict and tolerant requests.
 pub(super) fn note() -> String {
-    let (last, others) = STRICT_CLASSES.split_last().unwrap_or((&"", &[]));
+    format!("Strict classes have an effective criticality of {STRICT_FROM} or more. All others are tolerant.\n")
+}
+
+/// As [`note`], with the exception for the classes of the published trace.
+pub(super) fn note_for_traces() -> String {
     format!(
-        "Strict classes: {} and {last}. Tolerant: {TOLERANT_CLASS}, and other requests with an\n\
-         effective criticality up to {TOLERANT_UP_TO}. The rest are neither, and are left out of the percentages.\n",
-        others.join(", ")
+        "{}In a trace, {TOLERANT_CLASS} is always tolerant, and these are strict: {}.\n",
+        note(),
+        STRICT_CLASSES.join(", ")
     )
 }

@@ -6,6 +6,7 @@ use seam::config::{PolicyConfig, PolicyText, Said};
 use seam::health::Thresholds;
 use seam::health::score::ThresholdField;
 use seam::model::Profile;
+use seam::unstable::routing_log::ClassChanges;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -19,6 +20,7 @@ pub(super) struct Rules {
     pub(super) policy: PolicyConfig,
     /// The keys that the file sets explicitly, if it contains only this table.
     pub(super) said: Option<Said>,
+    pub(super) classes: ClassChanges,
 }
 
 /// The description of `--config` in a replay's report.
@@ -50,8 +52,9 @@ pub(super) fn load(replay: &Replay) -> Result<Option<Rules>, Failure> {
     let Some(file) = &replay.config else { return Ok(None) };
     let text = PolicyConfig::load(file).map_err(|error| Failure::usage(anyhow::anyhow!("--config {error}")))?;
     let profile = replay.profile.unwrap_or(text.policy.profile);
+    let classes = ClassChanges::of(&text);
     let PolicyText { policy, said, .. } = text.under(profile);
-    Ok(Some(Rules { profile, policy, said }))
+    Ok(Some(Rules { profile, policy, said, classes }))
 }
 
 impl Rules {

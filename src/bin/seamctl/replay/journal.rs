@@ -48,11 +48,6 @@ fn is_journal(path: &Path) -> Result<bool, Failure> {
     Ok(head == MAGIC || path.extension().is_some_and(|extension| extension == "journal") || RoutingLogs::is_file(path))
 }
 
-/// Opens the journals. Fails unless at least one is readable.
-pub(crate) fn open(paths: &[PathBuf]) -> Result<History, Failure> {
-    open_beside(paths, &RoutingLogs::default())
-}
-
 /// Finds the segments among `paths`. A path need not have any if there are routing logs.
 pub(crate) fn find_segments(paths: &[PathBuf], logs: &RoutingLogs) -> Result<History, Failure> {
     let mut paths: Vec<_> = paths.iter().filter(|path| !RoutingLogs::is_file(path)).collect();
@@ -64,7 +59,7 @@ pub(crate) fn find_segments(paths: &[PathBuf], logs: &RoutingLogs) -> Result<His
     }
 }
 
-/// As [`open`], but no journal need be readable if there are routing logs.
+/// Opens the journals. Fails unless one is readable, or there are routing logs.
 pub(crate) fn open_beside(paths: &[PathBuf], logs: &RoutingLogs) -> Result<History, Failure> {
     let history = find_segments(paths, logs)?;
     if history.is_readable() || !logs.is_empty() {
@@ -149,7 +144,7 @@ fn has_files(history: &History) -> bool {
 }
 
 /// Joins the parts that are present with blank lines.
-pub(super) fn paragraphs(parts: [Option<String>; 2]) -> String {
+pub(super) fn paragraphs(parts: impl IntoIterator<Item = Option<String>>) -> String {
     parts.into_iter().flatten().collect::<Vec<_>>().join("\n")
 }
 

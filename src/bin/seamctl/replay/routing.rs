@@ -23,10 +23,14 @@ pub(crate) fn find(paths: &[PathBuf]) -> Result<RoutingLogs, Failure> {
     RoutingLogs::find(paths).map_err(Failure::usage)
 }
 
-/// The advice when the flags concern only path decisions, and the inputs have a gateway's requests.
-pub(super) const NOT_REPLAYED: &str = "the gateway's routing log was not replayed: that takes --policy seam or \
-     round_robin, --set gateway.KEY=VALUE, or a whole configuration with a [gateway] section, and no --explain. \
-     `seamctl journal cat --part routing` shows its requests";
+/// Says why the paths of some requests are unknown.
+pub(crate) fn not_reproduced(requests: u64) -> String {
+    format!(
+        "this build does not reproduce the gateway's choices for {}; that takes a log of Seam 0.7 or later, and the \
+         seamctl of the build that wrote it",
+        count(requests as usize, "request")
+    )
+}
 
 /// Fails if a file is damaged, or of a later format.
 pub(crate) fn check(files: &[FileReport]) -> Result<(), Failure> {

@@ -12,13 +12,15 @@ use seam::replay::retrial::{
 };
 use seam::rivals::Choosable;
 use seam::timeline::parse_time;
-use seam::unstable::routing_log::{Alternatives, RoutingLogs};
+use seam::unstable::routing_log::{
+    Alternatives, ClassChanges, ComparedRequest, Comparison, RoutingLogs, change_classes,
+};
 use serde::Serialize;
 
 use super::journal::paragraphs;
 use super::journal::text::notable;
 use super::progress::Progress;
-use super::{Replay, classes, config, import, routing};
+use super::{Replay, classes, config, import, paths, routing};
 use crate::exit::{Failure, print, print_json};
 use crate::table::{count, numbers, or_dash, paragraph};
 
@@ -33,36 +35,92 @@ pub(super) fn run(
     routed: Option<&Alternatives>,
 ) -> Result<(), Failure> {
     let wanted = wanted(replay)?;
+    let rules = config::load(replay)?;
+    let classes = rules.as_ref().map(|rules| rules.classes.clone()).unwrap_or_default();
     let settings = Settings {
-        rules: changed(replay, config::load(replay)?),
+        rules: changed(replay, rules),
         policies: replay.policies.clone(),
         rivals_see: replay.rivals_see(),
         seed: replay.seed(),
         explain: wanted.as_ref().map(|(request, _)| request.clone()),
         import: replay.requests.import(replay.seed()),
     };
-    let (report, explained, seen) = replay_journals(history, settings)?;
+    let (report, explained, seen) = replay_journals(history, settings, classes.clone())?;
     let asked = Parameters::of(replay, &report);
-    if !logs.is_empty() && routed.is_none() && report.requests == 0 && explained.is_empty() {
-        eprintln!("seamctl: {}", routing::NOT_REPLAYED);
-    }
+    let compared = paths::compare(replay, logs, classes);
+    let compared = compared.as_ref();
     if let Some((request, at)) = wanted {
-        return explained_request(replay, &request, at, explained, &asked, &seen);
-    }
-    if replay.json {
-        #[derive(Serialize)]
-        struct WithRouting<'a> {
-            #[serde(flatten)]
-            agents: With<'a, Report>,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            routing: Option<&'a Alternatives>,
+        let distance = |time: u64| at.map_or(0, |at| time.abs_diff(at));
+        let of_agent = explained.iter().min_by_key(|it| distance(it.at));
+        let of_gateway = compared.and_then(|it| it.explained.iter().min_by_key(|it| distance(it.at)));
+        if of_agent.is_none() && of_gateway.is_none() {
+            let why = match compared {
+                Some(it) if it.not_reproduced > 0 => routing::not_reproduced(it.not_reproduced),
+                _ => "its records are incomplete".to_owned(),
+            };
+            let message = format!("--explain: no request {request} was decided in these journals, or {why}");
+            return Err(Failure::failed(anyhow::anyhow!(message)));
         }
-        let agents = With { asked: &asked, report: &report, seen: &seen };
-        return print_json(&WithRouting { agents, routing: routed });
+        if replay.json {
+            let agents = With { asked: &asked, report: &of_agent, seen: &seen };
+            return print_json(&WithGateways { agents, routing: None, paths: None, gateway: of_gateway });
+        }
+        let of_agent = of_agent.map(|found| request_text(replay, &request, found, &asked, &seen));
+        return print(&paragraphs([of_gateway.map(paths::request_text), of_agent]));
     }
-    // A gateway without agents makes no path decisions.
-    let agents = (routed.is_none() || report.requests > 0).then(|| text(&report, &asked, &seen));
-    print(&paragraphs([agents, routed.map(routing::alternatives_text)]))
+    let is_empty =
+        report.requests == 0 && compared.is_none_or(|it| it.requests == 0) && routed.is_none_or(|it| it.requests == 0);
+    if replay.json {
+        let agents = With { asked: &asked, report: &report, seen: &seen };
+        print_json(&WithGateways { agents, routing: routed, paths: compared, gateway: None })?;
+    } else if !is_empty {
+        let agents = match (report.requests, report.not_tried + report.not_decided) {
+            // A gateway's own journal has no decisions.
+            (0, 0) => Some(seen.text()).filter(|text| !text.is_empty()),
+            (0, _) => Some(format!("No agent's decision was replayed: {}.\n{}", why_empty(&report), seen.text())),
+            _ => Some(text(&report, &asked, &seen)),
+        };
+        let compared =
+            compared.filter(|it| it.with_changed_limits > 0 || routed.is_none() || !replay.policies.is_empty());
+        print(&paragraphs([
+            compared.map(|it| paths::text(replay, it)),
+            agents,
+            routed.map(routing::alternatives_text),
+        ]))?;
+    }
+    if !is_empty {
+        return Ok(());
+    }
+    let why = match routed {
+        _ if logs.is_empty() => why_empty(&report),
+        Some(_) => "no request both began and ended in the gateway's log".to_owned(),
+        None => paths::why_empty(compared),
+    };
+    let files = compared.map(|it| it.files.as_slice()).or(routed.map(|it| it.files.as_slice())).unwrap_or_default();
+    let message = format!("nothing was replayed: {why}\n{}{}", seen.text(), routing::problems("Note: ", files));
+    Err(Failure::failed(anyhow::anyhow!("{}", message.trim_end())))
+}
+
+/// Why the agents' journals gave no request to compare.
+fn why_empty(report: &Report) -> String {
+    match (&report.imported, report.not_tried + report.not_decided) {
+        (Some(imported), _) => format!("no request of the trace was decided\n{}", import::text(imported).trim_end()),
+        (None, 0) => "these journals have no requests; give those of a gateway or of a prefill host".to_owned(),
+        (None, incomplete) => format!("the records of {} are incomplete", count(incomplete as usize, "request")),
+    }
+}
+
+/// The JSON of a what-if run.
+#[derive(Serialize)]
+struct WithGateways<'a, T> {
+    #[serde(flatten)]
+    agents: With<'a, T>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    routing: Option<&'a Alternatives>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    paths: Option<&'a Comparison>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    gateway: Option<&'a ComparedRequest>,
 }
 
 /// The parameters of the what-if run.
@@ -160,7 +218,7 @@ fn wanted(replay: &Replay) -> Result<Option<(RequestId, Option<u64>)>, Failure> 
 }
 
 fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
-    let Some(config::Rules { profile, policy, said }) = rules else {
+    let Some(config::Rules { profile, policy, said, .. }) = rules else {
         return Rules { profile: replay.profile, ..Rules::default() };
     };
     let arcs = |classes: Vec<Workload>| Some(classes.into_iter().map(Arc::new).collect());
@@ -184,8 +242,13 @@ fn changed(replay: &Replay, rules: Option<config::Rules>) -> Rules {
     }
 }
 
-fn replay_journals(history: &History, settings: Settings) -> Result<(Report, Vec<Explained>, Seen), Failure> {
+fn replay_journals(
+    history: &History,
+    settings: Settings,
+    classes: ClassChanges,
+) -> Result<(Report, Vec<Explained>, Seen), Failure> {
     let mut retrial = Retrial::new(settings).map_err(Failure::usage)?;
+    change_classes(&mut retrial, classes);
     let mut progress = Progress::of_journals(history.bytes());
     let mut lives: Vec<Overview> = Vec::new();
     history.each_item(
@@ -212,24 +275,8 @@ fn replay_journals(history: &History, settings: Settings) -> Result<(Report, Vec
     Ok((report, explained, Seen { lives, strays: history.stray_reports() }))
 }
 
-/// Prints one request's recorded decisions and what would be decided instead.
-fn explained_request(
-    replay: &Replay,
-    request: &RequestId,
-    at: Option<u64>,
-    explained: Vec<Explained>,
-    asked: &Parameters,
-    seen: &Seen,
-) -> Result<(), Failure> {
-    let distance = |found: &Explained| at.map_or(0, |at| found.at.abs_diff(at));
-    let Some(found) = explained.into_iter().min_by_key(distance) else {
-        return Err(Failure::failed(anyhow::anyhow!(
-            "--explain: no request {request} was decided in these journals, or its records are incomplete"
-        )));
-    };
-    if replay.json {
-        return print_json(&With { asked, report: &found, seen });
-    }
+/// One request's recorded decisions, and what would be decided instead.
+fn request_text(replay: &Replay, request: &RequestId, found: &Explained, asked: &Parameters, seen: &Seen) -> String {
     let mut text = format!("Request {request}, {}", utc(found.at));
     text.push_str(match replay.requests.trace() {
         Some(_) => " of the trace.\n\n",
@@ -271,7 +318,7 @@ fn explained_request(
     text.push('\n');
     text.push_str(&seen.text());
     text.push_str(next);
-    print(&text)
+    text
 }
 
 fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
@@ -291,7 +338,7 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
     text.push_str(asked.others(&report.choosers));
     // The class counts are the same for every policy, so take them from Seam's row.
     if let Some(row) = report.choosers.iter().find(|row| row.chooser == Chooser::Seam) {
-        text.push_str(&format!("{}.\n{}", classes::counts(row.strict, row.tolerant, row.neither), classes::note()));
+        text.push_str(&format!("{}.\n{}", classes::counts(row.strict, row.tolerant), classes::note()));
     }
     text.push_str(&match &report.imported {
         Some(imported) => import::text(imported),
@@ -305,6 +352,7 @@ fn text(report: &Report, asked: &Parameters, seen: &Seen) -> String {
             0,
         ),
     });
+    text.push_str(&paragraph(paths::CANNOT_KNOW, 0));
     if report.not_tried > 0 {
         let which = count(report.not_tried as usize, "request");
         text.push_str(&format!("Not replayed: {which} with incomplete data, such as after a gap.\n"));

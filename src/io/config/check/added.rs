@@ -5,11 +5,12 @@ use std::time::Duration;
 
 use super::serving::entry;
 use super::{Checks, HOUR, SECOND};
+use crate::base::model::WorkloadName;
 use crate::cores::kv_network::ports::MAX_PORTS;
 use crate::engines::open_routes::{ForwardEntry, administrative_word, is_valid_entry};
 use crate::io::config::discovery::{DiscoveryConfig, is_dns_label, is_label_key};
 use crate::io::config::units::{Size, Span};
-use crate::io::config::{AgentConfig, MAX_ENGINES, Problem};
+use crate::io::config::{AgentConfig, MAX_ENGINES, PolicyConfig, Problem};
 use crate::io::net::MAX_RENEWAL_INTERVAL;
 
 /// Maximum engines that one agent reports to the mesh, because all of them must fit in one message.
@@ -27,8 +28,27 @@ pub(in crate::io::config) fn check(config: &AgentConfig) -> Vec<Problem> {
     engines(&mut checks, config);
     gateway(&mut checks, config);
     secret(&mut checks, config);
+    checks.0.extend(transfer_slas(&config.policy, &config.transfer_slas));
     checks.between("nics.probes_per_s", config.nics.probes_per_s, 0, 1_000);
     checks.at_most("nics.kv", config.nics.kv.len(), MAX_PORTS);
+    checks.0
+}
+
+pub(in crate::io::config) fn transfer_slas(
+    policy: &PolicyConfig,
+    set: &BTreeMap<WorkloadName, Duration>,
+) -> Vec<Problem> {
+    let mut checks = Checks::default();
+    for (index, class) in policy.workloads.iter().enumerate() {
+        if let Some(sla) = set.get(&class.name) {
+            checks.duration_between(
+                &format!("policy.workloads[{index}].transfer_sla"),
+                *sla,
+                SECOND / 1_000,
+                24 * HOUR,
+            );
+        }
+    }
     checks.0
 }
 

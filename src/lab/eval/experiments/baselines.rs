@@ -4,10 +4,9 @@ use serde::ser::{Serialize, SerializeMap, Serializer};
 
 use super::stats::{Share, mean, rounded};
 use super::trials::Trials;
-use crate::base::model::{PathState, STRICT_FROM};
+use crate::base::model::PathState;
 use crate::lab::baselines::Policy;
 use crate::lab::eval::episode::{BadEpisode, Played, Routed};
-use crate::lab::replay::TOLERANT_UP_TO;
 
 /// Random policies run all trials once for each of this many seeds, and their results are pooled.
 const SEEDS: u64 = 20;
@@ -44,9 +43,9 @@ pub struct Standing {
     pub rejections: usize,
     /// Requests placed on a path that is not HEALTHY.
     pub admitted_despite_degradation: usize,
-    /// The percentage of strict requests (effective criticality of at least 0.7) placed on a HEALTHY path.
+    /// The percentage of strict requests placed on a HEALTHY path.
     pub strict_workload_success_rate_pct: f64,
-    /// The percentage of tolerant requests (effective criticality of at most 0.35) placed on a DEGRADED_USABLE path.
+    /// The percentage of tolerant requests placed on a DEGRADED_USABLE path.
     pub tolerant_degraded_utilization_rate_pct: f64,
     /// The percentage of `headroom_trials` in which the request was kept off the HEALTHY pools.
     pub healthy_headroom_preservation_rate_pct: f64,
@@ -102,19 +101,17 @@ fn standing(played: &[Played]) -> Standing {
     let routes = || played.iter().flat_map(|played| &played.routes);
     for routed in routes() {
         let on = |state: PathState| routed.on().is_some_and(|one| one.health.state == state);
-        let criticality = routed.workload.effective_criticality();
-        if criticality >= STRICT_FROM {
+        if routed.workload.is_strict() {
             strict.count(on(PathState::Healthy));
-        }
-        if criticality <= TOLERANT_UP_TO {
+        } else {
             tolerant.count(on(PathState::DegradedUsable));
             if could_preserve_headroom(routed) {
                 headroom.count(!on(PathState::Healthy));
             }
         }
     }
-    let mean_p99_ms = |includes: fn(f64) -> bool| {
-        let selected = routes().filter(|routed| includes(routed.workload.effective_criticality()));
+    let mean_p99_ms = |is_strict: bool| {
+        let selected = routes().filter(|routed| routed.workload.is_strict() == is_strict);
         rounded(mean(selected.filter_map(Routed::on).map(|one| one.health.p99_latency_ms)), 1)
     };
     let chosen = || routes().filter_map(|routed| routed.decision.assessments.get(routed.chosen?));
@@ -132,8 +129,8 @@ fn standing(played: &[Played]) -> Standing {
         healthy_headroom_preservation_rate_pct: headroom.pct(),
         mean_prs: rounded(mean(chosen().map(|found| found.prs)), 3),
         mean_fae: rounded(mean(chosen().map(|found| found.fae)), 3),
-        strict_mean_p99_ms: mean_p99_ms(|criticality| criticality >= STRICT_FROM),
-        tolerant_mean_p99_ms: mean_p99_ms(|criticality| criticality <= TOLERANT_UP_TO),
+        strict_mean_p99_ms: mean_p99_ms(true),
+        tolerant_mean_p99_ms: mean_p99_ms(false),
         strict_trials: strict.total,
         tolerant_trials: tolerant.total,
         headroom_trials: headroom.total,

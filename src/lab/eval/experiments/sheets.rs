@@ -178,7 +178,7 @@ fn baselines(reports: &[(Profile, Report)]) -> Sheet {
         name: "baseline_comparison",
         title: "Seam beside other policies",
         about: "90 trials of one request each. Strict: requests from criticality 0.7 on that a HEALTHY path got. \
-                Tolerant: requests up to 0.35 that a DEGRADED_USABLE path got. Headroom: of the tolerant requests that \
+                Tolerant: the other requests that a DEGRADED_USABLE path got. Headroom: of the tolerant requests that \
                 could spare a crowded HEALTHY pool, those that did. The other policies choose among all pools that are \
                 neither quarantined nor full; those that draw played all trials once for each of 20 seeds. \
                 Mean p99: over the paths that such requests were given.",

@@ -10,7 +10,7 @@ use super::{Chooser, Imported, MAX_CHANGES, Report, ThresholdChange, chosen_path
 use crate::base::model::{PathId, PathState, Workload, WorkloadName};
 use crate::cores::policy::explain::explain_candidate;
 use crate::cores::policy::record::DecisionRecord;
-use crate::lab::replay::summary::{is_strict, is_tolerant, percent};
+use crate::lab::replay::summary::percent;
 
 /// One chooser's results. Path states follow the recorded rules for every chooser.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -31,11 +31,11 @@ pub struct Row {
     pub strict_on_degraded: u64,
     /// Tolerant requests.
     pub tolerant: u64,
-    /// The percentage of tolerant requests on a DEGRADED_USABLE path.
+    /// The percentage of tolerant requests on a degraded path.
     pub tolerant_on_degraded_pct: Option<f64>,
     /// Tolerant requests on a HEALTHY path.
     pub tolerant_on_healthy: u64,
-    /// Requests that are neither strict nor tolerant.
+    /// Always 0: a request that is not strict is tolerant.
     pub neither: u64,
     /// The median latency of the chosen path's next probe, in milliseconds, to within 2.2 %.
     pub observed_p50_ms: Option<f64>,
@@ -179,7 +179,7 @@ struct Tally {
 impl Tally {
     fn count(&mut self, closed: &PendingRequest, chosen: Option<&PathId>, differs: bool) {
         let workload: &Workload = &closed.decided.seam.workload;
-        let (strict, tolerant) = (is_strict(workload), is_tolerant(workload));
+        let (strict, tolerant) = (workload.is_strict(), !workload.is_strict());
         self.requests += 1;
         self.differs += u64::from(differs);
         self.strict += u64::from(strict);
@@ -192,7 +192,7 @@ impl Tally {
         self.strict_on_healthy += u64::from(strict && state == Some(PathState::Healthy));
         let healthy_or_restored = matches!(state, Some(PathState::Healthy | PathState::Restored));
         self.strict_on_degraded += u64::from(strict && !healthy_or_restored);
-        self.tolerant_on_degraded += u64::from(tolerant && state == Some(PathState::DegradedUsable));
+        self.tolerant_on_degraded += u64::from(tolerant && state.is_some_and(PathState::is_degraded));
         self.tolerant_on_healthy += u64::from(tolerant && state == Some(PathState::Healthy));
         match closed.observed(path) {
             Some(Observed::Took(latency_ms)) => self.observed.add(latency_ms),
@@ -213,7 +213,7 @@ impl Tally {
             tolerant: self.tolerant,
             tolerant_on_degraded_pct: percent(self.tolerant_on_degraded, self.tolerant),
             tolerant_on_healthy: self.tolerant_on_healthy,
-            neither: self.requests - self.strict - self.tolerant,
+            neither: 0,
             observed_p50_ms: self.observed.quantile(0.50),
             observed_p99_ms: self.observed.quantile(0.99),
             observed_lost: self.observed_lost,

@@ -89,6 +89,11 @@ impl RoutingLogs {
         self.0.is_empty()
     }
 
+    /// The files.
+    pub fn paths(&self) -> impl Iterator<Item = &PathBuf> {
+        self.0.iter().map(|(_, path)| path)
+    }
+
     /// Passes every readable entry to `visit`, and reports on each file.
     pub fn read(&self, mut visit: impl FnMut(LogFile<'_>, RoutingEntry<Snapshot>)) -> Vec<FileReport> {
         let mut reports: Vec<FileReport> = Vec::new();

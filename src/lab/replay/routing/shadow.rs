@@ -5,10 +5,11 @@
 
 use std::collections::BTreeMap;
 
+use super::playback::RankPath;
 use super::rule_changes::RuleChanges;
 use crate::base::core::{Core as _, Now};
 use crate::cores::routing::{
-    Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Usage,
+    Decision, Input, NoPlacement, Output, Placement, PlacementQuery, Router, Step, StepResult, Trace, Usage,
 };
 
 pub(super) struct Shadow<'a> {
@@ -69,6 +70,21 @@ impl<'a> Shadow<'a> {
         }
         run.decisions
     }
+}
+
+/// Routes one request as if its prompt took no time. Returns its path if it is split, and its trace. Returns `None` if
+/// it would wait, because its path is then chosen in a later state of the fleet.
+pub(super) fn dry_run(mut router: Router, now: Now, begin: Input) -> Option<(Option<RankPath>, Trace)> {
+    let request = begin.request()?;
+    let mut run = Run { router: &mut router, now, decisions: Vec::new() };
+    let first = run.step(begin);
+    let mut step = run.place(request, first);
+    run.finish_prefill(request, &mut step);
+    let step = step.filter(|step| matches!(step, Step::Decode { .. } | Step::Aggregated { .. }))?;
+    let mut outputs = Vec::new();
+    router.step(now, Input::FirstByte(request), &mut outputs);
+    let Output::Routed(_, trace) = outputs.pop()? else { return None };
+    Some((RankPath::of(&step), trace))
 }
 
 /// The steps of the shadow at one instant.

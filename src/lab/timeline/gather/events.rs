@@ -1,6 +1,6 @@
 //! Collects decisions, transfers, membership changes and overrides.
 
-use crate::base::model::{Generation, LeaseId, NodeName, Outcome, STRICT_FROM, Workload};
+use crate::base::model::{Generation, LeaseId, NodeName, Outcome};
 use crate::cores::policy::overrides::{Override, OverrideTarget};
 use crate::cores::policy::record::DecisionRecord;
 use crate::lab::timeline::facts::{Decision, Ended, Facts, Leased, MemberEvent, MemberEventKind, Overridden, Transfer};
@@ -27,7 +27,7 @@ impl Facts {
         }
         let decision = Decision {
             at,
-            strict: is_strict(&record.workload),
+            strict: record.workload.is_strict(),
             outcome: record.outcome,
             class: record.workload.name.clone(),
             request: record.request_id.clone(),
@@ -41,7 +41,7 @@ impl Facts {
         }
     }
 
-    fn is_requested(&self, at: u64) -> bool {
+    pub(super) fn is_requested(&self, at: u64) -> bool {
         (self.requested.from..=self.requested.to).contains(&at)
     }
 
@@ -127,10 +127,6 @@ impl Facts {
             (last.to, last.open) = (at, false);
         }
     }
-}
-
-fn is_strict(workload: &Workload) -> bool {
-    workload.effective_criticality() >= STRICT_FROM
 }
 
 pub(super) fn truncated(text: &str) -> String {

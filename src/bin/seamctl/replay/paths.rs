@@ -1,0 +1,185 @@
+//! The gateways' KV paths in `seamctl replay`: compares them with those of other policies, and formats the results.
+
+use seam::policy::explain::explain;
+use seam::replay::journal::utc;
+use seam::replay::retrial::Chooser;
+use seam::rivals::{Choosable, Policy};
+use seam::unstable::routing_log::{
+    BASELINES, ChosenPath, ClassChanges, ComparedRequest, Comparison, ComparisonSettings, PathCounts, PathRow,
+    RoutingLogs,
+};
+
+use super::{Replay, classes, routing};
+use crate::paint::printable;
+use crate::table::{count, numbers, or_dash, paragraph};
+
+/// The limits of every replay of a journal.
+pub(super) const CANNOT_KNOW: &str = "A replay cannot know how long a request would have taken on another path, or \
+     how that would have changed the load, the caches and the measurements. A fault counts only from its detection.";
+
+/// Returns `None` if no flag concerns a gateway's paths.
+pub(super) fn compare(replay: &Replay, logs: &RoutingLogs, classes: ClassChanges) -> Option<Comparison> {
+    let is_wanted = replay.policies.iter().any(is_replayed) || replay.explain.is_some() || !classes.is_empty();
+    if logs.is_empty() || !is_wanted || replay.requests.trace().is_some() {
+        return None;
+    }
+    let (policies, explain) = (replay.policies.clone(), replay.explain.clone());
+    Some(seam::unstable::routing_log::compare(
+        logs,
+        &ComparisonSettings { policies, view: view(replay), classes, explain },
+    ))
+}
+
+fn is_replayed(policy: &Policy) -> bool {
+    *policy == Policy::Seam || BASELINES.contains(policy)
+}
+
+fn view(replay: &Replay) -> Choosable {
+    replay.rivals_see.map_or(Choosable::UpAndNotFull, Choosable::from)
+}
+
+/// Why a routing log gave no request to compare.
+pub(super) fn why_empty(comparison: Option<&Comparison>) -> String {
+    match comparison {
+        None => format!(
+            "a gateway's log takes --set, a --config with classes or a [gateway] section, or --policy with one of \
+             seam, {}; it takes no --trace",
+            BASELINES.map(|policy| policy.as_str()).join(", ")
+        ),
+        Some(it) if it.not_reproduced > 0 => routing::not_reproduced(it.not_reproduced),
+        Some(it) => format!("the gateway recorded {}, and chose no KV path", count(it.not_split as usize, "request")),
+    }
+}
+
+pub(super) fn text(replay: &Replay, comparison: &Comparison) -> String {
+    let Comparison { requests, not_split, choosers, .. } = comparison;
+    let Some(recorded) = choosers.first() else {
+        return paragraph(&format!("No KV path was replayed: {}.", why_empty(Some(comparison))), 0);
+    };
+    let total = |it: PathCounts| it.healthy + it.degraded + it.not_measured + it.no_path;
+    let mut notes = vec![
+        format!(
+            "{} replayed ({}); {not_split} more needed no KV path.",
+            count(*requests as usize, "request"),
+            classes::counts(total(recorded.strict), total(recorded.tolerant))
+        ),
+        classes::note().trim_end().to_owned(),
+        "Percentages are of the requests on measured paths. \"over limit\" counts those beyond a limit of their class."
+            .to_owned(),
+    ];
+    if choosers.iter().any(|row| matches!(row.chooser, Chooser::Rival(_))) {
+        let paths = match view(replay) {
+            Choosable::UpAndNotFull => "all paths that are up (--rivals-see up)",
+            Choosable::AdmissibleOnly => "the paths that the class admits (--rivals-see admissible)",
+        };
+        notes.push(format!("The baselines had Seam's measurements, and chose from {paths}."));
+    }
+    if comparison.with_changed_limits > 0 {
+        notes.push(format!(
+            "--config changes the limits of {}.",
+            count(comparison.with_changed_limits as usize, "request")
+        ));
+    }
+    for policy in replay.policies.iter().filter(|policy| !is_replayed(policy)) {
+        notes.push(format!("Not replayed: {policy}, which needs the results of its own choices."));
+    }
+    notes.push(CANNOT_KNOW.to_owned());
+    format!(
+        "{}\n{}\n{}\n{}{}Next: --explain REQUEST shows one request; --config FILE tries other limits for its class\n",
+        paragraph(&(warnings(comparison) + &result(*requests, recorded, choosers)), 0),
+        table("\nchooser", choosers),
+        table("\nclass, chooser", &comparison.classes),
+        paragraph(&notes.join("\n"), 0),
+        routing::problems("Note: ", &comparison.files),
+    )
+}
+
+/// A line for each reason why the result may mislead.
+fn warnings(comparison: &Comparison) -> String {
+    let mut text = String::new();
+    if comparison.not_reproduced > 0 {
+        text += &format!("The replay is incomplete: {}.\n", routing::not_reproduced(comparison.not_reproduced));
+    }
+    if comparison.with_changed_limits == 0 && comparison.choosers.iter().any(|row| row.chooser == Chooser::Changed) {
+        text += "--config changes the limits of no recorded request. The second table has the log's classes.\n";
+    }
+    if comparison.would_wait > 0 {
+        let requests = count(comparison.would_wait as usize, "request");
+        text += &format!("The result for the changed limits leaves out {requests} that would have waited.\n");
+    }
+    text
+}
+
+/// Compares the gateway with the changed limits, or else with the baseline that did worst.
+fn result(requests: u64, recorded: &PathRow, rows: &[PathRow]) -> String {
+    let on_gray = |row: &PathRow| row.strict.degraded + row.tolerant.degraded;
+    let mut text = format!(
+        "The gateway sent {} of {} over a gray path, {} of them beyond their class's limits.",
+        on_gray(recorded),
+        count(requests as usize, "request"),
+        recorded.over_limit
+    );
+    if let Some(row) = rows.iter().find(|row| row.chooser == Chooser::Changed) {
+        text += &format!(" With the changed limits, it would have sent {}.", on_gray(row));
+    } else if let Some(row) = rows.iter().skip(1).max_by_key(|row| row.over_limit) {
+        text += &format!(" Under {}, that would have been {} and {}.", row.chooser, on_gray(row), row.over_limit);
+    }
+    text
+}
+
+fn table(first: &str, rows: &[PathRow]) -> String {
+    let head = [
+        first,
+        "strict on\nhealthy %",
+        "tolerant on\ndegraded %",
+        "on a gray\npath",
+        "over\nlimit",
+        "not\nmeasured",
+        "no\npath",
+    ];
+    let percent = |share: Option<f64>| or_dash(share.map(|share| format!("{share:.1}")));
+    let cells = |row: &PathRow| {
+        let PathRow { chooser, strict, tolerant, .. } = row;
+        [
+            row.workload.as_ref().map_or_else(|| chooser.to_string(), |class| format!("{class}, {chooser}")),
+            percent(row.strict_on_healthy_pct),
+            percent(row.tolerant_on_degraded_pct),
+            (strict.degraded + tolerant.degraded).to_string(),
+            row.over_limit.to_string(),
+            (strict.not_measured + tolerant.not_measured).to_string(),
+            (strict.no_path + tolerant.no_path).to_string(),
+        ]
+    };
+    numbers(head, rows.iter().map(cells))
+}
+
+pub(super) fn request_text(request: &ComparedRequest) -> String {
+    let ComparedRequest { name, at, workload, recorded, changed, choices } = request;
+    let mut text = format!("Request {name} ({workload}), {}, in the gateway's log.\n\n", utc(*at));
+    for (title, records) in [("As recorded", recorded), ("Under the changed limits", changed)] {
+        text.extend(records.iter().map(|record| format!("{title}:\n{}\n", explain(record))));
+    }
+    match choices.first() {
+        None => return printable(&(text + "It was not split, so no KV path was chosen.\n")),
+        Some(first) if first.path.is_some() && recorded.is_empty() => {
+            text += "The decision record is in the journal of the prefill host's agent.\n";
+        }
+        Some(_) => {}
+    }
+    text += "The first choice of each policy:\n";
+    text.extend(choices.iter().map(|choice| format!("  {}: {}\n", choice.chooser, choice_text(choice))));
+    printable(&text)
+}
+
+fn choice_text(ChosenPath { path, health, verdict, .. }: &ChosenPath) -> String {
+    let Some(path) = path else { return "no path".to_owned() };
+    let Some((health, verdict)) = health.zip(*verdict) else { return format!("{path}, not measured") };
+    let mut text = format!("{path}, {}", health.state);
+    if health.state.is_degraded() {
+        text += &format!(
+            "\n    p99 delay {:.0} ms, jitter {:.0} ms: {}",
+            health.p99_latency_ms, health.jitter_ms, verdict.code
+        );
+    }
+    text
+}

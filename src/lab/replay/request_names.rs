@@ -1,0 +1,83 @@
+//! Finds a recorded request by the id that its client knows.
+//!
+//! A gateway names a request `NODE.GENERATION.gNUMBER`, and appends `-ID` if the client sent an id. An agent records
+//! that name with `.ATTEMPT` appended.
+
+use super::journal::{History, Life, What};
+use super::routing::{RoutingEntry, RoutingLogs};
+use crate::cores::routing::Input;
+use crate::io::journal::{Entry, Said};
+
+/// When the first request with this id arrived or was decided, in milliseconds since the Unix epoch.
+#[must_use]
+pub fn request_time(history: &History, logs: &RoutingLogs, id: &str) -> Option<u64> {
+    let mut arrival = None;
+    logs.read(|_, entry| {
+        if let RoutingEntry::Step { now, input: Input::Begin { name, .. }, .. } = entry
+            && is_request(&name, id)
+        {
+            arrival.get_or_insert(now.wall_ms);
+        }
+    });
+    let decides = |output: &Said| match output {
+        Said::Decided(record) => record.request_id.as_ref().is_some_and(|name| is_attempt(name.as_str(), id)),
+        _ => false,
+    };
+    arrival.or_else(|| {
+        history.lives().iter().flat_map(Life::items).find_map(|item| match item.what {
+            What::Entry(Entry::Turn(turn)) if turn.said.iter().any(decides) => Some(turn.now.wall_ms),
+            _ => None,
+        })
+    })
+}
+
+/// Whether `id` means the request that a gateway recorded as `name`, or one of its attempts.
+pub(super) fn is_request(name: &str, id: &str) -> bool {
+    name == id || without_attempt(id) == Some(name) || has_client_id(name, id)
+}
+
+/// Whether `id` means the attempt that an agent recorded as `name`, or its request.
+pub(super) fn is_attempt(name: &str, id: &str) -> bool {
+    name == id
+        || without_attempt(name).is_some_and(|name| name == id && client_id(name).is_some() || has_client_id(name, id))
+}
+
+fn has_client_id(name: &str, id: &str) -> bool {
+    client_id(name) == Some(id)
+}
+
+/// The client's part of a name, which is empty if it sent no id. Returns `None` if no gateway made the name.
+fn client_id(name: &str) -> Option<&str> {
+    name.match_indices(".g").find_map(|(at, mark)| {
+        let (_, generation) = name.get(..at)?.rsplit_once('.')?;
+        let rest = name.get(at + mark.len()..)?;
+        let (number, id) = rest.split_once('-').unwrap_or((rest, ""));
+        if is_number(generation) && is_number(number) { Some(id) } else { None }
+    })
+}
+
+fn without_attempt(name: &str) -> Option<&str> {
+    name.rsplit_once('.').filter(|(_, attempt)| is_number(attempt)).map(|(request, _)| request)
+}
+
+fn is_number(text: &str) -> bool {
+    text.parse::<u64>().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_whole_id_finds_a_request() {
+        let (request, attempt) = ("vm-1.gpu.17.g5-chat-9.2", "vm-1.gpu.17.g5-chat-9.2.1");
+        for id in ["chat-9.2", request, attempt] {
+            assert!(is_request(request, id) && is_attempt(attempt, id), "{id}");
+        }
+        for id in ["9.2", "chat-9", "chat-9.2.1", "vm-1.gpu.17.g5"] {
+            assert!(!is_request(request, id) && !is_attempt(attempt, id), "{id}");
+        }
+        assert!(is_attempt("g0.17.g5.1", "g0.17.g5"));
+        assert!(!is_attempt("job.1", "job"), "another caller's ids have no attempts");
+    }
+}

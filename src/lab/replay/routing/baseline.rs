@@ -1,0 +1,82 @@
+//! Lets a baseline policy choose a KV path in a recorded fleet: first the prefill endpoint, and then its partner.
+
+use std::collections::BTreeMap;
+
+use super::playback::{RankPath, Request};
+use super::tally::verdict;
+use crate::base::model::PathHealth;
+use crate::cores::policy::decide::Load;
+use crate::cores::routing::{EndpointId, Fleet, OfferedEndpoint, engine_path};
+use crate::lab::baselines::{Ask, Choosable, Policy, Rival, Sight};
+
+/// The most instances of one policy. Beyond that, all start again.
+const MAX_INSTANCES: usize = 4_096;
+
+/// An endpoint with the health of a path that it is an end of.
+type Candidate = (OfferedEndpoint, PathHealth);
+
+pub(super) struct Baseline {
+    pub(super) policy: Policy,
+    view: Choosable,
+    /// One chooses the prefill endpoint, and each prefill endpoint has its own. Round robin thus visits all pairs.
+    instances: BTreeMap<Option<EndpointId>, Option<Box<dyn Rival + Send>>>,
+}
+
+impl Baseline {
+    pub(super) fn new(policy: Policy, view: Choosable) -> Self {
+        Self { policy, view, instances: BTreeMap::new() }
+    }
+
+    pub(super) fn choose(&mut self, fleet: &Fleet, request: &Request) -> Option<RankPath> {
+        let view = self.view;
+        let partners = |from: EndpointId| {
+            fleet.offered_decodes(from, &request.demand).filter_map(move |decode| {
+                let health = fleet.path_health(from, decode.id);
+                let is_seen = match view {
+                    Choosable::UpAndNotFull => health.state.carries(),
+                    Choosable::AdmissibleOnly => verdict(&request.limits, &health).admits(),
+                };
+                // A full endpoint is offered too, because it may be the recorded choice that has just filled it.
+                if is_seen { Some((decode, health)) } else { None }
+            })
+        };
+        let prefills = fleet.offered_prefills(&request.demand);
+        let prefills = prefills.filter_map(|prefill| best_health(partners(prefill.id)).map(|health| (prefill, health)));
+        let prefill = self.pick(None, prefills.collect())?;
+        let decode = self.pick(Some(prefill.id), partners(prefill.id).collect())?;
+        Some(RankPath { from: prefill.id, to: decode.id, name: engine_path(&prefill.name, &decode.name) })
+    }
+
+    fn pick(&mut self, prefill: Option<EndpointId>, candidates: Vec<Candidate>) -> Option<OfferedEndpoint> {
+        let names = Vec::from_iter(candidates.iter().map(|(endpoint, _)| endpoint.name.to_string()));
+        let sights = Vec::from_iter(candidates.iter().zip(&names).map(|((endpoint, health), name)| Sight {
+            name,
+            state: health.state,
+            gfs: health.gfs,
+            latency_ms: health.p99_latency_ms,
+            load: Load::of(&endpoint.capacity),
+        }));
+        if self.instances.len() >= MAX_INSTANCES {
+            self.instances.clear();
+        }
+        // None of these policies uses a seed or the time.
+        let instance = self.instances.entry(prefill).or_insert_with(|| self.policy.rival(0)).as_mut()?;
+        let chosen = instance.choose(&Ask { at_ms: 0.0, prefix_blocks: None }, &sights)?;
+        candidates.into_iter().nth(chosen).map(|(endpoint, _)| endpoint)
+    }
+}
+
+/// A prefill endpoint is as good as its best path. The search ends at the first path without a delay.
+fn best_health(partners: impl Iterator<Item = Candidate>) -> Option<PathHealth> {
+    let key = |health: &PathHealth| (health.state.is_degraded(), health.p99_latency_ms);
+    let mut best = None;
+    for (_, health) in partners {
+        if key(&health) <= (false, 0.0) {
+            return Some(health);
+        }
+        if best.as_ref().is_none_or(|best| key(&health) < key(best)) {
+            best = Some(health);
+        }
+    }
+    best
+}

@@ -1,0 +1,195 @@
+//! Compares the KV paths that a gateway chose with those of baseline policies, and with those under other class limits.
+//!
+//! Every choice is made in the recorded fleet, and changes nothing in it. A router that ran on with its own choices
+//! would lose the incident, because the log has the times of the recorded transfers only.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use super::baseline::Baseline;
+use super::playback::{Event, Playback, RankPath, Request};
+use super::shadow::dry_run;
+use super::tally::{ChosenPath, PathRow, Tallies};
+use super::{ClassChanges, FileReport, RoutingEntry, RoutingLogs};
+use crate::base::core::Now;
+use crate::base::model::{RequestId, WorkloadName};
+use crate::cores::policy::record::DecisionRecord;
+use crate::cores::routing::{Class, Fleet, Input, NotSplit, Router, Trace};
+use crate::lab::baselines::{Choosable, Policy};
+use crate::lab::replay::request_names::is_request;
+use crate::lab::replay::retrial::Chooser;
+
+/// The baselines that a routing log can replay. The others learn from the results of their own choices.
+pub const BASELINES: [Policy; 4] =
+    [Policy::LowestLatency, Policy::BinaryHealthOnly, Policy::CapacityOnly, Policy::RoundRobin];
+/// The most requests that are kept for one id. The newest stay.
+const MAX_EXPLAINED: usize = 64;
+
+/// What [`compare`] compares the recorded choices with.
+#[derive(Clone, Debug)]
+pub struct ComparisonSettings {
+    /// Only those among [`BASELINES`] count.
+    pub policies: Vec<Policy>,
+    /// The paths that the baselines choose from.
+    pub view: Choosable,
+    /// Other limits for classes.
+    pub classes: ClassChanges,
+    /// The request whose choices are kept.
+    pub explain: Option<RequestId>,
+}
+
+/// The result of [`compare`].
+#[derive(Clone, Debug, Default, Serialize)]
+pub struct Comparison {
+    /// The requests that were split, or were not for lack of a good path.
+    pub requests: u64,
+    /// The requests that needed no path, or ended before they had one.
+    pub not_split: u64,
+    /// The requests that are left out because this build does not reproduce the log.
+    pub not_reproduced: u64,
+    /// The requests whose class has other limits than it had in the log.
+    pub with_changed_limits: u64,
+    /// Those of them that would have waited, so that their path is unknown. They are not in the changed rows.
+    pub would_wait: u64,
+    /// The results of each policy.
+    pub choosers: Vec<PathRow>,
+    /// The same for each class.
+    pub classes: Vec<PathRow>,
+    /// One for each file.
+    pub files: Vec<FileReport>,
+    /// The requests with the id to explain.
+    #[serde(skip)]
+    pub explained: Vec<ComparedRequest>,
+}
+
+/// One request, as it was routed and as it would have been.
+#[derive(Clone, Debug, Serialize)]
+pub struct ComparedRequest {
+    /// Its name in engines and agents.
+    pub name: String,
+    /// Its arrival, in milliseconds since the Unix epoch.
+    pub at: u64,
+    /// Its class.
+    pub workload: WorkloadName,
+    /// The gateway's decisions. Those of an agent are in that agent's journal.
+    pub recorded: Vec<DecisionRecord>,
+    /// The gateway's decisions under the changed limits, if a gray path was at stake.
+    pub changed: Vec<DecisionRecord>,
+    /// The first choice of each policy. It is empty if the request needed no path.
+    pub choices: Vec<ChosenPath>,
+}
+
+/// What is kept of a request until it is routed.
+#[derive(Default)]
+struct Pending {
+    /// Its route under the changed limits.
+    changed: Option<(Option<RankPath>, Trace)>,
+    would_wait: bool,
+    choices: Vec<ChosenPath>,
+}
+
+struct Comparer<'a> {
+    settings: &'a ComparisonSettings,
+    baselines: Vec<Baseline>,
+    pending: BTreeMap<u64, Pending>,
+    tallies: Tallies,
+    result: Comparison,
+}
+
+/// Chooses a path for each recorded request again, with each policy.
+#[must_use]
+pub fn compare(logs: &RoutingLogs, settings: &ComparisonSettings) -> Comparison {
+    let policies = BASELINES.into_iter().filter(|policy| settings.policies.contains(policy));
+    let mut comparer = Comparer {
+        settings,
+        baselines: policies.map(|policy| Baseline::new(policy, settings.view)).collect(),
+        pending: BTreeMap::new(),
+        tallies: Tallies::default(),
+        result: Comparison::default(),
+    };
+    let mut playback = Playback::default();
+    let files = logs.read(|file, entry| {
+        if let (RoutingEntry::Step { now, input, .. }, Some(router)) = (&entry, playback.router()) {
+            comparer.try_changed_limits(router, *now, input);
+        }
+        match (playback.follow(file, entry), playback.router()) {
+            (Some(Event::Split(request, path)), Some(router)) => comparer.choose(router.fleet(), &request, Some(&path)),
+            (Some(Event::Routed(request, first, trace)), Some(router)) => {
+                match (first, trace.not_split) {
+                    (Some(_), _) => {}
+                    (None, Some(NotSplit::NoPath)) => comparer.choose(router.fleet(), &request, None),
+                    (None, _) => comparer.result.not_split += 1,
+                }
+                comparer.finish(router, &request, &trace);
+            }
+            (Some(Event::Interrupted), _) => comparer.pending.clear(),
+            (None, _) | (_, None) => {}
+        }
+    });
+    let (choosers, classes) = comparer.tallies.into_rows().partition(|row| row.workload.is_none());
+    Comparison { choosers, classes, files, not_reproduced: playback.not_reproduced, ..comparer.result }
+}
+
+impl Comparer<'_> {
+    /// Routes an arriving request in a copy of the router, if its class has other limits and they can matter.
+    fn try_changed_limits(&mut self, router: &Router, now: Now, input: &Input) {
+        let Input::Begin { request, workload: Some(name), limits: recorded, .. } = input else { return };
+        let Some((workload, changed)) = self.settings.classes.get(name) else { return };
+        if *recorded == Some(*changed) {
+            return;
+        }
+        self.result.with_changed_limits += 1;
+        if !router.fleet().has_troubled_pairs() {
+            return;
+        }
+        let mut begin = input.clone();
+        if let Input::Begin { class, limits, .. } = &mut begin {
+            class.urgency = Class::of(workload, &[], &BTreeMap::new()).urgency;
+            *limits = Some(*changed);
+        }
+        let changed = dry_run(router.clone(), now, begin);
+        self.pending.insert(*request, Pending { would_wait: changed.is_none(), changed, choices: Vec::new() });
+    }
+
+    fn choose(&mut self, fleet: &Fleet, request: &Request, recorded: Option<&RankPath>) {
+        let Pending { changed, would_wait, choices } = self.pending.entry(request.id.input).or_default();
+        choices.push(ChosenPath::new(Chooser::Recorded, recorded, fleet, &request.limits));
+        if *would_wait {
+            self.result.would_wait += 1;
+        } else if !self.settings.classes.is_empty() {
+            // A move between two paths that are not gray is due to the dry run's timing, and not to a limit.
+            let is_clear =
+                |path: Option<&RankPath>| path.is_some_and(|it| !fleet.path_health(it.from, it.to).state.is_degraded());
+            changed.take_if(|(path, _)| is_clear(path.as_ref()) && is_clear(recorded));
+            let path = changed.as_ref().map_or(recorded, |(path, _)| path.as_ref());
+            let limits = self.settings.classes.get(&request.class.name).map_or(&request.limits, |(_, limits)| limits);
+            choices.push(ChosenPath::new(Chooser::Changed, path, fleet, limits));
+        }
+        for baseline in &mut self.baselines {
+            let path = baseline.choose(fleet, request);
+            choices.push(ChosenPath::new(Chooser::Rival(baseline.policy), path.as_ref(), fleet, &request.limits));
+        }
+        self.result.requests += 1;
+        choices.iter().for_each(|choice| self.tallies.count(request, choice));
+    }
+
+    fn finish(&mut self, router: &Router, request: &Request, trace: &Trace) {
+        let Pending { changed, choices, .. } = self.pending.remove(&request.id.input).unwrap_or_default();
+        if !self.settings.explain.as_ref().is_some_and(|id| is_request(&request.name, id.as_str())) {
+            return;
+        }
+        let changed = changed.zip(self.settings.classes.get(&request.class.name));
+        if self.result.explained.len() >= MAX_EXPLAINED {
+            self.result.explained.remove(0);
+        }
+        self.result.explained.push(ComparedRequest {
+            name: request.name.clone(),
+            at: request.arrival.wall_ms,
+            workload: request.class.name.clone(),
+            recorded: request.records(router, &request.class, trace),
+            changed: changed.map(|((_, trace), (class, _))| request.records(router, class, &trace)).unwrap_or_default(),
+            choices,
+        });
+    }
+}

@@ -1,0 +1,102 @@
+//! Collects the KV paths that gateways chose, and their states, from routing logs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::base::core::Now;
+use crate::base::model::{NodeName, Outcome};
+use crate::cores::routing::{Fleet, Input, Router, Trace};
+use crate::lab::replay::routing::playback::{Event, FirstPath, Playback, RankPath, Request};
+use crate::lab::replay::routing::{FileReport, RoutingEntry, RoutingLogs};
+use crate::lab::timeline::Timeline;
+use crate::lab::timeline::facts::{Decision, Facts};
+
+/// Adds routing logs to a timeline that already has all its journals. Returns a report on each file, and the number of
+/// requests that are left out because this build does not reproduce them.
+pub fn feed_timeline(timeline: &mut Timeline, logs: &RoutingLogs) -> (Vec<FileReport>, u64) {
+    let facts = &mut timeline.facts;
+    let agents = facts.lanes.iter().map(|lane| lane.observer.clone()).collect();
+    let mut lanes = Lanes { facts, agents, paths: BTreeMap::new(), incarnation: 0, at: 0 };
+    let mut playback = Playback::default();
+    let files = logs.read(|file, entry| {
+        let is_tick = matches!(entry, RoutingEntry::Step { input: Input::Tick, .. });
+        match &entry {
+            RoutingEntry::Snapshot { .. } => lanes.facts.start_segment(file.header),
+            RoutingEntry::Step { now, .. } => lanes.advance_to(*now),
+            RoutingEntry::Response { .. } => {}
+        }
+        match (playback.follow(file, entry), playback.router()) {
+            (Some(Event::Interrupted), _) => lanes.forget(),
+            (Some(Event::Routed(request, Some(first), trace)), Some(router)) => {
+                lanes.add(router, &request, first, &trace)
+            }
+            (_, Some(router)) if is_tick => lanes.update(router.fleet()),
+            _ => {}
+        }
+    });
+    (files, playback.not_reproduced)
+}
+
+/// The lanes of one incarnation of a gateway. A path has one from its first request.
+struct Lanes<'a> {
+    facts: &'a mut Facts,
+    /// The nodes whose own journals show their choices.
+    agents: BTreeSet<NodeName>,
+    /// By lane.
+    paths: BTreeMap<usize, RankPath>,
+    incarnation: usize,
+    /// The time of the last step. The incarnation's own clock is already at the end of its journal.
+    at: u64,
+}
+
+impl Lanes<'_> {
+    fn advance_to(&mut self, now: Now) {
+        let Some(incarnation) = self.facts.current else { return };
+        self.incarnation = incarnation;
+        self.at = self.time_of(now);
+        self.facts.cover(self.at);
+        if let Some(incarnation) = self.facts.incarnations.get_mut(incarnation) {
+            incarnation.last = incarnation.last.max(self.at);
+        }
+    }
+
+    fn time_of(&self, now: Now) -> u64 {
+        self.facts.incarnations.get(self.incarnation).map_or(now.wall_ms, |it| it.axis.at_ms(now.mono))
+    }
+
+    fn forget(&mut self) {
+        for lane in std::mem::take(&mut self.paths).into_keys() {
+            self.facts.change(lane, self.incarnation, self.at, None);
+        }
+    }
+
+    fn update(&mut self, fleet: &Fleet) {
+        for (lane, path) in &self.paths {
+            self.facts.change(*lane, self.incarnation, self.at, path.health(fleet).map(|health| health.state));
+        }
+    }
+
+    fn add(&mut self, router: &Router, request: &Request, first: FirstPath, trace: &Trace) {
+        let records = request.records(router, &request.class, trace);
+        let is_in_journal = first.prefill.engine.agent.as_ref().is_some_and(|agent| self.agents.contains(agent));
+        if first.is_placed && is_in_journal && records.is_empty() {
+            return;
+        }
+        let Some(lane) = self.facts.lane(&request.id.node, &first.path.name, self.incarnation) else { return };
+        let state = first.path.health(router.fleet()).map(|health| health.state);
+        let outcome = match records.first() {
+            Some(record) => record.outcome,
+            None if state.is_some_and(|state| state.is_degraded()) => Outcome::AdmittedDespiteDegradation,
+            None => Outcome::Admitted,
+        };
+        self.facts.change(lane, self.incarnation, self.at, state);
+        self.paths.insert(lane, first.path);
+        let at = self.time_of(first.at);
+        if self.facts.is_requested(at)
+            && self.facts.reserve_event()
+            && let Some(lane) = self.facts.lanes.get_mut(lane)
+        {
+            let (strict, class) = (request.limits.is_strict(), request.class.name.clone());
+            lane.decisions.push(Decision { at, strict, outcome, class, request: request.name.parse().ok() });
+        }
+    }
+}
