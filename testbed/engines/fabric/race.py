@@ -37,10 +37,11 @@ def cluster(args: argparse.Namespace, launcher: Path, decode_sessions: int | Non
     namespaces.enter_new()
     logs = args.out.resolve() / "engines"
     logs.mkdir(exist_ok=True)
+    hosts = list(network.HOSTS.values())
     with (
         tempfile.TemporaryDirectory(prefix="seam-fabric-", ignore_cleanup_errors=True) as state,
-        network.built(list(network.HOSTS.values())),
-        timed_engines.running(args.installed, launcher, Path(state), logs, decode_sessions),
+        network.built(hosts),
+        timed_engines.running(hosts, args.installed, launcher, Path(state), logs, decode_sessions),
     ):
         yield Path(state)
 

@@ -32,10 +32,11 @@ CONNECTORS = {
 
 
 @contextmanager
-def running(installed: Path, launcher: Path, state: Path, logs: Path, decode_sessions: int | None) -> Iterator[None]:
+def running(
+    hosts: list[Host], installed: Path, launcher: Path, state: Path, logs: Path, decode_sessions: int | None
+) -> Iterator[None]:
     write_model(state / MODEL, installed)
     (state / "factor").write_text(str(DILATION))
-    hosts = list(HOSTS.values())
     with ExitStack() as stack:
         # On a new machine, the first engine fills vLLM's cache of model classes, which each would otherwise do.
         for group in hosts[:1], hosts[1:]:
