@@ -28,6 +28,7 @@ fn a_short_run_verifies_every_transfer_and_leaves_nothing() {
     let output = demo(folder.path(), &["--requests", "60", "--json"]).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");
+    assert!(errors.contains("turns gray") && !errors.contains("requests served"), "{errors}");
     let report: Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["requests"], 60);
     let decided: u64 = report["decisions"].as_object().unwrap().values().map(|count| count.as_u64().unwrap()).sum();
@@ -65,7 +66,7 @@ async fn with_keep_the_demo_serves_until_it_is_interrupted() {
 #[test]
 fn an_interrupted_run_leaves_nothing() {
     let folder = tempfile::tempdir().unwrap();
-    let mut child = demo(folder.path(), &["--speedup", "1"]).spawn().unwrap();
+    let mut child = demo(folder.path(), &["--speedup", "1", "--verbose"]).spawn().unwrap();
     // The run would last minutes, so interrupt it once it has started.
     let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
     assert!(progress.any(|line| line.unwrap().contains("requests served")));

@@ -73,6 +73,9 @@ pub(crate) struct Demo {
     /// Keep the agents running for inspection, until interrupted.
     #[arg(long)]
     keep: bool,
+    /// Also print the counters of every second, and the tables by class.
+    #[arg(long, conflicts_with = "gateway")]
+    verbose: bool,
     /// Print the summary as one JSON object; progress goes to standard error.
     #[arg(long)]
     json: bool,
@@ -101,7 +104,8 @@ impl Demo {
             journal_dir: self.journal_dir,
         };
         let journals = options.journal_dir.as_deref().map(shell::quote);
-        let audience = Audience { on_progress: &print_progress, on_story: &|line| progress(&line, false) };
+        let on_progress = |step: &Progress| print_progress(step, self.verbose);
+        let audience = Audience { on_progress: &on_progress, on_story: &|line| progress(&line, false) };
         let run = start(&options, noise, &stop, audience).await.map_err(|error| {
             clear_progress_line();
             match error {
@@ -113,7 +117,7 @@ impl Demo {
         let text = if self.json {
             serde_json::to_string(&run.report).map_err(Failure::failed)? + "\n"
         } else {
-            summary(&run, paint::colour(), self.keep, journals.as_deref())
+            summary(&run, self.verbose, paint::colour(), self.keep, journals.as_deref())
         };
         clear_progress_line();
         if self.keep {
@@ -140,8 +144,11 @@ fn clear_progress_line() {
     }
 }
 
-fn print_progress(step: &Progress) {
-    progress(step, step.is_passing());
+/// By default, the counters appear only where the next line overwrites them.
+fn print_progress(step: &Progress, verbose: bool) {
+    if verbose || !step.is_passing() || paint::can_overwrite_line() {
+        progress(step, step.is_passing());
+    }
 }
 
 /// Writes a line to standard error. On a terminal, a transient line is overwritten by the next.

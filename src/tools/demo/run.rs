@@ -129,10 +129,15 @@ pub async fn start(
     }
 }
 
-/// As [`Report::to_text`], with one decision in words and a comparison with round robin.
+/// As [`Report::to_text`], with one decision in words and a comparison with round robin. The tables are left out
+/// unless `verbose` is set.
 #[must_use]
-pub fn summary(run: &Run, colour: bool, kept: bool, journals: Option<&str>) -> String {
-    run.report.to_text_with(&run.ending, colour, kept, journals)
+pub fn summary(run: &Run, verbose: bool, colour: bool, kept: bool, journals: Option<&str>) -> String {
+    if verbose {
+        run.report.to_text_with(&run.ending, colour, kept, journals)
+    } else {
+        run.report.to_brief_text(&run.ending, colour, kept, journals)
+    }
 }
 
 impl Tasks {

@@ -51,6 +51,28 @@ impl Report {
         text
     }
 
+    /// As [`to_text_with`](Self::to_text_with), but only the result, and whatever casts doubt on it.
+    pub(super) fn to_brief_text(&self, ending: &[String], colour: bool, kept: bool, journals: Option<&str>) -> String {
+        let paint = Paint(colour);
+        let mut text = String::new();
+        // Writing to a string cannot fail.
+        let _ = self
+            .write_surprises(&mut text, paint)
+            .and_then(|()| self.write_result(&mut text, paint, ending))
+            .and_then(|()| self.write_next(&mut text, paint, kept, journals));
+        text
+    }
+
+    /// Writes nothing if only the gray path was degraded, and it was detected and has recovered.
+    fn write_surprises(&self, out: &mut String, paint: Paint) -> std::fmt::Result {
+        let has_recovered =
+            self.gray.as_ref().is_some_and(|gray| gray.detected_after_ms.is_some() && gray.healthy_after_ms.is_some());
+        if has_recovered && self.other_paths.is_empty() && !self.machine.too_slow {
+            return Ok(());
+        }
+        self.write_paths(out, paint)
+    }
+
     fn write(&self, out: &mut String, paint: Paint, ending: &[String]) -> std::fmt::Result {
         write_head(out, &self.scale, self.requests, self.stream_ms)?;
         writeln!(out)?;
@@ -62,12 +84,20 @@ impl Report {
             let words = self.refusals.iter().map(|(code, count)| format!("{code} {count},")).collect::<Vec<_>>();
             wrap(out, "Rejected candidates, by reason: ", &without_last_comma(words))?;
         }
+        self.write_paths(out, paint)?;
+        self.write_result(out, paint, ending)
+    }
+
+    fn write_paths(&self, out: &mut String, paint: Paint) -> std::fmt::Result {
         writeln!(out)?;
         match (&self.gray_path, &self.gray) {
             (Some(path), Some(gray)) => write_gray(out, paint, path, gray, self.machine.too_slow)?,
             _ => writeln!(out, "No path turned gray.")?,
         }
-        if self.machine.too_slow { self.write_machine(out, paint) } else { self.write_others(out) }?;
+        if self.machine.too_slow { self.write_machine(out, paint) } else { self.write_others(out) }
+    }
+
+    fn write_result(&self, out: &mut String, paint: Paint, ending: &[String]) -> std::fmt::Result {
         let transfers = &self.transfers;
         let verified = transfers.verified == transfers.ok;
         let line = format!(

@@ -90,6 +90,29 @@ fn the_report_reads_as_before() {
 }
 
 #[test]
+fn the_brief_report_has_only_the_result_unless_something_is_amiss() {
+    let brief = |report: Report| report.to_brief_text(&["One decision.".to_owned()], false, false, None);
+    let good = || Report { other_paths: Vec::new(), errors: Vec::new(), ..report() };
+    let text = brief(good());
+    assert!(text.starts_with("\n298 transfers delivered"), "{text}");
+    assert!(text.contains("0 failed\n0 over-commits\n\nOne decision.\n\nNext: "), "{text}");
+
+    let gray = || good().gray.unwrap();
+    let machine = MachineReport { longest_wait_ms: 48.0, held_up_ms: 1_200.0, too_slow: true };
+    for (amiss, expected) in [
+        (report(), "p1>d2/r0/mock"),
+        (report(), "error: d1"),
+        (Report { machine, ..good() }, "too slow"),
+        (Report { gray: None, ..good() }, "No path turned gray"),
+        (Report { gray: Some(GrayReport { detected_after_ms: None, ..gray() }), ..good() }, "NOT DETECTED"),
+        (Report { gray: Some(GrayReport { healthy_after_ms: None, ..gray() }), ..good() }, "not healthy again"),
+    ] {
+        let text = brief(amiss);
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
 fn an_undetected_fault_has_no_recovery_message() {
     let mut unseen = report();
     unseen.gray = unseen.gray.map(|gray| GrayReport { detected_after_ms: None, healthy_after_ms: None, ..gray });
