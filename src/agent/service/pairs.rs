@@ -1,5 +1,7 @@
 //! Collects what the gateways know about the KV paths between their engines.
 
+use std::collections::BTreeMap;
+
 use super::{Service, ServiceError, ServiceInner};
 use crate::agent::rpc::Rpc;
 use crate::agent::rpc::client::{RpcResult, call_all};
@@ -56,11 +58,14 @@ impl ServiceInner {
         });
         let book = self.parts.console.orders.book();
         for (order, until) in book.holding(reporter.now.mono).filter(|(order, _)| order.action == Action::TakeOut) {
-            let ends = order.host.clone().zip(order.to.clone());
-            let is_named = |it: &&mut EnginePair| match it.hosts {
-                // Agents can choose another rail.
-                Some(_) => it.hosts == ends && order.rail.is_none(),
-                None => ends.as_ref().is_some_and(|(from, to)| (from, to) == (&it.prefill, &it.decode)),
+            let Some(ends) = order.host.clone().zip(order.to.clone()) else { continue };
+            let (from, to, has_open_rail) = self.cores.router.read(|fleet, _| {
+                let engines = |name: &NodeName| BTreeMap::from_iter(fleet.engines_named_by(&[name.clone()].into()));
+                (engines(&ends.0), engines(&ends.1), fleet.restrictions().with_open_rails.contains(&ends))
+            });
+            // Only agents can choose another rail.
+            let is_named = |it: &&mut EnginePair| {
+                from.contains_key(&it.prefill) && to.contains_key(&it.decode) && !(has_open_rail && it.hosts.is_some())
             };
             for pair in pairs.iter_mut().filter(is_named) {
                 pair.taken_out = Some(OverrideLine {

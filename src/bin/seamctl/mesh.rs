@@ -1,5 +1,7 @@
 //! Mesh-wide queries (`--all`, `top`, `why`) through any one member. They show the same text as the console.
 
+pub(crate) mod pairs;
+
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
@@ -10,7 +12,6 @@ use seam::client::{Client, ClientError, segment};
 use seam::console::{Condition, Decisions, Host, Paths, Why, clock, names};
 use seam::model::{Blame, NodeName, Role};
 use seam::unstable::AssumedGbps;
-use seam::unstable::pairs::Pairs;
 use serde_json::Value;
 
 use crate::exit::{Failure, print, print_json};
@@ -23,8 +24,6 @@ use crate::{paint, signals, traffic};
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum hosts to list, those that are not ready first. `--json` has all of them.
 const MAX_HOSTS: usize = 40;
-/// Maximum faults to describe below a table of paths.
-const MAX_FAULTS: usize = 10;
 
 /// The flags of a query about one agent or the whole mesh.
 #[derive(Args)]
@@ -211,37 +210,11 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
     });
     let text = unwrapped(["path", "state", "since", "fault at", "gfs", "p99", "loss", "bandwidth", "override"], rows);
     let found = count(paths.len(), "path");
-    let notes = pair_notes(&client).await;
+    let notes = pairs::notes(&client).await;
     print(&format!(
         "{text}\n{notes}{}{found}, the worst first; times in UTC. Next: seamctl status --all\n",
         unresponsive_note(&not_asked)
     ))
-}
-
-/// What a table of paths lacks: the evidence for gray KV transfers, and the pairs of engines that are not measured.
-pub(crate) async fn pair_notes(client: &Client) -> String {
-    // Agents up to Seam 0.6 have no such route.
-    let Pairs { pairs, omitted, .. } = with_timeout(client.get("/v1/mesh/pairs")).await.unwrap_or_default();
-    let mut faults = BTreeMap::<_, Vec<_>>::new();
-    for pair in &pairs {
-        if let Some(fault) = pair.fault.as_ref().filter(|fault| fault.health.state.is_degraded()) {
-            faults.entry((&fault.evidence, &fault.inadmissible_for)).or_default().push(pair.path());
-        }
-    }
-    let mut text = String::new();
-    for ((evidence, classes), paths) in faults.into_iter().take(MAX_FAULTS) {
-        let classes = if classes.is_empty() { "no class".to_owned() } else { names(classes) };
-        text += &format!("Gray: {} ({evidence}), over the limits of {classes}.\n", names(paths));
-    }
-    let unmeasured = pairs.iter().filter(|pair| pair.health().is_none());
-    let unmeasured = names(unmeasured.map(|pair| format!("{}>{}", pair.prefill, pair.decode)));
-    if !unmeasured.is_empty() {
-        text += &format!("KV transfers not measured: {unmeasured}.\n");
-    }
-    if omitted > 0 {
-        text += &format!("Not listed: {} of engines.\n", count(omitted, "more pair"));
-    }
-    printable(&text)
 }
 
 /// Lists the decisions of all hosts. `query` is a query string for `/v1/decisions`.
@@ -254,7 +227,7 @@ pub(crate) async fn decisions(client: &Client, query: &str, json: bool) -> Resul
         let time = or_dash(one.ts.map(crate::decisions::clock));
         [one.id.to_string(), time, one.class.to_string(), one.outcome.to_string(), or_dash(one.chosen.as_ref())]
     });
-    let text = table(["decision", "time (UTC)", "class", "outcome", "chosen"], rows);
+    let text = unwrapped(["decision", "time (UTC)", "class", "outcome", "chosen"], rows);
     let example = decisions.first().map_or_else(|| "ID".to_owned(), |one| one.id.to_string());
     print(&format!(
         "{text}\n{}{}. Next: seamctl why {example}\n",

@@ -15,7 +15,7 @@ use serde_json::Value;
 use crate::exit::{Failure, print, print_json};
 use crate::mesh::with_timeout;
 use crate::paint::one_line;
-use crate::table::{bytes, count, or_dash, paragraph, role_name, table};
+use crate::table::{bytes, count, or_dash, paragraph, role_name, table, unwrapped};
 
 /// The flags that select an agent.
 #[derive(Args)]
@@ -196,9 +196,9 @@ pub(crate) async fn paths(flags: QueryFlags) -> Result<(), Failure> {
             or_dash(line.age_ms.map(|ms| format!("{:.1} s", ms as f64 / 1000.0))),
         ]
     });
-    let text = table(["path", "state", "gfs", "p99", "jitter", "drop %", "samples", "age"], rows);
+    let text = unwrapped(["path", "state", "gfs", "p99", "jitter", "drop %", "samples", "age"], rows);
     let found = count(paths.len(), "path");
-    let notes = crate::mesh::pair_notes(&client).await;
+    let notes = crate::mesh::pairs::notes(&client).await;
     print(&format!(
         "{text}\n{notes}{found}; p99 and jitter in milliseconds. Next: seamctl decisions, seamctl explain ID\n"
     ))

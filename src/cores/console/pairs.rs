@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::PathDetail;
 use super::text::since;
+use super::{Doubt, PathDetail};
 use crate::base::api::{OverrideLine, PathLine};
 use crate::base::core::{Mono, Now};
 use crate::base::model::{Evidence, NodeName, PathHealth, PathId, WorkloadName};
@@ -45,6 +45,9 @@ pub struct EnginePair {
     pub hosts: Option<(NodeName, NodeName)>,
     /// The age of the latest timely transfer; `None` if there is no recent one.
     pub age_ms: Option<u64>,
+    /// The timely transfers of the two engines that the gateway keeps.
+    #[serde(default)]
+    pub samples: u32,
     /// Set if the path is suspect or gray.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fault: Option<PairFault>,
@@ -105,7 +108,7 @@ impl EnginePair {
     pub fn health(&self) -> Option<PathHealth> {
         match &self.fault {
             Some(fault) => Some(fault.health),
-            None => self.age_ms.map(|_| PathHealth { sample_count: 1, ..PathHealth::UNKNOWN }),
+            None => self.age_ms.map(|_| PathHealth { sample_count: self.samples, ..PathHealth::UNKNOWN }),
         }
     }
 
@@ -126,10 +129,11 @@ impl EnginePair {
     }
 
     pub(crate) fn detail(&self) -> Option<PathDetail> {
+        let is_suspect = self.fault.as_ref().is_some_and(|fault| !fault.health.state.is_degraded());
         Some(PathDetail {
             health: self.listed_health()?,
             path: self.path(),
-            doubt: None,
+            doubt: if is_suspect { Some(Doubt::Unproven) } else { None },
             since_ms: self.fault.as_ref().and_then(|fault| fault.since_ms),
             blame: None,
             gbps: 0.0,
@@ -148,7 +152,7 @@ pub(crate) struct PathReporter {
 
 impl PathReporter {
     pub(crate) fn pair(&self, fleet: &Fleet, cell: MatrixCell) -> EnginePair {
-        let MatrixCell { path, from, to, hosts, measured_at, fault } = cell;
+        let MatrixCell { path, from, to, hosts, measured_at, samples, fault } = cell;
         EnginePair {
             prefill: from.engine,
             decode: to.engine,
@@ -162,6 +166,7 @@ impl PathReporter {
                 evidence: fault.evidence,
                 inadmissible_for: self.classes_where(|limits| !fleet.paths.admits(path, limits)).cloned().collect(),
             }),
+            samples,
             taken_out: None,
         }
     }

@@ -1,7 +1,7 @@
 // The matrix of prefill by decode engines, as gateways have timed their KV transfers. A pair opens to its ranks.
 
 /** The colour of a GFS runs from green through yellow to red. It is translucent, so it suits both colour schemes. */
-const tint = (gfs) => `hsl(${Math.round(135 * (1 - gfs) ** 3)} ${Math.round(55 + 45 * Math.sqrt(gfs))}% 48% / ${(0.22 + 0.6 * gfs).toFixed(2)})`;
+const tint = (gfs) => `hsl(${Math.round(135 * (1 - gfs) ** 4.5)} ${Math.round(55 + 45 * Math.sqrt(gfs))}% 48% / ${(0.22 + 0.6 * gfs).toFixed(2)})`;
 const gfsOf = (pair) => pair.fault?.health.gfs ?? 0;
 const isGray = (pair) => pair.fault != null && pair.fault.health.state !== "healthy";
 const rankName = (engine, rank) => (rank == null ? engine : `${engine} rank ${rank}`);
@@ -14,7 +14,7 @@ function pairCell(pair, where = "") {
   const more = [
     `GFS ${gfsOf(pair).toFixed(2)}`,
     fault?.since_ms && `since ${clock(fault.since_ms)}`,
-    fault?.health.p99_latency_ms > 0 && `p99 delay ${duration(fault.health.p99_latency_ms)}, jitter ${duration(fault.health.jitter_ms)}`,
+    isGray(pair) && fault.health.p99_latency_ms > 0 && `p99 delay ${duration(fault.health.p99_latency_ms)}, jitter ${duration(fault.health.jitter_ms)}`,
   ].filter(Boolean).join(", ");
   const [look, state] = isGray(pair) ? [fault.health.state, "gray"] : fault ? ["warning", "suspect"] : ["healthy", "healthy"];
   return { look, colour: tint(gfsOf(pair)), isBad: isGray(pair), state: state + where, more };
@@ -31,10 +31,13 @@ function worstCell(entries) {
 }
 
 const pairMatrix = { box: $("pair-matrix"), note: $("pair-pointed"), unit: "engines", open: openPair };
+$("scale").append(...[0, 0.2, 0.4, 0.6].map((gfs) => make("span", { className: "tag", style: { background: tint(gfs) } }, String(gfs))));
 
 async function loadPairs() {
-  const { pairs, omitted, message } = await ask("mesh/pairs").catch((error) => error);
-  $("pairs-note").textContent = pairs ? (omitted ? `; ${omitted} more are not shown` : "") : `; not live: ${message}`;
+  const { pairs, omitted, not_asked = [], message } = await ask("mesh/pairs").catch((error) => error);
+  const silent = not_asked.length && `no report from ${not_asked.slice(0, 3).join(", ")}`;
+  const notes = [!pairs && `not live: ${message}`, omitted && `${omitted} more are not shown`, silent];
+  $("pairs-note").textContent = notes.filter(Boolean).map((note) => `; ${note}`).join("");
   if (!pairs) return;
   $("pairs").hidden = !pairs.length;
   const groups = [...Map.groupBy(pairs, (pair) => `${pair.prefill}>${pair.decode}`).values()];
@@ -48,8 +51,8 @@ function openPair(from, to) {
     const name = (engine, rank) => (rank == null ? engine : `rank ${rank}`);
     const ranks = { box: make("div", { className: "matrix scroll" }), note: make("p", { ariaLive: "polite" }), unit: "ranks", width: $("detail-body").clientWidth };
     drawMatrix(ranks, pairs.map((pair) => ({ from: name(from, pair.prefill_rank), to: name(to, pair.decode_rank), ...pairCell(pair) })));
-    const line = ({ evidence, inadmissible_for: classes }) => `Evidence: ${evidence}. ${classes.length ? `Not admissible for ${classes.join(", ")}.` : ""}`;
-    const lines = new Set(pairs.filter((pair) => pair.fault).map((pair) => line(pair.fault)));
+    const line = (state, { evidence, inadmissible_for: classes }) => `${state}: ${evidence}. ${classes.length ? `Not admissible for ${classes.join(", ")}.` : ""}`;
+    const lines = new Set(pairs.filter((pair) => pair.fault).map((pair) => line(isGray(pair) ? "Gray" : "Suspect", pair.fault)));
     const path = pairs[0].hosts?.join(">") ?? `${from}>${to}`;
     const order = pairs[0].taken_out ? { action: "put_back", path } : { action: "take_out", path, ttl: "1h" };
     return [ranks.box, ranks.note, [...lines].map((text) => make("p", null, text)), !newest.is_watching && orderButton(order)];

@@ -48,7 +48,7 @@ async function loadTraffic() {
   // The range depends on the gateways, which only the first response has named.
   if (!hadGateways && gateways.length) return loadTraffic();
   // A gateway that only watches has no traffic to show. A filter that matches nothing must stay within reach.
-  const hasTraffic = traffic.requests.length > 0 || traffic.points.some(([, figures]) => Object.values(figures).some(Boolean));
+  const hasTraffic = traffic.requests.length > 0 || traffic.points.some(([, figures]) => Object.values(figures).some((value) => value > 0));
   $("traffic").hidden = $("notable").hidden = !hasTraffic && !$("model").value && !$("range").value;
   showCharts({ ...traffic, points: traffic.points.filter(([ts]) => ts + traffic.step_ms > from) }, newest.history);
   showModels(traffic.models);

@@ -55,20 +55,26 @@ impl Fleet {
 
     /// A notice that the policy ignores costs, while there is a fault that only costs would keep requests off.
     pub(crate) fn ignored_faults(&self, gateway: &NodeName, rules: &Rules) -> Option<Diagnosis> {
-        let keys = [
-            ("policy", rules.policy),
-            ("prefill_policy", rules.prefill_policy),
-            ("decode_policy", rules.decode_policy),
-        ];
-        let (key, policy) = keys.into_iter().find(|(_, policy)| *policy != Policy::Seam)?;
         let mut ranks = self.engines.iter().filter(|it| it.is_serving()).flat_map(|it| &it.endpoints);
-        let has_fault =
-            self.paths.has_gray() || ranks.any(|it| it.speed.if_slow().is_some() || it.nic_is_down == Some(false));
+        let (key, policy, leg) = match (rules.prefill_policy, rules.decode_policy) {
+            (prefill, decode) if prefill == rules.policy && decode == rules.policy => ("policy", rules.policy, ""),
+            (Policy::Seam, Policy::Seam) => ("policy", rules.policy, "aggregated "),
+            (prefill, Policy::Seam) => ("prefill_policy", prefill, "prefill "),
+            (_, decode) => ("decode_policy", decode, "decode "),
+        };
+        let method = match policy {
+            Policy::Seam => return None,
+            Policy::RoundRobin => "by round robin",
+            Policy::Random => "at random",
+        };
+        let has_fault = !self.paths.link_faults.is_empty()
+            || self.path_findings().iter().any(|it| self.avoidance(it, rules) == Avoidance::FixedPolicy)
+            || ranks.any(|it| it.speed.if_slow().is_some() || it.nic_is_down == Some(false));
         if !has_fault || self.coverage().is_watching {
             return None;
         }
-        let found = Diagnosis::new(Topic::Hint, format!("the {key} of {gateway} ignores gray paths and slow engines"))
-            .with_evidence(format!("it is {}", if policy == Policy::Random { "random" } else { "round_robin" }));
+        let found = Diagnosis::new(Topic::Hint, format!("{gateway} chooses {leg}engines {method}"))
+            .with_evidence("this policy ignores gray paths and slow engines");
         Some(found.with_advice(format!("remove --{} or gateway.{key}", key.replace('_', "-"))))
     }
 }

@@ -20,6 +20,8 @@ pub(crate) struct MatrixCell {
     pub(crate) hosts: Option<(NodeName, NodeName)>,
     /// The start of its latest timely transfer; `None` if there is no recent one.
     pub(crate) measured_at: Option<Mono>,
+    /// The timely transfers of the two engines that are kept.
+    pub(crate) samples: u32,
     pub(crate) fault: Option<CellFault>,
 }
 
@@ -104,6 +106,7 @@ impl Fleet {
             to: name(decode, path.to),
             hosts: prefill.live_agent().cloned().zip(decode.live_agent().cloned()),
             measured_at: self.measured_at(path).filter(|at| self.now.since(*at) < MEMORY),
+            samples: self.paths.timely_samples(self.now, path.pair()),
             fault: cause.zip(self.paths.health(path)).map(|((since, evidence), health)| CellFault {
                 health,
                 since,

@@ -28,7 +28,7 @@ fn a_finding_has_its_start_and_claims_only_the_avoidance_that_the_policy_gives()
         assert!(found.line.ends_with("are slow since 00:50"), "{found}");
         assert!(found.evidence.ends_with("; avoided by tight; within the limits of loose"), "{found}");
         assert!(diagnosis(&lab, &ignoring).evidence.contains("every class still uses"), "{part}");
-        let notices = [by_cost(), ignoring].map(|rules| lab.gateway.fleet().ignored_faults(&name("g0"), &rules));
+        let notices = [avoiding, ignoring].map(|rules| lab.gateway.fleet().ignored_faults(&name("g0"), &rules));
         assert_eq!(notices.map(|it| it.is_some()), [false, true]);
     }
 }
