@@ -18,25 +18,28 @@ TIMEOUT_S = 120
 HOSTS = ("192.0.2.2", "192.0.2.3")
 
 
-def blocks(page: str) -> list[tuple[str, str]]:
-    """The language and the text of each block of code."""
-    return re.findall(r"^```(sh|text)\n(.*?)^```", (ROOT / page).read_text(), re.MULTILINE | re.DOTALL)
+def blocks(page: str, heading: str = "") -> list[tuple[str, str]]:
+    """The language and the text of each block of code, in the whole page or in the section with this heading."""
+    text = (ROOT / page).read_text()
+    if heading:
+        text = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    return re.findall(r"^```(sh|text|toml)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
-def is_calm() -> bool:
-    """Whether two engines have passed their first checks and are idle, as they are by the time that a person types."""
+def is_calm(engines: int = 2) -> bool:
+    """Whether the engines have passed their first checks and are idle, as they are by the time that a person types."""
     report = json.loads(get(f"{API}/v1/checks") or "{}")
     grades = [result["grade"] for result in report.get("results", []) if not result.get("decode")]
-    has_passed = grades == ["right"] * 2 and not report["is_pending"]
+    has_passed = grades == ["right"] * engines and not report["is_pending"]
     return has_passed and not any(it["ranks"][0]["requests"] for it in json.loads(get(f"{API}/v1/engines") or "[]"))
 
 
 def require(shown: str, output: str) -> None:
     """Each line that a page shows must be in the output, apart from spacing, times, counts and what `…` leaves out."""
     for line in shown.splitlines():
-        pattern = re.sub(r"(?<= )\d+(?=[ ,])", "\0", " ".join(line.split()))
-        pattern = re.escape(pattern).replace("\0", r"\d+").replace("…", "")
-        if not re.search(pattern.removesuffix(r"\ "), " ".join(output.split())):
+        pattern = re.sub(r"(?<= )\d+(\.\d+)?(?=[ ,])", "\0", " ".join(line.split()))
+        pattern = re.escape(pattern).replace("\0", r"[\d.]+").replace("…", ".*")
+        if not re.search(pattern, " ".join(output.split())):
             raise RuntimeError(f"the page shows {line!r}, and the output is:\n{output}")
 
 
@@ -52,30 +55,46 @@ def quick_start(state: Path, started: list[Process]) -> None:
             require(text, output)
         else:
             wait_until(is_calm, TIMEOUT_S, "the engines are idle", started)
-            done = subprocess.run(["bash", "-ec", text], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
-            output = done.stdout
-            if done.returncode:
-                raise RuntimeError(f"{text}exited with status {done.returncode}:\n{output}{done.stderr}")
+            output = run(text)
+
+
+def run(commands: str) -> str:
+    """Returns the output of shell commands, which must succeed."""
+    done = subprocess.run(["bash", "-ec", commands], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
+    if done.returncode:
+        raise RuntimeError(f"{commands}exited with status {done.returncode}:\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+def readme_class(state: Path, started: list[Process]) -> None:
+    """Defines the README's class, and sees it kept off a jittery path."""
+    config, servers, requests, shown = (text for _, text in blocks("README.md", "Keep a class off a jittery path"))
+    (state / "voice.toml").write_text(config)
+    _build, servers = servers.split("\n", 1)
+    started.append(Process("the servers", ["bash", "-ec", f"{servers}wait"], state / "readme.log", cwd=state))
+    wait_until(lambda: is_calm(3), TIMEOUT_S, "the gateway with the README's class is ready", started)
+    require(shown, run(requests))
 
 
 def readme_pool(state: Path, started: list[Process]) -> None:
-    readme(state, started, "--worker-urls", ("both", "both"))
+    readme(state, started, ("both", "both"))
 
 
 def readme_prefill_and_decode(state: Path, started: list[Process]) -> None:
-    readme(state, started, "--prefill", ("prefill", "decode"))
+    readme(state, started, ("prefill", "decode"))
 
 
-def readme(state: Path, started: list[Process], flag: str, roles: tuple[str, str]) -> None:
-    """Examines, watches and routes to two engines, which the README's line with `flag` names."""
+def readme(state: Path, started: list[Process], roles: tuple[str, str]) -> None:
+    """Examines, watches and routes to two engines with these roles."""
     for host, role in zip(HOSTS, roles, strict=True):
         engine = ["seamctl", "mock-engine", "--host", host, "--port", "8000", "--role", role]
         started.append(Process(host, engine, state / "readme.log"))
-    _demo, install, fleets, *steps = (text.strip() for language, text in blocks("README.md") if language == "sh")
+    (install, fleet), steps = (text.splitlines() for _, text in blocks("README.md", "Use your own engines"))
     if install != "cargo install --locked --path .":
         raise RuntimeError(f"the README installs with {install!r}")
-    (fleet,) = (line for line in fleets.splitlines() if flag in line)
-    examine, watch, gateway = (f"{fleet}\nexec {step}" for step in steps[:3])
+    if "both" in roles:
+        fleet = fleet.replace("--prefill", "--worker-urls").replace("--decode", "")
+    examine, watch, gateway = (f"{fleet}\nexec {step}" for step in steps)
     started.append(Process("the watcher", ["bash", "-ec", watch], state / "readme.log"))
     wait_until(is_calm, TIMEOUT_S, "the watcher of the README has checked the engines", started)
     stop_all([started.pop()])
@@ -95,7 +114,7 @@ def main() -> None:
     with tempfile.NamedTemporaryFile() as hosts:
         Path(hosts.name).write_text(f"127.0.0.1 localhost\n{HOSTS[0]} gpu-0\n{HOSTS[1]} gpu-1\n")
         subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
-    for page in quick_start, readme_pool, readme_prefill_and_decode:
+    for page in quick_start, readme_class, readme_pool, readme_prefill_and_decode:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
             started: list[Process] = []
             try:
