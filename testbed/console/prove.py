@@ -191,7 +191,7 @@ def shows_a_large_fleet(incident: Incident, page: Page) -> None:
     page.reload()
     page.wait_for_function("() => document.querySelectorAll('.ranks span').length === 800")
     print(f"a page with 100 engines of 8 ranks loaded in {time.monotonic() - began:.2f} s")
-    expect(page.locator("#engines p").first).to_contain_text(re.compile("gpu-77 .* rank 3 slow"))
+    expect(page.locator("#engines p").first).to_contain_text("gpu-77 rank 3 slow")
     expect(page.locator("#models")).to_contain_text(MARKUP)
     page.locator("#fleet").screenshot(path=SHOTS / "fleet.png")
     page.unroute("**/traffic?*")
