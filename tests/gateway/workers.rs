@@ -6,7 +6,7 @@ use seam::unstable::routing::EngineRole::Both;
 use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
-use crate::engines::{Engines, Leg, Options};
+use crate::engines::{Engines, Leg, Options, options};
 use crate::mesh::{Host, plain};
 use crate::support::common::until;
 use crate::support::http::{Reply, get, open};
@@ -159,5 +159,29 @@ async fn a_worker_with_wrong_output_is_not_healthy() {
     has_healthy_workers(&gateway, 1).await;
     let worker = get(&gateway.url(), &format!("/workers/{}", bad.address())).await.unwrap().json();
     assert_eq!(worker["is_healthy"], false);
+    gateway.ends().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_registration_replaces_only_an_added_worker_that_is_dead() {
+    let engines = Engines::default();
+    let [configured, added] = [aggregated(), options()].map(|it| engines.start(it));
+    let gateway = Host::direct(&[(&configured, Both)], &[OPT_IN]).await;
+    let register =
+        async |url: String, role: &str| gateway.ask("/workers", &json!({"url": url, "worker_type": role})).await.status;
+    assert_eq!(register(added.url(), "regular").await, 202);
+    has_healthy_workers(&gateway, 2).await;
+    assert_eq!(register(added.url(), "decode").await, 409);
+    for engine in [&configured, &added] {
+        engine.set_faults(|faults| faults.loading = true);
+    }
+    has_healthy_workers(&gateway, 0).await;
+    assert_eq!([register(configured.url(), "decode").await, register(added.url(), "decode").await], [409, 202]);
+    added.set_faults(|faults| faults.loading = false);
+    until("the worker is up in its new role", async || {
+        let listed = get(&gateway.url(), "/workers").await.unwrap().json();
+        listed["total"] == 2 && listed["stats"]["decode_count"] == 1
+    })
+    .await;
     gateway.ends().await;
 }

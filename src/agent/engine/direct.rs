@@ -1,20 +1,22 @@
 //! Direct engines: those that a gateway polls itself, without an agent. They are configured, added at run time, or
 //! discovered.
 
+mod registration;
 mod watcher;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
+use self::registration::Registration;
 use super::discovery::{Discovery, PodEngine, Settings};
 use super::poller::initial_status;
-use super::{credentials, resolve, unresolved};
+use super::{Poller, credentials, resolve, unresolved};
 use crate::agent::actors::handles::Cores;
 use crate::agent::console::Console;
 use crate::agent::server::ApiError;
@@ -60,6 +62,7 @@ struct DirectEngine {
     number: u64,
     address: Mutex<Address>,
     status: Mutex<Arc<EngineStatus>>,
+    registration: Mutex<Registration>,
 }
 
 impl DirectEngine {
@@ -84,6 +87,16 @@ impl DirectEngine {
         self.address.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
+    fn registration(&self) -> MutexGuard<'_, Registration> {
+        self.registration.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the engine was added at run time, and has left its address to a successor with these settings.
+    fn yields_to(&self, spec: &EngineSpec, credentials: &Credentials) -> bool {
+        let differs = self.spec != *spec || self.credentials != *credentials;
+        self.origin == Origin::Added && self.registration().is_replaceable(differs)
+    }
+
     fn first_update(&self) -> Input {
         self.update(initial_status(&self.spec), Mono(0))
     }
@@ -98,7 +111,7 @@ impl DirectEngine {
 /// Why an engine was not added.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AddError {
-    #[error("the engine {0} is already known")]
+    #[error("the engine {0} is already known; to replace it, remove it first")]
     Duplicate(NodeName),
     #[error("the gateway already has {MAX_ENGINES} engines")]
     Full,
@@ -152,7 +165,9 @@ impl DirectEngines {
                 own.ca.take_if(|_| engine.spec.entry.ca.is_none());
                 let renewed = credentials::with_common(own, &common);
                 if renewed != engine.credentials {
+                    let registration = *engine.registration();
                     *engine = self.create(Origin::Added, engine.address(), engine.spec.clone(), renewed);
+                    *engine.registration() = registration;
                 }
             }
         });
@@ -160,16 +175,27 @@ impl DirectEngines {
     }
 
     /// Adds an engine at run time. It is untrusted: it is only ever sent the API key that it was added with.
+    ///
+    /// It replaces an added engine at the same address whose process has exited.
     pub(crate) async fn add(&self, spec: EngineSpec, credentials: Credentials) -> Result<(), AddError> {
         let address = resolve(&spec.entry.url).await;
         let engine =
             self.create(Origin::Added, address.clone(), spec, Credentials { is_untrusted: true, ..credentials });
+        let name = engine.spec.name.clone();
+        let is_same = |other: &DirectEngine| other.spec.name == name || other.address().is_same_engine(&address);
+        let known = self.engines.borrow().values().find(|it| is_same(it)).cloned();
+        if let Some(known) = known
+            && known.origin == Origin::Added
+            && !known.yields_to(&engine.spec, &engine.credentials)
+        {
+            self.check_registration(&known).await;
+        }
         let mut result = Ok(());
         self.engines.send_if_modified(|engines| {
-            let is_same = |other: &&Arc<DirectEngine>| {
-                other.spec.name == engine.spec.name || other.address().is_same_engine(&address)
-            };
-            result = match engines.values().find(is_same) {
+            if engines.values().filter(|old| is_same(old)).all(|old| old.yields_to(&engine.spec, &engine.credentials)) {
+                self.remove_replaced(engines, &is_same);
+            }
+            result = match engines.values().find(|it| is_same(it)) {
                 Some(other) => Err(AddError::Duplicate(other.spec.name.clone())),
                 None if engines.len() >= MAX_ENGINES => Err(AddError::Full),
                 None => {
@@ -182,6 +208,30 @@ impl DirectEngines {
             result.is_ok()
         });
         result
+    }
+
+    /// Polls an engine out of turn, because its process may have exited since the last poll.
+    async fn check_registration(&self, engine: &DirectEngine) {
+        let mut poller = Poller::new(&engine.spec);
+        let status = Box::pin(poller.poll(&engine.spec, &engine.credentials, || self.cores.clock.now())).await.status;
+        if !status.is_late {
+            engine.registration().record(&status);
+        }
+    }
+
+    fn remove_replaced(
+        &self,
+        engines: &mut BTreeMap<NodeName, Arc<DirectEngine>>,
+        is_replaced: &dyn Fn(&DirectEngine) -> bool,
+    ) {
+        engines.retain(|name, engine| {
+            if !is_replaced(engine) {
+                return true;
+            }
+            tracing::info!(engine = %name, "engine removed, because a new one has its address");
+            self.cores.router.report(Input::EngineRemoved(name.clone()));
+            false
+        });
     }
 
     /// Replaces the discovered engines, skipping any whose name or address another engine already has. `gone` lists the
@@ -201,6 +251,14 @@ impl DirectEngines {
             for socket in gone {
                 self.cores.router.report(Input::PodGone(*socket));
             }
+            self.remove_replaced(engines, &|old| {
+                found.iter().any(|(_, spec, credentials)| {
+                    old.origin == Origin::Added
+                        && old.spec.entry.role != spec.entry.role
+                        && old.address().is_same_engine(&unresolved(&spec.entry.url))
+                        && old.yields_to(spec, credentials)
+                })
+            });
             let listed = Vec::from_iter(engines.values().filter(|it| it.pod().is_none()).map(|it| it.address()));
             for (pod, spec, credentials) in found {
                 let (current, address) = (engines.get(&spec.name), unresolved(&spec.entry.url));
@@ -247,6 +305,7 @@ impl DirectEngines {
             number,
             address: Mutex::new(address),
             status: Mutex::default(),
+            registration: Mutex::default(),
         })
     }
 

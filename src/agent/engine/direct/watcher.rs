@@ -100,6 +100,7 @@ impl Watcher<'_> {
         if self.direct.has(self.engine) {
             self.announce(&status);
         }
+        self.engine.registration().record(&status);
         self.last = Arc::new(status.clone());
         *self.engine.status.lock().unwrap_or_else(PoisonError::into_inner) = self.last.clone();
         self.direct.report(self.engine, status, poll_began);
