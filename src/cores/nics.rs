@@ -16,11 +16,11 @@ const READINGS_TO_REPORT: u32 = 2;
 const READINGS_TO_CLEAR: u32 = 10;
 /// A link flaps if it has gone down twice within this many milliseconds.
 const FLAP_WINDOW_MS: u64 = 600_000;
-/// A saturated error counter cannot show a repair, so its fault ends after this many milliseconds.
+/// A saturated or unreadable error counter cannot show a repair, so its fault ends after this many milliseconds.
 const SATURATED_HOLD_MS: u64 = 600_000;
 /// Far above the background of a sound link, which is a few errors an hour.
 const MAX_ERRORS_PER_S: f64 = 5.0;
-/// Sequence errors are a fault from this many a second and this share of the sent packets on. Each one resends a whole
+/// Sequence errors are a fault from this many a second and this share of the data packets on. Each one resends a whole
 /// window, so a far smaller share than that of lost packets is enough.
 const MAX_SEQUENCE_ERRORS: (f64, f64) = (5.0, 0.000_1);
 /// The same for adaptive retransmissions, which a sound network causes too.
@@ -60,6 +60,10 @@ pub enum CounterKind {
     BrokenConnections,
     /// Congestion notices that this port has sent about incoming packets.
     SentNotices,
+    /// Packets received.
+    ReceivedPackets,
+    /// Gaps in the data that this port reads (implied NAKs), each of which makes it repeat the read.
+    ReadRetries,
 }
 
 /// One counter of a port.
@@ -91,6 +95,10 @@ pub struct Reading {
     pub rdma_layer: Option<String>,
     /// Equal for ports of the same hardware.
     pub model: Option<String>,
+    /// Changes when the card is replaced.
+    pub identity: Option<String>,
+    /// The host should have this port, but has no such device.
+    pub is_missing: bool,
     /// The link carries traffic.
     pub is_up: bool,
     /// The negotiated rate.
@@ -189,6 +197,7 @@ pub struct Monitor(BTreeMap<String, Port>);
 struct Port {
     counters: BTreeMap<&'static str, Counter>,
     read_at: Mono,
+    identity: Option<String>,
     was_up: bool,
     is_required: bool,
     peak_gbps: Option<f64>,
@@ -206,24 +215,21 @@ struct Port {
 }
 
 impl Monitor {
-    /// Takes a reading of all ports. Those in `required` are meant to be up, so one that is not, or that vanishes, is
-    /// down. Any other port that is missing is forgotten: devices also vanish when they are given to a container. Other
+    /// Takes a reading of all ports, and forgets those that have none. The ports in `required` are meant to be up. Other
     /// network devices that have never had a rate, such as virtual and wireless ones, are left out.
     pub fn update(&mut self, now: Now, readings: &[Reading], required: &[String]) -> Vec<Nic> {
         let mut before = std::mem::take(&mut self.0);
-        let is_missing = |name: &&String| required.contains(name) && readings.iter().all(|it| it.name != **name);
-        let missing = before.keys().filter(is_missing).map(|name| Reading { name: name.clone(), ..Reading::default() });
-        let missing: Vec<Reading> = missing.collect();
         let judge = |reading: &Reading| {
             let is_required = required.contains(&reading.name);
             let is_watched = is_required || reading.rdma_layer.is_some() || reading.rate().is_some();
             let mut port = before.remove(&reading.name).or_else(|| is_watched.then(Port::default))?;
+            port.forget_replaced_card(reading);
             port.is_required = is_required;
             let nic = port.update(now, reading, usual_gbps(reading, readings));
             self.0.insert(reading.name.clone(), port);
             Some(nic)
         };
-        readings.iter().chain(&missing).filter_map(judge).collect()
+        readings.iter().filter_map(judge).collect()
     }
 }
 
@@ -250,6 +256,13 @@ impl PcieLink {
 }
 
 impl Port {
+    /// A new card inherits neither the faults nor the rate of the old one, once its link is up.
+    fn forget_replaced_card(&mut self, reading: &Reading) {
+        if reading.is_up && reading.identity.is_some() && reading.identity != self.identity {
+            *self = Self { identity: reading.identity.clone(), ..Self::default() };
+        }
+    }
+
     fn update(&mut self, now: Now, reading: &Reading, usual_gbps: Option<f64>) -> Nic {
         let before = std::mem::replace(&mut self.counters, reading.counters.clone());
         let seconds = now.mono.ms_since(std::mem::replace(&mut self.read_at, now.mono)).max(1) as f64 / 1e3;
@@ -285,6 +298,7 @@ impl Port {
             errors_per_s: per_s(CounterKind::LinkErrors),
             retransmissions_per_s: sum_per_s(&[
                 CounterKind::Retransmissions,
+                CounterKind::ReadRetries,
                 CounterKind::Timeouts,
                 CounterKind::EarlyRetransmissions,
             ]),
@@ -292,14 +306,15 @@ impl Port {
             saturated: saturated.map(|(name, _)| (*name).to_owned()).collect(),
             ..Nic::default()
         };
-        let is_blind = reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
+        let is_blind = nic.errors_per_s.is_none()
+            || reading.counters.values().any(|it| it.is_saturated && it.kind == CounterKind::LinkErrors);
         if nic.errors_per_s >= Some(MAX_ERRORS_PER_S) {
             self.had_errors = true;
             self.errors_at = now.mono;
         } else {
             self.had_errors &= is_blind && now.mono.ms_since(self.errors_at) < SATURATED_HOLD_MS;
         }
-        let problem = self.problem(now.mono, &nic, reading.pcie).or_else(|| loss(&|kind| per_s(kind).unwrap_or(0.0)));
+        let problem = self.problem(now.mono, &nic, reading).or_else(|| loss(&|kind| per_s(kind).unwrap_or(0.0)));
         self.settle(now.wall_ms, problem);
         if let Some((problem, since_ms)) = self.fault.clone() {
             (nic.fault, nic.since_ms) = (Some(problem.text), Some(since_ms));
@@ -309,7 +324,10 @@ impl Port {
     }
 
     /// The worst fault of the port's own link in one reading.
-    fn problem(&self, now: Mono, nic: &Nic, pcie: Option<(PcieLink, PcieLink)>) -> Option<Problem> {
+    fn problem(&self, now: Mono, nic: &Nic, reading: &Reading) -> Option<Problem> {
+        if reading.is_missing {
+            return Some(Problem::local("is down (its device is missing)".to_owned(), Some(0.0)));
+        }
         if !nic.is_up {
             return (self.was_up || self.is_required).then(|| Problem::local("is down".to_owned(), Some(0.0)));
         }
@@ -317,7 +335,7 @@ impl Port {
             return Some(Problem::local(format!("runs at {gbps} of {expected} Gb/s"), Some(gbps / expected)));
         }
         // A slot that is slower than the card matters only if it is also slower than the port.
-        if let Some(((link, best), gbps)) = pcie.zip(nic.gbps)
+        if let Some(((link, best), gbps)) = reading.pcie.zip(nic.gbps)
             && let ratio = link.gbps() / best.gbps().min(gbps)
             && ratio < 1.0
         {
@@ -356,23 +374,44 @@ impl Port {
 }
 
 /// What the transport's counters say about lost packets.
+///
+/// The port that starts a transfer counts its losses, whichever way the data flows. So the losses of writes are compared
+/// with the outgoing traffic, and those of reads with the incoming traffic.
 fn loss(per_s: &dyn Fn(CounterKind) -> f64) -> Option<Problem> {
-    let exceeds = |count: f64, (least, share): (f64, f64)| {
-        // Congested switches drop packets too, and then cause at least as many notices.
-        count >= least.max(per_s(CounterKind::SentPackets) * share) && count > per_s(CounterKind::CongestionNotices)
-    };
+    let outgoing = Traffic { packets: per_s(CounterKind::SentPackets), notices: per_s(CounterKind::CongestionNotices) };
+    let incoming = Traffic { packets: per_s(CounterKind::ReceivedPackets), notices: per_s(CounterKind::SentNotices) };
     let (broken, timeouts) = (per_s(CounterKind::BrokenConnections), per_s(CounterKind::Timeouts));
     let (resent, early) = (per_s(CounterKind::Retransmissions), per_s(CounterKind::EarlyRetransmissions));
+    let reread = per_s(CounterKind::ReadRetries);
+    // Reads and writes share the counter of adaptive retransmissions.
+    let are_early_explained = outgoing.explains(early, MAX_EARLY_RETRANSMISSIONS)
+        || incoming.packets > outgoing.packets && incoming.explains(early, MAX_EARLY_RETRANSMISSIONS);
     let text = if broken >= MAX_BROKEN_CONNECTIONS_PER_S {
         format!("gives up {broken:.0} connections a second")
     } else if timeouts >= MAX_TIMEOUTS_PER_S {
         format!("has {timeouts:.0} timeouts a second")
-    } else if exceeds(resent, MAX_SEQUENCE_ERRORS) || exceeds(early, MAX_EARLY_RETRANSMISSIONS) {
-        format!("retransmits {:.0} times a second", resent + early)
+    } else if !outgoing.explains(resent, MAX_SEQUENCE_ERRORS)
+        || !incoming.explains(reread, MAX_SEQUENCE_ERRORS)
+        || !are_early_explained
+    {
+        format!("retransmits {:.0} times a second", resent + reread + early)
     } else {
         return None;
     };
     Some(Problem { text, bandwidth_ratio: None, may_be_remote: true })
+}
+
+/// The packets per second in one direction, and the congestion notices about them.
+struct Traffic {
+    packets: f64,
+    notices: f64,
+}
+
+impl Traffic {
+    /// Congested switches drop packets too, and then cause at least as many notices.
+    fn explains(&self, losses: f64, (least, share): (f64, f64)) -> bool {
+        losses < least.max(self.packets * share) || losses <= self.notices
+    }
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ mod bond;
 mod counters;
 pub(crate) mod devices;
 mod host;
+mod inventory;
 mod topology;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -146,8 +147,9 @@ fn network_ports(net: &Path, selection: &Selection, devices: Vec<String>) -> Vec
         let folder = net.join(&name);
         let device = folder.join("device");
         let mut reading = Reading { name, is_up: is_up(&folder), gbps: network_gbps(&folder), ..hardware(&device) };
-        if let Some(bond) = bond {
-            bond.apply(&mut reading);
+        match bond {
+            Some(bond) => bond.apply(&mut reading),
+            None => reading.identity = text(&folder.join("address")),
         }
         found.push(Found { reading, counters: vec![(folder, NET_COUNTERS)], device });
     }
@@ -200,10 +202,12 @@ fn rdma_port(name: String, device: &Path, folder: &Path) -> Reading {
     // As in `400 Gb/sec (4X NDR)`.
     let rate = text(&folder.join("rate")).unwrap_or_default();
     let hardware = hardware(&device.join("device"));
+    let board = text(&device.join("board_id"));
     Reading {
         name,
+        identity: text(&device.join("node_guid")).or(board.clone()),
         // One chip is sold on boards of several rates.
-        model: text(&device.join("board_id")).or(hardware.model.clone()),
+        model: board.or(hardware.model.clone()),
         rdma_layer: Some(text(&folder.join("link_layer")).unwrap_or_else(|| "Unknown".to_owned())),
         is_up: text(&folder.join("state")).is_some_and(|state| is_active(&state)),
         gbps: leading_number(&rate),

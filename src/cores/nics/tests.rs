@@ -159,14 +159,29 @@ fn a_network_device_without_a_rate_is_left_out() {
 }
 
 #[test]
-fn a_port_that_an_engine_lists_is_down_if_it_never_came_up_or_has_vanished() {
-    let listing = || Host { required: vec!["mlx5_0".to_owned(), "misspelt".to_owned()], ..Host::new(&[400.0]) };
-    let mut host = listing();
+fn a_port_that_an_engine_lists_is_down_if_it_never_came_up() {
+    let mut host = Host { required: vec!["mlx5_0".to_owned(), "misspelt".to_owned()], ..Host::new(&[400.0]) };
     host.ports[0].is_up = false;
     assert_eq!(host.fault(2, &[]), "is down");
-    let mut host = listing();
-    assert_eq!(host.fault(2, &[]), "");
-    host.ports.clear();
-    assert_eq!(host.fault(30, &[]), "is down");
     assert_eq!(host.monitor.0.len(), 1, "a name that never existed is no port");
+}
+
+#[test]
+fn an_error_counter_that_vanishes_shows_no_repair() {
+    let mut host = Host::new(&[400.0]);
+    host.read(3, &[(LinkErrors, 30)]);
+    host.ports[0].counters.clear();
+    assert_eq!([60, 600].map(|seconds| host.read(seconds, &[]).fault.is_some()), [true, false]);
+}
+
+#[test]
+fn a_new_card_has_no_history() {
+    for (identity, expected) in [("old", "runs at 200 of 400 Gb/s"), ("new", "")] {
+        let mut host = Host::new(&[400.0]);
+        host.ports[0].identity = Some("old".to_owned());
+        assert_eq!(host.fault(4, &[(LinkDowns, 1)]), "flaps");
+        host.ports[0].identity = Some(identity.to_owned());
+        host.ports[0].gbps = Some(200.0);
+        assert_eq!(host.fault(2, &[]), expected);
+    }
 }

@@ -5,8 +5,8 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use crate::cores::nics::CounterKind::{
-    BrokenConnections, CongestionNotices, EarlyRetransmissions, LinkDowns, LinkErrors, ReceivedBytes, Retransmissions,
-    SentBytes, SentNotices, SentPackets, Timeouts,
+    BrokenConnections, CongestionNotices, EarlyRetransmissions, LinkDowns, LinkErrors, ReadRetries, ReceivedBytes,
+    ReceivedPackets, Retransmissions, SentBytes, SentNotices, SentPackets, Timeouts,
 };
 use crate::cores::nics::{Counter, CounterKind};
 
@@ -20,12 +20,13 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     ("counters/symbol_error", LinkErrors, Some(16)),
     ("counters/port_rcv_errors", LinkErrors, Some(16)),
     ("counters/port_xmit_packets", SentPackets, None),
+    ("counters/port_rcv_packets", ReceivedPackets, None),
     ("counters/port_xmit_data", SentBytes, None),
     ("counters/port_rcv_data", ReceivedBytes, None),
     // NVIDIA: mlx5.
     ("hw_counters/local_ack_timeout_err", Timeouts, None),
     ("hw_counters/packet_seq_err", Retransmissions, None),
-    ("hw_counters/implied_nak_seq_err", Retransmissions, None),
+    ("hw_counters/implied_nak_seq_err", ReadRetries, None),
     ("hw_counters/np_cnp_sent", SentNotices, None),
     ("hw_counters/rp_cnp_handled", CongestionNotices, None),
     ("hw_counters/roce_adp_retrans", EarlyRetransmissions, None),
@@ -33,11 +34,12 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     // AMD: ionic.
     ("hw_counters/tx_rdma_ack_timeout", Timeouts, None),
     ("hw_counters/req_rx_pkt_seq_err", Retransmissions, None),
-    ("hw_counters/req_rx_impl_nak_seq_err", Retransmissions, None),
+    ("hw_counters/req_rx_impl_nak_seq_err", ReadRetries, None),
     ("hw_counters/req_tx_retry_excd_err", BrokenConnections, None),
     ("hw_counters/tx_rdma_cnp_pkts", SentNotices, None),
     ("hw_counters/rx_rdma_cnp_pkts", CongestionNotices, None),
     ("hw_counters/tx_rdma_ucast_pkts", SentPackets, None),
+    ("hw_counters/rx_rdma_ucast_pkts", ReceivedPackets, None),
     ("hw_counters/tx_rdma_ucast_bytes", SentBytes, None),
     ("hw_counters/rx_rdma_ucast_bytes", ReceivedBytes, None),
     // Broadcom: bnxt_re. AWS's efa has the same names for its traffic.
@@ -47,6 +49,7 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     ("hw_counters/tx_cnp_pkts", SentNotices, None),
     ("hw_counters/rx_cnp_pkts", CongestionNotices, None),
     ("hw_counters/tx_pkts", SentPackets, None),
+    ("hw_counters/rx_pkts", ReceivedPackets, None),
     ("hw_counters/tx_bytes", SentBytes, None),
     ("hw_counters/rx_bytes", ReceivedBytes, None),
     // AWS: efa. Not `retrans_pkts`: its transport resends under ordinary congestion, and sends no notices of that.
@@ -57,6 +60,7 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     ("hw_counters/cnpSent", SentNotices, None),
     ("hw_counters/cnpHandled", CongestionNotices, None),
     ("hw_counters/ip4OutPkts", SentPackets, None),
+    ("hw_counters/ip4InPkts", ReceivedPackets, None),
     ("hw_counters/ip4OutOctets", SentBytes, None),
     ("hw_counters/ip4InOctets", ReceivedBytes, None),
     // Soft-RoCE: rxe.
@@ -64,6 +68,7 @@ pub(super) const RDMA_COUNTERS: &[Source] = &[
     ("hw_counters/rcvd_seq_err", Retransmissions, None),
     ("hw_counters/retry_exceeded_err", BrokenConnections, None),
     ("hw_counters/sent_pkts", SentPackets, None),
+    ("hw_counters/rcvd_pkts", ReceivedPackets, None),
     ("hw_counters/sent_bytes", SentBytes, None),
     ("hw_counters/rcvd_bytes", ReceivedBytes, None),
 ];
@@ -72,6 +77,7 @@ pub(super) const NET_COUNTERS: &[Source] = &[
     ("statistics/rx_crc_errors", LinkErrors, None),
     ("statistics/rx_frame_errors", LinkErrors, None),
     ("statistics/tx_packets", SentPackets, None),
+    ("statistics/rx_packets", ReceivedPackets, None),
     ("statistics/tx_bytes", SentBytes, None),
     ("statistics/rx_bytes", ReceivedBytes, None),
 ];
@@ -85,7 +91,7 @@ pub(super) fn add_counters(
     refused: &mut BTreeSet<&'static str>,
 ) {
     for &(file, kind, bits) in sources {
-        let is_traffic = matches!(kind, SentPackets | SentBytes | ReceivedBytes);
+        let is_traffic = matches!(kind, SentPackets | ReceivedPackets | SentBytes | ReceivedBytes);
         if refused.contains(file) || is_traffic && counters.values().any(|it| it.kind == kind) {
             continue;
         }

@@ -3,18 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::{Reader, Selection, topology};
+use super::inventory::{Inventory, missing_port};
+use super::topology::{self, PlacedPort};
+use super::{Reader, Selection};
 use crate::base::core::Now;
-use crate::cores::nics::{Monitor, Nic};
+use crate::cores::nics::{Monitor, Nic, Reading};
 
 /// What is known about a host's NICs from earlier rounds.
 #[derive(Default)]
 pub(crate) struct HostNics {
     reader: Reader,
     monitor: Monitor,
-    /// The RDMA ports that have been up, or that an operator has listed.
-    in_use: BTreeSet<String>,
-    /// The GPUs of each of them.
+    inventory: Inventory,
+    /// The RDMA ports that have been up or that an operator has listed, and then the others.
+    placed: [Vec<PlacedPort>; 2],
+    /// Placeholders for the ports that GPUs lack, and that this agent has never seen.
+    gaps: Vec<PlacedPort>,
+    /// The GPUs of each port and placeholder.
     gpus: BTreeMap<String, Vec<u16>>,
 }
 
@@ -22,26 +27,63 @@ impl HostNics {
     /// Blocks, because drivers ask the firmware for some counters. The ports in `required` are meant to be up.
     pub(crate) fn update(&mut self, now: Now, sysfs: &Path, selection: &Selection, required: &[String]) -> Vec<Nic> {
         let mut readings = self.reader.read(sysfs, selection);
-        let (mut in_use, mut unused) = (Vec::new(), Vec::new());
-        for port in readings.iter().filter(|port| port.rdma_layer.is_some()) {
-            let is_used = port.is_up || self.in_use.contains(&port.name) || required.contains(&port.name);
-            if is_used { &mut in_use } else { &mut unused }.push(port.name.clone());
-        }
-        if self.in_use != BTreeSet::from_iter(in_use.iter().cloned()) {
-            self.gpus = topology::nearest_gpus(sysfs, &in_use, &unused);
-            self.in_use = BTreeSet::from_iter(in_use);
+        self.inventory.update(sysfs, selection, required, &mut readings);
+        self.tie_to_gpus(sysfs, &readings, required);
+        let rdma_layer =
+            readings.iter().filter(|it| self.inventory.contains(&it.name)).find_map(|it| it.rdma_layer.clone());
+        if !self.gaps.is_empty() && !self.inventory.has_virtual_functions() {
+            let names = unexplained_gaps(sysfs, &self.gaps, &selection.ignored, &readings);
+            readings.extend(names.into_iter().map(|name| missing_port(name, rdma_layer.clone())));
         }
         // Storage and management networks have rates of their own, so their ports are compared with no others.
-        for port in readings.iter_mut().filter(|_| !self.in_use.is_empty()) {
+        for port in readings.iter_mut().filter(|_| rdma_layer.is_some()) {
             let serves_gpus = self.gpus.is_empty() || self.gpus.contains_key(&port.name);
             port.model.take_if(|_| port.rdma_layer.is_none() || !serves_gpus);
         }
-        let required =
-            Vec::from_iter(required.iter().chain(self.gpus.keys().filter(|it| unused.contains(it))).cloned());
+        let required = Vec::from_iter(required.iter().chain(self.gpus.keys()).cloned());
         let mut nics = self.monitor.update(now, &readings, &required);
         nics.iter_mut().for_each(|nic| nic.gpus = self.gpus.get(&nic.name).cloned().unwrap_or_default());
+        self.inventory.record_verdicts(&nics);
         nics
     }
+
+    /// Walks the PCIe tree if the ports have changed.
+    fn tie_to_gpus(&mut self, sysfs: &Path, readings: &[Reading], required: &[String]) {
+        let placed = readings.iter().filter(|port| port.rdma_layer.is_some()).filter_map(|Reading { name, .. }| {
+            Some((name.clone(), self.inventory.place(name).or_else(|| topology::place(sysfs, name))?))
+        });
+        let (in_use, unused): (Vec<_>, Vec<_>) = placed.partition(|(name, _)| self.inventory.contains(name));
+        if self.placed.each_ref() != [&in_use, &unused] {
+            self.gaps = topology::gaps(sysfs, &in_use, &unused);
+            // A required name that no device has is probably that of the missing port.
+            let unknown = BTreeSet::from_iter(
+                required.iter().filter(|name| !self.inventory.contains(name) && !exists(sysfs, name)),
+            );
+            if unknown.len() == self.gaps.len() {
+                self.gaps.iter_mut().zip(unknown).for_each(|((placeholder, _), name)| placeholder.clone_from(name));
+            }
+            self.gpus = topology::nearest_gpus(sysfs, &[in_use.as_slice(), &self.gaps].concat(), &unused);
+            self.placed = [in_use, unused];
+        }
+    }
+}
+
+/// The names of the gaps that no ignored port explains. An ignored port that no longer exists explains one gap if it is
+/// named like the host's RDMA ports.
+fn unexplained_gaps(sysfs: &Path, gaps: &[PlacedPort], ignored: &[String], ports: &[Reading]) -> Vec<String> {
+    let stem = |name: &str| name.replace(char::is_numeric, "");
+    let is_rdma_name =
+        |name: &str| ports.iter().any(|port| port.rdma_layer.is_some() && stem(&port.name) == stem(name));
+    let removed = ignored.iter().filter(|name| is_rdma_name(name) && !exists(sysfs, name)).count();
+    let places = Vec::from_iter(ignored.iter().filter_map(|name| topology::place(sysfs, name)));
+    let open = gaps
+        .iter()
+        .filter(|(name, gap)| !ignored.contains(name) && !places.iter().any(|place| topology::are_near(place, gap)));
+    open.skip(removed).map(|(name, _)| name.clone()).collect()
+}
+
+fn exists(sysfs: &Path, port: &str) -> bool {
+    topology::place(sysfs, port).is_some() || sysfs.join("class/net").join(port).exists()
 }
 
 #[cfg(test)]

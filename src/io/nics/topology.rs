@@ -9,23 +9,50 @@ use crate::io::transport::verbs::sysfs::{names, text};
 const GPUS: [(&str, &str); 4] =
     [("0x10de", "0x0302"), ("0x10de", "0x0300"), ("0x1002", "0x1200"), ("0x1002", "0x0380")];
 
+/// The name of an RDMA port, and the folder of its PCI device.
+pub(super) type PlacedPort = (String, PathBuf);
+
+/// The folder of an RDMA port's PCI device.
+pub(super) fn place(sysfs: &Path, port: &str) -> Option<PathBuf> {
+    sysfs.join("class/infiniband").join(port.split(':').next()?).join("device").canonicalize().ok()
+}
+
+/// Whether two devices are one, or share a PCIe bridge.
+pub(super) fn are_near(one: &Path, other: &Path) -> bool {
+    shared_bridges(one, other) > 0
+}
+
+/// Placeholders for the ports that the host's symmetry calls for, named like `gpu3-nic`. A PCIe switch lacks a port if it
+/// has fewer ports than GPUs, and three quarters of the host's GPUs are near more.
+pub(super) fn gaps(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -> Vec<PlacedPort> {
+    let count = |gpu: &Path, ports: &[PlacedPort]| ports.iter().filter(|(_, port)| are_near(gpu, port)).count();
+    let gpus = Vec::from_iter(gpus(sysfs));
+    let mut gaps = Vec::new();
+    for (number, gpu) in gpus.iter().enumerate() {
+        let ports = count(gpu, in_use) + count(gpu, unused) + count(gpu, &gaps);
+        let neighbours = gpus.iter().filter(|other| are_near(gpu, other)).count();
+        // A GPU at another depth of the tree is attached differently, as a display adapter is.
+        let alike = gpus.iter().filter(|other| other.iter().count() == gpu.iter().count());
+        if ports < neighbours && alike.filter(|other| count(other, in_use) > ports).count() * 4 >= gpus.len() * 3 {
+            let sibling = in_use.iter().map(|(_, port)| port).find(|port| are_near(gpu, port));
+            gaps.push((format!("gpu{number}-nic"), sibling.unwrap_or(gpu).clone()));
+        }
+    }
+    gaps
+}
+
 /// For each RDMA port, the GPUs that have no nearer one. Empty unless every GPU shares a PCIe switch with a port: in a
 /// flat tree, as in most virtual machines, any port may serve any GPU.
 ///
 /// A port that has never been up is `unused`, and serves no GPU however near it is. But if it is all that a GPU has,
 /// while most GPUs have a port in use, it was meant to be up.
-pub(super) fn nearest_gpus(sysfs: &Path, in_use: &[String], unused: &[String]) -> BTreeMap<String, Vec<u16>> {
-    let place = |port: &String| {
-        let device = port.split(':').next()?;
-        Some((port.clone(), sysfs.join("class/infiniband").join(device).join("device").canonicalize().ok()?))
-    };
-    let [in_use, unused] = [in_use, unused].map(|ports| Vec::from_iter(ports.iter().filter_map(place)));
+pub(super) fn nearest_gpus(sysfs: &Path, in_use: &[PlacedPort], unused: &[PlacedPort]) -> BTreeMap<String, Vec<u16>> {
     let gpus = Vec::from_iter(gpus(sysfs));
-    let is_served = |gpu: &&PathBuf| in_use.iter().any(|(_, port)| shared_bridges(gpu, port) > 0);
+    let is_served = |gpu: &&PathBuf| in_use.iter().any(|(_, port)| are_near(gpu, port));
     let are_most_served = gpus.iter().filter(is_served).count() * 2 > gpus.len();
     let mut nearest = BTreeMap::<String, Vec<u16>>::new();
     for (number, gpu) in (0..=u16::MAX).zip(&gpus) {
-        let ports = if are_most_served && !is_served(&gpu) { &unused } else { &in_use };
+        let ports = if are_most_served && !is_served(&gpu) { unused } else { in_use };
         let Some(most @ 1..) = ports.iter().map(|(_, port)| shared_bridges(gpu, port)).max() else {
             return BTreeMap::new();
         };
@@ -80,8 +107,10 @@ mod tests {
         for (name, buses) in ports {
             add(buses, "0x15b3\n", "0x020700\n", &format!("class/infiniband/{name}/device"));
         }
-        let (unused, in_use): (Vec<_>, Vec<_>) =
-            ports.iter().map(|(name, _)| (*name).to_owned()).partition(|name| name.starts_with("down"));
+        let (unused, in_use): (Vec<_>, Vec<_>) = ports
+            .iter()
+            .map(|(name, _)| ((*name).to_owned(), place(sysfs.path(), name).unwrap()))
+            .partition(|(name, _)| name.starts_with("down"));
         nearest_gpus(sysfs.path(), &in_use, &unused).into_iter().collect()
     }
 

@@ -17,12 +17,19 @@ struct Host {
     sysfs: TempDir,
     nics: HostNics,
     selection: Selection,
+    required: Vec<String>,
     seconds: u64,
 }
 
 impl Host {
     fn new() -> Self {
-        Self { sysfs: TempDir::new().unwrap(), nics: HostNics::default(), selection: Selection::default(), seconds: 0 }
+        Self {
+            sysfs: TempDir::new().unwrap(),
+            nics: HostNics::default(),
+            selection: Selection::default(),
+            required: Vec::new(),
+            seconds: 0,
+        }
     }
 
     /// Eight GPUs, each behind a PCIe switch with its ConnectX-7, and two storage ports of the same chip.
@@ -72,10 +79,14 @@ impl Host {
         fs::write(path, format!("{content}\n")).unwrap();
     }
 
+    fn remove(&self, device: &str) {
+        fs::remove_dir_all(self.sysfs.path().join("class/infiniband").join(device)).unwrap();
+    }
+
     fn read(&mut self) -> Vec<Nic> {
         self.seconds += 1;
         let now = Now { mono: Mono(0).plus_ms(self.seconds * 1_000), wall_ms: 0 };
-        self.nics.update(now, self.sysfs.path(), &self.selection, &[])
+        self.nics.update(now, self.sysfs.path(), &self.selection, &self.required)
     }
 
     /// The faults after enough readings to report one.
@@ -164,6 +175,13 @@ fn loss_is_found_by_each_drivers_counters() {
         (100_000, &[("tx_rdma_ack_timeout", 50)], "has 50 timeouts a second"),
         (100_000, &[("packet_seq_err", 5_000), ("rp_cnp_handled", 6_000)], ""),
         (100_000, &[("roce_adp_retrans", 200)], ""),
+        // The port reads.
+        (130_000, &[("rx_pkts", 1_000_000), ("implied_nak_seq_err", 20)], ""),
+        (130_000, &[("rx_pkts", 1_000_000), ("implied_nak_seq_err", 500), ("np_cnp_sent", 5_000)], ""),
+        (130_000, &[("req_rx_impl_nak_seq_err", 500), ("tx_rdma_cnp_pkts", 5_000)], ""),
+        (130_000, &[("rx_pkts", 1_000_000), ("roce_adp_retrans", 2_000)], ""),
+        (130_000, &[("rx_pkts", 1_000_000), ("roce_adp_retrans", 20_000)], "retransmits 20000 times a second"),
+        (130_000, &[("implied_nak_seq_err", 500), ("rp_cnp_handled", 5_000)], "retransmits 500 times a second"),
         // The agent probes a peer that is unreachable.
         (100, &[("local_ack_timeout_err", 8), ("req_transport_retries_exceeded", 2), ("roce_adp_retrans", 30)], ""),
     ] {
@@ -252,4 +270,92 @@ fn representors_are_not_watched_and_do_not_displace_the_uplinks() {
         host.write(device, &format!("ports/{port}/state"), "1: DOWN");
     }
     assert_eq!(host.faults(), ["mlx5_0:4 is down [0]", "mlx5_7 is down [7]"]);
+}
+
+#[test]
+fn a_port_that_vanishes_is_down_until_it_returns_is_replaced_or_is_ignored() {
+    let remedies: [fn(&mut Host); 4] = [
+        |host| host.port("mlx5_3", &[0x40, 0x42], COMPUTE, 400),
+        |host| host.port("renamed", &[0x40, 0x42], COMPUTE, 400),
+        |host| host.port("next_slot", &[0x40, 0x43], COMPUTE, 400),
+        |host| host.selection.ignored.push("mlx5_3".to_owned()),
+    ];
+    for (number, remedy) in remedies.into_iter().enumerate() {
+        let mut host = Host::hgx();
+        host.read();
+        host.remove("mlx5_3");
+        host.port("unrelated", &[0xb0, 0xb1], STORAGE, 200);
+        assert_eq!(host.faults(), ["mlx5_3 is down (its device is missing) [3]"]);
+        assert_eq!(host.read()[4].gpus, [4], "the other ports keep their GPUs and their positions");
+        remedy(&mut host);
+        let [.., nics] = [(); 10].map(|()| host.read());
+        assert!(nics.iter().all(|nic| nic.fault.is_none()) && nics[0].gpus == [0], "remedy {number}: {nics:?}");
+    }
+}
+
+#[test]
+fn a_storage_port_may_vanish_unless_it_is_faulty_or_listed() {
+    for (state, is_listed, faults) in [("4: ACTIVE", false, 0), ("1: DOWN", false, 1), ("4: ACTIVE", true, 1)] {
+        let mut host = Host::hgx();
+        if is_listed {
+            host.required.push("mlx5_8".to_owned());
+        }
+        host.read();
+        host.write("mlx5_8", "ports/1/state", state);
+        host.faults();
+        host.remove("mlx5_8");
+        assert_eq!(host.faults().len(), faults, "{state}, {is_listed}");
+    }
+}
+
+#[test]
+fn without_a_topology_any_physical_port_is_missed() {
+    for (is_virtual, faults) in [(false, 1), (true, 0)] {
+        let mut host = Host::new();
+        host.port("mlx5_0", &[0x10], COMPUTE, 400);
+        if is_virtual {
+            host.write("mlx5_0", "device/physfn/vendor", "0x15b3");
+        }
+        host.read();
+        host.remove("mlx5_0");
+        assert_eq!(host.faults().len(), faults);
+    }
+}
+
+#[test]
+fn a_port_that_is_missing_from_the_start_is_found_by_its_gpu() {
+    let mut host = Host::hgx();
+    host.selection.ignored = vec!["eno2".to_owned(), "gpu5-nic".to_owned()];
+    host.remove("mlx5_3");
+    host.remove("mlx5_5");
+    assert_eq!(host.faults(), ["gpu3-nic is down (its device is missing) [3]"]);
+    host.port("mlx5_3", &[0x40, 0x42], COMPUTE, 400);
+    assert_eq!(host.faults(), [""; 0]);
+    host.selection.ignored.push("mlx5_3".to_owned());
+    assert_eq!(host.faults(), [""; 0], "an ignored port is not missing");
+    let mut host = Host { required: vec!["mlx5_2".to_owned(), "mlx5_3".to_owned()], ..Host::hgx() };
+    host.remove("mlx5_3");
+    assert_eq!(host.faults(), ["mlx5_3 is down (its device is missing) [3]"]);
+    let mut host = Host::hgx();
+    (4..8).for_each(|number| host.remove(&format!("mlx5_{number}")));
+    assert_eq!(host.faults(), [""; 0], "the host was built with four ports");
+}
+
+#[test]
+fn a_port_does_not_hide_its_missing_sibling() {
+    let mut host = Host::new();
+    for number in 0..8 {
+        let (switch, bus) = (0x10 + number / 2, 0x20 + number);
+        let gpu = host.pci(&[switch, bus], &format!("bus/pci/devices/0000:{bus:02x}:00.0"));
+        fs::write(gpu.join("vendor"), "0x10de").unwrap();
+        fs::write(gpu.join("class"), "0x030200").unwrap();
+        host.port(&format!("mlx5_{number}"), &[switch, 0x30 + number], COMPUTE, 400);
+    }
+    host.read();
+    host.remove("mlx5_2");
+    host.remove("mlx5_3");
+    host.port("renamed", &[0x11, 0x33], COMPUTE, 400);
+    assert_eq!(host.faults(), ["mlx5_2 is down (its device is missing) [2, 3]"]);
+    host.nics = HostNics::default();
+    assert_eq!(host.faults(), ["gpu2-nic is down (its device is missing) [2, 3]"]);
 }

@@ -1,0 +1,125 @@
+//! Remembers a host's ports and their places, because a firmware crash removes a device from sysfs.
+//!
+//! A port that matters and vanishes is missing until it returns, is replaced, or is ignored. Other ports are forgotten,
+//! because devices also vanish when they are given to a container.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use super::{MAX_PORTS, Selection, is_virtual_function, topology};
+use crate::cores::nics::{Nic, Reading};
+
+/// The ports that have been up or are required, by name.
+#[derive(Default)]
+pub(super) struct Inventory(BTreeMap<String, Entry>);
+
+struct Entry {
+    rdma_layer: Option<String>,
+    /// The port's folder under `class`.
+    folder: PathBuf,
+    /// The folder of its PCI device.
+    place: Option<PathBuf>,
+    /// It is a virtual function or a bond, which software creates and removes.
+    is_virtual: bool,
+    /// It may carry KV caches, or has a fault.
+    matters: bool,
+}
+
+impl Entry {
+    fn read(sysfs: &Path, port: &Reading) -> Self {
+        let (name, number) = port.name.split_once(':').unwrap_or((&port.name, "1"));
+        let is_rdma = port.rdma_layer.is_some();
+        let device = sysfs.join(if is_rdma { "class/infiniband" } else { "class/net" }).join(name);
+        Self {
+            rdma_layer: port.rdma_layer.clone(),
+            place: device.join("device").canonicalize().ok(),
+            is_virtual: is_virtual_function(&device) || device.join("bonding").exists(),
+            folder: if is_rdma { device.join("ports").join(number) } else { device },
+            matters: false,
+        }
+    }
+
+    /// The place without the number of the PCI function.
+    fn card(&self) -> Option<PathBuf> {
+        self.place.as_ref().map(|place| place.with_extension(""))
+    }
+
+    /// The network device that an RDMA port leaves behind does not replace that port.
+    fn replaces(&self, old: &Self) -> bool {
+        let places = self.place.as_ref().zip(old.place.as_ref());
+        self.is_virtual == old.is_virtual
+            && (self.rdma_layer.is_some() || old.rdma_layer.is_none())
+            && places.is_some_and(|(new, old)| topology::are_near(new, old))
+    }
+}
+
+impl Inventory {
+    /// Takes the ports that exist, and adds a reading for each one that is missing.
+    pub(super) fn update(
+        &mut self,
+        sysfs: &Path,
+        selection: &Selection,
+        required: &[String],
+        ports: &mut Vec<Reading>,
+    ) {
+        let is_read = |name: &String| ports.iter().any(|port| port.name == *name);
+        for port in ports.iter().filter(|port| port.is_up || required.contains(&port.name)) {
+            let entry = Entry::read(sysfs, port);
+            // A device that is being removed has already lost its place.
+            if self.0.get(&port.name).is_some_and(|known| entry.place.is_none() || known.place == entry.place) {
+                continue;
+            }
+            let is_replaced =
+                |name: &String, old: &Entry| !is_read(name) && !required.contains(name) && entry.replaces(old);
+            // A new port replaces one card, preferably the one in its slot. A hardware bond joins all ports of a card.
+            let cards = self.0.iter().filter(|(name, old)| is_replaced(name, old)).map(|(_, old)| old.card());
+            if let Some(card) = cards.min_by_key(|card| *card != entry.card()) {
+                self.0.retain(|name, old| !is_replaced(name, old) || old.card() != card);
+            }
+            if self.0.len() < 2 * MAX_PORTS {
+                self.0.insert(port.name.clone(), entry);
+            }
+        }
+        self.0.retain(|name, entry| {
+            let is_expected = required.contains(name) || entry.matters && selection.includes(name, || entry.is_virtual);
+            // A port also has no reading after it has joined a bond.
+            is_read(name) || is_expected && !selection.ignored.contains(name) && !entry.folder.exists()
+        });
+        for (name, entry) in &self.0 {
+            if ports.iter().all(|port| port.name != *name) {
+                // The ports of two hosts may be paired by their positions.
+                let position = ports.iter().take_while(|port| port.rdma_layer.is_some() && port.name < *name).count();
+                ports.insert(position, missing_port(name.clone(), entry.rdma_layer.clone()));
+            }
+        }
+    }
+
+    /// Notes which of the judged ports would be missed.
+    pub(super) fn record_verdicts(&mut self, nics: &[Nic]) {
+        let has_topology = nics.iter().any(|nic| !nic.gpus.is_empty());
+        for nic in nics {
+            if let Some(entry) = self.0.get_mut(&nic.name) {
+                let may_carry_kv = if has_topology { !nic.gpus.is_empty() } else { nic.may_carry_kv(nics) };
+                entry.matters = may_carry_kv || nic.fault.is_some();
+            }
+        }
+    }
+
+    pub(super) fn contains(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    /// The last known folder of a port's PCI device.
+    pub(super) fn place(&self, name: &str) -> Option<PathBuf> {
+        self.0.get(name)?.place.clone()
+    }
+
+    /// Whether RDMA ports are virtual functions. A pod has those only for its own GPUs.
+    pub(super) fn has_virtual_functions(&self) -> bool {
+        self.0.values().any(|entry| entry.rdma_layer.is_some() && entry.is_virtual)
+    }
+}
+
+pub(super) fn missing_port(name: String, rdma_layer: Option<String>) -> Reading {
+    Reading { name, rdma_layer, is_missing: true, ..Reading::default() }
+}
