@@ -138,7 +138,7 @@ impl Prober {
         state.unlinked = unlinked.map(|(name, _)| name.clone()).collect();
         self.verdicts.publish(&parts, &self.config, state);
 
-        let faulty = Vec::from_iter(state.links.iter().filter(|link| link.fault().is_some()).map(|link| &link.peer));
+        let faulty = Vec::from_iter(state.links.iter().filter(|link| link.kv_fault().is_some()).map(|link| &link.peer));
         let interval_ms = REQUEST_INTERVAL_MS.0.max(REQUEST_INTERVAL_MS.1 * members.len() as u64);
         for name in members.into_keys() {
             let request = PortsRequest {
@@ -196,6 +196,10 @@ impl Prober {
                 };
                 peer.silent_since = None;
                 ports.truncate(MAX_PORTS);
+                if state.basis == Basis::Configured {
+                    // Ports that an operator has named always count.
+                    ports.iter_mut().for_each(|port| port.is_bypassed = false);
+                }
                 let own = Vec::from_iter(state.ports.values().map(|open| open.port.clone()));
                 let pairs = pair_ports(state, &own, &ports);
                 peer.has_links = !pairs.is_empty();
@@ -229,7 +233,9 @@ fn pair_ports<'a>(state: &State, own: &'a [Port], theirs: &'a [Port]) -> Vec<(&'
             pairs.extend(pair(&chosen, &theirs));
         } else {
             pairs.extend(
-                theirs.into_iter().filter_map(|port| Some((named(&state.routes.get(&port.address()?)?.0)?, port))),
+                theirs
+                    .into_iter()
+                    .filter_map(|port| Some((named(&state.routes.get(&port.address()?)?.interface)?, port))),
             );
         }
     }

@@ -55,16 +55,26 @@ pub(super) struct State {
     pub(super) has_restarted_caller: bool,
     pub(super) callers: BTreeMap<NodeName, Caller>,
     pub(super) carrier: Option<Carrier>,
+    /// KV caches arrive, but neither TCP connections nor RDMA ports carry them.
+    pub(super) is_network_idle: bool,
     pub(super) socket_error: Option<String>,
 
     /// The ports of each decode host.
     pub(super) peers: BTreeMap<NodeName, Vec<Port>>,
     /// The decode hosts that do not respond, or none of whose ports has a partner here.
     pub(super) unlinked: Vec<NodeName>,
-    /// The interface and the address from which TCP reaches each address in `peers`.
-    pub(super) routes: BTreeMap<IpAddr, (String, IpAddr)>,
+    /// How TCP reaches each address in `peers`.
+    pub(super) routes: BTreeMap<IpAddr, Route>,
     pub(super) links: Links,
     pub(super) own_faults: Vec<PortFault>,
+}
+
+/// Where packets to a peer's port leave this host.
+pub(super) struct Route {
+    pub(super) interface: String,
+    pub(super) source: IpAddr,
+    /// A connection between the engines has taken it.
+    pub(super) is_observed: bool,
 }
 
 /// A prefill host that probes this one.
@@ -137,12 +147,13 @@ impl KvNetwork {
         // An interface may be a VLAN or a bridge, which does not show the NIC below it.
         let is_known = nics.iter().any(is_used);
         let faults = state.own_faults.iter().chain(state.callers.values().flat_map(|caller| &caller.request.faults));
+        let is_bypassed = state.do_all_transfers_bypass_nics();
         for nic in nics {
             // A port that has been broken all along carries nothing either, so only the operator rules out an RDMA port.
             if is_known && (is_used(nic) || nic.rdma_layer.is_none() || state.basis == Basis::Configured) {
                 nic.carries_kv = Some(is_used(nic));
             }
-            if state.abandoned.contains(&nic.name) {
+            if is_bypassed || state.abandoned.contains(&nic.name) {
                 nic.carries_kv = Some(false);
             }
             if nic.fault.is_none()
@@ -185,6 +196,18 @@ impl KvNetwork {
 }
 
 impl State {
+    /// Whether incoming KV caches bypass the chosen ports. Only RDMA counters can show that, because the engine's TCP
+    /// connections may be in another network namespace.
+    pub(super) fn are_ports_bypassed(&self) -> bool {
+        self.is_network_idle && self.basis == Basis::RdmaPorts
+    }
+
+    fn do_all_transfers_bypass_nics(&self) -> bool {
+        let incoming = self.callers.values().map(|_| self.are_ports_bypassed());
+        let outgoing = self.peers.values().map(|ports| ports.iter().any(|port| port.is_bypassed));
+        incoming.chain(outgoing).reduce(|all, it| all && it).unwrap_or(false)
+    }
+
     /// A member that has stopped probing would never withdraw its faults.
     pub(super) fn expire_faults(&mut self, now: Instant, members: usize) {
         let expiry = FAULT_EXPIRY.0.max(FAULT_EXPIRY.1 * members as u32);
@@ -206,6 +229,19 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_prefill_hosts_nics_count_until_all_decode_hosts_bypass_them() {
+        for (peers, expected) in [(&[][..], None), (&[true, false], None), (&[true, true], Some(false))] {
+            let network = KvNetwork::default();
+            for (name, &is_bypassed) in ["d0", "d1"].into_iter().zip(peers) {
+                network.lock().peers.insert(name.parse().unwrap(), vec![Port { is_bypassed, ..Port::default() }]);
+            }
+            let mut nics = [Nic::default()];
+            network.annotate(&mut nics);
+            assert_eq!(nics[0].carries_kv, expected, "{peers:?}");
+        }
+    }
 
     #[test]
     fn a_fault_ends_when_its_reporter_stops_probing() {

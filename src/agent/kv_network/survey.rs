@@ -11,16 +11,16 @@ use tokio::time::{Instant, timeout_at};
 
 use super::port::Duties;
 use super::rdma;
-use super::state::{MAX_ADDRESSES, State};
+use super::state::{MAX_ADDRESSES, Route, State};
 use super::usage::Usage;
 use crate::agent::parts::Parts;
 use crate::base::model::Role;
-use crate::cores::kv_network::ports::{Clues, MAX_PORTS, Port, choose};
+use crate::cores::kv_network::ports::{Clues, MAX_PORTS, choose};
 use crate::cores::nics::Nic;
 use crate::cores::nics::ranks::{self, EngineLayout};
 use crate::io::config::AgentConfig;
 use crate::io::net::device::{self, Interface};
-use crate::io::net::local::own_address_towards;
+use crate::io::net::routes;
 use crate::io::net::trains::Egress;
 use crate::io::nics::devices::{RdmaDevice, rdma_device};
 
@@ -165,26 +165,30 @@ impl Survey {
         state.unknown_names = unknown_names;
     }
 
-    /// A route that has worked is kept. When an interface fails, the kernel falls back to the default route,
-    /// and the engines' connections do not.
+    /// A route that probes or engines have used is kept. When an interface fails, the kernel falls back to the default
+    /// route, and the engines' connections do not.
     fn find_routes(&self, state: &mut State) {
-        let wanted =
-            Vec::from_iter(state.peers.values().flatten().filter(|port| !port.is_rdma).filter_map(Port::address));
+        let over_tcp = state.peers.values().flatten().filter(|port| !port.is_rdma);
+        let wanted = BTreeMap::from_iter(over_tcp.filter_map(|port| Some((port.address()?, port))));
         let is_proven =
             |to: &IpAddr| state.links.iter().any(|link| link.theirs.address() == Some(*to) && link.is_measured());
-        state.routes.retain(|to, (name, _)| wanted.contains(to) && !state.abandoned.contains(name));
-        for to in wanted {
-            if !(state.routes.contains_key(&to) && is_proven(&to))
-                && let Some(interface) = own_address_towards(to).and_then(|own| self.interface_at(own))
+        state.routes.retain(|to, route| wanted.contains_key(to) && !state.abandoned.contains(&route.interface));
+        for (to, port) in wanted {
+            let is_kept =
+                |route: &Route| route.is_observed && self.interface_at(route.source).is_some() || is_proven(&to);
+            if !state.routes.get(&to).is_some_and(is_kept)
+                && let Some(own) = routes::interface_towards(port, &self.interfaces)
             {
-                state.routes.insert(to, (interface.name.clone(), interface.subnet.address));
+                let route = Route { interface: own.name.clone(), source: own.subnet.address, is_observed: false };
+                state.routes.insert(to, route);
             }
         }
     }
 
     fn open_ports(&self, state: &mut State, parts: &Parts, config: &AgentConfig) {
+        let is_bypassed = state.are_ports_bypassed();
         let State { ports, chosen, routes, carrier, links, .. } = state;
-        let mut wanted = Vec::from_iter(chosen.iter().chain(routes.values().map(|(name, _)| name)));
+        let mut wanted = Vec::from_iter(chosen.iter().chain(routes.values().map(|route| &route.interface)));
         wanted.sort_unstable();
         wanted.dedup();
         wanted.retain(|name| config.nics.probe_rdma || !self.rdma.contains_key(*name));
@@ -194,14 +198,16 @@ impl Survey {
             // A new port may have the address of a closed one, whose task still holds the UDP port.
             return;
         }
-        let used_addresses =
-            Vec::from_iter(carrier.iter().flat_map(|it| &it.tcp).chain(routes.values()).map(|it| it.1));
+        let used_addresses = Vec::from_iter(
+            carrier.iter().flat_map(|it| &it.tcp).map(|it| it.1).chain(routes.values().map(|it| it.source)),
+        );
         let listens_at = if config.has_role(Role::Decode) { Some(config.kv_probe_port()) } else { None };
         let duties = Duties { sends: config.has_role(Role::Prefill), listens_at };
         for name in wanted {
             let open = ports.entry(name.clone()).or_default();
             open.port.name.clone_from(name);
             open.port.is_rdma |= self.rdma.contains_key(name);
+            open.port.is_bypassed = is_bypassed;
             open.port.spares_ranks = self.spares_ranks(name, parts, config);
             let Some(egress) = self.egress(name, &used_addresses, config) else { continue };
             let limit = if open.port.is_rdma { MAX_RDMA_FRAME_BYTES } else { MAX_FRAME_BYTES };

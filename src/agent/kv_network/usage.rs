@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use super::state::State;
+use super::state::{Route, State};
 use crate::agent::engine::EngineReport;
 use crate::agent::parts::Parts;
 use crate::base::model::{NodeName, Role};
@@ -60,11 +60,11 @@ impl Usage {
             let is_left =
                 |it: &Connection| faulty.contains(&Some(*to)) && it.counts.sent_segments == it.counts.resent_segments;
             let mut own = connections.iter().filter(|it| it.remote.ip() == *to);
-            if own.clone().all(|it| it.local.ip() != route.1 || is_left(it))
+            if own.clone().all(|it| it.local.ip() != route.source || is_left(it))
                 && let Some(bulk) = own.find(|it| it.counts.sent_segments >= BULK_SEGMENTS)
                 && let Some(interface) = interface_of(bulk)
             {
-                *route = (interface, bulk.local.ip());
+                *route = Route { interface, source: bulk.local.ip(), is_observed: true };
             }
         }
         if config.has_role(Role::Decode)
@@ -78,7 +78,8 @@ impl Usage {
                 ))
             });
             let received = over_tcp.chain(self.read_rdma(nics)).collect();
-            self.detector.lacks_rdma_counters = rdma_ports(nics).any(|nic| nic.rdma_received_bytes.is_none());
+            self.detector.lacks_rdma_counters =
+                rdma_ports(nics).any(|nic| nic.is_up && nic.rdma_received_bytes.is_none());
             // The connections of a new peer bring their whole past, which only the engine's count can match.
             let has_new_peers = std::mem::replace(&mut self.peers, state.callers.len()) < self.peers;
             self.compare(&hosted.report(), received, has_new_peers);
@@ -86,6 +87,7 @@ impl Usage {
                 carrier.routes.retain(|peer, _| state.callers.contains_key(peer));
             }
             state.carrier.clone_from(&self.detector.verdict);
+            state.is_network_idle = state.socket_error.is_none() && self.detector.bypasses_network();
         }
     }
 

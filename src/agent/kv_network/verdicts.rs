@@ -80,14 +80,15 @@ impl Verdicts {
 
     pub(super) fn publish(&mut self, parts: &Parts, config: &AgentConfig, state: &mut State) {
         let node = &config.node.name;
+        state.links.drained = parts.console.orders.drained_hosts();
         let bad_rails = self.bad_rails(config, state);
         let under_bad_rails = BTreeSet::from_iter(bad_rails.iter().filter_map(|(.., link)| link.map(Link::key)));
         let has_bad_rail = |link: &Link| under_bad_rails.contains(&link.key());
         let (mut own_faults, mut remote_faults) = (Vec::new(), Vec::new());
         // Returns whether the fault counts against single ranks.
         let mut blame_ranks = |link: &Link, text: String, is_severe: bool| {
-            let scope = state.links.scope(link, &|link| link.fault().is_some() || has_bad_rail(link));
-            if matches!(scope, Scope::TheirRanks | Scope::BothRanks) {
+            let scope = state.links.scope(link, &|link| link.kv_fault().is_some() || has_bad_rail(link));
+            if matches!(scope, Scope::TheirRanks | Scope::BothRanks) && !state.links.drained.contains(node) {
                 let fault =
                     PortFault { port: link.theirs.name.clone(), text: format!("{text} from {node}"), is_severe };
                 remote_faults.push((link.peer.clone(), fault));
@@ -98,7 +99,7 @@ impl Verdicts {
             scope != Scope::Pair
         };
         let mut of_pairs = BTreeMap::<&NodeName, Fault>::new();
-        for (link, fault) in state.links.iter().filter_map(|link| Some((link, link.fault()?))) {
+        for (link, fault) in state.links.iter().filter_map(|link| Some((link, link.kv_fault()?))) {
             if !blame_ranks(link, fault.to_string(), fault.is_severe())
                 && of_pairs.get(&link.peer).is_none_or(|it| it.loss < fault.loss)
             {
@@ -143,7 +144,8 @@ impl Verdicts {
             let (health, rail) = ((*health)?, config.kv_rails().find(|rail| rail.name == path.id.rail)?);
             let links = state.links.iter().filter(|link| link.peer == path.id.destination);
             let link = links.clone().find(|link| link.theirs.address() == address_of(path));
-            let is_used = link.is_some() && links.clone().any(|link| link.own.address() == Some(rail.bind.ip()));
+            let is_used = link.is_some_and(|link| !link.theirs.is_bypassed)
+                && links.clone().any(|link| link.own.address() == Some(rail.bind.ip()));
             // Where links are measured, they show which rails the KV caches take.
             if is_used || !links.clone().any(Link::is_measured) { Some((path, health, link)) } else { None }
         };
@@ -191,11 +193,15 @@ impl Verdicts {
             parts.console.history.record(node, Kind::Other, new.line.clone());
         }
         for old in self.announced.iter().filter(|old| !current.iter().any(|new| overlap(old, new))) {
-            let is_measured = state
-                .links
-                .iter()
-                .any(|link| old.parts.get(1).is_none_or(|peer| link.peer == *peer) && link.is_measured());
-            let text = format!("{}: {}", if is_measured { "resolved" } else { "no longer measured" }, old.line);
+            let mut links = state.links.iter().filter(|link| old.parts.get(1).is_none_or(|peer| link.peer == *peer));
+            let outcome = if links.clone().any(|link| link.theirs.is_bypassed && link.fault().is_some()) {
+                "bypassed by the KV caches"
+            } else if links.any(Link::is_measured) {
+                "resolved"
+            } else {
+                "no longer measured"
+            };
+            let text = format!("{outcome}: {}", old.line);
             tracing::info!("{text}");
             parts.console.history.record(node, Kind::Other, text);
         }

@@ -15,6 +15,8 @@ const MIN_BYTES: f64 = 1_048_576.0;
 const MIN_UNCOUNTED_BYTES: (f64, f64) = (256.0 * MIN_BYTES, 16.0 * MIN_BYTES);
 /// A port, an interface or a peer counts from this share of the bytes on.
 const MIN_SHARE: f64 = 0.02;
+/// The network is idle below this share of the engines' bytes, which leaves room for probes and side channels.
+const MAX_IDLE_SHARE: f64 = 0.05;
 /// A verdict that replaces another must hold for this many readings with traffic.
 const READINGS_TO_CHANGE: u32 = 3;
 /// A suspended verdict returns after this many readings in a row in which requests have waited and nothing has arrived.
@@ -105,14 +107,25 @@ pub(crate) struct Detector {
     is_outdated: bool,
     /// The verdict that a restart has suspended, and the readings in a row that speak for its return.
     suspended: Option<(Carrier, u32)>,
+    /// The readings in a row in which KV caches have arrived while the network was idle.
+    idle_readings: u32,
+    /// The network was not idle at the last such reading without a faulty link.
+    was_network_used: bool,
 }
 
 impl Detector {
+    /// Whether the KV caches arrive without crossing the network, as they do over NVLink.
+    pub(crate) fn bypasses_network(&self) -> bool {
+        self.idle_readings >= READINGS_TO_CHANGE && self.verdict.as_ref().is_some_and(|it| it.kinds() == (true, true))
+    }
+
     /// A new process may use other ports. A faulty link would keep away the transfers that can show this, so the
     /// verdict is then suspended.
     pub(crate) fn record_restart(&mut self) {
         self.forget_bytes();
         self.is_outdated = true;
+        self.was_network_used = false;
+        self.idle_readings = 0;
         if self.has_faulty_link
             && let Some(verdict) = self.verdict.take()
         {
@@ -158,6 +171,7 @@ impl Detector {
             self.fetched = f64::MIN_POSITIVE;
             return;
         }
+        self.count_idle_reading();
         let is_confirmed = self.verdict.as_ref().is_none_or(|known| known.kinds() == (!over_rdma, !over_tcp));
         self.contradictions = if is_confirmed { 0 } else { self.contradictions + 1 };
         if (1..READINGS_TO_CHANGE).contains(&self.contradictions) {
@@ -191,6 +205,16 @@ impl Detector {
         self.is_outdated = false;
         self.suspended = None;
         self.contradictions = 0;
+    }
+
+    fn count_idle_reading(&mut self) {
+        let received: f64 = self.received.iter().map(|(_, bytes)| bytes).sum();
+        let is_idle = !self.lacks_rdma_counters && received < self.fetched * MAX_IDLE_SHARE;
+        if !self.has_faulty_link {
+            self.was_network_used = !is_idle;
+        }
+        // A network that was in use falls idle when requests avoid its faulty link.
+        self.idle_readings = if is_idle && !self.was_network_used { self.idle_readings.saturating_add(1) } else { 0 };
     }
 
     fn channels(&self, is_tcp: bool) -> impl Iterator<Item = &(Channel, f64)> {

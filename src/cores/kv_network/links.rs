@@ -1,6 +1,6 @@
 //! The links of a prefill host: which to probe next, and whose fault a bad one is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use super::fault::{Cause, Fault};
@@ -18,6 +18,8 @@ const MAX_GONE: usize = 256;
 /// The interval between a link's trains if the budget allows it, and between its RDMA writes, in milliseconds.
 pub(crate) const TRAIN_INTERVAL_MS: u64 = 250;
 const WRITE_INTERVAL_MS: u64 = 500;
+/// The longest backoff of writes over links that have never worked, in milliseconds.
+const MAX_WRITE_BACKOFF_MS: u64 = 60_000;
 /// If the budget is short, a link that may be turning bad gets this many turns for each turn of a healthy one.
 const SUSPECT_WEIGHT: u64 = 64;
 const FAULTY_WEIGHT: u64 = 8;
@@ -48,6 +50,8 @@ pub(super) struct WriteTrack {
     streak: u32,
     /// The writes in a row that could not be sent.
     unsent: u32,
+    /// The writes that have failed before any has passed.
+    vain_attempts: u32,
     is_in_flight: bool,
     began_at: Mono,
 }
@@ -62,6 +66,11 @@ impl Link {
             return Some(Fault { cause: Cause::Rdma { udp_passes: self.trains.is_measured() }, loss: 1.0 });
         }
         self.trains.fault
+    }
+
+    /// The fault, unless the KV caches bypass the link.
+    pub(crate) fn kv_fault(&self) -> Option<Fault> {
+        if self.theirs.is_bypassed { None } else { self.fault() }
     }
 
     pub(crate) fn is_measured(&self) -> bool {
@@ -150,6 +159,8 @@ pub(crate) struct Links {
     next_id: u64,
     /// The links that were faulty when they went, newest first. A restart of the peer's agent repairs nothing.
     gone: Vec<Link>,
+    /// Work on these hosts explains their bad links, so those are no evidence against this host's ports.
+    pub(crate) drained: BTreeSet<NodeName>,
 }
 
 impl Links {
@@ -242,10 +253,7 @@ impl Links {
         // A timer's jitter must not cost a link its turn.
         let due = self.all.iter().filter(|(_, link)| now.ms_since(link.probed_at) >= TRAIN_INTERVAL_MS * 9 / 10);
         let (&id, link) = due.max_by_key(|(_, link)| now.ms_since(link.probed_at) * link.weight())?;
-        // One write at a time on each port bounds the timeouts that unreachable peers add to that port's counters.
-        let writes = link.has_verbs()
-            && now.ms_since(link.writes.began_at) >= WRITE_INTERVAL_MS
-            && !self.iter().any(|other| other.writes.is_in_flight && other.own.name == link.own.name);
+        let writes = self.is_write_due(now, link);
         let link = self.all.get_mut(&id)?;
         let train = link.train(id);
         link.trains.count_turn();
@@ -256,6 +264,22 @@ impl Links {
             link.writes.began_at = now;
         }
         Some(Turn { link: id, train, writes })
+    }
+
+    /// A failed write adds timeouts to its port's counters, which other monitors read too. So a port has one write in
+    /// flight, and its links that have never worked take turns, with one exponential backoff for all.
+    fn is_write_due(&self, now: Mono, link: &Link) -> bool {
+        let of_port = self.iter().filter(|other| other.own.name == link.own.name).map(|other| &other.writes);
+        if !link.has_verbs() || of_port.clone().any(|it| it.is_in_flight) {
+            return false;
+        }
+        if link.writes.vain_attempts < WRITES_TO_FAIL {
+            return now.ms_since(link.writes.began_at) >= WRITE_INTERVAL_MS;
+        }
+        let mut waiting = of_port.filter(|it| it.vain_attempts >= WRITES_TO_FAIL);
+        let doublings = waiting.clone().map(|it| it.vain_attempts - WRITES_TO_FAIL + 1).fold(0, u32::saturating_add);
+        let backoff_ms = WRITE_INTERVAL_MS.saturating_mul(2_u64.saturating_pow(doublings)).min(MAX_WRITE_BACKOFF_MS);
+        waiting.all(|it| it.began_at >= link.writes.began_at && now.ms_since(it.began_at) >= backoff_ms)
     }
 
     pub(crate) fn record_sent(&mut self, now: Mono, train: &Train) {
@@ -277,11 +301,15 @@ impl Links {
         if writes.unsent > MAX_UNSENT_WRITES {
             writes.shortest_us = None;
         }
+        if matches!(written, Written::Failed) && writes.shortest_us.is_none() {
+            writes.vain_attempts = writes.vain_attempts.saturating_add(1);
+        }
         let has_passed = match written {
             Written::NotSent if writes.shortest_us.is_some() => return,
             // Until a write has passed, any failure only shows that the link is not measured.
             Written::NotSent | Written::Failed => false,
             Written::Passed { us } => {
+                writes.vain_attempts = 0;
                 writes.is_failing &= writes.shortest_us.is_some();
                 writes.shortest_us = Some(writes.shortest_us.map_or(us, |known| known.min(us)));
                 true
@@ -327,14 +355,15 @@ impl Links {
 
     /// What a bad link counts against.
     pub(crate) fn scope(&self, link: &Link, is_bad: &dyn Fn(&Link) -> bool) -> Scope {
-        let from_port = self.iter().filter(|other| other.own.name == link.own.name);
+        let is_drained = self.drained.contains(&link.peer);
+        let from_port = self.evidence_about(&link.own.name, is_bad);
         if are_mostly_bad(&mut self.iter().filter(|other| other.peer == link.peer), is_bad) {
             Scope::Pair
-        } else if are_mostly_bad(&mut from_port.clone(), is_bad) {
+        } else if !is_drained && are_mostly_bad(&mut from_port.clone(), is_bad) {
             if link.own.spares_ranks { Scope::OwnRanks } else { Scope::Pair }
         } else if !link.theirs.spares_ranks {
             Scope::Pair
-        } else if link.own.spares_ranks && from_port.count() == 1 {
+        } else if !is_drained && link.own.spares_ranks && from_port.count() == 1 {
             Scope::BothRanks
         } else {
             Scope::TheirRanks
@@ -346,8 +375,13 @@ impl Links {
         let mut ports = Vec::from_iter(self.iter().filter(|link| is_bad(link)).map(|link| link.own.name.as_str()));
         ports.sort_unstable();
         ports.dedup();
-        ports.retain(|port| are_mostly_bad(&mut self.iter().filter(|link| link.own.name == *port), is_bad));
+        ports.retain(|port| are_mostly_bad(&mut self.evidence_about(port, is_bad), is_bad));
         ports
+    }
+
+    /// The links by which a port of this host is judged.
+    fn evidence_about(&self, port: &str, is_bad: &dyn Fn(&Link) -> bool) -> impl Iterator<Item = &Link> + Clone {
+        self.iter().filter(move |link| link.own.name == port && !(self.drained.contains(&link.peer) && is_bad(link)))
     }
 }
 

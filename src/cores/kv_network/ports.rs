@@ -19,12 +19,37 @@ pub(crate) struct Subnet {
 
 impl Subnet {
     pub(crate) fn contains(self, other: IpAddr) -> bool {
-        let equal_bits = match (self.address, other) {
-            (IpAddr::V4(own), IpAddr::V4(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
-            (IpAddr::V6(own), IpAddr::V6(other)) => (own.to_bits() ^ other.to_bits()).leading_zeros(),
-            _ => return false,
-        };
-        equal_bits >= self.prefix.into()
+        self.difference(other).is_some_and(|bits| bits.leading_zeros() >= self.prefix.into())
+    }
+
+    /// The bits in which the addresses differ, aligned to the left; `None` for another family.
+    fn difference(self, other: IpAddr) -> Option<u128> {
+        match (self.address, other) {
+            (IpAddr::V4(own), IpAddr::V4(other)) => Some(u128::from(own.to_bits() ^ other.to_bits()) << 96),
+            (IpAddr::V6(own), IpAddr::V6(other)) => Some(own.to_bits() ^ other.to_bits()),
+            _ => None,
+        }
+    }
+}
+
+/// Ranks this host's interfaces by how likely each is on the rail of a peer's port. The lowest is the likeliest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RailDistance {
+    is_in_other_subnet: bool,
+    has_other_name: bool,
+    /// The XOR metric. Address plans give the rail some bits, before or after those of the host.
+    address_difference: u128,
+}
+
+impl RailDistance {
+    /// `None` unless the port has an address of the interface's family.
+    pub(crate) fn between(interface: &str, subnet: Subnet, theirs: &Port) -> Option<Self> {
+        let address = theirs.address()?;
+        Some(Self {
+            is_in_other_subnet: !subnet.contains(address),
+            has_other_name: interface != theirs.name,
+            address_difference: subnet.difference(address)?,
+        })
     }
 }
 
@@ -41,6 +66,8 @@ pub(crate) struct Port {
     pub(crate) has_verbs: bool,
     /// Some ranks of the host's engines do not use this port.
     pub(crate) spares_ranks: bool,
+    /// The host's KV caches arrive without crossing the network.
+    pub(crate) is_bypassed: bool,
     pub(crate) listener: Option<Listener>,
 }
 

@@ -53,7 +53,7 @@ impl HostView<'_> {
             format!("its TCP connections cannot be read: {error}")
         } else if self.carrier.is_none() {
             "no KV transfer has been seen yet".to_owned()
-        } else if rdma_ports(self.nics).any(|nic| nic.rdma_received_bytes.is_none()) {
+        } else if rdma_ports(self.nics).any(|nic| nic.is_up && nic.rdma_received_bytes.is_none()) {
             "KV does not arrive over TCP, and the RDMA counters cannot be read".to_owned()
         } else {
             "KV is seen on neither TCP nor RDMA, as with shared memory, NVLink or another network namespace".to_owned()
@@ -108,7 +108,11 @@ impl Link {
                 "check both agents' logs and CPU time".to_owned(),
             ))
         } else if let Some(train) = self.train(0) {
-            let advice = format!("check that these ports are connected, and allow UDP port {}", train.to.port());
+            let advice = format!(
+                "check that these ports are connected, and allow UDP port {}; \
+                 if the engines use other ports, name them with --kv-interface on both hosts",
+                train.to.port()
+            );
             if self.trains.is_unanswered() { Some(("no probe has ever been answered", advice)) } else { None }
         } else if self.has_verbs() {
             None
@@ -143,9 +147,11 @@ impl Links {
 
     /// The faults of the links of `node`, and then what is not measured.
     pub(crate) fn diagnoses(&self, node: &NodeName) -> Vec<Diagnosis> {
-        let own_ports = self.faulty_ports(&|link| link.fault().is_some());
+        let own_ports = self.faulty_ports(&|link| link.kv_fault().is_some());
         let mut all = Vec::<Diagnosis>::new();
-        for link in self.iter() {
+        // Unused links come last, so that they displace no others.
+        let (unused, used): (Vec<_>, Vec<_>) = self.iter().partition(|link| link.theirs.is_bypassed);
+        for link in used.into_iter().chain(unused) {
             let is_local = own_ports.contains(&link.own.name.as_str());
             // Each pair of hosts, or each port of this one, is named once.
             let is_known = |new: &Diagnosis| {
@@ -160,7 +166,7 @@ impl Links {
                 all.push(found);
             }
         }
-        let mut gaps = self.iter().filter_map(|link| Some((link, link.gap()?)));
+        let mut gaps = self.iter().filter(|link| !link.theirs.is_bypassed).filter_map(|link| Some((link, link.gap()?)));
         let peers = names(BTreeSet::from_iter(gaps.clone().map(|(link, _)| &link.peer)));
         if let Some((link, (why, advice))) = gaps.next() {
             let found = unmeasured(format!("the KV network from {node} to {peers}"));
@@ -183,6 +189,11 @@ fn diagnose(node: &NodeName, link: &Link, is_local: bool) -> Option<Diagnosis> {
             Diagnosis::new(Topic::Hint, line).with_evidence(format!("probes {} have found no fault", link.ends()));
         return Some(found.with_advice("check the switch ports' drop counters").blaming([node, peer]));
     };
+    if link.theirs.is_bypassed {
+        let found = Diagnosis::new(Topic::Hint, format!("the idle RDMA network from {node} to {peer} {fault}"));
+        let evidence = format!("probes {}; the KV caches bypass this link, so no request avoids it", link.ends());
+        return Some(found.with_evidence(evidence).with_advice(fault.advice()).blaming([node, peer]));
+    }
     let (line, evidence) = match is_local {
         true => (format!("the KV network from {node} {fault}"), format!("probes from {} to most hosts", link.own.name)),
         false => (format!("the KV network from {node} to {peer} {fault}"), format!("probes {}", link.ends())),

@@ -62,6 +62,7 @@ struct Lab {
     respond: fn(&mut Port) -> bool,
     written: Written,
     trains: u64,
+    writes: u64,
 }
 
 impl Lab {
@@ -77,6 +78,7 @@ impl Lab {
             respond: |_| true,
             written: Written::Passed { us: IDLE_US },
             trains: 0,
+            writes: 0,
         };
         lab.ask(&|_| true);
         lab
@@ -119,6 +121,7 @@ impl Lab {
     fn take_turn(&mut self, network: Network<'_>) {
         let Some(turn) = self.links.next_turn(self.now) else { return };
         if turn.writes {
+            self.writes += 1;
             self.links.record_write(turn.link, self.written);
         }
         let Some(train) = turn.train else { return };
@@ -225,6 +228,14 @@ fn a_fault_to_most_hosts_is_that_of_the_own_port() {
 }
 
 #[test]
+fn work_on_drained_hosts_is_not_blamed_on_the_own_port() {
+    let mut lab = Lab::warm(2, 0);
+    lab.links.drained = [name("d0"), name("d1")].into();
+    lab.run(4, &losing(|_| true));
+    assert_eq!(lab.findings(), ["d0", "d1"].map(|to| format!("the KV network from p0 to {to} drops all packets")));
+}
+
+#[test]
 fn a_fault_counts_against_the_smallest_thing_that_explains_it() {
     for (hosts, spares_ranks, bad, expected) in [
         (3, true, "d0 kv1", Scope::TheirRanks),
@@ -299,4 +310,33 @@ fn eight_ports_and_a_hundred_hosts_stay_within_the_budget() {
     });
     assert!(found[0] >= 5 && found[1] == 10, "{found:?}");
     assert!(lab.trains <= 132 * u64::from(BUDGET_PER_S), "{}", lab.trains);
+}
+
+#[test]
+fn rdma_writes_that_have_never_passed_back_off_and_still_find_a_repair() {
+    for hosts in [1, 5] {
+        let mut lab = Lab { written: Written::Failed, ..Lab::new(1, hosts, 0) };
+        let theirs = lab.peers.iter_mut().flat_map(|(_, ports)| ports);
+        lab.own.iter_mut().chain(theirs).for_each(|port| port.has_verbs = true);
+        lab.ask(&|_| true);
+        lab.run(70, &sound);
+        lab.writes = 0;
+        lab.run(120, &sound);
+        assert_eq!((lab.writes, lab.findings().len()), (2, 1), "{hosts} hosts");
+        lab.written = Written::Passed { us: IDLE_US };
+        lab.run(62, &sound);
+        assert_eq!(lab.findings(), [""; 0], "{hosts} hosts");
+    }
+}
+
+#[test]
+fn the_fault_of_a_bypassed_link_is_only_shown() {
+    let mut lab = Lab::warm(1, 0);
+    lab.run(4, &losing(|_| true));
+    for (is_bypassed, network) in [(true, "idle RDMA"), (false, "KV")] {
+        lab.peers[0].1[0].is_bypassed = is_bypassed;
+        lab.ask(&|_| true);
+        assert_eq!(lab.findings(), [format!("the {network} network from p0 to d0 drops all packets")]);
+        assert_eq!(lab.links.iter().all(|link| link.kv_fault().is_none()), is_bypassed);
+    }
 }

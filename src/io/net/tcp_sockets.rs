@@ -2,17 +2,14 @@
 
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
-use std::time::Duration;
 
-use socket2::{Domain, Socket, Type};
-
+use super::netlink::{self, attribute, bytes, next_message};
 use crate::cores::kv_network::tcp::{Connection, Counts};
 
 const SOCK_DIAG_BY_FAMILY: u16 = 20;
 const INET_DIAG_INFO: u16 = 2;
 const TCP_ESTABLISHED: u32 = 1;
-/// The sizes of `nlmsghdr`, `inet_diag_req_v2` and `inet_diag_msg`.
-const HEADER_BYTES: usize = 16;
+/// The sizes of `inet_diag_req_v2` and `inet_diag_msg`.
 const REQUEST_BYTES: usize = 56;
 const SOCKET_BYTES: usize = 72;
 /// The largest datagram of a dump.
@@ -22,8 +19,7 @@ pub(crate) const MAX_CONNECTIONS: usize = 65_536;
 
 /// The established connections that `keep` accepts. Blocks while the kernel walks its table.
 pub(crate) fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connection>> {
-    let mut socket = Socket::new(Domain::from(libc::AF_NETLINK), Type::DGRAM, Some(libc::NETLINK_SOCK_DIAG.into()))?;
-    socket.set_read_timeout(Some(Duration::from_secs(1)))?;
+    let mut socket = netlink::open(libc::NETLINK_SOCK_DIAG)?;
     let (mut found, mut buffer) = (Vec::new(), vec![0; DUMP_BYTES]);
     for family in [libc::AF_INET, libc::AF_INET6] {
         socket.send(&request(family as u8))?;
@@ -49,25 +45,10 @@ pub(crate) fn read(keep: &dyn Fn(&Connection) -> bool) -> io::Result<Vec<Connect
 }
 
 fn request(family: u8) -> Vec<u8> {
-    let mut message = Vec::from(((HEADER_BYTES + REQUEST_BYTES) as u32).to_ne_bytes());
-    message.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
-    message.extend(((libc::NLM_F_REQUEST | libc::NLM_F_DUMP) as u16).to_ne_bytes());
-    message.resize(HEADER_BYTES, 0);
-    message.extend([family, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0]);
-    message.extend((1_u32 << TCP_ESTABLISHED).to_ne_bytes());
-    message.resize(HEADER_BYTES + REQUEST_BYTES, 0);
-    message
-}
-
-fn bytes<const N: usize>(from: &[u8], at: usize) -> Option<[u8; N]> {
-    from.get(at..)?.first_chunk().copied()
-}
-
-fn next_message<'a>(rest: &mut &'a [u8]) -> Option<(u16, &'a [u8])> {
-    let length = u32::from_ne_bytes(bytes(rest, 0)?) as usize;
-    let message = (u16::from_ne_bytes(bytes(rest, 4)?), rest.get(HEADER_BYTES..length)?);
-    *rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-    Some(message)
+    let mut body = vec![family, libc::IPPROTO_TCP as u8, 1 << (INET_DIAG_INFO - 1), 0];
+    body.extend((1_u32 << TCP_ESTABLISHED).to_ne_bytes());
+    body.resize(REQUEST_BYTES, 0);
+    netlink::request(SOCK_DIAG_BY_FAMILY, libc::NLM_F_DUMP, &body)
 }
 
 /// The offsets are those of `inet_diag_msg` and `tcp_info`, which the kernel only ever extends.
@@ -86,17 +67,6 @@ fn connection(body: &[u8]) -> Option<Connection> {
         sent_segments: u32::from_ne_bytes(bytes(info, 156)?).into(),
     };
     Some(Connection { cookie: u64::from_ne_bytes(bytes(body, 44)?), local: end(4, 8)?, remote: end(6, 24)?, counts })
-}
-
-fn attribute(mut rest: &[u8], wanted: u16) -> Option<&[u8]> {
-    loop {
-        let length = usize::from(u16::from_ne_bytes(bytes(rest, 0)?));
-        let value = rest.get(4..length)?;
-        if u16::from_ne_bytes(bytes(rest, 2)?) == wanted {
-            return Some(value);
-        }
-        rest = rest.get(length.next_multiple_of(4)..)?;
-    }
 }
 
 #[cfg(test)]

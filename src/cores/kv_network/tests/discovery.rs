@@ -1,7 +1,7 @@
 //! What carries the KV caches, and which ports are probed.
 
 use super::super::carrier::{Carrier, Channel, Detector};
-use super::super::ports::{Basis, Clues, choose, pair};
+use super::super::ports::{Basis, Clues, RailDistance, choose, pair};
 use super::super::report::HostView;
 use super::*;
 use crate::cores::nics::Nic;
@@ -140,4 +140,44 @@ fn a_restart_suspends_a_faulty_link_until_bytes_arrive_or_requests_wait_in_vain(
     (0..3).for_each(|_| detector.record_waiting(true));
     assert_eq!(receive(&mut detector, &[]), "eth1 eth2");
     assert_eq!(receive(&mut detector, &[("p0", "eth2")]), "eth2");
+}
+
+#[test]
+fn the_network_is_bypassed_while_kv_caches_arrive_and_its_counters_stand_still() {
+    let mut detector = Detector::default();
+    for (times, megabytes, has_faulty_link, expected, why) in [
+        (9, (Some(0), 0, 0), true, false, "nothing has arrived"),
+        (2, (Some(100), 0, 0), true, false, "the counters may lag"),
+        (2, (Some(100), 0, 0), true, true, "test transfers arrive despite the fault"),
+        (99, (Some(0), 0, 0), false, true, "the engine is idle"),
+        (1, (Some(100), 10, 0), false, false, "one prefill host is in another rack"),
+        (99, (Some(100), 0, 0), true, false, "requests avoid that host"),
+        (3, (Some(100), 0, 0), false, true, "that host has left"),
+    ] {
+        detector.has_faulty_link = has_faulty_link;
+        read(&mut detector, times, megabytes);
+        assert_eq!(detector.bypasses_network(), expected, "{why}");
+    }
+    detector.record_restart();
+    assert!(!detector.bypasses_network(), "the new process may use RDMA");
+    detector.lacks_rdma_counters = true;
+    read(&mut detector, 9, (Some(100), 0, 0));
+    assert!(!detector.bypasses_network());
+}
+
+#[test]
+fn a_routed_rail_is_found_by_subnet_then_by_name_then_by_address() {
+    let subnet = |address: &str| Subnet { address: address.parse().unwrap(), prefix: 28 };
+    let own = [("eth0", "10.0.0.5"), ("eth1", "10.1.5.2"), ("eth2", "10.2.5.2"), ("eth3", "fd00::5")];
+    for (name, address, expected) in [
+        ("eth1", "10.2.5.3", "eth2"),
+        ("eth1", "10.2.6.2", "eth1"),
+        ("kv", "10.2.6.2", "eth2"),
+        ("kv", "10.0.1.6", "eth0"),
+        ("eth1", "fd01::6", "eth3"),
+    ] {
+        let theirs = Port { name: name.to_owned(), subnet: Some(subnet(address)), ..Port::default() };
+        let ranked = own.iter().filter_map(|(own, at)| Some((RailDistance::between(own, subnet(at), &theirs)?, *own)));
+        assert_eq!(ranked.min().unwrap().1, expected, "{name} at {address}");
+    }
 }
