@@ -59,7 +59,6 @@ pub(crate) async fn agent() -> String {
          "pool": null, "sessions": null, "kv_bytes_free": null, "draining": false},
         {"node": "x".repeat(64), "generation": 3, "state": "down", "mesh_addr": "[2001:db8::1]:7991", "roles": [],
          "pool": null, "sessions": null, "kv_bytes_free": null, "draining": false}]);
-        .route("/v1/mesh/pairs", get(|| async { Json(json!({"pairs": []})) }))
     let leases = json!([{"id": "decode-0.3.9", "state": "held", "holder": "prefill-0", "request_id": "r-1",
         "kv_bytes": 1_048_576, "extents": [], "expires_in_ms": 4200}]);
     let done = || Json(json!({"changed": true, "detail": "it is so"}));
@@ -105,6 +104,7 @@ pub(crate) async fn agent() -> String {
                 (StatusCode::NOT_FOUND, Json(problem))
             }),
         )
+        .route("/v1/mesh/pairs", get(|| async { Json(json!({"pairs": []})) }))
         .route(
             "/v1/events",
             get(|| async {
