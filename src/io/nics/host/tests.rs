@@ -337,7 +337,7 @@ fn a_port_that_is_missing_from_the_start_is_found_by_its_gpu() {
     host.remove("mlx5_3");
     assert_eq!(host.faults(), ["mlx5_3 is down (its device is missing) [3]"]);
     let mut host = Host::hgx();
-    (4..8).for_each(|number| host.remove(&format!("mlx5_{number}")));
+    (4..10).for_each(|number| host.remove(&format!("mlx5_{number}")));
     assert_eq!(host.faults(), [""; 0], "the host was built with four ports");
 }
 
