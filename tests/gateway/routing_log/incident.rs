@@ -84,10 +84,7 @@ fn assert_finds_the_clients_id(journal: &Path) {
     assert!(status == 0 && out.contains("rejected_latency_sla_violation"), "{out}{error}");
     let timeline = format!("timeline --out {} --request", journal.join("incident.svg").display());
     let (status, out, error) = seamctl(journal, &format!("{timeline} tight-1"));
-    assert!(
-        status == 0 && !out.contains("\n0 paths with trouble") && out.ends_with("--explain tight-1\n"),
-        "{out}{error}"
-    );
+    assert!(status == 0 && out.ends_with("--explain tight-1\n"), "{out}{error}");
     assert_eq!(seamctl(journal, &format!("{timeline} 1")).0, 1);
 }
 
@@ -110,6 +107,8 @@ async fn a_gateways_incident_replays_against_the_baselines_and_other_limits() {
     std::fs::write(&misspelt, format!("[policy]\n{}", classes("1s", "60s").replace("tight", "tihgt"))).unwrap();
     let (_, out, _) = seamctl(journal.path(), &format!("replay --config {}", misspelt.display()));
     assert!(out.starts_with("--config changes the limits of no"), "{out}");
+    let (_, out, _) = seamctl(journal.path(), &format!("timeline --out {}", journal.path().join("all.svg").display()));
+    assert!(out.contains(" with trouble") && !out.contains("\n0 paths"), "{out}");
     assert_finds_the_clients_id(journal.path());
 }
 

@@ -77,10 +77,6 @@ impl Lanes<'_> {
 
     fn add(&mut self, router: &Router, request: &Request, first: FirstPath, trace: &Trace) {
         let records = request.records(router, &request.class, trace);
-        let is_in_journal = first.prefill.engine.agent.as_ref().is_some_and(|agent| self.agents.contains(agent));
-        if first.is_placed && is_in_journal && records.is_empty() {
-            return;
-        }
         let Some(lane) = self.facts.lane(&request.id.node, &first.path.name, self.incarnation) else { return };
         let state = first.path.health(router.fleet()).map(|health| health.state);
         let outcome = match records.first() {
@@ -90,6 +86,11 @@ impl Lanes<'_> {
         };
         self.facts.change(lane, self.incarnation, self.at, state);
         self.paths.insert(lane, first.path);
+        // The lane stays, because an agent's own lanes show only its probes.
+        let is_in_journal = first.prefill.engine.agent.as_ref().is_some_and(|agent| self.agents.contains(agent));
+        if first.is_placed && is_in_journal && records.is_empty() {
+            return;
+        }
         let at = self.time_of(first.at);
         if self.facts.is_requested(at)
             && self.facts.reserve_event()
