@@ -2,12 +2,14 @@
 //! judge knows none of Seam's rules: it sees what clients and engines have seen, and what Seam shows to operators.
 
 mod agents;
+mod detail;
 mod paths;
 mod repairs;
 
 use std::collections::BTreeMap;
 use std::fmt;
 
+pub(crate) use self::detail::Detail;
 use crate::causes::probable_cause;
 use crate::gateway::{self, Seam};
 use crate::incident::{Agents, Fault, FaultKind, Incident, Setting};
@@ -108,7 +110,7 @@ impl fmt::Display for Tally {
 
 #[derive(Debug, Default)]
 pub(crate) struct Judgement {
-    pub(crate) losses: BTreeMap<Loss, String>,
+    pub(crate) losses: BTreeMap<Loss, Detail>,
     pub(crate) causes: BTreeMap<Loss, &'static str>,
     /// The proxy has failed more requests, by the same margin.
     pub(crate) is_won: bool,
@@ -119,7 +121,7 @@ pub(crate) struct Judgement {
 
 pub(crate) fn judge(incident: &Incident, is_tracing: bool) -> Judgement {
     std::panic::catch_unwind(|| play_both(incident, is_tracing)).unwrap_or_else(|_| Judgement {
-        losses: BTreeMap::from([(Loss::Panic, "the message is on stderr".to_owned())]),
+        losses: BTreeMap::from([(Loss::Panic, Detail::count(1, "the message is on stderr".to_owned()))]),
         ..Judgement::default()
     })
 }
@@ -168,7 +170,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
             comparison.judge_repairs(seam, incident.agents, &mut judgement.losses);
             judgement.with_agents.add(&comparison.tally(play));
         }
-        for (loss, detail) in &judgement.losses {
+        for (loss, Detail { text: detail, .. }) in &judgement.losses {
             let cause =
                 probable_cause((*loss, detail), incident, &incident.pools[pool], &Vec::from_iter(comparison.faults()));
             judgement.causes.entry(*loss).or_insert(cause);
@@ -176,7 +178,7 @@ fn play_both(incident: &Incident, is_tracing: bool) -> Judgement {
         judgement.losses.append(&mut earlier);
     }
     if !seam.is_idle() || meshed.is_some_and(|(_, seam)| !seam.is_idle()) {
-        judgement.losses.insert(Loss::Leak, "a count has not returned to zero".to_owned());
+        judgement.losses.insert(Loss::Leak, Detail::count(1, "a count has not returned to zero".to_owned()));
     }
     judgement
 }
@@ -256,11 +258,17 @@ impl Comparison<'_> {
         if let Some((loss, count)) = counts.into_iter().find(|(_, count)| *count > most) {
             losses.insert(
                 loss,
-                format!("{count} against {} of {}: {}", theirs.unserved(), ours.requests, self.usual_failure()),
+                Detail::count(
+                    count,
+                    format!("{count} against {} of {}: {}", theirs.unserved(), ours.requests, self.usual_failure()),
+                ),
             );
         }
         if self.faults().next().is_none() && ours.unserved() > 0 {
-            losses.insert(Loss::Bystander, format!("{} failed: {}", ours.unserved(), self.usual_failure()));
+            losses.insert(
+                Loss::Bystander,
+                Detail::count(ours.unserved(), format!("{} failed: {}", ours.unserved(), self.usual_failure())),
+            );
         }
         // A router that fails more requests has less work for its healthy engines, so its speed is no measure.
         let is_won = theirs.unserved() > allowed(ours.unserved(), ours.requests);
@@ -269,20 +277,23 @@ impl Comparison<'_> {
         if !is_won && our_mean > (their_mean as f64 * SLOWER_TIMES) as Time + SLOWER_BY {
             losses.insert(
                 Loss::Slower,
-                format!("{served} answers took {} each against {}", seconds(our_mean), seconds(their_mean)),
+                Detail::time(
+                    our_mean,
+                    format!("{served} answers took {} each against {}", seconds(our_mean), seconds(their_mean)),
+                ),
             );
         }
         let planned = self.incident.faults.iter().filter(|fault| fault.pool == self.pool && !fault.kind.is_of_agent());
         let crashes = self.faults().count() - planned.count();
         if crashes > MAX_CRASHES_BY_ONE_REQUEST {
-            losses.insert(Loss::Crashes, format!("one request crashed {crashes} engines"));
+            losses.insert(Loss::Crashes, Detail::count(crashes, format!("one request crashed {crashes} engines")));
         }
         judgement.is_won |= is_won;
         judgement.seam.add(&ours);
         judgement.proxy.add(&theirs);
     }
 
-    fn judge_waits(&self, seam: &Seam, losses: &mut BTreeMap<Loss, String>) {
+    fn judge_waits(&self, seam: &Seam, losses: &mut BTreeMap<Loss, Detail>) {
         let observer = &self.ours.observer;
         let limit = MAX_STRANDED + 2 * answer_time(&self.incident.pools[self.pool]);
         let stranded = self.requests().map(|at| (observer.stranded[at].longest, at)).max();
@@ -291,17 +302,23 @@ impl Comparison<'_> {
         {
             losses.insert(
                 Loss::Stranded,
-                format!("request {request} stayed for {} on a rank that had stopped", seconds(time)),
+                Detail::time(
+                    time,
+                    format!("request {request} stayed for {} on a rank that had stopped", seconds(time)),
+                ),
             );
         }
         let held = observer.held[self.pool];
         if held.longest > MAX_HELD && !seam.has_deferred() {
             losses.insert(
                 Loss::Held,
-                format!(
-                    "requests waited beside free capacity for {}, until {}",
-                    seconds(held.longest),
-                    seconds(held.ended_at)
+                Detail::time(
+                    held.longest,
+                    format!(
+                        "requests waited beside free capacity for {}, until {}",
+                        seconds(held.longest),
+                        seconds(held.ended_at)
+                    ),
                 ),
             );
         }
@@ -309,16 +326,19 @@ impl Comparison<'_> {
         if lopsided.longest > self.theirs.observer.lopsided[self.pool].longest + MAX_LOPSIDED {
             losses.insert(
                 Loss::Lopsided,
-                format!(
-                    "a rank was idle beside a backlog for {}, until {}",
-                    seconds(lopsided.longest),
-                    seconds(lopsided.ended_at)
+                Detail::time(
+                    lopsided.longest,
+                    format!(
+                        "a rank was idle beside a backlog for {}, until {}",
+                        seconds(lopsided.longest),
+                        seconds(lopsided.ended_at)
+                    ),
                 ),
             );
         }
     }
 
-    fn judge_checks(&self, seam: &Seam, losses: &mut BTreeMap<Loss, String>) {
+    fn judge_checks(&self, seam: &Seam, losses: &mut BTreeMap<Loss, Detail>) {
         let pool = &self.incident.pools[self.pool];
         let first = self.ours.world.first_engine(self.pool);
         let is_healthy = |engine: &usize| self.faults().all(|fault| fault.engine != *engine);
@@ -330,7 +350,8 @@ impl Comparison<'_> {
         if let Some(engine) =
             (0..pool.size()).filter(is_healthy).find(|it| can_tell && seam.called_wrong.contains(&(first + it)))
         {
-            losses.insert(Loss::FalseVerdict, format!("the healthy engine {engine} was called wrong"));
+            losses
+                .insert(Loss::FalseVerdict, Detail::count(1, format!("the healthy engine {engine} was called wrong")));
         }
         // If most engines have faults, wrong ones may take what the healthy ones have no capacity for.
         let is_minority = 2 * (0..pool.size()).filter(is_healthy).count() >= pool.size();
@@ -348,7 +369,10 @@ impl Comparison<'_> {
             if late > 0 {
                 losses.insert(
                     Loss::Undetected,
-                    format!("the wrong engine {} got {late} requests after {}", fault.engine, seconds(limit)),
+                    Detail::count(
+                        late,
+                        format!("the wrong engine {} got {late} requests after {}", fault.engine, seconds(limit)),
+                    ),
                 );
             }
         }

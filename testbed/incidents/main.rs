@@ -11,6 +11,7 @@ mod engine;
 mod gateway;
 mod incident;
 mod judge;
+mod known;
 mod mesh;
 mod observer;
 mod play;
@@ -27,9 +28,6 @@ use std::process::ExitCode;
 
 use incident::Incident;
 use judge::{Loss, Tally, judge};
-
-/// Each line has a seed, a way in which Seam loses it, and the cause.
-const KNOWN_LOSSES: &str = include_str!("known-losses.txt");
 
 const USAGE: &str = "\
 usage: testbed/incidents/run search FROM..TO [agents|paths]
@@ -114,12 +112,12 @@ fn report(incident: &Incident, is_tracing: bool) -> bool {
     if incident.agents.is_some() {
         eprintln!("with agents: {}", judgement.with_agents);
     }
-    judgement.losses.iter().for_each(|(loss, detail)| eprintln!("lost: {loss:?}: {detail}"));
+    judgement.losses.iter().for_each(|(loss, detail)| eprintln!("lost: {loss:?}: {}", detail.text));
     judgement.losses.is_empty()
 }
 
-/// Returns the losses that are not known.
-fn search(seeds: impl Iterator<Item = u64> + Clone) -> Vec<(u64, Loss)> {
+/// Returns the differences from the known losses.
+fn search(seeds: impl Iterator<Item = u64> + Clone) -> Vec<String> {
     let mut unknown = Vec::new();
     let mut counts = BTreeMap::<Loss, usize>::new();
     let (mut seam, mut proxy, mut won, mut lost) = (Tally::default(), Tally::default(), 0, 0);
@@ -129,15 +127,9 @@ fn search(seeds: impl Iterator<Item = u64> + Clone) -> Vec<(u64, Loss)> {
         proxy.add(&judgement.proxy);
         won += usize::from(judgement.is_won && judgement.losses.is_empty());
         lost += usize::from(!judgement.losses.is_empty());
-        for (loss, detail) in judgement.losses {
-            let name = format!("{seed} {loss:?}: ");
-            match KNOWN_LOSSES.lines().find_map(|line| line.strip_prefix(&name)) {
-                Some(cause) => println!("{name}{detail} (known: {cause})"),
-                None => {
-                    println!("{name}{detail} (probably: {})", judgement.causes.get(&loss).unwrap_or(&"unknown"));
-                    unknown.push((seed, loss));
-                }
-            }
+        let differences = known::compare(known::KNOWN_LOSSES, seed, &judgement.losses, &judgement.causes);
+        unknown.extend(differences.into_iter().inspect(|line| println!("{line}")));
+        for loss in judgement.losses.into_keys() {
             *counts.entry(loss).or_default() += 1;
         }
     }
@@ -156,7 +148,7 @@ mod tests {
 
     #[test]
     fn seam_loses_none_of_the_first_seeds() {
-        assert_eq!(search(0..20), []);
+        assert_eq!(search(0..20), [""; 0]);
     }
 
     #[test]

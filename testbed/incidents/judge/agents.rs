@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Comparison, Loss, allowed, seconds};
+use super::{Comparison, Detail, Loss, allowed, seconds};
 use crate::play::{Ending, Play};
 use crate::world::{MS, SECOND, Time};
 
@@ -23,13 +23,13 @@ const MIN_SHARE_ONE_IN: usize = 4;
 const MIN_REQUESTS: usize = 20;
 
 impl Comparison<'_> {
-    pub(super) fn judge_agents(&self, losses: &mut BTreeMap<Loss, String>) {
+    pub(super) fn judge_agents(&self, losses: &mut BTreeMap<Loss, Detail>) {
         let (ours, theirs) = (self.tally(self.ours), self.tally(self.theirs));
         let total = ours.requests;
         if ours.unserved() > allowed(theirs.unserved(), total) {
             let detail =
                 format!("{} against {} of {total}: {}", ours.unserved(), theirs.unserved(), self.usual_failure());
-            losses.insert(Loss::AgentFailures, detail);
+            losses.insert(Loss::AgentFailures, Detail::count(ours.unserved(), detail));
         }
         if theirs.unserved() > allowed(ours.unserved(), total) {
             // The play that fails more requests has less work, so its speed is no measure.
@@ -39,13 +39,13 @@ impl Comparison<'_> {
         let (our_mean, their_mean) = (ours.time / served, theirs.time / served);
         if our_mean > (their_mean as f64 * SLOWER_TIMES) as Time + SLOWER_BY {
             let detail = format!("{served} answers took {} each against {}", seconds(our_mean), seconds(their_mean));
-            losses.insert(Loss::AgentSlower, detail);
+            losses.insert(Loss::AgentSlower, Detail::time(our_mean, detail));
         }
         let mut compare = |loss, what: &str, is_counted: fn(&Play<'_>, usize) -> bool| {
             let [ours, theirs] =
                 [self.ours, self.theirs].map(|it| self.requests().filter(|at| is_counted(it, *at)).count());
             if ours > allowed(theirs, total) + total / TOLERATED_ONE_IN {
-                losses.insert(loss, format!("{ours} against {theirs} of {total} {what}"));
+                losses.insert(loss, Detail::count(ours, format!("{ours} against {theirs} of {total} {what}")));
             }
         };
         // A wait in the gateway is no loss if it replaces a longer one in an engine.
@@ -65,7 +65,7 @@ impl Comparison<'_> {
         if ours > theirs + MAX_STRANDED_BY {
             let detail =
                 format!("a request stayed for {} against {} on a host without power", seconds(ours), seconds(theirs));
-            losses.insert(Loss::AgentStranded, detail);
+            losses.insert(Loss::AgentStranded, Detail::time(ours, detail));
         }
         self.judge_shares(losses);
         if self.faults().next().is_none() && self.incident.faults.is_empty() {
@@ -74,7 +74,7 @@ impl Comparison<'_> {
     }
 
     /// The mean answer hides a wait that is short beside the output, or that only one class has.
-    fn judge_first_tokens(&self, losses: &mut BTreeMap<Loss, String>) {
+    fn judge_first_tokens(&self, losses: &mut BTreeMap<Loss, Detail>) {
         // In overload the classes share one backlog, so batch waits for as long as strict requests are spared.
         let mut spared: Time = 0;
         for (class, is_batch) in [("strict", false), ("batch", true)] {
@@ -89,7 +89,7 @@ impl Comparison<'_> {
             });
             if ours > (theirs as f64 * LATER_TIMES) as Time + LATER_BY + spared / served.len() as Time {
                 let detail = format!("{class} requests began after {} ms against {} ms", ours / MS, theirs / MS);
-                losses.insert(Loss::AgentFirstTokens, detail);
+                losses.insert(Loss::AgentFirstTokens, Detail::time(ours, detail));
             }
             if self.incident.pools[self.pool].load > 100 {
                 spared = theirs.saturating_sub(ours) * served.len() as Time;
@@ -97,7 +97,7 @@ impl Comparison<'_> {
         }
     }
 
-    fn judge_shares(&self, losses: &mut BTreeMap<Loss, String>) {
+    fn judge_shares(&self, losses: &mut BTreeMap<Loss, Detail>) {
         for fault in self.incident.faults.iter().filter(|fault| fault.pool == self.pool && fault.kind.is_of_agent()) {
             let engine = self.ours.world.first_engine(self.pool) + fault.engine;
             let [ours, theirs] = [self.ours, self.theirs].map(|play| {
@@ -107,7 +107,7 @@ impl Comparison<'_> {
             let is_healthy = self.faults().all(|other| other.engine != fault.engine);
             if is_healthy && theirs >= MIN_REQUESTS && ours * MIN_SHARE_ONE_IN < theirs {
                 let detail = format!("the healthy engine {} got {ours} requests against {theirs}", fault.engine);
-                losses.insert(Loss::AgentIdle, detail);
+                losses.insert(Loss::AgentIdle, Detail::count(theirs - ours, detail));
             }
         }
     }

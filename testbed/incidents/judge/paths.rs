@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Comparison, Loss};
+use super::{Comparison, Detail, Loss};
 use crate::gateway::{PathEnds, Seam};
 use crate::incident::{Fault, FaultKind, Server, Setting};
 use crate::play::Outcome;
@@ -20,7 +20,7 @@ const MAX_HIT_PERCENT: usize = 3;
 const MAX_HANGING: Time = 30 * SECOND;
 
 impl Comparison<'_> {
-    pub(super) fn judge_paths(&self, losses: &mut BTreeMap<Loss, String>) {
+    pub(super) fn judge_paths(&self, losses: &mut BTreeMap<Loss, Detail>) {
         let world = &self.ours.world;
         let is_hit = |call: &Call| {
             let (Some(began), Some(source)) = (call.fetch_began_at, call.source) else { return false };
@@ -41,12 +41,15 @@ impl Comparison<'_> {
         if late > MAX_HITS + total * MAX_HIT_PERCENT / 100 && self.has_healthy_route() {
             losses.insert(
                 Loss::GrayPath,
-                format!("{late} of {total} strict requests took a path that was known to be faulty"),
+                Detail::count(
+                    late,
+                    format!("{late} of {total} strict requests took a path that was known to be faulty"),
+                ),
             );
         }
     }
 
-    pub(super) fn judge_hanging_transfers(&self, losses: &mut BTreeMap<Loss, String>) {
+    pub(super) fn judge_hanging_transfers(&self, losses: &mut BTreeMap<Loss, Detail>) {
         let is_only_fault = self.faults().map(|fault| fault.kind).eq([FaultKind::SilentPair]);
         if !is_only_fault || self.incident.has(Setting::NoRetries) || !self.has_healthy_route() {
             return;
@@ -61,14 +64,20 @@ impl Comparison<'_> {
         };
         let count = self.requests().map(|at| &self.ours.outcomes[at]).filter(has_hung).count();
         if count > 0 {
-            losses.insert(Loss::HangingTransfer, format!("{count} requests stayed on a pair that hangs"));
+            losses.insert(
+                Loss::HangingTransfer,
+                Detail::count(count, format!("{count} requests stayed on a pair that hangs")),
+            );
         }
     }
 
-    pub(super) fn judge_findings(&self, seam: &Seam, losses: &mut BTreeMap<Loss, String>) {
+    pub(super) fn judge_findings(&self, seam: &Seam, losses: &mut BTreeMap<Loss, Detail>) {
         for &ends in seam.called_gray.keys() {
             if self.faults_behind(ends).is_some_and(|faults| faults.is_empty()) {
-                losses.insert(Loss::FalseGray, format!("the healthy {} was called gray", self.path_name(ends)));
+                losses.insert(
+                    Loss::FalseGray,
+                    Detail::count(1, format!("the healthy {} was called gray", self.path_name(ends))),
+                );
             }
         }
     }

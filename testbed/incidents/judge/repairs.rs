@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Comparison, Loss, play_seam, seconds};
+use super::{Comparison, Detail, Loss, play_seam, seconds};
 use crate::gateway::Seam;
 use crate::incident::{Agents, Fault, FaultKind};
 use crate::observer::RECOVERY;
@@ -32,11 +32,13 @@ fn deadline(fault: &Fault) -> Option<Time> {
 
 impl Comparison<'_> {
     /// `seam` and `agents` are those of `self.ours`.
-    pub(super) fn judge_repairs(&self, seam: &Seam, agents: Option<Agents>, losses: &mut BTreeMap<Loss, String>) {
+    pub(super) fn judge_repairs(&self, seam: &Seam, agents: Option<Agents>, losses: &mut BTreeMap<Loss, Detail>) {
         let found = [(Loss::NoReturn, self.shunned_part(agents)), (Loss::StaleFinding, self.stale_finding(seam))];
         for (loss, detail) in found {
             if let Some(detail) = detail {
-                losses.entry(loss).or_insert(detail + if agents.is_some() { ", with agents" } else { "" });
+                losses
+                    .entry(loss)
+                    .or_insert(Detail::count(1, detail + if agents.is_some() { ", with agents" } else { "" }));
             }
         }
     }
