@@ -24,6 +24,7 @@ use super::estimate::Event;
 use super::late::{Harm, Late, Severity, Symptom};
 use super::part::{Part, Path};
 use crate::base::core::Mono;
+use crate::base::model::PathHealth;
 
 const SUSPECT_PROBABILITY: f64 = 0.05;
 /// The odds that make a steady fault a finding.
@@ -93,6 +94,8 @@ pub(super) struct Suspect {
     pub(super) state: State,
     pub(super) probability: f64,
     pub(super) harm: Harm,
+    /// The figures that it has if its fault is real.
+    pub(super) if_gray: PathHealth,
     /// The start of the first late transfer, and the last time that one was seen.
     pub(super) since: Mono,
     pub(super) late_at: Mono,
@@ -208,6 +211,17 @@ impl Evidence {
 
     pub(super) fn withdraw(&mut self, id: TransferId) {
         self.entries.retain(|it| it.id != id);
+    }
+
+    /// A decode engine's failure names no sender. Once one has certainly failed there, a sender that is timely is no
+    /// longer suspected of the others. Otherwise their common receiver would seem to explain them all.
+    pub(super) fn clear_sender(&mut self, timely: Path) -> bool {
+        let has = |it: &Entry, symptom| it.late.symptom == symptom && it.path.to.engine == timely.to.engine;
+        let before = self.entries.len();
+        if self.entries.iter().any(|it| has(it, Symptom::Failed)) {
+            self.entries.retain(|it| !has(it, Symptom::PossiblyFailed) || it.path.from != timely.from);
+        }
+        self.entries.len() < before
     }
 
     pub(super) fn retain_paths(&mut self, exists: impl Fn(Path) -> bool) {
@@ -339,11 +353,12 @@ impl Evidence {
         };
         let late = entries.iter().map(|it| &it.late);
         let mut sizes = Vec::from_iter(late.clone().map(Late::revealing_tokens));
-        let first = entries.first()?.began;
+        let (first, harm) = (entries.first()?.began, Harm::of(late.clone(), timely_after(claim.events.first()?)));
         Some(Suspect {
             state,
             probability,
-            harm: Harm::of(late.clone(), timely_after(claim.events.first()?)),
+            harm,
+            if_gray: harm.health(harm.gray_gfs()),
             since: self.suspects.get(&part).filter(|it| it.state == State::Gray).map_or(first, |it| it.since),
             late_at,
             timely_since,

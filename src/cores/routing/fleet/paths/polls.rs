@@ -10,6 +10,7 @@ use super::late::{Late, Symptom};
 use super::transfer::{EngineView, Signal, Transfer};
 use super::{Counters, Paths};
 use crate::base::core::Mono;
+use crate::cores::policy::limits::Limits;
 use crate::cores::routing::fleet::{EndpointId, EngineId, Fleet};
 use crate::engines::Fetches;
 
@@ -82,8 +83,8 @@ impl Fleet {
         let transfers = Vec::from_iter(self.paths.in_flight.values().filter(|it| it.decode == id).cloned());
         let may_be_hidden = |it: &Transfer| it.signal == Signal::Polls && polled_at >= it.due();
         let hidden = transfers.iter().filter(|it| may_be_hidden(it)).count() as u32;
-        let newest_hidden =
-            transfers.iter().filter(|it| may_be_hidden(it)).max_by_key(|it| it.since).map(|it| it.owner);
+        let likelihood = |it: &&Transfer| (self.paths.state(it.path) == State::Gray, it.since);
+        let likeliest = transfers.iter().filter(|it| may_be_hidden(it)).max_by_key(likelihood).map(|it| it.owner);
         // The requests that wait for KV although their responses might have begun.
         let unexplained = fetching.saturating_sub(transfers.len() as u32 - hidden).saturating_sub(of_peers);
         // An engine that has stalled repeats its last metrics, which lack the transfers that have begun since.
@@ -99,8 +100,8 @@ impl Fleet {
             let is_unstreamed = transfer.signal == Signal::Polls && tells_fetching;
             let mut is_overdue = transfer.late.is_some() && polled_at >= transfer.due();
             if is_unstreamed && fetching > 0 && may_be_hidden(&transfer) {
-                // Of several, the newest is the likeliest to be still waiting. A test then decides.
-                let is_likeliest = Some(owner) == newest_hidden || self.paths.state(transfer.path) == State::Gray;
+                // Of several, one on a gray path or else the newest is the likeliest to be still waiting. A test then decides.
+                let is_likeliest = Some(owner) == likeliest || self.paths.state(transfer.path) == State::Gray;
                 is_overdue |= unexplained >= hidden
                     || unexplained > 0 && is_likeliest
                     || transfer.response_ms.is_some_and(|ms| polled_at >= transfer.due().plus_ms(ms));
@@ -213,7 +214,7 @@ impl Fleet {
             Fetches::SLOW_MS.into_iter().zip(counts.unclaimed.slow_reads).rfind(is_common).map_or(0, |(ms, _)| ms);
         let (moved, claimed) = (counts.unclaimed.tokens, included.iter().map(|it| it.new_tokens).sum::<u64>());
         // If reads are missing, they are probably those of the suspects.
-        included.sort_by_key(|it| self.paths.penalty(it.path, true).total_us(it.size.tokens));
+        included.sort_by_key(|it| self.paths.penalty(it.path, Limits::TIGHTEST).total_us(it.size.tokens));
         for mut transfer in included {
             let is_rank_known = transfer.path.to.rank.is_some();
             let times = if is_rank_known {

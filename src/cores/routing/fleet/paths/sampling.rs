@@ -4,11 +4,23 @@ use super::baseline::{self, LARGE_TOKENS, LATE_FACTOR, OWN_SAMPLES};
 use super::costs::Exposure;
 use super::evidence::State;
 use super::late::{Late, Symptom};
-use super::part::Side;
+use super::part::{Path, Side};
 use super::sample::{Outcome, Sample};
-use super::transfer::{EngineView, Owner, Reading, Transfer};
-use super::{MAX_PAIRS, RECENT_MS};
+use super::transfer::{EngineView, Owner, Reading, Signal, Transfer};
+use super::{MAX_BESIDE, MAX_PAIRS, Paths, RECENT_MS};
 use crate::cores::routing::fleet::Fleet;
+
+impl Paths {
+    /// Whether the path's receiver is fetching from another sender that is gray. The engine's metrics cannot tell the two
+    /// apart, and they may slow each other.
+    fn is_beside_fault(&self, path: Path) -> bool {
+        let is_gray_sender = |it: Exposure<'_>| {
+            it.state == State::Gray && it.part.side() == Some(Side::Prefill) && !path.crosses(it.part)
+        };
+        let mut others = self.in_flight.values().rev().take(MAX_BESIDE).filter(|it| it.path.to == path.to);
+        others.any(|it| self.exposures(it.path).any(is_gray_sender))
+    }
+}
 
 impl Fleet {
     fn report(&mut self, transfer: &Transfer, outcome: Outcome) {
@@ -16,7 +28,8 @@ impl Fleet {
     }
 
     pub(super) fn report_late(&mut self, transfer: &mut Transfer, mut late: Late) {
-        late.is_confirmed &= !self.paths.is_starved() || late.is_lost();
+        transfer.is_beside_fault |= transfer.late.is_none() && self.paths.is_beside_fault(transfer.path);
+        late.is_confirmed &= !(self.paths.is_starved() || transfer.is_beside_fault) || late.is_lost();
         let kind = |it: Late| (it.symptom, it.severity(), it.is_confirmed);
         match transfer.late.replace(late) {
             None => self.report(transfer, Outcome::Late(late)),
@@ -58,7 +71,14 @@ impl Fleet {
     fn report_overdue(&mut self, transfer: &mut Transfer) {
         let is_fetching =
             transfer.late.is_some_and(|it| it.is_confirmed) || !self.paths.times_transfers(transfer.decode.engine);
-        self.report_late(transfer, transfer.late_at(self.now, is_fetching));
+        let mut late = transfer.late_at(self.now, is_fetching);
+        // A slow GPU does not explain a leg that hangs while a later one of the same rank is timely.
+        let has_overtaken = |id| self.engines.endpoint(id).is_some_and(|it| it.last_timely_transfer > transfer.since);
+        late.is_confirmed |= transfer.signal == Signal::PrefillEnd
+            && late.is_lost()
+            && transfer.handshake.is_none()
+            && has_overtaken(transfer.prefill);
+        self.report_late(transfer, late);
     }
 
     /// Looks at a transfer in flight, which may have become late or later.

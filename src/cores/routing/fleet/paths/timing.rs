@@ -145,7 +145,14 @@ impl Fleet {
         let (engine, rank) = (self.engines.by_id(decode.engine)?, self.engines.endpoint(decode)?);
         let prompts_ms = |rank: &Endpoint| rank.queued_tokens().saturating_mul(rank.pace.usual_us) / 1_000;
         let (signal, engine_ms) = if protocol.prefill_awaits_transfer {
-            (Signal::PrefillEnd, prompts_ms(self.engines.endpoint(prefill)?))
+            // A leg that is late has computed its prompt long ago, and only waits for its transfer.
+            let late = self.paths.in_flight.values().take(MAX_BESIDE).filter(|it| it.late.is_some() && !it.is_test());
+            let computed = late.filter(|it| it.prefill == prefill).map(|it| it.new_tokens).sum();
+            let sender = self.engines.endpoint(prefill)?;
+            (
+                Signal::PrefillEnd,
+                sender.queued_tokens().saturating_sub(computed).saturating_mul(sender.pace.usual_us) / 1_000,
+            )
         } else {
             let siblings = self.engines.iter().take_while(|_| engine.sibling_group.is_some());
             let siblings = siblings.filter(|it| it.sibling_group == engine.sibling_group).flat_map(|it| &it.endpoints);
@@ -173,6 +180,7 @@ impl Fleet {
             handshake: None,
             paused_ms: 0,
             late: None,
+            is_beside_fault: false,
             is_counted_timely: false,
             ended_at: None,
             is_complete: false,

@@ -103,6 +103,8 @@ pub(super) struct Transfer {
     pub(super) response_ms: Option<u64>,
     /// What the evidence has of it, if it is late.
     pub(super) late: Option<Late>,
+    /// It has shared a NIC with a late transfer whose fault lies elsewhere.
+    pub(super) is_beside_fault: bool,
     pub(super) is_counted_timely: bool,
     pub(super) ended_at: Option<Mono>,
     /// The KV cache has arrived, or was computed again. Otherwise the leg has failed, or was cancelled.

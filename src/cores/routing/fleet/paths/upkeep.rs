@@ -53,7 +53,7 @@ impl Paths {
             self.update_traffic(path, |traffic| traffic.sampled_at = traffic.sampled_at.max(at));
             return true;
         };
-        let mut is_urgent = false;
+        let mut is_urgent = self.has_recent_failures(at, path.to.engine) && self.evidence.clear_sender(path);
         for part in path.parts().take_while(|_| !self.evidence.suspects.is_empty()) {
             if let Some((suspect, traffic)) = self.evidence.suspects.get(&part).zip(self.traffic.get_mut(&part)) {
                 self.is_stale = true;
@@ -143,6 +143,7 @@ impl Fleet {
         }
         self.excuse_waiting_legs();
         self.open_untested_parts();
+        self.refresh_risks();
         for (key, model) in &self.paths.models {
             let mut engines = self.engines.iter().filter(|it| it.model_key() == *key);
             let can_test = !model.is_test_refused && engines.next().is_some_and(|it| self.may_test(it, 0));
