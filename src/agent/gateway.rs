@@ -20,6 +20,7 @@ mod caller;
 mod checks;
 mod choices;
 mod concurrent_legs;
+mod decisions;
 mod dispatch;
 mod dropped_secrets;
 #[cfg(test)]
@@ -83,6 +84,7 @@ use crate::agent::actors::handles::Cores;
 use crate::agent::engine::admin::EngineAdmin;
 use crate::agent::http::EngineClient;
 use crate::agent::server::{Access, ApiError, ApiServer, Limits, ServerState, Sockets};
+use crate::agent::store::Store;
 use crate::agent::supervisor::{restarting, vital};
 use crate::base::model::{Generation, NodeName};
 use crate::cores::routing::Input;
@@ -108,6 +110,7 @@ pub(crate) struct Dependencies {
     pub(crate) cores: Arc<Cores>,
     pub(crate) handle: Arc<GatewayHandle>,
     pub(crate) log: Arc<Log>,
+    pub(crate) store: Arc<Store>,
     pub(crate) engines: EngineAdmin,
 }
 
@@ -151,7 +154,7 @@ pub(crate) fn start_prober(config: watch::Receiver<Arc<AgentConfig>>, dependenci
 /// Creates the state that requests share, and starts the tasks that live as long as it does.
 fn start_shared(
     config: watch::Receiver<Arc<AgentConfig>>,
-    Dependencies { cores, handle, log, engines }: Dependencies,
+    Dependencies { cores, handle, log, store, engines }: Dependencies,
     (node, generation): (NodeName, Generation),
     connections: usize,
     probes: Option<Mutex<ProbeLog>>,
@@ -160,6 +163,7 @@ fn start_shared(
     let (spans, unsent) = mpsc::channel(traces::MAX_UNSENT);
     let shared = Arc::new(Gateway {
         leases: Arc::new(leases::Leases::start(cores.clone(), node.clone(), generation)),
+        decisions: decisions::Decisions::new(cores.clone(), store, node.clone(), generation),
         overdue: Arc::default(),
         abandoned_permits: Arc::new(Semaphore::new(kv_leg::MAX_ABANDONED)),
         abandoned_legs: AtomicU64::new(0),

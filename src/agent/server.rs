@@ -12,6 +12,7 @@ mod origin;
 mod socket;
 mod state;
 mod token;
+pub(crate) mod trace_context;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

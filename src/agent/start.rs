@@ -236,7 +236,13 @@ pub(super) async fn start_gateway(
     let agent = current.borrow().clone();
     let handle = Arc::new(GatewayHandle::new(ClientAccess::load(&agent)?));
     let _ = parts.gateway.set(handle.clone());
-    let dependencies = Dependencies { cores: parts.cores.clone(), handle, log: parts.gateway_log.clone(), engines };
+    let dependencies = Dependencies {
+        cores: parts.cores.clone(),
+        handle,
+        log: parts.gateway_log.clone(),
+        store: parts.store.clone(),
+        engines,
+    };
     gateway::start(config, current, dependencies, (agent.node.name.clone(), generation)).await
 }
 

@@ -137,7 +137,8 @@ impl Store {
         self.publish(&Event::Decision { record: &record });
         let mut records = self.records();
         records.total += 1;
-        if record.outcome == Outcome::NoAdmissiblePool {
+        // A gateway that finds no admissible path serves the request unsplit.
+        if record.outcome == Outcome::NoAdmissiblePool && !record.id.is_of_gateway() {
             records.refusal = Some((record.clone(), records.total));
         }
         records.candidates += record.candidates.len();

@@ -86,7 +86,13 @@ pub(crate) async fn run(
     let listed = config.direct_engines();
     let (_sender, config) = watch::channel(Arc::new(config));
     let engines = EngineAdmin { direct: parts.direct.clone(), config: config.clone() };
-    let dependencies = Dependencies { cores: parts.cores.clone(), handle, log: parts.gateway_log.clone(), engines };
+    let dependencies = Dependencies {
+        cores: parts.cores.clone(),
+        handle,
+        log: parts.gateway_log.clone(),
+        store: parts.store.clone(),
+        engines,
+    };
     let prober = gateway::start_prober(config, dependencies);
     let report_while = async |step, goes_on: &dyn Fn() -> bool| {
         while goes_on() {

@@ -12,11 +12,11 @@ mod records;
 mod workload;
 
 pub use capacity::Capacity;
-pub(crate) use ids::shorten_with_hash;
 pub use ids::{
     BackendKind, DecisionId, Generation, InvalidName, LeaseId, ModelName, NodeName, PathId, PoolName, RailName,
     RequestId, RiskGroup, WorkloadName,
 };
+pub(crate) use ids::{ENGINE_RAIL, shorten_with_hash};
 pub use lease::{
     Extent, Lease, LeaseAsk, LeaseCall, LeaseCallReply, LeaseRefusal, LeaseReply, Mover, PAGE_BYTES, Quote,
 };

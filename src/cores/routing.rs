@@ -21,11 +21,13 @@ mod cost;
 mod decision;
 mod demand;
 mod diagnosis;
+mod endpoint_name;
 mod explain;
 mod fleet;
 mod input_fields;
 mod merge;
 mod outline;
+mod path_choice;
 mod pieces;
 mod prefix;
 mod recent;
@@ -47,13 +49,14 @@ pub use address::Address;
 pub use check::{Check, CheckMode, CheckResult, Grade, NamedSubject, Sample, SharedCheck, Subject};
 pub use check_report::{CheckReport, Finding, LastResult, ModelResults, NotExcluded, Part};
 pub use class::Class;
-pub use decision::{Decision, EndpointName};
+pub use decision::Decision;
 pub use demand::{Demand, Lookup, Unsplittable};
 pub use diagnosis::Diagnosis;
 pub(crate) use diagnosis::{Coverage, Topic};
+pub use endpoint_name::EndpointName;
 pub use explain::explain;
 pub(crate) use explain::summarize;
-pub(crate) use fleet::{CacheView, Exclusions};
+pub(crate) use fleet::{Avoidance, CacheView, Exclusions, MatrixCell, OfferedEndpoint};
 pub use fleet::{
     Contact, DownReason, EndpointId, EngineId, EngineRole, EngineView, Fleet, LeaseTerms, LegEnd, PairView,
     PathFinding, PeerUpdate, Proof, RankView, Restrictions, StatusUpdate, Target, TestEvent, TestReason, TransferTest,
@@ -61,6 +64,7 @@ pub use fleet::{
 };
 pub use merge::{MergeError, ResponseMerger};
 pub(crate) use outline::Outline;
+pub use path_choice::{PathChoice, engine_path};
 pub use pieces::Pieces;
 pub use prefix::Blocks;
 pub(crate) use prefix::PREFIX_HASH_VERSION;

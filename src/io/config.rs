@@ -23,6 +23,7 @@ mod sections;
 pub(crate) mod source;
 mod suggest;
 mod thresholds;
+mod transfer_sla;
 mod units;
 
 use std::path::{Path, PathBuf};

@@ -1,9 +1,10 @@
 //! Request classification, and the effect of the class when engines are at capacity.
 
+use seam::unstable::routing::EngineRole::{Decode, Prefill};
 use serde_json::json;
 
 use crate::engines::{Leg, Options, options};
-use crate::mesh::{Mesh, chat, end, plain, with};
+use crate::mesh::{Host, Mesh, chat, end, plain, with};
 use crate::support::common::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,4 +72,34 @@ async fn batch_queues_at_the_reserve_until_its_deadline_while_interactive_is_ser
     });
     assert_eq!(waited.status, 200);
     end([gateway, hasty, p0, d0]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_class_that_only_the_gateway_defines_is_split_and_recorded_with_and_without_agents() {
+    let class = "name = 'own', criticality = 0.3, latency_sla = '1s', transfer_sla = '3s', jitter_tolerance = 1.0";
+    let mut mesh = Mesh::new();
+    let (p0, d0) = (mesh.host("p0", "prefill").await, mesh.host("d0", "decode").await);
+    let beside_agents = mesh.gateway_with("g0", &format!("[[policy.workloads]]\n{}", class.replace(", ", "\n"))).await;
+    beside_agents.knows(2).await;
+    let [prefill, decode] = [(); 2].map(|()| mesh.engines.start(options()));
+    let alone =
+        Host::direct(&[(&prefill, Prefill), (&decode, Decode)], &[&format!("policy.workloads=[{{{class}}}]")]).await;
+    let schema = serde_json::from_str(include_str!("../../docs/decision.schema.json")).unwrap();
+    let (schema, mut number) = (jsonschema::draft202012::new(&schema).unwrap(), 0);
+    for (gateway, has_lease) in [(&beside_agents, true), (&alone, false)] {
+        // A request goes on without an agent that is slow.
+        until("the expected member has decided", async || {
+            number += 1;
+            let reply = gateway.ask_with(&[("x-seam-workload", "own")], &plain(number)).await;
+            let request = gateway.record(&reply).await;
+            let [attempt] = &request.tries[..] else { panic!("{request:?}") };
+            let found = gateway.found(&request.request_id).await.decisions;
+            let Some(record) = found.iter().find(|it| Some(&it.id) == attempt.decision.as_ref()) else { return false };
+            assert_eq!((record.workload.name.as_str(), record.workload.latency_sla_ms), ("own", 3_000.0));
+            assert!(attempt.prefill.is_some() && schema.is_valid(&json!(record)), "{record:?}");
+            record.lease.is_some() == has_lease
+        })
+        .await;
+    }
+    end([alone, beside_agents, p0, d0]).await;
 }

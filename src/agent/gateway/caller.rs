@@ -9,8 +9,10 @@ use super::handshake::Handshake;
 use super::keep_alive::EngineCalls;
 use super::request_line::RequestLine;
 use super::shares::Claim;
+use crate::agent::server::trace_context::traceparent;
 use crate::base::core::{Mono, Now};
-use crate::base::model::WorkloadName;
+use crate::base::model::{Workload, WorkloadName};
+use crate::cores::policy::limits::Limits;
 use crate::cores::routing::Class;
 
 /// The hash of the key that a client sent, where the gateway has put the engines' key in its place.
@@ -33,6 +35,8 @@ pub(super) struct Caller {
     pub(super) id: Option<String>,
     pub(super) workload: WorkloadName,
     pub(super) class: Class,
+    /// The definition of that class; `None` for the gateway's own checks.
+    pub(super) definition: Option<(Arc<Workload>, Limits)>,
     pub(super) arrived: Now,
     pub(super) deadline: Option<Mono>,
     /// The request's calls in flight to engines. Set only if the client gets keep-alive comments.
@@ -44,6 +48,10 @@ pub(super) struct Caller {
 }
 
 impl Caller {
+    pub(super) fn traceparent(&self) -> Option<Arc<str>> {
+        traceparent(&self.headers)
+    }
+
     /// The client's side of the handshake, if the request opens a WebSocket.
     pub(super) fn handshake(&self) -> Option<&Handshake> {
         self.line.as_ref()?.handshake.as_ref()

@@ -17,7 +17,7 @@ use super::request_line::RequestLine;
 use super::shares::Claim;
 use super::state::Gateway;
 use super::{body, broadcast, choices, forms, headers, respond, traces};
-use crate::base::model::{Workload, WorkloadName};
+use crate::base::model::Workload;
 use crate::cores::routing::{Class, Demand, Request, Route};
 use crate::io::config::GatewayOptions;
 
@@ -113,6 +113,7 @@ async fn accept(
     let (workload, class) = class(gateway, headers.get(WORKLOAD), name_in_file, &request.demand)?;
     let deadline = headers.get(DEADLINE).map(deadline_ms).transpose()?.map(|ms| arrived.mono.plus_ms(ms));
     let id = headers::loggable_request_id(&headers);
+    let limits = gateway.config.borrow().limits(&workload);
     Ok((
         Caller {
             headers,
@@ -121,7 +122,8 @@ async fn accept(
             label,
             client,
             id,
-            workload,
+            workload: workload.name.clone(),
+            definition: Some((workload, limits)),
             class,
             arrived,
             deadline,
@@ -177,7 +179,7 @@ fn class(
     named: Option<&HeaderValue>,
     client: Option<&str>,
     demand: &Demand,
-) -> Result<(WorkloadName, Class), GatewayError> {
+) -> Result<(Arc<Workload>, Class), GatewayError> {
     let all = gateway.classes();
     let find = |name: &[u8]| {
         let is_named = |class: &&Workload| name == class.name.as_str().as_bytes();
@@ -198,7 +200,7 @@ fn class(
                 class = ceiling;
             }
         }
-        Ok((class.name.clone(), Class::of(class, &all, &config.reserve)))
+        Ok((Arc::new(class.clone()), Class::of(class, &all, &config.reserve)))
     })
 }
 

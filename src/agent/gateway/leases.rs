@@ -115,12 +115,25 @@ impl Leases {
     pub(super) fn place(self: &Arc<Self>, prefill: NodeName, rpc: RouteRpc) -> AgentCall<Placed> {
         let (leases, host) = (self.clone(), prefill.clone());
         let call = async move {
-            let mut response: Option<RouteResponse> =
-                call_one(&leases.cores, &leases.node, &host, &Rpc::Route(rpc)).await;
+            let mut response = leases.route(&host, rpc).await;
             let objections = response.as_mut().and_then(|response| response.objections.take());
             Placed { result: leases.hold(&host, response), objections }
         };
         AgentCall::new(self.cores.clone(), prefill, Box::pin(call))
+    }
+
+    /// An agent before 0.7 knows only its own classes. If it lacks the request's, a built-in one stands in for it.
+    async fn route(&self, host: &NodeName, rpc: RouteRpc) -> Option<RouteResponse> {
+        let is_strict = rpc.forecast.as_ref().is_none_or(|it| it.workload.is_strict());
+        let rpc = Rpc::Route(rpc);
+        let response: RouteResponse = call_one(&self.cores, &self.node, host, &rpc).await?;
+        match rpc {
+            Rpc::Route(rpc) if response.error.as_ref().is_some_and(|it| it.field.as_deref() == Some("workload")) => {
+                let workload = if is_strict { "interactive" } else { "batch" }.parse().ok()?;
+                call_one(&self.cores, &self.node, host, &Rpc::Route(RouteRpc { workload, ..rpc })).await
+            }
+            _ => Some(response),
+        }
     }
 
     fn hold(

@@ -27,6 +27,7 @@ use super::stall::Stall;
 use super::state::Gateway;
 use crate::agent::rpc::RouteRpc;
 use crate::base::model::RequestId;
+use crate::cores::policy::forecast::Forecast;
 use crate::cores::routing::{
     Cause, Demand, Failure, Input, Leg, NoPlacement, Output, Phase, Placement, PlacementQuery, RejectReason, Rejection,
     Request, Route, StageKind, Step, StepResult, Target, Usage, response_key,
@@ -124,7 +125,9 @@ impl Proxy {
             return Err(proxy.reject(rejection));
         }
         let demand = Demand { body_bytes: request.len() as u64, ..request.demand.clone() };
-        let input = Input::Begin { request: proxy.id, name, demand, class, deadline };
+        let (workload, limits) =
+            proxy.caller.definition.as_ref().map(|(it, limits)| (it.name.clone(), *limits)).unzip();
+        let input = Input::Begin { request: proxy.id, name, demand, class, workload, limits, deadline };
         match proxy.route_with_copies(input, &request).await {
             Ok(started) => {
                 proxy.begin_client_response(&started);
@@ -287,7 +290,7 @@ impl Proxy {
 
     /// Asks the agent of `prefill` for a decode host.
     fn place(&self, attempt: Attempt<'_>, prefill: &Target, query: PlacementQuery) -> Option<AgentCall<Placed>> {
-        let host = prefill.engine.agent.clone()?;
+        let (host, (workload, limits)) = prefill.engine.agent.clone().zip(self.caller.definition.clone())?;
         let rpc = RouteRpc {
             workload: self.caller.workload.clone(),
             kv_bytes: query.kv_bytes,
@@ -296,10 +299,11 @@ impl Proxy {
             exclude: query.exclude,
             transfer_budget_ms: None,
             dry_run: false,
-            traceparent: self.caller.headers.get("traceparent").and_then(|value| value.to_str().ok()).map(Into::into),
+            traceparent: self.caller.traceparent(),
             in_any_case: true,
             with_record: false,
             costs: query.costs.into(),
+            forecast: Some(Forecast { workload, transfer_sla_ms: limits.transfer_sla_ms, hosts: query.estimates }),
         };
         Some(self.gateway.leases.place(host, rpc))
     }

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 use tokio::time::Instant;
 
+use super::decisions::Decisions;
 use super::handles::GatewayHandle;
 use super::known_fields::KnownFields;
 use super::leases::Leases;
@@ -26,6 +27,7 @@ pub(super) struct Gateway {
     pub(super) cores: Arc<Cores>,
     pub(super) engines: EngineAdmin,
     pub(super) log: Arc<Log>,
+    pub(super) decisions: Decisions,
     pub(super) node: NodeName,
     pub(super) started: Instant,
     /// The start of every request name that this gateway generates.

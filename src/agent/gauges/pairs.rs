@@ -18,7 +18,7 @@ pub(super) fn update(parts: &Parts, previous: &mut Previous) {
     cores.metrics.gateway_hedged(hedges - std::mem::replace(&mut previous.hedges, hedges));
     // The prefill host's agent exports the others.
     let without_agents = views.into_iter().filter(|view| view.hosts.is_none());
-    cores.metrics.pairs(without_agents.map(|view| (view.prefill, view.decode, view.health)).collect());
+    cores.metrics.pairs(without_agents.collect());
 
     let scores = cores.router.read(|fleet, _| fleet.engine_scores()).into_iter();
     let series = scores.map(|(engine, host, gfs)| (vec![engine.to_string(), host.to_string()], gfs));

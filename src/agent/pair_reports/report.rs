@@ -7,9 +7,6 @@ use tokio::time::Instant;
 
 use crate::base::model::{NodeName, PathHealth};
 
-/// No transfer is awaited for a day.
-const MAX_DELAY_MS: f64 = 86_400_000.0;
-
 /// A decode host to which the transfers are gray.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct GrayPair {
@@ -19,9 +16,7 @@ pub(crate) struct GrayPair {
 
 impl GrayPair {
     pub(super) fn is_valid(&self) -> bool {
-        let PathHealth { gfs, mean_drop_rate, bandwidth_ratio, p99_latency_ms, jitter_ms, .. } = self.health;
-        [gfs, mean_drop_rate].iter().chain(&bandwidth_ratio).all(|share| (0.0..=1.0).contains(share))
-            && [p99_latency_ms, jitter_ms].iter().all(|ms| (0.0..=MAX_DELAY_MS).contains(ms))
+        self.health.is_valid()
     }
 }
 

@@ -167,6 +167,7 @@ fn route_rpc(request: &RouteRequest, request_id: RequestId, traceparent: Option<
         in_any_case: false,
         with_record: true,
         costs: Costs::default(),
+        forecast: None,
     }
 }
 

@@ -14,6 +14,9 @@ const MAX_NODE_NAME: usize = 64;
 /// Maximum length of a host name, as in DNS.
 const MAX_HOST_NAME: usize = 253;
 
+/// The rail of a path between two engines, which choose their NICs themselves.
+pub(crate) const ENGINE_RAIL: &str = "engine";
+
 /// A name that failed validation.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} {found:?} is not allowed: {allowed}")]
@@ -335,6 +338,31 @@ numbered_id!(
     DecisionId, "decision id", input,
     /// The number of the policy input that was decided.
 );
+
+impl DecisionId {
+    /// A gateway numbers its decisions from here, far above those of the policy on the same host.
+    pub(crate) const FIRST_OF_GATEWAY: u64 = 1_000_000_000_000;
+
+    pub(crate) fn is_of_gateway(&self) -> bool {
+        self.input >= Self::FIRST_OF_GATEWAY
+    }
+}
+
+impl PoolName {
+    pub(crate) fn unnamed() -> Self {
+        Self("default".into())
+    }
+}
+
+impl RailName {
+    /// The rail between two engines, or between these ranks of them.
+    pub(crate) fn between_ranks(from: Option<u32>, to: Option<u32>) -> Self {
+        match from.or(to) {
+            Some(_) => Self(format!("rank{}-rank{}", from.unwrap_or(0), to.unwrap_or(0)).into()),
+            None => Self(ENGINE_RAIL.into()),
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

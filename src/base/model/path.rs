@@ -111,9 +111,15 @@ impl PathHealth {
         failed_bytes: 0,
     };
 
-    /// As [`limited_by`](Self::limited_by), and with the delays of `limit` too. This is for display: a class's limits on
-    /// latency and jitter are meant for probes, and the delays of transfers would exceed them all.
+    /// Whether all figures are in their ranges. No transfer is awaited for a day.
     #[cfg(feature = "agent")]
+    pub(crate) fn is_valid(&self) -> bool {
+        [self.gfs, self.mean_drop_rate].iter().chain(&self.bandwidth_ratio).all(|share| (0.0..=1.0).contains(share))
+            && [self.p99_latency_ms, self.jitter_ms].iter().all(|ms| (0.0..=86_400_000.0).contains(ms))
+    }
+
+    /// As [`limited_by`](Self::limited_by), and with the delays of `limit` too. The result must not be compared with a
+    /// class's limits on probes, because the delays of transfers would exceed them all.
     pub(crate) fn shown_with(self, limit: &Self) -> Self {
         Self {
             p99_latency_ms: self.p99_latency_ms.max(limit.p99_latency_ms),

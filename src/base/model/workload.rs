@@ -73,6 +73,12 @@ impl Workload {
         value.min(1.0)
     }
 
+    /// Whether the class is strict. All others are tolerant.
+    #[cfg_attr(not(feature = "agent"), allow(dead_code, reason = "only the agent and the replay ask"))]
+    pub(crate) fn is_strict(&self) -> bool {
+        self.effective_criticality() >= STRICT_FROM
+    }
+
     /// Checks every number against its range.
     ///
     /// # Errors
@@ -97,7 +103,7 @@ impl Workload {
     }
 }
 
-/// The effective criticality from which a class counts as strict in charts and experiments. It matches the mesh
+/// The effective criticality from which a class is strict. All other classes are tolerant. It matches the mesh
 /// profile's default for ranking health first.
 pub const STRICT_FROM: f64 = 0.70;
 

@@ -14,7 +14,7 @@ use crate::exit::{Failure, print, print_json};
 use crate::number::integer;
 use crate::paint::printable;
 use crate::query::Agent;
-use crate::table::{count, or_dash, table};
+use crate::table::{count, or_dash, unwrapped};
 
 /// The flags of `seamctl decisions`.
 #[derive(Args)]
@@ -114,7 +114,7 @@ impl Decisions {
             return print_json(&client.get::<Value>(&path).await?);
         }
         let records: Vec<DecisionRecord> = client.get(&path).await?;
-        if records.is_empty() && crate::mesh::is_gateway_of_mesh(&client).await {
+        if crate::mesh::is_gateway_of_mesh(&client).await {
             return crate::mesh::decisions(&client, &query, false).await;
         }
         let rows = records.iter().map(|record| {
@@ -127,7 +127,7 @@ impl Decisions {
                 record.candidates.len().to_string(),
             ]
         });
-        let text = table(["decision", "time (UTC)", "class", "outcome", "chosen", "out of"], rows);
+        let text = unwrapped(["decision", "time (UTC)", "class", "outcome", "chosen", "out of"], rows);
         let example = records.first().map_or_else(|| "ID".to_owned(), |record| record.id.to_string());
         print(&format!("{text}\n{}. Next: seamctl explain {example}\n", count(records.len(), "decision")))
     }

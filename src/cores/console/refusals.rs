@@ -51,7 +51,7 @@ pub(super) fn is_refused_only_for_path_health(refusal: &Refusal, hosts: &[Host])
 
 fn describe_reason(reason: Reason) -> &'static str {
     match reason {
-        Reason::RejectedPoolState => "its path is unusable",
+        Reason::RejectedPoolState => "its path or engine is unusable",
         Reason::RejectedPrsTooHigh => "its path is degraded, and its risk score is too high",
         Reason::RejectedLatencySlaViolation => "its path is too slow for the class",
         Reason::RejectedJitterIntolerance => "its path has too much jitter for the class",
@@ -65,9 +65,7 @@ fn describe_reason(reason: Reason) -> &'static str {
         Reason::RejectedRecovering => "recovering",
         Reason::RejectedIncompatible => "different model or compat key",
         Reason::RejectedLeaseRefused => "it refused the lease, or did not answer",
-        Reason::RejectedOverride => {
-            "taken out by an operator, or excluded by the caller, as a gateway does if the engine is full or down"
-        }
+        Reason::RejectedOverride => "taken out by an operator, or excluded by the caller",
         Reason::AdmittedDespiteDegradation => "its path is gray",
         Reason::Admitted | Reason::AdmittedLeastBad | Reason::ReroutedToAlternate | Reason::NoAdmissiblePool => {
             reason.as_str()

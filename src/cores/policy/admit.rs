@@ -5,7 +5,7 @@ use super::demand::Demand;
 pub use super::demand::{JITTER_JUDGED_BELOW, JITTER_SCALE_MS};
 use super::full::is_full_report_stale;
 use super::rules::Rules;
-use crate::base::model::{PathState, Reason};
+use crate::base::model::{PathHealth, PathState, Reason};
 
 /// The highest effective criticality admitted on a DEGRADED_RESTRICTED path.
 pub const RESTRICTED_CRITICALITY: f64 = 0.50;
@@ -13,6 +13,37 @@ pub const RESTRICTED_CRITICALITY: f64 = 0.50;
 pub const USABLE_CRITICALITY: f64 = 0.85;
 /// The highest effective criticality admitted on a RESTORED path.
 pub const RESTORED_CRITICALITY: f64 = 0.60;
+
+/// A class's limits on a path's tail and jitter, on the scale of either probes or transfers.
+pub(super) struct Bounds {
+    pub(super) p99_ms: f64,
+    pub(super) jitter_ms: Option<f64>,
+}
+
+impl Bounds {
+    /// The refusal of a path that exceeds them.
+    #[inline]
+    pub(super) fn breach(&self, health: &PathHealth) -> Option<Verdict> {
+        if health.p99_latency_ms > self.p99_ms {
+            return Some(Verdict::compared(Reason::RejectedLatencySlaViolation, health.p99_latency_ms, self.p99_ms));
+        }
+        let limit = self.jitter_ms.filter(|limit| health.jitter_ms > *limit)?;
+        Some(Verdict::compared(Reason::RejectedJitterIntolerance, health.jitter_ms, limit))
+    }
+}
+
+/// The highest effective criticality that a state admits, if it admits any traffic.
+#[inline]
+pub(super) fn highest_criticality(state: PathState) -> f64 {
+    match state {
+        PathState::Healthy => 1.0,
+        PathState::Restored => RESTORED_CRITICALITY,
+        PathState::DegradedUsable => USABLE_CRITICALITY,
+        PathState::DegradedRestricted | PathState::QuarantineCandidate | PathState::Quarantined => {
+            RESTRICTED_CRITICALITY
+        }
+    }
+}
 
 /// Returns the verdict on `candidate`, whose propagation risk is `prs`. `is_blackout` is set if no candidate has fresh
 /// telemetry and the class tolerates that.
@@ -45,13 +76,8 @@ pub(super) fn verdict_on(
     if prs > rules.prs_limit {
         return Verdict::compared(Reason::RejectedPrsTooHigh, prs, rules.prs_limit);
     }
-    if health.p99_latency_ms > demand.latency_sla_ms {
-        return Verdict::compared(Reason::RejectedLatencySlaViolation, health.p99_latency_ms, demand.latency_sla_ms);
-    }
-    if let Some(limit) = demand.jitter_limit_ms
-        && health.jitter_ms > limit
-    {
-        return Verdict::compared(Reason::RejectedJitterIntolerance, health.jitter_ms, limit);
+    if let Some(breach) = (Bounds { p99_ms: demand.latency_sla_ms, jitter_ms: demand.jitter_limit_ms }).breach(health) {
+        return breach;
     }
     if let (Some(mesh_budget_ms), Some(predicted_ms), Some(_)) =
         (demand.transfer_budget_ms, candidate.predicted_ms, rules.live)
@@ -64,12 +90,7 @@ pub(super) fn verdict_on(
             (Some(_), Some(live)) => live.blackout_criticality(),
             _ => return Verdict { code: Reason::Admitted, observed: None, limit: None },
         },
-        PathState::Restored => RESTORED_CRITICALITY,
-        PathState::DegradedUsable => USABLE_CRITICALITY,
-        // The two quarantine states were already refused above.
-        PathState::DegradedRestricted | PathState::QuarantineCandidate | PathState::Quarantined => {
-            RESTRICTED_CRITICALITY
-        }
+        state => highest_criticality(state),
     };
     if demand.effective_criticality <= limit {
         return Verdict::compared(Reason::AdmittedDespiteDegradation, demand.effective_criticality, limit);

@@ -3,9 +3,12 @@
 //! Only the gateway knows where a prompt is cached, and only the agent knows its paths. So the agent first decides
 //! without costs, and then switches to the cheapest host whose path is as healthy as the one it chose.
 
-use serde::{Deserialize, Serialize};
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::decide::{Candidate, Decision};
+use super::forecast::Forecast;
 use super::record::{DecisionRecord, cost_text};
 use super::rules::{GFS_BAND, LiveRules, banded};
 use super::select::{Rank, Skipped};
@@ -17,10 +20,28 @@ use crate::base::model::{Mover, NodeName, PathId};
 /// Maximum number of hosts with a cost; the rest are dropped.
 const MAX_HOSTS: usize = 1_000;
 
-/// The cost of one request on each decode host, in milliseconds. Sorted by host.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// The cost of one request on each decode host, in milliseconds.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(from = "Vec<(NodeName, u32)>")]
-pub(crate) struct Costs(Vec<(NodeName, u32)>);
+pub(crate) struct Costs {
+    /// Sorted by host.
+    hosts: Vec<(NodeName, u32)>,
+    /// Their source, from gateways since 0.7. Earlier releases read only the list, so it is stored and sent separately.
+    pub(crate) forecast: Option<Arc<Forecast>>,
+}
+
+impl Serialize for Costs {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_newtype_struct("Costs", &self.hosts)
+    }
+}
+
+impl From<Forecast> for Costs {
+    fn from(forecast: Forecast) -> Self {
+        let costs = Self::from(forecast.costs());
+        Self { forecast: Some(Arc::new(forecast)), ..costs }
+    }
+}
 
 impl From<Vec<(NodeName, u32)>> for Costs {
     /// Of several costs for one host, the lowest counts.
@@ -28,22 +49,31 @@ impl From<Vec<(NodeName, u32)>> for Costs {
         costs.sort_unstable();
         costs.dedup_by(|next, kept| next.0 == kept.0);
         costs.truncate(MAX_HOSTS);
-        Self(costs)
+        Self { hosts: costs, forecast: None }
     }
 }
 
 impl Costs {
     pub(crate) fn as_slice(&self) -> &[(NodeName, u32)] {
-        &self.0
+        &self.hosts
     }
 
     pub(crate) fn is_empty(&self) -> bool {
         self.as_slice().is_empty()
     }
 
+    /// The costs as they would be for another class.
+    #[cfg(feature = "agent")]
+    pub(crate) fn with_class(&self, workload: Arc<crate::base::model::Workload>, transfer_sla_ms: f64) -> Self {
+        match &self.forecast {
+            Some(forecast) => Forecast { workload, transfer_sla_ms, hosts: forecast.hosts.clone() }.into(),
+            None => self.clone(),
+        }
+    }
+
     fn of(&self, host: &NodeName) -> Option<u32> {
-        let index = self.0.binary_search_by(|(known, _)| known.cmp(host)).ok()?;
-        self.0.get(index).map(|(_, ms)| *ms)
+        let index = self.hosts.binary_search_by(|(known, _)| known.cmp(host)).ok()?;
+        self.hosts.get(index).map(|(_, ms)| *ms)
     }
 
     /// The costs of two hosts, if both have one and they differ.
@@ -52,15 +82,9 @@ impl Costs {
     }
 }
 
-/// Steps the policy of a simulated agent with a gateway's costs. A public method would become part of the released API.
-pub fn step_with_costs(
-    policy: &mut Policy,
-    now: Now,
-    input: Input,
-    costs: Vec<(NodeName, u32)>,
-    out: &mut Vec<Output>,
-) {
-    policy.step_with_costs(now, input, costs.into(), out);
+/// Steps the policy of a simulated agent for a gateway. A public method would become part of the released API.
+pub fn step_with_forecast(policy: &mut Policy, now: Now, input: Input, forecast: Forecast, out: &mut Vec<Output>) {
+    policy.step_with_costs(now, input, forecast.into(), out);
 }
 
 /// A candidate whose path has the same state as the one chosen without costs, and is neither slow nor a last resort.

@@ -3,10 +3,13 @@
 use crate::base::model::{Mode, OnNoAdmissible, Profile, Workload};
 use crate::cores::health::Thresholds;
 
-/// Jitter limit of a class with zero tolerance, in milliseconds.
+/// Jitter limit of a class with zero tolerance in the reference profile, in milliseconds.
 pub const JITTER_SCALE_MS: f64 = 5.0;
 /// Jitter is limited only for classes whose tolerance is below this.
 pub const JITTER_JUDGED_BELOW: f64 = 0.4;
+/// The published limit falls as the tolerance rises. So the mesh profile gives all those classes that of `interactive`.
+const MESH_JITTER_LIMIT_MS: f64 = 3.5;
+
 /// The parameters of one decision.
 #[derive(Clone, Copy, Debug)]
 pub struct Terms<'a> {
@@ -53,11 +56,14 @@ impl Demand {
     pub(super) fn of(terms: &Terms<'_>) -> Self {
         let workload = terms.workload;
         let tolerance = workload.jitter_tolerance;
-        let judged = tolerance < JITTER_JUDGED_BELOW;
+        let limit_ms = match terms.profile {
+            Profile::Reference => JITTER_SCALE_MS * (1.0 - tolerance),
+            Profile::Mesh => MESH_JITTER_LIMIT_MS,
+        };
         Self {
             effective_criticality: workload.effective_criticality(),
             latency_sla_ms: workload.latency_sla_ms,
-            jitter_limit_ms: judged.then_some(JITTER_SCALE_MS * (1.0 - tolerance)),
+            jitter_limit_ms: if tolerance < JITTER_JUDGED_BELOW { Some(limit_ms) } else { None },
             is_release_path: workload.is_release_path,
             transfer_budget_ms: terms.transfer_budget_ms,
             takes_least_bad: takes_least_bad(workload),
@@ -69,4 +75,21 @@ impl Demand {
 
 pub(super) fn takes_least_bad(workload: &Workload) -> bool {
     workload.on_no_admissible == OnNoAdmissible::LeastBad || workload.mode == Mode::Advise
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::base::model::builtin_workloads;
+
+    #[test]
+    fn the_limit_on_jitter_never_falls_with_the_tolerance_except_as_published() {
+        for (profile, expected) in [(Profile::Mesh, true), (Profile::Reference, false)] {
+            let limits = (0..=20).map(|step| {
+                let class = Workload { jitter_tolerance: f64::from(step) / 20.0, ..builtin_workloads().remove(0) };
+                Demand::of(&Terms::new(profile, &Thresholds::default(), &class)).jitter_limit_ms.unwrap_or(f64::MAX)
+            });
+            assert_eq!(limits.is_sorted(), expected, "{profile}");
+        }
+    }
 }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use super::record::{CandidateRecord, DecisionRecord, cost_text};
 use super::round::round4;
 use super::select::{SelectionPolicy, Skipped};
-use crate::base::model::{Blame, Mode, Outcome, PathId, PathState, Profile, Reason, Workload};
+use crate::base::model::{Blame, ENGINE_RAIL, Mode, Mover, Outcome, PathId, PathState, Profile, Reason, Workload};
 
 pub use crate::base::page::MAX_COLUMNS;
 use crate::base::page::Page;
@@ -18,11 +18,14 @@ pub fn explain(record: &DecisionRecord) -> String {
     page.line(0, &headline(record));
     page.line(2, &conclusion(record));
     page.line(2, &demand(&record.workload));
+    let has_costs = record.candidates.iter().any(|candidate| cost_text::recorded_cost_ms(candidate).is_some());
     if let Some(policy) = record.candidates.iter().find_map(|candidate| candidate.selection_policy) {
         page.line(2, ranking(record.profile, policy));
-    }
-    if record.candidates.iter().any(|candidate| cost_text::recorded_cost_ms(candidate).is_some()) {
-        page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
+        if has_costs {
+            page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");
+        }
+    } else if has_costs {
+        page.line(2, "ranked by cost, in which a path beyond the class's limits counts a multiple of its delay");
     }
     if let Some(lease) = &record.lease {
         page.line(2, &format!("lease {} for {} bytes, {} ms to deliver", lease.id, lease.kv_bytes, lease.ttl_ms));
@@ -34,6 +37,9 @@ pub fn explain(record: &DecisionRecord) -> String {
     match record.candidates.len() {
         0 => page.line(0, "no candidates: no path to any decode host is known"),
         1 => page.line(0, "1 candidate:"),
+        many if record.candidates.iter().any(|it| it.topology.alternates as usize >= many) => {
+            page.line(0, &format!("{many} of the candidates:"));
+        }
         many => page.line(0, &format!("{many} candidates:")),
     }
     for candidate in &record.candidates {
@@ -69,11 +75,24 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
     let Some(chosen) = record.candidates.iter().find(|candidate| candidate.chosen) else {
         return match record.candidates.len() {
             0 => "nothing was chosen: there were no candidates".to_owned(),
+            _ if record.id.is_of_gateway() => "the request was served unsplit, and avoided these gray paths".to_owned(),
+            _ if record.candidates.iter().any(|it| it.admissible) && record.mover == Some(Mover::Engine) => {
+                "nothing was chosen: the cheapest hosts gave no lease, so the gateway chooses".to_owned()
+            }
             many => format!("nothing was chosen: none of {many} is admissible for class {}", record.workload.name),
         };
     };
-    let name = name(record, chosen);
+    let (name, spared) = (name(record, chosen), spared(record).unwrap_or_default());
     let why = match record.outcome {
+        _ if record.id.is_of_gateway() && record.policy != "seam" => {
+            format!("the policy {} ignores the health of paths", record.policy)
+        }
+        Outcome::ReroutedToAlternate if record.mover == Some(Mover::Engine) && !spared.is_empty() => {
+            format!("rerouted to preserve headroom on {spared}, as class {} tolerates its path", record.workload.name)
+        }
+        Outcome::Admitted if record.id.is_of_gateway() && chosen.health.sample_count == 0 => {
+            "its path has not been measured yet, and no fault of it is known".to_owned()
+        }
         Outcome::Admitted if record.candidates.iter().any(|other| has_lost_on_cost(other, chosen)) => {
             "it is healthy, and costs less than others that are as healthy".to_owned()
         }
@@ -91,15 +110,26 @@ pub(crate) fn conclusion(record: &DecisionRecord) -> String {
         Outcome::AdmittedLeastBad if record.candidates.iter().any(is_last_resort_for_slow_engine) => {
             "the admissible candidates have slow engines, and it is the least bad of the rest".to_owned()
         }
+        Outcome::AdmittedLeastBad if record.candidates.iter().any(|it| it.admissible && it.code != chosen.code) => {
+            "it is not admissible, but the admissible candidates cost more, or it is being tried for a repair"
+                .to_owned()
+        }
         Outcome::AdmittedLeastBad => "nothing was admissible, and it is the least bad".to_owned(),
         Outcome::NoAdmissiblePool => "it was used even though no candidate was admissible".to_owned(),
     };
     format!("{name} was chosen: {why}")
 }
 
+/// A healthy candidate that was left to other classes.
+fn spared(record: &DecisionRecord) -> Option<String> {
+    record.candidates.iter().find(|it| it.skipped_reason == Some(Skipped::HealthySpared)).map(|it| name(record, it))
+}
+
 fn has_lost_on_cost(candidate: &CandidateRecord, chosen: &CandidateRecord) -> bool {
     let costs = cost_text::recorded_cost_ms(candidate).zip(cost_text::recorded_cost_ms(chosen));
-    candidate.skipped_reason == Some(Skipped::SlowerQuote) && costs.is_some_and(|(own, best)| own > best)
+    candidate.path_state == chosen.path_state
+        && candidate.skipped_reason == Some(Skipped::SlowerQuote)
+        && costs.is_some_and(|(own, best)| own > best)
 }
 
 /// Whether the candidate is a last resort only because its engine is slow.
@@ -203,6 +233,21 @@ fn tolerated_limit(record: &DecisionRecord, candidate: &CandidateRecord) -> Stri
             ": criticality {observed:.2} of {} ≤ {limit:.2} allowed on {}",
             record.workload.name, candidate.path_state
         ),
+        (Some(observed), Some(limit))
+            if candidate.code == Reason::AdmittedLeastBad && record.mover == Some(Mover::Engine) =>
+        {
+            // The released record has no field for the rule that was waived, so the figure shows which it was.
+            let figures = [
+                (candidate.health.p99_latency_ms, Reason::RejectedLatencySlaViolation),
+                (candidate.health.jitter_ms, Reason::RejectedJitterIntolerance),
+                (record.workload.effective_criticality(), Reason::RejectedCriticalityTooHighForState),
+                (candidate.path_state.severity(), Reason::RejectedPoolState),
+            ];
+            match figures.into_iter().find(|(figure, _)| *figure == observed && observed > limit) {
+                Some((_, code)) => format!(": {}", refusal(record, &CandidateRecord { code, ..candidate.clone() })),
+                None => String::new(),
+            }
+        }
         _ => String::new(),
     }
 }
@@ -255,6 +300,10 @@ fn why_behind(skipped: Skipped, candidate: &CandidateRecord, best: Option<&Candi
         Skipped::SlowerTokens => slower_tokens(candidate),
         Skipped::SlowerQuote => match (&candidate.detail, candidate.predicted_ms, best.predicted_ms) {
             (Some(detail), ..) if cost_ms.is_none() => detail.to_string(),
+            (None, ..) if best_ms.is_some() => {
+                "the request cost less on the chosen prefill and decode endpoints".to_owned()
+            }
+            (_, Some(this), Some(that)) if this <= that && cost_ms.is_some() => "its offer was no better".to_owned(),
             (_, Some(this), Some(that)) => format!("predicted transfer time {this:.2} ms > {that:.2} ms"),
             _ => "its predicted transfer time is longer".to_owned(),
         },
@@ -329,10 +378,7 @@ fn describe_reason(code: Reason) -> &'static str {
         Reason::RejectedIncompatible => "different model or compatibility tag",
         Reason::RejectedLeaseRefused => "it granted no lease",
         Reason::RejectedTransferBudget => "too slow for the transfer budget",
-        Reason::RejectedOverride => {
-            "excluded by an operator's override, or by the caller \
-             (a gateway leaves out engines that are down, full or failing)"
-        }
+        Reason::RejectedOverride => "excluded by an operator's override, or by the caller",
         Reason::RejectedBandwidth => "its bandwidth collapsed",
     }
 }
@@ -393,6 +439,10 @@ fn name(record: &DecisionRecord, candidate: &CandidateRecord) -> String {
     let Some(node) = &target.node else { return target.pool.to_string() };
     let several = record.candidates.iter().filter(|other| other.target.node.as_ref() == Some(node)).count() > 1;
     match &target.path {
+        Some(path) if record.id.is_of_gateway() && path.rail.as_str() == ENGINE_RAIL => {
+            format!("{}>{node}", path.source)
+        }
+        Some(path) if record.id.is_of_gateway() => format!("{}>{node}/{}", path.source, path.rail),
         Some(path) if several => format!("{node}/{}/{}", path.rail, path.backend),
         _ => node.to_string(),
     }

@@ -32,7 +32,8 @@ pub(super) fn decide(terms: &Terms<'_>, round: Round, candidates: &mut [Candidat
         for candidate in
             candidates.iter_mut().filter(|one| is_full_report_stale(one, ms) && one.health.failed_bytes == 0)
         {
-            candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity);
+            // Without figures, the refusal is a gateway's own, and not a report.
+            candidate.barred.take_if(|barred| barred.code == Reason::RejectedCapacity && barred.observed.is_some());
         }
         decide_for_lease(terms, ms, candidates)
     };

@@ -1,6 +1,6 @@
 //! Requests leases from decode hosts after a decision. The mesh profile asks two hosts at once if they rank equally,
 //! keeps the lease whose quote predicts the earlier completion, and releases the other. The reference profile asks one
-//! host at a time. The gateway's [`Costs`], if present, take precedence over the quotes.
+//! host at a time. The gateway's costs, if present, take precedence over the quotes.
 //!
 //! ```text
 //! decide ──▶ ask 1 or 2 hosts ──granted──▶ offer ──all answered, or waited──▶ lease
@@ -10,12 +10,10 @@
 
 use std::sync::Arc;
 
-use super::costs::Costs;
 use super::decide::{Candidate, Decision, Verdict};
 use super::record::{DecisionRecord, cost_text};
 use super::requests::{Asking, Bar, Ended, Entry, Offer, PendingLeaseRequest, Stage, Waiter};
 use super::select::{Rank, Skipped};
-use super::view::Demand;
 use super::{Output, Policy};
 use crate::base::core::Now;
 use crate::base::model::{
@@ -69,7 +67,7 @@ impl Policy {
         out: &mut Vec<Output>,
     ) {
         self.view.refresh_medians();
-        let candidates = self.view.candidates(now, Demand::of(&entry.request));
+        let candidates = self.view.candidates(now, entry.demand());
         let (record, mut paths) = self.decide(now, &id, &entry, candidates);
         paths.truncate(self.settings.lease_rounds.saturating_sub(entry.rounds) as usize);
         if paths.is_empty() || entry.workload.mode == Mode::Observe {
@@ -142,7 +140,7 @@ impl Policy {
                 if lease.id.node == node && lease.kv_bytes >= entry.request.kv_bytes {
                     // Cap the TTL at the requested one, whatever the host replied.
                     lease.ttl_ms = lease.ttl_ms.min(self.settings.lease_ttl_ms);
-                    self.on_offer(&mut asking, &entry.costs, pending, lease, &quote, out);
+                    self.on_offer(&mut asking, &entry, pending, lease, &quote, out);
                 } else {
                     if lease.id.node == node {
                         out.push(Output::GiveUp(lease.id));
@@ -156,6 +154,7 @@ impl Policy {
                 } else if self.settings.profile == Profile::Mesh && refusal == LeaseRefusal::Unreachable {
                     self.view.back_off(now, &node, self.settings.mover);
                 }
+                entry.refusals.0.push((node.clone(), refusal));
                 entry.bars.push(Bar::refused(node, refusal, quote.as_ref(), entry.request.kv_bytes));
             }
         }
@@ -172,7 +171,7 @@ impl Policy {
     fn on_offer(
         &mut self,
         asking: &mut Asking,
-        costs: &Costs,
+        entry: &Entry,
         pending: PendingLeaseRequest,
         lease: Lease,
         quote: &Quote,
@@ -184,7 +183,9 @@ impl Policy {
             out.push(Output::GiveUp(lease.id));
             return;
         };
-        asking.draft.predict(&path, predicted_ms);
+        if entry.forecast.is_none() {
+            asking.draft.predict(&path, predicted_ms);
+        }
         // If Seam moves the bytes, the prediction already includes the host's inbound bytes, which spreads the load.
         let token_time_ms = quote.token_time_ms.filter(|_| self.settings.mover == Mover::Engine);
         let new = Offer { lease, path, place, predicted_ms, sessions: quote.active_sessions, token_time_ms };
@@ -195,7 +196,7 @@ impl Policy {
                     let extra_ms = if asking.draft.is_fuller(&offer.path) { FULLER_BY_MS } else { 0.0 };
                     (offer.cost_ms(other) + extra_ms, offer.place)
                 };
-                let by_gateway = costs.unequal(&new.path.destination, &old.path.destination);
+                let by_gateway = entry.costs.unequal(&new.path.destination, &old.path.destination);
                 let is_better = match by_gateway {
                     Some((new_ms, old_ms)) => new_ms < old_ms,
                     None => cost(&new, &old) < cost(&old, &new),
@@ -308,7 +309,7 @@ impl Policy {
 }
 
 /// The `detail` of the candidates on a host that gave no lease.
-pub(super) fn describe_refusal(node: &NodeName, refusal: LeaseRefusal) -> String {
+fn describe_refusal(node: &NodeName, refusal: LeaseRefusal) -> String {
     match refusal {
         LeaseRefusal::Unreachable => format!("{node} did not answer the lease ask in time"),
         refusal => format!("{node} refused the lease: {refusal}"),

@@ -8,7 +8,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::Policy;
-use super::lease_requests::describe_refusal;
 use super::record::{CandidateRecord, DecisionRecord};
 use crate::base::model::{DEFAULT_RAIL, LeaseRefusal, NodeName, PathState, Profile, Reason};
 
@@ -37,6 +36,8 @@ pub fn has_objections(record: &DecisionRecord, costs: &[(NodeName, u32)]) -> boo
 
 /// The objection to each host that cannot take the request, and to each that would have cost less than the chosen one.
 pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, u32)]) -> Vec<(NodeName, Objection)> {
+    let entry = record.request_id.as_ref().and_then(|id| policy.routes.requests.get(id));
+    let refusal_of = |host: &NodeName| entry?.refusals.0.iter().find(|(other, _)| other == host).map(|(_, it)| *it);
     // The host's best path decides. The default rail counts only if there is no other.
     let on_kv_rails = record.candidates.iter().filter(|candidate| is_on_kv_rail(candidate));
     let with_kv_rails = BTreeSet::from_iter(on_kv_rails.filter_map(|candidate| candidate.target.node.as_ref()));
@@ -45,7 +46,7 @@ pub fn objections(policy: &Policy, record: &DecisionRecord, costs: &[(NodeName, 
         if let Some(host) = &candidate.target.node
             && (is_on_kv_rail(candidate) || !with_kv_rails.contains(host))
         {
-            let objection = objection_to(host, candidate);
+            let objection = objection_to(candidate, refusal_of(host));
             of_paths.entry(host).and_modify(|least| *least = objection.min(*least)).or_insert(objection);
         }
     }
@@ -91,14 +92,17 @@ fn is_on_kv_rail(candidate: &CandidateRecord) -> bool {
     candidate.target.path.as_ref().is_some_and(|path| path.rail.as_str() != DEFAULT_RAIL)
 }
 
-fn objection_to(host: &NodeName, candidate: &CandidateRecord) -> Objection {
-    let has_refused = |refusal| candidate.detail.as_deref() == Some(&describe_refusal(host, refusal));
+fn objection_to(candidate: &CandidateRecord, refusal: Option<LeaseRefusal>) -> Objection {
+    let has_refused = |kind| refusal == Some(kind);
     let is_on_kv_rail = is_on_kv_rail(candidate);
     match candidate.code {
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Model) => Objection::Forbidden,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Draining) => Objection::Draining,
         Reason::RejectedLeaseRefused if has_refused(LeaseRefusal::Sessions) => Objection::Full,
-        Reason::RejectedCapacity if candidate.capacity.remaining == 0 => Objection::Full,
+        // Without figures, the refusal is the gateway's own.
+        Reason::RejectedCapacity if candidate.capacity.remaining == 0 && candidate.observed.is_some() => {
+            Objection::Full
+        }
         _ if is_on_kv_rail && candidate.path_state != PathState::Healthy => Objection::Gray,
         Reason::RejectedLeaseRefused
         | Reason::RejectedCapacity

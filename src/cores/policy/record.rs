@@ -350,7 +350,7 @@ impl CandidateRecord {
     // This function only copies fields, so that the compiler builds the record in place. A function call here would
     // spill every field to the stack, and add a tenth to the time of a decision.
     #[inline]
-    fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
+    pub(super) fn unranked(candidate: &Candidate, assessment: &Assessment) -> Self {
         let health = &candidate.health;
         let (target, risk_group) = (Arc::clone(&candidate.target), candidate.risk_group.clone());
         Self {

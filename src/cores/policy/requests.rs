@@ -8,10 +8,11 @@ use serde::{Deserialize, Serialize};
 
 use super::costs::Costs;
 use super::decide::Verdict;
+use super::forecast::Forecast;
 use super::record::DecisionRecord;
 use crate::base::api::RouteRequest;
 use crate::base::core::Mono;
-use crate::base::model::{DecisionId, Lease, LeaseId, NodeName, PathId, PathSpec, RequestId, Workload};
+use crate::base::model::{DecisionId, Lease, LeaseId, LeaseRefusal, NodeName, PathId, PathSpec, RequestId, Workload};
 
 /// Closed requests are evicted once the stored records have this many candidates in total: about 100 MB.
 const MAX_CANDIDATES: usize = 262_144;
@@ -26,6 +27,10 @@ pub(super) struct Entry {
     /// The gateway's costs, kept for deciding again until the request is closed. Empty in the reference profile.
     #[serde(default, skip_serializing_if = "Costs::is_empty")]
     pub(super) costs: Costs,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) forecast: Option<Arc<Forecast>>,
+    #[serde(skip)]
+    pub(super) refusals: Refusals,
     /// The decision returned to the caller, which a repeated request gets too.
     pub(super) answer: Option<Arc<DecisionRecord>>,
     /// Number of callers known to have received the decision.
@@ -46,6 +51,17 @@ pub(super) struct Entry {
     pub(super) budget_until: Option<Mono>,
     /// The request's state.
     pub(super) stage: Stage,
+}
+
+/// The hosts that have refused the request a lease, at most one for each lease request. Only its gateway is told, and no
+/// decision reads them, so they are no part of the state that a replay compares.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Refusals(pub(super) Vec<(NodeName, LeaseRefusal)>);
+
+impl PartialEq for Refusals {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
 }
 
 /// The state of a request.

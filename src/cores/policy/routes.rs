@@ -11,8 +11,10 @@ use std::sync::Arc;
 
 use super::costs::{self, Costs};
 use super::decide::{Candidate, Terms, Verdict, decide};
+use super::engine_transfer::EngineTransfer;
+use super::forecast::Forecast;
 use super::record::{Context, DecisionRecord};
-use super::requests::{Asking, Ended, Entry, Requests, Stage, Waiter};
+use super::requests::{Asking, Ended, Entry, Refusals, Requests, Stage, Waiter};
 use super::rules::Rules;
 use super::view::Demand;
 use super::{Output, Policy, RouteProblem, TransferProblem, full, lease_requests, tie};
@@ -20,7 +22,7 @@ use crate::base::api::RouteRequest;
 use crate::base::core::{Mono, Now};
 use crate::base::model::{
     DecisionId, Generation, Lease, LeaseId, LeaseRefusal, LeaseReply, Mode, NodeName, OnNoAdmissible, PathId, Profile,
-    Reason, RequestId,
+    Reason, RequestId, Workload, builtin_workloads,
 };
 
 /// The longest transfer budget that a request may ask for, in milliseconds.
@@ -98,6 +100,13 @@ impl Policy {
         }
     }
 
+    /// The class that has travelled with the request, unless this host's own configuration defines it too.
+    fn class_of(&self, request: &RouteRequest, forecast: Option<&Forecast>) -> Option<Arc<Workload>> {
+        let own = self.settings.workloads.iter().find(|workload| workload.name == request.workload);
+        let Some(sent) = forecast.map(|it| &it.workload) else { return own.cloned() };
+        Some(own.filter(|own| *own != sent && !builtin_workloads().contains(own)).unwrap_or(sent).clone())
+    }
+
     fn admit(
         &mut self,
         now: Now,
@@ -106,9 +115,9 @@ impl Policy {
         call: RouteCall,
         out: &mut Vec<Output>,
     ) -> Result<(), RouteProblem> {
-        let RouteCall { request, traceparent, costs, force_least_bad } = call;
-        let workload = self.settings.workloads.iter().find(|workload| workload.name == request.workload).cloned();
-        let Some(mut workload) = workload else {
+        let RouteCall { request, traceparent, mut costs, force_least_bad } = call;
+        let forecast = costs.forecast.take();
+        let Some(mut workload) = self.class_of(&request, forecast.as_deref()) else {
             let known: Vec<&str> = self.settings.workloads.iter().map(|workload| workload.name.as_str()).collect();
             return Err(RouteProblem::UnknownWorkload {
                 found: request.workload.as_str().to_owned(),
@@ -137,6 +146,8 @@ impl Policy {
             workload,
             traceparent,
             costs: if self.settings.profile == Profile::Mesh { costs } else { Costs::default() },
+            forecast: forecast.filter(|_| self.settings.profile == Profile::Mesh),
+            refusals: Refusals::default(),
             answer: None,
             told: 0,
             last: None,
@@ -152,7 +163,7 @@ impl Policy {
         if entry.request.dry_run {
             self.view.refresh_medians();
             let candidates = match &foreign {
-                None => self.view.candidates(now, Demand::of(&entry.request)),
+                None => self.view.candidates(now, entry.demand()),
                 Some(source) => self
                     .view
                     .candidates_of(now, source, Demand::of(&entry.request))
@@ -206,6 +217,7 @@ impl Policy {
             max_excluded_fraction: self.settings.max_excluded_fraction,
             tie: tie::of_request(self.generation, &self.own.node, id),
         };
+        let transfer = entry.forecast.as_ref().map(|it| EngineTransfer::prepare(it, &terms, &mut candidates));
         let round = full::Round { is_first: entry.rounds == 0, is_from_gateway: !entry.costs.is_empty() };
         let decision = match entry.request.dry_run || entry.workload.mode == Mode::Observe {
             true => decide(&terms, &candidates),
@@ -231,9 +243,13 @@ impl Policy {
         if !entry.costs.is_empty()
             && let Some(live) = Rules::of(self.settings.profile, &self.settings.thresholds).live
         {
-            let by_cost =
-                costs::choose(&entry.costs, &live, self.settings.mover, (&candidates, &decision), &mut record);
+            let judged = transfer.as_ref().map(EngineTransfer::costs);
+            let costs = judged.as_ref().unwrap_or(&entry.costs);
+            let by_cost = costs::choose(costs, &live, self.settings.mover, (&candidates, &decision), &mut record);
             asked = by_cost.unwrap_or(asked);
+        }
+        if let Some(transfer) = transfer {
+            transfer.complete(&mut record, &asked);
         }
         for bar in &entry.bars {
             for (candidate, candidate_record) in candidates.iter().zip(&mut record.candidates) {
@@ -422,7 +438,7 @@ impl Policy {
     pub(super) fn close(&mut self, now: Now, id: &RequestId, mut entry: Entry, how: Ended) {
         entry.stage = Stage::Closed(how);
         entry.bars = Vec::new();
-        entry.costs = Costs::default();
+        (entry.costs, entry.forecast) = (Costs::default(), None);
         if how != Ended::Delivered {
             // The record is never returned again, and accounts for most of an entry's memory.
             entry.answer = None;
@@ -432,6 +448,15 @@ impl Policy {
 }
 
 impl Entry {
+    /// A forecast replaces the list of excluded hosts, which has no reasons.
+    pub(super) fn demand(&self) -> Demand<'_> {
+        let mut demand = Demand::of(&self.request);
+        if self.forecast.is_some() {
+            demand.exclude.clear();
+        }
+        demand
+    }
+
     fn stop(&self, lease: &Lease, cancelled: bool) -> Output {
         let transfer = self.leases.first().unwrap_or(&lease.id).clone();
         Output::Stop { transfer, lease: lease.id.clone(), cancelled }

@@ -2,6 +2,7 @@
 
 mod cancellation;
 mod costs;
+mod forecasts;
 mod late;
 mod lease_requests;
 mod names;

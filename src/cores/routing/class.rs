@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::base::model::{STRICT_FROM, Workload, WorkloadName};
+use crate::base::model::{Workload, WorkloadName};
+use crate::cores::policy::limits::{BATCH_TRANSFER_SLA_MS, Limits};
 
 /// The priority of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
@@ -19,9 +20,14 @@ impl Class {
     /// A class that yields to no other.
     pub const FIRST: Self = Self { urgency: 100, leaves: 0.0 };
 
-    /// Whether the class is kept off gray paths.
-    pub(crate) fn is_strict(self) -> bool {
-        self.urgency >= hundredths(STRICT_FROM)
+    /// The limits of a request that brings none: a strict one tolerates no gray path, and the others do as `batch` does.
+    pub(crate) fn default_limits(self) -> Limits {
+        let tight = Limits { criticality: f64::from(self.urgency) / 100.0, ..Limits::TIGHTEST };
+        if tight.is_strict() {
+            tight
+        } else {
+            Limits { transfer_sla_ms: BATCH_TRANSFER_SLA_MS, jitter_tolerance: 1.0, ..tight }
+        }
     }
 
     /// The priority of `workload` among `all`, given the shares that are reserved for them.

@@ -4,18 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::{MoveCause, Output, Step, Target, Verdict};
+use super::{EndpointName, MoveCause, Output, Step, Target, Verdict};
 use crate::base::core::Mono;
-use crate::base::model::NodeName;
-
-/// An endpoint as operators name it.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct EndpointName {
-    /// The engine.
-    pub engine: NodeName,
-    /// The rank, if the engine has several and the gateway selects one.
-    pub rank: Option<u32>,
-}
 
 /// What the router decided for a request in one step.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,15 +61,6 @@ impl Decision {
 impl From<&Target> for EndpointName {
     fn from(target: &Target) -> Self {
         Self { engine: target.engine.name.clone(), rank: target.rank.filter(|rank| rank.count > 1).map(|rank| rank.id) }
-    }
-}
-
-impl fmt::Display for EndpointName {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.rank {
-            Some(rank) => write!(f, "{} rank {rank}", self.engine),
-            None => self.engine.fmt(f),
-        }
     }
 }
 

@@ -1,6 +1,7 @@
 //! A request's record as text: each attempt, its endpoints, and why they were chosen.
 
 use super::{Attempt, RequestRecord};
+use crate::base::model::DecisionId;
 use crate::base::page::Page;
 
 /// Describes `request`, without the agents' decisions that its attempts refer to.
@@ -42,7 +43,7 @@ pub(crate) fn summarize(request: &RequestRecord) -> String {
     let failed =
         failed.into_iter().chain(request.tries.iter().rfind(|it| it.was_moved()).and_then(|it| it.failed.clone()));
     let prefill = last.prefill.iter().map(|engine| format!("prefill on {engine}"));
-    let decode = last.decode.iter().filter(|_| last.decision.is_none());
+    let decode = last.decode.iter().filter(|_| agents_decision(last).is_none());
     let decode = decode.map(|engine| format!("{} on {engine}: {}", last_leg(last), last.decode_why));
     [headline(request)].into_iter().chain(failed).chain(prefill).chain(decode).collect::<Vec<_>>().join("; ")
 }
@@ -55,6 +56,10 @@ fn last_leg(attempt: &Attempt) -> &'static str {
         true => "served",
         false => "decode",
     }
+}
+
+fn agents_decision(attempt: &Attempt) -> Option<&DecisionId> {
+    attempt.decision.as_ref().filter(|id| !id.is_of_gateway())
 }
 
 fn headline(request: &RequestRecord) -> String {
@@ -77,7 +82,7 @@ fn lines(attempt: &Attempt) -> Vec<String> {
     }
     if let Some(engine) = &attempt.decode {
         // `decode_why` has the agent's outcome, then the router's choice among the endpoints of that host.
-        let why = match (&attempt.decision, attempt.decode_why.split_once("; ")) {
+        let why = match (agents_decision(attempt), attempt.decode_why.split_once("; ")) {
             (Some(decision), Some((_, endpoint))) => format!("decision {decision}; {endpoint}"),
             (Some(decision), None) => format!("decision {decision}"),
             (None, _) => attempt.decode_why.clone(),

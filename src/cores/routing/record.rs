@@ -110,7 +110,7 @@ pub struct Attempt {
     pub decode: Option<NodeName>,
     /// The outcome of the agent's decision if there was one, then the rank and why it was chosen.
     pub decode_why: String,
-    /// The decision of the prefill host's agent.
+    /// The decision on its KV path: that of the prefill host's agent, or else the gateway's own.
     pub decision: Option<DecisionId>,
     /// The lease that the attempt held.
     pub lease: Option<LeaseId>,

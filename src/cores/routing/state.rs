@@ -14,6 +14,7 @@
 //! PREFILLING. A transferred KV cache can be used only once, so a retry computes the prompt again.
 
 mod blame;
+mod choices;
 mod deferral;
 mod handover;
 mod hanging;
@@ -31,11 +32,12 @@ use super::fleet::{
     Admission, BreakerKey, BrokenStreams, Dispatcher, EndpointId, EngineId, PinnedPrompt, Ticket, WaitReason,
 };
 use super::{
-    Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, Placement, QueueMode, RejectReason, Rejection, Rules,
-    ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
+    Attempt, Blocks, Class, Demand, Exclusions, Fleet, NotSplit, PathChoice, Placement, QueueMode, RejectReason,
+    Rejection, Rules, ServingMode, Step, StepResult, Target, Trace, Unsplittable, Usage,
 };
 use crate::base::core::Mono;
 use crate::base::model::NodeName;
+use crate::cores::policy::limits::Limits;
 use crate::cores::policy::objections::Objection;
 
 use moves::MoveHistory;
@@ -62,6 +64,8 @@ pub(crate) struct RequestState {
     deadline: Option<Mono>,
     stage: Stage,
     attempts: Vec<Attempt>,
+    /// The choices of paths in those attempts, unless an agent has recorded all that mattered.
+    choices: Vec<PathChoice>,
     attempt_count: u32,
     is_traced: bool,
     not_split: Option<NotSplit>,
@@ -187,7 +191,7 @@ impl NextAttempt {
 impl RequestState {
     pub(crate) fn new(demand: Demand, rules: Rules, name: String, class: Class, deadline: Option<Mono>) -> Self {
         let mut excluded = Exclusions::default();
-        excluded.is_tolerant = !class.is_strict();
+        excluded.limits = class.default_limits();
         excluded.admission = match rules.queue {
             _ if demand.route.only_tokenizes() => Admission::Exempt,
             _ if class.leaves > 0.0 => Admission::BelowReserve,
@@ -204,6 +208,7 @@ impl RequestState {
             deadline,
             stage: Stage::New,
             attempts: Vec::with_capacity(1),
+            choices: Vec::new(),
             attempt_count: 0,
             is_traced: false,
             not_split: None,
@@ -241,6 +246,14 @@ impl RequestState {
             pinned: None,
             deferral: Deferral::None,
         }
+    }
+
+    pub(super) fn set_limits(&mut self, limits: Limits) {
+        (self.failed_prefill.limits, self.failed_decode.limits) = (limits, limits);
+    }
+
+    fn limits(&self) -> Limits {
+        self.failed_decode.limits
     }
 
     /// Returns the first step.
@@ -450,7 +463,12 @@ impl RequestState {
     pub(super) fn take_trace(&mut self) -> Option<Trace> {
         let (mode, not_split) = self.mode();
         let is_first = !std::mem::replace(&mut self.is_traced, true);
-        is_first.then(|| Trace { mode, not_split, attempts: std::mem::take(&mut self.attempts) })
+        is_first.then(|| Trace {
+            mode,
+            not_split,
+            attempts: std::mem::take(&mut self.attempts),
+            choices: std::mem::take(&mut self.choices),
+        })
     }
 
     /// The endpoint that generates the response, if one does.
@@ -539,6 +557,9 @@ impl RequestState {
             attempt.prefill_why = not_split;
             (attempt.decode, attempt.decode_why) = (Some(target.engine.name.clone()), why);
         });
+        if reason == NotSplit::NoPath {
+            self.record_unsplit(fleet);
+        }
         self.stage = Stage::Aggregated { target: target.clone() };
         Step::Aggregated { target }
     }

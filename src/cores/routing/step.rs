@@ -5,9 +5,10 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::demand::{Demand, Lookup};
-use super::{Attempt, NotSplit, ServingMode, Target};
+use super::{Attempt, NotSplit, PathChoice, ServingMode, Target};
 use crate::base::core::Mono;
 use crate::base::model::{DecisionId, LeaseId, NodeName};
+use crate::cores::policy::forecast::PathEstimate;
 
 /// The gateway's next action for a request.
 #[derive(Clone, Debug, PartialEq)]
@@ -91,13 +92,15 @@ pub enum StepResult {
 }
 
 /// The input that a prefill host's agent needs to choose a decode host.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 pub struct PlacementQuery {
     /// The size of the request's KV cache.
     pub kv_bytes: u64,
-    /// The hosts that have no suitable endpoint, sorted.
+    /// The figures of each decode host's best endpoint. Sorted by host; at most 1,000.
+    pub estimates: Vec<(NodeName, PathEstimate)>,
+    /// For agents before 0.7: the hosts that have no suitable endpoint, or another kind of path than the best. Sorted.
     pub exclude: Vec<NodeName>,
-    /// The request's cost on each decode host's best endpoint, in milliseconds. Sorted by host; at most 1,000.
+    /// For those agents: the cost on each other host, in milliseconds. Sorted by host.
     pub costs: Vec<(NodeName, u32)>,
 }
 
@@ -292,4 +295,6 @@ pub struct Trace {
     pub not_split: Option<NotSplit>,
     /// The attempts, in order.
     pub attempts: Vec<Attempt>,
+    /// Their choices of paths, where no agent has the whole record.
+    pub choices: Vec<PathChoice>,
 }

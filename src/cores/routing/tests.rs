@@ -65,12 +65,14 @@ struct Gateway {
     /// The current attempt and step of each request.
     steps: BTreeMap<u64, (String, Step)>,
     traces: BTreeMap<u64, Trace>,
+    /// Those of the next requests.
+    limits: Option<crate::cores::policy::limits::Limits>,
 }
 
 impl Gateway {
     fn empty() -> Self {
         let (reports, steps, traces) = Default::default();
-        Self { router: Router::new(1), now: NOW, reports, steps, traces }
+        Self { router: Router::new(1), now: NOW, reports, steps, traces, limits: None }
     }
 
     /// Each engine is reported by an agent with the same name.
@@ -143,7 +145,18 @@ impl Gateway {
 
     fn begin_input(&self, demand: &Demand, class: Class, deadline: Option<Mono>) -> (u64, Input) {
         let request = self.steps.len() as u64;
-        (request, Input::Begin { request, name: format!("g.{request}"), demand: demand.clone(), class, deadline })
+        (
+            request,
+            Input::Begin {
+                request,
+                name: format!("g.{request}"),
+                demand: demand.clone(),
+                class,
+                workload: None,
+                limits: self.limits,
+                deadline,
+            },
+        )
     }
 
     fn begin_as(&mut self, demand: &Demand, class: Class, deadline: Option<Mono>) -> (u64, String) {

@@ -1,7 +1,7 @@
 //! The list of keys that were added after `Config` was released. They are parsed separately, into `AgentConfig`.
 
 /// The keys that [`Config`](super::Config) does not have.
-pub(super) const ADDED_KEYS: [&str; 33] = [
+pub(super) const ADDED_KEYS: [&str; 34] = [
     "engine.rack",
     "engines",
     "engine_tls",
@@ -33,6 +33,7 @@ pub(super) const ADDED_KEYS: [&str; 33] = [
     "gateway.tls",
     "gateway.discovery",
     "nics",
+    "policy.workloads.transfer_sla",
     "tls.secret_file",
     "tls.renew_every",
 ];

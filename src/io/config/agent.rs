@@ -1,7 +1,9 @@
 //! An agent's complete configuration: the released [`Config`], which cannot gain fields, and the keys that it lacks.
 
+use std::collections::BTreeMap;
 use std::ops::Deref;
 use std::path::Path;
+use std::time::Duration;
 
 use serde::Deserialize;
 
@@ -11,11 +13,12 @@ use super::gateway::GatewayOptions;
 use super::nics::NicsConfig;
 use super::secret::{SECRET_VARIABLE, TlsOptions};
 use super::source::Fallbacks;
+use super::transfer_sla::AddedToPolicy;
 use super::units::Span;
 use super::{
     Config, ConfigError, ConfigSource, EngineEntry, EngineSpec, LocalEngineConfig, LocalEngineKind, Rack, check, reader,
 };
-use crate::base::model::{RailName, Role};
+use crate::base::model::{RailName, Role, WorkloadName};
 use crate::cores::routing::{QueueMode, Rules};
 use crate::engines::EngineKind;
 use crate::io::net::{Secrets, TlsError};
@@ -31,6 +34,7 @@ struct Added {
     decode: SessionLimit,
     tls: TlsOptions,
     nics: NicsConfig,
+    policy: AddedToPolicy,
 }
 
 #[derive(Default, Deserialize)]
@@ -58,6 +62,8 @@ pub struct AgentConfig {
     pub(crate) gateway_options: GatewayOptions,
     pub(crate) tls_options: TlsOptions,
     pub(crate) nics: NicsConfig,
+    /// `policy.workloads.transfer_sla` of the classes that set it.
+    pub(crate) transfer_slas: BTreeMap<WorkloadName, Duration>,
     /// The cluster secrets from `SEAM_SECRET`, unless `[tls]` names other credentials.
     pub(super) env_secrets: Option<Secrets>,
     /// `decode.max_sessions`, if the text sets it.
@@ -113,6 +119,7 @@ impl From<Config> for AgentConfig {
             gateway_options: GatewayOptions::default(),
             tls_options: TlsOptions::default(),
             nics: NicsConfig::default(),
+            transfer_slas: BTreeMap::new(),
             env_secrets: None,
             has_implied_engine: false,
             time_factor: 1.0,
@@ -160,7 +167,7 @@ impl AgentConfig {
         let skipped = ADDED_KEYS.into_iter().chain(is_gateway_with_session_limit(text).then_some("decode"));
         let added_kind = added_kind(text);
         let skipped = skipped.chain(added_kind.map(|_| "engine.kind"));
-        let (Added { engine, engines, engine_tls, gateway, decode, tls, nics }, mut document) =
+        let (Added { engine, engines, engine_tls, gateway, decode, tls, nics, policy }, mut document) =
             match (added, reader::read_without(text, origin, skipped)) {
                 (Ok(added), Ok(base)) => (added.value, base),
                 (added, base) => return Err(ConfigError::merge(origin, base.err().into_iter().chain(added.err()))),
@@ -180,6 +187,7 @@ impl AgentConfig {
             engine_tls,
             added_kind,
             rack: engine.rack,
+            transfer_slas: policy.by_class(&base.policy),
             gateway_options: gateway,
             tls_options: tls,
             nics,
@@ -249,6 +257,7 @@ impl AgentConfig {
             || self.nics != NicsConfig::default()
             || self.added_kind.is_some()
             || self.rack.is_some()
+            || !self.transfer_slas.is_empty()
             || has_own_limit;
         let has_unset_keys = self.rules().splits_by_cost
             || (self.base.decode.is_some() && !self.has_pool)
@@ -297,6 +306,7 @@ impl AgentConfig {
             if let Some(limit) = self.max_sessions.filter(|_| has_own_limit) {
                 table.insert("decode".to_owned(), toml::toml! { max_sessions = limit }.into());
             }
+            self.write_transfer_slas(&mut table);
             toml::to_string(&table).ok()
         };
         extended().unwrap_or(text)
@@ -416,6 +426,7 @@ impl AgentConfig {
     /// Applies the reloadable added keys from `new`: all except the set of engines that this agent hosts, and the
     /// timeouts with which the gateway's listener and client were built.
     pub(crate) fn reload_added(&mut self, new: &Self) {
+        self.transfer_slas.clone_from(&new.transfer_slas);
         let identity =
             |entry: &EngineEntry| (entry.url.clone(), entry.role, entry.name.clone(), entry.advertise.clone());
         let hosted = |config: &Self| Vec::from_iter(config.engines.iter().filter(|it| self.hosts(it)).map(identity));

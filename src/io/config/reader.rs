@@ -71,7 +71,7 @@ pub(super) fn read<'t, T: DeserializeOwned>(text: &'t str, origin: &'t str) -> R
     read_without(text, origin, [])
 }
 
-/// As [`read`], skipping these keys. Each is a top-level key or `section.key`.
+/// As [`read`], skipping these dotted keys.
 pub(super) fn read_without<'t, T: DeserializeOwned>(
     text: &'t str,
     origin: &'t str,
@@ -92,16 +92,7 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
     }
 
     let mut rest = root.clone();
-    for key in skipped {
-        match key.split_once('.') {
-            None => _ = rest.get_mut().remove(key),
-            Some((section, key)) => {
-                if let Some(DeValue::Table(section)) = rest.get_mut().get_mut(section).map(Spanned::get_mut) {
-                    section.remove(key);
-                }
-            }
-        }
-    }
+    skipped.into_iter().for_each(|key| remove_key(rest.get_mut(), key));
     let mut problems = Vec::new();
     loop {
         let error = match T::deserialize(toml::Deserializer::from(rest.clone())) {
@@ -126,6 +117,25 @@ pub(super) fn read_without<'t, T: DeserializeOwned>(
     // List problems with a line number first: a misspelt key is often the reason for a "missing key" problem.
     problems.sort_by_key(|problem| (problem.line.is_none(), problem.line));
     Err(ConfigError { origin: origin.to_owned(), problems })
+}
+
+/// Removes a dotted key, from each table of an array on its way too.
+fn remove_key(table: &mut DeTable<'_>, key: &str) {
+    let Some((section, key)) = key.split_once('.') else {
+        table.remove(key);
+        return;
+    };
+    match table.get_mut(section).map(Spanned::get_mut) {
+        Some(DeValue::Table(inner)) => remove_key(inner, key),
+        Some(DeValue::Array(items)) => {
+            for item in items.iter_mut() {
+                if let DeValue::Table(inner) = item.get_mut() {
+                    remove_key(inner, key);
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Whether a key is missing only because it was removed as invalid.
@@ -231,8 +241,10 @@ fn explain(message: &str, key: &str, found: &str) -> String {
         let mut quoted = rest.split('`').skip(1).step_by(2);
         let unknown = quoted.next().unwrap_or(leaf);
         let section = key.strip_suffix(leaf).unwrap_or_default();
+        let section = if section.starts_with("policy.workloads[") { "policy.workloads." } else { section };
         let added = ADDED_KEYS.into_iter().filter_map(|added| added.strip_prefix(section));
-        let is_agents = matches!(section, "engine." | "gateway." | "tls.") || message.contains("`gateway`");
+        let is_agents =
+            matches!(section, "engine." | "gateway." | "tls." | "policy.workloads.") || message.contains("`gateway`");
         let known: Vec<&str> =
             quoted.chain(added.filter(|name| is_agents && !name.contains('.') && *name != unknown)).collect();
         return unknown_key(unknown, &known);

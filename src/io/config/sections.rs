@@ -392,7 +392,7 @@ fn default_data_dir() -> PathBuf {
 /// The default pool of a host with an engine.
 pub(super) fn default_pool() -> PoolName {
     // The literal is a valid name, so the fallback never runs.
-    PoolName::new("default").unwrap_or_else(|_| unreachable!("a valid literal"))
+    PoolName::unnamed()
 }
 
 pub(super) fn default_soft_fraction() -> f64 {

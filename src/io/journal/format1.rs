@@ -67,7 +67,7 @@ fn stored_by(schema: &Schema, bytes: &[u8]) -> Result<(Stored<'static>, Vec<u8>)
             let now = time(&mut bytes)?;
             let (part, input) = (part(&bytes)?, piece("Input", &mut bytes)?);
             let said = (0..bytes.number()?).map(|_| piece("Said", &mut bytes)).collect::<Result<_, _>>()?;
-            Stored::Turn { part, now, input, said, digest: bytes.number()?, costs: Default::default() }
+            Stored::Turn { part, now, input, said, digest: bytes.number()?, costs: Default::default(), forecast: None }
         }
         2 => Stored::Gap(codec::decode_named::<Gap>("gap", &schema.named("Gap", &mut bytes)?)?),
         3 => {

@@ -3,6 +3,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -11,6 +12,7 @@ use super::{Entry, Gap, Part, Said, Turn, Unknown};
 use crate::base::codec::{self, Blob, CodecError};
 use crate::base::core::Now;
 use crate::cores::policy::Costs;
+use crate::cores::policy::forecast::Forecast;
 
 /// Maximum distinct names of skipped data; further ones are counted as `others`.
 const MAX_NAMES: usize = 32;
@@ -38,6 +40,8 @@ pub(super) enum Stored<'a> {
         /// The gateway's cost estimates, if this step is a request to the policy.
         #[serde(default, skip_serializing_if = "Costs::is_empty")]
         costs: Cow<'a, Costs>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        forecast: Option<Arc<Forecast>>,
     },
     Gap(Gap),
     Panicked {
@@ -118,6 +122,7 @@ pub(super) fn append(
                 said: pieces.collect(),
                 digest: *digest,
                 costs: Cow::Borrowed(costs),
+                forecast: costs.forecast.clone(),
             }
         }
         Entry::Gap(gap) => Stored::Gap(gap.clone()),
@@ -217,8 +222,9 @@ impl Decoder {
         };
         let mut unknown = Unknown { part, now: None, said: Vec::new(), panicked: false };
         Ok(Some(match stored {
-            Stored::Turn { now, input, said: pieces, digest, costs, .. } => {
+            Stored::Turn { now, input, said: pieces, digest, costs, forecast, .. } => {
                 self.costs = costs.into_owned();
+                self.costs.forecast = forecast;
                 let mut said = Vec::with_capacity(pieces.len());
                 for piece in pieces {
                     let Some(output) = self.piece::<Said>("output", &piece.0)? else { continue };

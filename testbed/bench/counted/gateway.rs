@@ -73,7 +73,15 @@ fn step(router: &mut Router, input: Input) -> Option<Output> {
 
 fn start_response(router: &mut Router, (request, name): (u64, String), body: String, decode: &NodeName) {
     let parsed = Request::parse(Route::Chat, body.into()).unwrap();
-    let begin = Input::Begin { request, name, demand: parsed.demand.clone(), class: Class::FIRST, deadline: None };
+    let begin = Input::Begin {
+        request,
+        name,
+        demand: parsed.demand.clone(),
+        class: Class::FIRST,
+        workload: None,
+        limits: None,
+        deadline: None,
+    };
     let Some(Output::Step { step: Step::Prefill { query, .. }, .. }) = step(router, begin) else { panic!("not split") };
     black_box(parsed.body(Leg::Prefill, Additions::default()));
     let placed =

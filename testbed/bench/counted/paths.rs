@@ -91,7 +91,15 @@ impl Fleet {
             fingerprint: request,
             ..Demand::empty(Route::Chat)
         };
-        self.step(Input::Begin { request, name: String::new(), demand, class: Class::FIRST, deadline: None });
+        self.step(Input::Begin {
+            request,
+            name: String::new(),
+            demand,
+            class: Class::FIRST,
+            workload: None,
+            limits: None,
+            deadline: None,
+        });
     }
 
     fn handle(&mut self, request: u64, event: Event) {

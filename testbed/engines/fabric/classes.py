@@ -9,6 +9,7 @@ import tempfile
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any
 
@@ -48,6 +49,7 @@ ON_GRAY_PATH = {
 HEALTHY_TRANSFERS = 12
 # Each has two requests of each class.
 ROUNDS = 5
+BUSY_REQUESTS = 16
 TIMEOUT_S = 120
 
 
@@ -55,6 +57,15 @@ def expect(condition: object, what: str, found: object) -> None:
     if not condition:
         raise RuntimeError(f"expected that {what}, but found {found}")
     print(f"  ok: {what}", flush=True)
+
+
+def keep_busy(host: network.Host, stack: ExitStack) -> None:
+    """Starts long responses, which end when their connections close."""
+    body = json.dumps({"model": MODEL, "prompt": "Hello", "max_tokens": 6_000, "ignore_eos": True})
+    for _ in range(BUSY_REQUESTS):
+        connection = HTTPConnection(host.front, 8000, timeout=TIMEOUT_S)
+        stack.callback(connection.close)
+        connection.request("POST", "/v1/completions", body, {"content-type": "application/json"})
 
 
 def classes(tolerances: dict[str, float]) -> str:
@@ -137,6 +148,8 @@ class Incident:
             processes = self.start(stack)
             wait_until(self.has_healthy_past, TIMEOUT_S, "the path has a healthy past", processes)
             stack.enter_context(stalls.ordered(stalls.file_of(self.state, D0.name), STALLED_SHARE, STALL_SEED))
+            # An idle engine on a healthy path would be the cheapest for every class.
+            keep_busy(D1, stack)
             wait_until(self.is_gray, TIMEOUT_S, "the path is gray", processes)
             wait_until(self.has_routed_both_classes, TIMEOUT_S, "both classes are routed", processes)
             steady, patient = ([id for id in self.tags if id.startswith(name)] for name in TOLERANCES)

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::iter::successors;
 
 use seam::core::Mono;
+use seam::unstable::policy::Limits;
 use seam::unstable::routing::{
     Cause, Class, Decision, Demand, Failure, Input, Output, Remedy, Route, Step, StepResult, Target,
 };
@@ -122,7 +123,10 @@ impl Seam {
         let reserve = if world.incident.has(Setting::Reserve) { 0.3 } else { 0.0 };
         let class = if body.is_batch { Class { urgency: 20, leaves: reserve } } else { Class::FIRST };
         let demand = self.flow(id).demand.clone();
-        self.report(world, id, Input::Begin { request: id, name: String::new(), demand, class, deadline: None });
+        let limits = Limits::builtin(if body.is_batch { "batch" } else { "interactive" }).map(|(_, limits)| limits);
+        let begin =
+            Input::Begin { request: id, name: String::new(), demand, class, workload: None, limits, deadline: None };
+        self.report(world, id, begin);
     }
 
     pub(super) fn perform(&mut self, world: &mut World<'_>, id: FlowId, step: Step) {

@@ -24,7 +24,7 @@ use seam::policy::record::DecisionRecord;
 use seam::policy::view::Own;
 use seam::policy::{self, Policy};
 use seam::unstable::engines::{EngineStatus, State};
-use seam::unstable::policy::{Objection, has_objections, objections, step_with_costs};
+use seam::unstable::policy::{Forecast, Limits, Objection, has_objections, objections, step_with_forecast};
 use seam::unstable::routing::PlacementQuery;
 
 /// The ledger gets a poll without metrics only after this many milliseconds.
@@ -146,8 +146,10 @@ impl Agent {
 
     /// Decides on a gateway's placement query.
     pub(super) fn place(&mut self, now: Now, key: u64, is_batch: bool, query: PlacementQuery) {
+        let (class, Limits { transfer_sla_ms, .. }) =
+            Limits::builtin(if is_batch { "batch" } else { "interactive" }).unwrap();
         let request = RouteRequest {
-            workload: if is_batch { "batch" } else { "interactive" }.parse().unwrap(),
+            workload: class.name.clone(),
             kv_bytes: query.kv_bytes,
             request_id: None,
             model: None,
@@ -159,8 +161,9 @@ impl Agent {
         let request_id = RequestId::new(&format!("r{key}")).unwrap();
         let (mut outputs, mut steps) = (Vec::new(), Vec::new());
         let input = policy::Input::Serve { key, request_id, request, traceparent: None };
-        self.costs.insert(key, query.costs.clone());
-        step_with_costs(&mut self.policy, now, input, query.costs, &mut outputs);
+        let forecast = Forecast { workload: class.into(), transfer_sla_ms, hosts: query.estimates };
+        self.costs.insert(key, forecast.costs());
+        step_with_forecast(&mut self.policy, now, input, forecast, &mut outputs);
         self.on_policy_outputs(outputs, &mut steps);
         self.perform(now, steps);
     }

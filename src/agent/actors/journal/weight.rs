@@ -141,7 +141,8 @@ impl Recorded for Policy {
 
 impl Recorded for CostedPolicy {
     fn input_bytes(costed: &CostedInput) -> usize {
-        Policy::input_bytes(&costed.input) + size_of_val(costed.costs.as_slice())
+        let forecast = costed.costs.forecast.as_ref().map_or(0, |it| size_of_val(it.hosts.as_slice()));
+        Policy::input_bytes(&costed.input) + size_of_val(costed.costs.as_slice()) + forecast
     }
 
     fn output_bytes(outputs: &[policy::Output]) -> usize {

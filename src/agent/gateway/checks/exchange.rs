@@ -96,6 +96,7 @@ impl<'a> Exchange<'a> {
             id: Some(name.clone()),
             workload: gateway.default_workload(),
             class: Class::FIRST,
+            definition: None,
             arrived: gateway.cores.clock.now(),
             deadline: None,
             calls: None,

@@ -137,6 +137,7 @@ impl Proxy {
             let why = attempt.failed.as_deref().unwrap_or("its response had not begun");
             attempt.failed = Some(Attempt::describe_unused(why));
         }
+        self.gateway.decisions.record(&self.gateway.config.borrow(), &self.caller, &mut trace);
         self.accounting.add_trace(trace);
     }
 }

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{BreakerKey, EndpointId, EngineId, Target};
+use crate::cores::policy::limits::Limits;
 
 /// How full an endpoint may be when a request is sent there.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -31,8 +32,8 @@ pub(crate) struct Exclusions {
     /// The request is a copy, which is of use only on a healthy endpoint that makes progress.
     pub(crate) is_copy: bool,
     pub(crate) admission: Admission,
-    /// The request's class is not strict, so it may take a gray path.
-    pub(crate) is_tolerant: bool,
+    /// They decide which gray paths the request avoids.
+    pub(crate) limits: Limits,
     /// An endpoint counts as full if the prompt would evict young tokens of a class that is this urgent.
     pub(crate) needs_room_for: Option<u8>,
 }

@@ -1,26 +1,39 @@
 //! What the gateway needs to know in order to send the legs of a split request.
 
+use super::placement::HostEstimate;
 use super::{DecodeSearch, EndpointId, EngineId, Exclusions, Fleet, Scope, Target, Verdict};
-use crate::base::model::{NodeName, Role};
+use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::routing::{Demand, PlacementQuery, Policy};
 
 /// The maximum number of hosts that a placement query excludes, and of those that it has costs for.
 const MAX_QUERY_HOSTS: usize = 1_000;
 
 impl Fleet {
-    /// The query for the agent of the prefill engine. An agent decides by paths and leases alone, so the query excludes
-    /// the hosts that have no suitable endpoint with a verdict as good as `best`.
+    /// The query for the agent of the prefill engine. A host is available if it has a suitable endpoint with a verdict as
+    /// good as `best`.
     pub(crate) fn placement_query(&self, search: DecodeSearch<'_>, best: Verdict) -> PlacementQuery {
-        let mut costs = self.placer().host_costs(search, best);
-        let decodes = self.engines.iter().filter(|engine| engine.has_role(Role::Decode));
-        let hosts = decodes.filter_map(|engine| Some(&engine.agent.as_ref()?.host)).chain(&self.unreported_hosts);
-        let has_no_cost = |host: &&NodeName| costs.binary_search_by(|(known, _)| known.cmp(host)).is_err();
-        let mut exclude: Vec<NodeName> = hosts.filter(has_no_cost).cloned().collect();
-        exclude.sort();
-        exclude.dedup();
-        exclude.truncate(MAX_QUERY_HOSTS);
-        costs.truncate(MAX_QUERY_HOSTS);
-        PlacementQuery { kv_bytes: self.engines.kv_bytes(search.demand), exclude, costs }
+        let mut hosts = self.placer().host_estimates(search, best);
+        let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };
+        hosts.extend(self.unreported_hosts.iter().map(|host| HostEstimate {
+            host,
+            estimate: unknown,
+            offered_ms: None,
+        }));
+        let order = |it: &HostEstimate<'_>| {
+            (it.offered_ms.is_none(), it.estimate.cost_for(&search.excluded.limits).unwrap_or(u32::MAX))
+        };
+        hosts.sort_unstable_by(|a, b| a.host.cmp(b.host).then_with(|| order(a).cmp(&order(b))));
+        hosts.dedup_by_key(|it| it.host);
+        let exclude = hosts.iter().filter(|it| it.offered_ms.is_none()).map(|it| it.host.clone());
+        let costs = hosts.iter().filter_map(|it| Some((it.host.clone(), it.offered_ms?)));
+        // An agent chooses no host that lacks an estimate, so the unavailable ones are the first to be left out.
+        let listed = hosts.iter().filter(|it| hosts.len() <= MAX_QUERY_HOSTS || it.estimate.unavailable.is_none());
+        PlacementQuery {
+            kv_bytes: self.engines.kv_bytes(search.demand),
+            estimates: listed.take(MAX_QUERY_HOSTS).map(|it| (it.host.clone(), it.estimate)).collect(),
+            exclude: exclude.take(MAX_QUERY_HOSTS).collect(),
+            costs: costs.take(MAX_QUERY_HOSTS).collect(),
+        }
     }
 
     /// A decode endpoint that can fetch, and so free, an abandoned KV cache.

@@ -1,12 +1,14 @@
 //! The KV paths between prefill and decode ranks. The data flows one way:
 //!
 //! ```text
-//! handovers, tests ─▶ timing.rs ─▶ sampling.rs ─▶ evidence.rs ─┬─▶ costs.rs: placement, by class
+//! handovers, tests ─▶ timing.rs ─▶ sampling.rs ─▶ evidence.rs ─┬─▶ admission.rs, costs.rs: placement, by class
 //! engines' metrics ─▶ polls.rs     transfer.rs    blame.rs     ├─▶ schedule.rs: tests, where the estimate is unsure
 //!                                  baseline.rs    estimate.rs  └─▶ findings.rs, report.rs: status, GFS, agents
 //!                     other gateways ─▶ sharing.rs ──┘
 //! ```
 
+mod admission;
+mod avoidance;
 mod baseline;
 mod blame;
 mod budget;
@@ -17,6 +19,7 @@ mod evidence;
 mod findings;
 mod handshakes;
 mod late;
+mod matrix;
 mod part;
 mod pauses;
 mod polls;
@@ -41,6 +44,7 @@ use super::{EndpointId, Engine, EngineId, Engines};
 use crate::base::core::Mono;
 use crate::cores::routing::demand::key_of;
 use crate::engines::{LinkFault, TransferFailures};
+pub(crate) use avoidance::Avoidance;
 use baseline::Samples;
 use budget::Budget;
 pub use budget::TestReason;
@@ -48,6 +52,7 @@ pub(crate) use costs::Penalty;
 use evidence::Evidence;
 pub(crate) use evidence::State as PathCondition;
 pub use findings::PathFinding;
+pub(crate) use matrix::MatrixCell;
 use part::End;
 pub(crate) use part::{Pair, Part, Path, Side};
 use record::{ModelRecord, Record};
@@ -87,6 +92,8 @@ struct Traffic {
     /// The tests in a row that have ended with an error, and without a sample.
     refused_tests: u8,
     trial: Trial,
+    /// Its PRS for a class of criticality 1.
+    highest_prs: f64,
 }
 
 /// The requests that may try a gray part in place of a test, as in a half-open circuit breaker.
@@ -120,6 +127,8 @@ pub(crate) struct Paths {
     refreshed_at: Mono,
     /// The recent pauses of the gateway itself in seconds, each faded by its age.
     paused_s: f64,
+    /// A copy of the configured limit.
+    prs_limit: f64,
     pub(crate) are_tests_off: bool,
     /// The handovers that must begin before the budget for copies is full again.
     copy_debt: u32,

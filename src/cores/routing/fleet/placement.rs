@@ -3,6 +3,8 @@
 
 mod affinity;
 mod choice;
+mod estimates;
+mod options;
 mod path_terms;
 mod pick;
 mod recent_prompts;
@@ -16,6 +18,7 @@ use crate::cores::routing::{Demand, Weights};
 use affinity::Affinity;
 pub(super) use affinity::PrefixUse;
 pub(crate) use choice::{DecodeSearch, Scope};
+pub(super) use estimates::HostEstimate;
 pub(crate) use pick::{Choice, Pick};
 pub(super) use recent_prompts::RecentPrompts;
 

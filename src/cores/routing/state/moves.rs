@@ -237,7 +237,7 @@ impl RequestState {
             excluded.add(origin, !matches!(self.history.broken_by, Some(Cause::Disconnected | Cause::Unsupported)));
             fleet.exclude_unlike(&self.demand, origin, &mut excluded);
         }
-        (excluded.is_retry, excluded.admission) = (true, Admission::Granted);
+        (excluded.is_retry, excluded.admission, excluded.limits) = (true, Admission::Granted, self.limits());
         excluded
     }
 

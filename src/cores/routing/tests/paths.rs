@@ -5,8 +5,10 @@ mod budgets;
 mod classes;
 mod copies;
 mod evidence;
+mod limits;
 mod probes;
 mod ranks;
+mod reports;
 mod tests_of_pairs;
 
 use super::*;

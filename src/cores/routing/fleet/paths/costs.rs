@@ -6,13 +6,14 @@ use super::baseline::HANGS_AFTER_MS;
 use super::evidence::{State, Suspect};
 use super::part::{End, Pair, Part, Path, Side, pairs_from};
 use super::{Paths, Trial};
+use crate::cores::policy::limits::Limits;
 use crate::cores::routing::cost::DOUBT_US;
 use crate::cores::routing::fleet::{Engine, EngineId};
 
 /// The least time to transfer the KV cache of one token, in microseconds: 128 KiB at 250 Gbit/s.
 const MIN_TRANSFER_US: u64 = 4;
-/// A delay counts this many times for a strict request. For a tolerant request it is divided by this, because that
-/// leaves the healthy paths to others.
+/// A delay counts this many times if it is beyond the class's limits. Within those of a tolerant class it is divided by
+/// this, because that leaves the healthy paths to others.
 const CLASS_WEIGHT: f64 = 3.0;
 /// A suspect whose last transfer was late may have a steady fault, and is treated so for this long.
 const ACUTE_FOR: Duration = Duration::from_secs(10);
@@ -124,15 +125,17 @@ impl Paths {
         self.traffic.get(&part).is_some_and(|it| it.trial == Trial::Any || it.trial == Trial::Tolerant && !is_strict)
     }
 
-    fn penalty_of(&self, Exposure { part, suspect, state, weight }: Exposure<'_>, is_strict: bool) -> Penalty {
+    fn penalty_of(&self, Exposure { part, suspect, state, weight }: Exposure<'_>, limits: Limits) -> Penalty {
         let (delay_us, token_us) = (suspect.harm.delay.as_micros() as f64, suspect.harm.token_delay.as_micros() as f64);
         let (is_gray, is_acute) = (state == State::Gray, self.is_acute(suspect));
         let is_slow = suspect.is_steady() && (is_gray || is_acute);
-        let (token_us, mut fixed_us) = match is_strict || suspect.example.is_lost() {
+        let (token_us, mut fixed_us) = match !self.tolerates(part, suspect, limits) || suspect.example.is_lost() {
             true if is_slow => (CLASS_WEIGHT * token_us, 2.0 * DOUBT_US as f64),
             true if is_gray || is_acute => (0.0, CLASS_WEIGHT * delay_us + 2.0 * DOUBT_US as f64),
             // At worst it stalls now and then, which is not worth a long queue elsewhere.
             true => (0.0, delay_us.min(2.0 * DOUBT_US as f64) / CLASS_WEIGHT),
+            false if limits.is_strict() && is_slow => (token_us, 0.0),
+            false if limits.is_strict() => (0.0, suspect.harm.late_share * delay_us),
             false if is_slow && is_gray => (token_us / CLASS_WEIGHT, 0.0),
             // Most transfers are timely, or may be. Tolerant requests find out.
             false => (0.0, 0.0),
@@ -144,39 +147,39 @@ impl Paths {
         Penalty { token_us: (weight * token_us) as u64, fixed_us: (weight * fixed_us).min(1e15) as u64 }
     }
 
-    pub(crate) fn penalty_of_part(&self, part: Part, is_strict: bool) -> Penalty {
-        let exposure = self.exposure(part).filter(|_| !self.is_on_trial(part, is_strict));
-        exposure.map(|it| self.penalty_of(it, is_strict)).unwrap_or_default()
+    pub(crate) fn penalty_of_part(&self, part: Part, limits: Limits) -> Penalty {
+        let exposure = self.exposure(part).filter(|_| !self.is_on_trial(part, limits.is_strict()));
+        exposure.map(|it| self.penalty_of(it, limits)).unwrap_or_default()
     }
 
-    pub(crate) fn penalty_of_end(&self, side: Side, end: End, is_strict: bool) -> Penalty {
+    pub(crate) fn penalty_of_end(&self, side: Side, end: End, limits: Limits) -> Penalty {
         let parts = end.parts(side).into_iter().flatten();
-        parts.map(|part| self.penalty_of_part(part, is_strict)).fold(Penalty::default(), Penalty::max)
+        parts.map(|part| self.penalty_of_part(part, limits)).fold(Penalty::default(), Penalty::max)
     }
 
-    pub(crate) fn penalty(&self, path: Path, is_strict: bool) -> Penalty {
-        self.assess(path, is_strict, true).0
+    pub(crate) fn penalty(&self, path: Path, limits: Limits) -> Penalty {
+        self.assess(path, limits, true).0
     }
 
     /// The penalty and the state of a path, as an example of all that its prefill engine has. A fault of the fabric
     /// that spares some pairs probably spares one of those, so it does not count.
-    pub(crate) fn assess_as_example(&self, path: Path, is_strict: bool) -> (Penalty, State) {
-        self.assess(path, is_strict, self.is_late_everywhere(path.model))
+    pub(crate) fn assess_as_example(&self, path: Path, limits: Limits) -> (Penalty, State) {
+        self.assess(path, limits, self.is_late_everywhere(path.model))
     }
 
-    fn assess(&self, path: Path, is_strict: bool, counts_fabric: bool) -> (Penalty, State) {
+    fn assess(&self, path: Path, limits: Limits, counts_fabric: bool) -> (Penalty, State) {
         let (of_probes_us, mut state) = match self.link_faults.get(&path.pair()) {
             Some(fault) if fault.is_severe => (2 * DOUBT_US + HANGS_AFTER_MS * 1_000, State::Gray),
-            Some(_) => (if is_strict { 2 * DOUBT_US } else { 0 }, State::Gray),
+            Some(fault) => (if fault.admits(limits) { 0 } else { 2 * DOUBT_US }, State::Gray),
             None => (0, State::Clear),
         };
         let base = Penalty { token_us: self.extra_us(path.pair()), fixed_us: of_probes_us };
         let (mut of_sender, mut of_rest, mut is_on_trial) = (Penalty::default(), base, false);
         for exposure in self.exposures(path).filter(|it| counts_fabric || !it.part.is_fabric()) {
             let sum = if exposure.part.side() == Some(Side::Prefill) { &mut of_sender } else { &mut of_rest };
-            *sum = sum.max(self.penalty_of(exposure, is_strict));
+            *sum = sum.max(self.penalty_of(exposure, limits));
             state = state.max(exposure.state);
-            is_on_trial |= self.is_on_trial(exposure.part, is_strict);
+            is_on_trial |= self.is_on_trial(exposure.part, limits.is_strict());
         }
         // The sender's cost is the same for all decode engines, and must not hide their differences.
         let mut fixed_us = of_sender.fixed_us + of_rest.fixed_us;

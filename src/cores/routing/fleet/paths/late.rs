@@ -9,9 +9,10 @@ use crate::base::model::{PathHealth, PathState};
 use crate::cores::health::Thresholds;
 use crate::cores::health::score::weigh_signals;
 use crate::cores::health::state::{BAD_ABOVE, QUARANTINE_ABOVE, RESTRICTED_ABOVE};
+use crate::cores::policy::limits::HALF_SCALE_MS;
 
 /// A tail delay or a jitter of this length gives half of its weight in the GFS.
-const HALF_SCORE_DELAY: Duration = Duration::from_millis(500);
+const HALF_SCORE_DELAY: Duration = Duration::from_millis(HALF_SCALE_MS as u64);
 
 /// How a transfer was late.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -95,8 +96,8 @@ pub(super) struct Harm {
     pub(super) delay: Duration,
     pub(super) token_delay: Duration,
     pub(super) p99_delay: Duration,
-    /// The root mean square of all delays.
-    pub(super) jitter: Duration,
+    /// The root mean square of all delays. The GFS takes it for the jitter, so that it rises with the share too.
+    rms_delay: Duration,
 }
 
 impl Harm {
@@ -114,20 +115,31 @@ impl Harm {
             delay: duration(total / delays.len().max(1) as f64),
             token_delay: duration((total / tokens.max(1.0)).min(1.0)),
             p99_delay: duration(delays.get(transfers as usize / 100).copied().unwrap_or(0.0)),
-            jitter: duration((delays.iter().map(|delay| delay * delay).sum::<f64>() / all).sqrt()),
+            rms_delay: duration((delays.iter().map(|delay| delay * delay).sum::<f64>() / all).sqrt()),
         }
     }
 
     /// The published formula, with scales that suit transfers. They saturate softly, so a longer delay always counts.
     pub(super) fn gfs(&self) -> f64 {
         let scaled = |delay: Duration| delay.div_duration_f64(delay + HALF_SCORE_DELAY);
-        weigh_signals(&Thresholds::default(), scaled(self.p99_delay), scaled(self.jitter), self.lost_share)
+        weigh_signals(&Thresholds::default(), scaled(self.p99_delay), scaled(self.rms_delay), self.lost_share)
     }
 
-    /// These figures with a GFS, and the state of that GFS.
+    /// The GFS of a part that is gray, and so at least degraded.
+    pub(super) fn gray_gfs(&self) -> f64 {
+        (self.gfs().max(BAD_ABOVE + 0.01) * 100.0).round() / 100.0
+    }
+
+    /// The standard deviation of all delays, in seconds.
+    fn jitter_s(&self) -> f64 {
+        (self.rms_delay.as_secs_f64().powi(2) - (self.late_share * self.delay.as_secs_f64()).powi(2)).max(0.0).sqrt()
+    }
+
+    /// These figures with a GFS, and the state of that GFS. Whether a delay is too long is up to each class, so only
+    /// losses make a path unusable.
     pub(super) fn health(&self, gfs: f64) -> PathHealth {
         let state = match gfs {
-            _ if gfs > QUARANTINE_ABOVE => PathState::QuarantineCandidate,
+            _ if gfs > QUARANTINE_ABOVE && self.lost_share > 0.0 => PathState::QuarantineCandidate,
             _ if gfs > RESTRICTED_ABOVE => PathState::DegradedRestricted,
             _ if gfs > BAD_ABOVE => PathState::DegradedUsable,
             _ => PathState::Healthy,
@@ -136,7 +148,7 @@ impl Harm {
             state,
             gfs,
             p99_latency_ms: self.p99_delay.as_millis() as f64,
-            jitter_ms: self.jitter.as_millis() as f64,
+            jitter_ms: (self.jitter_s() * 1e3).round(),
             mean_drop_rate: self.lost_share,
             sample_count: u32::try_from(self.transfers).unwrap_or(u32::MAX),
             ..PathHealth::UNKNOWN

@@ -19,19 +19,21 @@ pub struct PairView {
     /// The hosts of the two engines, if both have agents. `None` if only single ranks are gray: an agent's path stands
     /// for a whole host, so it would shun the healthy ones too.
     pub hosts: Option<(NodeName, NodeName)>,
+    /// Both engines have agents.
+    pub has_agents: bool,
     /// The figures of its worst part. Its latency is the delay that it adds to a transfer.
     pub health: PathHealth,
 }
 
 impl Suspect {
     /// A part is degraded exactly if it is gray. Weaker evidence still shows, as a score within the healthy range.
-    fn health(&self, state: State) -> PathHealth {
-        let gfs = self.harm.gfs();
-        let gfs = if state == State::Gray { gfs.max(BAD_ABOVE + 0.01) } else { BAD_ABOVE * self.probability * gfs };
-        let ratio = if self.example.is_lost() { 0.0 } else { self.example.usual.div_duration_f64(self.example.took) };
+    pub(super) fn health(&self, state: State) -> PathHealth {
         let round = |value: f64| (value.min(1.0) * 100.0).round() / 100.0;
-        let bandwidth_ratio = if state == State::Gray && self.is_steady() { Some(round(ratio)) } else { None };
-        PathHealth { bandwidth_ratio, ..self.harm.health(round(gfs)) }
+        if state != State::Gray {
+            return self.harm.health(round(BAD_ABOVE * self.probability * self.harm.gfs()));
+        }
+        let ratio = if self.example.is_lost() { 0.0 } else { self.example.usual.div_duration_f64(self.example.took) };
+        PathHealth { bandwidth_ratio: if self.is_steady() { Some(round(ratio)) } else { None }, ..self.if_gray }
     }
 }
 
@@ -77,9 +79,10 @@ impl Fleet {
             let is_known =
                 if health.state.is_degraded() { prefill.is_up() && decode.is_up() } else { self.is_measured(record) };
             let hosts = prefill.live_agent().cloned().zip(decode.live_agent().cloned());
+            let has_agents = hosts.is_some();
             let hosts = hosts.filter(|_| shared.state.is_degraded() == health.state.is_degraded());
             let (prefill, decode) = (prefill.contact.name.clone(), decode.contact.name.clone());
-            if is_known { Some(PairView { prefill, decode, hosts, health }) } else { None }
+            if is_known { Some(PairView { prefill, decode, hosts, has_agents, health }) } else { None }
         };
         self.paths.records.iter().filter_map(view).collect()
     }

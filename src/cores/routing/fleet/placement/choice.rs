@@ -7,9 +7,7 @@ use super::{Pick, Placer, PrefixUse};
 use crate::base::model::{NodeName, Role};
 use crate::cores::routing::cost::SPLIT_US;
 use crate::cores::routing::fleet::target::Purpose;
-use crate::cores::routing::fleet::{
-    Admission, Endpoint, EndpointId, Engine, Exclusions, PathCondition, Problem, Verdict,
-};
+use crate::cores::routing::fleet::{Admission, Endpoint, EndpointId, Engine, Exclusions, Problem, Verdict};
 use crate::cores::routing::{Demand, Policy};
 
 /// A request with at least this many uncached tokens is served locally (aggregated on a decode engine) only if that is
@@ -148,7 +146,10 @@ impl<'a> Placer<'a> {
         self.best(search.into(), self.decode_candidates(search)?)
     }
 
-    fn decode_candidates(self, search: DecodeSearch<'_>) -> Option<impl Iterator<Item = Candidate<'a>> + Clone> {
+    pub(super) fn decode_candidates(
+        self,
+        search: DecodeSearch<'_>,
+    ) -> Option<impl Iterator<Item = Candidate<'a>> + Clone> {
         let (DecodeSearch { demand, scope, .. }, prefill) = (search, search.prefill.engine);
         let (source, context) = (self.engines.by_id(prefill)?, self.engines.needed_context(demand));
         let fits = move |engine: &&Engine| {
@@ -168,40 +169,6 @@ impl<'a> Placer<'a> {
                 .filter(fits)
                 .map(move |engine| Candidate { is_leased: matches!(scope, Scope::Host(_)), ..engine.into() }),
         )
-    }
-
-    /// For the agent of the prefill engine: the cost in milliseconds of each endpoint that has an agent, a free slot,
-    /// and a verdict as good as `best`.
-    pub(crate) fn host_costs(self, search: DecodeSearch<'_>, best: Verdict) -> Vec<(NodeName, u32)> {
-        let (demand, is_copy) = (search.demand, search.excluded.is_copy);
-        let session = self.session_endpoint(demand, Purpose::Decode { prefill: search.prefill });
-        let candidates = self.decode_candidates(search).into_iter().flatten();
-        let has_limit = candidates.clone().any(|it| !it.engine.status.has_default_limit);
-        let own_choice = if has_limit || !self.paths.is_all_clear() { self.best_decode(search) } else { None };
-        // A ledger learns of a request without a lease only from its next poll, and would lease that session again.
-        let needs_session = own_choice.as_ref().is_some_and(|pick| pick.has_slot(search.excluded.admission));
-        let host_cost = |candidate: Candidate<'_>| {
-            let host = candidate.engine.live_agent().filter(|_| self.judge_engine(search.into(), candidate) <= best)?;
-            let ranks = candidate.engine.ranks().filter(|&(id, rank)| {
-                self.judge_rank(search.into(), (id, rank)) <= best
-                    && !rank.is_unavailable_to_agents(self.now)
-                    && (!needs_session || rank.has_default_limit || rank.has_session(search.excluded.admission))
-                    && (!is_copy || rank.makes_progress())
-            });
-            let terms = self.terms(search.into(), candidate);
-            let costs = ranks.map(|(id, rank)| {
-                let quote = self.quote(search.into(), terms, (id, rank), session);
-                quote.cost(demand.tokens, rank.hits(demand)).total_us()
-            });
-            Some((host.clone(), u32::try_from(costs.min()? / 1_000).unwrap_or(u32::MAX)))
-        };
-        // The router decides whether the request takes a bad path, because only the router knows what that spares.
-        let state = |decode: &Engine| self.state_between(search.prefill, decode);
-        let wanted = own_choice.map_or(PathCondition::Clear, |it| state(it.engine));
-        let mut costs: Vec<_> = candidates.filter(|it| state(it.engine) == wanted).filter_map(host_cost).collect();
-        costs.sort_unstable();
-        costs.dedup_by(|later, first| later.0 == first.0);
-        costs
     }
 
     /// Chooses an endpoint for an aggregated request. The engine with the request's previous response, unless it is out,

@@ -1,6 +1,7 @@
 //! Chooses both legs together: a prefill engine is only as good as its best KV path for the request.
 
 use super::Placer;
+use crate::cores::policy::limits::Limits;
 use crate::cores::routing::Demand;
 use crate::cores::routing::fleet::paths::{Part, Penalty, Side};
 use crate::cores::routing::fleet::target::Purpose;
@@ -14,30 +15,30 @@ const EXAMPLES: usize = 4;
 pub(super) struct Receivers<'a> {
     engines: Vec<(u64, &'a Engine)>,
     demand: &'a Demand,
-    is_strict: bool,
+    limits: Limits,
 }
 
 impl<'a> Placer<'a> {
     pub(super) fn receivers(self, demand: &'a Demand, excluded: &Exclusions) -> Receivers<'a> {
-        let is_strict = !excluded.is_tolerant;
+        let limits = excluded.limits;
         let has_opening =
             |rank: &Endpoint| rank.has_slot(self.now, excluded.admission) && rank.openings(excluded.admission) > 0;
         let is_open = |it: &Engine| {
             self.health.of_engine(self.now, it) == Verdict::Usable && it.endpoints.iter().any(has_opening)
         };
         let own_us =
-            |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), is_strict).total_us(demand.tokens);
+            |it: &Engine| self.paths.penalty_of_end(Side::Decode, it.end(None), limits).total_us(demand.tokens);
         let mut engines =
             Vec::from_iter(self.engines.iter().filter(|it| it.can_decode(demand)).map(|it| (own_us(it), it)));
         if engines.iter().any(|(_, it)| is_open(it)) {
             engines.retain(|(_, it)| is_open(it));
         }
         engines.sort_by_key(|&(us, it)| (us, &it.status.rack));
-        Receivers { engines, demand, is_strict }
+        Receivers { engines, demand, limits }
     }
 
     fn best_path(self, prefill: &Engine, receivers: &Receivers<'_>) -> (Penalty, PathCondition) {
-        let &Receivers { ref engines, demand, is_strict } = receivers;
+        let &Receivers { ref engines, demand, limits } = receivers;
         let partners = |first, stride| {
             engines
                 .iter()
@@ -49,7 +50,7 @@ impl<'a> Placer<'a> {
         let in_rack = engines.partition_point(|&(us, it)| (us, &it.status.rack) < (0, &prefill.status.rack));
         let (from, mut best) = (prefill.end(None), None::<(Penalty, PathCondition)>);
         for (_, decode) in partners(in_rack, 1).chain(partners(0, engines.len().div_ceil(EXAMPLES).max(1))) {
-            let new = self.paths.assess_as_example(decode.path_from(from, None), is_strict);
+            let new = self.paths.assess_as_example(decode.path_from(from, None), limits);
             if new.0 == Penalty::default() {
                 return new;
             }
@@ -66,7 +67,7 @@ impl<'a> Placer<'a> {
 
     /// Whether one of the request's prefill engines has only gray paths that are open.
     pub(crate) fn has_cut_off_prefill(self, demand: &'a Demand, excluded: &Exclusions) -> bool {
-        let receivers = Receivers { is_strict: true, ..self.receivers(demand, excluded) };
+        let receivers = Receivers { limits: Limits::TIGHTEST, ..self.receivers(demand, excluded) };
         let mut senders = self.engines.iter().filter(|it| it.can_prefill(demand, 0));
         senders.any(|it| matches!(self.best_path(it, &receivers), (_, PathCondition::Gray)))
     }
@@ -85,9 +86,9 @@ impl<'a> Placer<'a> {
     }
 
     #[inline]
-    pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, is_strict: bool) -> Penalty {
+    pub(super) fn penalty_between(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> Penalty {
         match self.path_between(prefill, decode) {
-            Some(path) => self.paths.penalty(path, is_strict),
+            Some(path) => self.paths.penalty(path, limits),
             None => Penalty { token_us: self.paths.extra_us((prefill.engine, decode.id)), fixed_us: 0 },
         }
     }
@@ -97,11 +98,11 @@ impl<'a> Placer<'a> {
         self,
         purpose: Purpose,
         demand: &Demand,
-        is_strict: bool,
+        limits: Limits,
         (id, rank): (EndpointId, &Endpoint),
     ) -> u64 {
         let Some(engine) = self.engines.by_id(id.engine) else { return 0 };
-        let handshake_us = if is_strict { engine.handshake_us } else { 0 };
+        let handshake_us = if limits.is_strict() { engine.handshake_us } else { 0 };
         let (nic, wait_us) = match purpose {
             Purpose::Aggregated => return 0,
             Purpose::Prefill => {
@@ -117,26 +118,23 @@ impl<'a> Placer<'a> {
         };
         // The path of an engine with one rank already has that rank's NIC.
         wait_us
-            + if engine.endpoints.len() > 1 {
-                rank.path_us(self.paths.penalty_of_part(nic, is_strict), demand)
-            } else {
-                0
-            }
+            + if engine.endpoints.len() > 1 { rank.path_us(self.paths.penalty_of_part(nic, limits), demand) } else { 0 }
     }
 
-    /// What a strict request pays for transferring this many tokens over the path, in microseconds.
-    pub(crate) fn path_delay_us(self, path: Path, tokens: u64) -> u64 {
+    /// What a class pays for transferring this many tokens over the path, in microseconds.
+    pub(crate) fn path_delay_us(self, path: Path, limits: Limits, tokens: u64) -> u64 {
         let usual_us = self.engines.by_id(path.to.engine).map_or(0, Engine::usual_transfer_us);
-        tokens * usual_us + self.paths.penalty(path, true).total_us(tokens)
+        tokens * usual_us + self.paths.penalty(path, limits).total_us(tokens)
     }
 
-    /// Whether a tolerant request would take some of the last capacity behind a good path, while another path is gray.
+    /// Whether a tolerant request would take some of the last capacity behind a good path, and could take a gray one.
     #[inline]
-    pub(super) fn takes_headroom(self, prefill: EndpointId, decode: &Engine) -> bool {
+    pub(super) fn takes_headroom(self, prefill: EndpointId, decode: &Engine, limits: Limits) -> bool {
         !self.paths.is_all_clear()
+            && !limits.is_strict()
             && decode.endpoints.iter().all(Endpoint::is_nearly_full)
             && self.state_between(prefill, decode) != PathCondition::Gray
-            && self.paths.has_gray()
+            && self.paths.tolerates_any(limits)
     }
 }
 

@@ -266,7 +266,7 @@ impl<'a> Placer<'a> {
     ) -> Quote<'a> {
         let mut quote = rank.quote((self.now, self.weights), terms, search.demand, session.is_some_and(|it| it != id));
         if terms.differs_by_rank {
-            quote.path_us += self.rank_path_us(search.purpose, search.demand, !search.excluded.is_tolerant, (id, rank));
+            quote.path_us += self.rank_path_us(search.purpose, search.demand, search.excluded.limits, (id, rank));
         }
         Quote { is_wrong: self.health.is_wrong_in_service(id, search.purpose), ..quote }
     }
@@ -282,9 +282,9 @@ impl<'a> Placer<'a> {
         let work = match search.purpose {
             Purpose::Prefill => Work::Prefill,
             Purpose::Decode { prefill } => {
-                let penalty = self.penalty_between(prefill, engine, !search.excluded.is_tolerant);
+                let penalty = self.penalty_between(prefill, engine, search.excluded.limits);
                 path_us = penalty.fixed_us;
-                let takes_headroom = search.excluded.is_tolerant && self.takes_headroom(prefill, engine);
+                let takes_headroom = self.takes_headroom(prefill, engine, search.excluded.limits);
                 Work::Decode { transfer_us: engine.usual_transfer_us() + penalty.token_us, takes_headroom }
             }
             Purpose::Aggregated if engine.status.aggregated_only => Work::Aggregated,

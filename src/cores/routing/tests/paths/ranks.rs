@@ -97,7 +97,7 @@ impl Cluster {
         match self.lab.gateway.step(request).clone() {
             Step::Decode { prefill, decode, .. } => {
                 let ms = self.read(&prefill, &decode, Ok(request), TOKENS - self.cached_tokens);
-                self.served.push((class.is_strict(), decode.to_string(), ms));
+                self.served.push((class.default_limits().is_strict(), decode.to_string(), ms));
             }
             _ => _ = self.lab.gateway.send(Input::Cancel(request)),
         }

@@ -1,0 +1,199 @@
+//! Judges the candidates for an engine's KV transfer by a gateway's figures, and writes those into the record.
+//!
+//! A path that is not admissible costs more, but is never ruled out. So the cheapest host decides whether the request
+//! takes a healthy, a tolerated or a refused path. Among the hosts of that kind, an agent's probes and leases decide.
+
+use std::sync::Arc;
+
+use super::alternates::{Alternates, Availability};
+use super::costs::Costs;
+use super::decide::{Assessment, Candidate, Choice, Decision, Load, Terms, Verdict};
+use super::demand::Demand;
+use super::forecast::{Forecast, PathEstimate, Unavailable};
+use super::limits::Limits;
+use super::record::{CandidateRecord, Context, DecisionRecord, cost_text, reason_of};
+use super::rules::Rules;
+use super::select::Skipped;
+use super::{admit, score};
+use crate::base::model::{Capacity, DEFAULT_RAIL, Outcome, PathHealth, PathId, PathState, Profile, Reason, Workload};
+
+/// What a path's transfers are to one class.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    Healthy,
+    Tolerated,
+    Refused,
+}
+
+/// A candidate with the figures of its transfers, and its verdict by those.
+pub(crate) struct Judged {
+    candidate: Candidate,
+    estimate: PathEstimate,
+    assessment: Assessment,
+    /// The path is within the class's limits, whatever else refuses the host.
+    is_tolerated: bool,
+    /// An agent's decision was among hosts of another kind.
+    is_set_aside: bool,
+}
+
+impl Judged {
+    pub(crate) fn new(
+        terms: &Terms<'_>,
+        limits: Limits,
+        mut candidate: Candidate,
+        (estimate, alternates): (PathEstimate, Alternates),
+    ) -> Self {
+        let (rules, demand) = (Rules::of(Profile::Mesh, terms.thresholds), Demand::of(terms));
+        if let Some(transfers) = &estimate.health {
+            candidate.health =
+                PathHealth { sample_count: transfers.sample_count, ..candidate.health.shown_with(transfers) };
+        }
+        candidate.predicted_ms = if estimate.unavailable.is_none() { Some(estimate.predicted_ms.into()) } else { None };
+        let (health, capacity, load) = (&candidate.health, candidate.capacity, Load::of(&candidate.capacity));
+        let prs = score::prs(limits.criticality, health.state.severity(), &load, &alternates);
+        // The request itself counts, or a gray path that all others avoid would seem harmless.
+        let exposed = Load::of(&Capacity { active_sessions: capacity.active_sessions.saturating_add(1), ..capacity });
+        let fae = score::fae(&rules, terms.thresholds, &demand, health.gfs, &exposed, &alternates);
+        let barred = estimate.unavailable.map(Unavailable::verdict).or(candidate.barred);
+        let by_limits = limits.verdict(health, prs, rules.prs_limit);
+        let assessment = Assessment { prs, fae, verdict: barred.unwrap_or(by_limits), load, alternates, rank: None };
+        Self { candidate, estimate, assessment, is_tolerated: by_limits.admits(), is_set_aside: false }
+    }
+
+    fn cost_ms(&self) -> Option<u32> {
+        self.estimate.cost(self.is_tolerated)
+    }
+
+    fn kind(&self) -> Kind {
+        match self.estimate.gray() {
+            None => Kind::Healthy,
+            Some(_) if self.is_tolerated => Kind::Tolerated,
+            Some(_) => Kind::Refused,
+        }
+    }
+}
+
+/// The record of a gateway's own choice, which is the first candidate if `has_chosen`.
+pub(crate) fn record_of_gateway(context: Context, limits: Limits, all: &[Judged], has_chosen: bool) -> DecisionRecord {
+    let (candidates, assessments): (Vec<_>, _) = all.iter().map(|it| (it.candidate.clone(), it.assessment)).unzip();
+    let choice = Choice { outcome: Outcome::NoAdmissiblePool, chosen: has_chosen.then_some(0) };
+    let mut record = DecisionRecord::new(context, &candidates, &Decision { choice, assessments });
+    conclude(&mut record, limits, all, &[]);
+    record
+}
+
+/// The candidates of an agent's decision for a gateway.
+pub(super) struct EngineTransfer<'a> {
+    forecast: &'a Forecast,
+    all: Vec<Judged>,
+}
+
+impl<'a> EngineTransfer<'a> {
+    /// Judges the candidates, and bars those that the decision must not choose.
+    pub(super) fn prepare(forecast: &'a Forecast, terms: &Terms<'_>, candidates: &mut [Candidate]) -> Self {
+        let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };
+        let estimates =
+            Vec::from_iter(candidates.iter().map(|it| *forecast.of(it.target.node.as_ref()).unwrap_or(&unknown)));
+        for (candidate, estimate) in candidates.iter_mut().zip(&estimates) {
+            candidate.barred = estimate.unavailable.map(Unavailable::verdict).or(candidate.barred);
+            ignore_noise(candidate);
+        }
+        let (rules, demand) = (Rules::of(terms.profile, terms.thresholds), Demand::of(terms));
+        let availability = Availability::among(&rules, candidates);
+        let judge = |(at, (candidate, estimate)): (usize, (&Candidate, PathEstimate))| {
+            let mut it =
+                Judged::new(terms, forecast.limits(), candidate.clone(), (estimate, availability.alternates_of(at)));
+            if estimate.gray().is_none() || candidate.overridden {
+                let Assessment { load, prs, .. } = it.assessment;
+                it.assessment.verdict = admit::verdict_on(&rules, &demand, candidate, &load, prs, false);
+            }
+            it
+        };
+        let mut all = Vec::from_iter(candidates.iter().zip(estimates).enumerate().map(judge));
+        // Hosts that this agent cannot lease on count too, because the gateway may use one without a lease.
+        let healthy =
+            forecast.hosts.iter().filter(|(_, it)| it.gray().is_none()).map(|(_, it)| (it.cost(true), Kind::Healthy));
+        let costs = all.iter().map(|it| (it.cost_ms(), it.kind())).chain(healthy);
+        if let Some((_, kind)) = costs.filter(|(ms, _)| ms.is_some()).min_by_key(|(ms, _)| *ms) {
+            for (it, candidate) in all.iter_mut().zip(candidates).filter(|(it, _)| it.kind() != kind) {
+                it.is_set_aside = true;
+                candidate.barred = Some(Unavailable::Failing.verdict());
+            }
+        }
+        Self { forecast, all }
+    }
+
+    pub(super) fn costs(&self) -> Costs {
+        Vec::from_iter(self.all.iter().filter_map(|it| it.candidate.target.node.clone().zip(it.cost_ms()))).into()
+    }
+
+    /// Puts the figures and the verdicts into the decision's record. A lease is requested on each of `asked`.
+    pub(super) fn complete(&self, record: &mut DecisionRecord, asked: &[PathId]) {
+        for (old, it) in record.candidates.iter_mut().zip(&self.all) {
+            let mut assessment = it.assessment;
+            // The decision also knows which reports are stale, and which host is the least bad.
+            if !it.is_set_aside && (it.kind() == Kind::Healthy || it.is_tolerated && !old.admissible) {
+                assessment.verdict = Verdict { code: old.code, observed: old.observed, limit: old.limit };
+            }
+            let mut new = CandidateRecord::unranked(&it.candidate, &assessment);
+            if new.admissible {
+                (new.selection_policy, new.selection_vector) = (old.selection_policy, old.selection_vector);
+                (new.skipped_reason, new.detail) = (old.skipped_reason, old.detail.take());
+            }
+            *old = CandidateRecord { chosen: old.chosen, ..new };
+        }
+        let Workload { mode, on_no_admissible, .. } = *record.workload;
+        record.workload = Arc::new(Workload { mode, on_no_admissible, ..Workload::clone(&self.forecast.workload) });
+        conclude(record, self.forecast.limits(), &self.all, asked);
+    }
+}
+
+/// The default rail is the management network, so milliseconds of its probes say nothing about a KV transfer.
+fn ignore_noise(Candidate { target, health, .. }: &mut Candidate) {
+    if target.path.as_ref().is_some_and(|path| path.rail.as_str() == DEFAULT_RAIL) && !health.state.is_degraded() {
+        *health = PathHealth { state: PathState::Healthy, gfs: 0.0, p99_latency_ms: 0.0, jitter_ms: 0.0, ..*health };
+    }
+}
+
+/// Sets the outcome, and the reason that each other candidate has lost.
+fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: &[PathId]) {
+    // The released schema has one field for the limit on the tail, which holds the one that was applied.
+    Arc::make_mut(&mut record.workload).latency_sla_ms = limits.transfer_sla_ms;
+    let best = record.candidates.iter().zip(all).find(|(it, _)| it.chosen).map(|(_, it)| it);
+    let (tolerated, best_ms) = (best.filter(|it| it.kind() == Kind::Tolerated), best.and_then(Judged::cost_ms));
+    let mut is_rerouted = false;
+    for (candidate, it) in record.candidates.iter_mut().zip(all) {
+        if !candidate.admissible
+            && (candidate.chosen || candidate.target.path.as_ref().is_some_and(|it| asked.contains(it)))
+        {
+            (candidate.admissible, candidate.code) = (true, Reason::AdmittedLeastBad);
+        }
+        if !candidate.admissible {
+            candidate.detail = it.estimate.unavailable.map(|why| why.text().into());
+            continue;
+        }
+        if candidate.detail.is_none() {
+            candidate.detail = it.cost_ms().map(cost_text::describe);
+        }
+        // A policy without costs ranks nothing.
+        if !candidate.chosen && candidate.skipped_reason.is_none() && best_ms.is_some() {
+            let is_healthier = tolerated.is_some() && !candidate.path_state.is_degraded();
+            is_rerouted |= is_healthier;
+            let is_fuller =
+                tolerated.is_some_and(|best| it.assessment.load.utilization > best.assessment.load.utilization);
+            candidate.skipped_reason = Some(match it.cost_ms() {
+                _ if is_healthier && is_fuller && !limits.is_strict() => Skipped::HealthySpared,
+                cost_ms if cost_ms == best_ms => Skipped::TieHash,
+                _ => Skipped::SlowerQuote,
+            });
+        }
+    }
+    record.outcome = match record.candidates.iter().find(|it| it.chosen).map(|it| it.code) {
+        None => Outcome::NoAdmissiblePool,
+        Some(Reason::AdmittedLeastBad) => Outcome::AdmittedLeastBad,
+        Some(_) if is_rerouted || record.outcome == Outcome::ReroutedToAlternate => Outcome::ReroutedToAlternate,
+        Some(Reason::Admitted) => Outcome::Admitted,
+        Some(_) => Outcome::AdmittedDespiteDegradation,
+    };
+    record.reason = reason_of(record.outcome);
+}

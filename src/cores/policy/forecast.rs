@@ -1,0 +1,131 @@
+//! What a gateway tells an agent with each request: the class, and its estimate of the transfer to each decode host.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::candidate::Verdict;
+use super::limits::Limits;
+use crate::base::model::{NodeName, PathHealth, Reason, Workload};
+
+/// Why a gateway cannot use a decode engine, whatever its path's health.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Unavailable {
+    /// It has no capacity now.
+    Full,
+    /// It is drained or removed.
+    Draining,
+    /// An operator has taken the pair out.
+    TakenOut,
+    /// It has failed this request, or an agent has ruled it out.
+    Tried,
+    /// It cannot serve the request with this prefill engine.
+    Incompatible,
+    /// It has not reported yet, its output has not been checked, or its agent is gone.
+    Unknown,
+    /// It is down, or its health ranks it behind others. Reasons of later versions count as this one.
+    #[serde(other)]
+    Failing,
+}
+
+impl Unavailable {
+    /// The nearest code of the released schema, and the exact reason.
+    fn reason(self) -> (Reason, &'static str) {
+        match self {
+            Self::Full => (Reason::RejectedCapacity, "its engine is full, or has enough requests waiting"),
+            Self::Draining => (Reason::RejectedDraining, "its engine is draining"),
+            Self::TakenOut => (Reason::RejectedOverride, "an operator has taken the pair out"),
+            Self::Tried => {
+                (Reason::RejectedPoolState, "it has failed this request, or an agent or a tag has ruled it out")
+            }
+            Self::Incompatible => {
+                (Reason::RejectedIncompatible, "it cannot serve the request with this prefill engine")
+            }
+            Self::Unknown => (Reason::RejectedUnproven, "the gateway has no report or no check of it yet"),
+            Self::Failing => {
+                (Reason::RejectedPoolState, "its engine or NIC is down or failing (see `seamctl engines`)")
+            }
+        }
+    }
+
+    pub(super) fn verdict(self) -> Verdict {
+        Verdict { code: self.reason().0, observed: None, limit: None }
+    }
+
+    pub(super) fn text(self) -> &'static str {
+        self.reason().1
+    }
+}
+
+/// A gateway's figures for one request on one path. Times are in milliseconds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PathEstimate {
+    /// The cost of the decode leg if the path is admissible.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cost_ms: Option<u32>,
+    /// The cost if it is not. Only a gray path has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub refused_cost_ms: Option<u32>,
+    /// The expected time of the transfer.
+    pub predicted_ms: u32,
+    /// The figures of its transfers; `None` if no part of it is suspect or gray.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub health: Option<PathHealth>,
+    /// Set if the request cannot go there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unavailable: Option<Unavailable>,
+}
+
+impl PathEstimate {
+    pub(crate) fn gray(&self) -> Option<&PathHealth> {
+        self.health.as_ref().filter(|health| health.state.is_degraded())
+    }
+
+    pub(crate) fn cost(&self, is_admissible: bool) -> Option<u32> {
+        self.refused_cost_ms.filter(|_| !is_admissible).or(self.cost_ms).filter(|_| self.unavailable.is_none())
+    }
+
+    /// The cost for a class, if the path's PRS is within its limit.
+    pub(crate) fn cost_for(&self, limits: &Limits) -> Option<u32> {
+        self.cost(self.gray().is_none_or(|health| limits.verdict(health, 0.0, 1.0).admits()))
+    }
+}
+
+/// The gateway's part of an agent's decision.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct Forecast {
+    /// The request's class, which the agent need not know.
+    pub workload: Arc<Workload>,
+    /// Its `transfer_sla`, in milliseconds.
+    pub transfer_sla_ms: f64,
+    /// Sorted by host.
+    pub hosts: Vec<(NodeName, PathEstimate)>,
+}
+
+impl Forecast {
+    pub(crate) fn limits(&self) -> Limits {
+        Limits::of(&self.workload, self.transfer_sla_ms)
+    }
+
+    pub(super) fn of(&self, host: Option<&NodeName>) -> Option<&PathEstimate> {
+        let at = self.hosts.binary_search_by(|(known, _)| Some(known).cmp(&host)).ok()?;
+        self.hosts.get(at).map(|(_, estimate)| estimate)
+    }
+
+    /// The cost of each host that is available, in milliseconds.
+    #[must_use]
+    pub fn costs(&self) -> Vec<(NodeName, u32)> {
+        let limits = self.limits();
+        self.hosts.iter().filter_map(|(host, it)| Some((host.clone(), it.cost_for(&limits)?))).collect()
+    }
+
+    #[cfg(feature = "agent")]
+    pub(crate) fn is_valid(&self) -> bool {
+        self.workload.validate().is_ok()
+            && self.transfer_sla_ms > 0.0
+            && self.hosts.is_sorted_by_key(|(host, _)| host)
+            && self.hosts.iter().filter_map(|(_, it)| it.health.as_ref()).all(PathHealth::is_valid)
+    }
+}
