@@ -49,7 +49,8 @@ ON_GRAY_PATH = {
 HEALTHY_TRANSFERS = 12
 # Each has two requests of each class.
 ROUNDS = 5
-BUSY_REQUESTS = 16
+# They cost more than the wait behind a stalled test transfer, and much less than a path beyond a class's limits.
+BUSY_REQUESTS = 64
 TIMEOUT_S = 120
 
 
