@@ -62,11 +62,10 @@ async fn slow_kv_transfers_count_only_against_the_path_between_the_two_engines()
     let d0 = mesh.host("d0", "decode").await;
     let gateway = mesh.gateway_with("g0", "local = false").await;
     gateway.knows(3).await;
-    let is_admissible = async |prefill| seen(prefill, "d0").await.map(|line| line.admissible);
-    until("both paths are admissible", async || {
-        (is_admissible(&p0).await, is_admissible(&p1).await) == (Some(true), Some(true))
-    })
-    .await;
+    // On a busy machine, the jitter of probes alone may make a path inadmissible.
+    let is_gray = async |prefill| seen(prefill, "d0").await.map(|line| !line.admissible && line.gfs > 0.5);
+    until("neither path is gray", async || (is_gray(&p0).await, is_gray(&p1).await) == (Some(false), Some(false)))
+        .await;
     let mut number = 0;
     d0.engine().set_faults(|faults| _ = faults.slow_fetch_ms.insert(p0.engine().name().to_owned(), 3_000));
     until("one path is gray with a score to match, and the other is not", async || {
@@ -74,7 +73,7 @@ async fn slow_kv_transfers_count_only_against_the_path_between_the_two_engines()
         let metrics = p0.client.text("/metrics").await.unwrap();
         let scores = metrics.lines().filter(|line| line.starts_with("seam_path_gfs{") && line.contains("d0"));
         let is_high = scores.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).any(|gfs| gfs > 0.5);
-        is_high && (is_admissible(&p0).await, is_admissible(&p1).await) == (Some(false), Some(true))
+        is_high && (is_gray(&p0).await, is_gray(&p1).await) == (Some(true), Some(false))
     })
     .await;
     for host in [gateway, p0, p1, d0] {

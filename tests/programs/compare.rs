@@ -29,8 +29,8 @@ fn lines(output: Output) -> Vec<Value> {
 #[test]
 fn every_shipped_plan_is_valid_and_the_builtin_one_matches_the_defaults() {
     let plans = Path::new(env!("CARGO_MANIFEST_DIR")).join("configs/plans");
-    for file in plans.read_dir().unwrap() {
-        Plan::load(&file.unwrap().path()).unwrap();
+    for file in plans.read_dir().unwrap().map(|file| file.unwrap().path()).filter(|it| !it.ends_with("README.md")) {
+        Plan::load(&file).unwrap();
     }
     assert_eq!(Plan::load(&plans.join("builtin.toml")).unwrap(), Plan::default());
 }

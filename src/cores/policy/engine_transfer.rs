@@ -13,7 +13,7 @@ use super::forecast::{Forecast, PathEstimate, Unavailable};
 use super::limits::Limits;
 use super::record::{CandidateRecord, Context, DecisionRecord, cost_text, reason_of};
 use super::rules::Rules;
-use super::select::Skipped;
+use super::select::{Rank, SelectionPolicy, Skipped};
 use super::{admit, score};
 use crate::base::model::{Capacity, DEFAULT_RAIL, Outcome, PathHealth, PathId, PathState, Profile, Reason, Workload};
 
@@ -30,6 +30,8 @@ pub(crate) struct Judged {
     candidate: Candidate,
     estimate: PathEstimate,
     assessment: Assessment,
+    /// The schema wants a rank for each admissible candidate, although the costs decide.
+    rank: Rank,
     /// The path is within the class's limits, whatever else refuses the host.
     is_tolerated: bool,
     /// An agent's decision was among hosts of another kind.
@@ -57,7 +59,8 @@ impl Judged {
         let barred = estimate.unavailable.map(Unavailable::verdict).or(candidate.barred);
         let by_limits = limits.verdict(health, prs, rules.prs_limit);
         let assessment = Assessment { prs, fae, verdict: barred.unwrap_or(by_limits), load, alternates, rank: None };
-        Self { candidate, estimate, assessment, is_tolerated: by_limits.admits(), is_set_aside: false }
+        let rank = Rank::of(SelectionPolicy::of(&rules, &demand), &rules, &candidate, &load, terms.tie);
+        Self { candidate, estimate, assessment, rank, is_tolerated: by_limits.admits(), is_set_aside: false }
     }
 
     fn cost_ms(&self) -> Option<u32> {
@@ -171,6 +174,9 @@ fn conclude(record: &mut DecisionRecord, limits: Limits, all: &[Judged], asked: 
         if !candidate.admissible {
             candidate.detail = it.estimate.unavailable.map(|why| why.text().into());
             continue;
+        }
+        if candidate.selection_policy.is_none() {
+            (candidate.selection_policy, candidate.selection_vector) = (Some(it.rank.policy), it.rank.vector);
         }
         if candidate.detail.is_none() {
             candidate.detail = it.cost_ms().map(cost_text::describe);

@@ -19,7 +19,8 @@ pub fn explain(record: &DecisionRecord) -> String {
     page.line(2, &conclusion(record));
     page.line(2, &demand(&record.workload));
     let has_costs = record.candidates.iter().any(|candidate| cost_text::recorded_cost_ms(candidate).is_some());
-    if let Some(policy) = record.candidates.iter().find_map(|candidate| candidate.selection_policy) {
+    let policy = record.candidates.iter().find_map(|candidate| candidate.selection_policy);
+    if let Some(policy) = policy.filter(|_| !record.id.is_of_gateway()) {
         page.line(2, ranking(record.profile, policy));
         if has_costs {
             page.line(2, "among equally healthy candidates, the gateway's cost decides instead of load and tie-break");

@@ -13,6 +13,13 @@ impl Fleet {
     /// good as `best`.
     pub(crate) fn placement_query(&self, search: DecodeSearch<'_>, best: Verdict) -> PlacementQuery {
         let mut hosts = self.placer().host_estimates(search, best);
+        if let Some(source) = self.engines.by_id(search.prefill.engine).and_then(|it| it.last_host.as_ref()) {
+            for it in hosts.iter_mut().filter(|it| it.estimate.unavailable == Some(Unavailable::Tried)) {
+                if self.restrictions.taken_out.iter().any(|(from, to)| from == source && to == it.host) {
+                    it.estimate.unavailable = Some(Unavailable::TakenOut);
+                }
+            }
+        }
         let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };
         hosts.extend(self.unreported_hosts.iter().map(|host| HostEstimate {
             host,

@@ -61,7 +61,7 @@ impl RequestState {
         {
             return None;
         }
-        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.limits().is_strict()) {
+        if fleet.paths.awaits_trial(fleet.engines.path(ends.0, ends.1)?, self.limits()) {
             return None;
         }
         let pick =

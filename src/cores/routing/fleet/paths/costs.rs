@@ -117,12 +117,19 @@ impl Paths {
     }
 
     /// Whether the next request of this kind should try the path, because no test can.
-    pub(crate) fn awaits_trial(&self, path: Path, is_strict: bool) -> bool {
-        self.exposures(path).any(|Exposure { part, .. }| self.is_on_trial(part, is_strict))
+    pub(crate) fn awaits_trial(&self, path: Path, limits: Limits) -> bool {
+        self.exposures(path).any(|it| self.is_on_trial(it, limits))
     }
 
-    fn is_on_trial(&self, part: Part, is_strict: bool) -> bool {
-        self.traffic.get(&part).is_some_and(|it| it.trial == Trial::Any || it.trial == Trial::Tolerant && !is_strict)
+    fn is_on_trial(&self, Exposure { part, suspect, .. }: Exposure<'_>, limits: Limits) -> bool {
+        match self.traffic.get(&part).map_or(Trial::None, |it| it.trial) {
+            Trial::None => false,
+            // No class tolerates losses, so the tolerant ones still go first there.
+            Trial::Tolerant => {
+                !limits.is_strict() && (suspect.example.is_lost() || self.tolerates(part, suspect, limits))
+            }
+            Trial::Any => true,
+        }
     }
 
     fn penalty_of(&self, Exposure { part, suspect, state, weight }: Exposure<'_>, limits: Limits) -> Penalty {
@@ -140,7 +147,10 @@ impl Paths {
             // Most transfers are timely, or may be. Tolerant requests find out.
             false => (0.0, 0.0),
         };
-        if let Some(traffic) = self.traffic.get(&part).filter(|_| (is_slow || is_acute) && !part.is_fabric()) {
+        // Transfers do not queue on a part that is known to only stall.
+        if let Some(traffic) =
+            self.traffic.get(&part).filter(|_| (is_slow || is_acute && !is_gray) && !part.is_fabric())
+        {
             // On average, half of each transfer in flight is left.
             fixed_us += traffic.tokens_in_flight as f64 * suspect.harm.token_delay.as_micros() as f64 / 2.0;
         }
@@ -148,7 +158,7 @@ impl Paths {
     }
 
     pub(crate) fn penalty_of_part(&self, part: Part, limits: Limits) -> Penalty {
-        let exposure = self.exposure(part).filter(|_| !self.is_on_trial(part, limits.is_strict()));
+        let exposure = self.exposure(part).filter(|it| !self.is_on_trial(*it, limits));
         exposure.map(|it| self.penalty_of(it, limits)).unwrap_or_default()
     }
 
@@ -179,7 +189,7 @@ impl Paths {
             let sum = if exposure.part.side() == Some(Side::Prefill) { &mut of_sender } else { &mut of_rest };
             *sum = sum.max(self.penalty_of(exposure, limits));
             state = state.max(exposure.state);
-            is_on_trial |= self.is_on_trial(exposure.part, limits.is_strict());
+            is_on_trial |= self.is_on_trial(exposure, limits);
         }
         // The sender's cost is the same for all decode engines, and must not hide their differences.
         let mut fixed_us = of_sender.fixed_us + of_rest.fixed_us;

@@ -145,10 +145,12 @@ impl Fleet {
         let (engine, rank) = (self.engines.by_id(decode.engine)?, self.engines.endpoint(decode)?);
         let prompts_ms = |rank: &Endpoint| rank.queued_tokens().saturating_mul(rank.pace.usual_us) / 1_000;
         let (signal, engine_ms) = if protocol.prefill_awaits_transfer {
-            // A leg that is late has computed its prompt long ago, and only waits for its transfer.
-            let late = self.paths.in_flight.values().take(MAX_BESIDE).filter(|it| it.late.is_some() && !it.is_test());
-            let computed = late.filter(|it| it.prefill == prefill).map(|it| it.new_tokens).sum();
+            // A leg that is late, or that a later one has overtaken, only waits for its transfer.
             let sender = self.engines.endpoint(prefill)?;
+            let legs =
+                self.paths.in_flight.values().take(MAX_BESIDE).filter(|it| it.prefill == prefill && !it.is_test());
+            let waiting = legs.filter(|it| it.late.is_some() || it.since < sender.last_timely_transfer);
+            let computed = waiting.map(|it| it.new_tokens).sum();
             (
                 Signal::PrefillEnd,
                 sender.queued_tokens().saturating_sub(computed).saturating_mul(sender.pace.usual_us) / 1_000,

@@ -190,13 +190,9 @@ fn a_burst_on_a_hanging_sglang_pair_leaves_both_engines_up() {
     (0..12).for_each(|_| _ = lab.begin_over(("p0", "d0"), BATCH, true));
     (0..40).for_each(|_| lab.transfer_over(("p1", "d1")));
     assert_eq!(lab.gateway.conditions(), ["up"; 4]);
-    assert_eq!(
-        lab.findings(),
-        ["KV transfers from p0 to d0 are hanging"],
-        "{:?} {:?}",
-        lab.tests,
-        lab.gateway.fleet().paths
-    );
+    // A healthy burst of this size may take many seconds too.
+    (0..40).for_each(|_| lab.transfer_over(("p1", "d1")));
+    assert_eq!(lab.findings(), ["KV transfers from p0 to d0 are hanging"], "{:?}", lab.tests);
 }
 
 #[test]
