@@ -6,7 +6,7 @@
 use super::engine::AgentWatch;
 use super::{Dispatcher, Engine, EngineId, Exclusions, Fleet, Pick, Restrictions, Target};
 use crate::base::core::Mono;
-use crate::base::model::NodeName;
+use crate::base::model::{NodeName, Role};
 use crate::cores::policy::objections::Objection;
 use crate::cores::routing::Demand;
 
@@ -53,11 +53,20 @@ impl Fleet {
     /// Whether an operator has limited the sessions of all the request's decode engines, and their ledgers may know of
     /// requests that fill them: there are other gateways, or over half of the sessions are taken.
     pub(crate) fn may_meet_session_limit(&self, demand: &Demand) -> bool {
+        let claimed = u64::from(self.engines.claimed_sessions(demand));
+        // This is much cheaper than finding the request's own engines.
+        let mut ranks = self.engines.iter().filter(|it| it.has_role(Role::Decode)).flat_map(|it| &it.endpoints);
+        if self.other_gateways.is_empty()
+            && (claimed == 0 || self.engines.can_split(demand))
+            && ranks.all(|it| 2 * (claimed + u64::from(it.batch_size())) <= u64::from(it.load.max_sessions))
+        {
+            return false;
+        }
         if self.engines.any_paired_decode(demand, |it| it.status.has_default_limit || it.status.load.max_sessions == 0)
         {
             return false;
         }
-        let (mut taken, mut limit) = (u64::from(self.engines.claimed_sessions(demand)), 0);
+        let (mut taken, mut limit) = (claimed, 0);
         for rank in self.engines.paired_decodes(demand).flat_map(|engine| &engine.endpoints) {
             taken += u64::from(rank.batch_size());
             limit += u64::from(rank.load.max_sessions);

@@ -1,7 +1,7 @@
 //! What the gateway needs to know in order to send the legs of a split request.
 
 use super::placement::HostEstimate;
-use super::{DecodeSearch, EndpointId, EngineId, Exclusions, Fleet, Scope, Target, Verdict};
+use super::{DecodeSearch, EndpointId, EngineId, Exclusions, Fleet, Pick, Scope, Target};
 use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::routing::{Demand, PlacementQuery, Policy};
 
@@ -10,16 +10,9 @@ const MAX_QUERY_HOSTS: usize = 1_000;
 
 impl Fleet {
     /// The query for the agent of the prefill engine. A host is available if it has a suitable endpoint with a verdict as
-    /// good as `best`.
-    pub(crate) fn placement_query(&self, search: DecodeSearch<'_>, best: Verdict) -> PlacementQuery {
+    /// good as that of `best`, the router's own choice.
+    pub(crate) fn placement_query(&self, search: DecodeSearch<'_>, best: Option<&Pick<'_>>) -> PlacementQuery {
         let mut hosts = self.placer().host_estimates(search, best);
-        if let Some(source) = self.engines.by_id(search.prefill.engine).and_then(|it| it.last_host.as_ref()) {
-            for it in hosts.iter_mut().filter(|it| it.estimate.unavailable == Some(Unavailable::Tried)) {
-                if self.restrictions.taken_out.iter().any(|(from, to)| from == source && to == it.host) {
-                    it.estimate.unavailable = Some(Unavailable::TakenOut);
-                }
-            }
-        }
         let unknown = PathEstimate { unavailable: Some(Unavailable::Unknown), ..PathEstimate::default() };
         hosts.extend(self.unreported_hosts.iter().map(|host| HostEstimate {
             host,

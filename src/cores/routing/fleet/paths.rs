@@ -113,6 +113,8 @@ pub(crate) struct Paths {
     is_stale: bool,
     traffic: BTreeMap<Part, Traffic>,
     records: BTreeMap<Pair, Record>,
+    /// Some record may have an `extra_us`. Otherwise placement looks none up.
+    has_distant_pairs: bool,
     /// By the hash of the base model.
     models: BTreeMap<u64, ModelRecord>,
     /// What the agents' probes have found. Only they clear it, and they clear no gray part.

@@ -99,10 +99,10 @@ impl RequestState {
         let excluded = self.excluded_decodes(prefill.endpoint.engine);
         let search = self.decode_search(prefill.endpoint, &excluded, Scope::Any);
         let best = fleet.placer().choose_decode(search);
-        let (id, verdict) = best.as_ref().map_or((None, Verdict::Usable), |pick| (Some(pick.id), pick.verdict));
+        let id = best.as_ref().map(|pick| pick.id);
         let query = fleet
             .defers_to_agent(search.prefill.engine, best.as_ref())
-            .then(|| fleet.placement_query(search, verdict))?;
+            .then(|| fleet.placement_query(search, best.as_ref()))?;
         self.expected_on = id.inspect(|id| fleet.expect_decode(*id, 1));
         Some(query)
     }
@@ -124,10 +124,7 @@ impl RequestState {
 
     /// The placement query for the agent of `prefill`, among the healthy hosts.
     pub(crate) fn placement_query(&self, fleet: &Fleet, prefill: EndpointId) -> PlacementQuery {
-        fleet.placement_query(
-            self.decode_search(prefill, &self.excluded_decodes(prefill.engine), Scope::Any),
-            Verdict::Usable,
-        )
+        fleet.placement_query(self.decode_search(prefill, &self.excluded_decodes(prefill.engine), Scope::Any), None)
     }
 
     pub(super) fn on_placed(

@@ -206,14 +206,14 @@ impl Paths {
     /// How much longer than its peers a pair that is farther away takes for a token, in microseconds.
     #[inline]
     pub(crate) fn extra_us(&self, pair: Pair) -> u64 {
-        self.records.get(&pair).map_or(0, |record| record.extra_us)
+        if self.has_distant_pairs { self.records.get(&pair).map_or(0, |record| record.extra_us) } else { 0 }
     }
 
     /// Whether all pairs of this prefill engine may cost more than their peers. One that does not is enough to say no.
     #[inline]
     pub(crate) fn may_cost_more(&self, prefill: EngineId) -> bool {
-        let mut own = self.records.range(pairs_from(prefill));
-        !self.is_all_clear() || own.next().is_some_and(|(_, record)| record.extra_us > 0)
+        let first = || self.records.range(pairs_from(prefill)).next();
+        !self.is_all_clear() || self.has_distant_pairs && first().is_some_and(|(_, record)| record.extra_us > 0)
     }
 
     /// The microseconds for which each token that is queued on a prefill rank will hold its NIC, if that is slow.

@@ -194,6 +194,7 @@ impl Fleet {
             // A smaller difference is noise, which would keep a healthy pair idle.
             let extra_ms = if own_ms / LATE_FACTOR >= peers_ms { own_ms - peers_ms } else { 0 };
             record.extra_us = (extra_ms.saturating_mul(1_000) / sample.size.tokens).min(1_000_000);
+            self.paths.has_distant_pairs |= record.extra_us > 0;
         }
     }
 }

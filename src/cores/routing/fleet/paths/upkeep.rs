@@ -112,6 +112,7 @@ impl Paths {
         for record in self.records.values_mut().filter(|it| it.extra_us > 0 && now.ms_since(it.used_at) >= RECENT_MS) {
             record.extra_us = 0;
         }
+        self.has_distant_pairs = self.has_distant_pairs && self.records.values().any(|it| it.extra_us > 0);
     }
 }
 

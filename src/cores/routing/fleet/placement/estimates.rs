@@ -1,7 +1,7 @@
 //! The figures of a request's transfer to one decode engine, for an agent's decision and for the gateway's own record.
 
 use super::search::Search;
-use super::{DecodeSearch, Placer};
+use super::{DecodeSearch, Pick, Placer};
 use crate::base::model::{NodeName, Role};
 use crate::cores::policy::forecast::{PathEstimate, Unavailable};
 use crate::cores::policy::limits::Limits;
@@ -20,13 +20,14 @@ fn millis(us: u64) -> u32 {
 
 impl<'a> Placer<'a> {
     /// The figures of each decode engine that has an agent.
-    pub(crate) fn host_estimates(self, search: DecodeSearch<'_>, best: Verdict) -> Vec<HostEstimate<'a>> {
+    pub(crate) fn host_estimates(self, search: DecodeSearch<'_>, chosen: Option<&Pick<'_>>) -> Vec<HostEstimate<'a>> {
         let (admission, is_copy) = (search.excluded.admission, search.excluded.is_copy);
         let mut candidates = self.decode_candidates(search).into_iter().flatten().peekable();
-        let has_limit = candidates.clone().any(|it| !it.engine.status.has_default_limit);
-        let own_choice = if has_limit || !self.paths.is_all_clear() { self.best_decode(search) } else { None };
+        let best = chosen.map_or(Verdict::Usable, |pick| pick.verdict);
+        let full = if chosen.is_none() { self.best_decode(search) } else { None };
+        let own_choice = chosen.or(full.as_ref());
         // A ledger learns of a request without a lease only from its next poll, and would lease that session again.
-        let needs_session = own_choice.as_ref().is_some_and(|pick| pick.has_slot(admission));
+        let needs_session = own_choice.is_some_and(|pick| pick.has_slot(admission));
         let is_open = |_, rank: &Endpoint| {
             !rank.is_unavailable_to_agents(self.now)
                 && (!needs_session || rank.has_default_limit || rank.has_session(admission))
