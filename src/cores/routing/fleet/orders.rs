@@ -19,7 +19,7 @@ impl Restrictions {
         pairs.any(|pair| !has_agents || !self.with_open_rails.contains(pair))
     }
 
-    /// Whether an order names the engine or its host, whoever watches the engine now.
+    /// Whether an order names the engine or its host, whether an agent or the gateway polls it.
     pub(super) fn drains(&self, engine: &Engine) -> bool {
         engine.name_among(&self.drained).is_some()
     }
