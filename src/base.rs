@@ -8,4 +8,5 @@ pub mod fault;
 pub(crate) mod lru;
 pub mod model;
 pub(crate) mod page;
+pub mod sse;
 pub(crate) mod stats;

@@ -58,6 +58,7 @@ pub mod unstable {
     pub use crate::agent::service::evacuation::Evacuation;
     #[cfg(feature = "agent")]
     pub use crate::agent::service::orders::OrderOutcome;
+    pub use crate::base::sse;
     pub use crate::base::stats::quantile;
     #[cfg(feature = "agent")]
     pub use crate::compat::log_filter::with_moved_modules;

@@ -72,8 +72,6 @@ pub use record::{Attempt, NotSplit, Phase, RequestRecord, ServingMode};
 pub(crate) use request::Parts;
 pub use request::{Additions, BadBody, Extras, Leg, Request, ResumePlan};
 pub use resume::{Cut, CutSearch, Interruption, Mismatch, Search, TextSearch, Transcript, glance};
-#[cfg(feature = "agent")]
-pub(crate) use resume::{end_of_events, end_of_first_event};
 pub use route::Route;
 pub use router::{Input, Output, Router};
 pub use rules::{HedgeMode, Policy, QueueMode, ResumeMode, Rules, TestMode};

@@ -22,6 +22,7 @@ use serde_json::{Value, json};
 
 use super::EngineKind;
 use crate::base::model::coded;
+use crate::base::sse;
 
 /// The start of the id of every request that Seam makes up.
 pub(crate) const REQUEST_ID_PREFIX: &str = "seam-trial-";
@@ -202,7 +203,9 @@ pub(crate) fn output_text(response: &[u8], is_chat: bool) -> Option<String> {
     let response = String::from_utf8_lossy(response);
     let events: Vec<Value> = match serde_json::from_str(&response) {
         Ok(whole) => vec![whole],
-        Err(_) => response.lines().filter_map(|line| serde_json::from_str(line.strip_prefix("data:")?).ok()).collect(),
+        Err(_) => {
+            sse::lines(response.as_bytes()).filter_map(|it| serde_json::from_slice(sse::data(it)?).ok()).collect()
+        }
     };
     let field = |name| events.iter().filter_map(move |event| event.pointer(name)?.as_str());
     let is_complete = field("/choices/0/finish_reason").any(|reason| matches!(reason, "length" | "stop"));

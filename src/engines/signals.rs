@@ -10,6 +10,8 @@ use std::sync::LazyLock;
 use memchr::memmem::{self, Finder};
 use memchr::{memchr, memchr3};
 
+use crate::base::sse;
+
 pub(crate) use cache_hits::CacheHitEditor;
 
 /// The depth of the deepest field that is read: `response.usage.input_tokens_details.cached_tokens`.
@@ -122,7 +124,7 @@ impl Scanner {
     #[inline]
     fn has_no_counts(&self, frame: &[u8]) -> bool {
         static COUNT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("_tokens\""));
-        self.depth == 0 && frame.ends_with(b"\n\n") && COUNT.find(frame).is_none()
+        self.depth == 0 && sse::ends_event(frame) && COUNT.find(frame).is_none()
     }
 
     pub(super) fn read(&mut self, mut frame: &[u8]) -> Signals {

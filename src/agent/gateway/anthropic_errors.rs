@@ -9,6 +9,7 @@ use bytes::Bytes;
 use memchr::memmem::Finder;
 use serde_json::{Value, json};
 
+use crate::base::sse;
 use crate::engines::error_responses::{error_object, status_of};
 
 /// An incomplete line of more bytes is passed on without waiting for its end.
@@ -74,9 +75,9 @@ impl StreamFilter {
             return data;
         }
         let mut lines = Vec::with_capacity(data.len());
-        for line in data.split_inclusive(|byte| *byte == b'\n') {
+        for line in sse::lines(&data) {
             let (text, line_end) = line.split_at(line.trim_ascii_end().len());
-            match text.strip_prefix(b"data:").and_then(|event| corrected(event, None)) {
+            match sse::data(text).and_then(|event| corrected(event, None)) {
                 Some(event) => lines.extend([b"data: ", event.as_bytes(), line_end].concat()),
                 None => lines.extend_from_slice(line),
             }

@@ -27,6 +27,7 @@ use super::state::{FromEngine, Gateway};
 use super::stream_start::is_error_event;
 use super::{anthropic_errors, handshake, headers, identity};
 use crate::agent::http::{NewConnection, Reach, ResponseBody};
+use crate::base::sse;
 use crate::cores::routing::{Additions, Cause, Extras, Failure, Input, Leg, Pieces, Remedy, Request, Route, Target};
 use crate::engines::aborts::has_abort_reason;
 use crate::engines::adapter::RankSelector;
@@ -188,7 +189,7 @@ impl<'a> Call<'a> {
     /// Reads a response to its end, and checks that it has no error.
     pub(super) async fn finish(&self, mut started: Started) -> Result<Bytes, CallError> {
         let body = self.read_rest(&mut started).await?;
-        if has_abort_reason(&body) || body.split_inclusive(|byte| *byte == b'\n').any(is_error_event) {
+        if has_abort_reason(&body) || sse::lines(&body).any(is_error_event) {
             return Err(Cause::ServerError.because("the response failed after it had begun").into());
         }
         Ok(body)

@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-use crate::cores::routing::{Extras, Route, end_of_events, end_of_first_event};
+use crate::base::sse;
+use crate::cores::routing::{Extras, Route};
 use crate::engines::aborts::{self, AbortSigns, End};
 
 /// The limit on the bytes that are held back. The last event of a response may have all tokens of its prompt.
@@ -68,12 +69,10 @@ impl EndGuard {
         if self.is_overflowed {
             return self.finish();
         }
-        let Some(end) = end_of_events(&self.unread, known) else { return Vec::new() };
-        let incomplete = self.unread.split_off(end);
-        let events = std::mem::replace(&mut self.unread, incomplete);
+        let Some(events) = sse::take_events(&mut self.unread, known) else { return Vec::new() };
         let (mut out, mut rest) = (Vec::with_capacity(events.len()), events.as_slice());
         while !rest.is_empty() {
-            let (event, after) = rest.split_at(end_of_first_event(rest).unwrap_or(rest.len()));
+            let (event, after) = rest.split_at(sse::end_of_first_event(rest).unwrap_or(rest.len()));
             let (action, edited) = self.examine(event);
             let event = edited.as_deref().unwrap_or(event);
             match action {
@@ -142,10 +141,9 @@ impl EndGuard {
 
     /// Also returns the event without its extras, if it has any.
     fn examine(&mut self, event: &[u8]) -> (Action, Option<Vec<u8>>) {
-        let field = |name: &[u8]| event.split(|byte| *byte == b'\n').find_map(|line| line.strip_prefix(name));
-        let Some(data) = field(b"data:") else { return (Action::Overtake, None) };
+        let Some(data) = sse::lines(event).find_map(sse::data) else { return (Action::Overtake, None) };
         let has = |text: &str| memmem::find(data, text.as_bytes()).is_some();
-        let name = field(b"event:").and_then(|name| str::from_utf8(name).ok()).unwrap_or_default().trim();
+        let name = sse::lines(event).find_map(sse::name).and_then(|it| str::from_utf8(it).ok()).unwrap_or("").trim();
         let action = match (self.route, name, self.signs) {
             (Route::Responses, "response.completed" | "response.incomplete" | "response.failed", signs) => {
                 let (end, json) = aborts::read_response(data, self.extras.raw_output.is_some());
@@ -205,7 +203,7 @@ fn with_fingerprint_of(usage: &[u8], mut last: Vec<u8>) -> Vec<u8> {
         system_fingerprint: &'a RawValue,
     }
     const NAME: &str = "\"system_fingerprint\":";
-    let event = usage.strip_prefix(b"data:").and_then(|json| serde_json::from_slice::<Event<'_>>(json).ok());
+    let event = sse::data(usage).and_then(|json| serde_json::from_slice::<Event<'_>>(json).ok());
     let end = memchr::memrchr(b'}', &last).filter(|_| memmem::find(&last, NAME.as_bytes()).is_none());
     if let Some((event, end)) = event.zip(end) {
         last.splice(end..end, format!(",{NAME}{}", event.system_fingerprint).into_bytes());
@@ -218,9 +216,8 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::base::sse::DONE;
     use crate::engines::EngineKind;
-
-    const DONE: &str = "data: [DONE]\n\n";
 
     fn named(name: &str, data: &Value) -> String {
         format!("event: {name}\ndata: {data}\n\n")

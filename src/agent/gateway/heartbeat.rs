@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use tokio::time::{Sleep, sleep};
 
+use crate::base::sse;
+
 /// The most that the gateway adds to a gap in a stream.
 pub(super) const DELAY: Duration = Duration::from_millis(500);
 
@@ -33,7 +35,7 @@ impl Heartbeat {
 
     /// Records bytes that go to the client. A comment does not make up for an event.
     pub(super) fn record_sent(&mut self, bytes: &[u8]) {
-        if self.withheld != Some(Withheld::Event) || memchr::memmem::find(bytes, b"data:").is_some() {
+        if self.withheld != Some(Withheld::Event) || sse::lines(bytes).any(|line| sse::data(line).is_some()) {
             *self = Self::default();
         }
     }

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 
 use super::error::MAX_ERROR;
 use super::{error, headers, heartbeat};
+use crate::base::sse;
 use crate::cores::routing::{Phase, Route};
 
 /// A queued request gets comments after this long. Proxies commonly close a connection that is idle for a minute.
@@ -45,7 +46,7 @@ struct Calls {
 impl EngineCalls {
     /// Schedules a keep-alive for the client, if this frame from before the first token is one.
     pub(super) fn relay_keep_alive(&self, frame: &[u8]) {
-        let is_ping = frame.starts_with(b"event: ping");
+        let is_ping = sse::name(frame).is_some_and(|name| name.starts_with(b"ping"));
         if is_ping || is_comment(frame) {
             self.0.has_pings.fetch_or(is_ping, Ordering::Relaxed);
             self.0.kept_alive.notify_one();

@@ -1,17 +1,11 @@
 //! Counts the output tokens of a response that is relayed without being parsed.
 
-use std::sync::LazyLock;
-
-use memchr::memmem::Finder;
+use crate::base::sse;
 
 /// The count after one more frame. It is the engine's own if the frame has `reported` one. Otherwise each event counts
 /// as one token, which is too few if the engine batches them.
 pub(super) fn count_after(count: u64, frame: &[u8], reported: Option<u32>) -> u64 {
-    static EVENT: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("\ndata: {"));
-    match reported {
-        Some(tokens) => tokens.into(),
-        None => count + u64::from(frame.starts_with(b"data: {")) + EVENT.find_iter(frame).count() as u64,
-    }
+    reported.map_or_else(|| count + sse::count_objects(frame) as u64, u64::from)
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@ use super::heartbeat::{Heartbeat, Withheld};
 use super::keep_alive::PING;
 use super::stream_start::is_error_event;
 use super::upstream::{Breakage, Read, Upstream};
+use crate::base::sse;
 use crate::cores::routing::{Route, Verdict};
 use crate::engines::aborts::{ABORTED, End, has_abort_reason};
 use crate::io::config::GatewayOptions;
@@ -122,11 +123,11 @@ impl Relay {
             self.end(&Breakage::new(Ending::EngineAborted, ABORTED));
         } else if is_error_event(data) {
             self.end(&Breakage::new(Ending::EngineFailed, "the engine sent an error event"));
-        } else if !self.is_edited() && self.upstream.is_end_stream() || data.ends_with(b"data: [DONE]\n\n") {
+        } else if !self.is_edited() && self.upstream.is_end_stream() || data.ends_with(sse::DONE.as_bytes()) {
             // Clients disconnect as soon as they have read the last event, and a body that has ended is not polled.
             self.upstream.proxy.end(Ending::Complete);
         }
-        self.is_between_events = data.ends_with(b"\n\n");
+        self.is_between_events = sse::ends_event(data);
     }
 
     /// Resolves the guard's doubt, if it has one. Returns the end of the response if the client is to get that.

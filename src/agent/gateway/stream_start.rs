@@ -5,10 +5,15 @@ use std::sync::LazyLock;
 use memchr::memmem::Finder;
 use serde_json::Value;
 
+use crate::base::sse;
+
 /// Whether a frame of a stream starts with an error event.
 pub(super) fn is_error_event(frame: &[u8]) -> bool {
-    const STARTS: [&[u8]; 3] = [b"data: {\"error\"", b"event: error", b"event: response.failed"];
-    STARTS.iter().any(|start| frame.starts_with(start)) && matches!(stream_start(frame), StreamStart::Error(_))
+    let may_be_error = match sse::data(frame) {
+        Some(data) => data.starts_with(b"{\"error\""),
+        None => sse::name(frame).is_some_and(|name| name.starts_with(b"error") || name.starts_with(b"response.failed")),
+    };
+    may_be_error && matches!(stream_start(frame), StreamStart::Error(_))
 }
 
 /// Returns the parsed body if a non-streamed `/v1/responses` response has failed despite its status 200.
@@ -35,20 +40,17 @@ const PREAMBLE_EVENTS: [&str; 5] =
 
 /// Classifies the start of an event stream. An event counts once its line is complete.
 pub(super) fn stream_start(stream: &[u8]) -> StreamStart {
-    let (mut event, mut start) = ("", 0);
-    for end in memchr::memchr_iter(b'\n', stream) {
-        let line = stream.get(std::mem::replace(&mut start, end + 1)..end).unwrap_or_default();
-        let line = std::str::from_utf8(line).unwrap_or_default().trim_end_matches('\r');
-        if line.is_empty() {
+    let mut event = "";
+    for line in sse::lines(stream).filter(|line| line.ends_with(b"\n")) {
+        if matches!(line, b"\n" | b"\r\n") {
             event = "";
-        }
-        if let Some(name) = line.strip_prefix("event:") {
-            event = name.trim();
-        } else if let Some(data) = line.strip_prefix("data:") {
+        } else if let Some(name) = sse::name(line) {
+            event = str::from_utf8(name).unwrap_or_default().trim();
+        } else if let Some(data) = sse::data(line) {
             // Most events are output, so only those with the key `error` near their start are parsed.
             let is_named = ["error", "response.failed"].contains(&event);
-            let may_be_error = is_named || data.get(..48).unwrap_or(data).contains("\"error\"");
-            if let Some(data) = may_be_error.then(|| serde_json::from_str::<Value>(data).ok()).flatten()
+            let may_be_error = is_named || data.windows(7).take(41).any(|text| text == b"\"error\"");
+            if let Some(data) = may_be_error.then(|| serde_json::from_slice::<Value>(data).ok()).flatten()
                 && (is_named || data.get("error").is_some_and(|error| !error.is_null()))
             {
                 return StreamStart::Error(data);

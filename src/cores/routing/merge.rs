@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
 
+use crate::base::sse;
+
 /// The limit on buffered bytes: whole responses, or incomplete lines of streams.
 const MAX_BUFFERED: usize = 256 << 20;
 /// The fields that all events of one response share.
@@ -67,12 +69,11 @@ impl ResponseMerger {
             return Err(MergeError::TooLarge);
         }
         let unread = &mut self.parts.entry(index).or_default().unread;
+        let known = unread.len();
         unread.extend_from_slice(bytes);
-        let Some(end) = memchr::memrchr(b'\n', bytes).filter(|_| self.is_stream) else { return Ok(String::new()) };
-        let lines: Vec<u8> = unread.drain(..=unread.len() - bytes.len() + end).collect();
+        let lines = if self.is_stream { sse::take_lines(unread, known).unwrap_or_default() } else { Vec::new() };
         self.buffered -= lines.len();
-        let events = lines.split(|byte| *byte == b'\n').filter_map(|line| line.strip_prefix(b"data:"));
-        events.map(|data| self.event(index, data.trim_ascii())).collect()
+        sse::lines(&lines).filter_map(sse::data).map(|data| self.event(index, data.trim_ascii())).collect()
     }
 
     /// Ends the choice `index`.
@@ -96,7 +97,7 @@ impl ResponseMerger {
     #[must_use]
     pub fn finish(self) -> String {
         if self.is_stream {
-            return self.sum.map(sse_event).unwrap_or_default() + "data: [DONE]\n\n";
+            return self.sum.map(sse_event).unwrap_or_default() + sse::DONE;
         }
         let field = |(name, value): (String, Value)| format!("{}:{value},", Value::from(name));
         let fields: String = self.sum.into_iter().flatten().map(field).collect();
@@ -105,7 +106,7 @@ impl ResponseMerger {
     }
 
     fn event(&mut self, index: usize, data: &[u8]) -> Result<String, MergeError> {
-        if data == b"[DONE]" {
+        if sse::is_done(data) {
             self.parts.entry(index).or_default().is_done = true;
             return Ok(String::new());
         }

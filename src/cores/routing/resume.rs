@@ -20,7 +20,6 @@ mod transcript;
 
 pub use cut::{Cut, CutSearch, Search};
 pub use event::glance;
-pub(crate) use event::{end_of_events, end_of_first_event};
 pub use splice::Mismatch;
 pub use text::TextSearch;
 pub use transcript::{Interruption, Transcript};

@@ -9,8 +9,7 @@ use super::generation::Generation;
 use super::prompt::{Sequence, text_of};
 use super::request::{MAX_ECHOED_BYTES, Route};
 use super::{Kind, unix_time};
-
-const DONE: &str = "data: [DONE]\n\n";
+use crate::base::sse::DONE;
 
 /// Runs a request and writes its response.
 pub(super) struct Responder {

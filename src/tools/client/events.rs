@@ -5,6 +5,7 @@ use hyper::body::Incoming;
 use serde::de::DeserializeOwned;
 
 use super::ClientError;
+use crate::base::sse;
 
 /// Maximum size of an event, in bytes.
 const MAX_EVENT_BYTES: usize = 4 * 1024 * 1024;
@@ -63,13 +64,11 @@ impl Events {
 #[derive(Default)]
 struct Reader {
     bytes: Vec<u8>,
-    event: Event,
-    any_data: bool,
 }
 
 impl Reader {
     fn push(&mut self, data: &[u8]) -> Result<(), ()> {
-        if self.bytes.len() + self.event.data.len() + data.len() > MAX_EVENT_BYTES {
+        if self.bytes.len() + data.len() > MAX_EVENT_BYTES {
             return Err(());
         }
         self.bytes.extend_from_slice(data);
@@ -77,29 +76,13 @@ impl Reader {
     }
 
     fn next(&mut self) -> Option<Event> {
-        while let Some(end) = self.bytes.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<u8> = self.bytes.drain(..=end).collect();
-            let line = String::from_utf8_lossy(&line);
-            let line = line.trim_end_matches(['\n', '\r']);
-            if line.is_empty() {
-                let event = std::mem::take(&mut self.event);
-                if std::mem::take(&mut self.any_data) {
-                    return Some(event);
-                }
-                continue;
-            }
-            let (field, value) = line.split_once(':').unwrap_or((line, ""));
-            let value = value.strip_prefix(' ').unwrap_or(value);
-            match field {
-                "event" => value.clone_into(&mut self.event.kind),
-                "data" => {
-                    if std::mem::replace(&mut self.any_data, true) {
-                        self.event.data.push('\n');
-                    }
-                    self.event.data.push_str(value);
-                }
-                // Comments keep the connection alive; ids and retry times have no use here.
-                _ => {}
+        let text = |value: &[u8]| String::from_utf8_lossy(value).trim_end_matches(['\n', '\r']).to_owned();
+        while let Some(end) = sse::end_of_first_event(&self.bytes) {
+            let event: Vec<u8> = self.bytes.drain(..end).collect();
+            let data: Vec<String> = sse::lines(&event).filter_map(sse::data).map(text).collect();
+            if !data.is_empty() {
+                let kind = sse::lines(&event).filter_map(sse::name).last().map(text).unwrap_or_default();
+                return Some(Event { kind, data: data.join("\n") });
             }
         }
         None

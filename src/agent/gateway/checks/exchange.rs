@@ -15,6 +15,7 @@ use super::super::kv::{HeldKv, KvOffer};
 use super::super::kv_leg::load_from_cache;
 use super::super::probes::Timing;
 use super::super::state::Gateway;
+use crate::base::sse;
 use crate::cores::routing::{Cause, Class, Input, Leg, Request, Route, Subject, Target, TestEvent};
 use crate::engines::EngineKind;
 use crate::engines::connector::LegFields;
@@ -118,9 +119,10 @@ impl<'a> Exchange<'a> {
         }
         let (sent_at, started) = self.start(legs, timed, None).await?;
         let first_token_ms = sent_at.elapsed().as_secs_f64() * 1e3;
-        let first_token = (Instant::now(), count_events(started.first.as_ref().and_then(|it| it.data_ref())));
+        let first = started.first.as_ref().and_then(|frame| frame.data_ref());
+        let first_token = (Instant::now(), first.map_or(0, |data| sse::count_objects(data)));
         let response = self.call(target).finish(started).await.map_err(failed)?;
-        let token_ms = token_ms(first_token, count_events(Some(&response)));
+        let token_ms = token_ms(first_token, sse::count_objects(&response));
         // Other kinds of engines have this time in their metrics.
         if let Some(ms) = token_ms.filter(|_| target.engine.kind == Some(EngineKind::FALLBACK)) {
             self.gateway.cores.router.step(Input::TokenTime(target.endpoint, (ms * 100.0).round() / 100.0));
@@ -251,10 +253,6 @@ impl<'a> Exchange<'a> {
 /// bytes, which had `first` events.
 fn token_ms((since, first): (Instant, usize), events: usize) -> Option<f64> {
     (first == 1 && events >= OUTPUT_TOKENS).then(|| since.elapsed().as_secs_f64() * 1e3 / (OUTPUT_TOKENS - 1) as f64)
-}
-
-fn count_events(stream: Option<&bytes::Bytes>) -> usize {
-    stream.map_or(0, |stream| memchr::memmem::find_iter(stream, "data: {").count())
 }
 
 fn served<T>(outcome: Result<Outcome<T>, CallError>) -> Result<T, NoOutput> {

@@ -11,6 +11,7 @@ use super::super::tokenizer::Tokenizer;
 use super::super::upstream::Upstream;
 use super::super::{aborts, body, error, headers};
 use super::{Proxy, Unserved};
+use crate::base::sse;
 use crate::cores::routing::{Attempt, Cause, Demand, Input, MoveCause, Output, Request};
 use crate::engines::EngineKind;
 use crate::engines::aborts::LastToken;
@@ -127,7 +128,7 @@ impl Proxy {
         let message = format!("the response is incomplete: {failure}; the stream was not resumed: {why}");
         let error = serde_json::json!({"message": message, "type": "server_error", "code": "stream_broken"});
         let event = error::event(self.route, StatusCode::BAD_GATEWAY, error.to_string().as_bytes());
-        event.trim_end_matches("data: [DONE]\n\n").to_owned().into()
+        event.trim_end_matches(sse::DONE).to_owned().into()
     }
 
     /// Adds the attempts of a request that has ended to the client's record.

@@ -130,19 +130,6 @@ impl<'a> Event<'a> {
     }
 }
 
-/// The length of the whole events at the start of `bytes`, if one ends after the first `known` bytes.
-pub(crate) fn end_of_events(bytes: &[u8], known: usize) -> Option<usize> {
-    let mut line_ends = memchr::memrchr_iter(b'\n', bytes.get(known..)?).map(|at| known + at + 1);
-    let is_blank = |end: &usize| bytes.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
-    line_ends.find(is_blank)
-}
-
-/// The length of the first event of `bytes`, if it is complete.
-pub(crate) fn end_of_first_event(bytes: &[u8]) -> Option<usize> {
-    let is_blank = |end: &usize| bytes.get(..*end).is_some_and(|it| it.ends_with(b"\n\n") || it.ends_with(b"\n\r\n"));
-    memchr::memchr_iter(b'\n', bytes).map(|at| at + 1).find(is_blank)
-}
-
 /// The tokens in a frame that is not passed on yet, and whether it has the response's last. This only searches, so it
 /// may miss what a frame boundary cuts in two.
 #[must_use]

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 use memchr::{memchr_iter, memchr2, memrchr};
 
 use super::event::{Event, ids_in, range_in};
+use crate::base::sse;
 
 /// The list of ids grows by this many at a time, so that little of its memory is unused.
 const GROWTH_TOKENS: usize = 512;
@@ -163,7 +164,7 @@ impl TokenIds {
 /// The position after `start`, which ends with a bracket or a line break before the prompt's ids.
 fn position_after(start: &[u8]) -> Position {
     fn last_data(text: &[u8]) -> Option<&[u8]> {
-        text.get(memrchr(b'\n', text).map_or(0, |at| at + 1)..)?.strip_prefix(b"data:")
+        sse::data(text.get(memrchr(b'\n', text).map_or(0, |at| at + 1)..)?)
     }
     match start.strip_suffix(b"\n") {
         Some(lines) if last_data(lines).is_some() => Position::After,

@@ -8,11 +8,12 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::cut::{Cut, MATCHED_CHARS, Tail, last_chars};
-use super::event::{Channel, Edits, Event, Head, end_of_events, end_of_first_event, unquote};
+use super::event::{Channel, Edits, Event, Head, unquote};
 use super::shape::Shape;
 use super::splice::{Mismatch, Prompt, Splice};
 use super::text::Text;
 use super::token_ids::TokenIds;
+use crate::base::sse;
 use crate::cores::routing::{Extras, Route};
 
 /// The recorded end of the text is cut back when it has this many bytes.
@@ -21,7 +22,6 @@ const MAX_TAIL_BYTES: usize = 256;
 const MAX_EVENT_BYTES: usize = 64 << 20;
 /// An event up to this size is held until it is complete, even when memory is short.
 const MAX_USUAL_EVENT_BYTES: usize = 4 << 10;
-const DONE: &str = "data: [DONE]\n\n";
 
 const NO_IDS: &str = "the engine returned no token ids";
 pub(crate) const STRUCTURED: &str = "it has structured output, whose grammar would start again";
@@ -159,18 +159,16 @@ impl Transcript {
 
     /// Relays `partial` and then `bytes`. No event ends in the first `known` bytes of `partial`.
     fn relay_after(&mut self, known: usize, bytes: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
-        if self.partial.is_empty() && end_of_events(bytes, 0) == Some(bytes.len()) {
+        if self.partial.is_empty() && sse::ends_event(bytes) {
             return self.relay_events(bytes, out);
         }
         self.partial.extend_from_slice(bytes);
         if self.is_overflowing {
             return self.relay_overflow(out);
         }
-        let Some(end) = end_of_events(&self.partial, known) else {
+        let Some(events) = sse::take_events(&mut self.partial, known) else {
             return if self.partial.len() > MAX_EVENT_BYTES { Err(Interruption::TooLarge) } else { Ok(()) };
         };
-        let rest = self.partial.split_off(end);
-        let events = std::mem::replace(&mut self.partial, rest);
         self.relay_events(&events, out)
     }
 
@@ -187,7 +185,7 @@ impl Transcript {
     }
 
     fn relay_overflow(&mut self, out: &mut Vec<u8>) -> Result<(), Interruption> {
-        let Some(end) = end_of_first_event(&self.partial) else {
+        let Some(end) = sse::end_of_first_event(&self.partial) else {
             self.pass_partial(out);
             return Ok(());
         };
@@ -205,11 +203,11 @@ impl Transcript {
 
     fn relay_events(&mut self, events: &[u8], out: &mut Vec<u8>) -> Result<(), Interruption> {
         let (mut start, mut is_dropped) = (0, false);
-        for end in memchr::memchr_iter(b'\n', events) {
-            let line = events.get(std::mem::replace(&mut start, end + 1)..=end).unwrap_or_default();
-            let rest = events.get(start - line.len()..).unwrap_or_default();
+        for line in sse::lines(events) {
+            let rest = events.get(start..).unwrap_or_default();
+            start += line.len();
             let sent = out.len();
-            match line.strip_prefix(b"data:") {
+            match sse::data(line) {
                 Some(_) if self.relay_usual(line, out) => is_dropped = false,
                 Some(_) => is_dropped = !self.relay_data((line, rest), out)?,
                 // The blank line that ends a dropped event.
@@ -243,12 +241,12 @@ impl Transcript {
 
     /// Returns whether the event is passed on. `rest` has its line and the events after it.
     fn relay_data(&mut self, (line, rest): (&[u8], &[u8]), out: &mut Vec<u8>) -> Result<bool, Interruption> {
-        let data = line.strip_prefix(b"data:").unwrap_or_default().trim_ascii();
+        let data = sse::data(line).unwrap_or_default().trim_ascii();
         let Ok(event) = serde_json::from_slice::<Event<'_>>(data) else {
             if self.splice.is_some() {
                 return Err(Interruption::Mismatch(Mismatch::Prompt));
             }
-            self.is_done |= data == b"[DONE]";
+            self.is_done |= sse::is_done(data);
             self.give_up("the stream has an event of an unknown form");
             out.extend_from_slice(line);
             return Ok(true);
@@ -261,7 +259,7 @@ impl Transcript {
         }
         if let Some(chat) = self.head.as_ref().filter(|_| self.is_converted).and_then(|head| head.as_chat(&event)) {
             let line = chat.strip_suffix('\n').unwrap_or_default().as_bytes();
-            let event = serde_json::from_slice(line.strip_prefix(b"data:").unwrap_or_default());
+            let event = serde_json::from_slice(sse::data(line).unwrap_or_default());
             return self.relay_event(&event.map_err(|_| Interruption::Mismatch(Mismatch::Parser))?, line, out);
         }
         self.relay_event(&event, line, out)
@@ -566,6 +564,6 @@ impl Transcript {
         let usage = json!({"prompt_tokens": prompt, "completion_tokens": output, "total_tokens": prompt + output});
         let lacks_usage = self.options.wants_usage && !self.has_final_usage;
         let usage = lacks_usage.then(|| head.event(&format!(r#""choices":[],"usage":{usage}"#)));
-        Some(usage.unwrap_or_default() + DONE)
+        Some(usage.unwrap_or_default() + sse::DONE)
     }
 }

@@ -10,12 +10,14 @@ use hyper::header::CONTENT_TYPE;
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::rt::TokioExecutor;
+use seam::unstable::sse;
 use serde_json::Value;
 use tokio::time::Instant;
 
 use super::workload::Turn;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
+const MAX_LINE_BYTES: usize = 1 << 20;
 
 /// What a client saw of one request.
 pub(super) struct Outcome {
@@ -98,12 +100,13 @@ struct ChatStream {
 impl ChatStream {
     fn push(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
         self.partial_line.extend_from_slice(bytes);
-        while let Some(end) = memchr::memchr(b'\n', &self.partial_line) {
-            let line: Vec<u8> = self.partial_line.drain(..=end).collect();
-            match line.strip_prefix(b"data:").map(<[u8]>::trim_ascii) {
-                Some(b"[DONE]") => self.is_done = true,
-                Some(data) => self.push_event(&serde_json::from_slice(data).context("an event is not JSON")?)?,
-                None => {}
+        let lines = sse::take_lines(&mut self.partial_line, 0).unwrap_or_default();
+        ensure!(self.partial_line.len() <= MAX_LINE_BYTES, "a line of the stream exceeds {MAX_LINE_BYTES} bytes");
+        for data in sse::lines(&lines).filter_map(sse::data) {
+            if sse::is_done(data) {
+                self.is_done = true;
+            } else {
+                self.push_event(&serde_json::from_slice(data).context("an event is not JSON")?)?;
             }
         }
         Ok(())
