@@ -117,8 +117,8 @@ class Mesh:
         self._state = state
         self._seed = 0
 
-    def start_beside(self, engine: Engine, api: int, more: str) -> Agent:
-        tables = f'[engine]\nurl = "{engine.url}"\npriority = true\n{more}'
+    def start_beside(self, engine: Engine, api: int) -> Agent:
+        tables = f'[engine]\nurl = "{engine.url}"\npriority = true'
         return self._start(engine.name, engine.role, api, tables)
 
     def start_gateway(self, name: str, port: int, api: int, more: str) -> Gateway:

@@ -1,6 +1,5 @@
 """The engines, agents and gateways of one run."""
 
-import json
 import signal
 import sys
 import tempfile
@@ -14,7 +13,7 @@ import openai
 import engines
 from agents import LOCAL_BELOW_TOKENS, Gateway, Mesh, start_one_command
 from engines import Engine, Role
-from lib.loopback import HOST, free_ports, get
+from lib.loopback import HOST, free_port
 from lib.processes import Process, stop_all, wait_until
 
 ROLES: dict[str, Role] = {
@@ -22,59 +21,35 @@ ROLES: dict[str, Role] = {
     "decode-0": "decode",
     "decode-1": "decode",
 }
-MOCKS: dict[str, Role] = {
-    "prefill-0": "prefill",
-    "prefill-1": "prefill",
-    "decode-0": "decode",
-    "decode-1": "decode",
-}
 ENGINE_STARTS_S = 600
 AGENT_STARTS_S = 30
-MAX_GATEWAYS = 3
 
 
 class Cluster:
-    def __init__(
-        self,
-        installed: Path,
-        programs: Path,
-        state: Path,
-        mocks: dict[str, Role] | None,
-    ) -> None:
+    def __init__(self, installed: Path, programs: Path, state: Path) -> None:
         self.engines: dict[str, Engine] = {}
         self.processes: list[Process] = []
         """Every process started so far."""
         self.installed = installed
         self.state = state
         self._programs = programs
-        self._roles = mocks or ROLES
-        self._is_real = not mocks
         self.reporting: str | None = None
         """The engine that reports each KV fetch to its agent."""
-        self.more: dict[Role, str] = {"prefill": "", "decode": ""}
-        """Extra agent configuration, by role."""
-        ports = iter(free_ports(2 * len(self._roles) + 2 * MAX_GATEWAYS))
-        self._engine_ports = {name: next(ports) for name in self._roles}
-        self._agent_ports = {name: next(ports) for name in self._roles}
-        self._gateway_ports = list(zip(ports, ports, strict=True))
+        self._engine_ports = {name: free_port() for name in ROLES}
+        self._agent_ports = {name: free_port() for name in ROLES}
 
     @property
     def decode(self) -> list[Engine]:
         return [engine for engine in self.engines.values() if engine.role == "decode"]
 
     def start_engines(self) -> None:
-        for engine in [self.start_engine(name) for name in self._roles]:
+        for engine in [self.start_engine(name) for name in ROLES]:
             self.wait_for(engine)
 
     def start_engine(self, name: str) -> Engine:
         """Starts an engine, or restarts it at the same address."""
-        where = self._roles[name], self._engine_ports[name]
-        agent = f"http://{HOST}:{self._agent_ports[name]}"
-        if self._is_real:
-            reports_to = agent if name == self.reporting else None
-            engine = engines.start(name, *where, self.installed, self.state, reports_to)
-        else:
-            engine = engines.start_mock(name, *where, self._programs, self.state)
+        agent = f"http://{HOST}:{self._agent_ports[name]}" if name == self.reporting else None
+        engine = engines.start(name, ROLES[name], self._engine_ports[name], self.installed, self.state, agent)
         self.engines[name] = engine
         self.processes.append(engine.process)
         return engine
@@ -84,24 +59,12 @@ class Cluster:
         what = f"{engine.name} is healthy"
         return wait_until(engine.healthy, ENGINE_STARTS_S, what, [engine.process])
 
-    def start_agents(
-        self, without: str | None = None, gateways: int = 1, more: str = ""
-    ) -> list[Process]:
-        """Starts a new mesh, with all engines except `without`. `more` has keys for `[gateway]`."""
-        known = [engine for engine in self.engines.values() if engine.name != without]
-        self._mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)))
-        self._agents = [
-            self._mesh.start_beside(
-                one, self._agent_ports[one.name], self.more[one.role]
-            )
-            for one in known
-        ]
-        self.gateways = [
-            self._mesh.start_gateway(f"gateway-{at}", port, api, more)
-            for at, (port, api) in enumerate(self._gateway_ports[:gateways])
-        ]
-        self.gateway = self.gateways[0].url
-        agents = [*self._agents, *(gateway.agent for gateway in self.gateways)]
+    def start_agents(self, more: str) -> Gateway:
+        """Starts a mesh of a gateway and an agent beside each engine. `more` has keys for `[gateway]`."""
+        mesh = Mesh(self._programs, Path(tempfile.mkdtemp(dir=self.state)))
+        agents = [mesh.start_beside(engine, self._agent_ports[name]) for name, engine in self.engines.items()]
+        gateway = mesh.start_gateway("gateway-0", free_port(), free_port(), more)
+        agents.append(gateway.agent)
         started = [agent.process for agent in agents]
         self.processes += started
         wait_until(
@@ -111,12 +74,12 @@ class Cluster:
             started,
         )
         wait_until(
-            lambda: all(one.engines_up() == len(known) for one in self.gateways),
+            lambda: gateway.engines_up() == len(self.engines),
             AGENT_STARTS_S,
             "the gateway knows every engine",
             started,
         )
-        return started
+        return gateway
 
     def start_one_command(
         self, served: list[Engine], *more: str, local_below_tokens: int = LOCAL_BELOW_TOKENS
@@ -138,25 +101,18 @@ class Cluster:
         )
         return gateway
 
-    def decisions(self) -> list[object]:
-        """Returns the latest decisions of each engine's agent."""
-        texts = (get(f"{agent.url}/v1/decisions?limit=1000") for agent in self._agents)
-        return [record for text in texts for record in json.loads(text or "[]")]
-
     def end(self) -> None:
         stop_all(self.processes)
 
 
 @contextmanager
-def running(
-    installed: Path, programs: Path, mocks: dict[str, Role] | None = None
-) -> Iterator[Cluster]:
+def running(installed: Path, programs: Path) -> Iterator[Cluster]:
     """Yields a cluster and cleans it up afterwards. A failure exits the program."""
     # Both signals stop all started processes.
     signal.signal(signal.SIGINT, signal.default_int_handler)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with tempfile.TemporaryDirectory(prefix="seam-engines-") as state:
-        cluster = Cluster(installed, programs, Path(state), mocks)
+        cluster = Cluster(installed, programs, Path(state))
         try:
             yield cluster
         except KeyboardInterrupt:

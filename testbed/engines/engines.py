@@ -1,4 +1,4 @@
-"""vLLM engines on 127.0.0.1: with NIXL, with Mooncake, aggregated, or mocks."""
+"""vLLM engines on 127.0.0.1: with NIXL, with Mooncake, or aggregated."""
 
 import json
 import os
@@ -24,10 +24,6 @@ KV_MIB = 128
 # Enough that neither a rank nor the gateway's prefix index evicts a conversation.
 RANK_KV_MIB = 256
 BLOCK_TOKENS = 32
-# A mock engine's concurrent streams, time per token, and KV fetch time.
-MOCK_SEQS = 32
-MOCK_TOKEN_S = 0.02
-MOCK_FETCH_MS = 40
 # The model has no chat template.
 CHAT_TEMPLATE = (
     "{% for m in messages %}{{ m['role'] }}: {{ m['content'] }}\n{% endfor %}assistant:"
@@ -184,17 +180,6 @@ def _start_vllm(
         "VLLM_NO_USAGE_STATS": "1",
     }
     return Process(name, command, log, environment | extra_environment)
-
-
-def start_mock(name: str, role: Role, port: int, programs: Path, state: Path) -> Engine:
-    """Starts a mock engine whose token and fetch times do not depend on its load."""
-    command: list[str | Path] = [
-        programs / "seamctl", "mock-engine", "--host", HOST, "--port", str(port),
-        "--name", name, "--role", role, "--model", MODEL,
-        "--max-seqs", str(MOCK_SEQS), "--token-ms", str(MOCK_TOKEN_S * 1000),
-        "--batch-ms", "0", "--fetch-latency-ms", str(MOCK_FETCH_MS), "--fetch-ms", "0",
-    ]  # fmt: skip
-    return Engine(name, role, port, Process(name, command, state / f"{name}.log"))
 
 
 def crash_with_a_request(decode: Engine, prefill: Engine) -> None:

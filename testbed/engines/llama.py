@@ -3,13 +3,13 @@
 import json
 import sys
 import tempfile
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
 import llama_model
-from lib.loopback import HOST, call, free_port, get, open_url, post
+from lib.client import send
+from lib.loopback import HOST, call, free_port, get, post
 from lib.processes import Process, stop_all, wait_until
 
 CHAT = "/v1/chat/completions"
@@ -28,13 +28,9 @@ def chat(topic: int, **more: Any) -> dict[str, Any]:
 
 
 def streamed_text(url: str, body: dict[str, Any]) -> str:
-    data = json.dumps(body | {"stream": True}).encode()
-    request = urllib.request.Request(url + CHAT, data, {"content-type": "application/json"})
-    with open_url(request, timeout=60) as response:
-        lines = response.read().decode().splitlines()
-    events = [line.removeprefix("data: ") for line in lines if line.startswith("data: ")]
-    check(events.pop() == "[DONE]", "a stream ends with [DONE]")
-    return "".join(json.loads(event)["choices"][0]["delta"].get("content") or "" for event in events)
+    response = send(url, body | {"stream": True}, timeout_s=60)
+    check(response.ends_with_done and not response.error, "a stream ends with [DONE]", response.error)
+    return response.text
 
 
 def check_responses(gateway: str, server: str) -> None:

@@ -184,8 +184,7 @@ def check_disaggregated(cluster: Cluster, count: int) -> None:
 
     heading("With agents")
     # As with NO_CHECKS, the engines' counters must show only this test's requests.
-    cluster.start_agents(more='output_check = "off"\n')
-    [meshed] = cluster.gateways
+    meshed = cluster.start_agents(more='output_check = "off"\n')
     print(f"\n{check_gateway(cluster, meshed, wanted, expected)}")
     if "takes samples" not in cluster.engines[REPORTING].process.log.read_text():
         raise RuntimeError(f"the agent of {REPORTING} accepted no connector sample")

@@ -16,6 +16,7 @@ from agents import Gateway
 from client import TIMEOUT_S, Answer, chat_messages, connect
 from engines import Engine
 from figures import row
+from lib import sse
 from load import Load
 from prompts import Prompt, Request, periodic
 from reference import LOGPROB_TOLERANCE, query_reference
@@ -80,8 +81,8 @@ class Stream:
                 if response.status != 200:
                     raise ValueError(f"status {response.status}: {response.read()!r}")
                 for line in response:
-                    if line.startswith(b"data:"):
-                        self._record(line.removeprefix(b"data:").strip())
+                    if (data := sse.data(line)) is not None:
+                        self._record(data)
         except (OSError, HTTPException, ValueError, KeyError) as error:
             self.error = f"{type(error).__name__}: {error}"
         self.is_over = True
@@ -89,7 +90,7 @@ class Stream:
     def _record(self, data: bytes) -> None:
         if self.has_done:
             raise ValueError(f"an event after [DONE]: {data!r}")
-        if data == b"[DONE]":
+        if data == sse.DONE:
             self.has_done = True
             return
         event = json.loads(data)

@@ -18,14 +18,15 @@ from contextlib import suppress
 from pathlib import Path
 
 import engines
-import gateways
 import sglang_engines
 from agents import Gateway
-from cluster import MOCKS, Cluster, running
-from engines import MODEL, Engine
+from cluster import Cluster, running
+from engines import MODEL, Engine, Role
 from figures import heading, row
+from lib.arguments import within
 from lib.loopback import call, free_port, open_url, post
 from lib.processes import stop_all, wait_until
+from lib.routers import Router, Worker
 from wrong_clients import TIMEOUT_S, Clients, Damage
 
 Culprit = tuple[str, str, list[int], str | None]
@@ -33,6 +34,7 @@ Culprit = tuple[str, str, list[int], str | None]
 
 ANSWERS_AFTER_VERDICT = 8
 SLOWDOWN = 4
+PAIRS: dict[str, Role] = {"prefill-0": "prefill", "prefill-1": "prefill", "decode-0": "decode", "decode-1": "decode"}
 CHECKS = "seam_gateway_checks_total"
 
 
@@ -155,7 +157,7 @@ def check_pairs(cluster: Cluster, _: argparse.Namespace) -> None:
     environments = {"decode-1": switch.environment}
     started = [
         engines.start(name, role, free_port(), cluster.installed, cluster.state, None, environments.get(name))
-        for name, role in MOCKS.items()
+        for name, role in PAIRS.items()
     ]
     clients = Clients(adopt(cluster, started)[0], MODEL)
     gateway = cluster.start_one_command(started, local_below_tokens=1)
@@ -187,9 +189,10 @@ def compare_routers(cluster: Cluster, args: argparse.Namespace) -> None:
     started, (switch, _) = start_pool(cluster, [1, 1])
     clients = Clients(started[0], MODEL)
 
-    def play(name: str, url: str) -> None:
+    def play(name: str, url: str, delay_s: int = 0) -> None:
         with clients.running(url, 4) as load:
             wait_until(lambda: len(load.results()) >= 20, TIMEOUT_S, "traffic flows")
+            time.sleep(delay_s)
             switch.set(weights="noise")
             began = time.monotonic()
             time.sleep(args.seconds)
@@ -202,12 +205,17 @@ def compare_routers(cluster: Cluster, args: argparse.Namespace) -> None:
         row("  errors", sum(it.status != 200 for it in answers))
         row("  the last wrong one was asked for after seconds", f"{max(wrong, default=0):.0f}")
 
-    gateway = cluster.start_one_command(started)
-    gateway.wait_for_checks(TIMEOUT_S)
-    play("Seam", gateway.url)
-    stop_all([gateway.agent.process])
-    with gateways.router(cluster, "cache_aware") as url:
-        play("vllm-router", url)
+    # The number of wrong answers depends on when in the check's period the fault begins.
+    for delay_s in args.delays:
+        gateway = cluster.start_one_command(started)
+        gateway.wait_for_checks(TIMEOUT_S)
+        play(f"Seam, with the fault delayed by {delay_s} s" if delay_s else "Seam", gateway.url, delay_s)
+        stop_all([gateway.agent.process])
+    flags = ["--policy", "cache_aware", "--log-level", "warning"]
+    router = Router(cluster.installed.resolve() / "bin/vllm-router", [Worker(it.url) for it in started], flags)
+    cluster.processes.append(process := router.start(cluster.state / "vllm-router.log", cluster.state))
+    router.wait_until_ready(MODEL, [process])
+    play("vllm-router", router.url)
 
 
 def check_healthy(cluster: Cluster, args: argparse.Namespace) -> None:
@@ -255,18 +263,17 @@ PARTS = {
 
 def main() -> None:
     parser = argparse.ArgumentParser("wrong", description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("part", choices=list(PARTS))
-    parser.add_argument("--seconds", type=int, default=90, help="routers: of traffic after the fault (90)")
-    parser.add_argument("--checks", type=int, default=1000, help="healthy: the number of prompts (1000)")
-    parser.add_argument("--minutes", type=int, default=60, help="healthy: the time after which it stops anyway (60)")
-    parser.add_argument("--gateways", type=int, default=8, help="healthy: the gateways that check at once (8)")
-    parser.add_argument("--model", choices=[MODEL, "smollm2"], default=MODEL, help=f"healthy: the model ({MODEL})")
-    parser.add_argument("--installed", type=Path, help=argparse.SUPPRESS)
-    parser.add_argument("--programs", type=Path, help=argparse.SUPPRESS)
+    add = parser.add_argument
+    add("part", choices=list(PARTS))
+    add("--seconds", type=within(1, 600), default=90, help="routers: of traffic after the fault (90)")
+    add("--delays", type=within(0, 600), nargs="+", default=[0], help="routers: of the fault, a run of Seam each (0 s)")
+    add("--checks", type=within(1, 100_000), default=1000, help="healthy: the number of prompts (1000)")
+    add("--minutes", type=within(1, 600), default=60, help="healthy: the time after which it stops anyway (60)")
+    add("--gateways", type=within(1, 32), default=8, help="healthy: the gateways that check at once (8)")
+    add("--model", choices=[MODEL, "smollm2"], default=MODEL, help=f"healthy: the model ({MODEL})")
+    add("--installed", type=Path, help=argparse.SUPPRESS)
+    add("--programs", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
-    for key, most in ("seconds", 600), ("checks", 100_000), ("minutes", 600), ("gateways", 32):
-        if not 1 <= (found := getattr(args, key)) <= most:
-            parser.error(f"--{key}: found {found}, allowed 1 to {most}")
     with running(args.installed, args.programs) as cluster:
         PARTS[args.part](cluster, args)
     print("passed")

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import goals
 from goals import Row
+from lib.figures import table
 from scenarios import SCENARIOS
 from server import Json
 
@@ -69,8 +70,7 @@ def main() -> None:
         body = list(rows([line for line in lines if {"real_time", "set", "seconds"}.isdisjoint(line)]))
     except (ValueError, KeyError, TypeError) as error:
         parser.error(f"standard input is not the output of play.py: {error!r}")
-    for cells in COLUMNS, ["---"] * len(COLUMNS), *body:
-        print("|", " | ".join(cells), "|")
+    print(table(COLUMNS, body), end="")
 
 
 if __name__ == "__main__":

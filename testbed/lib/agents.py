@@ -88,12 +88,12 @@ class Mesh:
     def start(self, programs: Path, name: str) -> None:
         self.agents[name] = start_agent(programs, self.state / f"{name}.toml")
 
-    def start_engine(self, role: str, ranks: int = 1, time_scale: int = 0) -> str:
+    def start_engine(self, role: str, ranks: int = 1, time_scale: int = 0, more: Iterable[str] = ()) -> str:
         """Starts a mock engine that responds at once unless it has a `time_scale`, and returns its URL."""
         port = free_port()
         url = f"http://{HOST}:{port}"
         flags = [f"--port={port}", f"--role={role}", f"--ranks={ranks}", f"--time-scale={time_scale}"]
-        command = [str(programs_dir() / "seamctl"), "mock-engine", *flags]
+        command = [str(programs_dir() / "seamctl"), "mock-engine", *flags, *more]
         engine = Process("the mock engine", command, self.state / f"engine-{port}.log", own_session=False)
         self._engines.append(engine)
         wait_until(lambda: get(f"{url}/health") is not None, 60, "it is healthy", [engine])

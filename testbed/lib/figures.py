@@ -8,6 +8,8 @@ from typing import Any
 
 from .stats import quantile
 
+# Above this CPU load, a heat measures the machine and not the routers.
+MAX_CPU_PERCENT = 75
 # Student's t for a two-sided 95 % interval, by degrees of freedom from 1. Further ones use the last, which is wider.
 T_95 = (12.706, 4.303, 3.182, 2.776, 2.571, 2.447, 2.365, 2.306, 2.262)
 
@@ -33,6 +35,13 @@ class Figure:
     def cell(self, heats: list[Any]) -> str:
         return "" if math.isnan(value := self.of(heats)) else f"{value:,.{self.digits}f}"
 
+    def log_ratios(self, ours: list[Any], theirs: list[Any]) -> list[float]:
+        """One for each pair of heats. Empty if any heat lacks the figure."""
+        pairs = [(self.of([own]), self.of([other])) for own, other in zip(ours, theirs, strict=True)]
+        if not all(own > 0 and other > 0 for own, other in pairs):
+            return []
+        return [math.log(own / other) for own, other in pairs]
+
 
 FIRST_MEAN = Figure("first token, mean", "first_ms")
 FIGURES = (
@@ -47,12 +56,17 @@ FIGURES = (
 
 def paired_ratio(log_ratios: list[float]) -> str:
     """The geometric mean of the ratios and, if there are several, its 95 % interval."""
-    count = len(log_ratios)
+    if not (count := len(log_ratios)):
+        return ""
     ratio = math.exp(fmean(log_ratios))
     if count == 1:
         return f"**{ratio:.2f}**"
     error = math.exp(T_95[min(count - 1, len(T_95)) - 1] * stdev(log_ratios) / math.sqrt(count))
     return f"**{ratio:.2f}** ({ratio / error:.2f} to {ratio * error:.2f})"
+
+
+def one_line(figures: Iterable[Figure], heat: Any) -> str:
+    return "; ".join(f"{figure.title} {cell}" for figure in figures if (cell := figure.cell([heat])))
 
 
 def table(header: list[str], rows: list[list[str]]) -> str:

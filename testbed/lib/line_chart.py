@@ -1,16 +1,11 @@
 """An SVG line chart of a race, with a line for each router."""
 
-import itertools
-import math
 from collections.abc import Mapping, Sequence
-from html import escape
 
-from .bar_chart import MARGIN, STYLE, WIDTH, text
+from lib.svg import MARGIN, PENS, card, text, ticks_up_to
 
 LEFT, RIGHT, TOP, BOTTOM = 64, 610, 90, 350
-INSET, LINE_HEIGHT, MAX_TICKS = 24, 20, 6
-# Colours that show on both backgrounds, and dashes for readers who cannot tell them apart.
-PENS = (("#2f81f7", "none"), ("#d4760a", "8 4"), ("#8b949e", "2 4"), ("#2da44e", "10 4 2 4"), ("#a371f7", "4 4"))
+INSET, LINE_HEIGHT = 24, 20
 
 
 def svg(lines: Mapping[str, Mapping[int, float]], title: str, subtitle: str, x_title: str, notes: Sequence[str]) -> str:
@@ -27,11 +22,6 @@ def svg(lines: Mapping[str, Mapping[int, float]], title: str, subtitle: str, x_t
         return round(BOTTOM - y / ticks[-1] * (BOTTOM - TOP), 1)
 
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}">',
-        f"<title>{escape(title)}</title><style>{STYLE}</style>",
-        f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{height - 1}" rx="8" class="card"/>',
-        text(MARGIN, 38, title, "title"),
-        text(MARGIN, 60, subtitle, "note"),
         *(f'<path d="M{LEFT} {down(y)}H{RIGHT}" class="card"/>' for y in ticks),
         *(text(LEFT - 10, down(y) + 4, str(y), "note", "end") for y in ticks),
         *(text(across(x), BOTTOM + 20, str(x), "note", "middle") for x in xs),
@@ -49,10 +39,4 @@ def svg(lines: Mapping[str, Mapping[int, float]], title: str, subtitle: str, x_t
             f'<path d="M{RIGHT + 16} {legend_y}h30" {pen}/>',
             text(RIGHT + 54, legend_y + 5, name, "" if number else "strong"),
         ]
-    return "\n".join([*parts, "</svg>\n"])
-
-
-def ticks_up_to(highest: float) -> list[int]:
-    steps = (digit * 10**power for power in itertools.count() for digit in (1, 2, 5))
-    step = next(step for step in steps if step * MAX_TICKS >= highest)
-    return [step * number for number in range(math.ceil(highest / step) + 1)]
+    return card(title, subtitle, height, parts)

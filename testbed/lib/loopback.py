@@ -66,24 +66,32 @@ def metric(url: str, name: str, label: str = "") -> float:
     )
 
 
+def request(
+    url: str,
+    body: Mapping[str, Any] | None = None,
+    headers: Mapping[str, str] | None = None,
+    timeout_s: float | None = 10,
+    method: str | None = None,
+) -> Any:
+    """Opens a GET, or by default a POST if there is a body. An error status raises `HTTPError`, an `OSError`."""
+    data = None if body is None else json.dumps(body).encode()
+    message = urllib.request.Request(url, data, {"content-type": "application/json"}, method=method)
+    for name, value in (headers or {}).items():
+        # A redirect must not take an API key to another server.
+        message.add_unredirected_header(name, value)
+    return open_url(message, timeout=timeout_s)
+
+
 def post(url: str, body: Mapping[str, Any], timeout: float = 60) -> tuple[int, Any]:
     """Returns the response's status and JSON body."""
-    request = urllib.request.Request(
-        url, json.dumps(body).encode(), {"content-type": "application/json"}
-    )
     try:
-        with open_url(request, timeout=timeout) as response:
+        with request(url, body, timeout_s=timeout) as response:
             return response.status, json.load(response)
     except urllib.error.HTTPError as error:
         return error.code, json.load(error)
 
 
 def call(url: str, body: Mapping[str, Any] | None = None, method: str | None = None) -> Any:
-    """Returns a JSON API's response, by default to a GET, or to a POST if there is a body.
-
-    An error status raises `OSError`.
-    """
-    data = None if body is None else json.dumps(body).encode()
-    request = urllib.request.Request(url, data, {"content-type": "application/json"}, method=method)
-    with open_url(request, timeout=10) as response:
+    """Like `request`, but returns the response's JSON body."""
+    with request(url, body, method=method) as response:
         return json.loads(response.read() or "null")

@@ -1,16 +1,18 @@
 """Starts child processes with a log file, waits for conditions, and stops the processes."""
 
 import os
+import resource
 import signal
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
+from typing import Self
 
 
 class Process:
-    """A child process whose output is appended to `log`.
+    """A child process whose output is appended to `log`. Leaving its context kills it.
 
     With `own_session` it leads a new session, and signals also reach its children. Without, it stays in the script's
     process group, so that a signal to that group stops it even if the script cannot clean up.
@@ -38,6 +40,12 @@ class Process:
             )
         self.pid = self._child.pid
         self._kill = os.killpg if own_session else os.kill
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.kill()
 
     def is_running(self) -> bool:
         if self._child.returncode is not None:
@@ -67,6 +75,13 @@ class Process:
     def tail(self, lines: int = 25) -> str:
         text = self.log.read_text(errors="replace").splitlines()[-lines:]
         return "\n".join([f"--- {self.name}, the end of {self.log}", *text])
+
+
+def raise_descriptor_limit() -> int:
+    """Lets this process and its children hold thousands of connections, and returns the new limit."""
+    _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
+    return hard
 
 
 def stop_all(processes: Sequence[Process], grace_s: float = 15) -> None:

@@ -4,8 +4,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-ROUTER_VERSIONS = {"vllm-router": "0.1.17", "smg": "1.13.0", "sglang-router": "0.3.2"}
-
 
 def pinned_program(package: str, version: str) -> Path:
     """Returns the program that has the package's name, and installs it if necessary.

@@ -49,12 +49,12 @@ def run(race: Race, is_seam: bool, sessions: list[Session]) -> dict[str, Any]:
     hit_percent = []
     if before and after and after[1] > before[1]:
         hit_percent.append(round(100 * (after[0] - before[0]) / (after[1] - before[1]), 1))
-    served = [outcome for outcome in outcomes if not outcome.error]
-    output_tokens = sum(outcome.output_tokens for outcome in served)
+    served = [it for _, it in outcomes if not it.error]
+    output_tokens = sum(it.tokens("completion") for it in served)
     return {
         "requests": len(outcomes),
         "failed": len(outcomes) - len(served),
-        "errors": dict(Counter(outcome.error for outcome in outcomes if outcome.error).most_common(3)),
+        "errors": dict(Counter(it.error for _, it in outcomes if it.error).most_common(3)),
         "unflushed": unflushed,
         "late_s": round(late_s, 3),
         "client_cpu_percent": round(100 * cpu_s / seconds),
@@ -62,16 +62,19 @@ def run(race: Race, is_seam: bool, sessions: list[Session]) -> dict[str, Any]:
         "engine_prompt_tokens": after[1] - before[1] if before and after else 0,
         "output_tokens": output_tokens,
         "tokens_per_s": round(output_tokens / seconds, 1),
-        "first_ms": [outcome.first_ms for outcome in served],
-        "new_first_ms": [outcome.first_ms for outcome in served if outcome.is_first_turn],
-        "whole_ms": [outcome.whole_ms for outcome in served],
+        "first_ms": [_ms(it.first_s) for it in served],
+        "new_first_ms": [_ms(it.first_s) for is_first_turn, it in outcomes if is_first_turn and not it.error],
+        "whole_ms": [_ms(it.last_s) for it in served],
     }
+
+
+def _ms(seconds: float | None) -> float | None:
+    return seconds and round(1000 * seconds, 2)
 
 
 def warm_up(race: Race, router: Server) -> None:
     """Sends as many short requests as there are engines, and raises `RuntimeError` if none is served."""
-    prompts = ([{"role": "user", "content": secrets.token_hex(8)}] for _ in race.engines)
-    errors = [load.send(router, race.model, messages, 2)[0].error for messages in prompts]
+    errors = [load.send(router, race.model, secrets.token_hex(8), 2).error for _ in race.engines]
     if all(errors):
         name = f"--router {router.url}" if router is race.router else "Seam"
         raise RuntimeError(f"{name} serves no request: {errors[0]}")

@@ -4,11 +4,10 @@ import math
 from collections.abc import Iterator
 from typing import Any
 
-from lib.figures import FIGURES, Figure, paired_ratio, table
+from lib.figures import FIGURES, MAX_CPU_PERCENT, Figure, paired_ratio, table
 
 SEAM = "Seam"
 OTHER = "your router"
-MAX_CPU_PERCENT = 75
 MAX_LATE_S = 1
 OUTPUT_TOKENS = Figure("output tokens", "output_tokens", sum)
 PROMPT_TOKENS = Figure("prompt tokens in the engines' counters", "engine_prompt_tokens", sum)
@@ -27,7 +26,7 @@ def markdown(heats: list[Any]) -> str:
     """`heats` has both routers' heats of each round, in the order of the rounds."""
     ours = [heat for heat in heats if heat["router"] == SEAM]
     theirs = [heat for heat in heats if heat["router"] == OTHER]
-    rows = [[it.title, it.cell(ours), it.cell(theirs), _ratio(it, ours, theirs)] for it in FIGURES]
+    rows = [[it.title, it.cell(ours), it.cell(theirs), paired_ratio(it.log_ratios(ours, theirs))] for it in FIGURES]
     rows += [[it.title, it.cell(ours), it.cell(theirs), ""] for it in COUNTS]
     warnings = dict.fromkeys(warning for heat in heats for warning in _warnings(heat))
     if not math.isclose(OUTPUT_TOKENS.of(ours), OUTPUT_TOKENS.of(theirs), rel_tol=0.05):
@@ -41,13 +40,6 @@ def markdown(heats: list[Any]) -> str:
         warnings["One round gives no interval, so these ratios may be chance. Raise --rounds."] = None
     notes = "".join(f"- {warning}\n" for warning in warnings)
     return "\n".join(filter(None, [table(["", SEAM, OTHER, f"{SEAM} / {OTHER}"], rows), LEGEND, notes]))
-
-
-def _ratio(figure: Figure, ours: list[Any], theirs: list[Any]) -> str:
-    pairs = [(figure.of([own]), figure.of([other])) for own, other in zip(ours, theirs, strict=True)]
-    if not all(own > 0 and other > 0 for own, other in pairs):
-        return ""
-    return paired_ratio([math.log(own / other) for own, other in pairs])
 
 
 def _warnings(heat: Any) -> Iterator[str]:

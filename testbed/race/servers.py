@@ -2,13 +2,13 @@
 
 import json
 import time
-import urllib.request
 from dataclasses import dataclass, field
 from http.client import HTTPException
 from typing import Any
 from urllib.error import HTTPError
 
-from lib.loopback import open_url
+from lib.client import describe
+from lib.loopback import request
 
 # Those of vLLM and of SGLang.
 FLUSH_ROUTES = ("/reset_prefix_cache", "/flush_cache")
@@ -27,23 +27,12 @@ class Server:
     url: str
     key: str | None = field(default=None, repr=False)
 
-    def open(self, path: str, body: Any = None, timeout_s: float = 30) -> Any:
-        """Sends a GET, or a POST if there is a body. An error status raises `HTTPError`."""
-        data = None if body is None else json.dumps(body).encode()
-        request = urllib.request.Request(self.url + path, data, {"content-type": "application/json"})
-        if self.key:
-            request.add_unredirected_header("authorization", f"Bearer {self.key}")
-        return open_url(request, timeout=timeout_s)
+    @property
+    def headers(self) -> dict[str, str]:
+        return {"authorization": f"Bearer {self.key}"} if self.key else {}
 
-
-def describe(error: Exception) -> str:
-    text = str(error)
-    if isinstance(error, HTTPError):
-        try:
-            text = f"status {error.code}: {error.read(300).decode(errors='replace')}"
-        except (OSError, HTTPException):
-            text = f"status {error.code}"
-    return " ".join(text.split())[:300] or type(error).__name__
+    def open(self, path: str, body: Any = None) -> Any:
+        return request(self.url + path, body, self.headers, timeout_s=30)
 
 
 def require_model(engine: Server, model: str) -> None:

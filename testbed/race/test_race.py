@@ -9,8 +9,8 @@ import unittest
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 
-import load
 import servers
+from lib.client import Response
 from lib.loopback import HOST, call, free_port, get
 from lib.processes import Process, wait_until
 
@@ -115,8 +115,11 @@ class RaceTest(unittest.TestCase):
     def test_a_broken_or_aborted_stream_is_a_failure(self) -> None:
         token = b'data: {"choices": [{"delta": {"content": "a"}}]}'
         for end in b"data: [DONE]", b'data: {"error": {}}', b'data: {"choices": [{"finish_reason": "abort"}]}':
+            response = Response()
+            response.add_line(token)
             with self.assertRaises(ValueError):
-                load.read_stream([token, end], 0, load.Outcome(is_first_turn=True))
+                response.add_line(end)
+                response.end()
 
 
 if __name__ == "__main__":

@@ -11,17 +11,17 @@ from typing import Any
 
 from lib.loopback import HOST, call, free_port, free_ports, get
 from lib.processes import Process, wait_until
-from lib.venvs import ROUTER_VERSIONS, pinned_program
+from lib.routers import VERSIONS, Router, Worker, find_program, secret_flag
 from workloads import Workload
 
-NAMES = ("proxy", "seam", "seam-1", "seam-agents", *ROUTER_VERSIONS)
+NAMES = ("proxy", "seam", "seam-1", "seam-agents", *VERSIONS)
 BUILD = Path.home() / ".cache/seam/cost"
 TOOL = BUILD / "release/examples/gateway-cost"
 START_TIMEOUT_S = 60
 # Only tokens take time, which the fault `slow` scales. No workload fills these engines.
 ENGINE = "--model mock --token-ms 1 --prefill-ms 0 --batch-ms 0 --fetch-ms 0 --fetch-latency-ms 0"
 ENGINE += " --max-seqs 4096 --kv-tokens 2000000"
-ROUTER = f"--host {HOST} --prometheus-host {HOST} --worker-startup-check-interval 1 --log-level error"
+ANY_API_PORT = f"--set=api.bind={HOST}:0"
 
 
 @dataclass(frozen=True)
@@ -50,7 +50,7 @@ class Gateway:
         # A decode engine of SGLang serves no request alone.
         self._direct = self._start_engine(kind, "both") if kind == "sglang" else self._engines[-1]
         self.threads = 1 if name in ("proxy", "seam-1") else setup.threads
-        self._process = self._start("gateway", self._command(), self.threads)
+        self._process = self._start_proxy() if name == "proxy" else self._start_router()
         self.pid = self._process.pid
         hello = Workload(clients=1, seconds=0, is_split=is_split)
         what = f"{name} serves a request"
@@ -84,15 +84,10 @@ class Gateway:
     def _status(self, field: str) -> int:
         return int(Path(f"/proc/{self.pid}/status").read_text().split(f"\n{field}:")[1].split()[0])
 
-    def _start(self, part: str, command: list[str], threads: int = 1) -> Process:
-        name = f"{self.name}-{part}"
-        environment = os.environ | {"TOKIO_WORKER_THREADS": str(threads), "HF_HUB_OFFLINE": "1"}
-        folder = self._setup.folder
-        # Where the model's name is a folder, a router does not try to download its tokenizer.
-        (folder / "mock").mkdir(exist_ok=True)
-        process = Process(name, command, folder / f"{name}.log", environment, folder, own_session=False)
-        self._stack.callback(process.kill)
-        return process
+    def _start(self, part: str, command: list[str]) -> Process:
+        log = self._setup.folder / f"{self.name}-{part}.log"
+        process = Process(log.stem, command, log, _environment(1), log.parent, own_session=False)
+        return self._stack.enter_context(process)
 
     def _start_engine(self, kind: str, role: str) -> int:
         port = free_port()
@@ -102,53 +97,42 @@ class Gateway:
         wait_until(lambda: get(f"{_url(port)}/health") is not None, START_TIMEOUT_S, "the engine listens", [engine])
         return port
 
-    def _command(self) -> list[str]:
+    def _start_proxy(self) -> Process:
         first, second = self._engines
-        if self.name == "proxy":
-            ports = {"port": self._port, "prefill": first if self._is_split else None, "decode": second}
-            return [str(self._setup.tool), json.dumps({"proxy": ports})]
-        if self._is_split:
-            flags = ["--decode", _url(second), "--prefill", _url(first)]
-        else:
-            flags = ["--worker-urls", _url(first), _url(second)]
-        if self.name not in ROUTER_VERSIONS:
-            flags = self._start_agents() if self.name == "seam-agents" else flags
-            return self._seam(f"--port={self._port}", *["--set=gateway.local=false"] * self._is_split, *flags)
-        if self.name == "vllm-router":
-            flags = ["--vllm-pd-disaggregation"] * self._is_split + flags
-        elif self.name == "sglang-router":
-            flags = ["launch", *flags, *[str(first), "--pd-disaggregation"] * self._is_split]
-        else:
-            flags = ["--pd-disaggregation", *self._list_workers()] if self._is_split else flags
-            flags = ["launch", "--disable-tokenizer-autoload", *flags]
-        program = pinned_program(self.name, ROUTER_VERSIONS[self.name])
-        return [str(program), *flags, *f"{ROUTER} --port {self._port} --prometheus-port {free_port()}".split()]
+        ports = {"port": self._port, "prefill": first if self._is_split else None, "decode": second}
+        return self._start("gateway", [str(self._setup.tool), json.dumps({"proxy": ports})])
 
-    def _seam(self, *flags: str) -> list[str]:
-        return [str(self._setup.programs / "seam-agent"), f"--set=api.bind={HOST}:0", *flags]
+    def _start_router(self) -> Process:
+        workers = [Worker(_url(port), role) for port, role in zip(self._engines, self._roles)]
+        if self.name in VERSIONS:
+            flags = ["--log-level", "error"]
+        else:
+            flags = [ANY_API_PORT, "--set=gateway.local=false"] if self._is_split else [ANY_API_PORT]
+        if self.name == "seam-agents":
+            workers = []
+            flags += self._start_agents()
+        folder = self._setup.folder
+        (folder / "mock").mkdir(exist_ok=True)
+        router = Router(find_program(self.name, self._setup.programs), workers, flags, self._port)
+        process = router.start(folder / f"{self.name}-gateway.log", folder, _environment(self.threads))
+        router.wait_until_ready("mock", [self._stack.enter_context(process)])
+        return process
 
     def _start_agents(self) -> list[str]:
         """Returns the flags with which the gateway joins them."""
-        secret = self._setup.folder / "secret"
-        secret.touch(0o600)
-        secret.write_bytes(subprocess.check_output([self._setup.programs / "seamctl", "secret"]))
+        secret = secret_flag(self._setup.programs, self._setup.folder)
+        agent = [str(self._setup.programs / "seam-agent"), ANY_API_PORT, secret]
         seed, *ports = free_ports(3)
         for role, engine, port in zip(self._roles, self._engines, ports):
             flags = f"--role {role} --engine {_url(engine)} --seed {HOST}:{seed} --set mesh.bind={HOST}:{port}"
             # A lease lasts until the engine's next poll, and instant engines serve thousands of requests until then.
             flags += " --set decode.max_sessions=65536" * (role != "prefill")
-            self._start(f"agent-{engine}", self._seam(f"--secret-file={secret}", *flags.split()))
-        return [f"--secret-file={secret}", f"--set=mesh.bind={HOST}:{seed}"]
+            self._start(f"agent-{engine}", [*agent, *flags.split()])
+        return [secret, f"--set=mesh.bind={HOST}:{seed}"]
 
-    def _list_workers(self) -> list[str]:
-        """smg moves KV only for engines that are listed with their connector, which its flags cannot do."""
-        workers = [
-            {"url": _url(port), "worker_type": role, "kv_connector": "NixlConnector"}
-            for role, port in zip(self._roles, self._engines)
-        ]
-        path = self._setup.folder / "workers.json"
-        path.write_text(json.dumps({"version": 1, "workers": workers}))
-        return ["--discovery-provider", "file", "--discovery-file", str(path)]
+
+def _environment(threads: int) -> dict[str, str]:
+    return os.environ | {"TOKIO_WORKER_THREADS": str(threads), "HF_HUB_OFFLINE": "1"}
 
 
 def _url(port: int) -> str:

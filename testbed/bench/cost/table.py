@@ -5,7 +5,7 @@ from statistics import median
 from typing import Any
 
 from lib.figures import table
-from lib.venvs import ROUTER_VERSIONS
+from lib.routers import VERSIONS
 from workloads import WORKLOADS
 
 # One gateway's results in one round, by workload.
@@ -27,7 +27,7 @@ LABELS = {
     "seam": "**Seam**",
     "seam-1": "Seam, one thread",
     "seam-agents": "Seam, with agents",
-} | {name: f"{name} {version}" for name, version in ROUTER_VERSIONS.items()}
+} | {name: f"{name} {version}" for name, version in VERSIONS.items()}
 
 
 def markdown(results: dict[str, list[Round]]) -> str:

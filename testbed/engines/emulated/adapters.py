@@ -7,13 +7,13 @@ import random
 import statistics
 import tempfile
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import fleet
 import gateway
-from lib.loopback import open_url
+from lib import client
+from lib.arguments import within
 from model import MODEL, words
 
 PROMPT_TOKENS = 100
@@ -21,55 +21,36 @@ OUTPUT_TOKENS = 150
 TIMEOUT_S = 300
 
 
-def ask(url: str, adapter: str, prompt: str) -> tuple[float, float]:
-    """Returns the seconds until the first event, and until the last."""
-    messages = [{"role": "user", "content": prompt}]
-    body = {"model": adapter, "messages": messages, "max_tokens": OUTPUT_TOKENS, "stream": True}
-    headers = {"content-type": "application/json"}
-    request = urllib.request.Request(f"{url}/v1/chat/completions", json.dumps(body).encode(), headers)
-    began = time.monotonic()
-    with open_url(request, timeout=TIMEOUT_S) as response:
-        # The gateway sends comments while a stream waits.
-        while (line := response.readline()) and not line.startswith(b"data:"):
-            pass
-        first = time.monotonic() - began
-        if b'"finish_reason":"length"' not in (rest := response.read()):
-            raise RuntimeError(f"a stream ends in {rest[-200:]!r}")
-    return first, time.monotonic() - began
-
-
 def run(url: str, adapters: list[str], vocabulary: list[str], args: argparse.Namespace) -> dict[str, object]:
     draw, count, asked = random.Random(args.seed), args.rate * args.seconds, []
     with ThreadPoolExecutor(count) as clients:
         for adapter in draw.choices(adapters, k=count):
-            asked.append(clients.submit(ask, url, adapter, "".join(draw.choices(vocabulary, k=PROMPT_TOKENS))))
+            body = client.chat(adapter, "".join(draw.choices(vocabulary, k=PROMPT_TOKENS)), OUTPUT_TOKENS)
+            asked.append(clients.submit(client.complete, url, body, timeout_s=TIMEOUT_S))
             time.sleep(1 / args.rate)
-    firsts, wholes = zip(*(future.result() for future in asked), strict=True)
+    responses = [future.result() for future in asked]
+    firsts = [it.first_s for it in responses if it.first_s]
     return {
         "requests": count,
         "first_token_mean_s": round(statistics.mean(firsts), 2),
         "first_token_p95_s": round(statistics.quantiles(firsts, n=20)[-1], 2),
         "first_token_max_s": round(max(firsts), 2),
-        "answer_mean_s": round(statistics.mean(wholes), 2),
+        "answer_mean_s": round(statistics.mean(it.last_s for it in responses), 2),
         "load": round(os.getloadavg()[0], 1),
     }
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="adapters", description=__doc__, allow_abbrev=False)
-    parser.add_argument("--adapters", type=int, nargs="+", default=[4, 8], help="adapters in use, one run for each")
-    parser.add_argument("--slots", type=int, default=1, help="each engine's --max-loras")
-    parser.add_argument("--rate", type=int, default=4, help="requests a second")
-    parser.add_argument("--seconds", type=int, default=30, help="of each run")
+    parser.add_argument("--adapters", type=within(1, 64), nargs="+", default=[4, 8], help="in use, one run for each")
+    parser.add_argument("--slots", type=within(1, 64), default=1, help="each engine's --max-loras")
+    parser.add_argument("--rate", type=within(1, 16), default=4, help="requests a second")
+    parser.add_argument("--seconds", type=within(1, 300), default=30, help="of each run")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--against", type=Path, help="a directory with another build of Seam, which gets the same runs")
     parser.add_argument("--installed", type=Path, required=True, help=argparse.SUPPRESS)
     parser.add_argument("--programs", type=Path, required=True, help=argparse.SUPPRESS)
     args = parser.parse_args()
-    numbers = [("adapters", count, 64) for count in args.adapters]
-    for key, found, most in *numbers, ("slots", args.slots, 64), ("rate", args.rate, 16), ("seconds", args.seconds, 300):
-        if not 1 <= found <= most:
-            parser.error(f"--{key}: found {found}, allowed 1 to {most}")
 
     names = [f"adapter-{number}" for number in range(max(args.adapters))]
     builds = {"this": args.programs} | ({"other": args.against} if args.against else {})

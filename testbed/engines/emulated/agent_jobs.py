@@ -1,6 +1,5 @@
 """Runs heats of the shape `agents` side by side. Each job is a process with its own network namespace and fleet."""
 
-import json
 import multiprocessing
 import os
 import signal
@@ -12,7 +11,7 @@ from pathlib import Path
 import agent_heat
 import agent_report
 import fleet
-from lib import namespaces, orphans
+from lib import jsonl, namespaces, orphans
 from shapes import AGENTS
 
 CONTEXT = 262_144
@@ -36,8 +35,7 @@ def run(heats: Sequence[agent_heat.Heat], count: int, installed: Path, programs:
                     print(f"the engines started in {time.monotonic() - began:.0f} s", flush=True)
                 for heat in own:
                     figures = agent_heat.run(heat, engines, state, programs, results.parent) | {"jobs": count}
-                    with results.open("a") as file:
-                        file.write(json.dumps(figures, separators=(",", ":")) + "\n")
+                    jsonl.append(results, figures)
                     print(agent_report.line(figures), flush=True)
         finally:
             ready.abort()

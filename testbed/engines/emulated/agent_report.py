@@ -6,8 +6,8 @@ from typing import Any
 
 from agent_heat import LONG_WAIT_S
 from lib import line_chart
-from lib.figures import Figure, table
-from report import LEGEND, compare, label
+from lib.figures import Figure, one_line, table
+from report import LEGEND, compare, label, row
 from routers import ROUTERS, RULES, program
 
 TURNS = Figure("turns a minute", "turns_per_minute", is_cost=False, digits=1)
@@ -31,7 +31,7 @@ DETAILS = (
 )
 NAMES = {
     "seam": "Seam",
-    "seam-keys": "Seam, a key per agent",
+    "seam-keys": "Seam, a key per coding agent",
     "smg": "smg, cache-aware",
     "smg-sticky": "smg, sticky sessions",
 }
@@ -40,8 +40,7 @@ Series = dict[int, dict[str, dict[int, Any]]]
 
 
 def line(heat: Any) -> str:
-    figures = "; ".join(f"{figure.title} {figure.cell([heat])}" for figure in DETAILS)
-    return f"{heat['agents']} agents, seed {heat['seed']}, {heat['router']}: {figures}"
+    return f"{heat['agents']} agents, seed {heat['seed']}, {heat['router']}: {one_line(DETAILS, heat)}"
 
 
 def write(heats: list[Any], out: Path) -> None:
@@ -64,7 +63,7 @@ def write(heats: list[Any], out: Path) -> None:
 
 def _details(series: Series) -> str:
     rows = [
-        [str(agents), label(router), " ".join(map(str, sorted(seeds))), *(it.cell([*seeds.values()]) for it in DETAILS)]
+        [str(agents), *row(router, seeds, DETAILS)]
         for agents, routers in series.items()
         for router, seeds in routers.items()
     ]
@@ -93,6 +92,6 @@ def _chart(series: Series) -> str:
         {NAMES.get(router, label(router)): lines[router] for router in ordered},
         "Turns a minute of recorded coding agents",
         "Four real vLLM engines. The GPU is emulated. Higher is better.",
-        "agents at the same time",
+        "coding agents at the same time",
         ["A rule is our implementation of a published one."] * any(router in RULES for router in lines),
     )

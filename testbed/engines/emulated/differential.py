@@ -5,7 +5,6 @@ about as many as the proxy.
 """
 
 import argparse
-import json
 import math
 import os
 import sys
@@ -20,6 +19,7 @@ import fleet
 import gateway
 import proxy
 from fleet import Engine
+from lib import jsonl
 from scenarios import ENGINE_FLAGS, KV_TOKENS, SCENARIOS, Scenario, SharedScenario
 from side import Side, request_id
 
@@ -93,7 +93,7 @@ def find_faults(scenario: Scenario, baseline: Result, seam: Result) -> list[str]
 def find_shared_faults(scenario: SharedScenario, baseline: Result, seam: Result) -> list[str]:
     faults = []
     statuses = {error.partition(":")[0] for error in baseline.errors.values()}
-    if not baseline.served or statuses != {str(scenario.status)}:
+    if not baseline.served or statuses != {f"status {scenario.status}"}:
         errors = Counter(baseline.errors.values())
         faults.append(f"the proxy must get {scenario.status} for some requests and serve the rest; got {dict(errors)}")
     allowed = 0 if scenario.margin is None else len(baseline.errors) + scenario.margin
@@ -194,8 +194,7 @@ def main() -> int:
                 reports.append("\n".join([f"\nFAILED: {name}", *faults, "--- the end of Seam's log", *tail]))
             if args.json:
                 line = {"scenario": name, "seed": args.seed, "passed": not faults}
-                with args.json.open("a") as file:
-                    print(json.dumps(line | {"proxy": asdict(baseline), "seam": asdict(seam)}), file=file)
+                jsonl.append(args.json, line | {"proxy": asdict(baseline), "seam": asdict(seam)})
     print(*reports, f"\n{len(names) - len(reports)} passed, {len(reports)} failed", sep="\n")
     return 1 if reports else 0
 

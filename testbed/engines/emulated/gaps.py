@@ -2,12 +2,14 @@
 
 import json
 import time
+from collections.abc import Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from http.client import HTTPConnection
 from itertools import pairwise
 
 import script
+from lib import sse
 from model import MODEL
 
 # The gateway may add half a second. The rest is for a busy machine.
@@ -43,8 +45,7 @@ def longest(url: str, route: str) -> Gaps:
             raise RuntimeError(f"{path}: status {response.status}: {response.read()!r}")
         lines = [(time.monotonic(), line) for line in response]
 
-    def between(start: bytes) -> float:
-        times = [began, *(at for at, line in lines if line.startswith(start))]
-        return round(max(after - before for before, after in pairwise(times)), 1)
+    def between(times: Iterable[float]) -> float:
+        return round(max(after - before for before, after in pairwise([began, *times])), 1)
 
-    return Gaps(between(b""), between(b"data:"))
+    return Gaps(between(at for at, _ in lines), between(at for at, line in lines if sse.data(line) is not None))

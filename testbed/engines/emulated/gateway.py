@@ -63,8 +63,7 @@ def status_faults(programs: Path, url: str, error: str) -> list[str]:
 @contextmanager
 def serving(programs: Path, workers: Sequence[str], log: Path, count: int | None = None) -> Iterator[str]:
     """Yields the gateway's URL once it reports every engine as up. Flags may follow the first `count` workers."""
-    seam = Process("Seam", [programs / "seam-agent", "--worker-urls", *workers], log, own_session=False)
-    try:
+    with Process("Seam", [programs / "seam-agent", "--worker-urls", *workers], log, own_session=False) as seam:
         wait_until(
             lambda: [engine["state"] for engine in engines()] == ["up"] * (count or len(workers)),
             START_TIMEOUT_S,
@@ -72,5 +71,3 @@ def serving(programs: Path, workers: Sequence[str], log: Path, count: int | None
             [seam],
         )
         yield URL
-    finally:
-        seam.kill()

@@ -6,13 +6,13 @@ import os
 import random
 import statistics
 import time
-import urllib.request
 from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
 import fleet
-from lib.loopback import open_url
+from lib import client, sse
+from lib.loopback import request
 from model import MODEL, words
 
 CONTEXT = 131072
@@ -44,20 +44,12 @@ def event_loop_ms(pid: int) -> float:
 
 
 def measure(url: str, server: int, prompt: list[str], with_ids: bool) -> Sample:
-    body = {
-        "model": MODEL,
-        "messages": [{"role": "user", "content": "".join(prompt)}],
-        "max_tokens": OUTPUT_TOKENS,
-        "stream": True,
-        "return_token_ids": with_ids,
-    }
-    headers = {"content-type": "application/json"}
-    request = urllib.request.Request(f"{url}/v1/chat/completions", json.dumps(body).encode(), headers)
+    body = client.chat(MODEL, "".join(prompt), OUTPUT_TOKENS, return_token_ids=with_ids)
     cpu_before, loop_before = cpu_ms(server), event_loop_ms(server)
-    with open_url(request, timeout=TIMEOUT_S) as response:
+    with request(url + client.route(body), body, timeout_s=TIMEOUT_S) as response:
         first, _, rest = response.read().partition(b"\n\n")
     sample = Sample(cpu_ms(server) - cpu_before, event_loop_ms(server) - loop_before, len(first) + 2)
-    ids = json.loads(first.removeprefix(b"data:")).get("prompt_token_ids") or []
+    ids = json.loads(sse.data(first) or first).get("prompt_token_ids") or []
     if (len(ids) >= len(prompt)) != with_ids or b'"finish_reason":"length"' not in rest:
         raise RuntimeError(f"the stream has {len(ids)} prompt ids, and ends in {rest[-200:]!r}")
     return sample

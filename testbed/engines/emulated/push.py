@@ -1,9 +1,7 @@
 """Checks that a decode engine with NixlPushConnector gets the KV cache of every prompt from the prefill engine."""
 
 import argparse
-import json
 import random
-import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -13,7 +11,8 @@ from pathlib import Path
 import fleet
 import gateway
 from fleet import Engine
-from lib.loopback import call, metric, open_url
+from lib import client
+from lib.loopback import call, metric
 from lib.processes import Process, reached, wait_until
 from model import MODEL, words
 
@@ -51,13 +50,8 @@ def send(prompt: str, kind: tuple[bool, bool]) -> None:
     is_chat, is_streamed = kind
     body: dict[str, object] = {"model": MODEL, "max_tokens": 2, "stream": is_streamed}
     body |= {"messages": [{"role": "user", "content": prompt}]} if is_chat else {"prompt": prompt}
-    url = f"{gateway.URL}/v1/{'chat/' if is_chat else ''}completions"
     # Transfers must stay apart even if clients use the same id.
-    headers = {"content-type": "application/json", "x-request-id": "same"}
-    with open_url(urllib.request.Request(url, json.dumps(body).encode(), headers), timeout=TIMEOUT_S) as response:
-        text = response.read().decode()
-    if '"finish_reason":"length"' not in text:
-        raise RuntimeError(f"a response is incomplete: {text}")
+    client.complete(gateway.URL, body, {"x-request-id": "same"}, TIMEOUT_S)
 
 
 def main() -> None:
@@ -75,14 +69,11 @@ def main() -> None:
         command = [args.programs / "seam-agent", "--prefill", prefill.url, "--decode", decode.url]
         # The output check's prompts would count as transfers.
         command += ["--kv-connector=nixl_push", "--set=gateway.output_check=off", "--set=gateway.local_below_tokens=0"]
-        seam = Process("Seam", command, state / "seam.log", own_session=False)
-        try:
+        with Process("Seam", command, state / "seam.log", own_session=False) as seam:
             wait_until(lambda: [it["state"] for it in gateway.engines()] == ["up"] * 2, TIMEOUT_S, "both are up", [seam])
             with expecting_transfers(decode, len(prompts), "through Seam"), ThreadPoolExecutor(len(prompts)) as clients:
                 list(clients.map(send, prompts, KINDS))
             wait_until(lambda: not prefill.metric("kv_cache_usage_perc"), TIMEOUT_S, "the prefill engine holds no KV")
-        finally:
-            seam.kill()
 
 
 if __name__ == "__main__":

@@ -6,7 +6,6 @@ lines it then writes OUT/tables.md and OUT/race.svg. The shape `agents` has OUT/
 
 import argparse
 import itertools
-import json
 from pathlib import Path
 
 import agent_heat
@@ -18,13 +17,10 @@ import loads
 import recordings
 import report
 import routers
+from lib import jsonl
+from lib.arguments import within
+from lib.routers import find_program
 from shapes import KV_TOKENS, SHAPES
-
-
-def positive(text: str) -> int:
-    if (number := int(text)) < 1:
-        raise argparse.ArgumentTypeError(f"found {number}, allowed 1 or more")
-    return number
 
 
 def parse_arguments() -> argparse.Namespace:
@@ -40,6 +36,7 @@ def parse_arguments() -> argparse.Namespace:
         help=f"of {names} (default: seam smg); flags may follow a name, as in 'seam --set gateway.cost.evict=0'",
     )
     parser.add_argument("--report", action="store_true", help="write the tables and the chart again, and run nothing")
+    positive = within(1, 100_000)
     agents = parser.add_argument_group("the shape agents")
     agents.add_argument("--agents", nargs="+", type=positive, default=[44], help="a heat for each number (default: 44)")
     agents.add_argument("--jobs", type=positive, default=1, help="heats at the same time (default: 1)")
@@ -77,8 +74,7 @@ def run_heats(args: argparse.Namespace, results: Path) -> None:
                     continue
                 figures = heat.run(heat.Heat(shape, router, seed), engines, state, args.programs, results.parent)
                 print(report.line(figures), flush=True)
-                with results.open("a") as file:
-                    print(json.dumps(figures, separators=(",", ":")), file=file)
+                jsonl.append(results, figures)
 
 
 def run_agents(args: argparse.Namespace, results: Path) -> bool:
@@ -95,7 +91,7 @@ def write_reports(out: Path) -> None:
         raise SystemExit(f"{out} has neither heats.jsonl nor agents.jsonl")
     for results, write in writers.items():
         if results.exists():
-            write([json.loads(line) for line in results.read_text().splitlines()], out)
+            write(jsonl.read(results), out)
     print(f"wrote the tables and charts in {out}")
 
 
@@ -107,7 +103,7 @@ def main() -> None:
             if args.shape != ["agents"]:
                 loads.aiperf()
             for router in args.routers:
-                routers.install(router)
+                find_program(routers.program(router), args.programs)
         return
     is_complete = True
     if not args.report:

@@ -1,13 +1,14 @@
 """The clients of the shape `agents`. Each waits for its answer, and then for the recorded pause."""
 
 import asyncio
-import json
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 import aiohttp
 
+from lib import async_client
+from lib.client import WITH_USAGE, Response, chat
 from model import MODEL
 from recordings import Prompt
 
@@ -31,7 +32,7 @@ class Turn:
 class Replay:
     def __init__(self, url: str, headers: Mapping[str, str]) -> None:
         """The values of `headers` may have the fields `{agent}` and `{conversation}`."""
-        self._url = f"{url}/v1/chat/completions"
+        self._url = url
         self._headers = headers
         self._start = time.monotonic()
         self._turns: list[Turn] = []
@@ -57,35 +58,22 @@ class Replay:
             await asyncio.sleep(prompt.pause_s)
             turn = Turn(f"turn-{len(self._turns)}", agent, prompt.conversation, self._now_s())
             self._turns.append(turn)
-            try:
-                await self._send(client, prompt, turn)
-            except aiohttp.ClientError as error:
-                turn.error = f"{type(error).__name__}: {error}"
-            turn.ended_s = self._now_s()
+            await self._send(client, prompt, turn)
 
     async def _send(self, client: aiohttp.ClientSession, prompt: Prompt, turn: Turn) -> None:
-        body = {
-            "model": MODEL,
-            "messages": prompt.messages,
-            "max_tokens": prompt.output_tokens,
-            "stream": True,
-            "stream_options": {"include_usage": True},
-        }
+        body = chat(MODEL, prompt.messages, prompt.output_tokens, **WITH_USAGE)
         headers = {name: value.format_map(vars(turn)) for name, value in self._headers.items()}
-        async with client.post(self._url, json=body, headers=headers | {"x-request-id": turn.id}) as response:
-            if not response.ok:
-                turn.error = f"{response.status}: {await response.text(errors='replace'):.300}"
-                return
-            async for line in response.content:
-                if not line.startswith(b"data: {"):
-                    continue
-                turn.first_s = turn.first_s or self._now_s()
-                if b'"prompt_tokens"' in line and (usage := json.loads(line.removeprefix(b"data:")).get("usage")):
-                    turn.prompt_tokens = usage["prompt_tokens"]
-                    turn.cached_tokens = (usage.get("prompt_tokens_details") or {}).get("cached_tokens", 0)
-                    turn.output_tokens = usage["completion_tokens"]
-        if turn.output_tokens != prompt.output_tokens:
-            turn.error = "incomplete"
+        response = Response(start=self._start)
+        try:
+            await async_client.send(client, self._url, body, headers | {"x-request-id": turn.id}, response)
+        finally:
+            # A turn that the end of the heat cancels keeps its first token.
+            turn.first_s = response.first_s and round(response.first_s, 3)
+        turn.ended_s = self._now_s()
+        turn.prompt_tokens = response.tokens("prompt")
+        turn.cached_tokens = response.tokens("cached")
+        turn.output_tokens = response.tokens("completion")
+        turn.error = response.error or ("" if turn.output_tokens == prompt.output_tokens else "incomplete")
 
     def _now_s(self) -> float:
         return round(time.monotonic() - self._start, 3)

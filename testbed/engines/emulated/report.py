@@ -1,17 +1,25 @@
 """The race's tables and chart. Seam is compared with each rival on the seeds that both have run."""
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from statistics import fmean
 from typing import Any
 
 from lib import bar_chart
-from lib.figures import FIGURES, FIRST_MEAN, Figure, paired_ratio, table
+from lib.figures import (
+    FIGURES,
+    FIRST_MEAN,
+    MAX_CPU_PERCENT,
+    Figure,
+    one_line,
+    paired_ratio,
+    table,
+)
 from routers import RULES, program
 from shapes import MAIN, SHAPES
 
-MAX_CPU_PERCENT = 75
 DETAILS = (
     *FIGURES,
     Figure("cache hits, %", "hit_percent"),
@@ -57,9 +65,8 @@ def compare(figure: Figure, routers: dict[str, dict[int, Any]], seam: str = "sea
     for rival, theirs in routers.items():
         seeds = [seed for seed in ours if seed in theirs]
         own, other = [ours[seed] for seed in seeds], [theirs[seed] for seed in seeds]
-        if program(rival) == "seam" or math.isnan(figure.of(own)):
+        if program(rival) == "seam" or not (logs := figure.log_ratios(own, other)):
             continue
-        logs = [math.log(figure.of([a]) / figure.of([b])) for a, b in zip(own, other)]
         remarks = " †" * any(map(_is_short_of_cpu, own + other)) + " ‡" * any(heat["failed"] for heat in own + other)
         found.append(Comparison(rival, figure.of(own), figure.of(other), logs, remarks, figure.digits))
     return max(found, key=lambda it: (len(it.log_ratios), it.ratio ** (1 if figure.is_cost else -1)), default=None)
@@ -69,13 +76,12 @@ def _is_short_of_cpu(heat: Any) -> bool:
     return bool(max(heat["cpu_percent"], heat["router_cpu_percent"]) > MAX_CPU_PERCENT)
 
 
-def _cells(heats: list[Any]) -> list[str]:
-    return [figure.cell(heats) for figure in DETAILS]
+def row(router: str, seeds: dict[int, Any], figures: Iterable[Figure]) -> list[str]:
+    return [label(router), " ".join(map(str, sorted(seeds))), *(it.cell([*seeds.values()]) for it in figures)]
 
 
 def line(heat: Any) -> str:
-    figures = "; ".join(f"{figure.title} {cell}" for figure, cell in zip(DETAILS, _cells([heat])) if cell)
-    return f"{heat['shape']}, seed {heat['seed']}, {heat['router']}: {figures}"
+    return f"{heat['shape']}, seed {heat['seed']}, {heat['router']}: {one_line(DETAILS, heat)}"
 
 
 def write(heats: list[Any], out: Path) -> None:
@@ -98,7 +104,7 @@ def write(heats: list[Any], out: Path) -> None:
         first = min(seed for seeds in routers.values() for seed in seeds)
         groups += [(router, {first: seeds[first]}) for router, seeds in groups if len(seeds) > 1 and first in seeds]
         groups.sort(key=lambda group: (-len(group[1]), sorted(group[1]), program(group[0]) != "seam", group[0]))
-        rows = [[label(it), " ".join(map(str, sorted(seeds))), *_cells([*seeds.values()])] for it, seeds in groups]
+        rows = [row(router, seeds, DETAILS) for router, seeds in groups]
         parts += [
             f"## {name}: {SHAPES[name].title}\n",
             table(["router", "seeds", *(it.title for it in DETAILS)], rows),

@@ -1,21 +1,18 @@
-"""The routers that can race, and how each is started."""
+"""The routers that can race, and the policy of each."""
 
-import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-import gateway
 import proxy
-from chat import Request, send
 from fleet import Engine
-from lib.loopback import HOST, call, get
-from lib.processes import Process, wait_until
-from lib.venvs import ROUTER_VERSIONS, pinned_program
+from lib import routers
+from lib.loopback import HOST, free_port
+from lib.processes import Process
+from model import MODEL
 from shapes import AGENTS, Shape
 
-PORT = 30000
 RULES = ("lmetric", "dynamo", "llm-d")
 # Variants of a program whose clients send more headers.
 VARIANTS = {"seam-keys": "seam", "smg-sticky": "smg"}
@@ -23,12 +20,10 @@ HEADERS = {
     "seam-keys": {"authorization": "Bearer agent-{agent}"},
     "smg-sticky": {"x-smg-routing-key": "{conversation}"},
 }
-ROUTERS = ("seam", *ROUTER_VERSIONS, *VARIANTS, *RULES)
-COMMON = f"--host {HOST} --prometheus-host {HOST} --worker-startup-check-interval 1 --log-level error"
+ROUTERS = ("seam", *routers.VERSIONS, *VARIANTS, *RULES)
 # README.md says how the threshold was chosen.
 CACHE_AWARE = "--policy cache_aware --balance-abs-threshold 8"
 STICKY = "--policy manual --assignment-mode min_group"
-SMG = "--disable-tokenizer-autoload --load-monitor-interval 1"
 
 
 def kind(router: str) -> str:
@@ -47,78 +42,40 @@ def can_run(router: str, shape: Shape) -> bool:
     return shape.connector != "nixl" or kind(router) in ("seam", "smg", "vllm-router")
 
 
-def install(router: str) -> Path | None:
-    name = program(router)
-    return pinned_program(name, ROUTER_VERSIONS[name]) if name in ROUTER_VERSIONS else None
-
-
 @contextmanager
 def serving(
     router: str, shape: Shape, engines: Sequence[Engine], programs: Path, state: Path, folder: Path
 ) -> Iterator[tuple[str, list[Process]]]:
     """Yields the URL for clients, and the router's processes, once each has served a request."""
-    roles = ["prefill", "prefill", "decode", "decode"] if shape.connector == "nixl" else []
+    name = program(router)
+    roles = ["prefill", "prefill", "decode", "decode"] if shape.connector == "nixl" else ["both"] * len(engines)
+    workers = [routers.Worker(engine.url, role) for engine, role in zip(engines, roles)]
     with ExitStack() as stack:
-        processes, urls = [], [f"http://{HOST}:{PORT + number}" for number in range(shape.gateways)]
-        for number, url in enumerate(urls):
-            command = [*_command(router, shape, number, roles, engines, programs), *router.split()[1:]]
-            if kind(router) == "seam" and shape.gateways > 1:
-                command += _mesh_flags(number, programs, state)
-            # In `state` the model's name is a folder, which keeps a router from trying to download a tokenizer.
-            process = Process(router, command, folder / f"router-{number}.log", cwd=state, own_session=False)
-            stack.callback(process.kill)
-            processes.append(process)
-            if kind(router) == "smg" and roles:
-                _register(process, url, roles, engines)
-            _wait_until_serving(process, url)
+        processes, urls = [], []
+        for number in range(shape.gateways):
+            port, log = free_port(), folder / f"router-{number}.log"
+            urls.append(f"http://{HOST}:{port}")
+            if name in RULES:
+                processes.append(stack.enter_context(_start_rule(name, port, shape, engines, log, state)))
+                routers.wait_until_serving(urls[-1], MODEL, processes)
+                continue
+            flags = [*_policy(router).split(), *router.split()[1:]]
+            if name == "seam" and shape.gateways > 1:
+                flags += [routers.secret_flag(programs, state), *routers.mesh_flags(number)]
+            front = routers.Router(routers.find_program(name, programs), workers, flags, port)
+            processes.append(stack.enter_context(front.start(log, state)))
+            front.wait_until_ready(MODEL, processes)
         yield stack.enter_context(proxy.serving(urls)).url if len(urls) > 1 else urls[0], processes
 
 
-def _command(
-    router: str, shape: Shape, number: int, roles: list[str], engines: Sequence[Engine], programs: Path
-) -> list[str]:
-    name, port, urls = program(router), str(PORT + number), [engine.url for engine in engines]
-    if name in RULES:
-        sizes = [str(shape.kv_tokens), str(shape.block_tokens)]
-        return [sys.executable, str(Path(__file__).with_name("rules.py")), name, port, *sizes, *urls]
-    workers = [word for role, url in zip(roles, urls) for word in (f"--{role}", url)] or ["--worker-urls", *urls]
-    if name == "seam":
-        return [str(programs.resolve() / "seam-agent"), "--port", port, *workers]
-    flags = {
-        "vllm-router": ["--vllm-pd-disaggregation"] * bool(roles) + workers,
-        "smg": ["launch", *SMG.split(), *(["--pd-disaggregation", "--enable-igw"] if roles else workers)],
-        "sglang-router": ["launch", *workers],
-    }
-    return [
-        str(install(router)),
-        *flags[name],
-        *COMMON.split(),
-        *(STICKY if kind(router) == "smg-sticky" else CACHE_AWARE).split(),
-        "--port",
-        port,
-        "--prometheus-port",
-        f"{29000 + number}",
-    ]
+def _policy(router: str) -> str:
+    if program(router) == "seam":
+        return ""
+    flags = f"--log-level error {STICKY if kind(router) == 'smg-sticky' else CACHE_AWARE}"
+    return f"{flags} --load-monitor-interval 1" if program(router) == "smg" else flags
 
 
-def _mesh_flags(number: int, programs: Path, state: Path) -> list[str]:
-    secret = state / "seam.secret"
-    if not secret.exists():
-        secret.touch(0o600)
-        secret.write_bytes(subprocess.check_output([programs.resolve() / "seamctl", "secret"]))
-    settings = [f"node.name=gateway-{number}", f"mesh.bind={HOST}:{7981 + 10 * number}"]
-    settings.append(f"api.bind={HOST}:{7980 + 10 * number}")
-    return ["--secret-file", str(secret), "--seed", f"{HOST}:7981", *(f"--set={setting}" for setting in settings)]
-
-
-def _register(smg: Process, url: str, roles: list[str], engines: Sequence[Engine]) -> None:
-    """smg moves KV only for engines that are registered with their connector."""
-    wait_until(lambda: get(f"{url}/workers") is not None, gateway.START_TIMEOUT_S, "smg listens", [smg])
-    for role, engine in zip(roles, engines):
-        worker = {"url": engine.url, "runtime_type": "vllm", "worker_type": role, "kv_connector": "NixlConnector"}
-        call(f"{url}/workers", worker)
-
-
-def _wait_until_serving(router: Process, url: str) -> None:
-    hello = Request("Hello", max_tokens=2, stream=False)
-    wait_until(lambda: not send(url, hello, "hello").error, gateway.START_TIMEOUT_S, "the router serves", [router])
+def _start_rule(name: str, port: int, shape: Shape, engines: Sequence[Engine], log: Path, state: Path) -> Process:
+    words = [Path(__file__).with_name("rules.py"), name, port, shape.kv_tokens, shape.block_tokens]
+    command = [sys.executable, *map(str, words), *(engine.url for engine in engines)]
+    return Process(name, command, log, cwd=state, own_session=False)

@@ -10,7 +10,9 @@ from dataclasses import dataclass
 
 import chat
 from fleet import DILATION, Engine
+from lib import client
 from lib.processes import wait_until
+from model import MODEL
 from side import TIMEOUT_S, Side
 
 # A small engine, which a few hundred requests overload.
@@ -98,6 +100,15 @@ def unlike_speeds(side: Side) -> None:
     side.send(120, prompt=(20, 60), output=(80, 120), rate=8)
 
 
+def slowdown(side: Side) -> None:
+    """One engine becomes five times slower in the middle of its answers, and stays up."""
+    side.set_factors([CRAWL, CRAWL])
+    side.send(8, output=(160, 200))
+    side.wait_until_generating()
+    side.set_factors([2, 10])
+    side.send(40, rate=4)
+
+
 def balancer(side: Side) -> None:
     """The only URL is a balancer. Long answers come from a process that the router's open connections do not reach."""
     assert side.balancer
@@ -137,10 +148,10 @@ def rolling_restart(baseline: Side, seam: Side) -> None:
 
 def _begin_drain(engine: Engine) -> None:
     """Returns once the engine rejects requests. One long answer keeps it draining until it is killed."""
-    long, probe = chat.Request("Hello", 15000, stream=True), chat.Request("Hello", 1, stream=False)
-    has_begun = threading.Event()
-    threading.Thread(target=chat.send, args=[engine.url, long, "long", has_begun], daemon=True).start()
-    wait_until(has_begun.is_set, TIMEOUT_S, f"{engine.url} generates")
+    long, probe = client.chat(MODEL, "Hello", 15000), chat.Request("Hello", 1, stream=False)
+    response = client.Response()
+    threading.Thread(target=lambda: client.send(engine.url, long, into=response), daemon=True).start()
+    wait_until(lambda: bool(response.text), TIMEOUT_S, f"{engine.url} generates")
     engine.terminate()
     wait_until(lambda: bool(chat.send(engine.url, probe, "probe").error), TIMEOUT_S, f"{engine.url} drains")
 
@@ -200,6 +211,7 @@ SCENARIOS: dict[str, Scenario | SharedScenario] = {
     "sleep": Scenario(sleep),
     "restart": Scenario(restart, proxy_serves_all=False),
     "unlike-speeds": Scenario(unlike_speeds),
+    "slowdown": Scenario(slowdown),
     "balancer": Scenario(balancer, has_balancer=True),
     "rolling-restart": SharedScenario(rolling_restart, engines=4, status=500),
     "misconfigured": SharedScenario(

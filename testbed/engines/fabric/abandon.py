@@ -111,7 +111,8 @@ def abandon_leg(programs: Path, scenario: str, gateway: Process, logs: Path) -> 
     """Returns with d0 still reading a KV cache that no client has wanted for `HOLD_S`."""
     request_id, earlier_mb = f"abandoned-{scenario}", received_mb(D0)
     with closing(HTTPConnection(URL.removeprefix("http://"), timeout=TIMEOUT_S)) as client:
-        client.request("POST", "/v1/completions", *message(MODEL, PROMPT_TOKENS, request_id))
+        fields, headers = message(MODEL, PROMPT_TOKENS, request_id)
+        client.request("POST", "/v1/completions", json.dumps(fields).encode(), headers)
         wait_until(lambda: request_id in engine_log(logs), TIMEOUT_S, "d0 gets the decode leg", [gateway])
         wait_until(lambda: received_mb(D0) > earlier_mb + BEGUN_MB, TIMEOUT_S, "the transfer begins", [gateway])
         if scenario == "copy":

@@ -2,22 +2,20 @@
 
 import math
 from collections.abc import Sequence
-from html import escape
 
-from lib.bar_chart import MARGIN, STYLE, WIDTH, text
-from lib.line_chart import PENS, ticks_up_to
+from lib.svg import MARGIN, PENS, WIDTH, card, text, ticks_up_to
 from results import Heat
 from rows import Row
 
 LEFT, RIGHT, TOP, BOTTOM = 64, WIDTH - MARGIN, 112, 372
-HEIGHT = BOTTOM + 60
+HEIGHT = BOTTOM + 84
 LEGEND_Y, LEGEND_STEP = 86, 190
 TITLE = "Time to the first token of each interactive request, in seconds"
 # Circles, crosses and squares, for readers who cannot tell the colours apart.
 MARKS = ("m-3 0a3 3 0 1 0 6 0a3 3 0 1 0 -6 0", "m-3 -3l6 6m0 -6l-6 6", "m-3 -3h6v6h-6z")
 
 
-def svg(rows: Sequence[Row], subtitle: str) -> str:
+def svg(rows: Sequence[Row], subtitle: str, footnote: str) -> str:
     """The rows share a case, and the first is drawn on top. A request without a token is drawn at the upper edge."""
     heats: list[Heat] = [heat for row in rows for heat in row.heats]
     during = rows[0].case.during_s
@@ -40,17 +38,13 @@ def svg(rows: Sequence[Row], subtitle: str) -> str:
 
     shade = f'x="{across(0)}" y="{TOP}" width="{across(during) - across(0):.1f}" height="{BOTTOM - TOP}"'
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{HEIGHT}" viewBox="0 0 {WIDTH} {HEIGHT}">',
-        f"<title>{escape(TITLE)}</title><style>{STYLE}</style>",
-        f'<rect x="0.5" y="0.5" width="{WIDTH - 1}" height="{HEIGHT - 1}" rx="8" class="card"/>',
-        text(MARGIN, 38, TITLE, "title"),
-        text(MARGIN, 60, subtitle, "note"),
         f'<rect {shade} class="other" opacity="0.2"/>',
         text(across(0) + 8, TOP + 18, "fault", "note"),
         *(f'<path d="M{LEFT} {down(y)}H{RIGHT}" class="card"/>' for y in ticks),
         *(text(LEFT - 10, down(y) + 4, str(y), "note", "end") for y in ticks),
         *(text(across(x), BOTTOM + 20, str(x), "note", "middle") for x in range(start, end + 1) if x % step == 0),
         text((LEFT + RIGHT) / 2, BOTTOM + 42, "arrival, in seconds after the fault began", "", "middle"),
+        text(MARGIN, HEIGHT - 16, footnote, "note"),
     ]
     for number, row in reversed(list(enumerate(rows))):
         (colour, _), mark, legend_x = PENS[number], MARKS[number], LEFT + LEGEND_STEP * number
@@ -59,4 +53,4 @@ def svg(rows: Sequence[Row], subtitle: str) -> str:
         parts.append(f'<path d="{path}" fill="{"none" if number else colour}" stroke="{colour}" stroke-width="1.5"/>')
         name = f"Seam ({row.contender})" if row.is_seam else row.contender
         parts.append(text(legend_x + 12, LEGEND_Y + 5, name, "" if number else "strong"))
-    return "\n".join([*parts, "</svg>\n"])
+    return card(TITLE, subtitle, HEIGHT, parts)

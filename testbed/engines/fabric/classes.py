@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 import tempfile
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from http.client import HTTPConnection
@@ -20,7 +19,8 @@ import network
 import stalls
 import timed_engines
 from events import Events, Tag
-from lib.loopback import get, open_url
+from lib import client
+from lib.loopback import get
 from lib.processes import Process, stop_all, wait_until
 from model import MODEL, words
 from network import HEAD
@@ -111,18 +111,18 @@ class Incident:
 
     def send(self, workload: str, count: int) -> list[str]:
         """Keeps two requests in flight. Returns their ids."""
-        posts = {}
+        bodies = {}
         for _ in range(count):
             id, prompt = f"{workload}-{len(self.tags)}", self.prompts.pop()
             self.tags[id] = prompt.tag
-            body = {"model": MODEL, "messages": prompt.messages, "max_tokens": 8, "stream": True}
-            headers = {"content-type": "application/json", "x-seam-workload": workload, "x-request-id": id}
-            posts[id] = urllib.request.Request(f"{URL}/v1/chat/completions", json.dumps(body).encode(), headers)
+            bodies[id] = client.chat(MODEL, prompt.messages, 8)
+
+        def complete(id: str) -> None:
+            client.complete(URL, bodies[id], {"x-seam-workload": workload, "x-request-id": id}, TIMEOUT_S)
+
         with ThreadPoolExecutor(2) as pool:
-            for answer in pool.map(lambda post: open_url(post, timeout=TIMEOUT_S).read(), posts.values()):
-                if b'"finish_reason":"length"' not in answer:
-                    raise RuntimeError(f"a response was cut short: {answer[-300:]!r}")
-        return list(posts)
+            list(pool.map(complete, bodies))
+        return list(bodies)
 
     def pairs(self, ids: list[str]) -> list[str]:
         """The pairs that moved these requests' KV caches, by the engines' own log."""

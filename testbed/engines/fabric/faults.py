@@ -12,6 +12,8 @@ import stalls
 from network import BUFFER, HOSTS, MBIT, Host, run, set_rate
 
 P0, D0 = HOSTS["p0"], HOSTS["d0"]
+PAIR, TO_D0, FROM_P0 = ("p0>d0",), ("p0>d0", "p1>d0"), ("p0>d0", "p0>d1", "p0>d2")
+SLOW = "runs at a tenth of its speed"
 STALLED_SHARE = 0.2
 PAUSE_S = (0.8, 1.6)
 BETWEEN_PAUSES_S = (2, 8)
@@ -19,6 +21,8 @@ BETWEEN_PAUSES_S = (2, 8)
 
 @dataclass(frozen=True)
 class Fault:
+    description: str
+    """A clause for the subtitle of its chart."""
     cause: Callable[[], AbstractContextManager[None]]
     pairs: tuple[str, ...]
     """The pairs that it affects."""
@@ -96,20 +100,28 @@ def pausing(seed: int, _: Path) -> Iterator[None]:
             pauses.result()
 
 
+def lossy(percent: int) -> Fault:
+    return drop(f"loses {percent} % of its packets", f"numgen random mod 100 < {percent}")
+
+
+def drop(symptom: str, which: str) -> Fault:
+    return Fault(f"one KV path {symptom}", lambda: dropping(which), PAIR)
+
+
 FAULTS = {
-    "none": Fault(nullcontext, ()),
-    "decode-nic": Fault(lambda: slow_nic(D0), ("p0>d0", "p1>d0"), "d0"),
-    "decode-nic-classes": Fault(slow_nic_with_classes, ("p0>d0", "p1>d0"), "d0"),
-    "prefill-nic": Fault(lambda: slow_nic(P0), ("p0>d0", "p0>d1", "p0>d2"), "p0"),
-    "jitter": Fault(nullcontext, ("p0>d0", "p1>d0"), "d0", stalling),
-    "pauses": Fault(nullcontext, ("p0>d0", "p1>d0"), "d0", pausing),
-    "pair": Fault(lambda: own_queue(f"src {P0.kv}", MBIT // 10), ("p0>d0",)),
-    "loss": Fault(lambda: dropping("numgen random mod 100 < 3"), ("p0>d0",)),
-    "loss-1": Fault(lambda: dropping("numgen random mod 100 < 1"), ("p0>d0",)),
-    "loss-5": Fault(lambda: dropping("numgen random mod 100 < 5"), ("p0>d0",)),
-    "loss-15": Fault(lambda: dropping("numgen random mod 100 < 15"), ("p0>d0",)),
-    "ecmp": Fault(lambda: dropping("meta l4proto { tcp, udp } jhash th sport . th dport mod 4 == 0"), ("p0>d0",)),
-    "dead": Fault(lambda: dead_link(D0), ("p0>d0", "p1>d0"), "d0"),
-    "jumbo": Fault(lambda: dropping("ip length > 1500"), ("p0>d0",)),
-    "large": Fault(lambda: dropping("ip length > 1000"), ("p0>d0",)),
+    "none": Fault("the network is healthy", nullcontext, ()),
+    "decode-nic": Fault(f"one decode host's NIC {SLOW}", lambda: slow_nic(D0), TO_D0, "d0"),
+    "decode-nic-classes": Fault(f"one decode host's NIC {SLOW}", slow_nic_with_classes, TO_D0, "d0"),
+    "prefill-nic": Fault(f"one prefill host's NIC {SLOW}", lambda: slow_nic(P0), FROM_P0, "p0"),
+    "jitter": Fault("one in five KV transfers to one decode host stalls", nullcontext, TO_D0, "d0", stalling),
+    "pauses": Fault("one decode host's KV link pauses every few seconds", nullcontext, TO_D0, "d0", pausing),
+    "pair": Fault(f"one KV path {SLOW}", lambda: own_queue(f"src {P0.kv}", MBIT // 10), PAIR),
+    "loss": lossy(3),
+    "loss-1": lossy(1),
+    "loss-5": lossy(5),
+    "loss-15": lossy(15),
+    "ecmp": drop("drops a quarter of its flows", "meta l4proto { tcp, udp } jhash th sport . th dport mod 4 == 0"),
+    "dead": Fault("one decode host's KV link is down", lambda: dead_link(D0), TO_D0, "d0"),
+    "jumbo": drop("drops jumbo frames", "ip length > 1500"),
+    "large": drop("drops packets above 1,000 bytes", "ip length > 1000"),
 }

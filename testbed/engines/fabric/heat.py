@@ -20,6 +20,7 @@ import load
 import timed_engines
 from events import Events
 from faults import FAULTS
+from lib.client import Response
 from lib.loopback import get
 from lib.processes import reached
 from model import MODEL, words
@@ -132,9 +133,7 @@ def _busy_loops(count: int) -> Iterator[None]:
         yield
 
 
-async def _play(
-    job: Job, requests: list[load.Request], zero: float, state: Path, repair: ExitStack
-) -> list[clients.Answer]:
+async def _play(job: Job, requests: list[load.Request], zero: float, state: Path, repair: ExitStack) -> list[Response]:
     shape, (before, during, _) = SHAPES[job.shape], job.seconds
 
     async def inject() -> None:
@@ -166,7 +165,7 @@ def _counters(apis: Sequence[str], folder: Path) -> dict[str, int]:
     return dict(counters)
 
 
-def _explain(program: Path, apis: Sequence[str], answers: list[clients.Answer], folder: Path) -> None:
+def _explain(program: Path, apis: Sequence[str], answers: list[Response], folder: Path) -> None:
     """Keeps the explanations of the failed and the slowest requests."""
     if not apis:
         return

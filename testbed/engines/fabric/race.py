@@ -1,9 +1,7 @@
 """Builds the cluster, runs the heats on it, and prints the report."""
 
 import argparse
-import json
 import re
-import resource
 import sys
 import tempfile
 import time
@@ -20,15 +18,14 @@ import report
 import results
 import timed_engines
 from contenders import Contender
-from lib import namespaces
-from lib.venvs import ROUTER_VERSIONS, pinned_program
+from lib import jsonl, namespaces
+from lib.processes import raise_descriptor_limit
+from lib.routers import find_program
 from shapes import SHAPES
 
 
 def program_of(contender: Contender, args: argparse.Namespace) -> Path:
-    if contender.is_seam:
-        return Path(args.releases[contender.release], "seam-agent")
-    return pinned_program(contender.kind, ROUTER_VERSIONS[contender.kind])
+    return find_program(contender.kind, args.releases[contender.release])
 
 
 @contextmanager
@@ -56,8 +53,7 @@ def run_heat(job: heat.Job, args: argparse.Namespace, state: Path) -> bool:
     except Exception:  # noqa: BLE001 - The other heats must still run.
         print(f"FAILED: {folder}\n{traceback.format_exc()}", file=sys.stderr)
         return False
-    with (args.out / "results.jsonl").open("a") as out:
-        out.write(json.dumps(result, separators=(",", ":")) + "\n")
+    jsonl.append(args.out / "results.jsonl", result)
     print(f"{folder.name}, {time.monotonic() - began:.0f} s: {report.summary(results.Heat(result))}", file=sys.stderr)
     return True
 
@@ -73,9 +69,7 @@ def main() -> None:
     if args.missing and file.exists():
         done = [it.fields for it in results.read(file)]
         jobs = [job for job in jobs if not any(job.key().items() <= fields.items() for fields in done)]
-    # Overload leaves thousands of connections open.
-    _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
+    raise_descriptor_limit()
 
     failures = 0
     with fleet.launching(args.installed, ["--preload"]) as launcher, ExitStack() as stack:

@@ -10,9 +10,11 @@ from pathlib import Path
 import chart
 import goals
 import results
+from faults import FAULTS
 from lib.figures import table
 from results import Heat
 from rows import Row, mean, pooled
+from shapes import SHAPES
 
 Columns = dict[str, Callable[[Row], str]]
 
@@ -135,10 +137,11 @@ def charts(rows: list[Row], contenders: list[str]) -> Iterator[tuple[str, str]]:
             continue
         if seeds := set.intersection(*({heat.seed for heat in by_name[name].heats} for name in contenders)):
             drawn = [Row(case, name, [it for it in by_name[name].heats if it.seed in seeds]) for name in contenders]
-            listed = f"seed{'s' * (len(seeds) > 1)} {', '.join(map(str, sorted(seeds)))}"
-            subtitle = f"Fault {case.label}; shape {case.shape}; {listed}."
-            subtitle += " Real vLLM with a timed GPU, and KV caches over TCP."
-            yield re.sub(r"\W+", "-", f"{case.shape} {case.label}") + ".svg", chart.svg(drawn, subtitle)
+            subtitle = f"For {case.during_s} seconds, {FAULTS[case.fault].description}. Lower is better."
+            runs = f"{len(seeds)} runs" if len(seeds) > 1 else "one run"
+            note = f"Each router had {runs} of {SHAPES[case.shape].description}"
+            note += " on real vLLM. The GPU is emulated, and KV caches move over TCP."
+            yield re.sub(r"\W+", "-", f"{case.shape} {case.label}") + ".svg", chart.svg(drawn, subtitle, note)
 
 
 def write(file: Path, charted: list[str] | None = None) -> None:

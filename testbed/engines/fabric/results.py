@@ -1,13 +1,12 @@
 """Reads results.jsonl, and defines the figures of one heat. Times count from the start of the fault."""
 
-import gzip
 import itertools
-import json
 import math
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import blame
+from lib import jsonl
 
 # A healthy pull takes 0.04 to 0.1 s when it is alone.
 HIT_S = 0.4
@@ -130,5 +129,4 @@ class Heat:
 
 
 def read(file: Path) -> list[Heat]:
-    data = gzip.decompress(file.read_bytes()) if file.suffix == ".gz" else file.read_bytes()
-    return [Heat(json.loads(line)) for line in data.splitlines()]
+    return [Heat(fields) for fields in jsonl.read(file)]

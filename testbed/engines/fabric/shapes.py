@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True)
 class Shape:
+    description: str = "streamed chats"
     rate: float = 4.5
     """Requests a second. A mean prompt takes a prefill engine 0.27 s, so 4.5 keep two busy for 60 % of the time."""
     output_tokens: int = 24
@@ -19,7 +20,7 @@ class Shape:
 SHAPES = {
     "chat": Shape(),
     # An answer takes 5.4 s. Strict requests then fill 13 of two engines' 16 sessions, and all requests 19.4 of 24.
-    "limit": Shape(rate=3.6, output_tokens=220, release_share=1 / 6, gateways=2, decode_sessions=8),
-    "unstreamed": Shape(is_streamed=False),
-    "conversations": Shape(turns=5),
+    "limit": Shape("long chats", rate=3.6, output_tokens=220, release_share=1 / 6, gateways=2, decode_sessions=8),
+    "unstreamed": Shape("unstreamed chats", is_streamed=False),
+    "conversations": Shape("multi-turn chats", turns=5),
 }
