@@ -7,6 +7,8 @@ WORKDIR /src
 COPY . .
 # The commit that the programs report in their version; without it they report a hash of their sources.
 ARG SEAM_COMMIT=
+# The Cargo profile. The Compose files pass `dev` by default.
+ARG SEAM_PROFILE=dist
 RUN testbed/packages/image --rootfs /rootfs.tar && mkdir /rootfs && tar -C /rootfs -x -f /rootfs.tar
 
 FROM scratch

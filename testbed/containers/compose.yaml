@@ -9,17 +9,11 @@ x-seam: &seam
     dockerfile: testbed/containers/Dockerfile
     args:
       SEAM_COMMIT: ${SEAM_COMMIT:-}
+      SEAM_PROFILE: ${SEAM_PROFILE:-dev}
   user: "10001:10001"
   read_only: true
   cap_drop: [ALL]
   security_opt: ["no-new-privileges:true"]
-
-# A machine that is also compiling starts the containers slowly. `testbed/containers/mesh up` waits equally long.
-x-slow-start: &slow-start
-  interval: 5s
-  timeout: 5s
-  retries: 24
-  start_period: 90s
 
 x-agent: &agent
   <<: *seam
@@ -32,8 +26,12 @@ x-agent: &agent
   init: true
   stop_grace_period: 20s
   restart: on-failure
+  # A machine that is also compiling starts the containers slowly.
   healthcheck:
-    <<: *slow-start
+    interval: 5s
+    timeout: 5s
+    retries: 24
+    start_period: 90s
     test: ["CMD", "busybox", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:7980/readyz"]
 
 services:
@@ -43,7 +41,8 @@ services:
     command: ["/bin/sh", "/testbed/init"]
     network_mode: none
     environment:
-      SEAM_PROBE_INTERVAL: ${SEAM_PROBE_INTERVAL:-250ms}
+      SEAM_PROBE_INTERVAL: ${SEAM_PROBE_INTERVAL:-}
+      SEAM_PROFILE: ${SEAM_PROFILE:-dev}
     volumes:
       - ./init:/testbed/init:ro
       - config:/etc/seam
@@ -134,6 +133,7 @@ services:
     environment:
       SEAM_AGENT: http://p0:7980,http://p1:7980,http://d0:7980,http://d1:7980,http://d2:7980,http://d3:7980
       SEAM_TOKEN_FILE: /etc/seam/token
+      SEAM_PROFILE: ${SEAM_PROFILE:-dev}
       SEAM_LOAD_RATE: ${SEAM_LOAD_RATE:-}
       SEAM_LOAD_SPEEDUP: ${SEAM_LOAD_SPEEDUP:-1}
       SEAM_LOAD_MIX: ${SEAM_LOAD_MIX:-batch=45,interactive=40,release=15}
@@ -165,9 +165,6 @@ services:
     volumes:
       - ../monitoring/prometheus:/etc/prometheus:ro
       - config:/etc/seam:ro
-    healthcheck:
-      <<: *slow-start
-      test: ["CMD", "promtool", "query", "instant", "http://127.0.0.1:9090", "up"]
     networks: [mesh]
 
   # Only where its image can be pulled: docker compose -f testbed/containers/compose.yaml --profile grafana up
