@@ -10,3 +10,5 @@ pub mod model;
 pub(crate) mod page;
 pub mod sse;
 pub(crate) mod stats;
+#[cfg(test)]
+pub(crate) mod sweep;

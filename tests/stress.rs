@@ -10,6 +10,7 @@ mod support {
     pub(crate) mod process;
 }
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
@@ -117,8 +118,13 @@ async fn idle_connections_are_bounded_and_the_api_serves_beside_and_after_them()
         d0.metric(REFUSED).await.is_some_and(|refused| refused >= 200.0)
     })
     .await;
-    let mut last = beyond.into_iter().last().unwrap();
-    assert_eq!(last.read(&mut [0]).await.unwrap_or(0), 0, "connections beyond the limit are closed");
+    // The agent rejects a new connection, or closes an idle one to make room for it.
+    let is_closed =
+        |stream: &&TcpStream| !stream.try_read(&mut [0]).is_err_and(|it| it.kind() == ErrorKind::WouldBlock);
+    until("the connections beyond the limit are closed", async || {
+        within.iter().chain(&beyond).filter(is_closed).count() >= 200
+    })
+    .await;
 
     drop(within);
     until("the API accepts connections again", async || {
@@ -168,7 +174,7 @@ impl SmallDisk {
 
     fn fill(&self) {
         let error = std::fs::write(self.0.join("filler"), vec![1; 1 << 20]).unwrap_err();
-        assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
+        assert_eq!(error.kind(), ErrorKind::StorageFull);
     }
 }
 

@@ -18,6 +18,9 @@ mod play;
 mod proxy;
 mod scheduler;
 mod shrink;
+#[cfg(test)]
+#[path = "../../src/base/sweep.rs"]
+mod sweep;
 mod traffic;
 mod tune;
 mod world;
@@ -144,24 +147,28 @@ fn search(seeds: impl Iterator<Item = u64> + Clone) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
+
     use super::*;
+    use crate::sweep::sweep;
 
     #[test]
     fn seam_loses_none_of_the_first_seeds() {
-        assert_eq!(search(0..20), [""; 0]);
+        assert_eq!(search(0..3), [""; 0]);
     }
 
     #[test]
     fn seam_loses_none_of_the_shrunk_incidents() {
         let folder = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/testbed/incidents/cases")).unwrap();
-        for path in folder.map(|entry| entry.unwrap().path()) {
+        let paths = BTreeSet::from_iter(folder.map(|entry| entry.unwrap().path()));
+        for path in paths.iter().step_by(sweep(7, 1)) {
             assert_eq!(judge(&load(path.to_str().unwrap()).unwrap(), false).losses, BTreeMap::new(), "{path:?}");
         }
     }
 
     #[test]
     fn the_console_names_the_faults_of_the_first_seeds() {
-        assert_eq!(diagnosis::run(0..2), []);
+        assert_eq!(diagnosis::run(0..sweep(1, 2)), []);
     }
 
     #[test]

@@ -55,7 +55,8 @@ async fn a_transfer_to_a_killed_host_fails_over_in_budget_and_records_both_attem
     let p0 = site.start("p0", large(Setup { more, ..Setup::PREFILL })).await;
     p0.settled(2).await;
     let arena = |node: &str| Arena::open(&site.path().join(format!("{node}.arena")), LARGE).unwrap();
-    let pattern: Vec<u8> = (0..LARGE).map(|i| (i % 251) as u8).collect();
+    let mut pattern = Vec::from_iter(0..251_u8).repeat(LARGE as usize / 251 + 1);
+    pattern.truncate(LARGE as usize);
     arena("p0").write(0, &pattern).unwrap();
     let mut events = p0.client.events("/v1/events").await.unwrap();
 

@@ -11,6 +11,8 @@ mod leases;
 mod load;
 mod mesh_live;
 mod operations;
+#[path = "../../src/base/sweep.rs"]
+mod sweep;
 mod wired;
 
 #[path = "../support"]
@@ -26,6 +28,7 @@ mod support {
 
 use std::collections::BTreeMap;
 
+use crate::sweep::sweep;
 use seam::api::{
     Arrival, ChunkTaken, Done, OverrideLine, PathLine, RouteRequest, TransferAnswer, TransferReport, TransferResult,
 };
@@ -40,7 +43,6 @@ const MIB: u64 = 1 << 20;
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
     const REQUESTERS: usize = 8;
-    const ROUNDS: usize = 200;
     let mut world = World::new().await;
     let decode = world.decode("d0", HostOptions { sessions: 1, ..HostOptions::default() }).await;
     let mut requesters = Vec::new();
@@ -50,7 +52,7 @@ async fn the_last_session_goes_to_exactly_one_of_eight_concurrent_requests() {
     for number in 0..REQUESTERS {
         requesters.push(world.prefill(&format!("p{number}"), terms).await);
     }
-    for round in 0..ROUNDS {
+    for round in 0..sweep(10, 200) {
         let mut records = Vec::new();
         // A requester that timed out returns any late grant and backs off, so retry.
         until("one requester is granted a lease, or none has timed out", async || {

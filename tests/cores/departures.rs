@@ -17,6 +17,7 @@ use seam::policy::Policy;
 use seam::sim::{START_MS, Settings, World};
 
 use crate::mesh_sim::net::{Authority, CLUSTER, SECOND, load};
+use crate::sweep::sweep;
 
 const MINUTE: u64 = 60 * SECOND;
 const TICK_MS: u64 = 250;
@@ -187,10 +188,11 @@ fn a_member_that_returns_after_leaving_and_then_dies_is_shown_as_down() {
 }
 
 #[test]
-fn a_thousand_replacements_reach_no_limit_and_leave_nothing_in_any_core() {
+fn replacements_reach_no_limit_and_leave_nothing_in_any_core() {
     let (mut cluster, mut rng) = (Cluster::of(&["p0", "p1"]), ChaCha8Rng::seed_from_u64(1));
     let mut killed = Vec::new();
-    for _ in 0..1_000 {
+    let pods = sweep(300, 1_000);
+    for _ in 0..pods {
         let pod = name(&format!("pod-{:08x}", rng.random::<u32>()));
         cluster.start(&pod);
         cluster.run(SECOND);
@@ -228,7 +230,7 @@ fn a_thousand_replacements_reach_no_limit_and_leave_nothing_in_any_core() {
             _ => {}
         }
     }
-    assert!(paths > 1_000, "every pod had a path: {paths}");
+    assert!(paths > pods, "every pod had a path: {paths}");
     let state = format!("{directory:?} {:?} {policy:?} {ledger:?}", health.snapshot());
     assert!(state.contains("p1") && !state.contains("pod-"), "{state}");
     assert_eq!(policy.view().refused_paths(), 0);

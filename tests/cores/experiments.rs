@@ -1,9 +1,17 @@
 //! Checks that the cores reproduce the aggregates of the published experiments.
 
-use seam::eval::experiments;
+use std::sync::LazyLock;
+
+use seam::eval::experiments::{self, Report};
 use seam::model::Profile;
 use seam::rivals::Policy;
 use serde_json::Value;
+
+fn report(profile: Profile) -> &'static Report {
+    static REFERENCE: LazyLock<Report> = LazyLock::new(|| experiments::run(Profile::Reference).unwrap());
+    static MESH: LazyLock<Report> = LazyLock::new(|| experiments::run(Profile::Mesh).unwrap());
+    if profile == Profile::Mesh { &MESH } else { &REFERENCE }
+}
 
 /// Asserts that `found` contains everything in `expected`. Extra fields are allowed.
 fn contains(found: &Value, expected: &Value, at: &str) {
@@ -30,13 +38,13 @@ fn contains(found: &Value, expected: &Value, at: &str) {
 fn the_reference_profile_gives_the_published_aggregates() {
     let path = format!("{}/tests/data/experiments_expected.json", env!("CARGO_MANIFEST_DIR"));
     let expected: Value = serde_json::from_str(&std::fs::read_to_string(path).unwrap()).unwrap();
-    let found = serde_json::to_value(experiments::run(Profile::Reference).unwrap()).unwrap();
+    let found = serde_json::to_value(report(Profile::Reference)).unwrap();
     contains(&found, &expected, "experiments");
 }
 
 #[test]
 fn the_mesh_profile_keeps_every_headline_result_and_improves_the_strict_one() {
-    let report = experiments::run(Profile::Mesh).unwrap();
+    let report = report(Profile::Mesh);
     let seam = report.baseline_comparison.of(Policy::Seam).unwrap();
     assert_eq!((seam.strict_trials, seam.tolerant_trials, seam.headroom_trials), (67, 23, 4));
     assert_eq!(seam.strict_workload_success_rate_pct, 100.0);
@@ -52,8 +60,8 @@ fn the_mesh_profile_keeps_every_headline_result_and_improves_the_strict_one() {
 #[test]
 fn the_profiles_differ_in_admissibility_only_just_after_a_severe_state() {
     let [published, mesh] = [Profile::Reference, Profile::Mesh].map(|profile| {
-        let points = experiments::run(profile).unwrap().admissibility_boundary.points;
-        points.into_iter().map(|point| point.admissibility_rate_pct).collect::<Vec<_>>()
+        let points = &report(profile).admissibility_boundary.points;
+        points.iter().map(|point| &point.admissibility_rate_pct).collect::<Vec<_>>()
     });
     assert_eq!(published[..5], mesh[..5]);
     assert_eq!(
@@ -70,7 +78,7 @@ fn the_profiles_differ_in_admissibility_only_just_after_a_severe_state() {
 #[test]
 fn no_baseline_matches_seam_on_all_three_metrics() {
     for profile in [Profile::Reference, Profile::Mesh] {
-        let report = experiments::run(profile).unwrap();
+        let report = report(profile);
         let seam = report.baseline_comparison.of(Policy::Seam).unwrap();
         for (policy, found) in report.baseline_comparison.standings.iter().skip(1) {
             let behind = found.strict_workload_success_rate_pct < seam.strict_workload_success_rate_pct

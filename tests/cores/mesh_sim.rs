@@ -10,9 +10,11 @@ use net::{Net, SECOND, WALL0, load, name, paths};
 use seam::mesh::{Input, RecordKind, Refusal};
 use seam::sim::Action;
 
+use crate::sweep::sweep;
+
 #[test]
-fn meshes_of_3_20_and_100_nodes_converge_within_seconds() {
-    for (count, at_most) in [(3, 3 * SECOND), (20, 5 * SECOND), (100, 8 * SECOND)] {
+fn small_and_large_meshes_converge_within_seconds() {
+    for (count, at_most) in [(3, 3 * SECOND), (20, 5 * SECOND), (sweep(30, 100), 8 * SECOND)] {
         let mut net = Net::of(count, 7);
         let took = net.run_until(at_most, Net::converged);
         println!("{count} nodes converged after {took:?} ms");

@@ -5,6 +5,8 @@ use seam::core::{Core, Mono, Now};
 use seam::health::{HealthCore, Input, Output, Sample, SampleKind, SampleOutcome, Settings, Thresholds};
 use seam::model::{PathId, PathSpec, Profile};
 
+use crate::sweep::sweep;
+
 /// Feeds `tape` to the core and returns each step's outputs.
 fn play<C: Core>(core: &mut C, tape: &[(Now, C::Input)]) -> Vec<Vec<C::Output>> {
     let turn = |(now, input): &(Now, C::Input)| {
@@ -81,6 +83,8 @@ fn input() -> impl Strategy<Value = Input> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sweep(24, 256)))]
+
     #[test]
     fn health_replays_the_same(
         inputs in prop::collection::vec(input(), 1..400), middle in any::<prop::sample::Index>()

@@ -64,12 +64,15 @@ async fn oversized_or_malformed_requests_are_rejected_without_affecting_others()
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stalled_reader_blocks_only_its_own_response() {
     let mut mesh = Mesh::new();
-    let options = Options { kv_tokens: 1 << 20, token_time: Duration::ZERO, ..options() };
+    // Every event repeats both names, so long ones make many bytes of few tokens.
+    let model = "m".repeat(200);
+    let (name, models) = (Some("d".repeat(200)), vec!["tiny".to_owned(), model.clone()]);
+    let options = Options { name, models, kv_tokens: 1 << 20, token_time: Duration::ZERO, ..options() };
     let d0 = mesh.host_with("d0", "decode", options, "").await;
     let gateway = mesh.gateway().await;
     gateway.knows(1).await;
     // Far more bytes than the socket buffers can hold.
-    let long = json!({"model": "tiny", "prompt": "Once", "max_tokens": 200_000, "stream": true});
+    let long = json!({"model": model, "prompt": "Once", "max_tokens": 70_000, "stream": true});
     let mut slow = open(&gateway.url(), json_request(PLAIN, &long)).await.unwrap();
     let first = slow.part().await.unwrap().unwrap();
     let sample_tokens = async || {
@@ -83,7 +86,7 @@ async fn a_stalled_reader_blocks_only_its_own_response() {
     })
     .await;
     assert!(
-        d0.engine().counters()[0].output_tokens < 200_000,
+        d0.engine().counters()[0].output_tokens < 70_000,
         "the gateway passes the client's backpressure on to the engine"
     );
     for number in 0..8 {

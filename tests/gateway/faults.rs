@@ -12,6 +12,7 @@ use crate::mesh::{Host, Mesh, chat, plain, route, with};
 use crate::streams::{Stream, moves};
 use crate::support::common::until;
 use crate::support::http::{Reply, json_request, open, post};
+use crate::sweep::sweep;
 
 /// Number of seeds. `SEAM_GATEWAY_RUNS` overrides it.
 const RUNS: u64 = 20;
@@ -124,7 +125,7 @@ async fn with_resume_off_a_response_stalled_in_a_frozen_engine_is_aborted() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn seeded_faults_break_no_stream_change_no_text_and_leak_nothing() {
-    let runs = std::env::var("SEAM_GATEWAY_RUNS").map_or(RUNS, |runs| runs.parse().unwrap());
+    let runs = std::env::var("SEAM_GATEWAY_RUNS").map_or(sweep(4, RUNS), |runs| runs.parse().unwrap());
     let mut mesh = Mesh::new();
     let mut hosts = Vec::new();
     for (name, role) in [("p0", "prefill"), ("p1", "prefill"), ("d0", "decode"), ("d1", "decode")] {

@@ -57,6 +57,8 @@ mod routing_log;
 mod scripted;
 mod slow_status;
 mod streams;
+#[path = "../../src/base/sweep.rs"]
+mod sweep;
 mod tls;
 mod traces;
 mod traffic;

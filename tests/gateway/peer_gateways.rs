@@ -2,6 +2,7 @@
 
 use crate::mesh::{Host, Mesh, PLAIN, end, plain};
 use crate::support::common::until;
+use crate::sweep::sweep;
 
 /// Sends a prompt. Returns whether the gateway expected a cache hit, and the prefill engine that it chose.
 async fn send(gateway: &Host, number: usize) -> (bool, String) {
@@ -30,7 +31,8 @@ async fn cached_prefixes_are_shared_with_current_and_later_gateways() {
     let (first, second) = (mesh.gateway_with("g0", &first_journal).await, mesh.gateway_with("g1", "").await);
     tokio::join!(first.knows(3), second.knows(3));
     let mut sent = Vec::new();
-    for number in 0..250 {
+    // Each poll of `knows_one_of` uses up one prompt.
+    for number in 0..sweep(100, 250) {
         sent.push((number, send(&first, number).await.1));
     }
     let mut sent = sent.into_iter().rev();

@@ -1,11 +1,13 @@
 //! Streams that continue on another engine when their own dies, hangs or turns slow, and streams that may not.
 //!
 //! The engines are so slow that no stream ends by itself. A test speeds them up once it has injected its fault.
+//! Their first output checks take seconds, so the cases of a test run concurrently.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::{Json, Router};
+use futures_util::future::join_all;
 use seam::console::Ordered;
 use seam::gateway::{RequestRecord, explain};
 use seam::unstable::routing::EngineRole::{Both, Decode, Prefill};
@@ -186,7 +188,7 @@ impl Fleet {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_on_another_aggregated_engine() {
-    for (kind, body) in [
+    let cases = [
         (Kind::Vllm, streamed(chat(0))),
         (Kind::Vllm, with(streamed(chat(0)), &json!({"max_tokens": null}))),
         (Kind::Vllm, streamed(plain(0))),
@@ -194,21 +196,25 @@ async fn a_stream_continues_on_another_aggregated_engine() {
         (Kind::Sglang, streamed(plain(0))),
         (Kind::Sglang, streamed(chat(0))),
         (Kind::Sglang, with(streamed(chat(0)), &json!({"max_tokens": null, "stream_options": null}))),
-    ] {
+    ];
+    join_all(cases.map(async |(kind, body)| {
         let fleet = Fleet::pool(2, kind, &[]).await;
         assert_eq!(fleet.survives_a_kill(&body).await.tries.len(), 2);
         assert!(fleet.engines().all(|engine| engine.legs(Leg::Aggregated) == 1));
         fleet.ends().await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_asks_for_token_ids_gets_each_once() {
-    for body in [chat(0), plain(0)] {
+    let cases = [chat(0), plain(0)];
+    join_all(cases.map(async |body| {
         let fleet = Fleet::pool(2, Kind::Vllm, &[]).await;
         fleet.survives_a_kill(&with(streamed(body), &json!({"return_token_ids": true}))).await;
         fleet.ends().await;
-    }
+    }))
+    .await;
 }
 
 /// Checks that a stream continues through a second pair of legs.
@@ -221,36 +227,45 @@ async fn continues_split(fleet: Fleet, body: Value) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_through_a_new_nixl_pair() {
-    for body in [chat(0), plain(0)] {
+    let cases = [chat(0), plain(0)];
+    join_all(cases.map(async |body| {
         continues_split(Fleet::split(options(), &[]).await, body).await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_among_agents_and_leaves_no_lease_or_kv() {
-    for body in [chat(0), plain(0)] {
+    let cases = [chat(0), plain(0)];
+    join_all(cases.map(async |body| {
         continues_split(Fleet::split_with_agents().await, body).await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_through_a_new_mooncake_pair() {
-    for body in [chat(0), plain(0)] {
+    let cases = [chat(0), plain(0)];
+    join_all(cases.map(async |body| {
         let options = Options { connector: Connector::Mooncake, ..options() };
         continues_split(Fleet::split(options, &["engine.connector=mooncake"]).await, body).await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_continues_through_a_new_sglang_pair() {
-    for body in [chat(0), plain(0)] {
+    let cases = [chat(0), plain(0)];
+    join_all(cases.map(async |body| {
         continues_split(Fleet::split(Options { kind: Kind::Sglang, ..options() }, &[]).await, body).await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn each_choice_on_a_dead_engine_continues_by_itself() {
-    for body in [chat(0), plain(0)] {
+    let cases = [chat(0), plain(0)];
+    join_all(cases.map(async |body| {
         let fleet = Fleet::split(options(), &[]).await;
         let record = fleet.survives_a_kill(&with(streamed(body), &json!({"n": 3}))).await;
         let killed = fleet.generators.iter().find(|engine| !engine.is_alive()).unwrap();
@@ -258,7 +273,8 @@ async fn each_choice_on_a_dead_engine_continues_by_itself() {
         assert_eq!((moves(&fleet.gateway, RESUMED).await, record.tries.len()), (lost, 3 + lost), "{record:?}");
         assert!(record.tries.iter().all(|attempt| attempt.choice.is_some()), "{record:?}");
         fleet.ends().await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -362,10 +378,11 @@ async fn held_structured_output_keeps_its_client_alive_and_is_generated_again() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_stream_that_may_not_be_resumed_ends_with_an_error_that_says_why() {
-    for (kind, options, reason) in [
+    let cases = [
         (Kind::Vllm, json!({"seed": 7}), "it has a seed"),
         (Kind::Sglang, json!({"logprobs": true}), "its logprobs need token ids"),
-    ] {
+    ];
+    join_all(cases.map(async |(kind, options, reason)| {
         let (fleet, body) = (Fleet::pool(2, kind, &[]).await, with(streamed(chat(0)), &options));
         let (stream, origin, other) = fleet.begin(&body).await;
         assert_eq!(origin.newest()[0].json().get("return_token_ids"), None);
@@ -373,7 +390,8 @@ async fn a_stream_that_may_not_be_resumed_ends_with_an_error_that_says_why() {
         fleet.assert_not_resumed(stream, &body, reason).await;
         assert_eq!(other.legs(Leg::Aggregated), 0);
         fleet.ends().await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -438,7 +456,8 @@ async fn a_move_appears_in_explain_in_the_span_and_in_the_metrics() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_client_that_leaves_while_its_stream_is_resumed_leaves_nothing_behind() {
-    for is_prefilling in [true, false] {
+    let cases = [true, false];
+    join_all(cases.map(async |is_prefilling| {
         let fleet = Fleet::split_with_agents().await;
         let (stream, origin, other) = fleet.begin(&streamed(chat(0))).await;
         let stalled = if is_prefilling { fleet.prefill() } else { other };
@@ -454,7 +473,8 @@ async fn a_client_that_leaves_while_its_stream_is_resumed_leaves_nothing_behind(
         fleet.assert_idle().await;
         assert_eq!(moves(&fleet.gateway, RESUMED).await, 0);
         fleet.ends().await;
-    }
+    }))
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

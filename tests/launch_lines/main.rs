@@ -1,8 +1,9 @@
-//! `seam-agent` started by one command, in front of mock engines.
+//! Gateways that one command starts in front of mock engines: `seam-agent`, and the demo.
 #![cfg(feature = "agent")]
 #![allow(clippy::unwrap_used, clippy::indexing_slicing, clippy::panic, reason = "a test fails by panicking")]
 
 mod certificates;
+mod demo;
 mod secret;
 
 #[path = "../support"]

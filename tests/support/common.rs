@@ -16,7 +16,8 @@ pub(crate) async fn until<F: AsyncFnMut() -> bool>(what: &str, mut condition: F)
     let (start, wait_timeout) = (Instant::now(), wait_timeout());
     while !condition().await {
         assert!(start.elapsed() < wait_timeout, "timed out waiting until: {what}");
-        sleep(Duration::from_millis(5)).await;
+        // A poll can cost milliseconds of CPU time, so a long wait polls less often.
+        sleep((start.elapsed() / 20).clamp(Duration::from_millis(5), Duration::from_millis(50))).await;
     }
 }
 

@@ -5,6 +5,7 @@ use crate::base::codec;
 use crate::base::core::Core;
 use crate::base::core::Mono;
 use crate::base::model::PathSpec;
+use crate::base::sweep::sweep;
 use crate::cores::health::{HealthCore, Sample, SampleKind, SampleOutcome};
 use crate::cores::host::Heard;
 
@@ -114,7 +115,7 @@ fn truncation_at_any_byte_is_detected_and_keeps_every_complete_entry() {
 #[test]
 fn every_flipped_bit_is_detected_and_stops_the_reader() {
     let (bytes, entries) = small();
-    for bit in 0..bytes.len() * 8 {
+    for bit in (0..bytes.len() * 8).step_by(sweep(7, 1)) {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
         match read(&bytes) {
@@ -152,8 +153,8 @@ fn zeroed_tail_is_a_torn_end_and_keeps_all_earlier_entries() {
         let mut bytes = whole.to_vec();
         bytes.resize(whole.len() + longer, 0);
         let length = bytes.len() as u64;
-        for from in (0..whole.len()).rev() {
-            bytes[from] = 0;
+        for from in (0..whole.len()).rev().step_by(sweep(7, 1)) {
+            bytes[from..whole.len()].fill(0);
             // Bytes that were already zero are unchanged, so their entries survive.
             let zeros = whole[from..].iter().take_while(|byte| **byte == 0).count();
             let kept = ends.iter().filter(|end| **end <= (from + zeros) as u64).count();

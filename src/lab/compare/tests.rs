@@ -8,6 +8,7 @@ use rand::{RngExt, SeedableRng};
 use super::cells::{BASELINES, CaseRuns};
 use super::engine::Engine;
 use super::*;
+use crate::base::sweep::sweep;
 use crate::io::config::plan::{FaultName, Fleet};
 use crate::io::trace::TraceRequest;
 use crate::lab::sim::{Notice, Settings};
@@ -110,7 +111,7 @@ fn rails_carry_the_bytes_of_the_requests_and_no_others() {
 #[test]
 fn no_fault_overcommits_or_leaks_sessions() {
     let (plan, trace) = (small(), Trace::builtin());
-    for (&fault, seed) in FaultName::ALL.iter().zip(1..) {
+    for (&fault, seed) in FaultName::ALL.iter().zip(1..).step_by(sweep(5, 1)) {
         let script = Script::new(case(&plan, &trace, fault, 95), seed).unwrap();
         for policy in [Contender::Seam, Contender::RoundRobin, Contender::Prequal, Contender::Oracle] {
             let mut run = simulate(&script, policy).unwrap();

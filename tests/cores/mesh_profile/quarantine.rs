@@ -7,6 +7,7 @@ use rand_chacha::ChaCha8Rng;
 use seam::health::Thresholds;
 
 use super::*;
+use crate::sweep::sweep;
 
 #[test]
 fn one_failure_followed_by_clean_probes_does_not_quarantine() {
@@ -129,7 +130,7 @@ fn flap(period_ms: u64, seed: u64) -> Bench {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: sweep(3, 24), failure_persistence: None, ..ProptestConfig::default() })]
     #[test]
     fn a_flapping_path_is_quarantined_once_per_episode_with_growing_holds(period_ms in 5_000u64..60_000, seed: u64) {
         let bench = flap(period_ms, seed);

@@ -1,9 +1,10 @@
-//! Fifty to two hundred nodes under faults: which are declared down, and how soon the mesh converges again.
+//! Meshes under faults: which are declared down, and how soon the mesh converges again.
 
 use seam::mesh::{Input, OriginDigest, RecordKind, SyncAsk, SyncReply};
 use seam::sim::Action;
 
 use super::net::{Net, SECOND, WALL0, addr, load, name};
+use crate::sweep::sweep;
 
 const MINUTE: u64 = 60 * SECOND;
 
@@ -40,8 +41,8 @@ fn healthy_nodes_never_rejoined(net: &Net, faulty: usize) {
 }
 
 #[test]
-fn one_deaf_node_of_fifty_takes_nobody_healthy_down() {
-    let mut net = settled(50, 31);
+fn one_deaf_node_takes_nobody_healthy_down() {
+    let mut net = settled(sweep(12, 50), 31);
     net.world.act(Action::Deafen(7));
     net.run(2 * MINUTE);
     healthy_nodes_stayed_up(&net, &[7]);
@@ -55,9 +56,10 @@ fn one_deaf_node_of_fifty_takes_nobody_healthy_down() {
 }
 
 #[test]
-fn one_node_of_fifty_that_half_the_others_cannot_reach_takes_nobody_down() {
-    let mut net = settled(50, 32);
-    (10..35).for_each(|other| net.sever(7, other));
+fn one_node_that_half_the_others_cannot_reach_takes_nobody_down() {
+    let nodes = sweep(20, 50);
+    let mut net = settled(nodes, 32);
+    (10..10 + nodes / 2).for_each(|other| net.sever(7, other));
     net.run(2 * MINUTE);
     healthy_nodes_stayed_up(&net, &[]);
     healthy_nodes_never_rejoined(&net, 7);
@@ -84,12 +86,13 @@ fn one_node_of_a_hundred_with_50_percent_loss_takes_no_healthy_node_down() {
 }
 
 #[test]
-fn sixty_nodes_converge_within_15_s_after_a_two_minute_partition() {
-    let mut net = settled(60, 35);
-    net.world.act(Action::Partition((30..60).collect()));
+fn nodes_converge_within_15_s_after_a_two_minute_partition() {
+    let nodes = sweep(12, 60);
+    let mut net = settled(nodes, 35);
+    net.world.act(Action::Partition((nodes / 2..nodes).collect()));
     net.run(2 * MINUTE);
-    assert!(net.running().all(|node| node.nodes.len() == 29), "each half knows only its own nodes");
-    for index in 0..60 {
+    assert!(net.running().all(|node| node.nodes.len() == nodes / 2 - 1), "each half knows only its own nodes");
+    for index in 0..nodes {
         net.give(index, Input::PublishLoad(load(2)));
     }
     net.run(2 * SECOND);
@@ -123,17 +126,17 @@ fn two_hundred_nodes_converge_within_5_s_of_a_mass_start_or_restart() {
 }
 
 #[test]
-fn a_killed_node_of_forty_and_its_records_are_gone_in_time_with_and_without_loss() {
-    let mut worst = 0;
+fn a_killed_node_and_its_records_are_gone_in_time_with_and_without_loss() {
+    let (nodes, mut worst) = (sweep(12, 40), 0);
     for seed in 0..4 {
-        let mut net = settled_with_loads(40, 40 + seed);
+        let mut net = settled_with_loads(nodes, 40 + seed);
         let loss = if seed % 2 == 0 { 0.0 } else { 0.01 };
         net.lose_everywhere(loss);
         net.run(SECOND);
         net.kill(5);
         let gone = |net: &Net| {
             net.converged()
-                && (0..40).filter(|node| *node != 5).all(|node| {
+                && (0..nodes).filter(|node| *node != 5).all(|node| {
                     let has_record = |kind| net.has_record(node, &name(5), kind);
                     !has_record(RecordKind::Node) && !has_record(RecordKind::Load)
                 })

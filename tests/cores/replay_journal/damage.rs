@@ -9,6 +9,7 @@ use seam::model::PathSpec;
 use seam::replay::journal::{History, LifeReport, Lost, Noted, Report, Verifier, segment_items};
 
 use super::recorder::{GENERATION, STORY, bytes, header, node, turns, verify, write};
+use crate::sweep::sweep;
 
 #[test]
 fn a_missing_segment_is_reported_and_every_core_but_the_mesh_resumes() {
@@ -192,7 +193,7 @@ fn every_flipped_bit_of_a_journal_is_found() {
     let bytes = small();
     let intact = played(&bytes);
     assert!(!is_found(&intact) && intact.cores[0].verified == 3 && intact.overview.tally.closed);
-    for bit in 0..bytes.len() * 8 {
+    for bit in (0..bytes.len() * 8).step_by(sweep(7, 1)) {
         let mut bytes = bytes.clone();
         bytes[bit / 8] ^= 1 << (bit % 8);
         let incarnation = played(&bytes);

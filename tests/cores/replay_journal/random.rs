@@ -20,6 +20,7 @@ use seam::replay::journal::{Verifier, segment_items};
 use seam::sim::{Gossip, Settings, World};
 
 use super::recorder::{Cores, GENERATION, STORY, bytes, header, node};
+use crate::sweep::sweep;
 use crate::world::common::cores;
 
 static GOSSIP: LazyLock<Gossip> = LazyLock::new(|| cores(MeshSize::Local, 2, 2));
@@ -269,7 +270,7 @@ fn warm() -> Cores {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(48))]
+    #![proptest_config(ProptestConfig::with_cases(sweep(8, 48)))]
 
     #[test]
     fn any_health_input_log_replays_identically(
@@ -308,7 +309,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(12))]
+    #![proptest_config(ProptestConfig::with_cases(sweep(3, 12)))]
 
     #[test]
     fn any_mesh_input_log_replays_identically(

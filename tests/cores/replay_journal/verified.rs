@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::recorder::{STORY, turns, verify, write};
+use crate::sweep::sweep;
 
 #[test]
 fn all_four_cores_replay_identically_wherever_the_segments_are_split() {
@@ -46,10 +47,11 @@ fn a_core_restored_from_a_serialised_snapshot_behaves_identically() {
     }
     let (mut cores, mut copies) = (STORY.cores(), STORY.cores());
     for (index, (now, input)) in STORY.tape.iter().enumerate() {
-        match index % 3 {
+        match index % sweep(29, 3) {
             0 => round_trip(&mut copies.health),
             1 => round_trip(&mut copies.policy),
-            _ => round_trip(&mut copies.ledger),
+            2 => round_trip(&mut copies.ledger),
+            _ => {}
         }
         let (turn, copy) = (cores.turn(*now, input.clone()), copies.turn(*now, input.clone()));
         assert_eq!((&turn.said, turn.digest), (&copy.said, copy.digest), "step {index}: {input:?}");

@@ -5,6 +5,7 @@ use seam::mesh::MeshSize;
 use seam::sim::{Action, Settings, Then, World};
 
 use super::common::{MIB, SECOND, assert_safe, class, cores, held, mixed, settings, warm};
+use crate::sweep::sweep;
 
 /// The number of undelivered leases that `holder` has on `d0`.
 fn held_by(world: &World, holder: &str) -> usize {
@@ -133,7 +134,7 @@ fn a_lease_request_to_a_paused_host_finds_the_expired_sessions_free() {
 
 #[test]
 fn a_restarted_decode_host_is_used_again_and_keeps_no_old_leases() {
-    for (seed, away_ms) in [(0, 500), (1, 500), (2, 9_000), (3, 9_000)] {
+    for (seed, away_ms) in [(0, 500), (1, 500), (2, 9_000), (3, 9_000)].into_iter().step_by(sweep(2, 1)) {
         for gossip in [settings(seed, 2, 2).gossip, cores(MeshSize::Local, 2, 2)] {
             let mut base = Settings { gossip, ..settings(seed, 2, 2) };
             base.arrivals = Some(mixed(6.0, 32 * MIB, 40 * SECOND));

@@ -10,6 +10,7 @@ use seam::model::{LeaseId, PathState};
 use seam::sim::{Action, Then, World};
 
 use super::common::{MIB, SECOND, assert_safe, cores, held, mixed, settings, warm};
+use crate::sweep::sweep;
 
 /// Schedules per run, half for each test. `SEAM_LIVES_RUNS` overrides it.
 const RUNS: u64 = 8;
@@ -131,7 +132,7 @@ fn check(seed: u64, hosts: usize) {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    0..std::env::var("SEAM_LIVES_RUNS").map_or(RUNS, |runs| runs.parse().unwrap()) / 2
+    0..std::env::var("SEAM_LIVES_RUNS").map_or(sweep(4, RUNS), |runs| runs.parse().unwrap()) / 2
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use seam::sim::{Settings, World};
 
 use super::common::{MIB, SECOND, assert_safe, mixed, settings, world};
+use crate::sweep::sweep;
 
 /// Runs senders that use about a third of their rails. Also returns the measured fraction.
 fn a_third(seed: u64, prefill: usize, minutes: u64) -> (World, f64) {
@@ -31,11 +32,11 @@ fn arrivals_may_last_forever() {
 
 #[test]
 fn a_sender_that_uses_a_third_of_its_rail_excludes_no_healthy_path() {
-    const MINUTES: u64 = 20;
-    let (world, share) = a_third(1, 1, MINUTES);
+    let minutes = sweep(4, 20);
+    let (world, share) = a_third(1, 1, minutes);
     let (audit, percent) = (world.audit(), share * 100.0);
     println!(
-        "own load: {percent:.1} % of the rail for {MINUTES} min, {} delivered, {} failed, {} false exclusions",
+        "own load: {percent:.1} % of the rail for {minutes} min, {} delivered, {} failed, {} false exclusions",
         audit.delivered,
         audit.failed,
         audit.false_exclusions()

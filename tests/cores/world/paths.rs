@@ -4,6 +4,7 @@ use seam::model::{Blame, NodeName, PathId, PathState};
 use seam::sim::{Action, Fault, Link, Probing, Settings, Then, World};
 
 use super::common::{MIB, SECOND, assert_safe, class, for_a_while, held, mixed, settings, state, warm};
+use crate::sweep::sweep;
 
 fn first_path(world: &World) -> PathId {
     world.path(world.prefill(0), world.decode(0)).unwrap()
@@ -88,7 +89,7 @@ fn a_flapping_path_is_quarantined_once_per_episode_with_growing_holds() {
 #[test]
 fn a_stall_of_the_observer_itself_moves_no_path() {
     let mut discarded = 0;
-    for seed in 0..4 {
+    for seed in 0..sweep(1, 4) {
         // The network is slow enough that some probes are always in flight.
         let link = Link { latency_ms: 3.0, jitter_ms: 0.2, loss: 0.0 };
         let probing = Probing { interval_ms: 25, ..settings(seed, 2, 4).probing };

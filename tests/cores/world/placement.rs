@@ -8,12 +8,13 @@ use seam::model::LeaseRefusal;
 use seam::sim::{Action, Settings, Then};
 
 use super::common::{MIB, SECOND, assert_safe, class, mixed, settings, warm};
+use crate::sweep::sweep;
 
 #[test]
 fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts() {
     const REQUESTS: usize = 32;
     let mut worst: f64 = 0.0;
-    for seed in 0..6 {
+    for seed in 0..sweep(1, 6) {
         for work in ["batch", "interactive", "release"] {
             let mut base = settings(seed, 16, 8);
             base.ledger.max_sessions = 16;

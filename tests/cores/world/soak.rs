@@ -7,6 +7,7 @@ use seam::mesh::MeshSize;
 use seam::sim::{Action, Fault, Settings, Then, World};
 
 use super::common::{MIB, SECOND, assert_safe, class, cores, held, mixed, settings, warm, world};
+use crate::sweep::sweep;
 
 /// Schedules a random fault and its repair.
 fn inject_fault(world: &mut World, rng: &mut ChaCha8Rng, prefill: usize, decode: usize) {
@@ -100,8 +101,8 @@ fn an_agent_restart_over_commits_only_if_the_engine_misreports() {
 }
 
 #[test]
-fn twelve_schedules_of_random_faults_lead_to_no_over_commit_and_leave_nothing_held() {
-    for seed in 0..12 {
+fn schedules_of_random_faults_lead_to_no_over_commit_and_leave_nothing_held() {
+    for seed in 0..sweep(2, 12) {
         let mut base = settings(seed, 4, 5);
         base.bandwidth_gbps = 10.0;
         base.ledger.max_sessions = 4;
@@ -130,7 +131,7 @@ fn twelve_schedules_of_random_faults_lead_to_no_over_commit_and_leave_nothing_he
 
 #[test]
 fn random_faults_over_the_real_mesh_lead_to_no_over_commit() {
-    for seed in 0..3 {
+    for seed in 0..sweep(1, 3) {
         let mut base = Settings { gossip: cores(MeshSize::Local, 3, 3), ..settings(seed, 3, 3) };
         base.bandwidth_gbps = 10.0;
         base.ledger.max_sessions = 4;
@@ -143,22 +144,23 @@ fn random_faults_over_the_real_mesh_lead_to_no_over_commit() {
 }
 
 #[test]
-fn forty_hosts_serve_their_stream_while_two_of_them_die_with_either_gossip() {
-    let direct = settings(1, 16, 24).gossip;
-    for (gossip, until_ms) in [(direct, 20 * SECOND), (cores(MeshSize::Lan, 16, 24), 8 * SECOND)] {
+fn many_hosts_serve_their_stream_while_two_of_them_die_with_either_gossip() {
+    let (prefill, decode) = sweep((6, 9), (16, 24));
+    let direct = settings(1, prefill, decode).gossip;
+    for (gossip, until_ms) in [(direct, 20 * SECOND), (cores(MeshSize::Lan, prefill, decode), 8 * SECOND)] {
         let arrivals = Some(mixed(2.0, 16 * MIB, until_ms));
-        let mut world = world(Settings { gossip, arrivals, ..settings(1, 16, 24) });
+        let mut world = world(Settings { gossip, arrivals, ..settings(1, prefill, decode) });
         world.at(until_ms / 2, Action::Kill(3));
-        world.at(until_ms / 2, Action::Kill(20));
+        world.at(until_ms / 2, Action::Kill(prefill + 4));
         world.run(until_ms + 4 * SECOND);
         let audit = world.audit();
         println!(
-            "forty hosts: {} requests, {} delivered, {} failed",
+            "many hosts: {} requests, {} delivered, {} failed",
             audit.requests.len(),
             audit.delivered,
             audit.failed
         );
         assert!(audit.delivered * 2 > audit.requests.len() as u64, "{} of {}", audit.delivered, audit.requests.len());
-        assert_safe(&world, "forty hosts");
+        assert_safe(&world, "many hosts");
     }
 }

@@ -17,6 +17,7 @@ use crate::mesh::{Host, PLAIN, plain, with};
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 use crate::support::tls_proxy::start_tls_proxy;
+use crate::sweep::sweep;
 
 /// An unrelated vLLM server that reports no start time.
 struct Stranger {
@@ -156,7 +157,7 @@ async fn a_new_pod_inherits_nothing_from_the_last_one_with_its_name_and_address(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_rollouts_leave_nothing_behind() {
+async fn rollouts_leave_nothing_behind() {
     let (api, engines) = (ApiServer::start().await, Engines::default());
     let pool = [(); 2].map(|()| engines.start(aggregated()));
     let numbered = |number: usize| pod(&format!("pod-{number}"), "any", pool[number % 2].address());
@@ -165,7 +166,7 @@ async fn a_thousand_rollouts_leave_nothing_behind() {
     gateway.lists(&["pod-0"]).await;
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     let before = tasks();
-    for number in 1..=1_000 {
+    for number in 1..=sweep(100, 1_000) {
         api.put(&unready(numbered(number)));
         api.put(&numbered(number));
         api.put(&terminating(numbered(number - 1)));

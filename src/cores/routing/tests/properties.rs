@@ -7,6 +7,7 @@ use rand_chacha::ChaCha8Rng;
 
 use super::orphans::PROCESS;
 use super::*;
+use crate::base::sweep::sweep;
 
 const SEEDS: u64 = 18;
 const INPUTS: usize = 500;
@@ -237,7 +238,7 @@ fn each_request_counts_once_and_nothing_stays_reserved() {
 
 #[test]
 fn recorded_inputs_and_restored_snapshots_give_the_same_outputs() {
-    for seed in 0..SEEDS {
+    for seed in 0..sweep(4, SEEDS) {
         let mut simulation = Simulation::new(seed);
         (0..INPUTS).for_each(|_| simulation.advance());
         let mut router = Router::new(seed);

@@ -6,8 +6,8 @@ use rand::{Rng, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
 use super::*;
+use crate::base::sweep::sweep;
 
-const SEEDS: u64 = 60;
 const REQUESTS: usize = 120;
 const TICK_MS: u64 = 250;
 
@@ -180,7 +180,7 @@ impl World {
 
 #[test]
 fn no_request_is_refused_or_cut_without_proof() {
-    for seed in 0..SEEDS {
+    for seed in 0..sweep(4, 60) {
         World::new(seed, seed % 4 == 3).run(|world| {
             for (request, (target, at)) in &world.sent {
                 let remedy = world.gateway.router.remedy(Some(*request), target, (*at, false));
@@ -194,7 +194,7 @@ fn no_request_is_refused_or_cut_without_proof() {
 #[test]
 fn no_usable_endpoint_idles_while_a_request_waits() {
     let mut ticks_with_waiters = 0;
-    for seed in 0..SEEDS {
+    for seed in 0..sweep(4, 60) {
         World::new(seed, false).run(|world| {
             if !world.gateway.fleet().queue.is_empty() {
                 ticks_with_waiters += 1;
@@ -205,5 +205,5 @@ fn no_usable_endpoint_idles_while_a_request_waits() {
             }
         });
     }
-    assert!(ticks_with_waiters > 1_000, "the queue was hardly used: {ticks_with_waiters}");
+    assert!(ticks_with_waiters > sweep(66, 1_000), "the queue was hardly used: {ticks_with_waiters}");
 }

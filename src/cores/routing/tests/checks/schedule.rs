@@ -1,6 +1,7 @@
 //! When checks are made, and what they cost.
 
 use super::*;
+use crate::base::sweep::sweep;
 
 fn tokens(lab: &Lab, engine: &str) -> u64 {
     let own = lab.prompts.iter().filter(|(_, subject, _)| subject.starts_with(engine));
@@ -14,7 +15,7 @@ fn engines_that_join_are_checked_in_every_way_and_then_left_idle() {
     assert_eq!(["p0", "p1", "d0", "d1"].map(|it| lab.count(it)), [3; 4], "a short, a cached and a long prompt");
     assert_eq!(["p0>d0", "p0>d1", "p1>d0", "p1>d1"].map(|it| lab.count(it)), [1; 4]);
     lab.prompts.clear();
-    assert_eq!(lab.run(3_600_000).prompts, []);
+    assert_eq!(lab.run(sweep(600_000, 3_600_000)).prompts, []);
 
     lab.gateway().change("d0", |status| status.state = State::Asleep);
     lab.run(1_000).gateway().change("d0", |status| status.state = State::Up);
@@ -47,7 +48,7 @@ fn the_gateways_of_a_mesh_share_the_checks_and_the_verdict() {
             gateway
         };
         let mut lab = Lab { gateways: (0..count).map(gateway).collect(), ..Lab::new(gateway(0), wrong_if(|_| false)) };
-        lab.spoil(|_| false).run(600_000).spoil(|it| it == "p0>d1").run(45_000);
+        lab.spoil(|_| false).run(sweep(120_000, 600_000)).spoil(|it| it == "p0>d1").run(45_000);
         assert_eq!(lab.findings(), ["KV transfers from p0 to d1 give wrong output"]);
         lab.prompts.len()
     };
@@ -66,7 +67,7 @@ fn a_model_that_cannot_be_checked_is_said_to_be_so_and_left_alone() {
     for (grade, why) in [(Grade::Wrong, "no endpoint has copied"), (Grade::Rejected, "reject the request")] {
         let mut lab = Lab::new(pool_of(2), Box::new(move |_, _| grade));
         lab.has_traffic = true;
-        let report = lab.run(3_600_000).report();
+        let report = lab.run(sweep(900_000, 3_600_000)).report();
         assert!(report.models[0].cannot_be_checked.as_ref().unwrap().contains(why));
         assert!(report.findings.is_empty() && !report.is_pending);
         assert!(lab.prompts.len() <= 36, "{}", lab.prompts.len());

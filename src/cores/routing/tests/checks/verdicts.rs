@@ -1,6 +1,7 @@
 //! What is found wrong, and what is not.
 
 use super::*;
+use crate::base::sweep::sweep;
 
 const NOTHING: [&str; 0] = [];
 
@@ -28,7 +29,7 @@ fn an_engine_that_starts_wrong_is_found_without_traffic() {
 fn a_model_that_fails_one_prompt_in_five_gets_no_verdict() {
     let mut lab = Lab::new(pool_of(16), noisy(1, 0.2, |_| false));
     lab.has_traffic = true;
-    while lab.prompts.len() < 10_000 {
+    while lab.prompts.len() < sweep(1_000, 10_000) {
         lab.step();
     }
     assert_eq!(lab.report().findings, []);
@@ -117,7 +118,7 @@ fn the_smallest_thing_is_blamed() {
     for (is_wrong, expected) in of_pairs {
         let mut lab = Lab::healthy(Gateway::direct(two_pairs()));
         assert_eq!(lab.spoil(is_wrong).run(45_000).findings(), [expected]);
-        assert_eq!(lab.run(300_000).findings(), [expected]);
+        assert_eq!(lab.run(sweep(40_000, 300_000)).findings(), [expected]);
         let before = lab.report().findings.len();
         assert_eq!(lab.spoil(|_| false).run(70_000).findings(), NOTHING);
         assert_eq!(lab.report().findings.len(), before, "the recovery makes no new findings");
@@ -140,7 +141,7 @@ fn engines_that_serve_only_in_pairs_are_blamed_by_their_partners() {
     for (gateway, is_wrong, expected) in cases {
         let mut lab = Lab::healthy(gateway);
         assert_eq!(lab.spoil(is_wrong).run(60_000).findings(), [expected]);
-        assert_eq!(lab.run(300_000).findings(), [expected]);
+        assert_eq!(lab.run(sweep(40_000, 300_000)).findings(), [expected]);
         assert!(lab.prompts.iter().all(|(_, subject, _)| subject.contains('>')));
         assert!(!lab.report().is_pending);
     }

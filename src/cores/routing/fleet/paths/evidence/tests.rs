@@ -7,6 +7,7 @@ use super::super::baseline::Reference;
 use super::super::part::{End, Side};
 use super::*;
 use crate::base::model::PathState;
+use crate::base::sweep::sweep;
 use crate::cores::routing::fleet::target::{EndpointId, EngineId};
 
 const SEEDS: u64 = 20;
@@ -89,12 +90,12 @@ impl Fleet {
 }
 
 #[test]
-fn noise_raises_no_false_alarm_in_200_000_transfers() {
+fn noise_raises_no_false_alarm() {
     let shapes = [(1, 1, 1), (1, 8, 1), (2, 8, 1), (4, 1, 2), (24, 1, 1)];
     let cases = shapes.into_iter().flat_map(|shape| [0.002, 0.005, 0.01, 0.03].map(|noise| (shape, noise)));
     for (seed, (shape, noise)) in (0..).zip(cases) {
         let mut fleet = Fleet::warm(seed, shape, noise);
-        for _ in 0..10_000 {
+        for _ in 0..sweep(1_000, 10_000) {
             fleet.transfer();
             assert_eq!(fleet.gray(), [], "{shape:?} with noise of {noise}");
         }
@@ -132,7 +133,7 @@ fn the_faulty_parts_are_gray_and_no_others() {
         ((16, 1, 1), steady(&[Part::Fabric { model: 0 }])),
         ((4, 1, 1), vec![(decode_nic(1, 0), 0.25)]),
     ] {
-        for seed in 0..SEEDS / 4 {
+        for seed in 0..sweep(1, SEEDS / 4) {
             let mut fleet = Fleet { faults: faults.clone(), ..Fleet::warm(seed, shape, 0.005) };
             (0..300).for_each(|_| _ = fleet.transfer());
             assert_eq!(fleet.gray(), Vec::from_iter(faults.iter().map(|(part, _)| *part)), "seed {seed}");

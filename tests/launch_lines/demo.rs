@@ -1,8 +1,5 @@
 //! `seamctl demo --gateway` and `seamctl engines`, run as a user would. Nothing here asserts a timing.
 
-#![cfg(feature = "agent")]
-#![allow(clippy::unwrap_used, clippy::indexing_slicing, reason = "test helpers")]
-
 use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;

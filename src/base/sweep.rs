@@ -1,0 +1,8 @@
+//! The size of a test's sweep over seeds, rounds or simulated time. The integration tests include this file too.
+
+/// Returns `full` if `SEAM_SWEEPS=full`, as in the CI stage `sweeps`, and otherwise `quick`.
+pub(crate) fn sweep<T>(quick: T, full: T) -> T {
+    let size = std::env::var("SEAM_SWEEPS").unwrap_or_default();
+    assert!(matches!(&*size, "" | "quick" | "full"), "SEAM_SWEEPS: found '{size}', allowed quick or full");
+    if size == "full" { full } else { quick }
+}
