@@ -24,14 +24,15 @@ pub(super) const FULL_PREFILL_WEIGHT: u64 = 3;
 const STALL_SHARE: f64 = 0.11;
 const STALL_BURST_S: f64 = 0.75;
 
-/// Why a test transfer is sent. It decides which budget pays, and how deep into that the test may reach.
+/// Why a test transfer is sent. It decides which budget pays.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TestReason {
     /// A transfer was late, as some are in any fleet.
     Doubt,
     /// A fault is evident, and the test shows how far it reaches or confirms its repair.
     Fault,
-    /// A gray path is tested again. Such tests leave most of their budget to those of `Fault`.
+    /// A gray path is tested again. Such tests share the rate of `Fault`, but not its debt: the burst that found a
+    /// fault would keep its repair unnoticed for a minute.
     Routine,
 }
 
@@ -42,6 +43,8 @@ pub(super) struct Budget {
     /// In tokens.
     doubt_debt: f64,
     fault_debt: f64,
+    #[serde(default)]
+    routine_debt: f64,
     /// In seconds for which all streams of the model stand still.
     stall_debt_s: f64,
 }
@@ -55,27 +58,37 @@ impl Budget {
         let faded_tokens = self.recent_tokens * (seconds / RATE_WINDOW_S).min(1.0);
         self.recent_tokens -= faded_tokens;
         self.doubt_debt = (self.doubt_debt - (DOUBT_SHARE * faded_tokens).max(MIN_DOUBT_RATE * seconds)).max(0.0);
-        self.fault_debt = (self.fault_debt - (FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * seconds)).max(0.0);
+        self.repay_fault_and_routine((FAULT_SHARE * faded_tokens).max(MIN_FAULT_RATE * seconds));
         self.stall_debt_s = (self.stall_debt_s - STALL_SHARE * seconds).max(0.0);
+    }
+
+    /// Splits the repayment evenly. What one debt does not need goes to the other.
+    fn repay_fault_and_routine(&mut self, tokens: f64) {
+        let for_routine = (tokens / 2.0).max(tokens - self.fault_debt).min(self.routine_debt);
+        self.routine_debt -= for_routine;
+        self.fault_debt = (self.fault_debt - (tokens - for_routine)).max(0.0);
     }
 
     pub(super) fn allows_test(&self, reason: TestReason) -> bool {
         match reason {
             TestReason::Doubt => self.doubt_debt < DOUBT_BURST,
             TestReason::Fault => self.fault_debt < FAULT_BURST,
-            TestReason::Routine => self.fault_debt < ROUTINE_BURST,
+            TestReason::Routine => self.routine_debt < ROUTINE_BURST,
         }
     }
 
     pub(super) fn charge_test(&mut self, reason: TestReason, tokens: u64) {
         match reason {
             TestReason::Doubt => self.doubt_debt += tokens as f64,
-            TestReason::Fault | TestReason::Routine => self.fault_debt += tokens as f64,
+            TestReason::Fault => self.fault_debt += tokens as f64,
+            TestReason::Routine => self.routine_debt += tokens as f64,
         }
     }
 
     pub(super) fn refund_test(&mut self, tokens: u64) {
-        self.fault_debt = (self.fault_debt - tokens as f64).max(0.0);
+        let of_fault = (tokens as f64).min(self.fault_debt);
+        self.fault_debt -= of_fault;
+        self.routine_debt = (self.routine_debt - (tokens as f64 - of_fault)).max(0.0);
     }
 
     pub(super) fn allows_stall(&self) -> bool {
@@ -116,6 +129,20 @@ mod tests {
         ] {
             let rate = test_rate(reason, client_rate);
             assert!(rate.abs_diff(expected) <= expected / 100, "{reason:?} beside {client_rate}: {rate}");
+        }
+    }
+
+    #[test]
+    fn a_gray_path_is_tested_every_8_s_after_a_burst_however_few_clients_there_are() {
+        let mut budget = Budget::default();
+        for _ in 0..10 {
+            for reason in [TestReason::Fault, TestReason::Routine] {
+                assert!(budget.allows_test(reason), "{reason:?}: {budget:?}");
+                while budget.allows_test(reason) {
+                    budget.charge_test(reason, TEST_TOKENS.0);
+                }
+            }
+            budget.repay(8.0);
         }
     }
 

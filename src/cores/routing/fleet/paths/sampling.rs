@@ -53,7 +53,7 @@ impl Fleet {
             // The few tests that end a steady fault are free, or many gray pairs would return one by one.
             let is_ending = |it: Exposure<'_>| it.state == State::Gray && it.suspect.is_steady();
             if transfer.is_test() && self.paths.exposures(transfer.path).any(is_ending) {
-                self.paths.budget_mut(transfer.path.model).refund_test(transfer.size.tokens);
+                self.refund_test(transfer);
             }
             self.report(transfer, Outcome::Timely { tokens: transfer.new_tokens });
         }

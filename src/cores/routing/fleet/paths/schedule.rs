@@ -161,6 +161,12 @@ impl Fleet {
         }
     }
 
+    pub(super) fn refund_test(&mut self, test: &Transfer) {
+        if let Some(engine) = self.engines.by_id(test.prefill.engine) {
+            self.paths.budget_mut(test.path.model).refund_test(engine.cost_of_test(test.size.tokens));
+        }
+    }
+
     /// Lets one request at a time try the gray parts that cannot be tested.
     pub(super) fn open_untested_parts(&mut self) {
         let now = self.now;
