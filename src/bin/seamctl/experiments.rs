@@ -47,6 +47,7 @@ impl From<EvalError> for Failure {
 impl Experiments {
     pub(crate) fn run(self) -> Result<(), Failure> {
         let profiles = self.profile.as_ref().map_or(&PROFILES[..], std::slice::from_ref);
+        self.out.as_deref().map(create).transpose()?;
         let reports = artifacts::reports(profiles)?;
         if let Some(folder) = &self.out {
             write(folder, &artifacts::of_experiments(&reports)?)?;
@@ -76,12 +77,18 @@ impl Experiments {
     }
 }
 
+/// Creates the folder first, so that a bad path fails before the experiments run.
+fn create(folder: &Path) -> Result<(), Failure> {
+    std::fs::create_dir_all(folder).map_err(|error| output::cannot(folder, folder, &error))
+}
+
 fn write(folder: &Path, artifacts: &[Artifact]) -> Result<Vec<Written>, Failure> {
     artifacts::write(folder, artifacts).map_err(|error| output::cannot(folder, &error.path, &error.source))
 }
 
 impl Evaluate {
     pub(crate) fn run(self) -> Result<(), Failure> {
+        create(&self.out)?;
         let all = artifacts::all()?;
         let written = write(&self.out, &all)?;
         let files: Vec<(&Artifact, Written)> = all.iter().zip(written).collect();
