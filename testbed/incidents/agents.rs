@@ -185,6 +185,7 @@ mod tests {
 
     use super::recordings::{Recording, Turn};
     use super::*;
+    use crate::sweep::sweep;
 
     /// Each conversation has about 100,000 tokens and rewrites its end in every tenth turn. Nine fit into a rank.
     #[test]
@@ -193,12 +194,13 @@ mod tests {
             |at: u64| Turn((2 + at * 7 % 17) as f64, 1_500 + 4 * at - u64::from(at % 10 == 9) * 99, 4, 150, IgnoredAny);
         let recordings = [Recording { turns: (0..60).map(turn).collect() }];
         let pool = Options { engines: 2, keys: 26, ..Options::default() };
-        for options in [
+        let fleets = [
             pool,
             Options { gateways: 2, ..pool },
             Options { engines: 1, ranks: 2, ..pool },
             Options { prefills: 2, ..pool },
-        ] {
+        ];
+        for options in fleets.into_iter().take(sweep(1, fleets.len())) {
             let requests = recordings::requests(&recordings, 26, 1, &options);
             let [[turns, .., fewest, failed], [turns_without, ..]] = [Router::Seam, Router::SeamWithoutWaits]
                 .map(|it| heat(it, &options.incident(1), &requests, 600 * SECOND));

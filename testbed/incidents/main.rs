@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn seam_loses_none_of_the_first_seeds() {
-        assert_eq!(search(0..3), [""; 0]);
+        assert_eq!(search(0..sweep(2, 20)), [""; 0]);
     }
 
     #[test]

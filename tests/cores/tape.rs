@@ -83,7 +83,7 @@ fn input() -> impl Strategy<Value = Input> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(sweep(24, 256)))]
+    #![proptest_config(ProptestConfig::with_cases(sweep(24, ProptestConfig::default().cases)))]
 
     #[test]
     fn health_replays_the_same(

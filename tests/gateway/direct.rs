@@ -133,7 +133,8 @@ async fn a_gateway_without_traffic_learns_of_a_slow_pair_from_another() {
     let (mut mesh, engines) = (Mesh::new(), Engines::default());
     let [p0, d0] = [(); 2].map(|()| engines.start(options()));
     let entry = |url, role| format!("\n[[engines]]\nurl = '{url}'\nrole = '{role}'\n");
-    let listed = "local = false\n".to_owned() + &entry(p0.url(), "prefill") + &entry(d0.url(), "decode");
+    // A gateway that joins may wait a whole period for another's output checks.
+    let listed = format!("{NO_CHECKS_TOML}local = false\n") + &entry(p0.url(), "prefill") + &entry(d0.url(), "decode");
     let (busy, idle) = (mesh.gateway_with("g0", &listed).await, mesh.gateway_with("g1", &listed).await);
     tokio::join!(busy.knows(2), idle.knows(2));
     let mut number = 0;

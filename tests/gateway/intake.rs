@@ -12,7 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::direct::aggregated;
 use crate::engines::{Engines, Kind, Options, expected_text};
-use crate::mesh::{Host, PLAIN, chat, plain, with};
+use crate::mesh::{Host, NO_CHECKS, PLAIN, chat, plain, with};
 use crate::scripted::{self, Scripted};
 use crate::support::http::{json_request, open};
 
@@ -53,7 +53,8 @@ async fn every_route_carries_the_priority_and_the_clients_id() {
     let script = async |_, body: Value| body.is_object().then(|| scripted::json(200, &json!({"id": "a"})));
     for kind in [Kind::Vllm, Kind::Sglang] {
         let engine = Scripted::start(Options { kind, ..aggregated() }, script).await;
-        let gateway = Host::pool_with(&[&engine.url], &["engine.priority=true"]).await;
+        // The script cannot answer an output check.
+        let gateway = Host::pool_with(&[&engine.url], &["engine.priority=true", NO_CHECKS]).await;
         for route in ["/v1/chat/completions", "/v1/messages", "/v1/embeddings"] {
             let mut request = json_request(route, &chat(0));
             request.headers_mut().insert("x-request-id", "order 66".parse().unwrap());

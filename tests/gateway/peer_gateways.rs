@@ -1,8 +1,7 @@
 //! Several gateways sharing what they know of prefix caches.
 
-use crate::mesh::{Host, Mesh, PLAIN, end, plain};
+use crate::mesh::{Host, Mesh, NO_CHECKS_TOML, PLAIN, end, plain};
 use crate::support::common::until;
-use crate::sweep::sweep;
 
 /// Sends a prompt. Returns whether the gateway expected a cache hit, and the prefill engine that it chose.
 async fn send(gateway: &Host, number: usize) -> (bool, String) {
@@ -26,13 +25,16 @@ async fn cached_prefixes_are_shared_with_current_and_later_gateways() {
     let mut mesh = Mesh::new();
     let hosts = [mesh.host("p0", "prefill").await, mesh.host("p1", "prefill").await, mesh.host("d0", "decode").await];
     // A gateway with a journal keys its hashes, each with a key of its own.
-    let journal = |name: &str| format!("[journal]\ndir = {:?}", mesh.dir.path().join(format!("journal-{name}")));
+    // A gateway that joins may wait a whole period for another's output checks.
+    let journal =
+        |name: &str| format!("{NO_CHECKS_TOML}[journal]\ndir = {:?}", mesh.dir.path().join(format!("journal-{name}")));
     let (first_journal, third_journal) = (journal("g0"), journal("g2"));
-    let (first, second) = (mesh.gateway_with("g0", &first_journal).await, mesh.gateway_with("g1", "").await);
+    let (first, second) =
+        (mesh.gateway_with("g0", &first_journal).await, mesh.gateway_with("g1", NO_CHECKS_TOML).await);
     tokio::join!(first.knows(3), second.knows(3));
     let mut sent = Vec::new();
     // Each poll of `knows_one_of` uses up one prompt.
-    for number in 0..sweep(100, 250) {
+    for number in 0..250 {
         sent.push((number, send(&first, number).await.1));
     }
     let mut sent = sent.into_iter().rev();

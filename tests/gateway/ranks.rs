@@ -24,7 +24,7 @@ fn turn(conversation: usize, number: usize) -> Value {
 async fn second_turns_hit_the_cache(gateway: &Host, engine: &Engine) {
     for conversation in 0..CONVERSATIONS {
         serves(gateway, &turn(conversation, 0)).await;
-        // A poll that met the request would count it as load, and decide the next tie.
+        // A poll during the request would count it as load, and break the next tie.
         gateway.await_idle().await;
     }
     assert!(engine.counters().iter().all(|rank| rank.requests == 2), "{:?}", engine.counters());

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
 use crate::engines::{Kind, Options};
-use crate::mesh::{Host, PLAIN, chat, plain};
+use crate::mesh::{Host, NO_CHECKS, PLAIN, chat, plain};
 use crate::scripted::{self, Scripted};
 use crate::support::http::{call_with_key, get};
 
@@ -67,7 +67,8 @@ async fn rendering_is_forwarded_and_administration_is_not() {
     let engine =
         Scripted::start(aggregated(), async |_, body: Value| body.is_object().then(|| scripted::json(200, &body)))
             .await;
-    let gateway = Host::pool_with(&[&engine.url], &["gateway.allow_worker_changes=true"]).await;
+    // The script cannot answer an output check.
+    let gateway = Host::pool_with(&[&engine.url], &["gateway.allow_worker_changes=true", NO_CHECKS]).await;
     assert_eq!(gateway.ask("/v1/chat/completions/render", &chat(0)).await.json(), chat(0));
     for path in ["/sleep", "/pause", "/update_weights_from_disk", "/v1/load_lora_adapter", "/reset_prefix_cache"] {
         assert_eq!(gateway.ask(path, &json!({})).await.status, 404, "{path}");

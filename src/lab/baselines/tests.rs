@@ -4,6 +4,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::base::model::{Capacity, PathState};
+use crate::base::sweep::sweep;
 use crate::cores::policy::decide::Load;
 
 pub(super) fn request(at_ms: f64) -> Ask<'static> {
@@ -161,6 +162,8 @@ fn choices(policy: Policy, seed: u64, history: &[(f64, Event)]) -> Vec<(Option<u
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sweep(32, ProptestConfig::default().cases)))]
+
     #[test]
     fn every_baseline_picks_an_offered_pool_and_is_deterministic(
         history in prop::collection::vec((0.0..9_000.0, event()), 0..60),

@@ -14,7 +14,8 @@ fn all_four_cores_replay_identically_wherever_the_segments_are_split() {
     let dir = tempfile::tempdir().unwrap();
     let count = STORY.tape.len();
     let mut hashes = Vec::new();
-    for splits in [vec![], vec![1], vec![count / 2], (1..8).map(|part| part * count / 8).collect(), vec![count - 1]] {
+    let cases = [vec![], vec![1], vec![count / 2], (1..8).map(|part| part * count / 8).collect(), vec![count - 1]];
+    for splits in cases.into_iter().step_by(sweep(3, 1)) {
         let folder = dir.path().join(splits.len().to_string()).join(splits.first().unwrap_or(&0).to_string());
         std::fs::create_dir_all(&folder).unwrap();
         write(&folder, "n0", &STORY.segments(&splits));
@@ -63,7 +64,7 @@ fn repeated_replays_give_the_same_hash_and_another_history_another() {
     let dir = tempfile::tempdir().unwrap();
     let paths = write(dir.path(), "n0", &STORY.segments(&[300]));
     let first = verify(&[dir.path()]).hash;
-    for _ in 0..3 {
+    for _ in 0..sweep(1, 3) {
         assert_eq!(verify(&[dir.path()]).hash, first);
     }
     assert_ne!(verify(&paths[..1]).hash, first);

@@ -7,6 +7,7 @@ use seam::policy::Policy;
 use seam::sim::{Action, Fault, Gossip, Settings, Tapes, World};
 
 use super::common::{MIB, SECOND, assert_safe, cores, mixed, world};
+use crate::sweep::sweep;
 
 fn busy(seed: u64, gossip: Gossip) -> World {
     let arrivals = Some(mixed(4.0, 16 * MIB, 20 * SECOND));
@@ -29,7 +30,7 @@ fn decisions(world: &World) -> String {
 #[test]
 fn the_same_seed_gives_the_same_decisions_byte_for_byte_and_another_seed_others() {
     let direct = Settings::new(1, 3, 4).gossip;
-    for gossip in [direct, cores(MeshSize::Local, 3, 4)] {
+    for gossip in [direct, cores(MeshSize::Local, 3, 4)].into_iter().take(sweep(1, 2)) {
         let (one, same, other) = (busy(1, gossip.clone()), busy(1, gossip.clone()), busy(2, gossip));
         assert_safe(&one, "seed 1");
         println!("{} decisions, {} delivered", one.audit().decisions.len(), one.audit().delivered);

@@ -46,7 +46,7 @@ fn a_burst_from_16_hosts_within_one_gossip_interval_spreads_over_8_equal_hosts()
 
 #[test]
 fn a_full_host_with_stale_load_gets_at_most_one_request_per_peer_and_interval() {
-    for seed in 0..4 {
+    for seed in 0..sweep(1, 4) {
         let mut base = settings(seed, 6, 4);
         base.ledger.max_sessions = 16;
         base.arrivals = Some(mixed(4.0, 8 * MIB, 40 * SECOND));

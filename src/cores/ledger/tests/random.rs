@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
+use crate::base::sweep::sweep;
 
 #[derive(Clone, Debug)]
 enum Op {
@@ -50,6 +51,8 @@ fn ops() -> impl Strategy<Value = Vec<Op>> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(sweep(32, ProptestConfig::default().cases)))]
+
     #[test]
     fn nothing_is_handed_out_twice_whatever_happens(ops in ops(), gated: bool) {
         let mut harness = Harness::new(Settings { writes_are_gated: gated, max_sessions: MAX_SESSIONS, ..settings() });

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::base::sweep::sweep;
 
 /// The last steps of a dozen such requests, on a copy of the gateway.
 fn steps(lab: &mut Lab, demand: &Demand) -> BTreeSet<String> {
@@ -120,7 +121,9 @@ fn some_wrong_output_is_only_reported() {
     {
         let mut lab = Lab::new(gateway, noisy(1, share, |_| false));
         lab.has_traffic = true;
-        lab.run(1_800_000).oracle = noisy(2, share, |it| it == "w0");
+        // A weak model takes many checks to recognise.
+        lab.run(if share > 0.0 { 1_800_000 } else { sweep(60_000, 1_800_000) }).oracle =
+            noisy(2, share, |it| it == "w0");
         assert_eq!(lab.run(45_000).findings(), [format!("w0 gives wrong output ({why})")]);
         assert!(steps(&mut lab, &short()).contains("aggregated w0"));
     }
