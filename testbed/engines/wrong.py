@@ -266,7 +266,7 @@ def main() -> None:
     add = parser.add_argument
     add("part", choices=list(PARTS))
     add("--seconds", type=within(1, 600), default=90, help="routers: of traffic after the fault (90)")
-    add("--delays", type=within(0, 600), nargs="+", default=[0], help="routers: of the fault, a run of Seam each (0 s)")
+    add("--delays", type=within(0, 600), nargs="+", default=[0], help="routers: seconds before each fault for Seam (0)")
     add("--checks", type=within(1, 100_000), default=1000, help="healthy: the number of prompts (1000)")
     add("--minutes", type=within(1, 600), default=60, help="healthy: the time after which it stops anyway (60)")
     add("--gateways", type=within(1, 32), default=8, help="healthy: the gateways that check at once (8)")

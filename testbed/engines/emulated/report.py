@@ -65,8 +65,11 @@ def compare(figure: Figure, routers: dict[str, dict[int, Any]], seam: str = "sea
     for rival, theirs in routers.items():
         seeds = [seed for seed in ours if seed in theirs]
         own, other = [ours[seed] for seed in seeds], [theirs[seed] for seed in seeds]
-        if program(rival) == "seam" or not (logs := figure.log_ratios(own, other)):
+        if program(rival) == "seam" or not seeds:
             continue
+        if not (logs := figure.log_ratios(own, other)):
+            # Without this rival, a weaker one could pass for the best.
+            return None
         remarks = " †" * any(map(_is_short_of_cpu, own + other)) + " ‡" * any(heat["failed"] for heat in own + other)
         found.append(Comparison(rival, figure.of(own), figure.of(other), logs, remarks, figure.digits))
     return max(found, key=lambda it: (len(it.log_ratios), it.ratio ** (1 if figure.is_cost else -1)), default=None)
