@@ -74,10 +74,6 @@ class Gateway:
         [record] = json.loads(self.seamctl("explain", request_id, "--json"))["requests"]
         return record["tries"]
 
-    def decode_engine(self, request_id: str) -> str:
-        """The name of the engine that the last attempt's response came from."""
-        return str(self.attempts(request_id)[-1]["decode"])
-
     def cuts(self, request_id: str) -> list[int]:
         """For each move of the request's stream, the output tokens before it."""
         return [it["moved_after_tokens"] for it in self.attempts(request_id) if "moved_after_tokens" in it]

@@ -46,7 +46,7 @@ class Response:
     def add_json(self, data: bytes) -> None:
         """Takes an event of a stream, or the body of an unstreamed response."""
         event = json.loads(data)
-        if "error" in event or "choices" not in event:
+        if "choices" not in event or event.get("error") is not None:
             raise ValueError(f"the response has an error: {event}")
         self.last_s = time.monotonic() - self.start
         for choice in event["choices"]:

@@ -55,6 +55,8 @@ def parse_arguments() -> argparse.Namespace:
     for router in args.routers:
         if routers.kind(router) not in routers.ROUTERS:
             parser.error(f"--routers: found '{router}', allowed {names}")
+        if routers.kind(router) in routers.RULES and router not in routers.RULES:
+            parser.error(f"--routers: found '{router}', allowed no flags after the name of a rule")
     if "trace" in args.shape and not loads.trace_path().is_file():
         parser.error(f"--shape trace: set SEAM_TRACE_DIR to a directory that has {loads.TRACE}")
     if "agents" in args.shape and not args.report and not args.trace.is_file():

@@ -21,7 +21,7 @@ HEADERS = {
     "smg-sticky": {"x-smg-routing-key": "{conversation}"},
 }
 ROUTERS = ("seam", *routers.VERSIONS, *VARIANTS, *RULES)
-# README.md says how the threshold was chosen.
+# The threshold was tuned for these routers, on seed 101 of the shape `chat`.
 CACHE_AWARE = "--policy cache_aware --balance-abs-threshold 8"
 STICKY = "--policy manual --assignment-mode min_group"
 
