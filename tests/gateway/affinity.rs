@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::direct::{aggregated, serves};
 use crate::engines::{Engine, Engines, Leg, Options, options};
-use crate::mesh::{CHAT, Host, PLAIN, listen, long, plain, with};
+use crate::mesh::{CHAT, Host, NO_CHECKS, PLAIN, listen, long, plain, with};
 
 fn served(engines: &[Arc<Engine>; 2]) -> [u64; 2] {
     engines.each_ref().map(|engine| engine.legs(Leg::Aggregated))
@@ -104,7 +104,8 @@ async fn a_prompt_that_an_engine_finds_too_long_goes_to_a_longer_one() {
         })
     };
     let (short, longer) = (with_context(1_000).await, with_context(2_000).await);
-    let gateway = Host::pool(&[&short.0, &longer.0]).await;
+    // Scripted engines cannot answer an output check.
+    let gateway = Host::pool_with(&[&short.0, &longer.0], &[NO_CHECKS]).await;
     let ask = async |prompt: String| gateway.ask(PLAIN, &json!({"model": "tiny", "prompt": prompt})).await;
     for letter in ["a", "b", "c"] {
         assert_eq!(ask(letter.repeat(1_500)).await.json()["limit"], 2_000);

@@ -8,7 +8,7 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::engines::{Options, expected_text, options};
-use crate::mesh::{Host, Mesh, PLAIN, plain};
+use crate::mesh::{Host, Mesh, PLAIN, end, plain};
 use crate::support::common::until;
 use crate::support::http::{json_request, open};
 
@@ -56,9 +56,7 @@ async fn oversized_or_malformed_requests_are_rejected_without_affecting_others()
     let mut answer = String::new();
     held.read_to_string(&mut answer).await.unwrap();
     assert!(answer.starts_with("HTTP/1.1 200"), "the slow client is served too: {answer}");
-    for host in [gateway, d0] {
-        host.ends().await;
-    }
+    end([gateway, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -95,7 +93,5 @@ async fn a_stalled_reader_blocks_only_its_own_response() {
     let rest = slow.read_to_end().await.unwrap();
     assert!(rest.text().ends_with("data: [DONE]\n\n"));
     assert!(first.len() + rest.body.len() > 20_000_000);
-    for host in [gateway, d0] {
-        host.ends().await;
-    }
+    end([gateway, d0]).await;
 }

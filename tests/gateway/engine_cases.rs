@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::engines::{Connector, Engine, Engines, Kind, Leg, Options, Role, options};
-use crate::mesh::{Host, Mesh};
+use crate::mesh::{Host, Mesh, end};
 use crate::support::common::until;
 use crate::support::http::{Reply, get, open};
 use futures_util::{StreamExt, stream};
@@ -229,9 +229,7 @@ async fn a_gateway_answers_as_one_engine_does() {
     assert!(d0.engine().legs(Leg::Decode) > 10, "more than ten cases should have been split");
     until("no KV is held", async || mesh.engines.kv().held == 0).await;
     assert_eq!(mesh.engines.kv().expired, 0);
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 /// Checks a gateway without agents in front of a prefill and a decode engine that get their legs concurrently.

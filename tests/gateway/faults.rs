@@ -8,7 +8,7 @@ use rand_chacha::ChaCha8Rng;
 use serde_json::{Value, json};
 
 use crate::engines::{Engine, Leg, Options, expected_text, options};
-use crate::mesh::{Host, Mesh, chat, plain, route, with};
+use crate::mesh::{Host, Mesh, chat, end, plain, route, with};
 use crate::streams::{Stream, moves};
 use crate::support::common::until;
 use crate::support::http::{Reply, json_request, open, post};
@@ -118,9 +118,7 @@ async fn with_resume_off_a_response_stalled_in_a_frozen_engine_is_aborted() {
     d0.engine().set_faults(|faults| faults.hang = true);
     assert!(answer.read_to_end().await.is_err(), "the client sees an error, not a normal end of stream");
     d0.engine().set_faults(|faults| faults.hang = false);
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -176,7 +174,5 @@ async fn seeded_faults_break_no_stream_change_no_text_and_leak_nothing() {
     let answered = hosts.iter().map(|host| host.engine().legs(Leg::Decode)).sum::<u64>();
     assert!(answered > runs, "too few requests were split: {answered} of {} requests", runs * REQUESTS as u64);
     hosts.push(gateway);
-    for host in hosts {
-        host.ends().await;
-    }
+    end(hosts).await;
 }

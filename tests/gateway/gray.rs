@@ -6,7 +6,7 @@ use seam::policy::record::{CandidateRecord, DecisionRecord};
 use serde_json::json;
 
 use crate::engines::{Options, options};
-use crate::mesh::{Host, Mesh, PLAIN, plain};
+use crate::mesh::{Host, Mesh, PLAIN, end, plain};
 use crate::support::common::until;
 use crate::support::http::post;
 
@@ -50,9 +50,7 @@ async fn an_agent_detects_its_slow_engines_recovery_without_client_traffic() {
         d1.engine().trials() > asked && ratio().await.is_some_and(|ratio| ratio < 2.0)
     })
     .await;
-    for host in [p0, d0, d1] {
-        host.ends().await;
-    }
+    end([p0, d0, d1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -76,7 +74,5 @@ async fn slow_kv_transfers_count_only_against_the_path_between_the_two_engines()
         is_high && (is_gray(&p0).await, is_gray(&p1).await) == (Some(true), Some(false))
     })
     .await;
-    for host in [gateway, p0, p1, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, p1, d0]).await;
 }

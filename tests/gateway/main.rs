@@ -80,7 +80,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use engines::{Leg, Options, expected_text, expected_texts, options};
-use mesh::{CHAT, GATEWAY, Mesh, PLAIN, chat, long, plain, route, text};
+use mesh::{CHAT, GATEWAY, Mesh, PLAIN, chat, end, long, plain, route, text};
 use seam::api::MemberLine;
 use seam::gateway::{Way, Why};
 use seam::policy::record::DecisionRecord;
@@ -113,9 +113,7 @@ async fn long_prompts_are_split_and_match_the_aggregated_response() {
     let metrics = gateway.client.text("/metrics").await.unwrap();
     let split = "seam_gateway_requests_total{workload=\"interactive\",code=\"200\",way=\"split\",why=\"\"} 24";
     assert!(metrics.contains(split), "{metrics}");
-    for host in [gateway, p0, d0, d1] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0, d1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -132,9 +130,7 @@ async fn short_or_unsplittable_requests_are_served_aggregated() {
     let short = json!({"model": "tiny", "prompt": "hello", "max_tokens": 3});
     assert_eq!(gateway.ask(PLAIN, &short).await.choice(0), expected_text(&short));
     assert_eq!((p0.engine().legs(Leg::Prefill), d0.engine().legs(Leg::Aggregated)), (0, 3));
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -185,9 +181,7 @@ async fn a_decode_engine_that_dies_loses_no_request_and_serves_again_after_a_res
         d0.engine().legs(Leg::Decode) > before
     })
     .await;
-    for host in [gateway, p0, d0, d1] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0, d1]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -225,9 +219,7 @@ async fn each_request_is_counted_exactly_once() {
     .await;
     stall(false);
     until("the abandoned leg has ended", async || sessions().await == 0).await;
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -262,9 +254,7 @@ async fn any_agent_explains_a_request_by_its_client_request_id() {
         p0.engine().newest()[0].headers["x-request-id"],
         gateway.found("order%2066%2F7").await.requests[0].tries[0].name
     );
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -286,9 +276,7 @@ async fn tagged_hosts_pair_behind_an_untagged_gateway_on_a_decode_host() {
         gateway.engine().legs(Leg::Aggregated) > 0
     })
     .await;
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -305,9 +293,7 @@ async fn a_prefill_host_that_has_just_started_is_used_at_once() {
     let body = plain(2);
     assert_eq!(gateway.ask(PLAIN, &body).await.choice(0), expected_text(&body));
     assert_eq!(p0.engine().legs(Leg::Prefill), 1, "p0 is used although its paths have few samples");
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -345,9 +331,7 @@ async fn errors_use_the_openai_format_and_give_the_next_step() {
     let direct = post(&d0.engine().url(), PLAIN, &wrong).await.unwrap();
     let reply = gateway.ask(PLAIN, &wrong).await;
     assert_eq!((reply.status, reply.json()), (direct.status, direct.json()));
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -378,9 +362,7 @@ async fn a_gateway_forwards_route_requests_and_a_polled_engine_needs_no_reports(
     let unsplit = gateway.ask(PLAIN, &json!({"model": "tiny", "prompt": "a"})).await;
     let id = unsplit.headers["x-request-id"].to_str().unwrap().to_owned();
     assert_eq!(gateway.found(&id).await.requests[0].why, Some(Why::Short));
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -395,7 +377,5 @@ async fn requests_shorter_than_a_poll_interval_free_their_capacity_when_they_end
         assert_eq!(gateway.ask(PLAIN, &body).await.choice(0), expected_text(&body));
     }
     assert_eq!(d0.engine().legs(Leg::Decode), 80, "sequential requests never fill the engine");
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }

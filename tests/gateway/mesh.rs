@@ -168,8 +168,13 @@ impl Host {
 
     /// Waits until the gateway sees this many engines up, and has checked them. Before that it routes differently.
     pub(crate) async fn knows(&self, engines: usize) {
-        self.shows(&format!("seam_gateway_engines{{state=\"up\"}} {engines}")).await;
+        self.await_up(engines).await;
         self.await_checks().await;
+    }
+
+    /// Like `knows`, without the checks. A gateway that joins may leave those to another for half a minute.
+    pub(crate) async fn await_up(&self, engines: usize) {
+        self.shows(&format!("seam_gateway_engines{{state=\"up\"}} {engines}")).await;
     }
 
     /// Waits until this host's metrics contain this line.

@@ -9,7 +9,7 @@ use seam::model::PathState;
 use serde_json::{Value, json};
 
 use crate::engines::{Leg, Options, Role, expected_text, options};
-use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, plain};
+use crate::mesh::{GATEWAY, Host, Mesh, PLAIN, end, plain};
 use crate::support::common::until;
 use crate::support::http::{get, json_request, open};
 
@@ -45,9 +45,7 @@ async fn client_keys_stop_at_the_gateway_and_engines_get_their_own() {
     assert_eq!(get(&gateway.url(), "/health").await.unwrap().status, 200);
     let status: Value = gateway.client.get("/v1/status").await.unwrap();
     assert!(!status.to_string().contains("engine-key"));
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -75,9 +73,7 @@ async fn misconfigurations_appear_in_status_notes() {
         gateway.ask(PLAIN, &json!({"model": "other", "prompt": "a"})).await.status == 401
     })
     .await;
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -91,9 +87,7 @@ async fn cors_preflight_is_forwarded_to_an_engine() {
     };
     let (direct, passed) = (preflight(&d0.engine().url()).await, preflight(&gateway.url()).await);
     assert_eq!((passed.status, passed.body), (direct.status, direct.body));
-    for host in [gateway, d0] {
-        host.ends().await;
-    }
+    end([gateway, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -119,9 +113,7 @@ async fn a_stopping_gateway_reports_it_while_still_serving() {
     };
     tokio::join!(gateway.agent.shutdown(), served);
     assert!(get(&url, "/health").await.is_err(), "the port is closed after the shutdown");
-    for host in [p0, d0] {
-        host.ends().await;
-    }
+    end([p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -148,9 +140,7 @@ async fn a_drained_host_gets_no_requests_and_reports_remaining_work() {
     let _: Value = gateway.client.post("/v1/drain", &json!({})).await.unwrap();
     assert_eq!(get(&gateway.url(), "/health").await.unwrap().status, 503);
     assert_eq!(gateway.ask(PLAIN, &plain(9)).await.status, 200, "a draining gateway still serves requests");
-    for host in [gateway, p0, p1, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, p1, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -194,9 +184,7 @@ async fn agents_restart_beside_running_engines_and_no_request_fails() {
     let (one, other, third, ()) = tokio::join!(load(0), load(1), load(2), restarts);
     assert!(one + other + third > 10, "requests were sent during the restarts");
     hosts.push(gateway);
-    for host in hosts {
-        host.ends().await;
-    }
+    end(hosts).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,9 +200,7 @@ async fn an_engine_without_a_connector_computes_its_prompts_itself() {
     assert_eq!((p0.engine().legs(Leg::Prefill), d0.engine().legs(Leg::Aggregated)), (0, 4));
     let status: Status = d0.client.get("/v1/status").await.unwrap();
     assert!(status.notes.iter().any(|note| note.contains("--kv-transfer-config")), "{:?}", status.notes);
-    for host in [gateway, p0, d0] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0]).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

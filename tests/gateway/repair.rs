@@ -138,7 +138,7 @@ async fn a_host_is_drained_rebooted_repaired_checked_and_returned_under_load() {
         await_traffic().await;
         stop_and_forget(&mesh, g0).await;
         let g0 = mesh.gateway().await;
-        g0.knows(2).await;
+        g0.await_up(2).await;
         balancer.borrow_mut().push(g0.url());
         assert_no_alert([&g0, &g1, &p0], "absent").await;
         engine.restart().await.unwrap();

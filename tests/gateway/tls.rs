@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::direct::{aggregated, serves};
 use crate::engines::{Leg, expected_text, options};
-use crate::mesh::{Host, Mesh, PLAIN, plain};
+use crate::mesh::{Host, Mesh, PLAIN, end, plain};
 use crate::support::common::until;
 use crate::support::tls_proxy::{TlsProxy, start_mutual_tls_proxy, start_tls_proxy};
 
@@ -44,9 +44,7 @@ async fn each_tls_engine_is_verified_against_its_own_ca() {
         status.notes.iter().any(|note| note.contains("certificate"))
     })
     .await;
-    for host in [gateway, p0, d0, d1] {
-        host.ends().await;
-    }
+    end([gateway, p0, d0, d1]).await;
 }
 
 /// Writes a certificate from the CA in `ca` and its key into one file.

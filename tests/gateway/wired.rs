@@ -1,6 +1,6 @@
 //! Checks the wiring between cores against the journals of hosts whose engines transfer the KV.
 
-use crate::mesh::{Mesh, PLAIN, plain};
+use crate::mesh::{Mesh, PLAIN, end, plain};
 use crate::support::journals::read_segments;
 use crate::support::wiring::check_wiring;
 
@@ -20,9 +20,7 @@ async fn journaled_core_inputs_match_the_wiring_of_core_outputs() {
     }
     crate::support::common::until("no lease is left", async || hosts[1].leases().await.is_empty()).await;
     gateway.ends().await;
-    for host in hosts {
-        host.ends().await;
-    }
+    end(hosts).await;
     for (folder, inputs) in folders.iter().zip([&["policy Serve"][..], &["ledger Begun", "ledger Read"]]) {
         let mut segments = read_segments(folder);
         let (header, entries) = segments.remove(0);
