@@ -22,6 +22,10 @@ impl Mono {
         self.0.saturating_sub(earlier.0) / 1_000_000
     }
 
+    pub(crate) fn minus_ms(self, ms: u64) -> Self {
+        Self(self.0.saturating_sub(ms.saturating_mul(1_000_000)))
+    }
+
     pub(crate) fn plus(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)))
     }

@@ -47,7 +47,8 @@ pub(crate) enum Rpc {
 pub(crate) enum Notice {
     /// A host has a new agent, which has yet to poll its engine.
     Started(usize),
-    Report(usize, Box<EngineStatus>),
+    /// A host's report, and its age in milliseconds.
+    Report(usize, Box<EngineStatus>, u64),
     /// The response to [`Rpc::Route`]; `None` if the agent made no decision.
     Decided(u64, Option<Decided>),
     Leased(u64, LeaseCallReply),
@@ -86,6 +87,7 @@ struct Host {
     longest_lease: Option<LongestLease>,
     /// The engine's last status, and when it was last sent.
     report: Option<(EngineStatus, Time)>,
+    poll_began: Time,
     tick_at: Option<Time>,
 }
 
@@ -147,6 +149,7 @@ impl Mesh {
                 has_left: false,
                 longest_lease: None,
                 report: None,
+                poll_began: 0,
                 tick_at: None,
             }
         };
@@ -230,9 +233,10 @@ impl Mesh {
     }
 
     /// Takes a poll that a host's agent has made.
-    pub(crate) fn on_poll(&mut self, world: &mut World<'_>, number: usize, status: EngineStatus) {
+    pub(crate) fn on_poll(&mut self, world: &mut World<'_>, number: usize, began: Time, status: EngineStatus) {
         let host = &mut self.hosts[number];
         let Some(agent) = &mut host.agent else { return };
+        host.poll_began = began;
         agent.read_engine(clock(world.now), &status);
         if host.report.as_ref().is_none_or(|(last, _)| *last != status) {
             self.report(world, number, status);
@@ -243,7 +247,13 @@ impl Mesh {
     fn report(&mut self, world: &mut World<'_>, number: usize, status: EngineStatus) {
         self.hosts[number].report = Some((status.clone(), world.now));
         if self.is_member(number) {
-            self.send(world, number, self.gateways(), Message::Notice(Notice::Report(number, Box::new(status))));
+            let age_ms = (world.now - self.hosts[number].poll_began) / MS;
+            self.send(
+                world,
+                number,
+                self.gateways(),
+                Message::Notice(Notice::Report(number, Box::new(status), age_ms)),
+            );
         }
     }
 

@@ -104,7 +104,7 @@ impl DirectEngine {
     fn update(&self, status: EngineStatus, poll_began: Mono) -> Input {
         let (name, address, credentials) = (self.spec.name.clone(), self.address(), self.credentials.clone());
         let poll_began = Some(poll_began);
-        Input::Status(Box::new(StatusUpdate { name, agent: None, address, status, poll_began, credentials }))
+        Input::Status(Box::new(StatusUpdate { name, agent: None, address, status, poll_began, age_ms: 0, credentials }))
     }
 }
 

@@ -14,7 +14,7 @@ use super::{POLL_INTERVAL, Poller, credentials, is_worth_logging, log_status, po
 use crate::agent::actors::handles::Cores;
 use crate::agent::console::History;
 use crate::agent::server::ApiError;
-use crate::agent::settings;
+use crate::agent::settings::{self, millis};
 use crate::base::model::{Generation, LeaseId, NodeName, Role};
 use crate::cores::console::Kind;
 use crate::cores::ledger::{self, EngineWord, Input};
@@ -43,11 +43,14 @@ pub(crate) struct EngineReport {
     /// The agent's other engines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) siblings: Vec<Self>,
+    /// The milliseconds since the poll of all these engines began. Agents of version 0.6 and older do not send it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) age_ms: Option<u64>,
 }
 
 impl EngineReport {
     fn of(engines: impl IntoIterator<Item = (NodeName, EngineStatus, Credentials)>) -> Option<Self> {
-        let report = |(name, status, credentials)| Self { name: Some(name), status, credentials, siblings: Vec::new() };
+        let report = |(name, status, credentials)| Self { name: Some(name), status, credentials, ..Self::default() };
         let mut engines = engines.into_iter().map(report);
         let first = engines.next()?;
         Some(Self { siblings: engines.collect(), ..first })
@@ -74,6 +77,8 @@ struct Shared {
     /// The KV bytes (0 if unknown) and the session limit of all decode engines, once they were polled.
     capacity: Option<(u64, u32)>,
     link_faults: Vec<LinkFault>,
+    /// The start of the last poll, which the report describes even if it changed nothing.
+    poll_began: Option<Instant>,
 }
 
 impl HostedEngines {
@@ -106,6 +111,21 @@ impl HostedEngines {
 
     pub(crate) fn report(&self) -> Arc<EngineReport> {
         self.report.borrow().clone()
+    }
+
+    /// The report for a gateway. It is repeated between polls, which can be seconds apart, so it has its age.
+    pub(crate) fn report_with_age(&self) -> EngineReport {
+        let shared = self.shared();
+        EngineReport { age_ms: shared.poll_began.map(|at| millis(at.elapsed())), ..(*self.report()).clone() }
+    }
+
+    /// Takes the result of a poll. Subscribers are woken only by a change.
+    fn publish(&self, report: EngineReport, poll_began: Instant) {
+        let mut shared = self.shared();
+        shared.poll_began = Some(poll_began);
+        if report != *self.report() {
+            self.report.send_replace(Arc::new(report));
+        }
     }
 
     /// The status of all engines as one: up if any is, with the sum of their loads.
@@ -294,6 +314,7 @@ pub(crate) async fn watch(
         }
         // A request that was sent before this poll starts is included in it.
         let leases = std::mem::take(&mut hosted.shared().unpolled_leases);
+        let poll_began = Instant::now();
         let polls = pollers.iter_mut().zip(&specs).zip(&credentials);
         let mut polled =
             join_all(polls.map(|((it, spec), credentials)| it.poll(spec, credentials, || cores.clock.now()))).await;
@@ -329,8 +350,8 @@ pub(crate) async fn watch(
         let engines = specs.into_iter().zip(polled).zip(credentials);
         let report =
             EngineReport::of(engines.map(|((spec, polled), credentials)| (spec.name, polled.status, credentials)));
-        if let Some(report) = report.filter(|report| *report != *previous) {
-            hosted.report.send_replace(Arc::new(report));
+        if let Some(report) = report {
+            hosted.publish(report, poll_began);
         }
     }
 }
@@ -343,5 +364,27 @@ fn announce(history: &History, host: &NodeName, engine: &NodeName, old: &EngineS
     // An engine that is up at its first poll is not an event.
     if new.state != old.state && (old.state, new.state) != (State::Unknown, State::Up) {
         history.record(host, Kind::Engine, format!("{engine}: engine {}", new.state.as_str()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_report_ages_until_the_next_poll_even_if_that_changes_nothing() {
+        let hosted = HostedEngines { report: watch::channel(Arc::default()).0, shared: Mutex::default() };
+        let received_age_ms = || {
+            let message = serde_json::to_vec(&hosted.report_with_age()).unwrap();
+            serde_json::from_slice::<EngineReport>(&message).unwrap().age_ms
+        };
+        let reports = hosted.subscribe();
+        assert_eq!(received_age_ms(), None);
+        for ms in [3_000, 200] {
+            hosted.publish(EngineReport::default(), Instant::now());
+            tokio::time::advance(Duration::from_millis(ms)).await;
+            assert_eq!(received_age_ms(), Some(ms));
+        }
+        assert!(!reports.has_changed().unwrap());
     }
 }

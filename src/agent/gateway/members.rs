@@ -46,13 +46,13 @@ pub(crate) async fn follow(
 ) {
     let mut tasks = JoinSet::new();
     let (mut engine_hosts, mut gateways) = (Subscriptions::default(), Subscriptions::default());
-    if let Some(hosted) = &hosted {
+    if let Some(hosted) = hosted {
         let (mut reports, mut forwarder) =
             (hosted.subscribe(), Forwarder::new(cores.clone(), node.clone(), common.clone()));
         tasks.spawn(vital("engine reports", async move {
             loop {
-                let report = reports.borrow_and_update().clone();
-                forwarder.forward(&report).await;
+                reports.mark_unchanged();
+                forwarder.forward(&hosted.report_with_age()).await;
                 if reports.changed().await.is_err() {
                     return;
                 }
@@ -183,7 +183,8 @@ impl Forwarder {
             self.addresses.push((status.url.clone(), address.clone()));
             let (name, agent) = (name.as_ref().unwrap_or(&self.host).clone(), Some(self.host.clone()));
             let (status, credentials) = (status.clone(), with_common(credentials.clone(), &self.common.borrow()));
-            let update = StatusUpdate { name, agent, address, status, poll_began: None, credentials };
+            let age_ms = report.age_ms.unwrap_or(0);
+            let update = StatusUpdate { name, agent, address, status, poll_began: None, age_ms, credentials };
             self.cores.router.report(Input::Status(Box::new(update)));
         }
     }

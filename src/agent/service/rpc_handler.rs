@@ -156,10 +156,11 @@ fn record_handover(cores: &Cores, decode: &NodeName, handover: Handover) {
 }
 
 async fn stream_engine_reports(parts: &Parts, responses: mpsc::Sender<Vec<u8>>) {
-    let Some(mut reports) = parts.hosted.get().map(|hosted| hosted.subscribe()) else { return };
+    let Some(hosted) = parts.hosted.get() else { return };
+    let mut reports = hosted.subscribe();
     loop {
-        let now = reports.borrow_and_update().clone();
-        if !respond(&responses, &*now).await {
+        reports.mark_unchanged();
+        if !respond(&responses, &hosted.report_with_age()).await {
             return;
         }
         sleep(SPACING).await;

@@ -53,7 +53,7 @@ impl Fleet {
         let (name, agent) = (node.clone(), Some(node.clone()));
         self.real.update(
             now,
-            StatusUpdate { name, agent, address: Address::default(), status, poll_began: None, credentials },
+            StatusUpdate { name, agent, address: Address::default(), status, poll_began: None, age_ms: 0, credentials },
         );
         self.real.queue.unblock();
         self.real.expire(now);

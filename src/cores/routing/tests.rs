@@ -140,7 +140,14 @@ impl Gateway {
     fn change(&mut self, engine: &str, change: impl FnOnce(&mut EngineStatus)) {
         let mut update = self.reports[&name(engine)].clone();
         change(&mut update.status);
-        self.send(Input::Status(Box::new(update)));
+        self.send(Input::Status(Box::new(StatusUpdate { age_ms: 0, ..update })));
+    }
+
+    /// Repeats each engine's last report, as agents do between polls.
+    fn repeat_reports(&mut self, age_ms: u64) {
+        for update in self.reports.clone().into_values() {
+            self.send(Input::Status(Box::new(StatusUpdate { age_ms, ..update })));
+        }
     }
 
     fn begin_input(&self, demand: &Demand, class: Class, deadline: Option<Mono>) -> (u64, Input) {
@@ -302,6 +309,7 @@ fn status_input(agent: Option<&str>, engine: &str, host: &str, status: EngineSta
         address: Address { host: host.to_owned(), port: 8000, ..Address::default() },
         status: EngineStatus { url: format!("http://{host}:8000"), ..status },
         poll_began: None,
+        age_ms: 0,
         credentials: Credentials::default(),
     }))
 }

@@ -93,7 +93,15 @@ fn start_response(router: &mut Router, (request, name): (u64, String), body: Str
 }
 
 pub fn update(name: NodeName, agent: Option<NodeName>, status: EngineStatus) -> StatusUpdate {
-    StatusUpdate { name, agent, address: Default::default(), status, poll_began: None, credentials: Default::default() }
+    StatusUpdate {
+        name,
+        agent,
+        address: Default::default(),
+        status,
+        poll_began: None,
+        age_ms: 0,
+        credentials: Default::default(),
+    }
 }
 
 pub fn status(role: Role, sizes: &Sizes) -> EngineStatus {

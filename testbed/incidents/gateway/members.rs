@@ -31,13 +31,13 @@ impl Seam {
     pub(super) fn on_notice(&mut self, world: &mut World<'_>, notice: Notice) {
         match notice {
             Notice::Started(host) => self.restart_agent_watcher(world, host),
-            Notice::Report(host, status) => self.on_report(world, host, *status),
+            Notice::Report(host, status, age_ms) => self.on_report(world, host, *status, age_ms),
             Notice::Decided(key, record) => self.on_decided(world, key, record),
             Notice::Leased(key, reply) => self.on_leased(world, key, Some(reply)),
         }
     }
 
-    fn on_report(&mut self, world: &World<'_>, host: usize, status: EngineStatus) {
+    fn on_report(&mut self, world: &World<'_>, host: usize, status: EngineStatus, age_ms: u64) {
         let name = engine_name(host);
         let update = Box::new(StatusUpdate {
             address: Address { host: name.to_string(), ..Address::default() },
@@ -45,6 +45,7 @@ impl Seam {
             name,
             status,
             poll_began: None,
+            age_ms,
             credentials: Default::default(),
         });
         for gateway in self.running() {

@@ -166,7 +166,9 @@ impl Seam {
             self.trace(world.now, || format!("e{engine} is {}", state.as_str()));
         }
         match (&mut self.mesh, Self::host_of(world, number)) {
-            (Some(mesh), Some(host)) => mesh.on_poll(world, host, EngineStatus { draining: is_unlisted, ..status }),
+            (Some(mesh), Some(host)) => {
+                mesh.on_poll(world, host, began, EngineStatus { draining: is_unlisted, ..status })
+            }
             _ => self.report_poll(world, number, status, is_unlisted),
         }
         self.try_if_stuck(world, number, state);
@@ -184,6 +186,7 @@ impl Seam {
                 address,
                 status,
                 poll_began: Some(mono(watcher.poll_began)),
+                age_ms: 0,
                 credentials: Default::default(),
             };
             Input::Status(watcher.last.insert(Box::new(update)).clone())

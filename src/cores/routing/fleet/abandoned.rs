@@ -55,7 +55,7 @@ impl Fleet {
         // may be repeating old metrics.
         let mut ranks = engine.ranks().filter(|(id, _)| *id == leg.decode.endpoint || leg.decode.rank.is_none());
         let has_arrived = !leg.is_streamed
-            && engine.polled_at.ms_since(leg.sent_at) >= SHOWS_WITHIN_MS
+            && engine.metrics_at.ms_since(leg.sent_at) >= SHOWS_WITHIN_MS
             && ranks.clone().any(|(_, rank)| rank.quiet_since.is_none())
             && ranks.all(|(_, rank)| rank.load.is_read && rank.fetching() == 0);
         if has_arrived { Some(LegEnd::Over) } else { None }

@@ -105,6 +105,9 @@ pub(crate) struct Engine {
     pub(super) poll_began: Option<Mono>,
     /// As `poll_began`, or when an agent's report arrived.
     pub(super) polled_at: Mono,
+    /// When its metrics were read. Behind an agent, that can be seconds before `polled_at`.
+    #[serde(default)]
+    pub(super) metrics_at: Mono,
     /// The time at which an operator asked for its streams to be moved. It applies while the engine is drained.
     pub(super) evacuated_at: Option<Mono>,
     /// Its watcher or its pod says that it is draining. `status.draining` also includes the orders that the gateway knows.

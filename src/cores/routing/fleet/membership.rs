@@ -35,6 +35,9 @@ pub struct StatusUpdate {
     /// The start of the poll, if the watcher polls again on request.
     #[serde(default)]
     pub poll_began: Option<Mono>,
+    /// The milliseconds since an agent's poll began. Between polls, an agent repeats its last report.
+    #[serde(default)]
+    pub age_ms: u64,
     /// Passed through to the gateway, and left out of recordings.
     #[serde(skip)]
     pub credentials: Credentials,
@@ -50,21 +53,29 @@ impl Fleet {
             None => self.admit_direct(&update),
         };
         let Some(engine) = id.and_then(|id| self.engines.by_id_mut(id)) else { return };
-        let (id, StatusUpdate { address, mut status, poll_began, credentials, .. }) = (engine.id, update);
+        let (id, StatusUpdate { address, mut status, poll_began, age_ms, credentials, .. }) = (engine.id, update);
         (engine.address, engine.poll_began) = (address, poll_began);
         if status.state != State::Unknown {
             engine.reports_draining = status.draining;
         }
         status.draining |= self.restrictions.drains(engine);
-        self.accept_status(now, id, status, credentials);
+        self.accept_status(now, id, status, age_ms, credentials);
     }
 
     /// Takes the status of an engine from the watcher that is in charge of it.
-    pub(super) fn accept_status(&mut self, now: Mono, id: EngineId, status: EngineStatus, credentials: Credentials) {
+    pub(super) fn accept_status(
+        &mut self,
+        now: Mono,
+        id: EngineId,
+        status: EngineStatus,
+        age_ms: u64,
+        credentials: Credentials,
+    ) {
         let started_at = self.first_status_at.unwrap_or(now);
         let Some(engine) = self.engines.by_id_mut(id) else { return };
         engine.choices_at_status = self.placement.choices;
         engine.polled_at = engine.poll_began.unwrap_or(now);
+        engine.metrics_at = engine.polled_at.minus_ms(age_ms);
         let mut is_renewed = false;
         // Ignore the state `Unknown` from a watcher that has just started, and keep the last known status.
         if status.state != State::Unknown || engine.status.state == State::Unknown {
@@ -239,6 +250,7 @@ impl Fleet {
             reports_draining: false,
             choices_at_status: 0,
             polled_at: Mono(0),
+            metrics_at: Mono(0),
         });
         id
     }

@@ -172,7 +172,7 @@ impl Fleet {
                 engine.set_orphan_state(OrphanState::Proven { until: now.plus_ms(PROOF_VALID_MS), is_polled });
                 if let Some(status) = status {
                     let credentials = engine.contact.credentials.clone();
-                    self.accept_status(now, id, status, credentials);
+                    self.accept_status(now, id, status, 0, credentials);
                 }
             }
             Proof::Missing => {

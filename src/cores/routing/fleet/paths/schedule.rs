@@ -149,7 +149,7 @@ impl Fleet {
     }
 
     fn is_serving(&self, now: Mono, model: u64) -> bool {
-        let since = Mono(now.0.saturating_sub(RECENT_MS * 1_000_000));
+        let since = now.minus_ms(RECENT_MS);
         self.engines
             .iter()
             .any(|it| it.endpoints.iter().any(|rank| rank.has_served_since(since)) && it.model_key() == model)

@@ -51,6 +51,16 @@ fn an_unstreamed_leg_may_close_once_the_polls_show_no_transfer() {
 }
 
 #[test]
+fn a_repeated_report_does_not_show_that_a_later_transfer_has_ended() {
+    let mut lab = Lab::warm(by_cost());
+    lab.set("p0>d0", HANGS);
+    let request = lab.begin_over(("p0", "d0"), BATCH, false);
+    leave(&mut lab, request);
+    lab.gateway.after(4_000).repeat_reports(4_000);
+    assert_eq!(lab.gateway.fleet().early_end_of_leg(LEG), None);
+}
+
+#[test]
 fn legs_end_early_beyond_the_limit_of_an_sglang_prefill_rank_and_with_their_engine() {
     let mut lab = sglang_lab([("p0", prefill()), ("d0", decode())]);
     for leg in 0..17 {

@@ -25,6 +25,8 @@ struct Cluster {
     lab: Lab,
     network: Network,
     handshake_ms: u64,
+    /// The interval between polls. Reports are repeated each second in between.
+    poll_ms: u64,
     /// The tensor-parallel workers of a rank, of which only one is slow.
     workers: u64,
     counts_failures: bool,
@@ -52,6 +54,7 @@ impl Cluster {
             lab,
             network: HEALTHY,
             handshake_ms: 0,
+            poll_ms: 500,
             workers: 1,
             counts_failures: true,
             cached_tokens: 0,
@@ -76,8 +79,10 @@ impl Cluster {
         for step in 0..seconds * 1_000 / STEP_MS {
             self.lab.gateway.after(STEP_MS).send(Input::Tick);
             self.advance();
-            if step % 10 == 0 {
-                self.poll();
+            match step * STEP_MS % self.poll_ms {
+                0 => self.poll(),
+                age_ms if age_ms % 1_000 == 0 => self.lab.gateway.repeat_reports(age_ms),
+                _ => {}
             }
             if step % 5 == 0 {
                 self.send(if self.lab.prompts % 5 < 2 { BATCH } else { Class::FIRST });
@@ -260,6 +265,17 @@ fn a_test_passes_only_if_the_engine_has_counted_its_read() {
     cluster.counts_failures = false;
     assert_eq!(cluster.run(60, network), ["KV transfers from p0 to d0 are failing"]);
     assert_eq!(cluster.run(15, HEALTHY).last().unwrap(), "");
+}
+
+#[test]
+fn a_repeated_report_makes_no_later_transfer_a_failure() {
+    for poll_ms in [1_500, 3_000] {
+        let mut cluster = Cluster { poll_ms, ..Cluster::warm(&["p0", "p1", "d0", "d1"], 1) };
+        let findings = cluster.run(30, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
+        let expected = "KV transfers from p0 to d0 are failing";
+        assert_eq!(findings, ["", expected], "{poll_ms}");
+        assert_eq!(cluster.run(30, HEALTHY), [expected, ""], "{poll_ms}");
+    }
 }
 
 #[test]
