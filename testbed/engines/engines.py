@@ -23,6 +23,8 @@ MOONCAKE_OVER_TCP = {"MC_FORCE_TCP": "1", "MOONCAKE_PROTOCOL": "tcp"}
 KV_MIB = 128
 # Enough that neither a rank nor the gateway's prefix index evicts a conversation.
 RANK_KV_MIB = 256
+# After this long, a prefill engine frees a KV cache that nobody has fetched.
+MOONCAKE_EXPIRY_S = 180
 BLOCK_TOKENS = 32
 # The model has no chat template.
 CHAT_TEMPLATE = (
@@ -121,7 +123,10 @@ def start_mooncake(name: str, role: Role, installed: Path, state: Path) -> Engin
     }
     flags = ["--kv-transfer-config", json.dumps(transfer)]
     flags += ["--kv-cache-memory-bytes", str(RANK_KV_MIB << 20)]
-    environment = {"VLLM_MOONCAKE_BOOTSTRAP_PORT": str(bootstrap_port)}
+    environment = {
+        "VLLM_MOONCAKE_BOOTSTRAP_PORT": str(bootstrap_port),
+        "VLLM_MOONCAKE_ABORT_REQUEST_TIMEOUT": str(MOONCAKE_EXPIRY_S),
+    }
     log = state / f"{name}.log"
     process = _start_vllm(
         name, port, installed, log, flags, MOONCAKE_OVER_TCP | environment

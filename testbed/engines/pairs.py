@@ -33,7 +33,7 @@ from resumable import Baseline, Case, Streams, check_streams, long_cases
 REQUESTS = 16
 AT_ONCE = 4
 LIMIT_S = 300
-# Far below the 300 s (SGLang) and 480 s (vLLM) after which engines free KV themselves.
+# Far below SGLang's 300 s and vLLM's `MOONCAKE_EXPIRY_S`, after which engines free KV themselves.
 IDLE_S = 90
 LEAVING_CLIENTS = 3
 # A CPU takes seconds for either.
@@ -201,7 +201,21 @@ def kill_decode_engine(setup: Setup, wanted: list[Request], expected: Expected) 
     row("  retries", gateway.metric("seam_gateway_retries_total"))
     for (cause, result), count in gateway.moves().items():
         row(f"moves for {cause}: {result}", count)
-    check_idle(gateway, [prefill, survivor])
+    if setup.fleet == "vllm":
+        check_idle(gateway, [survivor])
+        check_expired(gateway, prefill)
+    else:
+        check_idle(gateway, [prefill, survivor])
+
+
+def check_expired(gateway: Gateway, prefill: Engine) -> None:
+    """A leg that broke may have fetched its KV cache, and a second fetch would hang. So only such a cache may expire."""
+    wait_until(prefill.is_idle_now, engines.MOONCAKE_EXPIRY_S + IDLE_S, f"{prefill.name} is idle", [prefill.process])
+    expired = prefill.process.log.read_text(errors="replace").count("seconds without being sent")
+    broken = gateway.metric("seam_gateway_retries_total", 'reason="broken"')
+    row("  KV caches that expired", expired)
+    if expired > broken:
+        raise RuntimeError(f"{expired} KV caches expired, but only {broken} decode legs broke")
 
 
 def check(setup: Setup, lm_eval: Path) -> None:
