@@ -4,7 +4,7 @@
 //! No metric names the peer. So a metric casts doubt on all transfers that it may be about, and confirms a sample only
 //! if no other path can be meant.
 
-use super::baseline::Size;
+use super::baseline::{HANGS_AFTER_MS, Size};
 use super::evidence::{MEMORY, State};
 use super::late::{Late, Symptom};
 use super::transfer::{EngineView, Signal, Transfer};
@@ -18,8 +18,6 @@ use crate::engines::Fetches;
 const POLL_LAG_MS: u64 = 150;
 /// A read that a poll does not show after this many milliseconds is missing.
 const MAX_POLL_LAG_MS: u64 = 750;
-/// A transfer waits this long for its poll. Polls are up to 4.5 s apart, and an agent may report one a second later.
-const MAX_POLL_WAIT_MS: u64 = 8_000;
 
 impl Paths {
     pub(super) fn times_transfers(&self, engine: EngineId) -> bool {
@@ -42,7 +40,7 @@ impl Fleet {
     /// Takes the status that an engine has just reported.
     pub(crate) fn read_transfer_metrics(&mut self, id: EngineId) {
         let Some(engine) = self.engines.by_id(id).filter(|it| it.is_up() && !it.status.aggregated_only) else { return };
-        let (now, polled_at) = (self.now, engine.metrics_at);
+        let (now, polled_at, metrics_at) = (self.now, engine.polled_at, engine.metrics_at);
         let ranks = Vec::from_iter(engine.ranks().map(|(id, _)| id));
         let mut failures = 0;
         if let Some(totals) = engine.status.transfer_failures
@@ -70,7 +68,7 @@ impl Fleet {
             self.match_failures(id, failures);
         }
         let mut pending = self.paths.unsettled.remove(&id).unwrap_or_default();
-        ranks.into_iter().for_each(|rank| self.settle(rank, polled_at, &mut pending));
+        ranks.into_iter().for_each(|rank| self.settle(rank, metrics_at, &mut pending));
         if !pending.is_empty() {
             self.paths.unsettled.insert(id, pending);
         }
@@ -264,11 +262,11 @@ impl Fleet {
         }
     }
 
-    /// Drops the transfers whose engines have not been polled in time. An engine's times cover only its last polls.
+    /// Drops the transfers whose engines have not been polled in time. An engine's times cover only a few seconds.
     pub(super) fn drop_unpolled(&mut self) {
         let now = self.now;
         self.paths.unsettled.retain(|_, transfers| {
-            transfers.retain(|it| it.ended_at.is_some_and(|at| now.ms_since(at) < MAX_POLL_WAIT_MS));
+            transfers.retain(|it| it.ended_at.is_some_and(|at| now.ms_since(at) < HANGS_AFTER_MS));
             !transfers.is_empty()
         });
     }

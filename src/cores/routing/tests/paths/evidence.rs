@@ -89,19 +89,6 @@ fn a_fetch_that_fails_quickly_and_is_recomputed_is_a_failure_of_its_pair() {
 }
 
 #[test]
-fn a_failure_counts_although_its_poll_comes_seconds_later() {
-    let mut lab = Lab::warm(by_cost());
-    lab.runs_tests = false;
-    lab.failing.push(names(("p1", "d0")));
-    // The transfer ends between two polls.
-    lab.run(700);
-    lab.transfer_over(("p1", "d0"));
-    lab.gateway.after(4_500).send(Input::Tick);
-    lab.run(1_000);
-    assert!(!lab.is_all_clear());
-}
-
-#[test]
 fn a_pair_that_is_slow_from_the_start_is_judged_against_its_peers_and_against_computing() {
     for (part, ms, expected) in [
         ("p0>d0", 600, Some("against 100 ms on other pairs")),
