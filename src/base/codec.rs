@@ -7,6 +7,8 @@
 //! message's size (one MiB for lists of small messages).
 
 mod blob;
+#[cfg(feature = "agent")]
+mod compact;
 mod named;
 mod packet;
 mod whole;
@@ -20,7 +22,7 @@ use serde::de::DeserializeOwned;
 
 pub use blob::Blob;
 #[cfg(feature = "agent")]
-pub(crate) use named::decode_named_erased;
+pub(crate) use named::decode_named_compact;
 pub use named::{append_named, decode_named};
 #[cfg(feature = "agent")]
 pub use named::{append_plain, append_readable, decode_named_telling, write_named};

@@ -1,15 +1,14 @@
 //! `MessagePack` with named fields and variants, for data that different versions exchange. A reader skips unknown
 //! fields, and `#[serde(default)]` supplies missing ones.
 
-#[cfg(feature = "agent")]
-use erased_serde::Deserializer as Erased;
-use rmp_serde::decode::ReadRefReader;
 use serde::{Deserialize, Serialize};
 
 use super::CodecError;
+#[cfg(feature = "agent")]
+use super::compact::Reader;
 
-/// Maximum nesting depth, skipped values included. It exceeds any real value, and is safe on a small stack.
-const MAX_DEPTH: usize = 64;
+/// Maximum nesting depth. It exceeds any real value, and is safe on a small stack.
+pub(super) const MAX_DEPTH: usize = 64;
 
 /// Appends `value` with names. Nothing is appended on an error.
 ///
@@ -77,11 +76,13 @@ pub fn write_named<T: Serialize + ?Sized>(
 /// # Errors
 /// The bytes are not a valid value.
 pub fn decode_named<'a, T: Deserialize<'a>>(what: &'static str, bytes: &'a [u8]) -> Result<T, CodecError> {
-    T::deserialize(&mut reader(bytes)).map_err(|error| malformed(what, &error))
+    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
+    reader.set_max_depth(MAX_DEPTH);
+    T::deserialize(&mut reader).map_err(|error| malformed(what, &error))
 }
 
-/// As [`decode_named`], and reports each skipped field's path to `skipped`. Some may go unreported if the value has a
-/// map with non-string keys.
+/// As [`decode_named`], and reports each skipped field's path to `skipped`, except inside flattened, untagged and
+/// internally tagged types. It does not read `MessagePack`'s extension types, which Seam never writes.
 ///
 /// # Errors
 /// The bytes are not a valid value.
@@ -91,27 +92,16 @@ pub fn decode_named_telling<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     mut skipped: impl FnMut(String),
 ) -> Result<T, CodecError> {
-    let mut on_skipped = |path: serde_ignored::Path<'_>| skipped(path.to_string());
-    let mut reader = reader(bytes);
-    let reporting = serde_ignored::Deserializer::new(&mut reader, &mut on_skipped);
-    // `serde_ignored` fails on maps with non-string keys, so fall back to decoding without reports.
-    erased_serde::deserialize(&mut <dyn Erased>::erase(reporting)).or_else(|_| decode_named_erased(what, bytes))
+    T::deserialize(&mut Reader::new(bytes, Some(&mut skipped))).map_err(|error| malformed(what, &error))
 }
 
-/// As [`decode_named`], but type-erased: smaller and slower. A journal has hundreds of types, and a decoder compiled
-/// for each, with and without reporting, would be a sixth of the `seamctl` binary.
+/// As [`decode_named`], but with far less code for each type, which [`decode_named_telling`] shares.
 #[cfg(feature = "agent")]
-pub(crate) fn decode_named_erased<'a, T: Deserialize<'a>>(
+pub(crate) fn decode_named_compact<'a, T: Deserialize<'a>>(
     what: &'static str,
     bytes: &'a [u8],
 ) -> Result<T, CodecError> {
-    erased_serde::deserialize(&mut <dyn Erased>::erase(&mut reader(bytes))).map_err(|error| malformed(what, &error))
-}
-
-fn reader(bytes: &[u8]) -> rmp_serde::Deserializer<ReadRefReader<'_, [u8]>> {
-    let mut reader = rmp_serde::Deserializer::from_read_ref(bytes);
-    reader.set_max_depth(MAX_DEPTH);
-    reader
+    T::deserialize(&mut Reader::new(bytes, None)).map_err(|error| malformed(what, &error))
 }
 
 fn malformed(what: &'static str, error: &dyn std::error::Error) -> CodecError {
