@@ -95,7 +95,7 @@ impl Fleet {
         if self.paths.are_tests_off || !self.paths.is_timing() {
             return Vec::new();
         }
-        let mut busy = self.busy_paths(now, running);
+        let (mut busy, unjudged) = (self.busy_paths(now, running), self.unjudged_paths(now));
         let (mut due, mut budgets) = (Vec::new(), BTreeMap::new());
         let wanted = self.wanted_for_suspects(now).into_iter().take(MAX_TESTS);
         for Wanted { aim, model, tokens, reason } in
@@ -105,16 +105,18 @@ impl Fleet {
             if running.len() + due.len() >= MAX_TESTS || !budget.allows_test(reason) || !self.is_serving(now, model) {
                 continue;
             }
-            let paths = match aim {
-                Aim::Part(part, _) if busy.iter().any(|path| path.crosses(part)) => continue,
-                Aim::Part(part, suspect) => self.paths_over(now, part, suspect),
-                Aim::Path(path) => vec![path],
+            let repeated = unjudged.iter().copied().find(|path| self.may_repeat(aim, *path));
+            let others = || busy.iter().chain(unjudged.iter().filter(|path| Some(**path) != repeated));
+            let paths = match (aim, repeated) {
+                (Aim::Part(part, _), _) if others().any(|path| path.crosses(part)) => continue,
+                (Aim::Part(part, suspect), None) => self.paths_over(now, part, suspect),
+                (Aim::Part(..), Some(path)) | (Aim::Path(path), _) => vec![path],
             };
             let is_free = |path: &Path| {
                 self.paths.records.get(&path.pair()).is_none_or(|record| record.tested_at <= Some(now))
-                    && !busy.iter().any(|other| other.shares_nic_with(*path))
+                    && !others().any(|other| other.shares_nic_with(*path))
             };
-            let test_of = |path| Some((path, self.test_of(path, tokens, reason, busy.len())?));
+            let test_of = |path| Some((path, self.test_of(path, tokens, reason, others().count())?));
             if let Some((path, test)) = paths.into_iter().filter(is_free).find_map(test_of)
                 && let Some(engine) = self.engines.by_id(path.from.engine)
             {
@@ -138,9 +140,20 @@ impl Fleet {
                 busy.swap_remove(at);
             }
         }
-        let unsettled = self.paths.unsettled.values().flatten().filter(|it| it.is_test());
-        busy.extend(unsettled.filter(|it| self.paths.has_recent_failures(now, it.decode.engine)).map(|it| it.path));
         busy
+    }
+
+    /// The paths of the tests that have ended, but may have failed. A poll does not say which sender has failed.
+    fn unjudged_paths(&self, now: Mono) -> Vec<Path> {
+        let unsettled = self.paths.unsettled.values().flatten().filter(|it| it.is_test());
+        unsettled.filter(|it| self.paths.has_recent_failures(now, it.decode.engine)).map(|it| it.path).collect()
+    }
+
+    /// Whether a path may be tested again before its last test is judged. A repair needs several tests, and polls can be
+    /// seconds apart.
+    fn may_repeat(&self, aim: Aim<'_>, path: Path) -> bool {
+        matches!(aim, Aim::Part(part, suspect) if suspect.is_steady() && suspect.timely_since > 0
+            && self.paths.exposures(path).any(|it| it.part == part && it.state == State::Gray))
     }
 
     /// Whether the switch and the guard against crashes allow a test beside this many others.

@@ -279,6 +279,13 @@ fn a_repeated_report_makes_no_later_transfer_a_failure() {
 }
 
 #[test]
+fn the_tests_of_a_repaired_pair_do_not_wait_for_a_poll_each() {
+    let mut cluster = Cluster { poll_ms: 3_000, ..Cluster::warm(&["p0", "p1", "d0", "d1"], 1) };
+    cluster.run(18, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
+    assert_eq!(cluster.run(12, HEALTHY), ["KV transfers from p0 to d0 are failing", ""]);
+}
+
+#[test]
 fn a_gateway_that_is_short_of_cpu_time_says_so_and_blames_no_path() {
     let mut cluster = Cluster::warm(&["p0", "p1", "d0", "d1"], 1);
     for _ in 0..20 {
