@@ -1,4 +1,4 @@
-"""`counts.py results.jsonl` judges Seam's heats by counts alone, so that the verdict holds on a busy machine."""
+"""`counts.py results.jsonl` judges Seam's heats by counts and one deadline, and not by latencies."""
 
 import math
 import sys
@@ -10,6 +10,8 @@ from results import Heat
 
 # The requests that are already on their way when a fault begins cannot avoid it.
 MAX_HITS = 5
+# The deadline of a repair, as in the simulator of incidents.
+MAX_CLEARED_S = 20
 
 
 def checks(heat: Heat) -> Iterator[tuple[str, bool]]:
@@ -27,6 +29,8 @@ def checks(heat: Heat) -> Iterator[tuple[str, bool]]:
     # A router may happen not to use one pair while it is faulty.
     if (named := heat.named_s()) is not None:
         yield "status named the faulty part", math.isfinite(named)
+    cleared_s = heat.cleared_s()
+    yield f"findings ended {cleared_s:.0f} s after the repair, and may take {MAX_CLEARED_S}", cleared_s <= MAX_CLEARED_S
     yield "strict requests returned after the repair", math.isfinite(heat.back_s())
 
 
