@@ -15,6 +15,7 @@ import time
 import urllib.request
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 import engines
@@ -189,10 +190,10 @@ def compare_routers(cluster: Cluster, args: argparse.Namespace) -> None:
     started, (switch, _) = start_pool(cluster, [1, 1])
     clients = Clients(started[0], MODEL)
 
-    def play(name: str, url: str, delay_s: int = 0) -> None:
+    def play(name: str, url: str, before_fault: Callable[[], None] = lambda: None) -> None:
         with clients.running(url, 4) as load:
             wait_until(lambda: len(load.results()) >= 20, TIMEOUT_S, "traffic flows")
-            time.sleep(delay_s)
+            before_fault()
             switch.set(weights="noise")
             began = time.monotonic()
             time.sleep(args.seconds)
@@ -205,11 +206,17 @@ def compare_routers(cluster: Cluster, args: argparse.Namespace) -> None:
         row("  errors", sum(it.status != 200 for it in answers))
         row("  the last wrong one was asked for after seconds", f"{max(wrong, default=0):.0f}")
 
+    def check_and_wait(gateway: Gateway, delay_s: int) -> None:
+        """A check that was asked for restarts the period."""
+        call(f"{gateway.agent.url}/v1/checks", {"is_quick": True})
+        gateway.wait_for_checks(TIMEOUT_S)
+        time.sleep(delay_s)
+
     # The number of wrong answers depends on when in the check's period the fault begins.
     for delay_s in args.delays:
         gateway = cluster.start_one_command(started)
         gateway.wait_for_checks(TIMEOUT_S)
-        play(f"Seam, with the fault delayed by {delay_s} s" if delay_s else "Seam", gateway.url, delay_s)
+        play(f"Seam, with the fault {delay_s} s after a check", gateway.url, partial(check_and_wait, gateway, delay_s))
         stop_all([gateway.agent.process])
     flags = ["--policy", "cache_aware", "--log-level", "warning"]
     router = Router(cluster.installed.resolve() / "bin/vllm-router", [Worker(it.url) for it in started], flags)
@@ -266,7 +273,7 @@ def main() -> None:
     add = parser.add_argument
     add("part", choices=list(PARTS))
     add("--seconds", type=within(1, 600), default=90, help="routers: of traffic after the fault (90)")
-    add("--delays", type=within(0, 600), nargs="+", default=[0], help="routers: seconds before each fault for Seam (0)")
+    add("--delays", type=within(0, 600), nargs="+", default=[0], help="routers: seconds from a check to the fault (0)")
     add("--checks", type=within(1, 100_000), default=1000, help="healthy: the number of prompts (1000)")
     add("--minutes", type=within(1, 600), default=60, help="healthy: the time after which it stops anyway (60)")
     add("--gateways", type=within(1, 32), default=8, help="healthy: the gateways that check at once (8)")
