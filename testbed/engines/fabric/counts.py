@@ -10,7 +10,7 @@ from results import Heat
 
 # The requests that are already on their way when a fault begins cannot avoid it.
 MAX_HITS = 5
-# The deadline of a repair, as in the simulator of incidents.
+# The deadline after the repair of a steady fault.
 MAX_CLEARED_S = 20
 
 
