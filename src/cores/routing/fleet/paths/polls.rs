@@ -156,8 +156,9 @@ impl Fleet {
         let likeliest = candidates.iter().map(likelihood).max();
         candidates.retain(|it| Some(likelihood(it)) == likeliest);
         let is_certain = candidates.iter().zip(candidates.iter().skip(1)).all(|(one, next)| one.path == next.path);
-        // Transfers time out in the order in which they began, so the younger ones are still hanging.
-        if candidates.iter().all(|it| it.late.is_some()) {
+        // Transfers time out in the order in which they began, so the younger ones are still hanging. And one failure
+        // must not count for each of a path's repeated tests.
+        if candidates.iter().all(|it| it.late.is_some() || is_certain && it.is_test()) {
             candidates.sort_by_key(|it| it.since);
             candidates.truncate(usize::try_from(failures).unwrap_or(usize::MAX));
         }

@@ -286,6 +286,18 @@ fn the_tests_of_a_repaired_pair_do_not_wait_for_a_poll_each() {
 }
 
 #[test]
+fn one_failure_counts_once_among_repeated_tests() {
+    // Without workers the ranks count no reads, which would show that none is missing.
+    let mut cluster = Cluster { poll_ms: 3_000, workers: 0, ..Cluster::new(&["p0", "p1", "d0", "d1"], 1) };
+    cluster.run(21, HEALTHY);
+    cluster.run(18, |from, to, _| Some(USUAL_MS).filter(|_| (from, to) != ("p0", "d0")));
+    assert_eq!(cluster.run(6, HEALTHY), ["KV transfers from p0 to d0 are failing"]);
+    cluster.totals.get_mut("d0").unwrap().failed += 1;
+    cluster.run(3, HEALTHY);
+    assert_eq!(cluster.finding(), "");
+}
+
+#[test]
 fn a_gateway_that_is_short_of_cpu_time_says_so_and_blames_no_path() {
     let mut cluster = Cluster::warm(&["p0", "p1", "d0", "d1"], 1);
     for _ in 0..20 {
