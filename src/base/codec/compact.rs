@@ -1,7 +1,7 @@
 //! A deserializer for `rmp_serde`'s format that compiles to little code, and reports the fields that it skips.
 //!
-//! Journals hold hundreds of types. `rmp_serde` and `erased_serde` both compile every method of every visitor, which
-//! takes a seventh of `seamctl` or more. Here a visitor gets only the tokens that its kind of type can have.
+//! Journals hold hundreds of types. General deserializers compile nearly every method of each type's visitor, which
+//! with `erased_serde` takes a seventh of `seamctl`. Here a visitor gets only the tokens that its kind of type can have.
 
 #[cfg(test)]
 mod tests;
@@ -52,7 +52,10 @@ impl<'de, 'a> Reader<'de, 'a> {
 
     fn enter(&mut self) -> Result<(), Error> {
         self.path.push(Token::Nil);
-        if self.path.len() > MAX_DEPTH { Err(Error::custom("depth limit exceeded")) } else { Ok(()) }
+        if self.path.len() > MAX_DEPTH {
+            return Err(Error::custom(format!("the depth limit of {MAX_DEPTH} levels is exceeded")));
+        }
+        Ok(())
     }
 
     fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T, Error>) -> Result<T, Error> {

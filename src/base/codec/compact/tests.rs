@@ -24,7 +24,7 @@ enum Tagged {
 
 type Numbers = (bool, u8, i8, i32, u64, i64, u128, i128, f32, f64);
 
-/// Has every type of serde's data model.
+/// Has most types of serde's data model.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 enum Value {
     Empty,
@@ -135,7 +135,7 @@ fn a_skipped_value_may_have_any_depth_but_must_be_complete() {
 fn errors_name_their_cause() {
     let deep = (0..100).fold(Value::Empty, |inner, _| Value::List(vec![inner]));
     for (bytes, cause) in [
-        (encode(&deep), "depth limit"),
+        (encode(&deep), "depth limit of 128"),
         (encode(&"Other"), "unknown variant `Other`"),
         (encode(&"List"), "lacks its contents"),
         (encode(&BTreeMap::from([("List", true)])), "boolean `true`, expected a sequence"),
