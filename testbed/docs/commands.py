@@ -18,11 +18,9 @@ TIMEOUT_S = 120
 HOSTS = ("192.0.2.2", "192.0.2.3")
 
 
-def blocks(page: str, heading: str = "") -> list[tuple[str, str]]:
-    """The language and the text of each block of code, in the whole page or in the section with this heading."""
-    text = (ROOT / page).read_text()
-    if heading:
-        text = text.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+def blocks(page: str, heading: str) -> list[tuple[str, str]]:
+    """The language and the text of each block of code in the section with this heading."""
+    text = (ROOT / page).read_text().partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
     return re.findall(r"^```(sh|text|toml)\n(.*?)^```", text, re.MULTILINE | re.DOTALL)
 
 
@@ -43,10 +41,11 @@ def require(shown: str, output: str) -> None:
             raise RuntimeError(f"the page shows {line!r}, and the output is:\n{output}")
 
 
-def quick_start(state: Path, started: list[Process]) -> None:
-    (_, servers), (_, banner), *rest = blocks("docs/quickstart.md")
-    started.append(Process("the first terminal", ["bash", "-ec", servers], state / "quick-start.log"))
-    wait_until(is_calm, TIMEOUT_S, "the gateway of the quick start is ready", started)
+def gateway_page(state: Path, started: list[Process]) -> None:
+    """Sends a request to two mock engines, and kills one of them during a stream."""
+    (_, servers), (_, banner), *rest = blocks("docs/gateway.md", "Try it without a GPU")
+    started.append(Process("the first terminal", ["bash", "-ec", servers], state / "gateway.log"))
+    wait_until(is_calm, TIMEOUT_S, "the gateway in front of the mock engines is ready", started)
     output = started[0].log.read_text()
     # The lines about the engines depend on which process has started first.
     require(banner.partition("Engines")[0], output)
@@ -114,7 +113,7 @@ def main() -> None:
     with tempfile.NamedTemporaryFile() as hosts:
         Path(hosts.name).write_text(f"127.0.0.1 localhost\n{HOSTS[0]} gpu-0\n{HOSTS[1]} gpu-1\n")
         subprocess.run(["mount", "--bind", hosts.name, "/etc/hosts"], check=True)
-    for page in quick_start, readme_class, readme_pool, readme_prefill_and_decode:
+    for page in gateway_page, readme_class, readme_pool, readme_prefill_and_decode:
         with tempfile.TemporaryDirectory(prefix="seam-commands-") as state:
             started: list[Process] = []
             try:
