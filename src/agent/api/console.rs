@@ -38,7 +38,7 @@ const SCRIPT: &str = concat!(
     include_str!("console/traffic.js"),
     include_str!("console/page.js"),
 );
-const MANUAL: &str = include_str!("../../../docs/operations.md");
+const RUNBOOKS: &str = include_str!("../../../docs/alerts.md");
 
 /// The page contains no mesh data, so it needs no token. Its content security policy allows only its own script,
 /// connections only to this agent, and no framing.
@@ -134,9 +134,9 @@ pub(super) async fn runbook(Path(alert): Path<String>) -> Result<&'static str, R
     runbook_of(&alert).ok_or_else(|| Refusal::not_found("no alert has this name; alert names look like SeamPathGray"))
 }
 
-/// An alert's runbook: the text under its heading in docs/operations.md.
+/// An alert's runbook: the text under its heading in docs/alerts.md.
 fn runbook_of(alert: &str) -> Option<&'static str> {
-    let (_, from) = MANUAL.split_once(&format!("\n### {alert}\n"))?;
+    let (_, from) = RUNBOOKS.split_once(&format!("\n### {alert}\n"))?;
     from.split("\n#").next().map(str::trim)
 }
 

@@ -40,7 +40,7 @@ pub struct Finding {
     pub text: String,
     /// The order that carries out the next step; the operator adds the reason.
     pub next: Option<OrderRequest>,
-    /// The matching alert, whose runbook is in docs/operations.md.
+    /// The matching alert, whose runbook is in docs/alerts.md.
     pub alert: Option<String>,
 }
 

@@ -1,4 +1,4 @@
-# Each alert's `runbook` annotation points to its section in docs/operations.md.
+# Each alert's `runbook` annotation points to its section in docs/alerts.md.
 # A drained host raises no alert about itself. The alerts about failed requests and lack of capacity always apply.
 groups:
   - name: seam-alerts
@@ -11,7 +11,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: agent scrape failed"
-          runbook: docs/operations.md#seamagentdown
+          runbook: docs/alerts.md#seamagentdown
       # A target that service discovery has removed has no `up` series, so `up == 0` cannot detect it.
       - alert: SeamAgentsGone
         expr: >-
@@ -22,7 +22,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "no {{ with $labels.role }}{{ . }} {{ end }}agent is among the scrape targets"
-          runbook: docs/operations.md#seamagentsgone
+          runbook: docs/alerts.md#seamagentsgone
       - alert: SeamNoPool
         # Require at least three, so that one refusal at low traffic does not fire the alert.
         expr: >-
@@ -32,7 +32,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of routing decisions find no admissible decode pool"
-          runbook: docs/operations.md#seamnopool
+          runbook: docs/alerts.md#seamnopool
       - alert: SeamPathGray
         expr: >-
           seam:path_severity:max >= 0.2 < 0.8
@@ -42,7 +42,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is gray (severity {{ $value }})"
-          runbook: docs/operations.md#seampathgray
+          runbook: docs/alerts.md#seampathgray
       - alert: SeamPathQuarantined
         expr: >-
           seam:path_severity:max >= 0.8
@@ -52,7 +52,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "path from {{ or $labels.source $labels.node }} to {{ $labels.peer }}{{ with $labels.rail }} on rail {{ . }}{{ end }} is quarantined or about to be"
-          runbook: docs/operations.md#seampathquarantined
+          runbook: docs/alerts.md#seampathquarantined
       - alert: SeamNodeGfsHigh
         expr: >-
           max by (cluster, namespace, node, engine, perspective) (seam_node_gfs) >= 0.4
@@ -61,7 +61,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ or $labels.engine $labels.node }}: {{ if eq $labels.perspective `source` }}outgoing{{ else }}incoming{{ end }} paths are degraded (gray failure score {{ $value }})"
-          runbook: docs/operations.md#seamnodegfshigh
+          runbook: docs/alerts.md#seamnodegfshigh
       - alert: SeamNicFault
         expr: >-
           max by (cluster, namespace, node, nic) (seam_nic_fault) > 0
@@ -70,7 +70,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.nic }} on {{ $labels.node }} is down, slow, flapping or lossy"
-          runbook: docs/operations.md#seamnicfault
+          runbook: docs/alerts.md#seamnicfault
       - alert: SeamHeadroomNearlyGone
         # A pool without hosts has no series; count it as 0.
         expr: >-
@@ -80,21 +80,21 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "pool {{ $labels.pool }} is nearly out of capacity (free sessions: {{ $value }})"
-          runbook: docs/operations.md#seamheadroomnearlygone
+          runbook: docs/alerts.md#seamheadroomnearlygone
       - alert: SeamLeaseRefusalsRising
         expr: seam:lease_refusals:ratio1m > 0.1
         for: 30s
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of lease requests are refused"
-          runbook: docs/operations.md#seamleaserefusalsrising
+          runbook: docs/alerts.md#seamleaserefusalsrising
       - alert: SeamTransferFailures
         expr: seam:transfer_failures:ratio1m > 0.02
         for: 15s
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of transfer attempts failed"
-          runbook: docs/operations.md#seamtransferfailures
+          runbook: docs/alerts.md#seamtransferfailures
       # An agent republishes a record after two fifths of its TTL: 24 s for load, 120 s for node. Path records are
       # left out: once the paths are healthy again, their record is left to expire. A load record expires after 60 s,
       # so it is stale for only 15 s and may show in a single scrape: hence `max_over_time` and no `for`.
@@ -106,7 +106,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: oldest {{ $labels.kind }} gossip record is stale ({{ $value }} s old)"
-          runbook: docs/operations.md#seamrecordsstale
+          runbook: docs/alerts.md#seamrecordsstale
       # A suspicion is refuted or confirmed within seconds, so it shows in one scrape at most.
       - alert: SeamMembersSuspected
         expr: >-
@@ -115,7 +115,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: mesh members failed a membership probe in the last minute (suspected: {{ $value }})"
-          runbook: docs/operations.md#seammemberssuspected
+          runbook: docs/alerts.md#seammemberssuspected
       - alert: SeamMembersLost
         # Drained hosts count on neither side, so they neither raise this alert nor hide the loss of another host.
         expr: >-
@@ -129,7 +129,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }} sees fewer live mesh members ({{ $value }}) than Prometheus can scrape"
-          runbook: docs/operations.md#seammemberslost
+          runbook: docs/alerts.md#seammemberslost
       - alert: SeamSamplesDiscarded
         expr: >-
           sum by (cluster, namespace, node) (rate(seam_samples_discarded_total[1m]))
@@ -139,7 +139,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} discards {{ $value | humanizePercentage }} of its path samples"
-          runbook: docs/operations.md#seamsamplesdiscarded
+          runbook: docs/alerts.md#seamsamplesdiscarded
       - alert: SeamNodeFrozen
         expr: >-
           max by (cluster, namespace, node) (seam_node_frozen) == 1
@@ -148,7 +148,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: agent is too short of CPU time to measure paths; path states are frozen"
-          runbook: docs/operations.md#seamnodefrozen
+          runbook: docs/alerts.md#seamnodefrozen
       - alert: SeamJournalGaps
         # A gap is counted only when journal writes resume; until then the lost steps show as queue drops.
         expr: >-
@@ -158,7 +158,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: journal entries were dropped"
-          runbook: docs/operations.md#seamjournalgaps
+          runbook: docs/alerts.md#seamjournalgaps
       - alert: SeamQueueDropped
         expr: >-
           seam:queue_dropped:increase5m{queue!="journal"} > 0
@@ -166,7 +166,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: queue {{ $labels.queue }} dropped or rejected work"
-          runbook: docs/operations.md#seamqueuedropped
+          runbook: docs/alerts.md#seamqueuedropped
       - alert: SeamRecovering
         expr: >-
           max by (cluster, namespace, node) (seam_recovering) == 1
@@ -175,7 +175,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }} is recovering from a crash and grants no leases"
-          runbook: docs/operations.md#seamrecovering
+          runbook: docs/alerts.md#seamrecovering
       - alert: SeamEngineDown
         expr: >-
           min by (cluster, namespace, node, kind) (seam_engine_up) == 0
@@ -184,14 +184,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: {{ $labels.kind }} engine is dead, asleep or stuck"
-          runbook: docs/operations.md#seamenginedown
+          runbook: docs/alerts.md#seamenginedown
       - alert: SeamEngineSlow
         expr: max by (cluster, namespace, node) (seam_gateway_endpoints{state="slow"}) > 0
         for: 2m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: engines or ranks are far slower than their peers (slow: {{ $value }})"
-          runbook: docs/operations.md#seamengineslow
+          runbook: docs/alerts.md#seamengineslow
       - alert: SeamEngineSilent
         expr: >-
           max by (cluster, namespace, node) (seam_engine_silent_seconds) > 0
@@ -200,7 +200,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.node }}: engine has stopped reporting its load"
-          runbook: docs/operations.md#seamenginesilent
+          runbook: docs/alerts.md#seamenginesilent
       - alert: SeamGatewayNoEngine
         expr: >-
           max by (cluster, namespace, node) (seam_gateway_engines{state="up"}) == 0
@@ -209,13 +209,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: gateway has no available engine"
-          runbook: docs/operations.md#seamgatewaynoengine
+          runbook: docs/alerts.md#seamgatewaynoengine
       - alert: SeamWrongOutput
         expr: max by (cluster, namespace, node, action) (seam_gateway_wrong_output{action!="drained"}) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: an engine or pair gives wrong output ({{ $labels.action }})"
-          runbook: docs/operations.md#seamwrongoutput
+          runbook: docs/alerts.md#seamwrongoutput
       - alert: SeamGatewayFailures
         expr: >-
           seam:gateway_failures:ratio5m > 0.02
@@ -224,7 +224,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of gateway requests failed with a 5xx"
-          runbook: docs/operations.md#seamgatewayfailures
+          runbook: docs/alerts.md#seamgatewayfailures
       - alert: SeamGatewayBroken
         expr: >-
           sum by (cluster, namespace, node) (seam:gateway_unfinished:increase5m{reason="broken"})
@@ -234,7 +234,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: {{ $value | humanizePercentage }} of gateway responses were cut off midway"
-          runbook: docs/operations.md#seamgatewaybroken
+          runbook: docs/alerts.md#seamgatewaybroken
       - alert: SeamGatewaySilent
         # `unless` instead of `>`: a gateway that has never responded has no series of responses.
         expr: >-
@@ -245,4 +245,4 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.node }}: more clients disconnect before a response starts than receive one"
-          runbook: docs/operations.md#seamgatewaysilent
+          runbook: docs/alerts.md#seamgatewaysilent

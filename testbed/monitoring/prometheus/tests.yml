@@ -75,12 +75,12 @@ tests:
           - exp_labels: {severity: critical, cluster: west, node: p0}
             exp_annotations:
               summary: "p0 sees fewer live mesh members (1) than Prometheus can scrape"
-              runbook: docs/operations.md#seammemberslost
+              runbook: docs/alerts.md#seammemberslost
       - eval_time: 5m
         alertname: SeamNoPool
         exp_alerts:
           - exp_labels: {severity: critical, cluster: west, node: p0}
-            exp_annotations: {summary: "p0: 100% of routing decisions find no admissible decode pool", runbook: docs/operations.md#seamnopool}
+            exp_annotations: {summary: "p0: 100% of routing decisions find no admissible decode pool", runbook: docs/alerts.md#seamnopool}
 
   - name: decode hosts are scaled away, and their targets and pool series vanish
     interval: 15s
@@ -98,17 +98,17 @@ tests:
         alertname: SeamNoPool
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0: 20% of routing decisions find no admissible decode pool", runbook: docs/operations.md#seamnopool}
+            exp_annotations: {summary: "p0: 20% of routing decisions find no admissible decode pool", runbook: docs/alerts.md#seamnopool}
       - eval_time: 12m
         alertname: SeamAgentsGone
         exp_alerts:
           - exp_labels: {severity: critical, role: decode}
-            exp_annotations: {summary: "no decode agent is among the scrape targets", runbook: docs/operations.md#seamagentsgone}
+            exp_annotations: {summary: "no decode agent is among the scrape targets", runbook: docs/alerts.md#seamagentsgone}
       - eval_time: 12m
         alertname: SeamHeadroomNearlyGone
         exp_alerts:
           - exp_labels: {severity: warning, pool: a}
-            exp_annotations: {summary: "pool a is nearly out of capacity (free sessions: 0)", runbook: docs/operations.md#seamheadroomnearlygone}
+            exp_annotations: {summary: "pool a is nearly out of capacity (free sessions: 0)", runbook: docs/alerts.md#seamheadroomnearlygone}
 
   - name: SeamNoPool when every decode host refuses the lease
     interval: 15s
@@ -122,14 +122,14 @@ tests:
         alertname: SeamNoPool
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0: 11.11% of routing decisions find no admissible decode pool", runbook: docs/operations.md#seamnopool}
+            exp_annotations: {summary: "p0: 11.11% of routing decisions find no admissible decode pool", runbook: docs/alerts.md#seamnopool}
       - eval_time: 5m
         alertname: SeamLeaseRefusalsRising
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
             exp_annotations:
               summary: "p0: 100% of lease requests are refused"
-              runbook: docs/operations.md#seamleaserefusalsrising
+              runbook: docs/alerts.md#seamleaserefusalsrising
 
   - name: SeamAgentsGone when a whole cluster is gone
     interval: 15s
@@ -142,7 +142,7 @@ tests:
         alertname: SeamAgentsGone
         exp_alerts:
           - exp_labels: {severity: critical, cluster: east}
-            exp_annotations: {summary: "no agent is among the scrape targets", runbook: docs/operations.md#seamagentsgone}
+            exp_annotations: {summary: "no agent is among the scrape targets", runbook: docs/alerts.md#seamagentsgone}
 
   - name: SeamAgentsGone when no agent was ever scraped
     interval: 15s
@@ -153,7 +153,7 @@ tests:
         alertname: SeamAgentsGone
         exp_alerts:
           - exp_labels: {severity: critical}
-            exp_annotations: {summary: "no agent is among the scrape targets", runbook: docs/operations.md#seamagentsgone}
+            exp_annotations: {summary: "no agent is among the scrape targets", runbook: docs/alerts.md#seamagentsgone}
 
   - name: SeamAgentDown when the agent's other series are gone
     interval: 5s
@@ -167,7 +167,7 @@ tests:
         alertname: SeamAgentDown
         exp_alerts:
           - exp_labels: {severity: critical, job: seam, node: d3}
-            exp_annotations: {summary: "d3: agent scrape failed", runbook: docs/operations.md#seamagentdown}
+            exp_annotations: {summary: "d3: agent scrape failed", runbook: docs/alerts.md#seamagentdown}
 
   - name: SeamPathGray, then SeamPathQuarantined
     interval: 5s
@@ -181,7 +181,7 @@ tests:
           - exp_labels: {severity: warning, node: p0, peer: d1, pool: a, rail: r0}
             exp_annotations:
               summary: "path from p0 to d1 on rail r0 is gray (severity 0.2)"
-              runbook: docs/operations.md#seampathgray
+              runbook: docs/alerts.md#seampathgray
       - {eval_time: 100s, alertname: SeamPathGray, exp_alerts: []}
       - eval_time: 100s
         alertname: SeamPathQuarantined
@@ -189,7 +189,7 @@ tests:
           - exp_labels: {severity: critical, node: p0, peer: d1, pool: a, rail: r0}
             exp_annotations:
               summary: "path from p0 to d1 on rail r0 is quarantined or about to be"
-              runbook: docs/operations.md#seampathquarantined
+              runbook: docs/alerts.md#seampathquarantined
 
   - name: SeamNodeGfsHigh
     interval: 5s
@@ -201,7 +201,7 @@ tests:
         alertname: SeamNodeGfsHigh
         exp_alerts:
           - exp_labels: {severity: warning, node: d1, perspective: destination}
-            exp_annotations: {summary: "d1: incoming paths are degraded (gray failure score 0.45)", runbook: docs/operations.md#seamnodegfshigh}
+            exp_annotations: {summary: "d1: incoming paths are degraded (gray failure score 0.45)", runbook: docs/alerts.md#seamnodegfshigh}
 
   - name: a gateway's series name the engines that have no agents, within a minute
     interval: 5s
@@ -213,12 +213,12 @@ tests:
         alertname: SeamNodeGfsHigh
         exp_alerts:
           - exp_labels: {severity: warning, node: g0, engine: p0, perspective: source}
-            exp_annotations: {summary: "p0: outgoing paths are degraded (gray failure score 0.525)", runbook: docs/operations.md#seamnodegfshigh}
+            exp_annotations: {summary: "p0: outgoing paths are degraded (gray failure score 0.525)", runbook: docs/alerts.md#seamnodegfshigh}
       - eval_time: 60s
         alertname: SeamPathGray
         exp_alerts:
           - exp_labels: {severity: warning, node: g0, source: p0, peer: d0}
-            exp_annotations: {summary: "path from p0 to d0 is gray (severity 0.55)", runbook: docs/operations.md#seampathgray}
+            exp_annotations: {summary: "path from p0 to d0 is gray (severity 0.55)", runbook: docs/alerts.md#seampathgray}
 
   - name: SeamHeadroomNearlyGone uses the highest headroom that any agent reports
     interval: 5s
@@ -231,7 +231,7 @@ tests:
         alertname: SeamHeadroomNearlyGone
         exp_alerts:
           - exp_labels: {severity: warning, pool: a}
-            exp_annotations: {summary: "pool a is nearly out of capacity (free sessions: 3)", runbook: docs/operations.md#seamheadroomnearlygone}
+            exp_annotations: {summary: "pool a is nearly out of capacity (free sessions: 3)", runbook: docs/alerts.md#seamheadroomnearlygone}
 
   - name: SeamLeaseRefusalsRising
     interval: 5s
@@ -246,7 +246,7 @@ tests:
           - exp_labels: {severity: warning, node: p0}
             exp_annotations:
               summary: "p0: 20% of lease requests are refused"
-              runbook: docs/operations.md#seamleaserefusalsrising
+              runbook: docs/alerts.md#seamleaserefusalsrising
 
   - name: SeamTransferFailures
     interval: 5s
@@ -261,7 +261,7 @@ tests:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
               summary: "p0: 10% of transfer attempts failed"
-              runbook: docs/operations.md#seamtransferfailures
+              runbook: docs/alerts.md#seamtransferfailures
 
   - name: SeamTransferFailures and SeamLeaseRefusalsRising on the first burst of a new series
     interval: 15s
@@ -279,14 +279,14 @@ tests:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
               summary: "p0: 4% of transfer attempts failed"
-              runbook: docs/operations.md#seamtransferfailures
+              runbook: docs/alerts.md#seamtransferfailures
       - eval_time: 175s
         alertname: SeamLeaseRefusalsRising
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
             exp_annotations:
               summary: "p0: 25% of lease requests are refused"
-              runbook: docs/operations.md#seamleaserefusalsrising
+              runbook: docs/alerts.md#seamleaserefusalsrising
       - {eval_time: 4m, alertname: SeamTransferFailures, exp_alerts: []}
       - {eval_time: 4m, alertname: SeamLeaseRefusalsRising, exp_alerts: []}
 
@@ -303,14 +303,14 @@ tests:
         alertname: SeamRecordsStale
         exp_alerts:
           - exp_labels: {severity: warning, node: p0, kind: load}
-            exp_annotations: {summary: "p0: oldest load gossip record is stale (55 s old)", runbook: docs/operations.md#seamrecordsstale}
+            exp_annotations: {summary: "p0: oldest load gossip record is stale (55 s old)", runbook: docs/alerts.md#seamrecordsstale}
           - exp_labels: {severity: warning, node: p1, kind: node}
-            exp_annotations: {summary: "p1: oldest node gossip record is stale (210 s old)", runbook: docs/operations.md#seamrecordsstale}
+            exp_annotations: {summary: "p1: oldest node gossip record is stale (210 s old)", runbook: docs/alerts.md#seamrecordsstale}
       - eval_time: 2m
         alertname: SeamRecordsStale
         exp_alerts:
           - exp_labels: {severity: warning, node: p1, kind: node}
-            exp_annotations: {summary: "p1: oldest node gossip record is stale (285 s old)", runbook: docs/operations.md#seamrecordsstale}
+            exp_annotations: {summary: "p1: oldest node gossip record is stale (285 s old)", runbook: docs/alerts.md#seamrecordsstale}
       - {eval_time: 4m, alertname: SeamRecordsStale, exp_alerts: []}
 
   - name: SeamMembersSuspected on a single scrape
@@ -323,7 +323,7 @@ tests:
         alertname: SeamMembersSuspected
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
-            exp_annotations: {summary: "p0: mesh members failed a membership probe in the last minute (suspected: 1)", runbook: docs/operations.md#seammemberssuspected}
+            exp_annotations: {summary: "p0: mesh members failed a membership probe in the last minute (suspected: 1)", runbook: docs/alerts.md#seammemberssuspected}
       - {eval_time: 150s, alertname: SeamMembersSuspected, exp_alerts: []}
 
   - name: SeamMembersLost
@@ -340,7 +340,7 @@ tests:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
               summary: "p0 sees fewer live mesh members (1) than Prometheus can scrape"
-              runbook: docs/operations.md#seammemberslost
+              runbook: docs/alerts.md#seammemberslost
 
   - name: SeamMembersLost does not fire for an agent that is down
     interval: 5s
@@ -365,7 +365,7 @@ tests:
         alertname: SeamSamplesDiscarded
         exp_alerts:
           - exp_labels: {severity: warning, node: p0}
-            exp_annotations: {summary: "p0 discards 50% of its path samples", runbook: docs/operations.md#seamsamplesdiscarded}
+            exp_annotations: {summary: "p0 discards 50% of its path samples", runbook: docs/alerts.md#seamsamplesdiscarded}
 
   - name: SeamNodeFrozen
     interval: 5s
@@ -377,7 +377,7 @@ tests:
         alertname: SeamNodeFrozen
         exp_alerts:
           - exp_labels: {severity: critical, node: p0}
-            exp_annotations: {summary: "p0: agent is too short of CPU time to measure paths; path states are frozen", runbook: docs/operations.md#seamnodefrozen}
+            exp_annotations: {summary: "p0: agent is too short of CPU time to measure paths; path states are frozen", runbook: docs/alerts.md#seamnodefrozen}
 
   - name: SeamJournalGaps, SeamQueueDropped
     interval: 5s
@@ -393,14 +393,14 @@ tests:
         alertname: SeamJournalGaps
         exp_alerts:
           - exp_labels: {severity: warning, node: p1}
-            exp_annotations: {summary: "p1: journal entries were dropped", runbook: docs/operations.md#seamjournalgaps}
+            exp_annotations: {summary: "p1: journal entries were dropped", runbook: docs/alerts.md#seamjournalgaps}
           - exp_labels: {severity: warning, node: p0}
-            exp_annotations: {summary: "p0: journal entries were dropped", runbook: docs/operations.md#seamjournalgaps}
+            exp_annotations: {summary: "p0: journal entries were dropped", runbook: docs/alerts.md#seamjournalgaps}
       - eval_time: 30s
         alertname: SeamQueueDropped
         exp_alerts:
           - exp_labels: {severity: warning, node: p1, queue: policy}
-            exp_annotations: {summary: "p1: queue policy dropped or rejected work", runbook: docs/operations.md#seamqueuedropped}
+            exp_annotations: {summary: "p1: queue policy dropped or rejected work", runbook: docs/alerts.md#seamqueuedropped}
       - {eval_time: 6m, alertname: SeamJournalGaps, exp_alerts: []}
       - {eval_time: 6m, alertname: SeamQueueDropped, exp_alerts: []}
 
@@ -424,12 +424,12 @@ tests:
         alertname: SeamQueueDropped
         exp_alerts:
           - exp_labels: {severity: warning, node: p1, queue: policy}
-            exp_annotations: {summary: "p1: queue policy dropped or rejected work", runbook: docs/operations.md#seamqueuedropped}
+            exp_annotations: {summary: "p1: queue policy dropped or rejected work", runbook: docs/alerts.md#seamqueuedropped}
       - eval_time: 17m20s
         alertname: SeamQueueDropped
         exp_alerts:
           - exp_labels: {severity: warning, node: p2, queue: policy}
-            exp_annotations: {summary: "p2: queue policy dropped or rejected work", runbook: docs/operations.md#seamqueuedropped}
+            exp_annotations: {summary: "p2: queue policy dropped or rejected work", runbook: docs/alerts.md#seamqueuedropped}
       - {eval_time: 19m, alertname: SeamQueueDropped, exp_alerts: []}
 
   - name: SeamRecovering
@@ -442,7 +442,7 @@ tests:
         alertname: SeamRecovering
         exp_alerts:
           - exp_labels: {severity: warning, node: d1}
-            exp_annotations: {summary: "d1 is recovering from a crash and grants no leases", runbook: docs/operations.md#seamrecovering}
+            exp_annotations: {summary: "d1 is recovering from a crash and grants no leases", runbook: docs/alerts.md#seamrecovering}
 
   - name: SeamNicFault
     interval: 15s
@@ -455,7 +455,7 @@ tests:
         alertname: SeamNicFault
         exp_alerts:
           - exp_labels: {severity: warning, node: d0, nic: mlx5_3}
-            exp_annotations: {summary: "mlx5_3 on d0 is down, slow, flapping or lossy", runbook: docs/operations.md#seamnicfault}
+            exp_annotations: {summary: "mlx5_3 on d0 is down, slow, flapping or lossy", runbook: docs/alerts.md#seamnicfault}
 
   - name: SeamEngineSilent
     interval: 15s
@@ -468,7 +468,7 @@ tests:
         alertname: SeamEngineSilent
         exp_alerts:
           - exp_labels: {severity: warning, node: d1}
-            exp_annotations: {summary: "d1: engine has stopped reporting its load", runbook: docs/operations.md#seamenginesilent}
+            exp_annotations: {summary: "d1: engine has stopped reporting its load", runbook: docs/alerts.md#seamenginesilent}
 
   - name: SeamEngineDown
     interval: 15s
@@ -480,7 +480,7 @@ tests:
         alertname: SeamEngineDown
         exp_alerts:
           - exp_labels: {severity: warning, node: d1, kind: vllm}
-            exp_annotations: {summary: "d1: vllm engine is dead, asleep or stuck", runbook: docs/operations.md#seamenginedown}
+            exp_annotations: {summary: "d1: vllm engine is dead, asleep or stuck", runbook: docs/alerts.md#seamenginedown}
 
   - name: SeamGatewayFailures
     interval: 15s
@@ -495,7 +495,7 @@ tests:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
               summary: "p0: 4% of gateway requests failed with a 5xx"
-              runbook: docs/operations.md#seamgatewayfailures
+              runbook: docs/alerts.md#seamgatewayfailures
       - {eval_time: 8m, alertname: SeamGatewayFailures, exp_alerts: []}
 
   - name: SeamGatewayFailures when a new gateway gets one request a minute and all fail
@@ -510,7 +510,7 @@ tests:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
               summary: "p0: 100% of gateway requests failed with a 5xx"
-              runbook: docs/operations.md#seamgatewayfailures
+              runbook: docs/alerts.md#seamgatewayfailures
 
   - name: SeamGatewayNoEngine when all engines are dead, stuck or gone
     interval: 15s
@@ -526,7 +526,7 @@ tests:
           - exp_labels: {severity: critical, node: g0}
             exp_annotations:
               summary: "g0: gateway has no available engine"
-              runbook: docs/operations.md#seamgatewaynoengine
+              runbook: docs/alerts.md#seamgatewaynoengine
 
   - name: SeamEngineSlow on a gateway without requests
     interval: 15s
@@ -541,7 +541,7 @@ tests:
           - exp_labels: {severity: warning, node: g0}
             exp_annotations:
               summary: "g0: engines or ranks are far slower than their peers (slow: 1)"
-              runbook: docs/operations.md#seamengineslow
+              runbook: docs/alerts.md#seamengineslow
       - {eval_time: 6m, alertname: SeamEngineSlow, exp_alerts: []}
 
   - name: SeamWrongOutput while the output check has a finding
@@ -557,7 +557,7 @@ tests:
           - exp_labels: {severity: critical, node: g0, action: excluded}
             exp_annotations:
               summary: "g0: an engine or pair gives wrong output (excluded)"
-              runbook: docs/operations.md#seamwrongoutput
+              runbook: docs/alerts.md#seamwrongoutput
       - {eval_time: 4m, alertname: SeamWrongOutput, exp_alerts: []}
 
   - name: SeamGatewayBroken when engines die mid-response
@@ -573,7 +573,7 @@ tests:
           - exp_labels: {severity: critical, node: p0}
             exp_annotations:
               summary: "p0: 10% of gateway responses were cut off midway"
-              runbook: docs/operations.md#seamgatewaybroken
+              runbook: docs/alerts.md#seamgatewaybroken
       - {eval_time: 9m, alertname: SeamGatewayBroken, exp_alerts: []}
 
   - name: SeamGatewaySilent when a gateway has never responded, or has stopped responding
@@ -590,18 +590,18 @@ tests:
           - exp_labels: {severity: critical, node: g0}
             exp_annotations:
               summary: "g0: more clients disconnect before a response starts than receive one"
-              runbook: docs/operations.md#seamgatewaysilent
+              runbook: docs/alerts.md#seamgatewaysilent
       - eval_time: 10m
         alertname: SeamGatewaySilent
         exp_alerts:
           - exp_labels: {severity: critical, node: g0}
             exp_annotations:
               summary: "g0: more clients disconnect before a response starts than receive one"
-              runbook: docs/operations.md#seamgatewaysilent
+              runbook: docs/alerts.md#seamgatewaysilent
           - exp_labels: {severity: critical, node: g1}
             exp_annotations:
               summary: "g1: more clients disconnect before a response starts than receive one"
-              runbook: docs/operations.md#seamgatewaysilent
+              runbook: docs/alerts.md#seamgatewaysilent
 
   # The host is drained from minute 3 to 14, and off from 5 to 8. Its partner still exports a severity, as 0.6 does.
   - name: a fault alerts before and after its drain, and never during it
