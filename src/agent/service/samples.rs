@@ -178,8 +178,8 @@ fn explain_discard(discard: Discard, duration_ms: f64, bytes: u64, gbps: f64) ->
     match discard {
         Discard::Invalid => format!("duration_ms: found {duration_ms}, allowed a finite number of at least 0"),
         Discard::Implausible => format!(
-            "duration_ms: {discard}: found {duration_ms} for {bytes} bytes on a rail of {gbps} Gb/s, allowed at \
-             least half the wire time and at most a day"
+            "duration_ms: {discard}: found {duration_ms} for {bytes} bytes on a rail of {gbps} Gb/s, allowed a \
+             time that such a rail can achieve, and at most a day"
         ),
         Discard::Reordered => {
             format!("age_ms: {discard}: older than the path's newest sample, or older than a minute")

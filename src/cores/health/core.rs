@@ -1,11 +1,15 @@
 //! The health core's state and its `step` function: validates each sample, feeds it to its path's track, and schedules
 //! canaries.
 
+mod peers;
+#[cfg(feature = "agent")]
+mod rails;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::live::Proven;
+use super::live::{Proven, Reference};
 use super::stall::Stall;
 use super::{
     Canary, Discard, Handover, Input, Output, PathReport, ProfileTrack, Sample, SampleKind, SampleOutcome, Settings,
@@ -14,7 +18,7 @@ use super::{
 use crate::base::core::{Core, Mono, Now};
 use crate::base::model::{BackendKind, PathHealth, PathId, PathSpec, RailName};
 
-/// A canary's timeout, as a multiple of its wire time plus the path's latency: enough for a path that is merely slow,
+/// A canary's timeout, as a multiple of its usual time plus the path's latency: enough for a path that is merely slow,
 /// and far less than a transfer gets.
 pub const CANARY_SLACK: f64 = 4.0;
 /// Minimum timeout of a canary, in milliseconds, since it may have to connect first.
@@ -135,6 +139,8 @@ impl HealthCore {
     }
 
     fn on_sample(&mut self, now: Mono, mut sample: Sample, out: &mut Vec<Output>) {
+        let peers = self.with_peers(&sample.path, sample.kind);
+        let reference = Reference::for_sample(&self.settings.thresholds, now, &sample, &peers);
         let Some(tracked) = self.paths.get_mut(&sample.path) else {
             out.push(Output::Discarded { path: sample.path, reason: Discard::UnknownPath });
             return;
@@ -149,9 +155,15 @@ impl HealthCore {
         if checks_timing {
             sample.late_ms = self.stall.late_ms(now, &sample, self.settings.max_late_ms);
         }
-        let validated = validation::validate(&self.settings, tracked.bandwidth_gbps, &sample);
-        if checks_timing && validated != Err(Discard::Invalid) {
-            out.extend(self.stall.record(now, validation::is_late(&self.settings, &sample)).map(Output::Frozen));
+        let rail = self.rails.entry((sample.path.rail.clone(), sample.path.backend)).or_default();
+        // The bytes that are queued ahead of a small probe drain at the rate that the rail really achieves.
+        let share = if checks_timing && sample.kind == SampleKind::Probe { rail.share(now) } else { None };
+        let validated = validation::validate(&self.settings, tracked.bandwidth_gbps * share.unwrap_or(1.0), &sample);
+        let is_late = validation::is_late(&self.settings, &sample);
+        // A transfer can cause its own stalls, so a late one does not show that this host cannot time small probes.
+        let is_self_inflicted = is_late && self.settings.discounts_stalls(&sample);
+        if checks_timing && !is_self_inflicted && validated != Err(Discard::Invalid) {
+            out.extend(self.stall.record(now, is_late).map(Output::Frozen));
         }
         let thresholds = &self.settings.thresholds;
         let (from, due) = (tracked.track.state(), tracked.track.canary_due());
@@ -161,8 +173,7 @@ impl HealthCore {
                 if self.stall.frozen() {
                     measured.unreliable.get_or_insert(Discard::Frozen);
                 }
-                let rail = self.rails.entry((sample.path.rail.clone(), sample.path.backend)).or_default();
-                tracked.track.add_sample(&self.settings, now, &sample, &measured, rail)
+                tracked.track.add_sample(&self.settings, now, &sample, &measured, reference, rail)
             }
             Err(reason) => Err(reason),
         };
@@ -200,11 +211,15 @@ impl HealthCore {
                 self.canaries.remove(&(at, sample.path.clone()));
             }
         }
+        if tracked.track.as_mesh_mut().is_some_and(|track| track.take_test_request(now)) {
+            out.extend(self.start_test(now, &sample.path).map(Output::Canary));
+        }
         self.reports = self.reports.saturating_add(1);
         out.push(Output::Report(PathReport { path: sample.path, version: self.reports, age_ms, health }));
     }
 
     fn on_handover(&mut self, now: Mono, path: PathId, handover: &Handover, out: &mut Vec<Output>) {
+        let reference = Reference::for_handover(now, handover, &self.with_peers(&path, SampleKind::Reported));
         let track = match self.paths.get_mut(&path) {
             None => Err(Discard::UnknownPath),
             Some(_) if !handover.is_valid() => Err(Discard::Invalid),
@@ -215,8 +230,9 @@ impl HealthCore {
             Err(reason) => return out.push(Output::Discarded { path, reason }),
         };
         // The gateway timed the handover, so it counts even if this host is stalling.
+        let Some(track) = track.as_mesh_mut() else { return };
         let from = track.state();
-        let Some(health) = track.hand_over(&self.settings.thresholds, now, handover) else { return };
+        let Some(health) = track.hand_over(&self.settings.thresholds, now, handover, reference) else { return };
         if health.state != from {
             out.push(Output::Transition { path: path.clone(), from, to: health.state });
         }
@@ -234,7 +250,9 @@ impl HealthCore {
             let Some(tracked) = self.paths.get_mut(&path) else { continue };
             let Some((bytes, base_ms)) = tracked.track.start_canary(&self.settings, now) else { continue };
             self.canaries.extend(tracked.track.canary_due().map(|at| (at, path.clone())));
-            let expected_ms = validation::wire_ms(bytes as f64, tracked.bandwidth_gbps) + base_ms;
+            let wire_ms = validation::wire_ms(bytes as f64, tracked.bandwidth_gbps);
+            let usual_ms = Reference::for_bulk_probe(now, bytes, &self.with_peers(&path, SampleKind::Bulk)).usual_ms();
+            let expected_ms = wire_ms.max(usual_ms) + base_ms;
             let deadline_ms = (libm::ceil(expected_ms * CANARY_SLACK) as u64).max(MIN_CANARY_DEADLINE_MS);
             out.push(Output::Canary(Canary { path, bytes, deadline_ms }));
         }

@@ -2,25 +2,36 @@
 //! the worst of their states is the path's state.
 //!
 //! ```text
-//! small samples ──▶ fresh window ──▶ GFS ─────────▶ latency track ─┐
-//! large samples ──▶ achieved / expected bandwidth ─▶ bandwidth track ─┼─▶ worst ─▶ state
-//! short bulk probes ──▶ usual / actual time ───────▶ probe track ────┤
-//! engines' handovers ──▶ usual / actual time ──────▶ handover track ─┤
-//! failed transfers, and later successes ───────────▶ transfer track ─┘
+//! small probes ─────▶ latency, less what all paths share ─┬─▶ GFS ─▶ latency track ───┐
+//! small transfers ──▶ delay beyond the usual time ────────┘                           │
+//! large samples ────▶ usual / actual time ─────────────────────────▶ bandwidth track ─┼─▶ worst ─▶ state
+//! short bulk probes ▶ usual / actual time ─────────────────────────▶ probe track ─────┤
+//! engines' handovers ▶ usual / actual time ────────────────────────▶ handover track ──┤
+//! failed transfers, and later successes ───────────────────────────▶ transfer track ──┘
 //! ```
+//!
+//! The usual time of a transfer is measured on healthy paths (`baseline`), and never derived from a declared bandwidth.
 //!
 //! Samples can arrive late, especially engines' reports. Each track orders its own samples, so that the probes sent
 //! every second do not make every delayed transfer report look out of order.
 
 mod bandwidth;
+mod baseline;
+mod delays;
 mod flaps;
 mod handovers;
 mod latency;
+mod moved;
+mod noise;
 mod probe_speed;
 mod proven;
+mod reference;
 mod silence;
+mod timing;
 mod transfers;
 mod window;
+
+use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
@@ -35,10 +46,13 @@ pub use bandwidth::{
     BANDWIDTH_HYSTERESIS, BULK_FRESH_MS, BULK_SAMPLES, BandwidthTrack, COLLAPSE_MS, LONG_WIRE_MS, MIN_BULK_SAMPLES,
     MIN_BULK_WIRE_MS, PROOF_SAMPLES, bandwidth_state,
 };
+use baseline::Baseline;
 pub use flaps::{Flaps, MAX_SLOWDOWN};
 pub use latency::LatencyTrack;
+pub(crate) use noise::Noise;
 pub(crate) use probe_speed::is_far_slower;
 pub use proven::{PROVEN_FOR_MS, Proven};
+pub(super) use reference::Reference;
 pub use silence::SILENCE_MS;
 pub use transfers::{Stage, TransferTrack};
 use window::FreshStats;
@@ -47,6 +61,7 @@ pub use window::FreshWindow;
 /// One path under the mesh profile.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct MeshTrack {
+    /// The small probes.
     window: FreshWindow,
     latency: LatencyTrack,
     bandwidth: BandwidthTrack,
@@ -57,12 +72,32 @@ pub struct MeshTrack {
     /// network than probes do.
     #[serde(default)]
     handovers: BandwidthTrack,
-    #[serde(default)]
-    usual: handovers::Baseline,
+    #[serde(default, rename = "usual")]
+    usual_handovers: Baseline,
     #[serde(default)]
     silence: silence::Silence,
     #[serde(default)]
     short_probes: probe_speed::ProbeSpeed,
+    #[serde(default)]
+    usual_transfers: Baseline,
+    #[serde(default)]
+    usual_reports: Baseline,
+    #[serde(default)]
+    usual_bulk_probes: Baseline,
+    #[serde(default)]
+    delays: delays::Delays,
+    /// The usual latency and jitter of this path's small probes.
+    #[serde(default)]
+    noise: Noise,
+    /// The noise that this path and its peers shared at its newest small probe.
+    #[serde(default)]
+    shared_noise: Option<Noise>,
+    /// The start times of the recent bulk probes that tested a suspect transfer.
+    #[serde(default)]
+    tests: VecDeque<Mono>,
+    /// The newest transfer or bulk probe was slow enough to call for such a test.
+    #[serde(default)]
+    is_suspect: bool,
 }
 
 impl MeshTrack {
@@ -86,6 +121,7 @@ impl MeshTrack {
         now: Mono,
         sample: &Sample,
         measured: &ValidSample,
+        reference: Reference,
         rail: &mut Proven,
     ) -> Result<PathHealth, Discard> {
         let taken = sample.ended(now);
@@ -99,34 +135,17 @@ impl MeshTrack {
         }
         // Safe even if the sample is discarded below: it is then older than a stored one, so `newest` does not change.
         self.newest = self.newest.max(Some(taken));
-        let large = measured.idle_wire_ms >= MIN_BULK_WIRE_MS;
         let counts = match (sample.kind, sample.outcome) {
             (SampleKind::Probe, outcome) => {
-                self.add_small_sample(settings, taken, measured.point, outcome == SampleOutcome::Failed)
-            }
-            (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) if large => {
-                let base_ms = self.stats(&settings.thresholds).base_latency_ms;
-                let moving_ms = (sample.elapsed_ms - base_ms).max(measured.shared_wire_ms);
-                let share = measured.shared_wire_ms / moving_ms;
-                // One sample can set the baseline or show a collapse only if it is Seam's own transfer. An engine need
-                // not report its concurrent traffic, so its samples are less reliable.
-                if sample.kind == SampleKind::Transfer && measured.idle_wire_ms >= LONG_WIRE_MS {
-                    if sample.inflight_bytes == 0 && rail.share(now).is_none() {
-                        rail.record(now, share);
-                    }
-                    self.bandwidth.set_baseline(rail.share(now));
-                    self.bandwidth.collapse(&settings.thresholds, taken, share, moving_ms);
+                self.shared_noise = reference.shared_noise;
+                let counts = self.add_small_sample(settings, taken, measured.point, outcome == SampleOutcome::Failed);
+                if counts && outcome == SampleOutcome::Ok {
+                    self.noise.learn(measured.point.latency_ms);
                 }
-                self.bandwidth.add(taken, share)
+                counts
             }
             (SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk, SampleOutcome::Ok) => {
-                // A rail without a baseline has carried no large transfer, so its bandwidth does not matter.
-                if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && rail.share(now).is_some() {
-                    let base_ms = self.stats(&settings.thresholds).base_latency_ms;
-                    let moving_ms = (sample.elapsed_ms - base_ms).max(measured.shared_wire_ms);
-                    self.short_probes.add(taken, sample.bytes, moving_ms, self.bandwidth.state());
-                }
-                self.add_small_sample(settings, taken, measured.point, false)
+                self.add_moved(settings, taken, sample, measured, reference, rail)
             }
             (
                 SampleKind::Transfer | SampleKind::Reported | SampleKind::Bulk,
@@ -137,7 +156,7 @@ impl MeshTrack {
                 let bytes = measured.size_bytes.max(1);
                 let counts =
                     self.transfers.record_failure(settings, transfers::Failure { began, ended: taken, bytes, lost });
-                if counts && lost && large {
+                if counts && lost && timing::is_large(sample, reference.usual_ms()) {
                     self.bandwidth.add(taken, 0.0);
                 }
                 counts
@@ -146,11 +165,13 @@ impl MeshTrack {
         if !(counts || clears_failure) {
             return Err(Discard::Reordered);
         }
-        if let Some(share) = self.bandwidth.achieved() {
-            rail.record(now, share);
+        let health = self.settle_tracks(&settings.thresholds);
+        if health.state.is_degraded() {
+            for baseline in [&mut self.usual_transfers, &mut self.usual_reports, &mut self.usual_bulk_probes] {
+                baseline.drop_recent_outliers(now);
+            }
         }
-        self.bandwidth.set_baseline(rail.share(now));
-        Ok(self.settle_tracks(&settings.thresholds))
+        Ok(health)
     }
 
     /// Updates silence detection with a small probe; `result` comes from `add_sample`. A frozen host normally discards
@@ -193,9 +214,16 @@ impl MeshTrack {
     }
 
     /// Adds a handover between engines. Returns the resulting health, or `None` if it is inconclusive.
-    pub(crate) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
-        self.handovers.add(now, self.usual.relative_speed(thresholds, now, handover)?);
-        self.handovers.set_baseline(Some(1.0));
+    pub(super) fn hand_over(
+        &mut self,
+        thresholds: &Thresholds,
+        now: Mono,
+        handover: &Handover,
+        reference: Reference,
+    ) -> Option<PathHealth> {
+        let speed =
+            handovers::relative_speed(thresholds, now, handover, reference.expected, &mut self.usual_handovers)?;
+        self.handovers.add(now, speed);
         self.handovers.settle(thresholds, now);
         Some(self.health(thresholds))
     }
@@ -203,11 +231,12 @@ impl MeshTrack {
     /// The health after the last sample; [`PathHealth::UNKNOWN`] before the first.
     #[must_use]
     pub fn health(&self, thresholds: &Thresholds) -> PathHealth {
-        let stats = self.stats(thresholds).stats;
+        let FreshStats { stats, measured_p99_ms, .. } = self.stats(thresholds);
         PathHealth {
             state: self.state(),
             gfs: gfs(thresholds, &stats).max(gfs_of_state(self.handovers.state())),
-            p99_latency_ms: stats.p99_latency_ms,
+            // A class feels the whole latency, whether or not other paths share it.
+            p99_latency_ms: measured_p99_ms,
             jitter_ms: stats.jitter_ms,
             mean_drop_rate: stats.mean_drop_rate,
             sample_count: stats.sample_count,
@@ -249,26 +278,38 @@ impl MeshTrack {
         Some((bytes, self.stats(&settings.thresholds).base_latency_ms))
     }
 
-    /// The samples without their times, oldest first.
+    /// The noise that this path shares with its peers, if that is more than a quiet network has.
+    #[cfg(feature = "agent")]
+    pub(super) fn shared_noise(&self) -> Option<Noise> {
+        self.shared_noise
+    }
+
+    /// The small probes without their times, oldest first.
     pub(super) fn points(&self) -> impl Iterator<Item = Point> {
         self.window.points()
     }
 
-    /// Returns the statistics of the small samples that were fresh at the newest sample of any kind.
+    /// Returns the statistics of the small probes and transfers that were fresh at the newest sample of any kind.
     fn stats(&self, thresholds: &Thresholds) -> FreshStats {
-        self.window.stats(thresholds, self.newest.unwrap_or_default())
+        let newest = self.newest.unwrap_or_default();
+        let probes = self.window.stats(thresholds, newest, self.shared_noise);
+        probes.with_transfers(thresholds, &self.delays.stats(thresholds, newest))
     }
 
-    /// Adds a small sample. Returns false if it is out of order.
+    /// Adds a small probe. Returns false if it is out of order.
     fn add_small_sample(&mut self, settings: &Settings, taken: Mono, point: Point, failed: bool) -> bool {
         if self.window.newest().is_some_and(|newest| taken < newest) {
             return false;
         }
         self.window.push(taken, point);
+        self.observe_window(settings, taken, failed);
+        true
+    }
+
+    fn observe_window(&mut self, settings: &Settings, taken: Mono, failed: bool) {
         let window = self.stats(&settings.thresholds);
         self.latency.observe(&settings.thresholds, taken, &window, failed);
         self.transfers.observe_window(settings, taken, self.latency.is_clean());
-        true
     }
 
     fn record_success(&mut self, settings: &Settings, taken: Mono, bytes: u64) -> bool {

@@ -53,7 +53,7 @@ pub enum Output {
     },
     /// New settings were rejected; the previous ones stay in effect.
     Refused(InvalidSettings),
-    /// Send a large probe: transfers failed on this path, and its hold time has expired.
+    /// Send a large probe: a transfer on this path was suspiciously slow, or transfers failed and its hold has expired.
     Canary(Canary),
     /// This host has started (true) or stopped (false) stalling. While frozen, it measures no latency.
     Frozen(bool),

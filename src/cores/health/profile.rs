@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::live::Proven;
+use super::live::{Proven, Reference};
 use super::state::StateTrack;
 use super::validation::{RAIL_QUEUE_BYTES, ValidSample};
 use super::window::Point;
-use super::{Discard, Handover, MeshTrack, Sample, SampleKind, Settings, Thresholds, Track};
+use super::{Discard, MeshTrack, Sample, SampleKind, SampleOutcome, Settings, Thresholds, Track};
 use crate::base::core::Mono;
 use crate::base::model::{PathHealth, PathState, Profile};
 
@@ -16,6 +16,22 @@ impl Settings {
         match self.profile {
             Profile::Reference => false,
             Profile::Mesh => true,
+        }
+    }
+
+    /// Whether this host's stalls are subtracted from a successful sample, instead of discarding it. Moving bytes keeps
+    /// an agent busy, so nearly every long transfer meets a stall.
+    pub(super) fn discounts_stalls(&self, sample: &Sample) -> bool {
+        self.profile == Profile::Mesh && sample.kind != SampleKind::Probe && sample.outcome == SampleOutcome::Ok
+    }
+
+    /// Returns the multiple of the declared bandwidth above which a sample is implausible. The mesh profile trusts its
+    /// own clock more than a declaration, and rejects only an engine's report that probably has the wrong unit.
+    pub(super) fn plausible_speed(&self, sample: &Sample) -> f64 {
+        match self.profile {
+            Profile::Reference => 2.0,
+            Profile::Mesh if sample.kind == SampleKind::Reported => 50.0,
+            Profile::Mesh => f64::INFINITY,
         }
     }
 
@@ -80,6 +96,7 @@ impl ProfileTrack {
         now: Mono,
         sample: &Sample,
         measured: &ValidSample,
+        reference: Reference,
         rail: &mut Proven,
     ) -> Result<PathHealth, Discard> {
         match self {
@@ -87,7 +104,7 @@ impl ProfileTrack {
                 Some(reason) => Err(reason),
                 None => Ok(track.feed(&settings.thresholds, measured.point)),
             },
-            Self::Mesh(track) => track.add_sample(settings, now, sample, measured, rail),
+            Self::Mesh(track) => track.add_sample(settings, now, sample, measured, reference, rail),
         }
     }
 
@@ -106,11 +123,18 @@ impl ProfileTrack {
         }
     }
 
-    /// Adds a handover between engines. Returns the resulting health, or `None` if it is ignored or inconclusive.
-    pub(super) fn hand_over(&mut self, thresholds: &Thresholds, now: Mono, handover: &Handover) -> Option<PathHealth> {
+    /// The track, if it is of the mesh profile.
+    pub(super) fn as_mesh(&self) -> Option<&MeshTrack> {
         match self {
             Self::Reference(_) => None,
-            Self::Mesh(track) => track.hand_over(thresholds, now, handover),
+            Self::Mesh(track) => Some(track),
+        }
+    }
+
+    pub(super) fn as_mesh_mut(&mut self) -> Option<&mut MeshTrack> {
+        match self {
+            Self::Reference(_) => None,
+            Self::Mesh(track) => Some(track),
         }
     }
 

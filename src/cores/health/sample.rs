@@ -95,7 +95,7 @@ coded!(
     Discard {
         /// A number is NaN, infinite or negative.
         Invalid = "invalid",
-        /// Faster than the wire, or longer than a day.
+        /// Far faster than the wire, or longer than a day.
         Implausible = "implausible",
         /// This host itself was delayed during the measurement.
         Late = "late",

@@ -1,12 +1,8 @@
 //! Validates a raw sample and normalises its latency for size, before it reaches a track.
 
 use super::window::Point;
-use super::{Discard, Sample, SampleKind, SampleOutcome, Settings};
-use crate::base::model::BackendKind;
+use super::{Discard, Sample, SampleOutcome, Settings};
 
-/// Maximum throughput of one QUIC connection, in Gb/s. It is CPU-bound, however fast the link. With a higher figure,
-/// the time that QUIC needs to move the bytes would count as latency.
-const QUIC_GBPS: f64 = 10.0;
 /// Maximum plausible duration of a sample, in milliseconds (one day). More means a broken clock.
 pub const MAX_ELAPSED_MS: f64 = 86_400_000.0;
 
@@ -26,8 +22,6 @@ pub(super) struct ValidSample {
     pub(super) size_bytes: u64,
     /// The minimum wire time of those bytes on an idle rail, in milliseconds.
     pub(super) idle_wire_ms: f64,
-    /// The wire time of the moved bytes when sharing the rail with the other bytes in flight, in milliseconds.
-    pub(super) shared_wire_ms: f64,
     /// Set if the sample succeeded but its timing is unreliable. It then shows only that its bytes arrived.
     pub(super) unreliable: Option<Discard>,
 }
@@ -47,14 +41,14 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
         return Err(Discard::Late);
     }
     let moved_ms = wire_ms(sample.bytes as f64, bandwidth_gbps);
-    // A success cannot be faster than the link allows, although a failure can. Reject it only below half the wire time,
-    // in case the bandwidth is configured too low.
-    let too_fast = sample.outcome == SampleOutcome::Ok && moved_ms >= MIN_WIRE_MS && sample.elapsed_ms < moved_ms / 2.0;
+    // A success cannot be faster than the link allows, although a failure can.
+    let too_fast = sample.outcome == SampleOutcome::Ok
+        && moved_ms >= MIN_WIRE_MS
+        && sample.elapsed_ms < moved_ms / settings.plausible_speed(sample);
     // At its fair share of the rail, the sample takes bytes / (bandwidth * bytes / (bytes + inflight)), which equals
     // the wire time of all the bytes together.
     let shared_wire_ms = wire_ms(sample.bytes as f64 + settings.concurrent_bytes(sample) as f64, bandwidth_gbps);
     let size_bytes = sample.bytes.max(sample.attempted_bytes);
-    let is_over_quic = sample.path.backend == BackendKind::Quic && sample.kind != SampleKind::Reported;
     Ok(ValidSample {
         point: Point {
             latency_ms: (sample.elapsed_ms - shared_wire_ms).max(0.0),
@@ -65,11 +59,7 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
             bytes: sample.bytes,
         },
         size_bytes,
-        idle_wire_ms: wire_ms(
-            size_bytes as f64,
-            if is_over_quic { bandwidth_gbps.min(QUIC_GBPS) } else { bandwidth_gbps },
-        ),
-        shared_wire_ms,
+        idle_wire_ms: wire_ms(size_bytes as f64, bandwidth_gbps),
         unreliable: if late { Some(Discard::Late) } else { too_fast.then_some(Discard::Implausible) },
     })
 }
@@ -77,11 +67,10 @@ pub(super) fn validate(settings: &Settings, bandwidth_gbps: f64, sample: &Sample
 /// Whether this host's own delay invalidates the sample. A timeout is blamed on the host only if it stalled for most of
 /// it. Otherwise a busy host, which stalls for a few milliseconds every second, would never detect a dead path.
 pub(super) fn is_late(settings: &Settings, sample: &Sample) -> bool {
-    let tolerated_ms = match sample.outcome {
-        SampleOutcome::Ok => settings.max_late_ms,
-        SampleOutcome::Lost | SampleOutcome::Failed => settings.max_late_ms.max(sample.elapsed_ms / 2.0),
-    };
-    sample.late_ms > tolerated_ms
+    if sample.outcome == SampleOutcome::Ok && !settings.discounts_stalls(sample) {
+        return sample.late_ms > settings.max_late_ms;
+    }
+    sample.late_ms > settings.max_late_ms.max(sample.elapsed_ms / 2.0)
 }
 
 /// Returns the wire time of `bytes` on an idle rail, in milliseconds.

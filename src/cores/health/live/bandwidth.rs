@@ -17,17 +17,17 @@ use crate::base::core::Mono;
 use crate::base::model::PathState;
 use crate::cores::health::Thresholds;
 
-/// Minimum wire time for a sample to measure bandwidth, in milliseconds. Below it, the host's own scheduling delay
+/// Minimum usual time for a sample to measure bandwidth, in milliseconds. Below it, the host's own scheduling delay
 /// dominates.
 pub const MIN_BULK_WIRE_MS: f64 = 4.0;
 /// Number of large samples kept: a median of five tolerates two outliers.
 pub const BULK_SAMPLES: usize = 5;
 /// Minimum number of large samples for a state change.
 pub const MIN_BULK_SAMPLES: usize = 2;
-/// Minimum number of large samples for their median to set a rail's baseline: more than half of those kept.
+/// Number of large samples that decide their median: more than half of those kept.
 pub const PROOF_SAMPLES: usize = 3;
-/// Minimum wire time, in milliseconds, for a single transfer to set a rail's first baseline or show a collapse. With
-/// few transfers and many paths, no path has three fresh samples.
+/// Minimum usual time, in milliseconds, for a single transfer to show a collapse. With few transfers and many paths, no
+/// path has three fresh samples.
 pub const LONG_WIRE_MS: f64 = 50.0;
 /// Age at which a large sample expires, in milliseconds. They are rarer than small ones, so they are kept longer.
 pub const BULK_FRESH_MS: u64 = 60_000;
@@ -59,7 +59,7 @@ fn stage(thresholds: &Thresholds, ratio: f64, margin: f64) -> PathState {
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 struct Bulk {
     taken: Mono,
-    /// Achieved over configured bandwidth, in [0, 1]; 0 for a transfer that timed out.
+    /// Achieved over expected speed, in [0, 1]; 0 for a transfer that timed out.
     share: f64,
 }
 
@@ -67,7 +67,8 @@ struct Bulk {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BandwidthTrack {
     newest: VecDeque<Bulk>,
-    /// The baseline: the fraction of the configured bandwidth that the rail has achieved, once known.
+    /// The share that counts as full speed. It is 1, except in snapshots up to 0.7, whose samples are shares of the
+    /// declared bandwidth. Such samples are ignored.
     proven: Option<f64>,
     state: PathState,
     hold_ms: u64,
@@ -79,7 +80,7 @@ impl Default for BandwidthTrack {
     fn default() -> Self {
         Self {
             newest: VecDeque::new(),
-            proven: None,
+            proven: Some(1.0),
             state: PathState::Healthy,
             hold_ms: 0,
             hold_until: Mono(0),
@@ -95,24 +96,13 @@ impl BandwidthTrack {
         self.state
     }
 
-    /// Returns achieved over expected bandwidth in [0, 1]: the median of the newest large samples over the rail's
-    /// baseline. `None` without samples or a baseline.
+    /// Returns achieved over expected bandwidth in [0, 1], as the median of the newest large samples. `None` without
+    /// samples.
     #[must_use]
     pub fn ratio(&self) -> Option<f64> {
-        Some((self.median()? / self.proven?).min(1.0))
-    }
-
-    /// Returns the fraction of the configured bandwidth that the path achieves, given enough samples.
-    pub(super) fn achieved(&self) -> Option<f64> {
-        self.median().filter(|_| self.newest.len() >= PROOF_SAMPLES)
-    }
-
-    /// Sets the baseline.
-    pub(super) fn set_baseline(&mut self, proven: Option<f64>) {
-        self.proven = proven;
-    }
-
-    fn median(&self) -> Option<f64> {
+        if self.proven != Some(1.0) {
+            return None;
+        }
         let mut shares: Vec<f64> = self.newest.iter().map(|bulk| bulk.share).collect();
         shares.sort_by(f64::total_cmp);
         let middle = shares.len() / 2;
@@ -123,6 +113,9 @@ impl BandwidthTrack {
 
     /// Inserts a large sample in time order. Returns false if it is too old to be kept.
     pub(super) fn add(&mut self, taken: Mono, share: f64) -> bool {
+        if self.proven.replace(1.0) != Some(1.0) {
+            self.newest.clear();
+        }
         let at = self.newest.partition_point(|bulk| bulk.taken <= taken);
         if at == 0 && self.newest.len() >= BULK_SAMPLES {
             return false;
@@ -140,7 +133,7 @@ impl BandwidthTrack {
         if self.state == PathState::Healthy
             && moving_ms >= COLLAPSE_MS
             && self.newest.back().is_none_or(|newest| newest.taken <= taken)
-            && self.proven.is_some_and(|proven| share < proven * thresholds.bandwidth_restricted)
+            && share < thresholds.bandwidth_restricted
         {
             self.newest.clear();
             self.escalate(thresholds, taken, PathState::DegradedUsable);
@@ -169,9 +162,11 @@ impl BandwidthTrack {
         let ratio = self.ratio();
         // Do not degrade the path if its newest sample is good: the earlier ones may have been slow only because the
         // peer stalled.
-        let newest = self.newest.back().zip(self.proven).map_or(0.0, |(bulk, proven)| bulk.share / proven);
-        let judged = ratio.map(|ratio| ratio.max(newest)).filter(|_| self.newest.len() >= MIN_BULK_SAMPLES);
-        let indicated = judged.map_or(PathState::Healthy, |ratio| bandwidth_state(thresholds, ratio));
+        let newest = self.newest.back().map_or(0.0, |bulk| bulk.share);
+        let indicated = match ratio {
+            Some(ratio) if self.newest.len() >= MIN_BULK_SAMPLES => bandwidth_state(thresholds, ratio.max(newest)),
+            _ => PathState::Healthy,
+        };
         if worse(self.state, indicated) != self.state {
             return self.escalate(thresholds, now, indicated);
         }
@@ -207,11 +202,6 @@ mod tests {
         Mono(0).plus_ms(s * 1000)
     }
 
-    /// A track whose baseline is the full configured bandwidth.
-    fn with_full_baseline() -> BandwidthTrack {
-        BandwidthTrack { proven: Some(1.0), ..BandwidthTrack::default() }
-    }
-
     fn feed(track: &mut BandwidthTrack, s: u64, ratio: f64) -> PathState {
         track.add(at(s), ratio);
         track.settle(&Thresholds::default(), at(s));
@@ -237,7 +227,7 @@ mod tests {
 
     #[test]
     fn two_slow_samples_degrade_a_path_but_one_does_not() {
-        let mut track = with_full_baseline();
+        let mut track = BandwidthTrack::default();
         assert_eq!(feed(&mut track, 0, 0.1), Healthy);
         assert_eq!(track.ratio(), Some(0.1));
         assert_eq!(feed(&mut track, 1, 0.1), QuarantineCandidate);
@@ -245,7 +235,7 @@ mod tests {
 
     #[test]
     fn late_sample_is_inserted_in_time_order() {
-        let mut track = with_full_baseline();
+        let mut track = BandwidthTrack::default();
         for s in [10, 12, 14, 16] {
             assert!(track.add(at(s), 1.0));
         }
@@ -259,7 +249,7 @@ mod tests {
 
     #[test]
     fn recovery_is_one_stage_per_hold_with_hysteresis() {
-        let mut track = with_full_baseline();
+        let mut track = BandwidthTrack::default();
         feed(&mut track, 0, 0.1);
         assert_eq!(feed(&mut track, 1, 0.1), QuarantineCandidate);
         for s in 2..=6 {
@@ -277,7 +267,7 @@ mod tests {
 
     #[test]
     fn a_path_without_large_samples_recovers_stage_by_stage() {
-        let mut track = with_full_baseline();
+        let mut track = BandwidthTrack::default();
         feed(&mut track, 0, 0.3);
         assert_eq!(feed(&mut track, 1, 0.3), DegradedRestricted);
         track.settle(&Thresholds::default(), at(60));
@@ -290,7 +280,7 @@ mod tests {
 
     #[test]
     fn a_path_whose_bandwidth_flaps_is_held_twice_as_long() {
-        let mut track = with_full_baseline();
+        let mut track = BandwidthTrack::default();
         let mut start = 0;
         for hold_s in [10, 20, 40, 80] {
             for s in 0..5 {
@@ -316,7 +306,7 @@ mod tests {
         fn no_sequence_skips_a_stage_on_the_way_back(
             samples in prop::collection::vec((0u64..30, 0.0..=1.0f64), 1..200)
         ) {
-            let mut track = with_full_baseline();
+            let mut track = BandwidthTrack::default();
             let mut now = 0;
             for (pause, ratio) in samples {
                 now += pause;

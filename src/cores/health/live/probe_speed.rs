@@ -57,7 +57,6 @@ impl ProbeSpeed {
             std::mem::replace(&mut self.is_suspect, usual_ms.is_some_and(|usual| is_far_slower(ms, usual)));
         match usual_ms {
             Some(usual_ms) if is_in_doubt || self.is_suspect && was_suspect => {
-                self.track.set_baseline(Some(1.0));
                 self.track.add(taken, (usual_ms / ms).min(1.0));
             }
             _ if self.is_suspect => {}

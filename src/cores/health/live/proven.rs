@@ -1,5 +1,5 @@
-//! A rail's bandwidth baseline: the best that any of its paths has achieved recently. The configured bandwidth is the
-//! NIC's limit; a backend may never approach it, which is no fault of a path.
+//! The best bandwidth that any path of a rail has achieved recently. The declared bandwidth is the NIC's limit. A
+//! backend may never approach it, which is no fault of a path.
 
 use serde::{Deserialize, Serialize};
 
@@ -24,8 +24,8 @@ impl Proven {
         self.best = self.best.max(share.min(1.0));
     }
 
-    /// Returns the baseline at `now`, if there is one.
-    pub(in crate::cores::health) fn share(&mut self, now: Mono) -> Option<f64> {
+    /// Returns the best fraction at `now`, if there is one.
+    pub(in crate::cores::health) fn share(mut self, now: Mono) -> Option<f64> {
         self.rotate(now);
         let share = self.best.max(self.before);
         (share > 0.0).then_some(share)

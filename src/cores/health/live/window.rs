@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
+use super::Noise;
 use super::flaps::ceil_ms;
 use crate::base::core::Mono;
 use crate::cores::health::Thresholds;
@@ -19,14 +20,34 @@ struct Timed {
 }
 
 /// The statistics of the fresh samples.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct FreshStats {
-    /// Latency, jitter and drop rate.
+    /// Latency, jitter and drop rate, without the noise that all paths share.
     pub(super) stats: WindowStats,
+    /// The p99 latency with that noise, in milliseconds.
+    pub(super) measured_p99_ms: f64,
     /// The window is severe even without its outliers.
     pub(super) severe_without_worst: bool,
     /// The lowest latency among successful samples, in milliseconds; 0 if there are none.
     pub(super) base_latency_ms: f64,
+}
+
+impl FreshStats {
+    /// Combines these statistics of probes with those of transfers. The worse of each figure counts.
+    pub(super) fn with_transfers(self, thresholds: &Thresholds, transfers: &Self) -> Self {
+        let stats = WindowStats {
+            p99_latency_ms: self.stats.p99_latency_ms.max(transfers.stats.p99_latency_ms),
+            jitter_ms: self.stats.jitter_ms.max(transfers.stats.jitter_ms),
+            mean_drop_rate: self.stats.mean_drop_rate,
+            sample_count: (self.stats.sample_count + transfers.stats.sample_count).min(thresholds.candidate_window),
+        };
+        Self {
+            stats,
+            measured_p99_ms: self.measured_p99_ms.max(transfers.measured_p99_ms),
+            severe_without_worst: self.severe_without_worst || transfers.severe_without_worst,
+            base_latency_ms: self.base_latency_ms,
+        }
+    }
 }
 
 /// The last [`WINDOW_SAMPLES`] samples, oldest first.
@@ -50,21 +71,29 @@ impl FreshWindow {
         self.samples.back().map(|sample| sample.taken)
     }
 
-    /// Returns the statistics of the newest `candidate_window` samples, leaving out any that had expired by `at`.
-    /// Callers pass the time of the path's newest sample of any kind, which is also the basis of the path's reported
-    /// age.
-    pub(super) fn stats(&self, thresholds: &Thresholds, at: Mono) -> FreshStats {
-        let fresh_ms = ceil_ms(thresholds.fresh_ms);
+    /// Returns the newest `candidate_window` samples, leaving out any that had expired by `at`. Callers pass the time
+    /// of the path's newest sample of any kind, which is also the basis of the path's reported age.
+    pub(super) fn fresh(&self, thresholds: &Thresholds, at: Mono) -> impl Iterator<Item = Point> + Clone {
+        let fresh_ms = ceil_ms(thresholds.fresh_ms).max(1);
         let window = usize::try_from(thresholds.candidate_window).unwrap_or(WINDOW_SAMPLES);
         let samples = self.samples.range(self.samples.len().saturating_sub(window)..);
-        let fresh = samples.filter(|sample| at.ms_since(sample.taken) < fresh_ms.max(1));
-        let succeeded = fresh.clone().filter(|sample| sample.point.drop_rate < 1.0);
-        let base = succeeded.map(|sample| sample.point.latency_ms).reduce(f64::min);
-        let points = fresh.map(|sample| (sample.point.latency_ms, sample.point.drop_rate));
-        let stats = WindowStats::of(points.clone());
+        samples.filter(move |sample| at.ms_since(sample.taken) < fresh_ms).map(|sample| sample.point)
+    }
+
+    /// Returns the statistics of the [fresh](Self::fresh) samples.
+    pub(super) fn stats(&self, thresholds: &Thresholds, at: Mono, shared_noise: Option<Noise>) -> FreshStats {
+        let fresh = self.fresh(thresholds, at);
+        let succeeded = fresh.clone().filter(|point| point.drop_rate < 1.0);
+        let base = succeeded.map(|point| point.latency_ms).reduce(f64::min);
+        let points = fresh.map(|point| (point.latency_ms, point.drop_rate));
+        let measured = WindowStats::of(points.clone());
+        let without_noise = |stats| shared_noise.map_or(stats, |noise| noise.subtracted_from(stats));
+        let stats = without_noise(measured);
         FreshStats {
             stats,
-            severe_without_worst: severe(thresholds, &stats) && severe_without_worst(thresholds, points.collect()),
+            measured_p99_ms: measured.p99_latency_ms,
+            severe_without_worst: severe(thresholds, &stats)
+                && severe(thresholds, &without_noise(without_worst(thresholds, points.collect()))),
             base_latency_ms: base.unwrap_or(0.0),
         }
     }
@@ -95,12 +124,12 @@ fn severe(thresholds: &Thresholds, stats: &WindowStats) -> bool {
     Band::of(gfs(thresholds, stats)) == Band::Severe
 }
 
-/// Whether the (latency, drop rate) samples are severe without their worst `outliers`. One outlier makes every window
-/// that contains it severe, so persistence alone is not enough.
-fn severe_without_worst(thresholds: &Thresholds, mut samples: Vec<(f64, f64)>) -> bool {
+/// Returns the statistics of (latency, drop rate) samples without their worst `outliers`. One outlier makes every
+/// window that contains it severe, so persistence alone is not enough.
+fn without_worst(thresholds: &Thresholds, mut samples: Vec<(f64, f64)>) -> WindowStats {
     let sample_gfs = |sample: &(f64, f64)| gfs(thresholds, &WindowStats::of(std::iter::once(*sample)));
     samples.sort_by(|left, right| sample_gfs(right).total_cmp(&sample_gfs(left)));
-    severe(thresholds, &WindowStats::of(samples.iter().skip(outliers(thresholds)).copied()))
+    WindowStats::of(samples.iter().skip(outliers(thresholds)).copied())
 }
 
 impl From<FreshWindow> for Vec<Timed> {
@@ -135,7 +164,8 @@ mod tests {
     #[test]
     fn only_fresh_samples_count_and_a_gap_empties_the_window() {
         let thresholds = Thresholds { fresh_ms: 3000.0, ..Thresholds::default() };
-        let count_at = |samples: &[(u64, f64, f64)], ms| window(samples).stats(&thresholds, at(ms)).stats.sample_count;
+        let count_at =
+            |samples: &[(u64, f64, f64)], ms| window(samples).stats(&thresholds, at(ms), None).stats.sample_count;
         let count = |samples: &[(u64, f64, f64)]| count_at(samples, samples.last().map_or(0, |sample| sample.0));
         assert_eq!(count(&[]), 0);
         assert_eq!(count(&[(0, 1.0, 0.0), (1000, 1.0, 0.0), (2999, 1.0, 0.0)]), 3);
@@ -151,7 +181,7 @@ mod tests {
     fn up_to_two_bad_samples_count_as_outliers() {
         let thresholds = Thresholds::default();
         let judged = |samples: &[(u64, f64, f64)]| {
-            let stats = window(samples).stats(&thresholds, at(10));
+            let stats = window(samples).stats(&thresholds, at(10), None);
             (severe(&thresholds, &stats.stats), stats.severe_without_worst)
         };
         let with = |bad: &[(u64, f64, f64)]| {
@@ -164,7 +194,8 @@ mod tests {
         let unsteady: Vec<_> = (0..10).map(|ms| (ms, if ms % 2 == 0 { 39.0 } else { 2.0 }, 0.0)).collect();
         assert_eq!(judged(&unsteady), (true, true), "by jitter alone");
         assert_eq!(with(&[]), (false, false));
-        let base = window(&[(0, 5.0, 1.0), (1, 7.0, 0.0), (2, 9.0, 0.0)]).stats(&thresholds, at(2)).base_latency_ms;
+        let base =
+            window(&[(0, 5.0, 1.0), (1, 7.0, 0.0), (2, 9.0, 0.0)]).stats(&thresholds, at(2), None).base_latency_ms;
         assert_eq!(base, 7.0, "only successful samples count");
     }
 }

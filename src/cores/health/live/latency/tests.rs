@@ -59,7 +59,7 @@ fn window(thresholds: &Thresholds, score: f64, outliers: bool) -> FreshStats {
     let stats =
         WindowStats { p99_latency_ms: score * alone.latency_quarantine_ms, sample_count: 10, ..WindowStats::default() };
     assert!((gfs(&alone, &stats) - score).abs() < 1e-12);
-    FreshStats { stats, severe_without_worst: Band::of(score) == Band::Severe && !outliers, base_latency_ms: 0.0 }
+    FreshStats { stats, severe_without_worst: Band::of(score) == Band::Severe && !outliers, ..FreshStats::default() }
 }
 
 fn thresholds() -> Thresholds {

@@ -1,0 +1,51 @@
+//! Chooses the peers with which a path is compared, and limits the bulk probes that test a suspect path.
+
+use std::ops::Bound;
+
+use super::{HealthCore, TrackedPath};
+use crate::base::core::Mono;
+use crate::base::model::PathId;
+use crate::cores::health::pace::MAX_DEADLINE_MS;
+use crate::cores::health::{Canary, MeshTrack, SampleKind};
+
+/// A path is compared with at most this many peers, so that a sample's cost does not grow with the mesh.
+const MAX_PEERS: usize = 8;
+/// The most tests that all paths together may have had recently. The default budget of bulk probes covers as many.
+const MAX_RECENT_TESTS: usize = 5;
+
+impl HealthCore {
+    /// Returns the track of `path` and those of its peers for samples of this kind. Healthy peers are preferred. The
+    /// others only contribute what they measured before they were degraded.
+    ///
+    /// Any path is a peer for small probes, so that a noisy rail stands out against a quiet one. For other samples, a
+    /// peer has the same rail, backend and declared bandwidth, because a slower NIC is no fault.
+    pub(super) fn with_peers(&self, path: &PathId, kind: SampleKind) -> Vec<&MeshTrack> {
+        let Some(own) = self.paths.get(path) else { return Vec::new() };
+        let Some(own_track) = own.track.as_mesh() else { return Vec::new() };
+        let is_peer = |(other, tracked): &(&PathId, &TrackedPath)| {
+            kind == SampleKind::Probe
+                || other.rail == path.rail
+                    && other.backend == path.backend
+                    && tracked.bandwidth_gbps == own.bandwidth_gbps
+        };
+        let after = self.paths.range((Bound::Excluded(path), Bound::Unbounded));
+        let others = after.chain(self.paths.range(..path)).filter(is_peer);
+        let tracks = others.filter_map(|(_, tracked)| tracked.track.as_mesh());
+        let measured = tracks.filter(|track| track.has_measured(kind));
+        let healthy = measured.clone().filter(|track| !track.state().is_degraded());
+        let degraded = measured.filter(|track| track.state().is_degraded());
+        std::iter::once(own_track).chain(healthy.chain(degraded).take(MAX_PEERS)).collect()
+    }
+
+    /// Starts a bulk probe on a path whose last transfer was suspect, if the budget allows it. Transfers may be too
+    /// rare to confirm a fault soon. The probe has the size of the scheduled ones, so none is sent if they are disabled.
+    pub(super) fn start_test(&mut self, now: Mono, path: &PathId) -> Option<Canary> {
+        let tracks = self.paths.values().filter_map(|tracked| tracked.track.as_mesh());
+        if tracks.map(|track| track.recent_tests(now)).sum::<usize>() >= MAX_RECENT_TESTS {
+            return None;
+        }
+        let bytes = self.with_peers(path, SampleKind::Bulk).into_iter().find_map(MeshTrack::bulk_probe_bytes)?;
+        self.paths.get_mut(path)?.track.as_mesh_mut()?.record_test(now);
+        Some(Canary { path: path.clone(), bytes, deadline_ms: MAX_DEADLINE_MS })
+    }
+}

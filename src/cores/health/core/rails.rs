@@ -1,0 +1,31 @@
+//! What is true of this host's rails as a whole, and so counts against none of their paths.
+
+use std::collections::BTreeMap;
+
+use super::HealthCore;
+use crate::base::core::Mono;
+use crate::base::model::RailName;
+use crate::cores::health::live::Noise;
+
+impl HealthCore {
+    /// The highest rate of a recent large sample on each rail that has had one, in gigabits per second. A rate above
+    /// the declared bandwidth is reported as that bandwidth.
+    pub(crate) fn achieved_gbps(&self, now: Mono) -> BTreeMap<RailName, f64> {
+        let mut achieved = BTreeMap::new();
+        for ((rail, _), proven) in &self.rails {
+            let paths = self.paths.iter().filter(|(path, _)| path.rail == *rail);
+            let declared_gbps = paths.map(|(_, tracked)| tracked.bandwidth_gbps).reduce(f64::max);
+            if let Some((share, declared_gbps)) = proven.share(now).zip(declared_gbps) {
+                achieved.insert(rail.clone(), share * declared_gbps);
+            }
+        }
+        achieved
+    }
+
+    /// The steady noise that all of this host's paths share, if it is more than a quiet network has.
+    pub(crate) fn shared_noise(&self) -> Option<Noise> {
+        let mut of_paths = self.paths.values().map(|tracked| tracked.track.as_mesh()?.shared_noise());
+        let first = of_paths.next()??;
+        if of_paths.all(|noise| noise.is_some()) { Some(first) } else { None }
+    }
+}

@@ -1,0 +1,56 @@
+//! The delays of a path's small transfers.
+//!
+//! They have a window of their own, so that neither good probes nor good transfers dilute what the others show. A probe
+//! can be repeated to confirm a delay, but a transfer cannot. So delays count only once several are in the window.
+
+use serde::{Deserialize, Serialize};
+
+use super::window::{FreshStats, FreshWindow};
+use crate::base::core::Mono;
+use crate::cores::health::Thresholds;
+use crate::cores::health::window::{Point, WindowStats};
+
+/// Delays count once this many samples of the window have one.
+const DELAYS_TO_CONFIRM: usize = 4;
+/// One stall of the peer delays all transfers in flight. Of Seam's own transfers that end within this many milliseconds
+/// of each other, only one counts as delayed.
+const SAME_STALL_MS: u64 = 250;
+
+/// A path's newest small transfers, each with its delay beyond the usual time.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(super) struct Delays {
+    window: FreshWindow,
+    last_delayed: Option<Mono>,
+}
+
+impl Delays {
+    /// Adds a transfer, and returns false if it is out of order. `is_own` says that Seam made it. An engine reports its
+    /// transfers in batches, so their end times do not show whether they met the same stall.
+    pub(super) fn add(&mut self, taken: Mono, point: Point, is_own: bool) -> bool {
+        if self.window.newest().is_some_and(|newest| taken < newest) {
+            return false;
+        }
+        if is_own && point.latency_ms > 0.0 {
+            if self.last_delayed.is_some_and(|last| taken.ms_since(last) < SAME_STALL_MS) {
+                return true;
+            }
+            self.last_delayed = Some(taken);
+        }
+        self.window.push(taken, point);
+        true
+    }
+
+    /// The number of fresh samples that have a delay.
+    pub(super) fn count(&self, thresholds: &Thresholds, at: Mono) -> usize {
+        self.window.fresh(thresholds, at).filter(|point| point.latency_ms > 0.0).count()
+    }
+
+    /// Returns the statistics of the fresh samples. Until the delays are confirmed, they are left out.
+    pub(super) fn stats(&self, thresholds: &Thresholds, at: Mono) -> FreshStats {
+        if self.count(thresholds, at) >= DELAYS_TO_CONFIRM.min(thresholds.candidate_window as usize) {
+            return self.window.stats(thresholds, at, None);
+        }
+        let sample_count = self.window.fresh(thresholds, at).count() as u32;
+        FreshStats { stats: WindowStats { sample_count, ..WindowStats::default() }, ..FreshStats::default() }
+    }
+}

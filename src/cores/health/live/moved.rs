@@ -1,0 +1,107 @@
+//! Judges a successful transfer or bulk probe, and adds it to the track for its size.
+
+use super::baseline::Baseline;
+use super::timing::{self, Timing};
+use super::{LONG_WIRE_MS, MeshTrack, PROOF_SAMPLES, Proven, Reference};
+use crate::base::core::Mono;
+use crate::base::model::PathState;
+use crate::cores::health::validation::ValidSample;
+use crate::cores::health::window::Point;
+use crate::cores::health::{Sample, SampleKind, Settings};
+
+/// A test counts against the budgets of tests for this many milliseconds.
+const TEST_PERIOD_MS: u64 = 10_000;
+/// The most tests of one path in that period: enough to move the median of the bandwidth track.
+const MAX_TESTS: usize = PROOF_SAMPLES;
+/// The shortest time of a transfer, in milliseconds. It keeps every ratio of times finite.
+const MIN_MOVING_MS: f64 = 0.001;
+
+impl MeshTrack {
+    /// Adds a sample whose bytes arrived. Returns false if it is out of order.
+    pub(super) fn add_moved(
+        &mut self,
+        settings: &Settings,
+        taken: Mono,
+        sample: &Sample,
+        measured: &ValidSample,
+        reference: Reference,
+        rail: &mut Proven,
+    ) -> bool {
+        let thresholds = &settings.thresholds;
+        let moving_ms = (sample.elapsed_ms - self.stats(thresholds).base_latency_ms).max(MIN_MOVING_MS);
+        let timing = Timing::of(sample, moving_ms, reference.expected);
+        if !self.state().is_degraded() {
+            self.baseline_mut(sample.kind).record(taken, timing::size_of(sample), moving_ms, timing.is_outlier());
+        }
+        let is_own = sample.kind != SampleKind::Reported;
+        if !timing.is_large {
+            // A rail without an achieved bandwidth has carried no large transfer, so its bandwidth does not matter.
+            if sample.kind == SampleKind::Bulk && sample.inflight_bytes == 0 && rail.share(taken).is_some() {
+                self.short_probes.add(taken, sample.bytes, moving_ms, self.bandwidth.state());
+            }
+            let point = Point { latency_ms: timing.delay_ms, drop_rate: 0.0, bytes: sample.bytes };
+            if !self.delays.add(taken, point, is_own) {
+                return false;
+            }
+            self.observe_window(settings, taken, false);
+            self.is_suspect = is_own && timing.is_outlier() && self.delays.count(thresholds, taken) > 1;
+            return true;
+        }
+        rail.record(taken, measured.idle_wire_ms / moving_ms);
+        if reference.expected.is_none() {
+            return true;
+        }
+        // One sample can show a collapse only if it is Seam's own transfer. An engine need not report its concurrent
+        // traffic, so its samples are less reliable.
+        if sample.kind == SampleKind::Transfer && timing.usual_ms >= LONG_WIRE_MS {
+            self.bandwidth.collapse(thresholds, taken, timing.speed, timing.unexplained_ms);
+        }
+        self.is_suspect = is_own && timing.speed < thresholds.bandwidth_restricted;
+        self.bandwidth.add(taken, timing.speed)
+    }
+
+    /// Returns whether the newest sample calls for a bulk probe. It does so only once.
+    pub(in crate::cores::health) fn take_test_request(&mut self, now: Mono) -> bool {
+        std::mem::take(&mut self.is_suspect) && self.state() == PathState::Healthy && self.recent_tests(now) < MAX_TESTS
+    }
+
+    pub(in crate::cores::health) fn record_test(&mut self, now: Mono) {
+        self.tests.truncate(MAX_TESTS - 1);
+        self.tests.push_front(now);
+    }
+
+    pub(in crate::cores::health) fn recent_tests(&self, now: Mono) -> usize {
+        self.tests.iter().filter(|started| now.ms_since(**started) < TEST_PERIOD_MS).count()
+    }
+
+    /// The size of this path's bulk probes, if it has had one.
+    pub(in crate::cores::health) fn bulk_probe_bytes(&self) -> Option<u64> {
+        self.usual_bulk_probes.newest_bytes()
+    }
+
+    /// Whether this path has anything to say about a peer's sample of this kind.
+    pub(in crate::cores::health) fn has_measured(&self, kind: SampleKind) -> bool {
+        match kind {
+            SampleKind::Probe => self.window.newest().is_some(),
+            SampleKind::Transfer | SampleKind::Bulk => self.baseline(kind).newest_bytes().is_some(),
+            SampleKind::Reported => self.usual_reports.newest_bytes().or(self.usual_handovers.newest_bytes()).is_some(),
+        }
+    }
+
+    /// Each kind has its own baseline, because an engine is not as fast as Seam, and a probe's bytes travel both ways.
+    pub(super) fn baseline(&self, kind: SampleKind) -> &Baseline {
+        match kind {
+            SampleKind::Transfer => &self.usual_transfers,
+            SampleKind::Reported => &self.usual_reports,
+            SampleKind::Probe | SampleKind::Bulk => &self.usual_bulk_probes,
+        }
+    }
+
+    fn baseline_mut(&mut self, kind: SampleKind) -> &mut Baseline {
+        match kind {
+            SampleKind::Transfer => &mut self.usual_transfers,
+            SampleKind::Reported => &mut self.usual_reports,
+            SampleKind::Probe | SampleKind::Bulk => &mut self.usual_bulk_probes,
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Separates the steady latency and jitter that all paths share from those of a single path.
+//!
+//! Each path keeps the mean and the spread of its small probes. It learns only probes that fit its past, so a path that
+//! gets worse keeps the figures that it had before. The quietest of several paths shows what they all share.
+
+use serde::{Deserialize, Serialize};
+
+use crate::cores::health::Thresholds;
+use crate::cores::health::score::gfs;
+use crate::cores::health::state::RESTRICTED_ABOVE;
+use crate::cores::health::window::{WINDOW_SAMPLES, WindowStats};
+
+/// The first probes of a path are all learned, because it has no past yet.
+const FIRST_PROBES: u32 = 4;
+/// A probe fits the past if it is at most this many standard deviations above the mean, plus `QUIET_JITTER_MS`.
+const FITTING_DEVIATIONS: f64 = 4.0;
+/// The p99 of a window rarely exceeds the mean by this many standard deviations.
+const TAIL_DEVIATIONS: f64 = 3.0;
+/// The jitter of a short window rarely exceeds the long-term one by this factor.
+const JITTER_FACTOR: f64 = 2.0;
+/// The thresholds already allow for this much latency and jitter, in milliseconds. Only noise beyond it is subtracted,
+/// so a quiet network loses no sensitivity.
+const QUIET_LATENCY_MS: f64 = 5.0;
+const QUIET_JITTER_MS: f64 = 2.0;
+
+/// The mean and the variance of a path's usual probes, as moving averages.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Noise {
+    probes: u32,
+    mean_ms: f64,
+    variance: f64,
+}
+
+impl Noise {
+    /// Learns an answered probe, if it fits the path's past.
+    pub(super) fn learn(&mut self, latency_ms: f64) {
+        let difference_ms = latency_ms - self.mean_ms;
+        if self.probes >= FIRST_PROBES && difference_ms > FITTING_DEVIATIONS * self.jitter_ms() + QUIET_JITTER_MS {
+            return;
+        }
+        self.probes = self.probes.saturating_add(1).min(WINDOW_SAMPLES as u32);
+        let weight = 1.0 / f64::from(self.probes);
+        self.mean_ms += weight * difference_ms;
+        self.variance = (1.0 - weight) * (self.variance + weight * difference_ms * difference_ms);
+    }
+
+    /// Returns the noise that all these paths share, if it is more than that of a quiet network. A single path shares
+    /// nothing. Noise that would restrict a path is a fault even if all paths have had it from the start.
+    pub(super) fn shared_by(thresholds: &Thresholds, paths: impl Iterator<Item = Self> + Clone) -> Option<Self> {
+        let measured = paths.filter(|noise| noise.probes > 0);
+        if measured.clone().count() < 2 {
+            return None;
+        }
+        let quietest = measured.min_by(|one, other| one.tail_ms().total_cmp(&other.tail_ms()))?;
+        let stats = WindowStats {
+            p99_latency_ms: quietest.mean_ms,
+            jitter_ms: quietest.jitter_ms(),
+            mean_drop_rate: 0.0,
+            sample_count: quietest.probes,
+        };
+        let is_quiet = quietest.excused_latency_ms() == 0.0 && quietest.excused_jitter_ms() == 0.0;
+        if is_quiet || gfs(thresholds, &stats) > RESTRICTED_ABOVE { None } else { Some(quietest) }
+    }
+
+    /// Returns a window's figures without this noise. Losses are never subtracted.
+    pub(super) fn subtracted_from(&self, stats: WindowStats) -> WindowStats {
+        WindowStats {
+            p99_latency_ms: (stats.p99_latency_ms - self.excused_latency_ms()).max(0.0),
+            jitter_ms: (stats.jitter_ms - self.excused_jitter_ms()).max(0.0),
+            ..stats
+        }
+    }
+
+    /// The mean latency, in milliseconds.
+    #[cfg(feature = "agent")]
+    pub(crate) fn mean_ms(&self) -> f64 {
+        self.mean_ms
+    }
+
+    /// The standard deviation of the latency, in milliseconds.
+    pub(crate) fn jitter_ms(&self) -> f64 {
+        libm::sqrt(self.variance)
+    }
+
+    fn tail_ms(&self) -> f64 {
+        self.mean_ms + TAIL_DEVIATIONS * self.jitter_ms()
+    }
+
+    fn excused_latency_ms(&self) -> f64 {
+        (self.tail_ms() - QUIET_LATENCY_MS).max(0.0)
+    }
+
+    fn excused_jitter_ms(&self) -> f64 {
+        (JITTER_FACTOR * self.jitter_ms() - QUIET_JITTER_MS).max(0.0)
+    }
+}

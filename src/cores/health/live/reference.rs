@@ -1,0 +1,51 @@
+//! The reference by which one sample is judged: what its path and that path's peers have measured before.
+
+use super::MeshTrack;
+use super::baseline::{Baseline, Expected, Size};
+use super::noise::Noise;
+use super::{handovers, timing};
+use crate::base::core::Mono;
+use crate::cores::health::{Handover, Sample, SampleKind, Thresholds};
+
+/// The reference by which a sample is judged.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(in crate::cores::health) struct Reference {
+    /// For a transfer or a bulk probe, what healthy paths take for its size.
+    pub(super) expected: Option<Expected>,
+    /// For a small probe, the noise that all paths share.
+    pub(super) shared_noise: Option<Noise>,
+}
+
+impl Reference {
+    /// `tracks` has the sample's own path and its peers.
+    pub(in crate::cores::health) fn for_sample(
+        thresholds: &Thresholds,
+        now: Mono,
+        sample: &Sample,
+        tracks: &[&MeshTrack],
+    ) -> Self {
+        if sample.kind == SampleKind::Probe {
+            let shared_noise = Noise::shared_by(thresholds, tracks.iter().map(|track| track.noise));
+            return Self { expected: None, shared_noise };
+        }
+        let baselines: Vec<&Baseline> = tracks.iter().map(|track| track.baseline(sample.kind)).collect();
+        Self { expected: Expected::of(&baselines, now, timing::size_of(sample)), shared_noise: None }
+    }
+
+    /// `tracks` has the handover's own path and its peers.
+    pub(in crate::cores::health) fn for_handover(now: Mono, handover: &Handover, tracks: &[&MeshTrack]) -> Self {
+        let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_handovers).collect();
+        Self { expected: Expected::of(&baselines, now, handovers::size_of(handover)), shared_noise: None }
+    }
+
+    /// `tracks` has the probe's own path and its peers.
+    pub(in crate::cores::health) fn for_bulk_probe(now: Mono, bytes: u64, tracks: &[&MeshTrack]) -> Self {
+        let baselines: Vec<&Baseline> = tracks.iter().map(|track| &track.usual_bulk_probes).collect();
+        Self { expected: Expected::of(&baselines, now, Size::new(bytes, 0)), shared_noise: None }
+    }
+
+    /// The time that healthy paths usually take, in milliseconds; 0 if it is not known.
+    pub(in crate::cores::health) fn usual_ms(&self) -> f64 {
+        self.expected.map_or(0.0, |expected| expected.usual_ms)
+    }
+}

@@ -1,0 +1,60 @@
+//! Turns the time of one successful transfer or bulk probe into a speed and a delay, relative to healthy paths.
+
+use super::MIN_BULK_WIRE_MS;
+use super::baseline::{Expected, Size};
+use crate::cores::health::Sample;
+
+/// A transfer is an outlier if its relative speed is below this.
+const OUTLIER_BELOW: f64 = 0.6;
+/// A stall of this host explains a delay of up to this many times its length, because the timer that measures stalls
+/// misses the start of each, and misses short ones entirely.
+const STALL_FACTOR: f64 = 2.0;
+/// The time of a transfer of up to this many bytes is mostly overhead, however long it is.
+const SMALL_BYTES: u64 = 64 * 1024;
+
+/// One transfer, compared with what healthy paths take for its size.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Timing {
+    /// The speed as a fraction of the lowest ordinary one, in (0, 1].
+    pub(super) speed: f64,
+    /// The time beyond the usual one if the transfer is an outlier, and otherwise 0, in milliseconds.
+    pub(super) delay_ms: f64,
+    /// The time that healthy paths need for the transfer's own bytes, in milliseconds.
+    pub(super) usual_ms: f64,
+    /// The time that this host's stalls do not explain, in milliseconds.
+    pub(super) unexplained_ms: f64,
+    /// The transfer is long enough to measure bandwidth. Otherwise it measures delay.
+    pub(super) is_large: bool,
+}
+
+impl Timing {
+    /// `moving_ms` is the sample's time less the path's round trip. Without an expected time, the transfer is ordinary.
+    pub(super) fn of(sample: &Sample, moving_ms: f64, expected: Option<Expected>) -> Self {
+        let expected = expected.unwrap_or(Expected { usual_ms: moving_ms, tail_ms: moving_ms, samples: 1 });
+        let unexplained_ms = (moving_ms - STALL_FACTOR * sample.late_ms).max(0.0);
+        // Scheduling alone can add a few milliseconds to any transfer.
+        let allowed_ms = expected.cautious_tail_ms() + MIN_BULK_WIRE_MS;
+        let speed = allowed_ms / unexplained_ms.max(allowed_ms);
+        Self {
+            speed,
+            delay_ms: if speed < OUTLIER_BELOW { unexplained_ms - expected.usual_ms } else { 0.0 },
+            usual_ms: expected.usual_ms * size_of(sample).own_share(),
+            unexplained_ms,
+            is_large: is_large(sample, expected.usual_ms),
+        }
+    }
+
+    pub(super) fn is_outlier(&self) -> bool {
+        self.speed < OUTLIER_BELOW
+    }
+}
+
+/// Whether a sample is long enough to measure bandwidth. `usual_ms` is the usual time for its size and its load.
+pub(super) fn is_large(sample: &Sample, usual_ms: f64) -> bool {
+    sample.bytes.max(sample.attempted_bytes) > SMALL_BYTES && usual_ms * size_of(sample).own_share() >= MIN_BULK_WIRE_MS
+}
+
+/// The bytes that a sample moved or attempted, and the load that it met.
+pub(super) fn size_of(sample: &Sample) -> Size {
+    Size::new(sample.bytes.max(sample.attempted_bytes), sample.inflight_bytes)
+}
